@@ -41,6 +41,7 @@ PATIENCE_S = 300.0
 BUCKET = 1
 LOAD_WRITES, LOAD_PAUSE_S = 20, 0.02
 REGISTERS_MAX = 1000
+HASH, HASH_FIELDS = "large", 2000
 Place = Callable[[Path], tuple[Path, int]]  # the file and the offset, for a data directory
 
 
@@ -61,6 +62,15 @@ def first_summaries(layout: Layout) -> Block:
     return layout.data[layout.data.index(layout.block_of(SUMMARY_KEYS + b"s")) + 1]
 
 
+def amid_pages(layout: Layout) -> Block:
+    return layout.data[layout.data.index(layout.block_of(slot_of(HASH.encode()).to_bytes(2))) + 3]
+
+
+def in_btree_page(data: Path) -> tuple[Path, int]:
+    """In the name of a field."""
+    return (file := data / "btree/data.mdb"), file.read_bytes().index(b"field:1234")
+
+
 def in_manifest(data: Path) -> tuple[Path, int]:
     return max(data.glob("engine/MANIFEST-*")), 10
 
@@ -70,6 +80,7 @@ class Case(NamedTuple):
     must_heal: bool = True  # without `ringwise replace`
     has_hints: bool = False  # n2 misses the second writes, and is down when the bit flips
     nodes: int = 3
+    has_hash: bool = False  # in pages (S10)
     is_noticed: bool = True  # RocksDB does without a damaged filter, and says nothing
 
 
@@ -78,6 +89,7 @@ VOTES = in_table(lambda layout: layout.block_of(slot_of(STEPS).to_bytes(2) + HIN
 # Each name begins with the engine of the bucket. The B-tree has no filters, and its summaries and hints are in SSTables.
 CASES = {
     "lsm-records": Case(RECORDS),
+    "lsm-pages": Case(in_table(amid_pages), has_hash=True),
     "lsm-index": Case(in_table(lambda layout: layout.index[0]), must_heal=False),
     "lsm-filter": Case(in_table(lambda layout: layout.filters), must_heal=False, is_noticed=False),
     "lsm-footer": Case(in_table(lambda layout: layout.footer), must_heal=False),
@@ -87,6 +99,7 @@ CASES = {
     "lsm-manifest": Case(in_manifest, must_heal=False),
     "lsm-one-copy": Case(RECORDS, nodes=1),
     "btree-records": Case(in_btree("value")),
+    "btree-pages": Case(in_btree_page, has_hash=True),
     "btree-keys": Case(in_btree("key"), must_heal=False),
     "btree-index": Case(in_btree("branch_key"), must_heal=False),
     "btree-summaries": Case(in_table(first_summaries)),
@@ -137,6 +150,7 @@ class Run:
         self.first, self.victim = self.nodes[0], self.nodes[-1]
         self.expected: dict[str, str | None] = {f"key:{n}": value_of(f"key:{n}", "old") for n in range(keys)}
         self.registers = set(list(self.expected)[2::4][:REGISTERS_MAX])
+        self.fields = {f"field:{n}": value_of(f"field:{n}", "") for n in range(HASH_FIELDS * self.case.has_hash)}
         self.remedies: list[str] = []
         self.is_n2_down = False
         self.command("bucket", "set", BUCKET, "--engine", name.partition("-")[0], "--port", self.first.port)
@@ -157,6 +171,7 @@ class Run:
         send(self.victim, "linearizable", [("SET", key, value_of(key, "new")) for key in self.registers])
         self.expected |= {key: value_of(key, "new") for key in (*keys[0::4], *self.registers)}
         self.expected |= dict.fromkeys(keys[1::4])
+        send(self.victim, level, [("HSET", HASH, *each) for each in self.fields.items()])
         self.step(1)
         call(self.victim.port, "SAVE")
 
@@ -242,6 +257,12 @@ class Run:
         self.trial.expect_none([f"{key} is {got}" for key, got in values.items() if got != expected[key]], "wrong")
         return sorted(replies.keys() - values.keys())
 
+    def has_hash(self) -> bool:
+        """Expects no wrong field from the damaged node. Returns whether it has refused none."""
+        (reply,) = send(self.victim, "one", [("HMGET", HASH, *self.fields)], True) if self.fields else [[]]
+        self.trial.expect(isinstance(reply, Exception) or reply == list(self.fields.values()), "the hash is wrong")
+        return not isinstance(reply, Exception)
+
     def damage_and_heal(self, when: str, file: Path, at: int) -> None:
         victim = self.victim
         if when == "stopped":
@@ -260,6 +281,7 @@ class Run:
             self.settle()
             self.read("one", self.expected)
         self.settle()
+        servers.until(self.has_hash, "the hash is healed", PATIENCE_S)
 
     def verify(self, acknowledged: list[str]) -> None:
         """First the node's own disk, before any read can repair it."""
@@ -272,6 +294,7 @@ class Run:
         servers.until(victim.answers, "the node answers")
         ordinary = {key: value for key, value in self.expected.items() if key not in self.registers}
         trial.expect_none(self.read("one", ordinary), "keys are refused by the node alone")
+        trial.expect(self.has_hash(), "the hash is refused by the node alone")
         for node in self.nodes[:-1]:
             node.start()
         for node in self.nodes:

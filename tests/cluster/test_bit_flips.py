@@ -6,6 +6,8 @@ from harness.trials import Trial
 
 CASES = [
     ("lsm-records", "running"),
+    ("lsm-pages", "stopped"),
+    ("btree-pages", "stopped"),
     ("lsm-index", "stopped"),
     ("lsm-filter", "running"),
     ("lsm-summaries", "stopped"),

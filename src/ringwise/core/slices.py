@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Iterator
+from contextlib import AbstractContextManager, nullcontext
 from contextvars import ContextVar
 from itertools import chain, islice
 from typing import NamedTuple, TypeAlias, TypeVar
@@ -27,10 +28,16 @@ PACED_AT_ONCE = 1_000  # items that take a few microseconds each
 Work: TypeAlias = Callable[[], None]
 
 _pause: ContextVar[Work | None] = ContextVar("pause", default=None)
+# Work in slices reads the disk within this context, and touches nothing else there: the node may go on meanwhile.
+reading: ContextVar[Callable[[], AbstractContextManager[None]]] = ContextVar("reading", default=nullcontext)
 
 
 class Later(BaseException):
     """Ends work that is too long to run at once. No command or script catches it."""
+
+
+def is_in_slices() -> bool:
+    return _pause.get() is not None
 
 
 def pause() -> None:

@@ -338,6 +338,7 @@ class NodeJobs:
 
     async def _compact(self, job: Job) -> None:
         before = await self._run(lambda: self._engine.table_bytes, after_flush=True)
+        await self._run(lambda: None, after_flush=True)  # S10: it deletes the pages that the first flush has freed
         slots = max(1, ALL_SLOTS // (1 + before // COMPACTION_STEP_BYTES))
         for first in range(0, ALL_SLOTS, slots):
             job.slot = first

@@ -6,15 +6,18 @@ dies earlier leaves nothing of the flush, as with the real engine. `get_many` an
 
 from bisect import bisect_left
 from collections.abc import Collection, Iterable, Sequence
+from contextlib import suppress
 
 from ringwise.core.cluster.ring import ALL_SLOTS
 from ringwise.core.data.collections.head import is_head
+from ringwise.core.data.collections.page_faults import PageUnreadable
+from ringwise.core.data.collections.pages import NUMBER_BYTES, Branch
 from ringwise.core.data.keys import POSITION_BITS, is_btree_row, is_page
 from ringwise.core.replica.lost_range import LostRange
 from ringwise.storage.engine import SUMMARY_KEYS
 from ringwise.storage.errors import BlockDamaged, FlushFailed, ReadFailed
 from ringwise.storage.integrity.damage import Damage
-from ringwise.storage.pages.reader import PageReader
+from ringwise.storage.pages.reader import PageReader, snapshot_in
 from ringwise.storage.record_page import RecordPage
 from ringwise.storage.walk import end_key, walk_engine
 
@@ -41,6 +44,17 @@ class Medium:
         """With its pages; b"" if there is none."""
         stored = self.records.get(key, b"")
         return ModelEngine(self).pages.opened(key, stored) if is_head(stored) else stored
+
+    def pages(self, key: bytes) -> list[bytes]:
+        """The storage keys of those that a head needs, up to the first damaged one."""
+        snapshot = snapshot_in(self.record(key))
+        if snapshot is None:
+            return []
+        pages = list(snapshot.roots)
+        with suppress(PageUnreadable):
+            pages.extend(snapshot.read_all())
+        children = [child for page in pages if isinstance(page, Branch) for child in page.children]
+        return [snapshot.prefix + child[:NUMBER_BYTES] for child in children if isinstance(child, bytes)]
 
     def opened(self) -> dict[bytes, bytes]:
         """The same for all keys."""

@@ -69,6 +69,8 @@ class Nemesis:
         }
         if "crash several" in kinds:
             faults["crash several"] = (4, self._crash_several)
+        if "damaged pages" in kinds:
+            faults["damaged pages"] = (4, self.damage_pages)
         if power:
             faults["bad disk"] = (1, self._bad_disk)
         if len(cluster.datacenters) > 1:
@@ -266,6 +268,19 @@ class Nemesis:
             medium.damage(key)
             self._history.damaged.add(key_of(split_storage_key(key)[1]))
         yield f"{len(damaged)} records of {self.losing.name} are damaged", 0.0
+
+    def damage_pages(self) -> Fault:
+        """Flush, and damage or remove some pages that heads need (S4). When others go depends on Python's collector."""
+        machine, medium = self.losing, self.losing.medium
+        if machine.node is not None:
+            machine.input(machine.node.store.checkpoint, lambda: None, lambda _: None)
+        yield "", self._between(50, 500)
+        pages = [(key, page) for key in medium.sorted_keys() if not is_page(key) for page in medium.pages(key)]
+        damaged = self._rng.sample(pages, min(len(pages), self._rng.randint(1, 5)))
+        for key, page in damaged:
+            medium.write([(page, self._rng.choice((b"", medium.records.get(page, b"")[:-1])))])
+            self._history.damaged.add(key_of(split_storage_key(key)[1]))
+        yield f"{len(damaged)} pages of {machine.name} are damaged", 0.0
 
     def empty_disk(self) -> Fault:
         """Empty a disk, and replace the lost node as an operator does (T4). This may happen again when it has its data back."""

@@ -23,6 +23,8 @@ PACED_AT_ONCE = 2  # the steps of a history have few keys
 class SimulatedSlices(ThreadedSlices):
     """Those of one process."""
 
+    read_s = None
+
     def __init__(self, rng: random.Random) -> None:
         super().__init__()
         self._rng, self._spent_ms, self._is_killed = rng, 0.0, False

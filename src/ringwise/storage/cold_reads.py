@@ -64,6 +64,7 @@ class ColdReads:
         """`convert` gets each collection that was read whole, though it could be in pages (S10)."""
         self._convert = convert
         self._engine = engine
+        self._lost = engine.pages.lost
         self._worker = worker
         self._cache = cache
         self._find = find
@@ -91,6 +92,8 @@ class ColdReads:
             return None
         self._now_keys += 1
         record = self._engine.get_now(key := storage_key(slot, rkey))
+        if self._lost and key in self._lost:
+            return None
         if record and not (
             xxh3_64_digest(record[FORM_AT:]) == record[:FORM_AT] and record[FORM_AT:COUNT_AT] in _SIMPLE
         ):

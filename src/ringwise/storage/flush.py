@@ -21,10 +21,10 @@ from heapq import merge
 from itertools import islice
 from typing import Any, TypeVar
 
+from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import storage_key
 from ringwise.core.data.record import Indexed
 from ringwise.core.data.versions import max_stamp
-from ringwise.core.errors import RecordDamaged
 from ringwise.storage.cache import RecordCache
 from ringwise.storage.engine import Engine, FlushWriter, Pairs, Worker
 from ringwise.storage.errors import FlushFailed, ReadFailed
@@ -86,7 +86,7 @@ class Flush:
         try:
             for _ in steps:
                 return True
-        except (OSError, FlushFailed, ReadFailed, RecordDamaged) as error:
+        except (OSError, FlushFailed, ReadFailed, PageUnreadable) as error:
             self._fail(error)
             return False
         if self._steps is steps:  # the worker may have finished within the last step

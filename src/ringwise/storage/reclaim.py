@@ -4,6 +4,8 @@
 
 The quarter is one of the bytes, or of the rows: a deleted key is removed as a tombstone, which does not show how large its value
 was. A node that is written all the time does this again and again, so its disk use stays level.
+
+What large collections have lost counts, too. Their pages take two flushes: one frees them, and the next one deletes them (S10).
 """
 
 from __future__ import annotations
@@ -13,6 +15,7 @@ from functools import partial
 
 from ringwise.core.cluster.ring import ALL_SLOTS
 from ringwise.storage.engine import Engine, Worker
+from ringwise.storage.pages.free_list import FreeList
 
 LOOK_MS = 15_000.0  # between two looks at the disk use
 SHARE = 0.25
@@ -25,10 +28,16 @@ class SpaceReclaimer:
     """Has the engine rewrite all slots, a part in each job of the worker."""
 
     def __init__(
-        self, engine: Engine, worker: Worker, clock_ms: Callable[[], float], on_failed: Callable[[BaseException], None]
+        self,
+        engine: Engine,
+        worker: Worker,
+        free_list: FreeList,
+        clock_ms: Callable[[], float],
+        on_failed: Callable[[BaseException], None],
     ) -> None:
         self._engine = engine
         self._worker = worker
+        self._free_list = free_list
         self._clock_ms = clock_ms
         self._on_failed = on_failed
         self._rows_before = self._bytes_before = 0  # that were removed before the last start
@@ -39,9 +48,12 @@ class SpaceReclaimer:
     def is_due(self, removed_rows: int, removed_bytes: int, log_bytes: int, memtable: list[dict[bytes, bytes]]) -> bool:
         """Whether the store should flush, and then call `begin`. The first two numbers count from its start."""
         rows, size = removed_rows - self._rows_before, removed_bytes - self._bytes_before
-        if not rows or self._working or self._next_slot < ALL_SLOTS or self._clock_ms() < self._look_ms:
+        if not (rows or size or self._free_list.freed):
+            return False
+        if self._working or self._next_slot < ALL_SLOTS or self._clock_ms() < self._look_ms:
             return False
         self._look_ms = self._clock_ms() + LOOK_MS
+        size += self._free_list.unused_bytes(self._clock_ms())
         disk_bytes, all_rows = self._engine.table_bytes + log_bytes, self._engine.count() + sum(map(len, memtable))
         return disk_bytes >= DISK_BYTES_MIN and (size >= SHARE * disk_bytes or rows >= SHARE * all_rows)
 

@@ -22,6 +22,7 @@ from operator import not_
 
 from ringwise.core.cluster.ring import ALL_SLOTS, slot_of_row
 from ringwise.core.data.collection_changes import after_own_delta
+from ringwise.core.data.collections.page_faults import PageCold, PageUnreadable, without_waiting
 from ringwise.core.data.indexed_collection import IndexedCollection
 from ringwise.core.data.keys import BUCKET_BYTES, key_of, may_have_pages, storage_key
 from ringwise.core.data.record import CHECKSUM, CHECKSUM_BYTES, Indexed, memory_size_of, size_of
@@ -59,14 +60,15 @@ class Records:
 
     # What `find` and `put` use. A store has more attributes than Python finds quickly without slots.
     __slots__ = (
-        "__dict__", "_aside", "_has_older", "_memory_buckets", "_written_before", "_written_records", "_written_rkeys",
-        "_written_slots", "tables",
+        "__dict__", "_aside", "_has_older", "_lost", "_memory_buckets", "_written_before", "_written_records",
+        "_written_rkeys", "_written_slots", "tables",
     )  # fmt: skip
 
     def __init__(
         self, engine: Engine, worker: Worker, clock_ms: Callable[[], float], cache_bytes: int, cold_queue_max: int
     ) -> None:
         self._engine = engine
+        self._lost = engine.pages.lost  # only the memtable counts for these keys (pages/losses.py)
         self._worker = worker
         self.writes_pages = False
         self.tables = empty_tables()  # the memtable
@@ -133,7 +135,7 @@ class Records:
     def peek_many(self, slots: Sequence[int], rkeys: Sequence[bytes]) -> list[bytes | None]:
         """`find` for background work on many keys: it keeps none from being evicted, and asks no engine. HOT"""
         tables = self.tables
-        if self._frozen or self._memory_buckets or not self._has_older:
+        if self._frozen or self._lost or self._memory_buckets or not self._has_older:
             return list(map(self._peek, slots, rkeys))
         records = self._cache.peek_many(slots, rkeys)
         records = [tables[slot].get(rkey, older) for slot, rkey, older in zip(slots, rkeys, records, strict=True)]
@@ -205,9 +207,12 @@ class Records:
         found = self._find_older(slot, rkey) if listed is _UNLISTED else listed
         if found is None and (found := self._reads.read_now(slot, rkey, len(base) > CHECKSUM_BYTES)) is None:
             return None
-        if type(found) is IndexedCollection and (state := after_own_delta(found, base, record)):
-            self._collection_bytes += state.memory_size - (found.memory_size if found is listed else 0)
-            return found, state
+        try:
+            if type(found) is IndexedCollection and (state := without_waiting(after_own_delta, found, base, record)):
+                self._collection_bytes += state.memory_size - (found.memory_size if found is listed else 0)
+                return found, state
+        except (PageCold, PageUnreadable):
+            return None
         # Without a record here, it is taken unless it is a delta, or a state that the owners vote on.
         if found[CHECKSUM] == base or not (found or len(base) > CHECKSUM_BYTES or is_register(record)):
             return found, record
@@ -404,6 +409,8 @@ class Records:
         return record or b""
 
     def _find_older(self, slot: int, rkey: bytes) -> bytes | None:
+        if self._lost and storage_key(slot, rkey) in self._lost:
+            return None
         if self._frozen:
             record = self._frozen[slot].get(rkey)
             if record is not None:

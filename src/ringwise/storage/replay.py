@@ -10,6 +10,7 @@ from __future__ import annotations
 from ringwise.core.data import patches
 from ringwise.core.data.collection_excerpts import is_excerpt
 from ringwise.core.data.collections.head import has_pages
+from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.deltas import from_first_form, is_first_form
 from ringwise.core.data.indexed_collection import indexed_if_large
 from ringwise.core.data.keys import is_memory_row, is_page, key_of, split_storage_key, storage_key
@@ -29,6 +30,7 @@ from ringwise.core.data.versions import max_stamp, merge
 from ringwise.core.peers.chunks import decode_chunk
 from ringwise.storage.engine import Engine
 from ringwise.storage.errors import BlockDamaged, ReadFailed
+from ringwise.storage.pages.reader import LOST
 
 
 class Replay:
@@ -50,6 +52,9 @@ class Replay:
         for key, stored in engine.pages.unfinished.items():
             if is_page(key):
                 continue
+            if stored == LOST:
+                engine.pages.lost.add(key)
+                continue
             record = engine.pages.opened(key, stored)
             slot, rkey = split_storage_key(key)
             self.unfinished[rkey] = record
@@ -68,12 +73,23 @@ class Replay:
                 if record[STAMP_AT:DOT_AT] > stamp:
                     stamp = record[STAMP_AT:DOT_AT]
             elif not is_excerpt(record):  # that is for other owners; this node had the record already
-                self._merge(slot, rkey, base, record)
+                try:
+                    self._merge(slot, rkey, base, record)
+                except PageUnreadable as fault:
+                    self._lose(slot, rkey, fault)
+                    self._merge(slot, rkey, base, record)
         for rkey in sorted(self._early.keys() & columns.rkeys) if self._early else ():
             self._patch_again(rkey)
         self.stamp = max(self.stamp, int.from_bytes(stamp, "big"))
         self.records += len(columns.slots)
         self.size_bytes += len(chunk)
+
+    def _lose(self, slot: int, rkey: bytes, fault: PageUnreadable) -> None:
+        """From here on, the record is a damaged one (`_read_now`)."""
+        if not fault.is_lasting:
+            raise _needed(rkey, fault) from fault
+        self._tables[slot].pop(rkey, None)
+        self._engine.pages.lost.add(storage_key(slot, rkey))
 
     def _merge(self, slot: int, rkey: bytes, base: bytes, record: bytes) -> None:
         present = self._tables[slot].get(rkey)
@@ -143,8 +159,13 @@ class Replay:
         except BlockDamaged:
             return None
         except ReadFailed as error:
-            raise ReadFailed(
-                f"{error}; the commit log has changes of the key {key_of(rkey)!r}, which need the stored record: "
-                "try again, or replace the node from its replicas"
-            ) from error
-        return self._engine.pages.opened(key, record) if is_intact(record) else None
+            raise _needed(rkey, error) from error
+        record = self._engine.pages.opened(key, record)
+        return record if is_intact(record) else None
+
+
+def _needed(rkey: bytes, error: Exception) -> ReadFailed:
+    return ReadFailed(
+        f"{error}; the commit log has changes of the key {key_of(rkey)!r}, which need the stored record: "
+        "try again, or replace the node from its replicas"
+    )

@@ -20,7 +20,7 @@ from operator import countOf
 from threading import get_ident
 from typing import TypeVar
 
-from ringwise.core.data.keys import is_btree_row, is_memory_row
+from ringwise.core.data.keys import is_btree_row, is_memory_row, split_storage_key, storage_key
 from ringwise.core.hybrid_clock import wall_of
 from ringwise.core.peers.chunks import encode_chunk
 from ringwise.core.replica.store_interface import Backlog, LogFailed
@@ -34,6 +34,8 @@ from ringwise.storage.flush import Flush
 from ringwise.storage.integrity.healing import Healing
 from ringwise.storage.pages.flush import PageFlush
 from ringwise.storage.pages.free_list import FreeList
+from ringwise.storage.pages.losses import LostCollections
+from ringwise.storage.pages.scrub import PageScrub
 from ringwise.storage.purge import Purge, VoidRows, void_test
 from ringwise.storage.reclaim import SpaceReclaimer
 from ringwise.storage.records import Records, empty_tables
@@ -111,6 +113,7 @@ class Store(Records, StoreLog):
         self._early = early()
         self._flush: Flush | None = None
         self._flush_due = False  # so that the log can be cut, though the memtable has room
+        self._has_flushed_pages = False  # in the last flush
         self._flush_retry_ms = 0.0
         self._overloaded_ms: float | None = None  # since when
         self._taken_slots: set[int] = set()  # in which the memtable has taken records
@@ -120,7 +123,8 @@ class Store(Records, StoreLog):
         self._has_timed_flushes = False
         self._frozen_ms = clock_ms()
         self._purge: Purge | None = None
-        self._reclaimer = SpaceReclaimer(engine, worker, clock_ms, self._space_kept)
+        self._free_list = FreeList(engine)
+        self._reclaimer = SpaceReclaimer(engine, worker, self._free_list, clock_ms, self._space_kept)
 
         engine.pages.loop_thread = get_ident()
 
@@ -137,12 +141,16 @@ class Store(Records, StoreLog):
         self._count_memtable()
 
         self._summaries.expired.count_max = int(config.cache_bytes * MARKS_SHARE) // MARK_BYTES
-        self._free_list = FreeList(engine)
         head = rows.load(engine, self._summaries)
         self._summaries.deaths.now_ms = wall_of(self.stamp)
         self._catch_up = ReplayedRows(self._summaries, engine, worker, self.tables, replay.unfinished)
         self._give_up_pressure = max(GIVE_UP_PRESSURE, self.pressure + GIVE_UP_GROWTH)
         self._scrub = Scrub(self._summaries, self._listings, head, config.scrub_interval_ms, clock_ms)
+        self._page_scrub = PageScrub(engine, worker, self._free_list, self._scrub.pages_due, clock_ms)
+        self._collections = LostCollections(engine.pages, self._summaries, self._reads, self._peek, self._forget)
+        for slot, rkey in map(split_storage_key, sorted(self._lost)):  # in the replay
+            if rkey not in self.tables[slot]:
+                self._collections.lose(slot, rkey)
         self.losses = Healing(
             engine,
             worker,
@@ -183,6 +191,11 @@ class Store(Records, StoreLog):
         """Flushes all writes so far. Then a worker runs `job`, while no other flush begins. `then` gets its result, its
         exception, or that of the flush."""
         self._checkpoints.add(job, then)
+
+    def has_lost(self, slot: int, rkey: bytes) -> bool:
+        """After a PageUnreadable: whether the record is a damaged one now (S4)."""
+        self._collections.judge_faults()
+        return storage_key(slot, rkey) in self._lost and rkey not in self.tables[slot]
 
     def scrub(self, wall_ms: int) -> list[tuple[int, bytes]]:
         """Tells the scrub the time, and returns the damaged rows that other owners have to repair (S4)."""
@@ -297,11 +310,13 @@ class Store(Records, StoreLog):
         if not self._catch_up.is_done:
             self._catch_up.submit()
         if self._summaries.keep_up():
+            self._collections.judge_faults()
             self.losses.step(self.is_flushing)
             self._report_overload()
             self._resize_caches()
             if self._catch_up.is_done:
                 self._scrub.step()
+                self._page_scrub.step()
         if self.losses.holds_flushes:
             return False
         flush = self._flush
@@ -408,7 +423,8 @@ class Store(Records, StoreLog):
         self._has_older = self._walks.on_disk = True
         self._memtable_bytes = self._memtable_records = self._collection_bytes = 0
         taken, self._taken_slots = self._taken_slots, set()
-        paged, self._summaries.paged = self._summaries.paged, {}
+        paged, self._summaries.paged = self._summaries.paged | self._collections.freeze(self._frozen), {}
+        self._has_flushed_pages = bool(paged)
         pages = PageFlush(
             self._frozen, paged, self._engine.pages, self._free_list, self.position, self._frozen_ms, self.writes_pages
         )
@@ -421,11 +437,21 @@ class Store(Records, StoreLog):
             self._worker,
             self._cache,
             taken,
-            self._flushed,
+            partial(self._flushed, pages.lost),
         )
         return self._flush
 
-    def _flushed(self, error: BaseException | None) -> None:
+    def _forget(self, slot: int, rkey: bytes) -> None:
+        """The record is lost with a page."""
+        self.tables[slot].pop(rkey, None)
+        self._walks.forget_indexes()
+        self._scrub.damaged.append((slot, rkey))
+        self._flush_due = True
+
+    def _flushed(self, lost: list[tuple[int, bytes]], error: BaseException | None) -> None:
+        for slot, rkey in lost:
+            if storage_key(slot, rkey) not in self._lost:
+                self._collections.lose(slot, rkey)
         if error is not None:  # memory and log still have everything
             self._flush_retry_ms = self._clock_ms() + RETRY_MS
             self._checkpoints.fail(error)
@@ -474,11 +500,18 @@ class Store(Records, StoreLog):
         self._cache.resize(both - min(pages.bytes, int(both * PAGES_SHARE)))
 
     def _reclaim(self) -> None:
-        removed = self._removed, self._removed_bytes
+        removed = self._removed, self._removed_bytes + self._summaries.shrunk_bytes
         if not self.failed and self._reclaimer.is_due(*removed, self._log.size_bytes, self.tables):
             self._log.end_segment()
-            self.checkpoint(lambda: None, partial(self._reclaimer.begin, *removed))
+            self.checkpoint(lambda: None, partial(self._delete_pages, partial(self._reclaimer.begin, *removed)))
         self._reclaimer.submit()
+
+    def _delete_pages(self, then: Callable[[BaseException | None], None], error: BaseException | None) -> None:
+        """After a flush: another one deletes the pages that it has freed."""
+        if error is None and self._has_flushed_pages:
+            self.checkpoint(lambda: None, then)
+        else:
+            then(error)
 
     def _purge_some(self, purge: Purge, deadline_ms: float) -> bool:
         """Returns whether memory has more void rows. The memtable is flushed before and after this, but not meanwhile."""

@@ -10,6 +10,7 @@ from functools import reduce
 from operator import xor
 
 from ringwise.core.cluster.ring import ALL_SLOTS
+from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import BUCKET_BYTES, BUCKET_NUMBER_BYTES, is_page, key_of, split_storage_key
 from ringwise.core.data.record import CHECKSUM_BYTES, is_intact
 from ringwise.core.errors import RecordDamaged
@@ -76,7 +77,7 @@ class Verification:
             for count, _ in enumerate(snapshot.read_all() if snapshot else (), 1):
                 if not count % PAGE_ROWS_MAX:
                     yield []
-        except RecordDamaged:
+        except PageUnreadable:
             self._note(f"a page of {_name_of(rkey)} is damaged or missing")
 
     def _intact(self, page: list[tuple[bytes, bytes]]) -> Iterator[StoredRow]:

@@ -55,6 +55,7 @@ class PagedStore:
         """Each round takes a flush one phase further."""
         for _ in range(rounds):
             self._now_ms += 400
+            self.store.end_turn()
             self.worker.drain()
             self.store.background(1.0)
 

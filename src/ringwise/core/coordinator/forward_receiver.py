@@ -20,8 +20,9 @@ from ringwise.core.coordinator.forwarding import SILENT_TIMEOUTS, Operation, is_
 from ringwise.core.coordinator.routes import Routes
 from ringwise.core.coordinator.writes.write import WriteCoordinator
 from ringwise.core.data import collection_sync
-from ringwise.core.data.record import size_of
-from ringwise.core.errors import Failure, NoSuchBucket, OwnersChanged, TooLate, UnknownOutcome
+from ringwise.core.data.collections.page_faults import PageUnreadable
+from ringwise.core.data.record import encoded, size_of
+from ringwise.core.errors import Failure, NoSuchBucket, OwnersChanged, TooLate, UnknownOutcome, as_unknown
 from ringwise.core.hybrid_clock import stamp_at
 from ringwise.core.operations.strings import write_arguments
 from ringwise.core.operations.table import COMMANDS, Arguments, LabelledStep, Step, names_in
@@ -80,11 +81,24 @@ class _Outcomes(Sink):
         self.outcomes.append(outcome)
 
     def stored(self, index: int, record: bytes) -> None:
+        try:
+            record = record if type(record) is bytes else encoded(record)
+        except PageUnreadable as fault:
+            self.failed(index, as_unknown(fault.failure))
+            return
         self._add(Outcome(index, b"", record, "", "", index in self._sloppy), size_of(record))
 
     def updated(self, index: int, before: bytes, after: bytes) -> None:
-        if (names := self._names.get(index)) is not None:
-            before, after = collection_sync.select_members(before, names), collection_sync.select_members(after, names)
+        try:
+            if (names := self._names.get(index)) is not None:
+                before, after = (
+                    collection_sync.select_members(before, names),
+                    collection_sync.select_members(after, names),
+                )
+            before, after = encoded(before), encoded(after)
+        except PageUnreadable as fault:
+            self.failed(index, as_unknown(fault.failure))
+            return
         outcome = Outcome(index, before, after, "", "", index in self._sloppy, self._promises.pop(index, b""))
         self._add(outcome, size_of(before) + size_of(after))
 

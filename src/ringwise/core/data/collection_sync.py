@@ -13,6 +13,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Sequence
+from contextlib import suppress
 
 import msgspec
 from xxhash import xxh3_64_digest
@@ -21,9 +22,10 @@ from ringwise.core.data import deltas, patches
 from ringwise.core.data import record as records
 from ringwise.core.data.causal_context import Progress
 from ringwise.core.data.collection_excerpts import excerpt, is_excerpt
+from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.collections.rows import ListRows
 from ringwise.core.data.deltas import Revision
-from ringwise.core.data.indexed_collection import IndexedCollection, as_indexed
+from ringwise.core.data.indexed_collection import IndexedCollection, as_indexed, copy_of
 from ringwise.core.data.large_string import LargeString
 from ringwise.core.data.or_map import STREAM
 from ringwise.core.data.record import CHECKSUM, CHECKSUM_BYTES, FORM_AT, STUB, UNKNOWN, Dot, Record, Sibling
@@ -124,7 +126,10 @@ def encoded_or_stub(record: bytes) -> bytes:
     """A record as it is sent to a peer whose own record is not known."""
     if not isinstance(record, IndexedCollection):
         return record
-    return record.encoded() if record.encoded_size <= SENT_WHOLE_MAX else stub(record)
+    if record.encoded_size <= SENT_WHOLE_MAX:
+        with suppress(PageUnreadable):  # the peer then asks for it, which waits until this node has it again (S4)
+            return record.encoded()
+    return stub(record)
 
 
 class _Stub(msgspec.Struct, array_like=True, frozen=True):
@@ -142,15 +147,22 @@ _stub_decoder = msgspec.msgpack.Decoder(_Stub)
 
 
 def stub(state: IndexedCollection) -> bytes:
+    try:
+        last, text = _for_people(state)
+    except PageUnreadable:
+        last, text = max([*state.progress.vector.items(), *state.progress.cloud]), b"a damaged collection"
+    content = _Stub(*state.progress.lists(), last, state.totals.stamp, text)
+    return state[:CHECKSUM_BYTES] + bytes((STUB,)) + records.pack(content)
+
+
+def _for_people(state: IndexedCollection) -> tuple[Dot, bytes]:
     revision = state.revisions.last
     last = revision.changes[-1] if revision is not None and revision.changes else state.any_row()[1][0].dot
     noun = state.kind.noun if state.kind is not None else "set"
     count = len(rows := state.rows) - len(state.removed)
     if state.kind is STREAM and type(rows) is ListRows:  # its groups have rows, too
         count = rows.count_before(HEAD[4:]) - rows.count_before(ENTRIES[4:])
-    text = f"a {noun} of {count:,}".encode()
-    content = _Stub(*state.progress.lists(), last, state.totals.stamp, text)
-    return state[:CHECKSUM_BYTES] + bytes((STUB,)) + records.pack(content)
+    return last, f"a {noun} of {count:,}".encode()
 
 
 def summary(record: bytes) -> bytes:
@@ -195,6 +207,20 @@ def select_members(record: bytes, names: Collection[bytes]) -> bytes:
     if state is None:
         return record
     return records.encode(state.with_siblings(sorted(state.versions_of(names), key=records.order)))
+
+
+def ready_to_send(base: bytes, record: bytes) -> bytes:
+    """The record, so that `as_sent` needs no page of it: the end of a turn is too late to raise PageUnreadable. HOT"""
+    if type(record) is not IndexedCollection:
+        return record.encoded() if type(record) is records.LargeRegister else record
+    if (last := record.revisions.last) is not None and last.base == base:
+        return record
+    sent_base, sent = as_sent(base, record)
+    if sent_base != base or record.whole:
+        return record
+    same = copy_of(record)
+    same.whole, same.unconfirmed = sent, record.unconfirmed or record
+    return same
 
 
 def as_sent(base: bytes, record: bytes) -> tuple[bytes, bytes]:

@@ -135,7 +135,9 @@ class Revisions(msgspec.Struct, gc=False):
         if size > self._size_max or len(revisions) != self._end:  # or another state has continued the list
             return _latest([*revisions[: self._end], revision], size, versions_size)
         revisions.append(revision)
-        return Revisions(revisions, len(revisions), size, self._size_max)
+        if revisions[self._end] is not revision:  # another thread has continued it just now
+            return _latest([*revisions[: self._end], revision], size, versions_size)
+        return Revisions(revisions, self._end + 1, size, self._size_max)
 
     @property
     def last(self) -> Revision | None:

@@ -134,6 +134,7 @@ class IndexedCollection(Indexed):
     score_index: ScoreIndex | None  # of a sorted set. A small one has it only while it is read (`in_order`)
     unread_changes: int = 0  # of that index
     revisions: Revisions
+    whole: bytes = b""  # its bytes, in a copy that waits for the log or a frame (`collection_sync.ready_to_send`)
     sent: tuple[bytes, bytes] = (b"", b"")  # a base, and the delta since (`collection_sync.as_sent`)
     question: bytes = b""  # of a reader with this state that asks about all members (core/data/collection_sync.py)
     confirmation: bytes = (
@@ -195,7 +196,7 @@ class IndexedCollection(Indexed):
         """The bytes of the record. The last ones are kept, since each owner and the disk asks for them. They are kept by
         checksum: to keep a state would keep its pages, too."""
         checksum = self[:CHECKSUM_BYTES]
-        record = _encoded.get(checksum)
+        record = self.whole or _encoded.get(checksum)
         if record is None:
             for old in list(_encoded)[: 1 - ENCODED_MAX]:  # a worker may do the same meanwhile
                 _encoded.pop(old, None)

@@ -11,6 +11,7 @@ from typing import NamedTuple
 from ringwise.core.data import or_map as maps
 from ringwise.core.data import record as records
 from ringwise.core.data import versions
+from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.counter import CONTRIBUTION, EXPIRY, VisibleValue, cut_in, is_session
 from ringwise.core.data.indexed_collection import IndexedCollection, as_indexed
 from ringwise.core.data.or_set import MARK, Members, cut_of_mark, deleted_below, expired_stamp
@@ -60,6 +61,8 @@ def lifetime(record: bytes) -> Lifetime:
             return _by_trial(record)
         found = _of_collection(indexed.others, indexed.totals.stamp) or _by_trial(record)
         return found._replace(due_ms=0) if indexed.removed.size else found
+    if indexed is not None:
+        return _by_trial(record)
     state = records.unpack_general(record[COUNT_AT:]) if form == GENERAL else records.unpack(record)
     siblings = state.siblings
     if state.world or (state.vector and is_session(state.vector[-1][0])):
@@ -82,7 +85,7 @@ def lifetime(record: bytes) -> Lifetime:
 def _has_members(indexed: IndexedCollection) -> bool:
     """Before any expiry. HOT"""
     if indexed.others and (maps.Fields if indexed.kind else Members).of_rows(indexed, 0) is None:
-        return versions.visible_version(indexed, 0) is not None
+        return bool(_by_trial(indexed).ends_ms)
     return indexed.rows.size > indexed.removed.size
 
 
@@ -134,6 +137,13 @@ def _of_collection(others: Sequence[Sibling], stamp: int) -> Lifetime | None:
 
 def _by_trial(record: bytes) -> Lifetime:
     """For any record. What it shows changes only at its expiries, so it is asked about these times."""
+    try:
+        return _at_expiries(record)
+    except PageUnreadable:  # S4: as a damaged record, it counts as a key. The store makes the summary of its slot anew
+        return FOR_EVER
+
+
+def _at_expiries(record: bytes) -> Lifetime:
     expiries = sorted({each.expiry_ms for each in versions.living_versions(record)} - {0})
     ends_ms = next((ms for ms in (NEVER, *reversed(expiries)) if versions.visible_version(record, ms - 1)), 0)
     found = FOR_EVER

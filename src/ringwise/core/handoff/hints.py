@@ -35,6 +35,7 @@ from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.cluster.ring import SLOTS, slot_of, slot_of_row
 from ringwise.core.data import record, versions
 from ringwise.core.data.collection_sync import SENT_WHOLE_MAX
+from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.indexed_collection import IndexedCollection
 from ringwise.core.data.keys import (
     BUCKET_BYTES,
@@ -381,7 +382,12 @@ class HintedHandoff(NodeProtocol):
         missing = set(range(len(rkeys)))
         handover = Handover(self, hints, owner, rkeys, states, sequences, size, id_, self._now.now_ms, missing)
         self._clock.follow(max(versions.max_stamp(state) for _, _, _, state in offers), self._now.wall_ms)
-        frame = encode(messages.Write(id_, self._topology.epoch, self._clock.last, encode_offers(offers)))
+        try:
+            frame = encode(messages.Write(id_, self._topology.epoch, self._clock.last, encode_offers(offers)))
+        except PageUnreadable:
+            hints.queue.extend(rkeys)
+            self._pause(hints)
+            return False
         hints.in_flight += size
         hints.allowance -= size
         self.bytes += size
@@ -407,7 +413,11 @@ class HintedHandoff(NodeProtocol):
             answered = [*message.positions, *late]
             for position in new_positions(handover.missing, answered):
                 if position in late:  # V10
-                    self._late.keep(handover.rkeys[position], handover.states[position])
+                    try:
+                        self._late.keep(handover.rkeys[position], handover.states[position])
+                    except PageUnreadable:
+                        handover.hints.queue.append(handover.rkeys[position])
+                        continue
                 self._acknowledged(handover, position)
         if len(message.refused) > len(late):
             self._peers.answered(link.peer, handover.id)

@@ -14,6 +14,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 
+from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import BUCKET_BYTES, extra_room_of, is_memory_row
 from ringwise.core.data.record import size_of
 from ringwise.core.data.register import decode, is_register
@@ -93,9 +94,14 @@ class KeyExchange(RecordFetch):
     def send_next(self, link: Link) -> None:
         """Sends the peer what it lacks, or asks for the next records, if they still differ here."""
         if self._outgoing:
-            self.send(
-                link, messages.Write(self._peers.next_id(), self._topology.epoch, self._clock.last, self._chunk())
-            )
+            try:
+                chunk = self._chunk()
+            except PageUnreadable:
+                for slot in self._sent_slots:
+                    self._not_repaired(slot, Reason.UNREADABLE)
+                self._then(None)
+            else:
+                self.send(link, messages.Write(self._peers.next_id(), self._topology.epoch, self._clock.last, chunk))
             return
         batch = [key for key in self.take_batch(self._confirmed_ms) if self._is_unchanged(key)]
         if batch:

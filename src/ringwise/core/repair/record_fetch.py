@@ -14,6 +14,7 @@ from math import inf
 
 from ringwise.core.data import versions
 from ringwise.core.data.collection_sync import is_stub
+from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.data.record import is_intact
 from ringwise.core.errors import Failure
@@ -150,10 +151,14 @@ class RecordFetch(NodeProtocol):
             self._loader.load(key.slot, key.rkey, partial(self._loaded, key, record), partial(self._not_loaded, key))
             return
         self._clock.follow(versions.max_stamp(record), self._now.wall_ms)
-        state = self.join(local, record)
-        self._shared.late_writes.keep_replaced(key.rkey, state, local, record)
-        if state != local:
-            self._journal.store(key.slot, key.rkey, local[:DIGEST_BYTES], state)
+        try:
+            state = self.join(local, record)
+            self._shared.late_writes.keep_replaced(key.rkey, state, local, record)
+            if state != local:
+                self._journal.store(key.slot, key.rkey, local[:DIGEST_BYTES], state)
+        except PageUnreadable:
+            self.not_fetched(key)
+            return
         self.merged(key, record, state, changed=state != local)
 
     def _caught_up(self, key: DifferingKey, stub: bytes, state: bytes | None) -> None:

@@ -24,6 +24,7 @@ from ringwise.core.data import collection_sync, deltas, patches, versions
 from ringwise.core.data import indexed_collection as rows
 from ringwise.core.data.collection_supplement import supplement
 from ringwise.core.data.collections import reconciliation
+from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.collections.reconciliation import Reconciliation
 from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.data.large_string import LargeString, is_paged
@@ -184,7 +185,7 @@ class CatchUp(NodeProtocol):
         self, question: MissingChanges, job: Callable[[], bytes], then: Callable[[MissingChanges, bytes], None]
     ) -> None:
         def done(result: bytes | BaseException) -> None:
-            if isinstance(result, RecordDamaged):
+            if isinstance(result, (RecordDamaged, PageUnreadable)):
                 self.end(question, None)
             elif isinstance(result, BaseException):
                 raise result  # a mistake in the program
@@ -234,14 +235,21 @@ class CatchUp(NodeProtocol):
             or isinstance(record, LargeString)
             or max(size_of(local), size_of(record)) <= collection_sync.SENT_WHOLE_MAX
         ):
-            self._merged(question, record, versions.merge(local, record))
+            try:
+                state = versions.merge(local, record)
+            except PageUnreadable:
+                self.end(question, None)
+            else:
+                self._merged(question, record, state)
         else:
             self._store.compute(partial(versions.merge, local, record), partial(self._merged, question, record))
 
     def _merged(self, question: MissingChanges, record: bytes, state: bytes | BaseException) -> None:
-        if isinstance(state, BaseException):
+        if isinstance(state, PageUnreadable):
+            self.end(question, None)
+        elif isinstance(state, BaseException):
             raise state  # the record was intact: a mistake in the program
-        if question.stored:
+        elif question.stored:
             self._keep(question, record, state)
         else:
             self.end(question, state)
@@ -261,21 +269,25 @@ class CatchUp(NodeProtocol):
         if self._store.failed or rkey[:BUCKET_BYTES] not in self._live:
             self.end(question, None)
             return
-        logged = [record]
-        if question.ranges is not None and local != question.local:
-            if not isinstance(local, rows.IndexedCollection) or local.kind is not question.ranges.local.kind:
-                self.end(question, None)  # the comparison says nothing about this record
-                return
-            logged.append(question.ranges.supplement(local.rows))
-        merged = versions.merge(local, state)
-        self._shared.late_writes.keep_replaced(rkey, merged, local)
-        if merged != local and (is_paged(local) or is_paged(record)):
-            self._journal.store(slot, rkey, local[:CHECKSUM_BYTES], merged)
-        elif merged != local:
-            base = local[:CHECKSUM_BYTES]
-            # The longer base tells a replay to merge the record with the state that has this checksum.
-            chunk = encode_chunk([slot] * len(logged), [rkey] * len(logged), [base + b"\1"] * len(logged), logged)
-            self._journal.store(slot, rkey, base, merged, chunk=chunk)
+        try:
+            logged = [record]
+            if question.ranges is not None and local != question.local:
+                if not isinstance(local, rows.IndexedCollection) or local.kind is not question.ranges.local.kind:
+                    self.end(question, None)  # the comparison says nothing about this record
+                    return
+                logged.append(question.ranges.supplement(local.rows))
+            merged = versions.merge(local, state)
+            self._shared.late_writes.keep_replaced(rkey, merged, local)
+            if merged != local and (is_paged(local) or is_paged(record)):
+                self._journal.store(slot, rkey, local[:CHECKSUM_BYTES], merged)
+            elif merged != local:
+                base = local[:CHECKSUM_BYTES]
+                # The longer base tells a replay to merge the record with the state that has this checksum.
+                chunk = encode_chunk([slot] * len(logged), [rkey] * len(logged), [base + b"\1"] * len(logged), logged)
+                self._journal.store(slot, rkey, base, merged, chunk=chunk)
+        except PageUnreadable:
+            self.end(question, None)
+            return
         self.end(question, merged)
 
     def end(self, question: MissingChanges, state: bytes | None) -> None:
@@ -313,7 +325,10 @@ class CatchUp(NodeProtocol):
         elif local[:CHECKSUM_BYTES] == message.asked[:CHECKSUM_BYTES]:
             self._reply(link, message, b"")
         elif not isinstance(local, rows.IndexedCollection):
-            self._reply(link, message, encoded(local))
+            try:
+                self._reply(link, message, encoded(local))
+            except PageUnreadable:
+                self._reply(link, message, b"", messages.DAMAGED)
         elif key in self._in_progress:
             self._reply(link, message, b"", messages.NOT_READY)
         elif self._make_room() and (job := self._job_for(message, local)):
@@ -347,9 +362,11 @@ class CatchUp(NodeProtocol):
         return bool(sent)
 
     def _supplement_made(self, key: tuple[bytes, bytes], checksum: bytes, record: bytes | BaseException) -> None:
+        self._in_progress.discard(key)
+        if isinstance(record, PageUnreadable):  # the peer asks again, and then waits for the record (S4)
+            return
         if isinstance(record, BaseException):
             raise record  # a mistake in the program
-        self._in_progress.discard(key)
         self._supplements[key] = _Supplement(record, checksum, self._now.now_ms)
 
     def _reply(self, link: Link, message: Fetch, record: bytes, refusal: int = 0) -> None:

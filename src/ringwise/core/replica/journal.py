@@ -6,6 +6,7 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from itertools import groupby
 
+from ringwise.core.data.collection_sync import ready_to_send
 from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.data.record import CHECKSUM_BYTES, size_of
 from ringwise.core.peers.chunks import Chunk, Row, encode_chunk, encode_rows
@@ -39,10 +40,11 @@ class Journal:
         """`base`: the checksum of the present record; None if that cannot be read.
 
         `first`: for hints, so that a log with a torn end has no copy without its hint. `chunk`: the row, if it is encoded
-        already.
+        already. Raises PageUnreadable before it has changed anything.
         """
+        logged = record if chunk or type(record) is bytes else ready_to_send(base or b"", record)
         self.stage(slot, rkey, base, record)
-        entries, row = self.entries, (slot, rkey, base or b"", record)
+        entries, row = self.entries, (slot, rkey, base or b"", logged)
         last = entries[-1] if entries and not chunk and size_of(record) <= ROW_BYTES_MAX else None
         if first:
             self.first.append(row)

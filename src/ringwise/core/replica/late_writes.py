@@ -18,7 +18,7 @@ from ringwise.core.cluster.ring import slot_of
 from ringwise.core.data import register
 from ringwise.core.data.dots import DotSource
 from ringwise.core.data.keys import HINTS
-from ringwise.core.data.record import CHECKSUM_BYTES
+from ringwise.core.data.record import CHECKSUM_BYTES, encoded
 from ringwise.core.data.versions import has_seen_all
 from ringwise.core.replica.journal import Journal
 from ringwise.core.replica.store_interface import Store
@@ -47,8 +47,8 @@ class LateWrites:
         self._dots.retire(state)  # V2: the register may lack the last dots of this node
         key = LATE + state[:CHECKSUM_BYTES] + rkey
         if state and key not in self.keys:
+            self._put(key, b"", encoded(state))  # the pages of a collection end with its own key
             self.add(key)
-            self._put(key, b"", state)
 
     def keep_replaced(self, rkey: bytes, record: bytes, *before: bytes) -> None:
         """`record` takes the place of those `before`. Keeps their ordinary states, if it lacks them because of a register.

@@ -16,10 +16,12 @@ from collections.abc import Callable
 from typing import TypeAlias
 
 from ringwise.core.config import NodeConfig
+from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.dots import DotSource
-from ringwise.core.data.keys import is_btree_row
+from ringwise.core.data.keys import is_btree_row, split_storage_key
 from ringwise.core.errors import Failure, Overloaded
 from ringwise.core.replica.journal import Journal
+from ringwise.core.replica.page_loads import Job, PageLoads, Then
 from ringwise.core.replica.store_interface import Store
 from ringwise.core.sink import NullSink
 from ringwise.core.status_conditions import Conditions
@@ -65,6 +67,7 @@ class RecordLoader:
         self._conditions = conditions
         self._rng = rng
         self._journal = journal
+        self._pages = PageLoads(store)
         self._lost: dict[bytes, LostRecord] = {}
         self.to_fetch: list[LostRecord] = []  # from other owners (`ReadCoordinator.fetch_lost`)
         self.damaged = 0  # records and lost ranges, in this run
@@ -100,6 +103,29 @@ class RecordLoader:
             lost.waiting.append((succeed, fail))  # B1: behind earlier operations
         elif lost is not None or not self._store.load(slot, rkey, loaded):
             fail(Overloaded("cold key", self._config.cold_queue_max))
+
+    @property
+    def has_room_for_pages(self) -> bool:
+        return len(self._pages.waiting) < self._config.cold_queue_max
+
+    def read_pages(self, job: Job, then: Then) -> None:
+        """After a PageCold: a worker runs a job that reads the pages. `then` gets its fault, if it has one."""
+        number = self.last_load = self.last_load + 1
+        self._loading[number] = None
+
+        def done(fault: PageUnreadable | None) -> None:
+            del self._loading[number]
+            then(fault)
+
+        self._pages.add(job, done)
+
+    def recover(self, fault: PageUnreadable, again: Callable[[], None], refuse: Callable[[Failure], None]) -> None:
+        """As `load`, for an operation that has met a damaged page. It is refused if another try could meet the same one."""
+        slot, rkey = split_storage_key(fault.head_key)
+        if self._store.has_lost(slot, rkey):
+            self.load(slot, rkey, again, refuse)
+        else:
+            refuse(fault.failure)
 
     def repair_scrubbed(self, wall_ms: int) -> None:
         """Has the records repaired that the scrub has found damaged. If that fails, its next pass finds them again."""

@@ -20,6 +20,7 @@ from functools import partial
 from itertools import compress, count
 
 from ringwise.core.data import register as registers
+from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.data.record import CHECKSUM_BYTES, UNKNOWN, encoded
 from ringwise.core.data.register import NO_BALLOT, Register, is_fast, is_register, stamp_of
@@ -74,8 +75,7 @@ class RegisterAcceptor(NodeProtocol):
             return
         record = self._store.find(slot, rkey)
         if record is None:
-            refuse = lambda _error: then(Vote(b"", refused=messages.DAMAGED))  # noqa: E731
-            self._loader.load(slot, rkey, partial(self.vote, question, then), refuse)
+            self._loader.load(slot, rkey, partial(self.vote, question, then), partial(_refuse, then))
             return
         if ballot and not record and stamp_of(ballot) < self._clock.floor:
             # V8: the record was dropped, and with it the promises from before.
@@ -97,7 +97,11 @@ class RegisterAcceptor(NodeProtocol):
                 register = register._replace(promised=ballot)
             else:
                 register = Register(max(ballot, next_ballot), ballot, state, record if is_fast(ballot) else b"")
-            self._keep(slot, rkey, record, register)
+            try:
+                self._keep(slot, rkey, record, register)
+            except PageUnreadable as fault:
+                self._loader.recover(fault, partial(self.vote, question, then), partial(_refuse, then))
+                return
         is_known = register.accepted == known != NO_BALLOT or state is not None
         vote = Vote(ballot, register.accepted, None if is_known else register.state)
         if is_fast(register.accepted) and state is None:
@@ -159,7 +163,10 @@ class RegisterAcceptor(NodeProtocol):
             records = list(records)
             for position, (present_record, record) in enumerate(zip(found, records, strict=True)):
                 if is_change(record) and position not in others:
-                    after = changed(present_record or b"", record)
+                    try:
+                        after = changed(present_record or b"", record)
+                    except PageUnreadable:
+                        after = None
                     if after is None:
                         others.add(position)
                     else:
@@ -229,6 +236,10 @@ class RegisterAcceptor(NodeProtocol):
 
         def tell(position: int, vote: Vote) -> None:
             votes = self.answers.setdefault((id(link), message.id), (link, RegisterVotes(message.id, [])))[1].votes
+            try:
+                vote = vote._replace(state=encoded(vote.state)) if vote.state else vote
+            except PageUnreadable:
+                vote = Vote(b"", refused=messages.DAMAGED)
             votes.append((position, vote))
 
         for position, question in enumerate(message.questions):
@@ -264,3 +275,7 @@ class RegisterAcceptor(NodeProtocol):
             if not self._store.failed:  # else the proposer notices it by its deadline
                 for tell in votes:
                     tell()
+
+
+def _refuse(then: Then, _error: object) -> None:
+    then(Vote(b"", refused=messages.DAMAGED))

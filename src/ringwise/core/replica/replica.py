@@ -11,6 +11,7 @@ Everything else in the frame is answered at the end of the turn.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Sequence
 from functools import partial
 from operator import itemgetter
@@ -21,8 +22,9 @@ from msgspec import structs
 from ringwise.core.cluster.ring import slot_of_row
 from ringwise.core.data import collection_excerpts, collection_sync, deltas, patches, versions
 from ringwise.core.data import indexed_collection as rows
+from ringwise.core.data.collections.page_faults import PageCold, PageUnreadable, without_waiting
 from ringwise.core.data.keys import BUCKET_BYTES, is_memory_row, is_whole_slot
-from ringwise.core.data.record import CHECKSUM, UNKNOWN, size_of
+from ringwise.core.data.record import CHECKSUM, UNKNOWN, encoded, size_of
 from ringwise.core.data.register import NO_BALLOT, decode, is_register
 from ringwise.core.errors import Failure, Overloaded
 from ringwise.core.peers import messages
@@ -62,6 +64,8 @@ class Replica(NodeProtocol):
         self._catch_up = catch_up
         self._hints = hints
         self._large = LargeWrites(shared)
+        self._cold_writes: Counter[bytes] = Counter()  # that wait for pages, by row key
+        self._has_waited = False  # the present write. It does so only once, because the cache may be too small for it
         self._gap_limit = KeyRateLimit()
         # The node sends these when this turn's chunks are logged, and in sync mode `batch` synced.
         self.replies: list[tuple[Link, WriteReply | ReadReply]] = []
@@ -136,6 +140,39 @@ class Replica(NodeProtocol):
         fetches: int = PATCH_FETCHES,
     ) -> bool:
         """Returns False if the record is refused, or answered later."""
+        if self._cold_writes and chunk.rkeys[position] in self._cold_writes and not self._has_waited:
+            self._write_cold(link, message, chunk, position)
+            return False
+        try:
+            return self._apply(link, message, chunk, position, reply, fetches)
+        except PageCold:
+            self._write_cold(link, message, chunk, position)
+            return False
+        except PageUnreadable as fault:
+            again = partial(self._write_loaded, link, message, chunk, position)
+            self._loader.recover(fault, again, partial(self._refuse_write, link, message.id, position))
+            return False
+
+    def _write_cold(self, link: Link, message: Write, chunk: Chunk, position: int) -> None:
+        """B4: a worker tries the delta, which reads its pages. To all else, this is a frame that comes late."""
+        rkey, record = chunk.rkeys[position], chunk.records[position]
+        local = self._store.find(chunk.slots[position], rkey) or b""
+
+        def write(_fault: PageUnreadable | None) -> None:
+            self._cold_writes[rkey] -= 1
+            if not self._cold_writes[rkey]:
+                del self._cold_writes[rkey]
+            self._has_waited = True
+            self._write_loaded(link, message, chunk, position)
+            self._has_waited = False
+
+        if self._loader.has_room_for_pages:
+            self._cold_writes[rkey] += 1
+            self._loader.read_pages(partial(versions.merge, local, record if deltas.is_delta(record) else b""), write)
+        else:
+            self._late_write(link, message.id).refused.append((position, messages.OVERLOADED))
+
+    def _apply(self, link: Link, message: Write, chunk: Chunk, position: int, reply: WriteReply, fetches: int) -> bool:
         slot, rkey, record = chunk.slots[position], chunk.rkeys[position], chunk.records[position]
         if self._store.failed:
             reply.refused.append((position, messages.NOT_WRITING))
@@ -241,7 +278,8 @@ class Replica(NodeProtocol):
             record = collection_excerpts.delta_from_excerpt(local, record)
             if not record:
                 return
-        state = versions.merge(local, record)
+        may_be_cold = type(local) is not bytes and not self._has_waited and deltas.is_delta(record)
+        state = without_waiting(versions.merge, local, record) if may_be_cold else versions.merge(local, record)
         if is_register(record):
             self._shared.late_writes.keep_replaced(rkey, state, local, record)
         if state != record and is_memory_row(rkey) and _overwrites(record, local):
@@ -311,9 +349,19 @@ class Replica(NodeProtocol):
             for position, (record, digest) in enumerate(zip(records, message.digests, strict=False)):
                 if record is None:
                     cold.append(position)
-                elif record[CHECKSUM] != digest and (difference := versions.reply_for(record, digest)) is not None:
-                    differing.append((position, difference))
-                    size += size_of(difference)
+                elif record[CHECKSUM] != digest:
+                    try:
+                        difference = (
+                            versions.reply_for(record, digest)
+                            if type(record) is bytes
+                            else without_waiting(_difference, record, digest)
+                        )
+                    except (PageCold, PageUnreadable):
+                        cold.append(position)
+                        continue
+                    if difference is not None:
+                        differing.append((position, difference))
+                        size += size_of(difference)
         changed = self._topology.changed
         stale = (
             [i for i, slot in enumerate(message.slots) if changed[slot] > message.epoch]
@@ -329,7 +377,10 @@ class Replica(NodeProtocol):
                 slot, rkey, digest = message.slots[position], message.rkeys[position], message.digests[position]
                 again = partial(self._read_loaded, link, message.id, message.synced, position, slot, rkey, digest)
                 refuse = partial(self._refuse_read, link, message.id, message.synced, position)
-                self._loader.load(slot, rkey, again, refuse)
+                if records[position] is None:
+                    self._loader.load(slot, rkey, again, refuse)
+                else:  # it lacks a page
+                    again()
         unanswered = {*cold, *stale}
         positions = [position for position in range(len(message.slots)) if position not in unanswered]
         refused = [(position, messages.STALE) for position in stale]
@@ -367,10 +418,30 @@ class Replica(NodeProtocol):
             return
         record = self._store.find(slot, rkey)
         assert record is not None
-        reply.positions.append(position)
-        difference = versions.reply_for(record, digest)
-        if difference is not None:
-            reply.differing.append((position, difference))
+        differences: list[bytes | None] = []
+
+        def compare() -> None:
+            differences.append(_difference(record, digest))
+
+        def answer(fault: PageUnreadable | None) -> None:
+            if fault is None:
+                late = self._late_read(link, request_id, synced)
+                late.positions.append(position)
+                late.differing.extend((position, each) for each in differences if each is not None)
+            else:  # B1: the record that takes its place may have later writes
+                self._refuse_read(link, request_id, synced, position, fault.failure)
+
+        try:
+            without_waiting(compare)
+        except PageUnreadable as fault:
+            answer(fault)
+        except PageCold:
+            if self._loader.has_room_for_pages:
+                self._loader.read_pages(compare, answer)
+            else:
+                reply.refused.append((position, messages.OVERLOADED))
+        else:
+            answer(None)
 
     # -- replies about keys that had to be loaded
 
@@ -400,6 +471,12 @@ class Replica(NodeProtocol):
             for late_read in self.late_reads.values():
                 self._reply_in_frames(*late_read)
             self.late_reads = {}
+
+
+def _difference(record: bytes, digest: bytes) -> bytes | None:
+    """The answer to a reader, which needs no page any more. Raises PageUnreadable."""
+    difference = versions.reply_for(record, digest)
+    return difference and encoded(difference)
 
 
 def _overwrites(record: bytes, local: bytes) -> bool:

@@ -231,6 +231,9 @@ class Store(Protocol):
     def find_expired(self, until_ms: int, then: ExpiredCallback) -> None:
         """Call it in each tick. `then` gets each key about a second after its expiry at most, perhaps more than once."""
 
+    def has_lost(self, slot: int, rkey: bytes) -> bool:
+        """After a PageUnreadable: whether the record is a damaged one now (S4)."""
+
     def scrub(self, wall_ms: int) -> list[tuple[int, bytes]]:
         """Tells the scrub the time. Returns (slot, row key) of the records that it has found damaged since the last call, with
         an empty row key for a place that could not be listed."""

@@ -14,6 +14,7 @@ from __future__ import annotations
 from binascii import crc_hqx
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from typing import TypeAlias, TypeVar
@@ -21,6 +22,7 @@ from typing import TypeAlias, TypeVar
 from ringwise.core.cluster.ring import HASHTAG, OWN_NUMBERS, SLOTS, slot_of_row
 from ringwise.core.coordinator.linearizable.registers import Registers
 from ringwise.core.data import versions
+from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import BUCKET_BYTES, BUCKET_NUMBER_BYTES, KEY_AT, key_of
 from ringwise.core.data.record import FORM_AT, REGISTER, ROWS
 from ringwise.core.data.register import has_base, has_promise_after, is_register, without_state
@@ -94,11 +96,14 @@ class LocalTombstones(NodeProtocol):
             """HOT"""
             if not record or record[FORM_AT] < ROWS:
                 return versions.is_dead(record, since_ms)
-            if versions.is_dead(
-                record, since_ms - lag_ms * is_register(record)
-            ):  # R7: a lock ends on the slowest clock
-                return True
-            return or_members and bool(versions.removed_members(record, since_ms))
+            try:
+                if versions.is_dead(
+                    record, since_ms - lag_ms * is_register(record)
+                ):  # R7: a lock ends on the slowest clock
+                    return True
+                return or_members and bool(versions.removed_members(record, since_ms))
+            except PageUnreadable:
+                return False
 
         return is_dead
 
@@ -111,11 +116,14 @@ class LocalTombstones(NodeProtocol):
         """What can be collected of the records that were due, with its slot: a record, or the rests of its members."""
         for (rkey, digest), slot, record in self._find(page):
             is_alive = record and record[FORM_AT] >= ROWS and not self._judge()(record)
-            if record and is_alive and (names := versions.removed_members(record, self._dead_since_ms)):
-                for name in names[:MEMBERS_AT_ONCE]:
-                    yield slot, (rkey, versions.digest_of_member(record, name), name)
-            else:
-                yield slot, (rkey, digest, None)
+            try:
+                if record and is_alive and (names := versions.removed_members(record, self._dead_since_ms)):
+                    for name in names[:MEMBERS_AT_ONCE]:
+                        yield slot, (rkey, versions.digest_of_member(record, name), name)
+                else:
+                    yield slot, (rkey, digest, None)
+            except PageUnreadable:
+                continue  # it stays due
 
     def _find(self, named: Sequence[T]) -> Iterator[tuple[T, int, bytes | None]]:
         """Each with its slot, and with its record if that is in memory. HOT: `slot_of_row` is written out for most keys."""
@@ -148,11 +156,14 @@ class LocalTombstones(NodeProtocol):
             if record is None:
                 lookup.parts += 1
                 self._loader.load(slot, rkey, partial(self._look_up, lookup, [position]), lookup.finish_part)
-            elif not (local := record[:DIGEST_BYTES] if member is None else versions.digest_of_member(record, member)):
-                lookup.absent.append(position)
             elif member is not None:
-                if local == digest and (confirmed or versions.is_removed(record, member, self._dead_since_ms)):
-                    lookup.same.append(position)
+                with suppress(PageUnreadable):  # neither the same nor absent
+                    if not (local := versions.digest_of_member(record, member)):
+                        lookup.absent.append(position)
+                    elif local == digest and (confirmed or versions.is_removed(record, member, self._dead_since_ms)):
+                        lookup.same.append(position)
+            elif not (local := record[:DIGEST_BYTES]):
+                lookup.absent.append(position)
             elif record[FORM_AT] == REGISTER and has_base(record):
                 # V10: once some owners had dropped a fast state, it would not count, and the value in its base would be back.
                 if self._topology.owners[slot][0] == self._peers.me and is_dead(record):
@@ -199,8 +210,11 @@ class LocalTombstones(NodeProtocol):
             if record is None:
                 cold.append((rkey, digest, member))
             elif member is not None:
-                if versions.digest_of_member(record, member) == digest:
-                    members.setdefault(rkey, []).append(member)
+                try:
+                    if versions.digest_of_member(record, member) == digest:
+                        members.setdefault(rkey, []).append(member)
+                except PageUnreadable:
+                    continue  # as if this node had missed the drop
             elif record[:DIGEST_BYTES] == digest:
                 if record[FORM_AT] != REGISTER:
                     self._dots.retire(record)
@@ -210,17 +224,21 @@ class LocalTombstones(NodeProtocol):
                     self._journal.store(slot, rkey, digest, without_state(record))
         self._journal.remove(gone)
         own = (record for slot, _, record in gone if self._topology.owners[slot][0] == self._peers.me)
-        self.expired += sum(versions.visible_version(record, 0) is not None for record in own)
+        with suppress(PageUnreadable):  # it is only a metric
+            self.expired += sum(versions.visible_version(record, 0) is not None for record in own)
         for rkey, names in members.items():
             slot = slot_of_row(rkey)
             record = self._store.find(slot, rkey)
             if not record:  # it was dropped as a whole
                 continue
-            if is_register(record):
-                self._drop_from_register(slot, rkey, record, names)
-                continue
-            left, base = versions.without_members(record, names), record[:DIGEST_BYTES]
-            self._journal.store(slot, rkey, base, left)
+            try:
+                if is_register(record):
+                    self._drop_from_register(slot, rkey, record, names)
+                    continue
+                left, base = versions.without_members(record, names), record[:DIGEST_BYTES]
+                self._journal.store(slot, rkey, base, left)
+            except PageUnreadable:
+                continue  # as if this node had missed the drop
         if cold:
             loaded = Lookup(
                 cold, lambda found: self._drop([cold[at] for at in found.same], stamp, then), confirmed=True

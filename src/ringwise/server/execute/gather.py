@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.outline import outline
 from ringwise.core.errors import Failure
 from ringwise.core.sink import Collector
@@ -53,4 +54,9 @@ class Outlines(Gather):
     """For a command that needs no members of collections, and may name hundreds of large ones."""
 
     def found(self, index: int, record: bytes) -> None:
-        super().found(index, record if type(record) is bytes else outline(record, self.call.node.now.wall_ms))
+        try:
+            record = record if type(record) is bytes else outline(record, self.call.node.now.wall_ms)
+        except PageUnreadable as fault:
+            self.failed(index, fault.failure)
+        else:
+            super().found(index, record)

@@ -19,9 +19,10 @@ from msgspec import msgpack
 
 from ringwise.core.consistency import Level
 from ringwise.core.data import versions
+from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.record import head_of
 from ringwise.core.data.versions import Write
-from ringwise.core.errors import Failure, WrongType
+from ringwise.core.errors import Failure, WrongType, as_unknown
 from ringwise.core.operations.group import NeedsMore
 from ringwise.core.operations.table import COMMANDS, DELETE, REPLYING, Step, name_of
 from ringwise.core.sink import Sink
@@ -120,6 +121,9 @@ class PlanView(View, Sink):
             except Failure as error:
                 self._end()
                 call.fail(error)
+            except PageUnreadable as fault:
+                self._end()
+                call.fail(fault.failure if call.command.only_reads else as_unknown(fault.failure))
             else:
                 begin(self, 0)
         except Exception as mistake:  # amid a peer's frame, it would cost the link

@@ -13,10 +13,10 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
-from types import GeneratorType
-from typing import Any, NamedTuple, cast, overload
+from typing import Any, NamedTuple, overload
 
 from ringwise.core.data import versions
+from ringwise.core.data.collections.page_faults import PageCold, PageUnreadable, without_waiting
 from ringwise.core.data.record import EXCERPT, FORM_AT, GENERAL, PLAIN, head_of, size_of
 from ringwise.core.events.kinds import KEY_MISS
 from ringwise.core.operations.table import COMMANDS, DELETE
@@ -30,9 +30,10 @@ from ringwise.server.execute.gather import Gather, Outlines
 from ringwise.server.execute.group_call import as_one_step, keys_of_step, run_group
 from ringwise.server.execute.group_read import read_as_step, reads_here
 from ringwise.server.execute.key_step import ARGUMENTS_MAX, BYTES_MAX, KeyStep
+from ringwise.server.execute.paged_reads import reply_after, reply_at_once
 from ringwise.server.execute.plan import ANSWERED, READS_AT_ONCE, PlanView, after_writes, finished, split
 from ringwise.server.execute.view import NO_RECORDS, Ending, Plan, View
-from ringwise.wire.replies import Encoded, Pieces, Value, encode
+from ringwise.wire.replies import Encoded, Pieces, Value
 from ringwise.wire.resp import Request
 
 MEMBERS_AT_ONCE = 500  # a few milliseconds of the event loop
@@ -74,13 +75,15 @@ def _read(function: Function, view: PlanView, values: Sequence[Any], kind: type[
     encoded: bytes | Pieces
     if shared and cache.answered is shared and cache.question == question:
         encoded = cache.reply
-    elif isinstance(result := function.body(view, *values), GeneratorType):
-        value = yield from result
-        encoded = value if isinstance(value, Pieces) else encode(value, view.protocol)
     else:
-        encoded = encode(cast("Value", result), view.protocol)
-        if shared and not view.is_random:
-            cache.answered, cache.question, cache.reply = shared, question, encoded
+        try:
+            result = without_waiting(reply_at_once, function, view, values)
+            encoded = result if isinstance(result, bytes) else (yield from result)
+        except (PageCold, PageUnreadable) as fault:
+            encoded = yield from reply_after(fault, function, view, values)
+        else:
+            if shared and isinstance(result, bytes) and not view.is_random:
+                cache.answered, cache.question, cache.reply = shared, question, result
     for number, key in enumerate(keys if call.command.only_reads else (), 1):
         if not number % READS_AT_ONCE:
             yield from view.pause()

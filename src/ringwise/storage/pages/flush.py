@@ -5,12 +5,13 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections.abc import Iterator, Mapping
 from heapq import merge
-from itertools import chain, repeat
+from itertools import chain, groupby, repeat
 
+from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import is_page, may_have_pages, storage_key
 from ringwise.storage.engine import Pairs
 from ringwise.storage.pages.free_list import FreedPages, FreeList
-from ringwise.storage.pages.reader import PageReader, row_of_page, snapshot_in
+from ringwise.storage.pages.reader import LOST, PageReader, row_of_page, snapshot_in
 from ringwise.storage.pages.writer import CollectionWriter, as_one_row
 
 RUN_PAGES = 32  # about half a millisecond
@@ -36,25 +37,34 @@ class PageFlush:
         self._unprepared = list(paged.items())
         self._writers: dict[bytes, tuple[int, bytes, CollectionWriter]] = {}  # by storage key; with slot and row key
         self._deleted = free_list.unused(now_ms)
-        deleted = set(self._deleted)
-        self._freed: list[FreedPages] = [each for each in free_list.freed if each not in deleted]
+        self._freed: list[FreedPages] = []  # by this flush
+        self._lost_before = frozenset(reader.lost)  # the tables lack these
+        self.lost: list[tuple[int, bytes]] = []  # (slot, row key) of the records that have needed a damaged page
 
     @property
     def is_prepared(self) -> bool:
         return not self._unprepared
 
     def prepare(self) -> None:
-        """In a worker. Raises ReadFailed and RecordDamaged."""
+        """In a worker. Raises ReadFailed and PageUnreadable."""
         while self._unprepared:
             rkey, slot = self._unprepared[-1]
-            if (record := self._tables[slot].get(rkey)) is not None:  # else its bucket was emptied
-                key = storage_key(slot, rkey)
-                writer = CollectionWriter(
-                    self._reader, key, record, self._position, self._now_ms, self._may_have_pages(key)
-                )
+            key = storage_key(slot, rkey)
+            record = LOST if key in self._lost_before else self._tables[slot].get(rkey)
+            if record is not None:  # else its bucket was emptied
+                try:
+                    writer = self._writer(key, record)
+                except PageUnreadable as fault:
+                    if not fault.is_lasting:
+                        raise
+                    writer = self._writer(key, LOST)
+                    self.lost.append((slot, rkey))
                 self._writers[key] = slot, rkey, writer
                 self._freed += filter(None, [writer.freed])
             self._unprepared.pop()
+
+    def _writer(self, key: bytes, record: bytes) -> CollectionWriter:
+        return CollectionWriter(self._reader, key, record, self._position, self._now_ms, self._may_have_pages(key))
 
     def has_prepared(self, key: bytes) -> bool:
         return key in self._writers
@@ -83,24 +93,30 @@ class PageFlush:
                 yield run
 
     def _page_rows(self) -> Iterator[tuple[bytes, bytes]]:
-        """Those that are written, and those that are deleted, ascending."""
+        """Those that are written, those that are deleted, and the heads of lost records, ascending."""
+        deleted = merge(*[each.storage_keys() for each in self._deleted])  # the scrub may have freed a page again
         new = chain.from_iterable(sorted(writer.pages for _, _, writer in self._writers.values()))
         return merge(
             ((key, row_of_page(key, page)) for key, page in new),
             sorted(row for row in self._reader.unfinished.items() if is_page(row[0])),
-            *[zip(each.storage_keys(), repeat(b"")) for each in self._deleted],
+            ((key, b"") for key, _ in groupby(deleted)),
+            zip(sorted(self._lost_before), repeat(LOST)),
         )
 
     def free_list_rows(self) -> Pairs:
-        return self._free_list.rows_for(self._freed)
+        return self._free_list.rows_for(self._free_after())
+
+    def _free_after(self) -> list[FreedPages]:
+        deleted = set(self._deleted)
+        return [each for each in self._free_list.freed if each not in deleted] + self._freed
 
     def commit(self) -> Iterator[None]:
         """The engine has all rows. Step by step, the written pages move from the frozen memtable to their cache."""
-        self._free_list.freed, self._reader.unfinished, cache = self._freed, {}, self._reader.cache
+        self._free_list.freed, self._reader.unfinished, cache = self._free_after(), {}, self._reader.cache
         while self._writers:
             _, (slot, rkey, writer) = self._writers.popitem()
             record = writer.commit()
-            if rkey in self._tables[slot]:
+            if rkey in self._tables[slot] and record is not LOST:
                 self._tables[slot][rkey] = record
             for count, key in enumerate(writer.freed.storage_keys() if writer.freed else (), 1):
                 cache.remove(key)

@@ -17,6 +17,7 @@ from ringwise.storage.engine import SUMMARY_KEYS, Engine, Pairs
 from ringwise.storage.errors import ReadFailed
 
 KEY = SUMMARY_KEYS + b"a\0\0\0"
+PAGE_BYTES = 4096  # on the disk, about
 KEPT_MS_MAX = 3_600_000.0  # no request takes so long, and a state that was forgotten somewhere must not fill the disk
 
 _decode = msgpack.Decoder(list[tuple[bytes, bytes]]).decode
@@ -48,6 +49,10 @@ class FreeList:
     def unused(self, now_ms: float) -> list[FreedPages]:
         """Those that may be deleted."""
         return [each for each in self.freed if each.snapshot() is None or now_ms >= each.freed_ms + KEPT_MS_MAX]
+
+    def unused_bytes(self, now_ms: float) -> int:
+        """About the space of these."""
+        return sum(len(each.numbers) for each in self.unused(now_ms)) // NUMBER_BYTES * PAGE_BYTES
 
     def rows_for(self, freed: Collection[FreedPages]) -> Pairs:
         """What a flush writes that leaves this list."""

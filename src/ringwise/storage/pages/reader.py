@@ -8,15 +8,18 @@ object tells when the pages that the next flush has replaced may be deleted (fre
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Iterator, Sequence
 from functools import partial
 from threading import Lock, get_ident
-from typing import Protocol
+from typing import NamedTuple, Protocol
 from weakref import WeakValueDictionary
 
 from xxhash import xxh3_64_digest
 
+from ringwise.core import slices
 from ringwise.core.data.collections.head import Generation, collection_in, decode_head, is_head
+from ringwise.core.data.collections.page_faults import PageCold, PageUnreadable, may_wait
 from ringwise.core.data.collections.pages import (
     NUMBER_BYTES,
     Branch,
@@ -27,10 +30,11 @@ from ringwise.core.data.collections.pages import (
     encode_page,
 )
 from ringwise.core.data.keys import pages_of
-from ringwise.core.data.record import CHECKSUM, CHECKSUM_BYTES, is_intact
-from ringwise.core.errors import RecordDamaged
-from ringwise.storage.errors import ReadFailed
+from ringwise.core.data.record import CHECKSUM, CHECKSUM_BYTES, HEAD, is_intact
+from ringwise.storage.errors import BlockDamaged, ReadFailed
 from ringwise.storage.pages.cache import PageCache
+
+LOST = b"pagelost%c" % HEAD  # the row of a lost collection (losses.py): a head that fails its checksum
 
 
 class StoredRows(Protocol):
@@ -38,6 +42,14 @@ class StoredRows(Protocol):
 
     def get_many(self, keys: Sequence[bytes]) -> list[bytes]: ...
     def get_now(self, key: bytes) -> bytes | None: ...
+
+
+class PageFault(NamedTuple):
+    """A page that could not be read."""
+
+    snapshot: StoredSnapshot
+    reference: Reference
+    is_lasting: bool
 
 
 class StoredSnapshot(Snapshot):
@@ -58,18 +70,44 @@ class StoredSnapshot(Snapshot):
         key, cache = self.prefix + reference[:NUMBER_BYTES], self.reader.cache
         page = cache.get(key)
         if page is None:
-            cache.insert(key, page := self.reader.read(key))
+            cache.insert(key, page := self._read(key, reference))
         return page
 
     def read_all(self) -> Iterator[Page]:
-        """Each page below the roots, past the cache. Raises RecordDamaged."""
+        """Each page below the roots, past the cache. Raises PageUnreadable."""
         waiting = [root for root in self.roots if isinstance(root, Branch)]
         while waiting:
             for child in waiting.pop().children:
                 assert isinstance(child, bytes)
-                yield (page := self.reader.read(self.prefix + child[:NUMBER_BYTES]))
+                yield (page := self._read(self.prefix + child[:NUMBER_BYTES], child))
                 if isinstance(page, Branch):
                     waiting.append(page)
+
+    def _read(self, key: bytes, reference: Reference) -> Page:
+        """HOT"""
+        try:
+            row = self.reader.row_now(key)
+            if row is None:
+                row = self._wait_for(key, reference)
+        except ReadFailed as error:
+            raise self._fault(reference, f"cannot be read ({error})", isinstance(error, BlockDamaged)) from error
+        self.reader.reads += 1
+        content = row[CHECKSUM_BYTES:]
+        if xxh3_64_digest(key + content) != row[CHECKSUM]:
+            raise self._fault(reference, "does not match its checksum" if row else "is missing", True)
+        return decode_page(content)
+
+    def _wait_for(self, key: bytes, reference: Reference) -> bytes:
+        if slices.is_in_slices():
+            slices.pause()
+        elif not may_wait.get():
+            raise PageCold(partial(self.load, reference))
+        with slices.reading.get()():
+            return self.reader.row(key)
+
+    def _fault(self, reference: Reference, reason: str, is_lasting: bool) -> PageUnreadable:
+        self.reader.faults.append(PageFault(self, reference, is_lasting))
+        return PageUnreadable(f"a page {reason}", self.key, is_lasting)
 
 
 class PageReader:
@@ -79,12 +117,20 @@ class PageReader:
         self.cache = PageCache()
         self.loop_thread = 0  # the only one that may use `Engine.get_now`
         self.unfinished: dict[bytes, bytes] = {}  # the rows of `Engine.unfinished`, until the next flush has ended
+        self.faults: deque[PageFault] = deque()  # until the store has judged them (losses.py)
+        self.lost: set[bytes] = set()  # storage keys of records, until a flush begins with their replacement
         self.reads = 0  # of pages
         self._engine = engine
         self._snapshots: WeakValueDictionary[Generation, StoredSnapshot] = WeakValueDictionary()
         self._lock = Lock()
 
     def opened(self, key: bytes, stored: bytes) -> bytes:
+        """As `decoded`, but a lost record reads as damaged. HOT"""
+        if self.lost and key in self.lost:
+            return LOST
+        return self.decoded(key, stored) if is_head(stored) else stored
+
+    def decoded(self, key: bytes, stored: bytes) -> bytes:
         """The collection, for the row of an intact head. Any other row is returned as it is. HOT"""
         if is_head(stored) and is_intact(stored):
             return decode_head(stored, partial(self.snapshot, key))
@@ -94,24 +140,19 @@ class PageReader:
         with self._lock:
             return self._snapshots.setdefault(generation, StoredSnapshot(self, key, generation, roots))
 
+    def row_now(self, key: bytes) -> bytes | None:
+        """As `Engine.get_now`. HOT"""
+        return self._engine.get_now(key) if key not in self.unfinished and get_ident() == self.loop_thread else None
+
     def row(self, key: bytes) -> bytes:
         """b"" if there is none. Raises ReadFailed."""
         row = self.unfinished.get(key)
-        if row is None and get_ident() == self.loop_thread:
-            row = self._engine.get_now(key)
         return self._engine.get_many([key])[0] if row is None else row
 
-    def read(self, key: bytes) -> Page:
-        """Raises RecordDamaged. HOT"""
-        self.reads += 1
-        try:
-            row = self.row(key)
-        except ReadFailed as error:
-            raise RecordDamaged(f"a page cannot be read ({error})") from error
-        content = row[CHECKSUM_BYTES:]
-        if xxh3_64_digest(key + content) != row[CHECKSUM]:
-            raise RecordDamaged("a page does not match its checksum" if row else "a page is missing")
-        return decode_page(content)
+    def generations_in_use(self) -> set[bytes]:
+        """The `prefix` of each snapshot in memory."""
+        with self._lock:
+            return {each.prefix for each in self._snapshots.values()}
 
 
 def row_of_page(key: bytes, page: Page) -> bytes:

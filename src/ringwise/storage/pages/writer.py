@@ -17,6 +17,7 @@ from xxhash import xxh3_128_digest
 
 from ringwise.core.data.collections import head as heads
 from ringwise.core.data.collections.head import Generation
+from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.collections.pages import (
     NUMBER_BYTES,
     Branch,
@@ -34,7 +35,6 @@ from ringwise.core.data.indexed_collection import IndexedCollection, in_latest_s
 from ringwise.core.data.keys import pages_of
 from ringwise.core.data.or_map import SORTED
 from ringwise.core.data.record import CHECKSUM, encoded
-from ringwise.core.errors import RecordDamaged
 from ringwise.storage.errors import BlockDamaged
 from ringwise.storage.pages.free_list import FreedPages
 from ringwise.storage.pages.reader import PageReader, StoredSnapshot, snapshot_in
@@ -50,8 +50,15 @@ def as_one_row(record: bytes, may_page: bool) -> bytes:
     return heads.encode_head(record, state.trees, None)
 
 
+class _AllPages:
+    """Also those below a branch that cannot be read."""
+
+    def __contains__(self, _reference: object) -> bool:
+        return True
+
+
 class CollectionWriter:
-    """For a key that has or gets stored pages. A worker calls the constructor, which raises ReadFailed and RecordDamaged."""
+    """For a key that has or gets stored pages. A worker calls the constructor, which raises ReadFailed and PageUnreadable."""
 
     def __init__(
         self, reader: PageReader, key: bytes, record: bytes, position: int, now_ms: float, may_page: bool
@@ -84,9 +91,9 @@ class CollectionWriter:
         """The engine has the rows. Returns the record without the pages that it need not keep in memory any more."""
         stored, before = self._stored, self._before
         if stored is before:
-            stored.flushed = Flushed(self._after, self._token, self._freed)
+            stored.flushed = Flushed(self._after, self._token, self._freed if self._kept else _AllPages())
         elif stored is not None:
-            stored.flushed = Flushed(Snapshot(), object(), self._freed)
+            stored.flushed = Flushed(Snapshot(), object(), _AllPages())
         if type(before) is Snapshot and before.flushed is None and self.pages:
             before.flushed = Flushed(self._after, self._token, ())
         return self._with_trees()
@@ -100,7 +107,7 @@ class CollectionWriter:
         if isinstance(own, StoredSnapshot) and own.reader is self._reader and own.key == self._key:
             return own
         try:
-            return snapshot_in(self._reader.opened(self._key, self._reader.row(self._key)))
+            return snapshot_in(self._reader.decoded(self._key, self._reader.row(self._key)))
         except BlockDamaged:  # S4: the record takes the place of one that is lost
             return None
 
@@ -145,7 +152,7 @@ class CollectionWriter:
                 yield child
                 try:
                     yield from self._unkept(self._stored.load(child)) if page.height > 1 else ()
-                except RecordDamaged:  # the new tree does not need this page. Those below it keep their space
+                except PageUnreadable:  # the new tree does not need this page. Those below it keep their space
                     continue
 
 

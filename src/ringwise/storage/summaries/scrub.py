@@ -13,6 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from ringwise.core.cluster.ring import ALL_SLOTS
+from ringwise.core.data.collections import head as heads
 from ringwise.core.data.keys import BUCKET_BYTES, POSITION_BITS
 from ringwise.core.data.lifetime import NEVER
 from ringwise.core.replica import counts
@@ -44,6 +45,7 @@ class Scrub:
     ) -> None:
         self._wall_ms = 0  # the passes wait until it is known
         self.damaged: list[tuple[int, bytes]] = []  # (slot, row key); the row key is empty if it could not be read
+        self.pages_due: set[tuple[int, bytes]] = set()  # (slot, bucket) that may have pages (pages/scrub.py)
         self._summaries = summaries
         self._listings = listings
         self._interval_ms = interval_ms
@@ -125,6 +127,8 @@ class Scrub:
             prefix, of_slot = entry.rkey[:BUCKET_BYTES], found.setdefault(entry.slot, {})
             row = SlotSummary.of(entry.rkey, term(entry.rkey, entry.digest), entry.counts)
             of_slot[prefix] = of_slot[prefix].plus(row) if prefix in of_slot else row
+            if summaries.unknown[entry.slot] or counts.unpack(entry.counts).size_bytes > heads.INLINE_BYTES_MAX:
+                self.pages_due.add((entry.slot, prefix))
             if entry.due_ms < (NEVER if summaries.unknown[entry.slot] else self._wall_ms):  # it may have lost its entry
                 summaries.deaths.add(entry.rkey, entry.due_ms)
         self.damaged += [(entry.slot, entry.rkey) for entry in entries if entry.is_damaged]

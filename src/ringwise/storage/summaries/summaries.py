@@ -71,6 +71,7 @@ class Summaries:
         self.void = VoidRows()
         # The slot of each row in the memtable whose record has pages, or replaces one that had (storage/pages/flush.py).
         self.paged: dict[bytes, int] = {}
+        self.shrunk_bytes = 0  # that such records have lost since the start
         self.live: frozenset[bytes] = frozenset()
         self.unknown = bytearray(ALL_SLOTS)  # by slot: its summary has to be made anew from its records
         self.mended = 0  # summaries that were found wrong; more than 0 means that changes of records were missed
@@ -284,6 +285,8 @@ class Summaries:
             self.paged[rkey] = slot
         life = lifetime(record)
         change = counts.pack(record, life) - counted
+        if self.paged and record and rkey in self.paged:  # the store counts removed records
+            self.shrunk_bytes += max(0, counts.unpack(counted).size_bytes - counts.unpack(counted + change).size_bytes)
         bucket.count(slot, change)
         if life.due_ms < due_ms or life.lingers:
             self.deaths.add(rkey, life.look_ms)

@@ -30,6 +30,7 @@ from ringwise.core.consistency import Level
 from ringwise.core.coordinator.keyspace.verdicts import ByOwner, Names, agreed, verdict_on
 from ringwise.core.coordinator.reads.read import ReadCoordinator
 from ringwise.core.data import versions
+from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import KEY_AT, POSITION_BITS, USUAL_KEY_BYTES, position_of
 from ringwise.core.data.outline import outline
 from ringwise.core.data.record import head_of, size_of
@@ -394,7 +395,12 @@ class _Reads(Collector):
     def found(self, index: int, record: bytes) -> None:
         record = decode(record).state if index in self._read_again else record
         self.size += size_of(record)
-        super().found(index, outline(record, self._wall_ms))
+        try:
+            record = outline(record, self._wall_ms)
+        except PageUnreadable as fault:
+            super().failed(index, fault.failure)
+        else:
+            super().found(index, record)
 
     def failed(self, index: int, error: Failure) -> None:
         if not (isinstance(error, ReadNotAnswered) or index in self._read_again):

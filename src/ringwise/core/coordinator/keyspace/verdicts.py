@@ -14,6 +14,7 @@ from typing import TypeAlias
 
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.data import versions
+from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.indexed_collection import INDEX_FROM_BYTES_DEFAULT
 from ringwise.core.data.keys import POSITION_BITS
 from ringwise.core.data.record import CHECKSUM_BYTES, FORM_AT, PLAIN, REGISTER, ROWS, head_of
@@ -34,7 +35,12 @@ def verdict_on(wall_ms: int, record: bytes | None) -> bytes:
         return _ALIVE + record[:CHECKSUM_BYTES]
     if form == REGISTER or (form == ROWS and len(record) >= INDEX_FROM_BYTES_DEFAULT) or versions.is_partial(record):
         return _UNJUDGED
-    return (_DEAD if versions.visible_version(head_of(record), wall_ms) is None else _ALIVE) + record[:CHECKSUM_BYTES]
+    try:
+        return (_DEAD if versions.visible_version(head_of(record), wall_ms) is None else _ALIVE) + record[
+            :CHECKSUM_BYTES
+        ]
+    except PageUnreadable:
+        return _UNJUDGED
 
 
 def agreed(names: Names, verdicts: ByOwner, topology: Topology) -> tuple[set[bytes], set[bytes]]:

@@ -21,6 +21,7 @@ from ringwise.core.coordinator.linearizable.rounds import VOTING, PendingKey, Pr
 from ringwise.core.data import record as records
 from ringwise.core.data import register as registers
 from ringwise.core.data import register_changes
+from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.data.register import is_fast, votes_needed
 from ringwise.core.peers import messages
@@ -87,11 +88,15 @@ class AcceptBatches(NodeProtocol):
         replicas, fast = self._topology.sets[number], is_fast(question.ballot)
         if replicas.special:
             return False
-        base = records.encoded(record) if fast else b""
-        new_record = registers.encode(question.next_ballot, question.ballot, question.state or b"", base)
-        sent = new_record
-        if type(new_record) is not bytes:
-            sent = register_changes.change(record, new_record) or new_record
+        try:
+            base = records.encoded(record) if fast else b""
+            new_record = registers.encode(question.next_ballot, question.ballot, question.state or b"", base)
+            sent = new_record
+            if type(new_record) is not bytes:
+                sent = register_changes.change(record, new_record) or new_record
+                sent = records.encoded(sent) if records.size_of(sent) <= SMALL_BYTES else sent
+        except PageUnreadable:
+            return False
         size = records.size_of(sent)
         if size > SMALL_BYTES:
             return False

@@ -44,6 +44,7 @@ from ringwise.core.coordinator.linearizable.rounds import (
 from ringwise.core.data import record as records
 from ringwise.core.data import register as registers
 from ringwise.core.data import versions
+from ringwise.core.data.collections.page_faults import PageUnreadable, without_waiting
 from ringwise.core.data.keys import BUCKET_BYTES, BUCKET_NUMBER_BYTES, key_of
 from ringwise.core.data.record import BALLOT_BYTES, UNKNOWN
 from ringwise.core.data.register import NO_BALLOT, NODE_BYTES, ballot_of, is_fast, node_in, stamp_of, votes_needed
@@ -118,7 +119,10 @@ class RegisterProposer(NodeProtocol):
             ready, self.ready = self.ready, []
             for key in ready:
                 if key.state is READY:
-                    self._begin(key)
+                    try:
+                        self._begin(key)
+                    except PageUnreadable as fault:
+                        self._fail(key, fault.failure)
             self.batches.seal()
 
     def _begin(self, key: PendingKey) -> None:
@@ -219,7 +223,10 @@ class RegisterProposer(NodeProtocol):
             if round_.question.state is not None:
                 self.end(key, ballot, round_.question.next_ballot)
             else:
-                self._prepared(key, round_)
+                try:
+                    self._prepared(key, round_)
+                except PageUnreadable as fault:
+                    self._fail(key, fault.failure)
         elif outcome is LOST:
             self.retry(key, at_once=is_fast(ballot))
 
@@ -288,7 +295,11 @@ class RegisterProposer(NodeProtocol):
         try:
             for operation in again:
                 if (ballot or operation.number <= known_upto) and operation not in unknown:
-                    result = self._run_one(key, operation, new_state)
+                    result = (
+                        self._run_one(key, operation, new_state)
+                        if type(new_state) is bytes
+                        else without_waiting(self._run_one, key, operation, new_state)
+                    )
                     new_state = result.after
                     results.append(result)
         except Later:
@@ -366,8 +377,11 @@ class RegisterProposer(NodeProtocol):
     def _run_one(self, key: PendingKey, operation: Operation, state: bytes) -> Result:
         wall_ms = self.certain_ms(state)
         draft = Draft(state, wall_ms, self._now.wall_ms, self._dots, self._clock, key.bucket)
-        outcome = outcome_of(operation.step, draft, self._conditions)
-        after = self._without_expired(draft.record, wall_ms) if operation.step.name == MERGE_LATE else draft.record
+        try:
+            outcome = outcome_of(operation.step, draft, self._conditions)
+            after = self._without_expired(draft.record, wall_ms) if operation.step.name == MERGE_LATE else draft.record
+        except PageUnreadable as fault:
+            return Result(operation, state, state, fault.failure)
         return Result(operation, state, after, outcome)
 
     def certain_ms(self, state: bytes) -> int:

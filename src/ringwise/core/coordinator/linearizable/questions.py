@@ -8,6 +8,7 @@ from itertools import chain
 
 from ringwise.core.coordinator.linearizable.rounds import PendingKey, Round
 from ringwise.core.data import record as records
+from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.peers import messages
 from ringwise.core.peers.link import Link, Request
 from ringwise.core.peers.messages import (
@@ -66,7 +67,11 @@ class Questions(NodeProtocol):
         for request in chain.from_iterable(requests.values()):
             request.id, request.started_ms = self._peers.next_id(), self._now.now_ms
             questions = [round_.question for _, round_ in request.asked]
-            frame = encode(AskRegisters(request.id, self._topology.epoch, self._clock.last, questions))
+            try:
+                frame = encode(AskRegisters(request.id, self._topology.epoch, self._clock.last, questions))
+            except PageUnreadable:
+                request.lost(request.peer)  # S4: the next round waits for the record
+                continue
             if not self._peers.ask(request.peer, request, frame):
                 request.lost(request.peer)
 

@@ -21,6 +21,7 @@ from ringwise.core.coordinator.linearizable.reads import AgreedReads
 from ringwise.core.data import record as records
 from ringwise.core.data import register as registers
 from ringwise.core.data import versions
+from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.record import Sibling
 from ringwise.core.data.register import node_in
 from ringwise.core.data.versions import Write
@@ -101,10 +102,13 @@ class Registers(NodeProtocol):
         if not record or not registers.is_register(record):
             return None
         state = records.head_of(records.state_in_register(record))
-        is_valid = (
-            versions.has_no_expiry(state)
-            or versions.visible_version(state, self.proposer.certain_ms(state)) is not None
-        )
+        try:
+            is_valid = (
+                versions.has_no_expiry(state)
+                or versions.visible_version(state, self.proposer.certain_ms(state)) is not None
+            )
+        except PageUnreadable:
+            return None
         return record if is_valid else None
 
     def write(self, key: bytes, write: Write, sink: Sink, index: int, bucket: Bucket | None = None) -> None:

@@ -24,6 +24,7 @@ from ringwise.core.coordinator.reads.repair import ReadRepair
 from ringwise.core.data import collection_sync, deltas, patches, versions
 from ringwise.core.data.collection_excerpts import is_excerpt, lacks_only_sums
 from ringwise.core.data.collection_sync import is_stub
+from ringwise.core.data.collections.page_faults import PageCold, PageUnreadable, without_waiting
 from ringwise.core.data.large_string import LargeString
 from ringwise.core.data.record import EXCERPT, FORM_AT, PATCH, STUB
 from ringwise.core.errors import ReadNotAnswered
@@ -115,9 +116,14 @@ class ReadQuorum(NodeProtocol):
         """R3: reads that repair compare checksums, so that the copies agree as a whole. Others ask for what this node lacks."""
         record, names = batch.records[position], batch.names(position)
         is_checksum = (batch.repair and names is None) or (type(record) is bytes and not batch.about)
-        return (
-            record[:8] if is_checksum and type(record) is not LargeString else collection_sync.question(record, names)
-        )
+        try:
+            return (
+                record[:8]
+                if is_checksum and type(record) is not LargeString
+                else without_waiting(collection_sync.question, record, names)
+            )
+        except (PageCold, PageUnreadable):  # an owner that differs then answers with a stub
+            return record[:8]
 
     def ask_more(self, batch: ReadBatch, extra: int = 0) -> None:
         """Asks as many further nodes as each read needs, and `extra` ones. Fails the reads that too few nodes can answer."""
@@ -299,7 +305,10 @@ class ReadQuorum(NodeProtocol):
         if request not in request.batch.pending or request.batch.id not in self.sent:
             return
         if is_excerpt(reply):
-            record = reply if record is None else versions.merge(record, reply)
+            try:
+                record = reply if record is None else versions.merge(record, reply)
+            except PageUnreadable:
+                record = None
         elif record is not None and tries and not collection_sync.has_all(record, reply):
             self._fetch(request, link, position, reply, record, tries)
             return
@@ -388,7 +397,10 @@ def _is_to_fetch(batch: ReadBatch, position: int, record: bytes) -> bool:
     """Whether a reply is no answer yet. A stub stands for a large collection. An excerpt is too little for an owner that is about
     to change its members: it also has to know what these have replaced, or a removed member could come back (V3)."""
     if is_excerpt(record):
-        return batch.owned and position in batch.raw and not lacks_only_sums(batch.records[position], record)
+        try:
+            return batch.owned and position in batch.raw and not lacks_only_sums(batch.records[position], record)
+        except PageUnreadable:
+            return True
     return is_stub(record)
 
 

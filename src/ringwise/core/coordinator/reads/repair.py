@@ -16,6 +16,7 @@ from ringwise.core.coordinator.linearizable.registers import Registers
 from ringwise.core.coordinator.reads.batch import Names, ReadBatch
 from ringwise.core.data import deltas, versions
 from ringwise.core.data.collection_excerpts import is_excerpt
+from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.indexed_collection import as_indexed
 from ringwise.core.data.keys import key_of
 from ringwise.core.data.large_string import as_large
@@ -72,8 +73,12 @@ class ReadRepair(NodeProtocol):
         if not (batch.owned or batch.is_fallback or _confirms(batch, position, others)):
             record = b""
         merge = versions.copy_merge if batch.level is None else versions.merge  # S4: the record of this node was lost
-        for other in others:
-            record = merge(record, other)
+        try:
+            for other in others:
+                record = merge(record, other)
+        except PageUnreadable as fault:
+            sink.failed(index, fault.failure)
+            return
         if batch.level is None:
             record = _without_failed_state(record, others, len(batch.replicas.owners))
         if is_register(record) and not (batch.level is None or position in batch.raw):  # V10

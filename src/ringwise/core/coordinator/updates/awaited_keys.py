@@ -15,6 +15,7 @@ from typing import NamedTuple
 from xxhash import xxh3_64_intdigest
 
 from ringwise.core.data import or_stream, versions
+from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.data.or_map import KINDS
 from ringwise.core.data.record import state_in_register
@@ -119,7 +120,11 @@ class AwaitedKeys(NodeProtocol):
         state, lines = _state_in(record), self._lines_for(rkey)
         of_streams = [each for each in lines if each[1].role not in KINDS]
         others = [each for each in lines if each[1].role in KINDS]
-        return self._for_entries(rkey, state, of_streams) + self._for_members(rkey, record, others)
+        try:
+            return self._for_entries(rkey, state, of_streams) + self._for_members(rkey, record, others)
+        except PageUnreadable:
+            self._unsettled[rkey] = None
+            return []
 
     def _for_entries(self, rkey: bytes, state: bytes, lines: list[tuple[NodeId, Line]]) -> list[tuple[NodeId, Line]]:
         """All readers of a stream, and the first consumer of each group. An expiry ends the wait of a consumer, too."""

@@ -22,6 +22,7 @@ from ringwise.core.coordinator.updates.held_keys import HeldKeys
 from ringwise.core.coordinator.updates.hold import GRANT, HELD, PROMISE, WRITING, HeldKey, Hold, Holds, Waiting
 from ringwise.core.coordinator.updates.used_key import Afters, Sharing, UsedKey
 from ringwise.core.data import collection_sync, versions
+from ringwise.core.data.collections.page_faults import COLD_RUNS_MAX, PageCold, PageUnreadable, without_waiting
 from ringwise.core.data.indexed_collection import IndexedCollection
 from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.data.large_string import LargeString
@@ -59,7 +60,7 @@ class GroupHold(Drafts):
         self._keys: dict[bytes, UsedKey] = {}
         self._listed: list[bytes] | Failure | None = None
         self._open = 0  # reads, loads or writes
-        self._rounds = self._long_runs = 0
+        self._rounds = self._long_runs = self._cold_runs = 0
         self._has_changes = False
         self.is_reserved, hold.undecided = bool(hold.owners), None
         self._agreement: Agreement | None = None
@@ -107,8 +108,12 @@ class GroupHold(Drafts):
     def run(self) -> None:
         """B6: if a step is long, they begin again in slices, without those behind it. Nothing else is under way meanwhile."""
         try:
-            self._run_steps()
-        except Later:
+            without_waiting(self._run_steps)
+        except Later as later:
+            if isinstance(later, PageCold) and self._cold_runs < COLD_RUNS_MAX:
+                self._cold_runs += 1
+                self._shared.loader.read_pages(later.read, lambda fault: self._recover(fault) if fault else self.run())
+                return
             if self._hold.only_looks:
                 self._begin_again()
                 return
@@ -118,7 +123,9 @@ class GroupHold(Drafts):
                 self._hold.failure = Busy(TOO_OFTEN)
                 self._end()
             else:
-                self._shared.long_steps.run(self._hold.slot, self._run_long, self._end_long_run)
+                self._in_slices(self._run_long, self._end_long_run)
+        except PageUnreadable as fault:
+            self._recover(fault)
         else:
             self._go_on()
 
@@ -148,9 +155,30 @@ class GroupHold(Drafts):
         except Later:
             chosen: list[Work] = []
             then = partial(self._in_next_tick, lambda: chosen.pop()())
-            self._shared.long_steps.run(self._hold.slot, lambda: chosen.append(choose()), then)
+            self._in_slices(lambda: chosen.append(choose()), then)
+        except PageUnreadable as fault:
+            self._recover(fault)
         else:
             action()
+
+    def _in_slices(self, work: Work, then: Work) -> None:
+        def until_fault() -> None:
+            nonlocal then
+            try:
+                work()
+            except PageUnreadable as fault:
+                then = partial(self._recover, fault)
+
+        self._shared.long_steps.run(self._hold.slot, until_fault, lambda: then())
+
+    def _recover(self, fault: PageUnreadable) -> None:
+        """S4: none of the steps has had an effect."""
+
+        def refuse(failure: Failure) -> None:
+            self._hold.failure = failure
+            self._end()
+
+        self._shared.loader.recover(fault, self._begin_again, refuse)
 
     def _in_next_tick(self, action: Work) -> None:
         self._shared.long_steps.run(self._hold.slot, lambda: None, action)
@@ -525,6 +553,14 @@ class GroupHold(Drafts):
         if others and any(map(is_register, filter(None, others.values()))):
             self.failed(Busy(NOT_STORED))
             return
+        states: dict[UsedKey, bytes] = {}
+        try:  # before the first one is stored
+            for held, after in afters:
+                if (type(after) is not bytes or held in others) and after is not held.record:
+                    states[held] = _to_store(held, present[held] or b"", after)
+        except PageUnreadable as fault:
+            self.failed(fault.failure)
+            return
         if present and (batch := keys.batch_for_all(present, again)) is None:
             return
         if batch is not None and stored_at and batch.local and batch.need > 1:
@@ -541,11 +577,7 @@ class GroupHold(Drafts):
             if batch is not None and is_changed:
                 if held.key == hold.key:
                     hold.written = after[:CHECKSUM_BYTES]
-                local = present[held] or b""
-                state = (
-                    after if held not in others or _is_same(local, held.local or b"") else versions.merge(local, after)
-                )
-                batches.add(batch, held.slot, held.rkey, local, state, held, 0)
+                batches.add(batch, held.slot, held.rkey, present[held] or b"", states.get(held, after), held, 0)
                 if batch.local:
                     batches.proposed.pop(held.rkey, None)
             if (not is_changed or type(held.record) is not bytes) and held.record and keys.is_on_too_few(held):
@@ -613,6 +645,12 @@ class GroupHold(Drafts):
             for waiting in moved:
                 self._holds.run_anew(waiting, self.bucket, in_register=True)
         self._holds.fence(hold)
+
+
+def _to_store(held: UsedKey, local: bytes, after: bytes) -> bytes:
+    """`local`: the record that this node has by now. Raises PageUnreadable."""
+    state = after if _is_same(local, held.local or b"") else versions.merge(local, after)
+    return collection_sync.ready_to_send(local[:CHECKSUM_BYTES], state)
 
 
 def _is_same(record: bytes | None, other: bytes) -> bool:

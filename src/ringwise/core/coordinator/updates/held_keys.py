@@ -17,6 +17,7 @@ from ringwise.core.coordinator.writes.batch import WriteBatch
 from ringwise.core.coordinator.writes.write import WriteCoordinator
 from ringwise.core.data import versions
 from ringwise.core.data.causal_context import Context
+from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.hybrid_clock import stamp_at
 from ringwise.core.operations.draft import Draft
@@ -115,9 +116,13 @@ class HeldKeys(NodeProtocol):
         # A DEL has the stamp of the clock, and may hide an earlier SET.
         if written_stamp > max(held.floor, read_stamp) + ROOM:
             return
-        state, seen = versions.merge(local, record), versions.seen_dots(written)
+        try:
+            state, seen = versions.merge(local, record), versions.seen_dots(written)
+            is_hidden = versions.is_hidden(record, state)
+        except PageUnreadable:  # as without a record here
+            return
         has_later = any(each.stamp > version.stamp and not seen.has(*each.dot) for each in versions.values(state))
-        if not has_later and versions.is_hidden(record, state) and versions.max_stamp(state) <= written_stamp:
+        if not has_later and is_hidden and versions.max_stamp(state) <= written_stamp:
             write = versions.repetition_of(version, versions.context_of(state), derived=True)
             self.writes.write(held.key, write, held.level, NULL_SINK, 0, held.bucket)
 

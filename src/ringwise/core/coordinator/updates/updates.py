@@ -41,6 +41,8 @@ from ringwise.core.coordinator.updates.hold import (
 )
 from ringwise.core.coordinator.updates.reserving import Reserving
 from ringwise.core.data import versions
+from ringwise.core.data.collections.page_faults import COLD_RUNS_MAX, PageCold, PageUnreadable, without_waiting
+from ringwise.core.data.indexed_collection import IndexedCollection
 from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.data.record import CHECKSUM, FORM_AT, REGISTER, UNKNOWN
 from ringwise.core.data.register import is_register
@@ -225,9 +227,9 @@ class Updates(NodeProtocol):
             each.outcome = b""
         GroupHold(self, self._keys, self._shared, hold, is_read).run()
 
-    def apply(self, hold: Hold, found: bytes, local: bytes | None = None) -> None:
+    def apply(self, hold: Hold, found: bytes, local: bytes | None = None, runs: int = 0) -> None:
         """Runs the steps on this node's record, merged with what the other owners have. `local`: that record, if the caller has
-        just seen that it is an ordinary one. HOT"""
+        just seen that it is an ordinary one. `runs`: that have met a cold page. HOT"""
         assert hold.state is HELD
         slot, rkey, bucket = hold.slot, hold.rkey, hold.bucket
         if hold.has_lapsed or (self._topology.epoch != hold.epoch and self._keys.is_stale(hold)):
@@ -235,7 +237,11 @@ class Updates(NodeProtocol):
             return
         if local is None and (local := self._ordinary_record(hold, found)) is None:
             return
-        record = versions.merge(local, found) if found else local
+        try:
+            record = versions.merge(local, found) if found else local
+        except PageUnreadable as fault:
+            self._recover(hold, fault)
+            return
         if bucket.rules.evicts:
             if hold.all_answered is None and not record:
                 self._ask_all(hold)
@@ -245,21 +251,54 @@ class Updates(NodeProtocol):
         batch = self._writes.batch_for(slot, rkey, hold.level, False, hold.read, hold, 0, bucket)
         if batch is None:
             return
-        draft = self._keys.draft_of(hold, record, found != b"", hold)
-        if (after := self._run_steps(hold, draft)) is None or (
-            draft.is_unbounded and size_of_change(record, after) > CHANGES_BYTES_MAX
-        ):
+        try:
+            draft = self._keys.draft_of(hold, record, found != b"", hold)
+            after = (
+                self._run_steps(hold, draft) if type(record) is bytes else without_waiting(self._run_steps, hold, draft)
+            )
+            if after is None or (draft.is_unbounded and size_of_change(record, after) > CHANGES_BYTES_MAX):
+                hold.is_wide = True
+                self._widen(hold, is_read=not found)
+                return
+            if draft.evicted_stamp is not None:
+                after = self._keys.with_tombstone(draft)
+            if after is not record:
+                self._writes.batches.add(batch, slot, rkey, local, after, hold, 0)
+                hold.written, hold.writes = after[CHECKSUM], 1
+        except PageCold as cold:
+            self._wait_for_pages(hold, found, record, cold, runs + 1)
+            return
+        except PageUnreadable as fault:
+            self._recover(hold, fault)
+            return
+        hold.state = WRITING
+        if after is record or type(record) is not bytes:
+            self._confirm(hold, record, after)
+
+    def _wait_for_pages(self, hold: Hold, found: bytes, record: bytes, cold: PageCold, runs: int) -> None:
+        """B4: for the one that the steps have met, and for those of the members that they name."""
+        if runs > COLD_RUNS_MAX:
             hold.is_wide = True
             self._widen(hold, is_read=not found)
             return
-        if draft.evicted_stamp is not None:
-            after = self._keys.with_tombstone(draft)
-        hold.state = WRITING
-        if after is not record:
-            hold.written, hold.writes = after[CHECKSUM], 1
-            self._writes.batches.add(batch, slot, rkey, local, after, hold, 0)
-        if after is record or type(record) is not bytes:
-            self._confirm(hold, record, after)
+        names, read_page = hold.names() if runs == 1 else None, cold.read
+        for each in hold.running:
+            each.outcome = b""
+
+        def read() -> None:
+            read_page()
+            if names and isinstance(record, IndexedCollection):
+                record.versions_of(names)
+
+        self._loader.read_pages(
+            read, lambda fault: self._recover(hold, fault) if fault else self.apply(hold, found, None, runs)
+        )
+
+    def _recover(self, hold: Hold, fault: PageUnreadable) -> None:
+        """S4: none of the steps has had an effect."""
+        for each in hold.running:
+            each.outcome = b""
+        self._loader.recover(fault, partial(self.begin_again, hold), partial(hold.failed, 0))
 
     def _ordinary_record(self, hold: Hold, found: bytes) -> bytes | None:
         """That of this node; None if the hold goes on in another way."""
@@ -302,6 +341,8 @@ class Updates(NodeProtocol):
                 each.outcome = failure
             except MISTAKES as mistake:
                 each.outcome = failure_of(mistake, self._conditions)
+            except PageCold:
+                raise
             except (NeedsMore, Later):
                 return None
         return draft.whole()

@@ -191,12 +191,14 @@ class WriteBatches(NodeProtocol):
         self, batch: WriteBatch, slot: int, rkey: bytes, local_record: bytes, record: bytes, sink: Sink, index: int
     ) -> bytes:
         """Puts a record into an open batch, and into the memtable in the place of `local_record`. Returns the record that this
-        node has now."""
+        node has now. Raises PageUnreadable before it has changed anything."""
         base, state = local_record[CHECKSUM], record
         if type(record) is not bytes:
             batch.has_collections |= isinstance(record, (IndexedCollection, LargeString))
             if isinstance(record, IndexedCollection):
                 state = local_record if record[CHECKSUM] == base else record.unconfirmed or record
+            if not (batch.in_pages and state is local_record):
+                record = collection_sync.ready_to_send(base, record)
         if batch.local:
             self._journal.stage(slot, rkey, base, state)
         # An owner merges the record of a linearizable key, since it has promises of its own (V10).

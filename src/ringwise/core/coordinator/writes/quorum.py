@@ -18,6 +18,7 @@ from ringwise.core.coordinator.writes.batch import WriteBatch, WriteBatches, Wri
 from ringwise.core.coordinator.writes.relay import RelaySender
 from ringwise.core.coordinator.writes.shadowed import ShadowedWrites
 from ringwise.core.data import versions
+from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.indexed_collection import IndexedCollection
 from ringwise.core.data.keys import BUCKET_NUMBER_BYTES, key_of
 from ringwise.core.data.large_string import LargeString
@@ -152,7 +153,11 @@ class WriteQuorum(NodeProtocol):
 
     def _frame(self, request: WriteRequest) -> Frame:
         """HOT"""
-        chunk, batch = self._chunk(request), request.batch
+        batch = request.batch
+        try:
+            chunk = self._chunk(request)
+        except PageUnreadable:
+            chunk = encode_offers([(*row[:2], b"", row[3]) for row in picker(request.positions)(batch.rows)])
         kind = messages.Sets if batch.blind and batch.need > 1 else messages.Write
         write = kind(request.id, batch.epoch, self._clock.last, chunk, request.stands_for)
         return encode(write) if len(chunk) < LARGE_BYTES else messages.encode_large(write)

@@ -15,6 +15,7 @@ from functools import partial
 
 from ringwise.core.coordinator.writes.batch import IssuedWrite, WriteBatch, WriteBatches, WriteId
 from ringwise.core.data import versions
+from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.data.record import Dot, Sibling
 from ringwise.core.data.register import is_register
@@ -48,6 +49,12 @@ class ShadowedWrites(NodeProtocol):
         return [i for i in reached if i not in batch.greater_stamps]
 
     def _write_again(self, batch: WriteBatch, position: int) -> None:
+        try:
+            self._write_above(batch, position)
+        except PageUnreadable as fault:
+            self._fail(batch, position, fault.failure)
+
+    def _write_above(self, batch: WriteBatch, position: int) -> None:
         slot, rkey, record = batch.slots[position], batch.rkeys[position], batch.records[position]
         sink, index, greater_stamp = batch.sinks[position], batch.indexes[position], batch.greater_stamps[position]
         if rkey[:BUCKET_BYTES] not in self._live:

@@ -28,6 +28,7 @@ from ringwise.core.coordinator.writes.batch import WriteBatch, WriteBatches
 from ringwise.core.coordinator.writes.quorum import WriteQuorum
 from ringwise.core.data import collection_excerpts, versions
 from ringwise.core.data.collection_sync import SENT_WHOLE_MAX
+from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.indexed_collection import IndexedCollection
 from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.data.record import CHECKSUM, FORM_AT, REGISTER
@@ -131,11 +132,15 @@ class WriteCoordinator(NodeProtocol):
             self._registers.write(key, Write(value, "", 0, expiry_ms), sink, index, bucket)
         else:
             base = old[CHECKSUM]
-            if self._proposed and rkey in self._proposed:  # it comes after that step, if the step takes effect
-                old = versions.merge(old, self._proposed[rkey])
-            if not stamp or stamp <= versions.max_stamp(old) or stamp <= self.floors.get(slot, 0):
-                stamp = self._clock.issue()
-            record = self._dots.put(old, value, stamp, expiry_ms)
+            try:
+                if self._proposed and rkey in self._proposed:  # it comes after that step, if the step takes effect
+                    old = versions.merge(old, self._proposed[rkey])
+                if not stamp or stamp <= versions.max_stamp(old) or stamp <= self.floors.get(slot, 0):
+                    stamp = self._clock.issue()
+                record = self._dots.put(old, value, stamp, expiry_ms)
+            except PageUnreadable as fault:
+                sink.failed(index, fault.failure)
+                return
             self._stage(slot, rkey, base, record)
             batch.rows.append((slot, rkey, base, record, sink, index))
             if self._reserved and batch.need > 1:  # R11: at once, because the holder's write may come in this turn
@@ -196,11 +201,15 @@ class WriteCoordinator(NodeProtocol):
         elif stamp <= greatest or stamp <= self.floors.get(slot, 0):
             stamp = self._clock.issue()
         self.batches.avoid_proposed(rkey)
-        record = self._dots.write(local_record, write, stamp)
-        if len(record) > (limit := self._config.siblings_bytes_max) and versions.adds_sibling(local_record, record):
-            sink.failed(index, SiblingsTooLarge(len(record), limit))
+        try:
+            record = self._dots.write(local_record, write, stamp)
+            if len(record) > (limit := self._config.siblings_bytes_max) and versions.adds_sibling(local_record, record):
+                sink.failed(index, SiblingsTooLarge(len(record), limit))
+                return
+            self.batches.add(batch, slot, rkey, local_record, record, sink, index)
+        except PageUnreadable as fault:
+            self._loader.recover(fault, again, partial(sink.failed, index))
             return
-        self.batches.add(batch, slot, rkey, local_record, record, sink, index)
         if blind and batch.need > 1:
             self._note_sets((rkey,), (record,))
 
@@ -257,14 +266,17 @@ class WriteCoordinator(NodeProtocol):
         if is_excerpt:  # it is marked, because it is not the whole record
             batch.rows.append((slot, rkey, OFFERED, record, sink, index))
             return
-        merged = versions.merge(local_record, record) if local_record else record
-        self._shared.late_writes.keep_replaced(rkey, merged, local_record)
-        if isinstance(merged, IndexedCollection) and names is not None:
-            merged = collection_excerpts.with_confirmation(merged, names)
-        elif need == 1 and isinstance(merged, IndexedCollection) and merged[:8] == local_record[:8]:
-            sink.stored(index, merged)  # nothing is new here, and the other owners are about to get it
-            return
-        self.batches.add(batch, slot, rkey, local_record, merged, sink, index)
+        try:
+            merged = versions.merge(local_record, record) if local_record else record
+            self._shared.late_writes.keep_replaced(rkey, merged, local_record)
+            if isinstance(merged, IndexedCollection) and names is not None:
+                merged = collection_excerpts.with_confirmation(merged, names)
+            elif need == 1 and isinstance(merged, IndexedCollection) and merged[:8] == local_record[:8]:
+                sink.stored(index, merged)  # nothing is new here, and the other owners are about to get it
+                return
+            self.batches.add(batch, slot, rkey, local_record, merged, sink, index)
+        except PageUnreadable as fault:
+            sink.failed(index, fault.failure)
 
     # -- batches
 

@@ -70,7 +70,7 @@ class Snapshot:
         self.flushed: Flushed | None = None
 
     def load(self, reference: Reference) -> Page:
-        """Raises RecordDamaged."""
+        """Raises PageUnreadable."""
         raise AssertionError("a tree without stored pages has no references")
 
 

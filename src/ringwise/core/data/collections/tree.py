@@ -9,7 +9,7 @@ Invariants
 * The root is in memory. Only the root may be empty, and all leaves have the same depth.
 * A page goes when it is empty, and is not merged before (Johnson and Shasha 1993). So a change reads no page beside its path.
 
-Every method that reads a stored page raises RecordDamaged if it cannot.
+Every method that reads a stored page raises PageUnreadable if it cannot.
 """
 
 from __future__ import annotations

@@ -1,0 +1,50 @@
+"""How work on a collection ends if it cannot have a stored page: not at once (B4), or not at all (S4)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextvars import ContextVar
+from typing import TypeVar, TypeVarTuple
+
+from ringwise.core.errors import RecordDamaged
+from ringwise.core.slices import Later
+
+T = TypeVar("T")
+Ts = TypeVarTuple("Ts")
+
+COLD_RUNS_MAX = 10  # enough for the three paths of a ZINCRBY. Then work goes on in slices, where it waits for each page
+
+may_wait: ContextVar[bool] = ContextVar("may_wait", default=True)
+
+
+def without_waiting(work: Callable[[*Ts], T], *arguments: *Ts) -> T:
+    """Raises PageCold where the work would make the event loop wait for the disk. HOT"""
+    token = may_wait.set(False)
+    try:
+        return work(*arguments)
+    finally:
+        may_wait.reset(token)
+
+
+class PageCold(Later):
+    """The work begins again when a worker has called `read`, or in slices."""
+
+    def __init__(self, read: Callable[[], object]) -> None:
+        self.read = read
+
+
+class PageUnreadable(Exception):
+    """It is no `Failure`, which would be the reply of one command, after which a script or a MULTI goes on.
+
+    The store has been told of it. So whoever catches it only has to give up, or to begin again (`RecordLoader.recover`).
+    """
+
+    def __init__(self, reason: str, head_key: bytes, is_lasting: bool) -> None:
+        super().__init__(reason)
+        self.head_key = head_key  # the storage key of the collection
+        self.is_lasting = is_lasting  # else the disk may still give the right bytes
+
+    @property
+    def failure(self) -> RecordDamaged:
+        """For a client."""
+        return RecordDamaged(str(self))

@@ -1,0 +1,85 @@
+"""Turns a collection with a damaged or missing page into a damaged record, which other owners replace (S4).
+
+    any thread meets the page ─▶ `PageReader.faults` ─▶ does the present record need it? ─▶ the record is *lost*:
+        it leaves the memtable, older states of it are hidden, and the next flush stores a damaged row in the place of its head
+
+Invariant: the head never comes back without its deltas. Until that flush the log has them, and a replay either applies all of
+them, or loses the record again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from functools import partial
+
+from ringwise.core.data.collections.head import collection_in
+from ringwise.core.data.collections.pages import Reference, Snapshot
+from ringwise.core.data.keys import BUCKET_BYTES, split_storage_key, storage_key
+from ringwise.storage.cold_reads import ColdReads
+from ringwise.storage.pages.reader import PageFault, PageReader
+from ringwise.storage.summaries.summaries import Summaries, Tables
+
+
+class LostCollections:
+    """Of one store."""
+
+    def __init__(
+        self,
+        reader: PageReader,
+        summaries: Summaries,
+        reads: ColdReads,
+        peek: Callable[[int, bytes], bytes | None],
+        on_lost: Callable[[int, bytes], None],
+    ) -> None:
+        """`on_lost` takes the record out of the memtable."""
+        self._reader, self._summaries, self._reads = reader, summaries, reads
+        self._peek, self._on_lost = peek, on_lost
+
+    def judge_faults(self) -> None:
+        """Loses the records that need one of the pages which were found damaged since the last call."""
+        faults = self._reader.faults
+        while faults:
+            fault = faults.popleft()
+            slot, rkey = split_storage_key(fault.snapshot.key)
+            if not fault.is_lasting:
+                self._summaries.doubt(slot)  # `lifetime` may have had to guess
+            elif self._peek(slot, rkey) is not None:
+                self._judge(slot, rkey, fault)
+            else:  # if too many loads wait, the next reader of the page tells again
+                self._reads.load(slot, rkey, partial(self._judge, slot, rkey, fault))
+
+    def lose(self, slot: int, rkey: bytes) -> None:
+        if self._is_void(rkey):
+            return
+        self._summaries.settle_rows([rkey])
+        self._summaries.doubt(slot)
+        self._reader.lost.add(storage_key(slot, rkey))
+        self._reads.flushes += 1  # as after a flush, reads and listings that are under way begin again
+        self._on_lost(slot, rkey)
+
+    def freeze(self, tables: Tables) -> dict[bytes, int]:
+        """A flush of these tables begins. Returns the slots of the lost records by row key, and forgets the replaced ones."""
+        slots = {}
+        for key in sorted(self._reader.lost):
+            slot, rkey = split_storage_key(key)
+            slots[rkey] = slot
+            if rkey in tables[slot] or self._is_void(rkey):
+                self._reader.lost.remove(key)
+        return slots
+
+    def _judge(self, slot: int, rkey: bytes, fault: PageFault) -> None:
+        state = collection_in(self._peek(slot, rkey) or b"")
+        if state is not None and {*_since(state.rows.snapshot)} & {*_since(fault.snapshot, fault.reference)}:
+            self.lose(slot, rkey)
+        else:
+            self._summaries.doubt(slot)
+
+    def _is_void(self, rkey: bytes) -> bool:
+        return self._summaries.bucket_of(rkey[:BUCKET_BYTES]) is None
+
+
+def _since(snapshot: Snapshot, page: Reference | None = None) -> Iterator[Snapshot]:
+    """It and those after it, as long as they have the page."""
+    yield snapshot
+    while (flushed := snapshot.flushed) is not None and (page is None or page not in flushed.freed):
+        yield (snapshot := flushed.snapshot)
