@@ -1,5 +1,6 @@
 """Commands on collections whose pages are damaged (S4), or on a slow disk (B4)."""
 
+import random
 import traceback
 
 import pytest
@@ -10,6 +11,7 @@ from ringwise.core.data.keys import is_page
 from ringwise.core.replica.lost_range import LostRange
 from ringwise.server.scripting.lua.interpreter import Interpreter
 from ringwise.sim.engine import ModelEngine
+from ringwise.sim.nemesis import Nemesis
 from ringwise.sim.small_ring import small_ring
 from ringwise.sim.small_trees import small_trees
 
@@ -83,3 +85,21 @@ def test_pages_that_a_salvage_has_removed_come_back_unasked(day):
     day.wait(1_000)
     day.cut_off(machine)
     assert day.call(machine, "RW.AT", "one", "HVALS", "{h}") == [b"1"] * 60
+
+
+@pytest.mark.parametrize("seed", [1, 2])
+def test_no_increment_is_lost_amid_damage_and_crashes(day, seed):
+    rng, least, most = random.Random(seed), 60, 60
+    nemesis = Nemesis(day.cluster, rng, False, ("damaged pages", "damaged pages", "crash"))
+    nemesis.plan(day.scheduler.now_ms, day.scheduler.now_ms + 10_000, faults_max=12, faults_min=12)
+    nemesis.begin(nemesis.damage_pages())
+    day.wait(600)
+    for field in FIELDS * 2:
+        day.wait(100)
+        if running := [each for each in day.machines if each.node]:
+            reply = day.call(rng.choice(running), "HINCRBY", "{h}", field, 1)
+            least, most = least + isinstance(reply, int), most + 1
+    nemesis.mend()
+    day.wait(5_000)
+    sums = {sum(map(int, day.call(each, "HVALS", "{h}"))) for each in day.machines}
+    assert b"{h}" in day.cluster.history.damaged and 100 < least <= min(sums) <= max(sums) <= most

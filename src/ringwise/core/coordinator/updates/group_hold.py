@@ -82,6 +82,8 @@ class GroupHold(Drafts):
             rkey, is_read = bucket.heads[len(key)] + key, self._is_name_read and key == hold.key and not self._agreement
             held = self._keys[key] = UsedKey(self, hold, key, hold.slot, rkey, bucket, hold.level, is_read)
         if (draft := self._drafts.get(key)) is None:
+            if self._is_pinned:
+                self._shared.store.pin(held.rkey)
             local = held.local = self._shared.store.find(held.slot, held.rkey)
             record = versions.merge(local or b"", held.others) if held.others else local or b""
             if held.has_votes or (record and record[FORM_AT] == REGISTER):
@@ -110,6 +112,7 @@ class GroupHold(Drafts):
         try:
             without_waiting(self._run_steps)
         except Later as later:
+            self._pin()
             if isinstance(later, PageCold) and self._cold_runs < COLD_RUNS_MAX:
                 self._cold_runs += 1
                 self._shared.loader.read_pages(later.read, lambda fault: self._recover(fault) if fault else self.run())
@@ -333,10 +336,14 @@ class GroupHold(Drafts):
                 each.sink.failed(each.index, Busy(TOO_SLOW))
             self.run()
             return False
+        self._pin()
+        return True
+
+    def _pin(self) -> None:
+        """Before a wait. If the cache evicted a record meanwhile, the steps would have to run again."""
         self._is_pinned = True
         for key in self._drafts:
             self._shared.store.pin(self._keys[key].rkey)
-        return True
 
     # -- the promise
 
