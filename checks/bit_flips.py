@@ -26,6 +26,7 @@ from itertools import count, product
 from pathlib import Path
 from typing import NamedTuple
 
+import lmdb
 import redis
 from harness import servers
 from harness.blocks import Block, Layout, flip_bit, layout_of, places_in_btree
@@ -33,7 +34,7 @@ from harness.clients import PIPELINE, call, client_of, info_if_up
 from harness.trials import Parser, Trial
 
 from ringwise.core.cluster.ring import SLOTS, slot_of
-from ringwise.core.data.keys import HINTS
+from ringwise.core.data.keys import HINTS, is_page
 from ringwise.core.replica.step_rows import STEPS
 from ringwise.storage.engine import SUMMARY_KEYS
 
@@ -67,8 +68,10 @@ def amid_pages(layout: Layout) -> Block:
 
 
 def in_btree_page(data: Path) -> tuple[Path, int]:
-    """In the name of a field."""
-    return (file := data / "btree/data.mdb"), file.read_bytes().index(b"field:1234")
+    """In the first page of the hash."""
+    with lmdb.open(str(data / "btree"), readonly=True, lock=False) as tree, tree.begin() as transaction:
+        entry = next(value for key, value in transaction.cursor() if is_page(key))
+    return (file := data / "btree/data.mdb"), file.read_bytes().index(entry) + len(entry) // 2
 
 
 def in_manifest(data: Path) -> tuple[Path, int]:

@@ -423,10 +423,17 @@ class Store(Records, StoreLog):
         self._has_older = self._walks.on_disk = True
         self._memtable_bytes = self._memtable_records = self._collection_bytes = 0
         taken, self._taken_slots = self._taken_slots, set()
-        paged, self._summaries.paged = self._summaries.paged | self._collections.freeze(self._frozen), {}
+        paged, self._summaries.paged = self._summaries.paged, {}
         self._has_flushed_pages = bool(paged)
         pages = PageFlush(
-            self._frozen, paged, self._engine.pages, self._free_list, self.position, self._frozen_ms, self.writes_pages
+            self._frozen,
+            paged,
+            self._collections.freeze(self._frozen),
+            self._engine.pages,
+            self._free_list,
+            self.position,
+            self._frozen_ms,
+            self.writes_pages,
         )
         self._flush = Flush(
             self._frozen,

@@ -59,13 +59,14 @@ def test_a_record_is_lost_and_replaced_in_any_phase_of_a_flush(paged, phase, cra
     paged.work(phase)
     push(paged)
     whole = as_bytes(paged.find())
-    damage(paged, slice(100, 101))
+    page = paged.medium.pages(storage_key(paged.slot, paged.rkey))[100]
+    paged.medium.damage(page)
     meet_damage(paged.find())
     assert paged.store.has_lost(paged.slot, paged.rkey) and is_damaged(paged)
     paged.work(20)
     if crashes:
         paged.crash()
-    assert paged.row() == LOST and is_damaged(paged)
+    assert paged.row() == LOST and is_damaged(paged) and page not in paged.medium.records
     paged.store.put(paged.slot, paged.rkey, None, indexed_if_large(whole))
     paged.store.append([encode_rows([(paged.slot, paged.rkey, b"", whole)])])
     paged.flush()

@@ -25,16 +25,18 @@ class PageFlush:
         self,
         tables: list[dict[bytes, bytes]],
         paged: Mapping[bytes, int],
+        damaged: Mapping[bytes, int],
         reader: PageReader,
         free_list: FreeList,
         position: int,
         now_ms: float,
         may_page: bool,
     ) -> None:
-        """`paged`: the row keys whose records have pages or replace one that had, with their slots."""
+        """`paged`: the row keys whose records have pages or replace one that had, with their slots. `damaged`: the same
+        for records that were lost with a page, also if they are replaced by now."""
         self._tables, self._reader, self._free_list = tables, reader, free_list
         self._position, self._now_ms, self._may_page = position, now_ms, may_page
-        self._unprepared = list(paged.items())
+        self._unprepared, self._damaged = list({**paged, **damaged}.items()), damaged
         self._writers: dict[bytes, tuple[int, bytes, CollectionWriter]] = {}  # by storage key; with slot and row key
         self._deleted = free_list.unused(now_ms)
         self._freed: list[FreedPages] = []  # by this flush
@@ -60,7 +62,9 @@ class PageFlush:
                     writer = self._writer(key, LOST)
                     self.lost.append((slot, rkey))
                 self._writers[key] = slot, rkey, writer
-                self._freed += filter(None, [writer.freed])
+                # A damaged page goes at once, because each check and backup fails while the disk has it.
+                is_damaged = writer.record is LOST or (rkey in self._damaged and snapshot_in(record) is None)
+                (self._deleted if is_damaged else self._freed).extend(filter(None, [writer.freed]))
             self._unprepared.pop()
 
     def _writer(self, key: bytes, record: bytes) -> CollectionWriter:
