@@ -55,12 +55,13 @@ from ringwise.core.data import record as records
 from ringwise.core.data.causal_context import Context, Progress
 from ringwise.core.data.collection_supplement import merge_supplement, supplement
 from ringwise.core.data.collections import reconciliation
-from ringwise.core.data.collections.head import encode_head
-from ringwise.core.data.collections.pages import as_lists
+from ringwise.core.data.collections.head import Generation, encode_head
+from ringwise.core.data.collections.page_faults import PageUnreadable
+from ringwise.core.data.collections.pages import NUMBER_BYTES, as_lists
 from ringwise.core.data.counter import number_of
 from ringwise.core.data.dots import DotSource
 from ringwise.core.data.hyperloglog import as_redis_dense
-from ringwise.core.data.keys import ENGINE_SHIFT, ENGINES, BucketIncarnation, split_storage_key, storage_key
+from ringwise.core.data.keys import ENGINE_SHIFT, ENGINES, BucketIncarnation, pages_of, split_storage_key, storage_key
 from ringwise.core.data.or_map import entry_of, score_bytes
 from ringwise.core.data.record import Delta, Record, Sibling
 from ringwise.core.data.sorted_ranges import score_of
@@ -608,11 +609,14 @@ def collection_head() -> Decoder:
 
 @covers("core/data/collections/pages.py")
 def collection_page() -> Decoder:
-    def decode(data: bytes) -> object:
-        (medium := Medium()).write([(RKEY, data)])
-        return as_lists(ModelEngine(medium).pages.read(RKEY))
+    head, generation, reference = storage_key(0, RKEY), Generation(bytes(16)), bytes(14)
+    key = pages_of(head) + generation.name + reference[:NUMBER_BYTES]
 
-    return Decoder([row_of_page(RKEY, _collection().rows.root)], decode, (RecordDamaged,), True)
+    def decode(data: bytes) -> object:
+        (medium := Medium()).write([(key, data)])
+        return as_lists(ModelEngine(medium).pages.snapshot(head, generation, []).load(reference))
+
+    return Decoder([row_of_page(key, _collection().rows.root)], decode, (PageUnreadable,), True)
 
 
 @covers("core/data/collection_sync.py")

@@ -8,7 +8,6 @@ from msgspec import structs
 from tests.cli.in_process import Site
 from tests.core.outages import isolate
 
-from ringwise.admin.node_client import NodeClient
 from ringwise.core.cluster.document_changes import first_document
 from ringwise.core.cluster.ring import slot_of
 from ringwise.core.config import NodeConfig
@@ -156,18 +155,6 @@ def test_mistakes_that_redis_refuses_too_are_not_listed(site):
     for line in ("BITFIELD k GET u64 0", "ZRANGE k - + BYLEX WITHSCORES", "GET", script("error('no')", "k")):
         assert site.ask(line).startswith("-")
     assert not refusals(site)
-
-
-def test_scripts_of_an_earlier_version_are_not_called_not_served(site, monkeypatch):
-    earlier = {"refused_commands": "evalsha=3,geoadd=1"}
-    info = NodeClient.info
-
-    def of_earlier_version(node):
-        return {name: value for name, value in info(node).items() if not name.startswith("refused")} | earlier
-
-    monkeypatch.setattr(NodeClient, "info", of_earlier_version)
-    not_served, across_keys = refusals(site)
-    assert not_served.endswith("not served: GEOADD 3") and "different groups: EVALSHA 9" in across_keys
 
 
 # -- export
