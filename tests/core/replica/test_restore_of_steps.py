@@ -1,7 +1,5 @@
 """A restored cluster has each step on a group as a whole or not at all (S8, R12)."""
 
-from types import SimpleNamespace
-
 import pytest
 from tests.core.replacing import FAST
 from tests.core.transcript import Scene
@@ -12,6 +10,7 @@ from ringwise.core.coordinator.updates.step_pause import StepPause
 from ringwise.core.data.keys import storage_key
 from ringwise.core.data.record import encoded
 from ringwise.sim.backups import MediumSnapshot
+from ringwise.sim.engine import Medium
 from ringwise.storage.backup import Backup
 
 ACCOUNTS = "{k}a {k}b {k}c"
@@ -19,7 +18,8 @@ ACCOUNTS = "{k}a {k}b {k}c"
 
 def snapshot_of(node):
     rows = {storage_key(slot_of_row(rkey), rkey): encoded(each) for rkey, each in node.store.records.items() if each}
-    return MediumSnapshot(SimpleNamespace(records=rows), node.id, node.topology.document)
+    (medium := Medium()).write(rows.items())
+    return MediumSnapshot(medium, node.id, node.topology.document)
 
 
 def restored(snapshots, line):
