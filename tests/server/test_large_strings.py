@@ -15,19 +15,10 @@ from ringwise.core.data import record as records
 from ringwise.core.data.pages import Pages
 from ringwise.core.data.validation import check_record
 from ringwise.core.peers import messages
+from ringwise.sim.engine import Medium, ModelEngine
 from ringwise.storage.replay import Replay
 
 MEGABYTE = 1_000_000
-
-
-class NoEngine:
-    stamp = 0
-
-    def unfinished(self):
-        return []
-
-    def get_many(self, keys):
-        return [b""] * len(keys)
 
 
 def stored(node, key=b"k"):
@@ -36,7 +27,7 @@ def stored(node, key=b"k"):
 
 def replayed(node, chunks=None):
     tables = [{} for _ in range(ALL_SLOTS)]
-    replay = Replay(NoEngine(), tables)
+    replay = Replay(ModelEngine(Medium()), tables)
     for chunk in node.store.log if chunks is None else chunks:
         replay.apply(chunk)
     return tables[slot_of(b"k")].get(node.bucket.row_key(b"k"), b"")
