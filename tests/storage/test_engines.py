@@ -24,6 +24,7 @@ from ringwise.storage.engine import Engine, read_each
 from ringwise.storage.engines import Engines
 from ringwise.storage.errors import EngineDamaged, FlushFailed
 from ringwise.storage.memory import MemoryBucket
+from ringwise.storage.pages.reader import PageReader
 from ringwise.storage.store import CHECKPOINT_MS, Store, StoreConfig
 
 LSM, BTREE = (BucketIncarnation(20, first_incarnation(engine)) for engine in ("lsm", "btree"))
@@ -265,6 +266,7 @@ def test_s4_a_flipped_bit_in_an_entry_never_looks_like_an_absent_key(tmp_path: P
         damaged[intact.index(key) + rng.randrange(len(key) + 20)] ^= 1 << rng.randrange(8)
         file.write_bytes(damaged)
         with suppress(EngineDamaged), closing(BtreeEngine(tmp_path)) as btree:
+            btree.pages = PageReader(btree)  # as `Engines` has it
             results = list(read_each(btree, list(records)))  # type: ignore[arg-type]
             assert all(result in (None, expected) for result, expected in zip(results, records.values(), strict=True))
             noticed += None in results
