@@ -19,8 +19,8 @@ from ringwise.core.cluster.document_changes import first_document, form, join
 from ringwise.core.cluster.ring import slot_of
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.config import NodeConfig
-from ringwise.core.data.dots import DotSource
 from ringwise.core.data.keys import BucketIncarnation
+from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.hybrid_clock import HybridClock
 from ringwise.core.node import Node
 from ringwise.core.peers.messages import Gossip, Message, NodeId, decode

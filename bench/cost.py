@@ -37,7 +37,7 @@ from ringwise.core.cluster.document_changes import first_document, form, join
 from ringwise.core.cluster.ring import slot_of
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.config import NodeConfig
-from ringwise.core.data.dots import DotSource
+from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.hybrid_clock import HybridClock
 from ringwise.core.node import Node
 from ringwise.core.peers import window
@@ -51,9 +51,9 @@ from ringwise.server.connection.clients import Clients
 from ringwise.server.connection.session import Session
 from ringwise.server.scripting.lua import interpreter, ticker
 from ringwise.sim.engine import Medium, ModelEngine
-from ringwise.storage import lsm, page_cache
 from ringwise.storage.disk import OsDisk
-from ringwise.storage.engines import Engines
+from ringwise.storage.engines import lsm, page_cache
+from ringwise.storage.engines.engines import Engines
 from ringwise.storage.store import Store, StoreConfig
 from ringwise.wire.frame import FrameReader
 

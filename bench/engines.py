@@ -34,7 +34,7 @@ from bench.one_node import BUCKET, OneNode, send_all
 from ringwise.client.key_hashing import stored_key
 from ringwise.core.cluster.ring import slot_of
 from ringwise.core.data.keys import ENGINES, MEMORY, BucketIncarnation, storage_key
-from ringwise.storage import lsm
+from ringwise.storage.engines import lsm
 
 STALL_RATE = 5_000  # writes a second
 STALL_SECONDS = 20

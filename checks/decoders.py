@@ -38,34 +38,30 @@ from ringwise.core.cluster.ring import ALL_SLOTS
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.config import NodeConfig
 from ringwise.core.consistency import Level
-from ringwise.core.data import (
+from ringwise.core.data import record as records
+from ringwise.core.data.causal_context import Context, Progress
+from ringwise.core.data.collections import (
     collection_excerpts,
     collection_sync,
     deltas,
     indexed_collection,
-    large_string,
-    pages,
-    patches,
-    register,
-    register_changes,
-    stream_rows,
-    versions,
+    reconciliation,
 )
-from ringwise.core.data import record as records
-from ringwise.core.data.causal_context import Context, Progress
-from ringwise.core.data.collection_supplement import merge_supplement, supplement
-from ringwise.core.data.collections import reconciliation
+from ringwise.core.data.collections.collection_supplement import merge_supplement, supplement
 from ringwise.core.data.collections.head import Generation, encode_head
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.collections.pages import NUMBER_BYTES, as_lists
-from ringwise.core.data.counter import number_of
-from ringwise.core.data.dots import DotSource
-from ringwise.core.data.hyperloglog import as_redis_dense
 from ringwise.core.data.keys import ENGINE_SHIFT, ENGINES, BucketIncarnation, pages_of, split_storage_key, storage_key
-from ringwise.core.data.or_map import entry_of, score_bytes
+from ringwise.core.data.merging import register, register_changes, versions
+from ringwise.core.data.merging.dots import DotSource
+from ringwise.core.data.merging.validation import check_record
 from ringwise.core.data.record import Delta, Record, Sibling
-from ringwise.core.data.sorted_ranges import score_of
-from ringwise.core.data.validation import check_record
+from ringwise.core.data.strings import large_string, pages, patches
+from ringwise.core.data.types import stream_rows
+from ringwise.core.data.types.counter import number_of
+from ringwise.core.data.types.hyperloglog import as_redis_dense
+from ringwise.core.data.types.or_map import entry_of, score_bytes
+from ringwise.core.data.types.sorted_ranges import score_of
 from ringwise.core.errors import BadContext, NotANumber, RecordDamaged, UnknownLevel
 from ringwise.core.glob import matcher
 from ringwise.core.gossip import packets
@@ -86,10 +82,14 @@ from ringwise.server.http.message import JSON, Refusal, Request
 from ringwise.server.scripting.lua.values import Values
 from ringwise.sim.disk import TornDisk
 from ringwise.sim.engine import Medium, ModelEngine
-from ringwise.storage import backup, btree, cold_reads, compression, engines, entries, identity, sstable
-from ringwise.storage.commitlog import CommitLog
+from ringwise.storage import identity
+from ringwise.storage.backups import backup
 from ringwise.storage.engine import read_each
+from ringwise.storage.engines import btree, compression, engines, sstable
 from ringwise.storage.errors import StorageError
+from ringwise.storage.log import entries
+from ringwise.storage.log.commitlog import CommitLog
+from ringwise.storage.memtable import cold_reads
 from ringwise.storage.pages.reader import row_of_page
 from ringwise.storage.store import Store
 from ringwise.storage.summaries import rows as summary_rows
@@ -227,7 +227,7 @@ class _IdleWorker:
 # -- files
 
 
-@covers("storage/entries.py", "storage/commitlog.py")
+@covers("storage/log/entries.py", "storage/log/commitlog.py")
 def log_segment() -> Decoder:
     segment = b""
     for each in CHUNKS:
@@ -246,7 +246,7 @@ def log_segment() -> Decoder:
     return Decoder([segment], decode, (StorageError,), is_right=is_right)
 
 
-@covers("storage/replay.py")
+@covers("storage/log/replay.py")
 def log_replay() -> Decoder:
     def entry(payload: bytes) -> bytes:
         return entries.header(payload, 0, 0) + payload
@@ -331,7 +331,7 @@ def summary_row() -> Decoder:
     return Decoder([*map(msgspec.msgpack.encode, samples), bytes(range(100))], decode, ())
 
 
-@covers("storage/sstable.py")
+@covers("storage/engines/sstable.py")
 def sstable_index() -> Decoder:
     """A block of an index: plain, by LZ4 with a copy, and by Zstandard."""
 
@@ -354,7 +354,7 @@ class _Inline:
         done(result)
 
 
-@covers("storage/btree.py")
+@covers("storage/engines/btree.py")
 def btree_entry() -> Decoder:
     key, value = btree.encode_entry(storage_key(7, RKEY) + b"long" * 125, STATES[0])
 
@@ -365,7 +365,7 @@ def btree_entry() -> Decoder:
     return Decoder([value], partial(btree.decode_entry, key), (RecordDamaged,), True, repair)
 
 
-@covers("storage/engines.py")
+@covers("storage/engines/engines.py")
 def btree_journal() -> Decoder:
     run, end = engines.encode_journal([[(storage_key(7, RKEY), each) for each in STATES]])
 
@@ -376,7 +376,7 @@ def btree_journal() -> Decoder:
     return Decoder([run + end], lambda data: list(engines.decode_journal(data, "x")), (StorageError,), True, repair)
 
 
-@covers("storage/compression.py", "storage/memory.py")
+@covers("storage/engines/compression.py", "storage/engines/memory.py")
 def compressed_record() -> Decoder:
     texts = [b'{"name": "user %d", "mail": "someone@example.org", "roles": ["reader"]}' % i * 2 for i in range(1_000)]
     compressor = compression.Compressor(_present(compression.train(texts)))
@@ -421,24 +421,24 @@ def _engine_file(pattern: str, incarnation: int) -> Decoder:
     )
 
 
-@covers("storage/lsm.py")
+@covers("storage/engines/lsm.py")
 def sstable_file() -> Decoder:
     return _engine_file("*.sst", 1)
 
 
-@covers("storage/lsm.py", "storage/integrity/manifest.py")
+@covers("storage/engines/lsm.py", "storage/integrity/manifest.py")
 def manifest_file() -> Decoder:
     return _engine_file("MANIFEST-*", 1)
 
 
-@covers("storage/btree.py")
+@covers("storage/engines/btree.py")
 def verified_btree_file() -> Decoder:
     """As `ringwise check` opens it. A known limit: a running node does not verify the structure of LMDB's pages, so some of
     these files would end it, or hide a key (docs/operate/disk-faults.md)."""
     return _engine_file("data.mdb", ENGINES.index("btree") << ENGINE_SHIFT | 1)
 
 
-@covers("storage/backup.py")
+@covers("storage/backups/backup.py")
 def backup_manifest() -> Decoder:
     def decode(data: bytes) -> object:
         with tempfile.TemporaryDirectory() as directory:
@@ -450,7 +450,7 @@ def backup_manifest() -> Decoder:
     return Decoder([sample], decode, (StorageError, TopologyTooNew), True, _repair_checksum, cost=10)
 
 
-@covers("core/replica/restore.py", "core/data/validation.py")
+@covers("core/replica/restore.py", "core/data/merging/validation.py")
 def restored_record() -> Decoder:
     def decode(data: bytes) -> object:
         return restore._checked(bytearray(msgspec.msgpack.encode([(RKEY, data)])))
@@ -458,7 +458,7 @@ def restored_record() -> Decoder:
     return Decoder([*RECORDS, DELTA], decode, (RecordDamaged,), True, _repair_record)
 
 
-@covers("core/data/stream_rows.py")
+@covers("core/data/types/stream_rows.py")
 def stream_row() -> Decoder:
     """As RW.XLOAD takes it. All readers must be able to use a row that it accepts."""
     entry = stream_rows.make_id(5, 1)
@@ -501,7 +501,7 @@ def export_line() -> Decoder:
     return Decoder(samples, decode, (TransferError,), cost=2)
 
 
-@covers("core/data/hyperloglog.py")
+@covers("core/data/types/hyperloglog.py")
 def redis_hyperloglog() -> Decoder:
     sparse = b"HYLL\1" + bytes(11) + b"\x84\x00\x7f\xfd"
     samples = [sparse, _present(as_redis_dense(sparse))]
@@ -511,7 +511,7 @@ def redis_hyperloglog() -> Decoder:
 # -- records, on disks and between nodes
 
 
-@covers("core/data/record.py", "core/data/register.py")
+@covers("core/data/record.py", "core/data/merging/register.py")
 def record() -> Decoder:
     def is_right(data: bytes, state: Record) -> bool:
         return data[8] > records.GENERAL or records.encode(state) == data
@@ -520,7 +520,7 @@ def record() -> Decoder:
     return Decoder(RECORDS, lambda data: records.decode(_present(data)), errors, True, _repair_record, is_right)
 
 
-@covers("core/data/indexed_collection.py", "core/data/or_map.py")
+@covers("core/data/collections/indexed_collection.py", "core/data/types/or_map.py")
 def large_collection() -> Decoder:
     def decode(data: bytes) -> bytes:
         return records.encoded(_present(cold_reads.checked(data)))
@@ -529,7 +529,7 @@ def large_collection() -> Decoder:
     return Decoder([_collection().encoded(), records.encode(scores)], decode, (Dropped,), True, _repair_record)
 
 
-@covers("core/data/deltas.py")
+@covers("core/data/collections/deltas.py")
 def delta() -> Decoder:
     def decode(data: bytes) -> bytes:
         deltas.decode_delta(data)
@@ -538,7 +538,7 @@ def delta() -> Decoder:
     return Decoder([DELTA], decode, IN_MESSAGE, True, _repair_checksum)
 
 
-@covers("core/data/large_string.py")
+@covers("core/data/strings/large_string.py")
 def paged_string() -> Decoder:
     def decode(data: bytes) -> bytes:
         state = records.decode(_present(data))
@@ -552,7 +552,7 @@ def paged_string() -> Decoder:
     return Decoder([_large_string().encoded()], decode, (RecordDamaged, Dropped), True, repair)
 
 
-@covers("core/data/patches.py")
+@covers("core/data/strings/patches.py")
 def string_patch() -> Decoder:
     """Bases have no checksum of their own. But a patch leads to the state that it names, or to none."""
     before = _large_string()
@@ -571,7 +571,7 @@ def _large_string() -> large_string.LargeString:
     return large_string.create(records.encode(_state("", b"")), pages.Pages.of(b"value" * 20))
 
 
-@covers("core/data/collection_excerpts.py")
+@covers("core/data/collections/collection_excerpts.py")
 def excerpt() -> Decoder:
     sample = collection_excerpts.excerpt(_collection(), [b"ann"])
     return Decoder(
@@ -579,7 +579,7 @@ def excerpt() -> Decoder:
     )
 
 
-@covers("core/data/collection_supplement.py")
+@covers("core/data/collections/collection_supplement.py")
 def collection_supplement() -> Decoder:
     def decode(data: bytes) -> bytes:
         """As core/replica/catch_up.py does it."""
@@ -619,13 +619,13 @@ def collection_page() -> Decoder:
     return Decoder([row_of_page(key, _collection().rows.root)], decode, (PageUnreadable,), True)
 
 
-@covers("core/data/collection_sync.py")
+@covers("core/data/collections/collection_sync.py")
 def collection_question() -> Decoder:
     samples = [collection_sync.question(_collection(), names) for names in (None, [b"ann"])]
     return Decoder(samples, partial(collection_sync.answer, versions.merge(_collection(), DELTA)), IN_MESSAGE)
 
 
-@covers("core/data/collection_sync.py")
+@covers("core/data/collections/collection_sync.py")
 def collection_stub() -> Decoder:
     def decode(data: bytes) -> object:
         return collection_sync.summary(data), collection_sync.has_all(STATES[2], data)
@@ -633,7 +633,7 @@ def collection_stub() -> Decoder:
     return Decoder([collection_sync.stub(_collection())], decode, IN_MESSAGE)
 
 
-@covers("core/data/register_changes.py")
+@covers("core/data/merging/register_changes.py")
 def register_change() -> Decoder:
     state = _collection()
     before, after = (register.encode(BALLOT, BALLOT, each, b"") for each in (state, versions.merge(state, DELTA)))
@@ -800,12 +800,12 @@ def number_of_copies() -> Decoder:
     return Decoder([b"3", b"eu=3,us=2", b'{"eu": 3}'], lambda data: parse_copies(_text(data)), (ValueError,))
 
 
-@covers("core/data/counter.py")
+@covers("core/data/types/counter.py")
 def number() -> Decoder:
     return Decoder([b"-12", b"3.25", b"1e10"], number_of, (NotANumber,))
 
 
-@covers("core/data/sorted_ranges.py")
+@covers("core/data/types/sorted_ranges.py")
 def score() -> Decoder:
     return Decoder([b"-1.5e3", b"0x1.8p1", b"+inf"], lambda data: _present(score_of(data) is not None), (Dropped,))
 

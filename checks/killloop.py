@@ -28,16 +28,17 @@ from harness.threads import Worker
 
 from ringwise.core.cluster.document import BucketRules
 from ringwise.core.cluster.ring import slot_of
-from ringwise.core.data.dots import DotSource
 from ringwise.core.data.keys import BTREE, ENGINES, LSM, MEMORY, BucketIncarnation, first_incarnation, storage_key
-from ringwise.core.data.versions import value_of
+from ringwise.core.data.merging.dots import DotSource
+from ringwise.core.data.merging.versions import value_of
 from ringwise.core.peers.chunks import Row, encode_rows
-from ringwise.storage import btree, commitlog
-from ringwise.storage.btree import BtreeEngine
-from ringwise.storage.cache import RecordCache
 from ringwise.storage.disk import OsDisk
-from ringwise.storage.engines import Engines
-from ringwise.storage.lsm import LsmEngine, LsmWriter
+from ringwise.storage.engines import btree
+from ringwise.storage.engines.btree import BtreeEngine
+from ringwise.storage.engines.engines import Engines
+from ringwise.storage.engines.lsm import LsmEngine, LsmWriter
+from ringwise.storage.log import commitlog
+from ringwise.storage.memtable.cache import RecordCache
 from ringwise.storage.store import Store, StoreConfig
 
 KEYS = 600

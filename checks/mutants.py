@@ -41,8 +41,8 @@ HARMLESS = Path(__file__).parent / "harmless.toml"
 # Those that keep data.
 FILES = (
     "core/peers/tally.py",
-    "core/data/versions.py",
-    "core/data/dots.py",
+    "core/data/merging/versions.py",
+    "core/data/merging/dots.py",
     "core/data/record.py",
     "core/handoff/hints.py",
     "core/replica/replica.py",

@@ -25,17 +25,17 @@ from functools import reduce
 from operator import xor
 
 from ringwise.core.cluster.ring import ALL_SLOTS, slot_of
-from ringwise.core.data.dots import DotSource
 from ringwise.core.data.keys import BUCKET_BYTES, BucketIncarnation, storage_key
+from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.peers.chunks import encode_chunk
 from ringwise.core.replica.merkle_tree import term
 from ringwise.sim.disk import Crash, PowerFailure, TornDisk
 from ringwise.sim.engine import Medium, ModelEngine
 from ringwise.sim.scheduler import Scheduler
 from ringwise.sim.worker import VirtualWorker
-from ringwise.storage.commitlog import SyncMode, segments_of
 from ringwise.storage.errors import StorageError
 from ringwise.storage.identity import open_identity
+from ringwise.storage.log.commitlog import SyncMode, segments_of
 from ringwise.storage.store import Store, StoreConfig
 
 MODES: tuple[SyncMode, ...] = ("batch", "periodic")

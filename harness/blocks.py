@@ -4,7 +4,7 @@ from pathlib import Path
 from struct import unpack_from
 from typing import NamedTuple
 
-from ringwise.storage import sstable
+from ringwise.storage.engines import sstable
 
 
 class Block(NamedTuple):

@@ -15,7 +15,7 @@ from ringwise.wire import frame
 SOURCE = Path(__file__).parents[2] / "src" / "ringwise"
 DECODES = re.compile(r"(msgpack|json)\.(Decoder|decode|loads)\(|unpack_from|hiredis\.Reader|\.decompress\(")
 NOT_FUZZED = {
-    "core/data/dots.py": "reads records that were checked before",
+    "core/data/merging/dots.py": "reads records that were checked before",
     "core/operations/copy.py": "has one typed decoder, for an argument that a node has made",
     "core/operations/string_parts.py": "reads records that were checked before",
     "server/commands/functions.py": "reads a reply that the interpreter has made",

@@ -20,10 +20,10 @@ from tests.cluster.backup_commands import ringwise, running
 from ringwise.core.errors import Refused
 from ringwise.runtime.jobs import NodeJobs
 from ringwise.runtime.worker import ThreadWorker
-from ringwise.storage.backup import begin_snapshot, snapshots_in
-from ringwise.storage.engines import Engines
-from ringwise.storage.entries import header
+from ringwise.storage.backups.backup import begin_snapshot, snapshots_in
+from ringwise.storage.engines.engines import Engines
 from ringwise.storage.errors import BackupUnusable
+from ringwise.storage.log.entries import header
 
 VALUES = {f"k{number}": value_of(number) for number in range(1500)}
 LIBRARY = "#!lua name=pages\nredis.register_function('read', function(keys) return redis.call('get', keys[1]) end)"

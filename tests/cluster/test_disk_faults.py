@@ -21,8 +21,8 @@ from redis.backoff import NoBackoff
 from redis.retry import Retry
 from tests.cluster.served import ports
 
+from ringwise.storage.engines.lsm import LsmEngine
 from ringwise.storage.errors import FlushFailed
-from ringwise.storage.lsm import LsmEngine
 
 from .conftest import PATIENCE_S, RINGWISE, free_base, until
 from .file_systems import MEBIBYTE, FileSystem, file_system

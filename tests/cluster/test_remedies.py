@@ -21,7 +21,7 @@ from tests.runtime.certificates import directory as certificates
 
 from ringwise.cli import cli
 from ringwise.cli.authority import make_certificate
-from ringwise.storage.entries import header
+from ringwise.storage.log.entries import header
 
 pytestmark = pytest.mark.long
 

@@ -17,7 +17,7 @@ import redis
 from harness import servers
 from tests.storage import slow_disk
 
-from ringwise.storage.page_cache import LONG_PAUSES
+from ringwise.storage.engines.page_cache import LONG_PAUSES
 
 from .conftest import PATIENCE_S, RINGWISE, until
 

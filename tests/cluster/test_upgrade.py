@@ -39,9 +39,9 @@ from ringwise.core.data import record
 from ringwise.core.data.keys import KEY_AT, storage_key
 from ringwise.core.peers.chunks import decode_chunk
 from ringwise.core.replica.step_rows import STEPS, decode_row
-from ringwise.storage.commitlog import read_log, segments_of
 from ringwise.storage.disk import OsDisk
-from ringwise.storage.engines import Engines
+from ringwise.storage.engines.engines import Engines
+from ringwise.storage.log.commitlog import read_log, segments_of
 
 from .conftest import free_base, until
 

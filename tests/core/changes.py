@@ -5,9 +5,9 @@ from unittest.mock import patch
 
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.document import BucketRules
-from ringwise.core.data import versions
-from ringwise.core.data.counter import amount_text
-from ringwise.core.data.or_map import HASH, score_bytes
+from ringwise.core.data.merging import versions
+from ringwise.core.data.types.counter import amount_text
+from ringwise.core.data.types.or_map import HASH, score_bytes
 from ringwise.core.hybrid_clock import HybridClock
 from ringwise.core.operations import copy, counters, hyperloglogs, maps, sets
 from ringwise.core.operations.draft import Draft

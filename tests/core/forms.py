@@ -1,4 +1,4 @@
-"""The forms in which a record of a collection is held: as bytes, and as rows (core/data/indexed_collection.py)."""
+"""The forms in which a record of a collection is held: as bytes, and as rows (core/data/collections/indexed_collection.py)."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from ringwise.core.data import indexed_collection as rows
+from ringwise.core.data.collections import indexed_collection as rows
 from ringwise.core.data.collections import tree
 
 NEVER = 1 << 60

@@ -20,9 +20,9 @@ from ringwise.core.cluster.paxos_messages import Join
 from ringwise.core.cluster.ring import slot_of_row
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.config import NodeConfig
-from ringwise.core.data.dots import DotSource
 from ringwise.core.data.keys import BUCKET_BYTES, is_memory_row, key_of, position_of
-from ringwise.core.data.lifetime import NEVER, lifetime
+from ringwise.core.data.merging.dots import DotSource
+from ringwise.core.data.merging.lifetime import NEVER, lifetime
 from ringwise.core.errors import Failure, RecordDamaged
 from ringwise.core.handoff.hints import BUCKET as HINTS
 from ringwise.core.hybrid_clock import HybridClock
@@ -34,8 +34,8 @@ from ringwise.core.replica.store_interface import Backlog, DigestsCallback, LogF
 from ringwise.core.sink import Sink
 from ringwise.core.slices import Slices
 from ringwise.server.commands.table import forwarded_commands
-from ringwise.storage.record_page import RecordPage
-from ringwise.storage.walk import cut
+from ringwise.storage.walks.record_page import RecordPage
+from ringwise.storage.walks.walk import cut
 from ringwise.wire.frame import FrameReader
 
 T = TypeVar("T")

@@ -5,7 +5,7 @@ from __future__ import annotations
 from tests.core.nodes import Heard
 
 from ringwise.core.consistency import Level
-from ringwise.core.data import versions
+from ringwise.core.data.merging import versions
 from ringwise.core.errors import (
     Failure,
 )

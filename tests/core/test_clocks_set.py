@@ -11,8 +11,8 @@ from tests.core.rebalancing.moves import FORGETFUL, KEY, NEW, OLD, SLOT, Moves
 
 from ringwise.core.config import NodeConfig
 from ringwise.core.consistency import ALL, LINEARIZABLE, ONE, QUORUM
-from ringwise.core.data import versions
-from ringwise.core.data.versions import Write
+from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.versions import Write
 from ringwise.core.errors import StampTooFar
 from ringwise.core.hybrid_clock import wall_of
 from ringwise.core.operations.conditional import EQUAL

@@ -10,9 +10,9 @@ from ringwise.core.cluster.paxos_messages import EpochReport
 from ringwise.core.cluster.ring import slot_of
 from ringwise.core.config import NodeConfig
 from ringwise.core.consistency import ALL, ONE, QUORUM, STRONG, Level
-from ringwise.core.data import versions
 from ringwise.core.data.causal_context import Context
-from ringwise.core.data.versions import Write
+from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.versions import Write
 from ringwise.core.errors import (
     NotReady,
     Overloaded,

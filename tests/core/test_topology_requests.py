@@ -17,7 +17,7 @@ from ringwise.core.config import NodeConfig
 from ringwise.core.consistency import ALL, ONE, QUORUM, STRONG
 from ringwise.core.coordinator.keyspace.scan import Page
 from ringwise.core.data.keys import BucketIncarnation
-from ringwise.core.data.versions import Write
+from ringwise.core.data.merging.versions import Write
 from ringwise.core.errors import (
     Failure,
     Flushed,

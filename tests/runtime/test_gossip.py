@@ -18,7 +18,7 @@ from ringwise.core.cluster.document import Document, Member
 from ringwise.core.cluster.document_changes import first_document, join
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.config import NodeConfig
-from ringwise.core.data.dots import DotSource
+from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.gossip.packets import DATAGRAM_BYTES_MAX, Address, Outgoing, State
 from ringwise.core.gossip.presets import LOCAL, PRESETS
 from ringwise.core.hybrid_clock import HybridClock

@@ -26,7 +26,7 @@ end.set()
 ABSENT_KEYS = """
 import sys
 from ringwise.runtime.memory import resident_bytes
-from ringwise.storage.lsm import LsmEngine
+from ringwise.storage.engines.lsm import LsmEngine
 
 engine, before = LsmEngine(sys.argv[1]), resident_bytes()
 assert all(engine.get_now(b"absent") == b"" for _ in range(200_000))

@@ -72,7 +72,7 @@ def test_the_cores_of_a_container(tmp_path, groups, files, cores):
 
 WITH_FEW_ADDRESSES = """
 import pathlib, resource, sys
-from ringwise.storage.btree import BtreeEngine
+from ringwise.storage.engines.btree import BtreeEngine
 resource.setrlimit(resource.RLIMIT_AS, (2 << 30, 2 << 30))
 for position in (1, 2):
     engine = BtreeEngine(pathlib.Path(sys.argv[1]))

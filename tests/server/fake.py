@@ -23,10 +23,10 @@ from ringwise.core.coordinator.keyspace.key_counts import BucketKeys
 from ringwise.core.coordinator.keyspace.scan import Done, Page
 from ringwise.core.coordinator.reads.batch import About
 from ringwise.core.coordinator.reads.explain import ANSWERED, Copy, Explanation
-from ringwise.core.data import versions
-from ringwise.core.data.dots import DotSource
 from ringwise.core.data.keys import position_of
-from ringwise.core.data.versions import Write
+from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.dots import DotSource
+from ringwise.core.data.merging.versions import Write
 from ringwise.core.errors import Failure, Refused
 from ringwise.core.gossip.packets import State
 from ringwise.core.gossip.readiness import Readiness

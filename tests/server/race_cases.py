@@ -12,8 +12,8 @@ from urllib.parse import quote
 
 from redis.lock import Lock
 
-from ringwise.core.data import hyperloglog
-from ringwise.core.data.stream_rows import Head, make_id
+from ringwise.core.data.types import hyperloglog
+from ringwise.core.data.types.stream_rows import Head, make_id
 
 TEXT, NUMBER, EXPIRING, ABSENT = "SET $k v", "SET $k 5", "SET $k v EX 9000", "PING"
 SET, HASH, SORTED = "SADD $k m1 m2 m3 m4", "HSET $k m1 1 m2 2 m3 3", "ZADD $k 1 m1 2 m2 3 m3 4 m4"

@@ -19,7 +19,7 @@ from tests.core.rebalancing.moves import Moves
 from tests.server.fake import Connection, request
 
 from ringwise.core.consistency import QUORUM
-from ringwise.core.data.register import is_register
+from ringwise.core.data.merging.register import is_register
 
 TICK_MS = 10
 PATIENCE_MS = 30_000

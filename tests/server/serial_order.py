@@ -13,8 +13,8 @@ from tests.server.fake import Connection, FakeNode
 from tests.server.racing import encoded, parsed, says
 
 from ringwise.admin.transfer.entry import members_of
-from ringwise.core.data import versions
-from ringwise.core.data.or_map import STREAM
+from ringwise.core.data.merging import versions
+from ringwise.core.data.types.or_map import STREAM
 from ringwise.core.operations.copy import copied_values
 
 CLIENTS = 12

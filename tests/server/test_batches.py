@@ -5,8 +5,8 @@ from tests.server.fake import Connection, FakeNode, request
 from tests.server.racing import Racing, encoded, parsed, says
 
 from ringwise.core.coordinator.updates import group_hold, updates
-from ringwise.core.data.register import decode
-from ringwise.core.data.versions import value_of
+from ringwise.core.data.merging.register import decode
+from ringwise.core.data.merging.versions import value_of
 from ringwise.core.errors import QuorumNotReached
 from ringwise.server.execute import short_step
 

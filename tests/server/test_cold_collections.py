@@ -6,9 +6,10 @@ import pytest
 from tests.core.nodes import Cluster
 from tests.server.fake import Connection
 
-from ringwise.core.data import indexed_collection, versions
+from ringwise.core.data.collections import indexed_collection
+from ringwise.core.data.merging import versions
 from ringwise.core.data.record import encoded
-from ringwise.storage.cold_reads import checked
+from ringwise.storage.memtable.cold_reads import checked
 
 KEYS = [f"k{number}" for number in range(6)]
 NAMES = [f"{number}".ljust(500, "m") for number in range(80)]

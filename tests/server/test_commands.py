@@ -11,7 +11,7 @@ from tests.server.redis_client import Client
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.consistency import ONE
 from ringwise.core.data.causal_context import Context
-from ringwise.core.data.versions import Write
+from ringwise.core.data.merging.versions import Write
 from ringwise.core.errors import QuorumNotReached, UnknownOutcome
 from ringwise.server.commands.table import TABLE
 

@@ -10,7 +10,7 @@ from tests.server.racing import Racing
 from ringwise.core.cluster import bucket_rules
 from ringwise.core.cluster.bucket_catalog import BucketCatalog
 from ringwise.core.data.keys import ENGINES
-from ringwise.core.data.register import is_register
+from ringwise.core.data.merging.register import is_register
 
 RULES = ["ENGINE btree", "N 1", "N 5 ENGINE btree CONDITIONS ordered"]
 

@@ -20,10 +20,10 @@ from tests.server.fake import MEMBERS, Connection, FakeNode, formed_topology
 from tests.server.racing import Racing
 
 from ringwise.core.coordinator.reads.explain import ANSWERED, DOWN, Copy, Explanation
-from ringwise.core.data import versions
-from ringwise.core.data.dots import DotSource
-from ringwise.core.data.or_map import HASH
-from ringwise.core.data.versions import Write
+from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.dots import DotSource
+from ringwise.core.data.merging.versions import Write
+from ringwise.core.data.types.or_map import HASH
 from ringwise.core.operations import lists
 from ringwise.server.commands.clock_text import Names
 

@@ -15,7 +15,7 @@ from ringwise.core.cluster.bucket_rules import Settings, change
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.consistency import Level
 from ringwise.core.data.causal_context import Context
-from ringwise.core.data.versions import Write
+from ringwise.core.data.merging.versions import Write
 from ringwise.core.errors import (
     Failure,
     ImpossibleLevel,

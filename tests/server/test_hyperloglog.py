@@ -11,7 +11,7 @@ from tests.server.differential import RealRedis
 from tests.server.differential import redis as redis_fixture
 from tests.server.fake import Connection, FakeNode, request
 
-from ringwise.core.data import hyperloglog
+from ringwise.core.data.types import hyperloglog
 
 redis = redis_fixture
 

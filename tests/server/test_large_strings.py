@@ -10,13 +10,14 @@ import pytest
 from tests.server.racing import Grouped, Racing, says
 
 from ringwise.core.cluster.ring import ALL_SLOTS, slot_of
-from ringwise.core.data import large_string, versions
 from ringwise.core.data import record as records
-from ringwise.core.data.pages import Pages
-from ringwise.core.data.validation import check_record
+from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.validation import check_record
+from ringwise.core.data.strings import large_string
+from ringwise.core.data.strings.pages import Pages
 from ringwise.core.peers import messages
 from ringwise.sim.engine import Medium, ModelEngine
-from ringwise.storage.replay import Replay
+from ringwise.storage.log.replay import Replay
 
 MEGABYTE = 1_000_000
 

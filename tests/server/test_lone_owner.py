@@ -7,8 +7,8 @@ from tests.core.outages import settle
 from tests.server.race_cases import PADDING
 from tests.server.racing import Racing, says
 
-from ringwise.core.data.collection_excerpts import excerpt, is_excerpt
-from ringwise.core.data.versions import merge
+from ringwise.core.data.collections.collection_excerpts import excerpt, is_excerpt
+from ringwise.core.data.merging.versions import merge
 
 LARGE_SET, LARGE_HASH, LARGE_LIST, LARGE_STREAM = (
     f"{name} $k {PADDING[name]}" for name in ("SADD", "HSET", "RPUSH", "XADD")

@@ -2,7 +2,7 @@
 
 import pytest
 
-from ringwise.core.data import versions
+from ringwise.core.data.merging import versions
 from ringwise.core.errors import NotReady, Overloaded, Relayed, UnknownOutcome
 from ringwise.server.connection.clients import Clients
 from ringwise.server.errors import FailedAfterWrite

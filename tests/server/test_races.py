@@ -16,7 +16,7 @@ from tests.server.serial_order import CLIENTS, Race
 
 from ringwise.core.coordinator.updates.reserving import Reserving
 from ringwise.core.coordinator.updates.updates import Updates
-from ringwise.core.data.indexed_collection import as_indexed
+from ringwise.core.data.collections.indexed_collection import as_indexed
 from ringwise.core.replica.reservations import Reservations
 from ringwise.server.commands.table import TABLE
 from ringwise.server.http.app import App

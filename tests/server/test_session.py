@@ -9,7 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from tests.server.fake import Connection, FakeNode, request
 
-from ringwise.core.data.versions import Write
+from ringwise.core.data.merging.versions import Write
 from ringwise.core.errors import Overloaded, QuorumNotReached, UnknownOutcome
 from ringwise.server.connection.session import FLUSH_BYTES_HIGH, WINDOW_MAX, WINDOW_MIN
 from ringwise.wire.replies import bulk

@@ -9,8 +9,8 @@ from tests.server.fake import Connection, request
 
 from ringwise.core.config import NodeConfig
 from ringwise.core.consistency import QUORUM
-from ringwise.core.data import versions
 from ringwise.core.data.causal_context import Context
+from ringwise.core.data.merging import versions
 from ringwise.core.errors import SiblingsTooLarge
 from ringwise.core.peers.window import PAUSE_TICKS
 from ringwise.wire.replies import bulk

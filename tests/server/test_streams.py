@@ -21,10 +21,10 @@ from tests.server.stream_commands import StreamCommands, are_alike
 
 from ringwise.core import slices
 from ringwise.core.coordinator.updates.awaited_keys import TELL_MS
-from ringwise.core.data import versions
-from ringwise.core.data.collection_sync import changes_since
 from ringwise.core.data.collections import tree
-from ringwise.core.data.deltas import combine_encoded
+from ringwise.core.data.collections.collection_sync import changes_since
+from ringwise.core.data.collections.deltas import combine_encoded
+from ringwise.core.data.merging import versions
 from ringwise.core.operations import long_change, stream_groups
 from ringwise.core.operations import streams as stream_operations
 from ringwise.core.slices import Slices

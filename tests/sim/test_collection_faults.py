@@ -1,4 +1,4 @@
-"""Planted faults in indexed collections (core/data/indexed_collection.py): the simulator finds each within a few seeds."""
+"""Planted faults in indexed collections (collections/indexed_collection.py): the simulator finds each within a few seeds."""
 
 from __future__ import annotations
 
@@ -10,14 +10,15 @@ from msgspec import structs
 from tests.sim.planted import SEEDS_MAX, Fault, Patch, expect_caught, planting_test, replace_operation, run_short
 from tests.sim.scenarios import ADDING, ADDING_MEMBERS, FIELDS, KILLS, NETWORK, SCORED
 
-from ringwise.core.data import collection_changes, collection_merge, collection_sync, deltas, versions
 from ringwise.core.data.causal_context import DotSet
-from ringwise.core.data.deltas import Revisions
+from ringwise.core.data.collections import collection_changes, collection_merge, collection_sync, deltas
+from ringwise.core.data.collections.deltas import Revisions
+from ringwise.core.data.merging import versions
 from ringwise.core.data.record import Dot
 from ringwise.core.operations.sets import set_add
 from ringwise.sim.scenario import LONG_TURN_MS, Scenario
 from ringwise.sim.simulator import is_indexed
-from ringwise.storage.replay import Replay
+from ringwise.storage.log.replay import Replay
 
 INDEXED = [seed for seed in range(SEEDS_MAX) if is_indexed(seed)]
 

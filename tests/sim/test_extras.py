@@ -9,8 +9,8 @@ import pytest
 from tests.sim.planted import planting_test
 
 from ringwise.core.coordinator.updates.group_hold import GroupHold
-from ringwise.core.data import patches
-from ringwise.core.data.pages import Pages
+from ringwise.core.data.strings import patches
+from ringwise.core.data.strings.pages import Pages
 from ringwise.core.events.expiries import ExpiryEvents
 from ringwise.core.events.publisher import Announcement, KeyEvents
 from ringwise.core.pubsub.delivered_expiries import DeliveredExpiries

@@ -32,13 +32,15 @@ from ringwise.core.coordinator.reads.repair import ReadRepair
 from ringwise.core.coordinator.writes.batch import WriteBatch, WriteRequest
 from ringwise.core.coordinator.writes.quorum import WriteQuorum
 from ringwise.core.coordinator.writes.write import WriteCoordinator
-from ringwise.core.data import hyperloglog, keys, versions
-from ringwise.core.data import or_set as sets
-from ringwise.core.data.counter import age_key
-from ringwise.core.data.dots import DotSource
-from ringwise.core.data.hyperloglog import ESTIMATE
-from ringwise.core.data.or_map import KINDS, Field
-from ringwise.core.data.versions import Write
+from ringwise.core.data import keys
+from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.dots import DotSource
+from ringwise.core.data.merging.versions import Write
+from ringwise.core.data.types import hyperloglog
+from ringwise.core.data.types import or_set as sets
+from ringwise.core.data.types.counter import age_key
+from ringwise.core.data.types.hyperloglog import ESTIMATE
+from ringwise.core.data.types.or_map import KINDS, Field
 from ringwise.core.gossip.membership import Membership
 from ringwise.core.gossip.presets import PRESETS
 from ringwise.core.handoff.fallbacks import Fallbacks
@@ -57,14 +59,14 @@ from ringwise.sim.network import Quality
 from ringwise.sim.scenario import Scenario
 from ringwise.sim.simulator import run
 from ringwise.sim.workload import FLUSHES, Mix
-from ringwise.storage import walk
-from ringwise.storage.commitlog import CommitLog
 from ringwise.storage.identity import Identity
-from ringwise.storage.purge import Purge
-from ringwise.storage.replay import Replay
+from ringwise.storage.log.commitlog import CommitLog
+from ringwise.storage.log.replay import Replay
+from ringwise.storage.memtable.purge import Purge
 from ringwise.storage.store import Store
 from ringwise.storage.summaries import catch_up
 from ringwise.storage.summaries.bucket import BucketSummary
+from ringwise.storage.walks import walk
 
 POWER = Scenario(power=True, work_ms=100.0, faults=("crash all after a reply",), mix=WRITES)
 LOST_TAILS = replace(POWER, faults=("crash after a send",), mix=replace(WRITES, kinds=(("set", 1),), keys=60))

@@ -9,7 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from tests.sim.planted import expect_caught, run_short
 
-from ringwise.core.data import versions
+from ringwise.core.data.merging import versions
 from ringwise.sim.checks.linearizability import OK, Call, Model, Register, Reply, State, check
 from ringwise.sim.history import Outcome
 from ringwise.sim.scenario import Scenario

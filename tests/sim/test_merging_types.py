@@ -2,7 +2,7 @@
 
 import pytest
 
-from ringwise.core.data.hyperloglog import as_redis, of_elements
+from ringwise.core.data.types.hyperloglog import as_redis, of_elements
 from ringwise.sim.checks.merging_types import check_merging
 from ringwise.sim.history import Operation
 

@@ -15,7 +15,7 @@ from ringwise.core.replica.late_writes import LateWrites
 from ringwise.server.execute.one_step import OneStep
 from ringwise.sim import __main__ as command
 from ringwise.sim.mixed import MixedSimulation, run_mixed
-from ringwise.storage import backup
+from ringwise.storage.backups import backup
 
 
 def late_writes_are_dropped(patch):

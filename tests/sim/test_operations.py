@@ -5,13 +5,13 @@ from collections.abc import Callable
 import pytest
 from tests.core.forms import ALWAYS, NEVER, opening
 
-from ringwise.core.data import versions
 from ringwise.core.data.causal_context import Context
-from ringwise.core.data.collection_changes import covering
-from ringwise.core.data.dots import DotSource
+from ringwise.core.data.collections.collection_changes import covering
 from ringwise.core.data.keys import BucketIncarnation
-from ringwise.core.data.or_set import MEMBER
-from ringwise.core.data.versions import Write
+from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.dots import DotSource
+from ringwise.core.data.merging.versions import Write
+from ringwise.core.data.types.or_set import MEMBER
 from ringwise.core.errors import RecordDamaged
 from ringwise.sim.checks.operations import Ending, check, stale_reads
 from ringwise.sim.history import Dot, History, Operation, Scan

@@ -15,9 +15,9 @@ from ringwise.core.bucket_view import BucketView
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.coordinator.merge_functions import MergeFunctions
 from ringwise.core.coordinator.writes.write import WriteCoordinator
-from ringwise.core.data import versions
+from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.versions import Write
 from ringwise.core.data.record import Sibling
-from ringwise.core.data.versions import Write
 from ringwise.core.operations.draft import Draft
 from ringwise.sim import machine
 from ringwise.sim.checks.bucket_rules import union

@@ -5,7 +5,7 @@ import pytest
 from ringwise.core.coordinator.updates.agreement import Agreement
 from ringwise.core.coordinator.updates.group_hold import GroupHold
 from ringwise.core.coordinator.updates.updates import Updates
-from ringwise.core.data.register import NO_BALLOT
+from ringwise.core.data.merging.register import NO_BALLOT
 from ringwise.core.replica.step_acceptor import StepAcceptor
 from ringwise.sim.mixed import RaceSimulation, run_races
 

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from ringwise.core.coordinator.linearizable import handover as linearizable_handover
-from ringwise.core.data import indexed_collection
+from ringwise.core.data.collections import indexed_collection
 from ringwise.sim import __main__ as command
 from ringwise.sim import quorum_pairs
 from ringwise.sim.nemesis import FAULTS_MIN

@@ -2,7 +2,7 @@
 
 import pytest
 
-from ringwise.core.data import or_stream
+from ringwise.core.data.types import or_stream
 from ringwise.core.operations import stream_groups, streams
 from ringwise.sim.mixed import MixedSimulation, run_mixed
 

@@ -11,8 +11,8 @@ import pytest
 from tests.sim.planted import Fault, Patch, expect_caught, planting_test, run_short
 
 from ringwise.core.cluster.ring import SLOTS, slot_of
-from ringwise.core.data.dots import DotSource
 from ringwise.core.data.keys import key_of
+from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.peers.messages import NodeId
 from ringwise.core.tombstones.collector import Candidates, TombstoneCollector
 from ringwise.core.tombstones.local_tombstones import DeadRecord, LocalTombstones

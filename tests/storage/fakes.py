@@ -6,8 +6,8 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from ringwise.core.cluster.ring import slot_of
-from ringwise.core.data.dots import DotSource
 from ringwise.core.data.keys import BucketIncarnation
+from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.peers.chunks import encode_chunk
 from ringwise.core.status_conditions import Conditions
 from ringwise.sim.engine import Medium, ModelEngine

@@ -6,11 +6,11 @@ from tests.storage.fakes import BUCKET, StoreMachine, chunk
 from xxhash import xxh3_64_digest
 
 from ringwise.core.cluster.ring import ALL_SLOTS, slot_of, slot_of_row
-from ringwise.core.data import versions
-from ringwise.core.data.dots import DotSource
 from ringwise.core.data.keys import BucketIncarnation, split_storage_key
-from ringwise.core.data.lifetime import lifetime
-from ringwise.core.data.versions import Write
+from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.dots import DotSource
+from ringwise.core.data.merging.lifetime import lifetime
+from ringwise.core.data.merging.versions import Write
 from ringwise.core.hybrid_clock import stamp_at
 from ringwise.core.replica import counts
 from ringwise.core.replica.merkle_tree import MerkleTree

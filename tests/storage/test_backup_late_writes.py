@@ -6,12 +6,12 @@ import pytest
 from tests.core.nodes import Cluster
 
 from ringwise.core.cluster.ring import slot_of, slot_of_row
-from ringwise.core.data import register, versions
-from ringwise.core.data.dots import DotSource
 from ringwise.core.data.keys import storage_key
-from ringwise.storage.backup import Backup, Manifest, Snapshot, write_manifest
-from ringwise.storage.engines import Engines
-from ringwise.storage.verification import Verification
+from ringwise.core.data.merging import register, versions
+from ringwise.core.data.merging.dots import DotSource
+from ringwise.storage.backups.backup import Backup, Manifest, Snapshot, write_manifest
+from ringwise.storage.engines.engines import Engines
+from ringwise.storage.integrity.verification import Verification
 
 
 def snapshot_of(node, path):

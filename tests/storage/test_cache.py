@@ -1,6 +1,6 @@
 """The record cache."""
 
-from ringwise.storage.cache import ENTRY_BYTES, RecordCache
+from ringwise.storage.memtable.cache import ENTRY_BYTES, RecordCache
 
 
 def test_a_pinned_record_outlasts_its_eviction_but_not_its_removal():

@@ -9,9 +9,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 from tests.storage.fakes import ManualWorker, MemoryDisk, MemoryFile
 
-from ringwise.storage.commitlog import CommitLog
-from ringwise.storage.entries import HEADER_BYTES, header, read_entries
 from ringwise.storage.errors import LogDamaged, UnknownFormat, WritingEnded
+from ringwise.storage.log.commitlog import CommitLog
+from ringwise.storage.log.entries import HEADER_BYTES, header, read_entries
 
 SEGMENT = 200
 

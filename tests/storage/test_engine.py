@@ -15,10 +15,10 @@ from ringwise.core.cluster.ring import SLOTS, slot_of
 from ringwise.core.data.keys import POSITION_BITS, BucketIncarnation, key_of, position_of, storage_key
 from ringwise.sim.engine import Medium, ModelEngine
 from ringwise.storage.engine import Engine
-from ringwise.storage.engines import Engines
+from ringwise.storage.engines.engines import Engines
+from ringwise.storage.engines.lsm import _META_KEY, LsmEngine, _meta
 from ringwise.storage.errors import EngineDamaged, FlushFailed, ForeignDirectory, ReadFailed, UnknownFormat
-from ringwise.storage.lsm import _META_KEY, LsmEngine, _meta
-from ringwise.storage.walk import Rows
+from ringwise.storage.walks.walk import Rows
 
 Open = Callable[[], Engine]
 END = SLOTS << POSITION_BITS
@@ -33,7 +33,7 @@ def reopen(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.M
     def is_btree_row(rkey: bytes) -> bool:
         return bool(request.param == "btree" or (request.param == "both" and sum(rkey[:6]) % 3))
 
-    monkeypatch.setattr("ringwise.storage.engines.is_btree_row", is_btree_row)
+    monkeypatch.setattr("ringwise.storage.engines.engines.is_btree_row", is_btree_row)
 
     def open_() -> Engine:
         if opened:
@@ -187,7 +187,7 @@ def test_a_walk_has_the_wanted_slots_alone(reopen: Open, monkeypatch: pytest.Mon
         expected = rows_of([key for key in keys if slot_of(key) in chosen], BUCKET)
         assert engine.rows(live, 0, END, 1_000, bytes(wanted)) == (expected, END)
         with monkeypatch.context() as patch:
-            patch.setattr("ringwise.storage.walk.JUMPS_MAX", 3)
+            patch.setattr("ringwise.storage.walks.walk.JUMPS_MAX", 3)
             start, listed = 0, Rows()
             while start < END:
                 page, upto = engine.rows(live, start, END, 7, bytes(wanted))
@@ -206,7 +206,7 @@ def test_a_walk_jumps_over_other_buckets(reopen: Open, monkeypatch: pytest.Monke
     assert engine.rows({BUCKET.prefix}, 0, END, 1_000) == (rows_of(keys[1:], BUCKET), END)
     absent = {BucketIncarnation(0, 1 << 20).prefix}
     assert engine.rows(absent, 0, END, 10) == ([], END)
-    monkeypatch.setattr("ringwise.storage.walk.JUMPS_MAX", 10)
+    monkeypatch.setattr("ringwise.storage.walks.walk.JUMPS_MAX", 10)
     rows, upto = engine.rows(absent, 0, END, 10)
     assert rows == [] and 0 < upto < END, "a page ends after so many jumps"
     listed = [row for page in pages(engine, frozenset([BUCKET.prefix]), 10) for row in page]
@@ -363,7 +363,7 @@ def test_a_walk_does_not_fill_the_block_cache(tmp_path: Path) -> None:
 
 
 def test_a_large_flush_has_several_files(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("ringwise.storage.lsm._FILE_BYTES", 2_000)
+    monkeypatch.setattr("ringwise.storage.engines.lsm._FILE_BYTES", 2_000)
     engine = LsmEngine(tmp_path)
     records = {storage_key(*row(n)): (b"%d" % n) * 20 for n in range(2_000)}
     flush(engine, records, 9, slice_=100)

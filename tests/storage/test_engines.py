@@ -18,12 +18,13 @@ from ringwise.core.cluster.ring import ALL_SLOTS, POSITIONS_END, slot_of
 from ringwise.core.data.keys import BucketIncarnation, first_incarnation, storage_key
 from ringwise.runtime.settings import cgroup_limits
 from ringwise.sim.engine import Medium, ModelEngine
-from ringwise.storage import cold_reads, compression, page_cache
-from ringwise.storage.btree import BtreeEngine
 from ringwise.storage.engine import Engine, read_each
-from ringwise.storage.engines import Engines
+from ringwise.storage.engines import compression, page_cache
+from ringwise.storage.engines.btree import BtreeEngine
+from ringwise.storage.engines.engines import Engines
+from ringwise.storage.engines.memory import MemoryBucket
 from ringwise.storage.errors import EngineDamaged, FlushFailed
-from ringwise.storage.memory import MemoryBucket
+from ringwise.storage.memtable import cold_reads
 from ringwise.storage.pages.reader import PageReader
 from ringwise.storage.store import CHECKPOINT_MS, Store, StoreConfig
 
@@ -318,7 +319,7 @@ def test_the_b_tree_gives_free_pages_back_unless_it_is_written_meanwhile(tmp_pat
             write({key: random.Random(key).randbytes(8000) for key in model})
             write(dict.fromkeys(list(model)[10:], b""))
             if is_written:
-                monkeypatch.setattr("ringwise.storage.btree.sync_path", written)
+                monkeypatch.setattr("ringwise.storage.engines.btree.sync_path", written)
             engines.reclaim()
             assert (file.stat().st_size > 2_000_000) == is_written
             assert list(read_each(engines, list(model))) == list(model.values())
@@ -500,7 +501,7 @@ def test_the_limit_of_a_container_is_the_memory_of_the_machine(tmp_path: Path) -
 
 
 def test_cold_reads_of_large_records_come_in_several_groups(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("ringwise.storage.cold_reads.GROUP_BYTES", 10_000)
+    monkeypatch.setattr("ringwise.storage.memtable.cold_reads.GROUP_BYTES", 10_000)
     machine, keys, loaded = Machine(tmp_path, "model"), [b"%d" % number for number in range(30)], list[None]()
     for key in keys:
         machine.put(key, bytes(1000))

@@ -6,9 +6,9 @@ from dataclasses import replace
 
 from tests.storage.summarized import KEYS, NOW_MS, SMALL, VALUE, Machine
 
-from ringwise.core.data.dots import DotSource
-from ringwise.core.data.lifetime import lifetime
-from ringwise.core.data.versions import Write, merge
+from ringwise.core.data.merging.dots import DotSource
+from ringwise.core.data.merging.lifetime import lifetime
+from ringwise.core.data.merging.versions import Write, merge
 from ringwise.core.hybrid_clock import stamp_at
 
 ENDS_MS = NOW_MS + 2_000

@@ -9,8 +9,8 @@ from tests.storage.summarized import KEYS, NOW_MS, SMALL, TOMBSTONE, VALUE, Mach
 
 from ringwise.core.cluster.document import BucketRules
 from ringwise.core.data.keys import MEMORY, BucketIncarnation, first_incarnation
-from ringwise.core.data.lifetime import lifetime
-from ringwise.core.data.versions import Write
+from ringwise.core.data.merging.lifetime import lifetime
+from ringwise.core.data.merging.versions import Write
 from ringwise.storage.store import StoreConfig
 
 TICK_MS = 50

@@ -9,10 +9,10 @@ from pathlib import Path
 import pytest
 from tests.storage.fakes import ManualWorker, MemoryDisk
 
-from ringwise.storage.commitlog import CommitLog, segments_of
 from ringwise.storage.disk import OsDisk
 from ringwise.storage.errors import ForeignDirectory, LogMissing, UnknownFormat
 from ringwise.storage.identity import Identity, open_identity
+from ringwise.storage.log.commitlog import CommitLog, segments_of
 
 draw = random.Random(1).randbytes
 

@@ -8,8 +8,8 @@ import pytest
 from ringwise.core.data.keys import BucketIncarnation, first_incarnation, storage_key
 from ringwise.core.data.record import with_checksum
 from ringwise.storage.engine import read_each
-from ringwise.storage.engines import Engines
-from ringwise.storage.verification import Verification
+from ringwise.storage.engines.engines import Engines
+from ringwise.storage.integrity.verification import Verification
 
 MEBIBYTE = 1 << 20
 

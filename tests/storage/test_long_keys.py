@@ -7,10 +7,10 @@ from tests.storage.fakes import BUCKET
 from tests.storage.machine import Machine
 
 from ringwise.core.cluster.ring import SLOTS, slot_of
-from ringwise.core.data.dots import DotSource
 from ringwise.core.data.keys import POSITION_BITS
+from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.peers.chunks import encode_rows
-from ringwise.storage.walk import PAGE_KEYS_BYTES
+from ringwise.storage.walks.walk import PAGE_KEYS_BYTES
 
 
 @pytest.mark.parametrize("tag", [b"", b"{one slot}"])

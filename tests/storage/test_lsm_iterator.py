@@ -18,9 +18,9 @@ from tests.storage.flushing import flush
 
 from ringwise.core.cluster.ring import ALL_SLOTS
 from ringwise.core.data.keys import POSITION_BITS, storage_key
-from ringwise.storage import lsm_iterator
-from ringwise.storage.lsm import LsmEngine, _options
-from ringwise.storage.sstable import read_blocks, read_ends
+from ringwise.storage.engines import lsm_iterator
+from ringwise.storage.engines.lsm import LsmEngine, _options
+from ringwise.storage.engines.sstable import read_blocks, read_ends
 
 KEYS = sorted(storage_key(*row(number)) for number in range(6_000))
 

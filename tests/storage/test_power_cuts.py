@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 from checks import power_cuts
 
-from ringwise.storage import commitlog, entries
-from ringwise.storage.commitlog import CommitLog, SyncMode
+from ringwise.storage.log import commitlog, entries
+from ringwise.storage.log.commitlog import CommitLog, SyncMode
 from ringwise.storage.store import Store
 
 # The sync mode, a function, a part of its source, and the replacement.

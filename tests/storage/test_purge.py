@@ -13,8 +13,8 @@ from ringwise.core.cluster.ring import slot_of
 from ringwise.core.data.keys import POSITION_BITS, BucketIncarnation, storage_key
 from ringwise.sim.engine import ModelEngine
 from ringwise.storage.disk import OsDisk
-from ringwise.storage.lsm import LsmEngine
-from ringwise.storage.purge import SLOTS_OF_A_JOB
+from ringwise.storage.engines.lsm import LsmEngine
+from ringwise.storage.memtable.purge import SLOTS_OF_A_JOB
 from ringwise.storage.store import Store, StoreConfig
 
 OLD, LIVE = BucketIncarnation(0, 1), BucketIncarnation(0, 2)
@@ -233,7 +233,7 @@ def test_a_purge_keeps_incarnations_that_begin_meanwhile(machine: Machine) -> No
 
 def test_a_purge_of_a_large_slot_hides_no_rows_of_other_buckets(monkeypatch: pytest.MonkeyPatch) -> None:
     """R9: the index of the slot must notice that rows have left the memtable."""
-    monkeypatch.setattr("ringwise.storage.walk.LARGE", 20)
+    monkeypatch.setattr("ringwise.storage.walks.walk.LARGE", 20)
     machine = Machine(StoreConfig())  # no flush
     other = BucketIncarnation(1, 1)
     keys = [b"{tag}%d" % number for number in range(100)]
@@ -264,7 +264,7 @@ def test_a_purge_of_a_large_slot_hides_no_rows_of_other_buckets(monkeypatch: pyt
 
 @pytest.mark.parametrize(("count", "is_rewritten"), [(3, False), (400, True)])
 def test_the_work_of_a_purge_follows_the_flushed_bucket(machine, monkeypatch, count, is_rewritten) -> None:
-    monkeypatch.setattr("ringwise.storage.purge.REWRITE_BYTES", 0)
+    monkeypatch.setattr("ringwise.storage.memtable.purge.REWRITE_BYTES", 0)
     other, drops, rewrites, drop = BucketIncarnation(1, 1), [], [], ModelEngine.drop
     monkeypatch.setattr(ModelEngine, "drop", lambda *arguments: drops.append(1) or drop(*arguments))
     monkeypatch.setattr(ModelEngine, "reclaim", lambda _, first=0, end=1: rewrites.append(end > first))

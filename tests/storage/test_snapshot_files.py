@@ -7,9 +7,9 @@ import tarfile
 
 import pytest
 
-from ringwise.storage.backup_archive import unpack
+from ringwise.storage.backups.backup_archive import unpack
+from ringwise.storage.backups.snapshot_files import can_link, copy_file, describe, pieces_of
 from ringwise.storage.errors import BackupUnusable
-from ringwise.storage.snapshot_files import can_link, copy_file, describe, pieces_of
 
 SNAPSHOT = "20260101-000000.000/n1-000000000000"
 

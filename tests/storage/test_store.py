@@ -512,7 +512,7 @@ def test_a_walk_misses_no_key_during_a_flush(machine: Machine) -> None:
 
 
 def test_a_worker_indexes_a_large_slot(machine: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("ringwise.storage.walk.LARGE", 20)
+    monkeypatch.setattr("ringwise.storage.walks.walk.LARGE", 20)
     slot = slot_of(b"tag")
     keys: list[bytes] = []
 
@@ -564,7 +564,7 @@ def test_failed_walks_and_too_many_walks(machine: Machine, monkeypatch: pytest.M
     machine.flush_and_forget()
     machine.engine.fail_reads = True
     results: list[list[tuple[int, bytes]] | None] = []
-    monkeypatch.setattr("ringwise.storage.walk.WAITING_MAX", 2)
+    monkeypatch.setattr("ringwise.storage.walks.walk.WAITING_MAX", 2)
     accepted = [machine.store.names(BUCKET.prefix, 0, 1, 10, lambda names, _: results.append(names)) for _ in range(5)]
     assert accepted == [True, True, True, False, False], "one walks, two wait"
     machine.worker.drain()
@@ -678,7 +678,7 @@ class LargeSlots(StoreHistories):
     def __init__(self) -> None:
         super().__init__()
         self.patch = pytest.MonkeyPatch()
-        self.patch.setattr("ringwise.storage.walk.LARGE", 0)
+        self.patch.setattr("ringwise.storage.walks.walk.LARGE", 0)
 
     def teardown(self) -> None:
         self.machine.worker.drain()

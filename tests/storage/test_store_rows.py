@@ -11,15 +11,15 @@ from tests.storage.machine import Machine
 from ringwise.core.cluster.ring import slot_of
 from ringwise.core.consistency import ONE
 from ringwise.core.data.causal_context import DotSet
-from ringwise.core.data.collection_excerpts import excerpt
-from ringwise.core.data.collection_supplement import supplement
-from ringwise.core.data.collection_sync import as_sent
-from ringwise.core.data.deltas import decode_delta, is_delta
-from ringwise.core.data.dots import DotSource
-from ringwise.core.data.indexed_collection import IndexedCollection
+from ringwise.core.data.collections.collection_excerpts import excerpt
+from ringwise.core.data.collections.collection_supplement import supplement
+from ringwise.core.data.collections.collection_sync import as_sent
+from ringwise.core.data.collections.deltas import decode_delta, is_delta
+from ringwise.core.data.collections.indexed_collection import IndexedCollection
 from ringwise.core.data.keys import key_of, storage_key
+from ringwise.core.data.merging.dots import DotSource
+from ringwise.core.data.merging.versions import merge
 from ringwise.core.data.record import encode, encoded, pack, with_checksum
-from ringwise.core.data.versions import merge
 from ringwise.core.peers.chunks import encode_chunk, encode_rows
 from ringwise.sim.engine import ModelEngine
 from ringwise.storage.errors import BlockDamaged, DataLost, ReadFailed, StorageError

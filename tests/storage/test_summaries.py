@@ -14,9 +14,9 @@ from tests.storage.fakes import record
 from tests.storage.summarized import EVERY, KEYS, NOW_MS, SMALL, TOMBSTONE, VALUE, Machine
 
 from ringwise.core.cluster.ring import POSITIONS_END, SLOTS, slot_of, slot_of_row
-from ringwise.core.data import versions
 from ringwise.core.data.keys import HINTS, POSITION_BITS, BucketIncarnation, key_of, position_of, storage_key
-from ringwise.core.data.versions import Write
+from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.versions import Write
 from ringwise.core.replica.merkle_tree import LEAF_BITS, LEAF_SHIFT, leaf_of
 from ringwise.storage.errors import ReadFailed
 from ringwise.storage.store import StoreConfig
@@ -592,7 +592,7 @@ def test_a_start_with_a_full_memtable_catches_up_before_it_flushes() -> None:
 def test_a_busy_store_is_not_damaged(monkeypatch) -> None:
     machine = stored()
     with monkeypatch.context() as patch:
-        patch.setattr("ringwise.storage.walk.WAITING_MAX", 0)
+        patch.setattr("ringwise.storage.walks.walk.WAITING_MAX", 0)
         machine.store.scrub(NOW_MS)
         machine.time_ms += 20.0
         machine.store.background(1.0)

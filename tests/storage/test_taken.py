@@ -6,9 +6,9 @@ import pytest
 from tests.storage.summarized import KEYS, NOW_MS, TOMBSTONE, VALUE, Machine
 
 from ringwise.core.cluster.ring import slot_of
-from ringwise.core.data import versions
-from ringwise.core.data.dots import DotSource
-from ringwise.core.data.versions import Write
+from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.dots import DotSource
+from ringwise.core.data.merging.versions import Write
 
 
 @pytest.mark.parametrize("seed", range(2))

@@ -10,10 +10,16 @@ from typing import BinaryIO
 
 from ringwise.admin.node_client import CallError, NodeClient
 from ringwise.core.cluster.document import Member
-from ringwise.storage.backup import begin_snapshot, discard_snapshot, finish_snapshot, make_durable, snapshot_name
-from ringwise.storage.backup_archive import add_file
+from ringwise.storage.backups.backup import (
+    begin_snapshot,
+    discard_snapshot,
+    finish_snapshot,
+    make_durable,
+    snapshot_name,
+)
+from ringwise.storage.backups.backup_archive import add_file
+from ringwise.storage.backups.snapshot_files import SnapshotFile, copy_file
 from ringwise.storage.errors import BackupUnusable
-from ringwise.storage.snapshot_files import SnapshotFile, copy_file
 
 TIMEOUT_S = 30.0
 REMIND_S = 60.0  # a member removes a snapshot of which nobody has asked for ten minutes (runtime/jobs.py)

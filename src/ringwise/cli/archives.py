@@ -12,7 +12,7 @@ import click
 
 from ringwise.cli.backup import STREAM
 from ringwise.cli.options import NonEmptyPath
-from ringwise.storage.backup_archive import unpack
+from ringwise.storage.backups.backup_archive import unpack
 
 SOURCE = NonEmptyPath(exists=True, allow_dash=True, path_type=Path)
 

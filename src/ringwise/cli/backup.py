@@ -20,10 +20,10 @@ from ringwise.cli.output import aligned, print_json, size_text
 from ringwise.core.cluster.document import Document, Member, NodeId
 from ringwise.core.cluster.formats import Format
 from ringwise.core.cluster.ring import SLOTS
-from ringwise.storage.backup import check_backups, slots_at_risk
-from ringwise.storage.backup_archive import end_archive
+from ringwise.storage.backups.backup import check_backups, slots_at_risk
+from ringwise.storage.backups.backup_archive import end_archive
+from ringwise.storage.backups.snapshot_files import SnapshotFile
 from ringwise.storage.errors import BackupUnusable
-from ringwise.storage.snapshot_files import SnapshotFile
 
 STREAM = Path("-")
 

@@ -14,8 +14,8 @@ from ringwise.cli.output import aligned, print_json
 from ringwise.cli.status import ATTENTION
 from ringwise.core.cluster.document import TopologyTooNew
 from ringwise.runtime.files import raise_file_limit
-from ringwise.storage.check import Finding, check_directory
 from ringwise.storage.errors import BackupUnusable, DirectoryInUse, StorageError
+from ringwise.storage.integrity.check import Finding, check_directory
 
 ARCHIVE_REMEDY = "use another copy of the archive, or make a new backup"
 

@@ -27,11 +27,11 @@ from ringwise.runtime.disk_faults import check_engine_files, start_error
 from ringwise.runtime.files import raise_file_limit
 from ringwise.runtime.sockets import address_text
 from ringwise.storage.disk import OsDisk
-from ringwise.storage.engines import LSM_DIRECTORY, Engines
+from ringwise.storage.engines.engines import LSM_DIRECTORY, Engines
+from ringwise.storage.engines.lsm import LsmEngine
 from ringwise.storage.errors import DirectoryInUse, StorageError
 from ringwise.storage.identity import TOPOLOGY_FILE, read_identity, summary_of
-from ringwise.storage.lost_log import find_lost_log, give_up_log
-from ringwise.storage.lsm import LsmEngine
+from ringwise.storage.log.lost_log import find_lost_log, give_up_log
 
 SETTLE_S = 30.0  # the command waits so long for the slots to settle; with much data, they go on after it
 UNDONE = "A key that was deleted meanwhile may come back, and a lock that is held may be given out again."

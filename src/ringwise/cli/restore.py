@@ -28,9 +28,9 @@ from ringwise.core.data.record import CHECKSUM_BYTES
 from ringwise.core.replica.merkle_tree import term
 from ringwise.core.replica.restore import BATCH_ROWS_MAX
 from ringwise.runtime.files import raise_file_limit
-from ringwise.storage.backup import Backup, Snapshot, passed_over, prefixes_of, snapshots_in
-from ringwise.storage.check import BACKUP_REMEDY
+from ringwise.storage.backups.backup import Backup, Snapshot, passed_over, prefixes_of, snapshots_in
 from ringwise.storage.errors import StorageError
+from ringwise.storage.integrity.check import BACKUP_REMEDY
 
 PIECE_BYTES = 1024 * 1024  # every node accepts an argument of this size
 AGAIN = "The cluster takes no writes until you run this command again"

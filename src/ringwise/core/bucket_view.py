@@ -20,7 +20,7 @@ from ringwise.core.coordinator.reads.read import ReadCoordinator
 from ringwise.core.coordinator.reads.recent import RecentReads
 from ringwise.core.coordinator.routes import Routes
 from ringwise.core.coordinator.writes.write import WriteCoordinator
-from ringwise.core.data.versions import Write
+from ringwise.core.data.merging.versions import Write
 from ringwise.core.errors import Failure
 from ringwise.core.events.publisher import KeyEvents
 from ringwise.core.operations.table import Arguments, Step, step_of

@@ -39,9 +39,9 @@ from ringwise.core.coordinator.updates.updates import Updates
 from ringwise.core.coordinator.updates.waiters import Waiters
 from ringwise.core.coordinator.writes.relay import Relay
 from ringwise.core.coordinator.writes.write import Put, WriteCoordinator
-from ringwise.core.data.dots import DotSource
+from ringwise.core.data.merging.dots import DotSource
+from ringwise.core.data.merging.versions import Write
 from ringwise.core.data.record import alarms
-from ringwise.core.data.versions import Write
 from ringwise.core.events.expiry_reads import ExpiryReads
 from ringwise.core.events.publisher import KeyEvents
 from ringwise.core.events.routes import EventRoutes

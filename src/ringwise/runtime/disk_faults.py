@@ -15,10 +15,10 @@ from ringwise.core.status_conditions import Conditions
 from ringwise.runtime.settings import MEBIBYTE, StartError
 from ringwise.storage.disk import SLOW_SYNC_S, OsDisk
 from ringwise.storage.engine import Worker
-from ringwise.storage.engines import BTREE_DIRECTORY, LSM_DIRECTORY
+from ringwise.storage.engines.engines import BTREE_DIRECTORY, LSM_DIRECTORY
 from ringwise.storage.errors import DataLost, EngineDamaged, LogDamaged, LogMissing
 from ringwise.storage.identity import summary_of
-from ringwise.storage.store_log import ROOM_BYTES
+from ringwise.storage.log.store_log import ROOM_BYTES
 
 CHECK_S = 1.0
 SLOW_SHOWN_S = 10.0  # after the end of a slow sync: the node may not have answered during it

@@ -25,7 +25,7 @@ from ringwise.core.peers.backup_stages import CUT, PAUSED
 from ringwise.runtime import log
 from ringwise.runtime.worker import ThreadWorker
 from ringwise.server.connection.clients import Job
-from ringwise.storage.backup import (
+from ringwise.storage.backups.backup import (
     Manifest,
     begin_snapshot,
     discard_snapshot,
@@ -34,12 +34,12 @@ from ringwise.storage.backup import (
     prefixes_of,
     write_manifest,
 )
-from ringwise.storage.engines import Engines
+from ringwise.storage.backups.snapshot_files import can_link, copy_file, describe, files_in, piece_at, pieces_of
+from ringwise.storage.engines.engines import Engines
 from ringwise.storage.errors import DataLost, StorageError
 from ringwise.storage.identity import TOPOLOGY_FILE
-from ringwise.storage.snapshot_files import can_link, copy_file, describe, files_in, piece_at, pieces_of
+from ringwise.storage.integrity.verification import Verification
 from ringwise.storage.store import Store
-from ringwise.storage.verification import Verification
 
 T = TypeVar("T")
 

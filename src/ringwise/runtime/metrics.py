@@ -35,7 +35,7 @@ from ringwise.server.commands.replace import under_replicated
 from ringwise.server.commands.table import TABLE
 from ringwise.server.monitoring.hot_keys import NAMED_MAX
 from ringwise.server.monitoring.statistics import OTHER
-from ringwise.storage.engines import Engines
+from ringwise.storage.engines.engines import Engines
 from ringwise.storage.store import Store
 
 TEXTS = {

@@ -33,7 +33,7 @@ from ringwise.core.cluster.paxos import PaxosStateDamaged
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.config import NodeConfig
 from ringwise.core.consistency import Level
-from ringwise.core.data.dots import DotSource
+from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.errors import ImpossibleLevel, UnknownLevel
 from ringwise.core.gossip.packets import State
 from ringwise.core.gossip.presets import PRESETS
@@ -72,7 +72,7 @@ from ringwise.server.execute.threaded_slices import ThreadedSlices
 from ringwise.server.http.sites import Sites
 from ringwise.server.monitoring.slow_log import SlowLog
 from ringwise.storage.disk import OsDisk
-from ringwise.storage.engines import Engines
+from ringwise.storage.engines.engines import Engines
 from ringwise.storage.errors import DataLost, StorageError
 from ringwise.storage.identity import TOPOLOGY_FILE, Identity, open_identity
 from ringwise.storage.store import Store, StoreConfig

@@ -13,8 +13,8 @@ from ringwise.core.data.record import encoded
 from ringwise.sim.cluster import Cluster
 from ringwise.sim.engine import Medium
 from ringwise.sim.member_changes import Steps
-from ringwise.storage.backup import Backup, Manifest, Snapshot
-from ringwise.storage.verification import StoredRow
+from ringwise.storage.backups.backup import Backup, Manifest, Snapshot
+from ringwise.storage.integrity.verification import StoredRow
 
 NAME = "simulated"
 PAUSE_MS = 300.0

@@ -18,8 +18,8 @@ from ringwise.storage.engine import SUMMARY_KEYS
 from ringwise.storage.errors import BlockDamaged, FlushFailed, ReadFailed
 from ringwise.storage.integrity.damage import Damage
 from ringwise.storage.pages.reader import PageReader, snapshot_in
-from ringwise.storage.record_page import RecordPage
-from ringwise.storage.walk import end_key, walk_engine
+from ringwise.storage.walks.record_page import RecordPage
+from ringwise.storage.walks.walk import end_key, walk_engine
 
 
 class Medium:

@@ -14,7 +14,7 @@ from msgspec import structs
 
 from ringwise.core.cluster.bucket_rules import EVICTIONS, Settings, create
 from ringwise.core.coordinator.linearizable import handover as linearizable_handover
-from ringwise.core.data import indexed_collection
+from ringwise.core.data.collections import indexed_collection
 from ringwise.core.data.keys import BTREE, MEMORY
 from ringwise.core.events.setting import with_key_events
 from ringwise.sim.backups import Backups, restore
@@ -37,7 +37,7 @@ from ringwise.sim.slices import frequent_pauses
 from ringwise.sim.small_ring import small_ring
 from ringwise.sim.small_trees import small_trees
 from ringwise.sim.streams import Streams
-from ringwise.storage import memory
+from ringwise.storage.engines import memory
 
 KEYS = 120
 RACES, GROUP_RACES = 16, 6  # without faults

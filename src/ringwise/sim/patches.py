@@ -5,7 +5,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from unittest.mock import patch
 
-from ringwise.core.data import large_string, pages
+from ringwise.core.data.strings import large_string, pages
 from ringwise.sim.cluster import Cluster
 from ringwise.sim.mixed_workload import send_anywhere
 

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field, replace
 
 from ringwise.sim.network import Quality
 from ringwise.sim.workload import COUNTERS, DATACENTER_LEVELS, DELETIONS, FLUSHES, POLICIES, Mix
-from ringwise.storage.commitlog import SyncMode
+from ringwise.storage.log.commitlog import SyncMode
 
 SCANS = 0.1
 MIXES = (FLUSHES, COUNTERS, replace(DELETIONS, scans=SCANS), replace(POLICIES, scans=SCANS), Mix(scans=SCANS))

@@ -14,7 +14,7 @@ from unittest.mock import patch
 
 from ringwise.core.cluster import bucket_rules
 from ringwise.core.coordinator.linearizable import handover as linearizable_handover
-from ringwise.core.data import indexed_collection
+from ringwise.core.data.collections import indexed_collection
 from ringwise.sim.checks.anti_entropy import check_repairs
 from ringwise.sim.checks.bootstrap import check_bootstrap
 from ringwise.sim.checks.bucket_rules import SETTINGS

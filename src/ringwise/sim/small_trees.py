@@ -6,8 +6,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from unittest.mock import patch
 
-from ringwise.core.data import indexed_collection
-from ringwise.core.data.collections import head, tree
+from ringwise.core.data.collections import head, indexed_collection, tree
 
 
 @contextmanager

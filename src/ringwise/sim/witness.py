@@ -17,10 +17,10 @@ from math import inf
 
 from ringwise.core.data import record
 from ringwise.core.data.causal_context import Context
-from ringwise.core.data.counter import is_session, is_value
 from ringwise.core.data.keys import key_of
+from ringwise.core.data.merging.versions import is_dead, removed_members, seen_dots, without_members
 from ringwise.core.data.record import Record
-from ringwise.core.data.versions import is_dead, removed_members, seen_dots, without_members
+from ringwise.core.data.types.counter import is_session, is_value
 from ringwise.core.handoff.hints import BUCKET as HINTS
 from ringwise.sim.history import Dot, Vector, Violation
 
@@ -37,7 +37,7 @@ class Version:
     value: bytes
     seen: Vector  # the dots that it replaces,
     cloud: frozenset[Dot] = frozenset()  # and those of them beyond a gap
-    role: str = ""  # of a version that is no value, such as an expiry or a contribution (core/data/counter.py)
+    role: str = ""  # of a version that is no value, such as an expiry or a contribution (core/data/types/counter.py)
     collected: Vector = field(default_factory=dict)  # what tombstone collection had dropped before (V8)
 
     def saw(self, dot: Dot) -> bool:

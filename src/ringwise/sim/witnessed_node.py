@@ -10,11 +10,11 @@ from ringwise.core.consistency import Level
 from ringwise.core.coordinator.routes import Run
 from ringwise.core.data import record
 from ringwise.core.data.causal_context import Context
-from ringwise.core.data.collection_changes import covering
-from ringwise.core.data.dots import DotSource
+from ringwise.core.data.collections.collection_changes import covering
 from ringwise.core.data.keys import HINTS
+from ringwise.core.data.merging.dots import DotSource
+from ringwise.core.data.merging.register import is_register
 from ringwise.core.data.record import Sibling
-from ringwise.core.data.register import is_register
 from ringwise.core.errors import Failure
 from ringwise.core.node import Node
 from ringwise.core.operations.table import Step

@@ -16,7 +16,7 @@ from ringwise.core.cluster.ring import ALL_SLOTS
 from ringwise.storage.errors import ReadFailed
 from ringwise.storage.integrity.damage import Damage
 from ringwise.storage.pages.reader import PageReader
-from ringwise.storage.record_page import RecordPage
+from ringwise.storage.walks.record_page import RecordPage
 
 T = TypeVar("T")
 Pairs = list[tuple[bytes, bytes]]  # (storage key, record)

@@ -23,9 +23,9 @@ import msgspec
 from xxhash import xxh3_64_hexdigest
 
 from ringwise.core.data.record import UNDECODABLE
-from ringwise.storage.commitlog import check_segments, segments_of
 from ringwise.storage.disk import Disk
 from ringwise.storage.errors import DataLost, ForeignDirectory, LogMissing, UnknownFormat
+from ringwise.storage.log.commitlog import check_segments, segments_of
 
 FORMAT = 2  # 1 had collections in the general form of records
 NODE_BYTES = 6

@@ -25,22 +25,22 @@ from ringwise.core.hybrid_clock import wall_of
 from ringwise.core.peers.chunks import encode_chunk
 from ringwise.core.replica.store_interface import Backlog, LogFailed
 from ringwise.core.status_conditions import Conditions
-from ringwise.storage.checkpoints import Checkpoints
-from ringwise.storage.commitlog import CommitLog, SyncMode
 from ringwise.storage.disk import Disk
 from ringwise.storage.engine import Engine, Worker
 from ringwise.storage.errors import FlushFailed, WritingEnded
-from ringwise.storage.flush import Flush
 from ringwise.storage.integrity.healing import Healing
+from ringwise.storage.log.commitlog import CommitLog, SyncMode
+from ringwise.storage.log.replay import Replay
+from ringwise.storage.log.store_log import MEBIBYTE, RETRY_MS, ROOM_BYTES, StoreLog
+from ringwise.storage.memtable.checkpoints import Checkpoints
+from ringwise.storage.memtable.flush import Flush
+from ringwise.storage.memtable.purge import Purge, VoidRows, void_test
+from ringwise.storage.memtable.records import Records, empty_tables
 from ringwise.storage.pages.flush import PageFlush
 from ringwise.storage.pages.free_list import FreeList
 from ringwise.storage.pages.losses import LostCollections
 from ringwise.storage.pages.scrub import PageScrub
-from ringwise.storage.purge import Purge, VoidRows, void_test
 from ringwise.storage.reclaim import SpaceReclaimer
-from ringwise.storage.records import Records, empty_tables
-from ringwise.storage.replay import Replay
-from ringwise.storage.store_log import MEBIBYTE, RETRY_MS, ROOM_BYTES, StoreLog
 from ringwise.storage.summaries import rows
 from ringwise.storage.summaries.catch_up import ReplayedRows
 from ringwise.storage.summaries.expired import MARK_BYTES

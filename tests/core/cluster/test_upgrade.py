@@ -15,7 +15,7 @@ from ringwise.core.cluster.document_changes import flush
 from ringwise.core.cluster.formats import FORMAT, FORMAT_BEFORE, Format
 from ringwise.core.cluster.paxos_messages import JoinRefused, Learn
 from ringwise.core.consistency import LINEARIZABLE, ONE, Level
-from ringwise.core.data.versions import Write
+from ringwise.core.data.merging.versions import Write
 from ringwise.core.node import Node
 from ringwise.core.peers.messages import NodeId, decode, encode
 from ringwise.wire.frame import FrameReader

@@ -10,9 +10,10 @@ from tests.core.outcomes import error, value
 
 from ringwise.core.config import NodeConfig
 from ringwise.core.consistency import ALL, ONE, QUORUM, Level
-from ringwise.core.data import record, versions
+from ringwise.core.data import record
 from ringwise.core.data.keys import BucketIncarnation
-from ringwise.core.data.versions import Write
+from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.versions import Write
 from ringwise.core.errors import UnknownOutcome
 from ringwise.core.node import Node
 from ringwise.core.peers import messages

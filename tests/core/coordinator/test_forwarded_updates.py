@@ -7,7 +7,7 @@ from tests.core.nodes import Heard
 from tests.core.rebalancing.moves import KEY, Moves
 
 from ringwise.core.consistency import ALL, LINEARIZABLE, QUORUM, Level
-from ringwise.core.data import versions
+from ringwise.core.data.merging import versions
 from ringwise.core.errors import Failure
 from ringwise.core.operations.table import Arguments
 from ringwise.core.sink import Sink

@@ -6,8 +6,8 @@ import pytest
 from tests.core.nodes import Cluster, Heard
 
 from ringwise.core.consistency import QUORUM
-from ringwise.core.data import versions
-from ringwise.core.data.versions import Write
+from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.versions import Write
 from ringwise.core.errors import Failure
 
 

@@ -16,10 +16,10 @@ from ringwise.core.cluster.document import Document
 from ringwise.core.cluster.document_changes import ChangeRefused
 from ringwise.core.consistency import QUORUM, STRONG
 from ringwise.core.coordinator.merge_functions import MERGES_MAX, RETRY_MS, Outcome
-from ringwise.core.data import versions
 from ringwise.core.data.causal_context import Context
+from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.versions import Write
 from ringwise.core.data.record import decode
-from ringwise.core.data.versions import Write
 from ringwise.core.node import Node
 
 Calls = list[tuple[str, list[bytes], Callable[[Outcome], None]]]

@@ -6,7 +6,7 @@ import pytest
 from tests.core.nodes import Cluster, Heard
 
 from ringwise.core.consistency import ALL, ONE, QUORUM, STRONG, Level
-from ringwise.core.data import versions
+from ringwise.core.data.merging import versions
 from ringwise.core.errors import UnknownOutcome
 
 W3 = Level.parse(b"w=3")

@@ -9,10 +9,11 @@ from tests.core.changes import Change, Expire, Increment
 
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.document import BucketRules
-from ringwise.core.data import counter as counters
-from ringwise.core.data import record, versions
-from ringwise.core.data.dots import DotSource
-from ringwise.core.data.versions import Write
+from ringwise.core.data import record
+from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.dots import DotSource
+from ringwise.core.data.merging.versions import Write
+from ringwise.core.data.types import counter as counters
 from ringwise.core.hybrid_clock import HybridClock
 from ringwise.core.operations.counters import increment_once
 from ringwise.core.operations.draft import Draft

@@ -7,11 +7,12 @@ from tests.core.changes import BUCKET, Stopped
 from tests.core.data.random_changes import KINDS, LIMIT, as_bytes, changed, draw, shown
 from tests.core.forms import ALWAYS, NEVER, opening, tiny_pages
 
-from ringwise.core.data import collection_sync, deltas, versions
 from ringwise.core.data import record as records
-from ringwise.core.data.dots import DotSource
-from ringwise.core.data.indexed_collection import IndexedCollection, as_indexed
-from ringwise.core.data.or_map import score_bytes
+from ringwise.core.data.collections import collection_sync, deltas
+from ringwise.core.data.collections.indexed_collection import IndexedCollection, as_indexed
+from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.dots import DotSource
+from ringwise.core.data.types.or_map import score_bytes
 from ringwise.core.errors import CollectionTooLarge
 from ringwise.core.hybrid_clock import stamp_at
 from ringwise.core.operations import maps

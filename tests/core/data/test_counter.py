@@ -12,11 +12,12 @@ from hypothesis import strategies as st
 from tests.core.changes import without_origins
 from tests.core.data.replicas import NOW_MS, meet, merge_keeps_its_laws, replicas
 
-from ringwise.core.data import counter as counters
-from ringwise.core.data import record, versions
-from ringwise.core.data.counter import VisibleValue
+from ringwise.core.data import record
+from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.versions import Write
 from ringwise.core.data.record import alarms
-from ringwise.core.data.versions import Write
+from ringwise.core.data.types import counter as counters
+from ringwise.core.data.types.counter import VisibleValue
 from ringwise.core.errors import NotANumber, NumberOverflow, SequenceGap, TooManySessions
 
 EVENTS = ["once", "lost", "again", "other", "incr", "take"]  # of a client that numbers its increments, and of others

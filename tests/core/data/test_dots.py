@@ -9,15 +9,15 @@ from hypothesis import strategies as st
 from tests.core.data.plain_dots import INCARNATION, NODE, compact, dots_of, expand, plain
 from tests.core.forms import ALWAYS, NEVER, opening
 
-from ringwise.core.data import collection_changes, collection_sync, deltas
-from ringwise.core.data import indexed_collection as rows
 from ringwise.core.data import record as records
 from ringwise.core.data.causal_context import Context
-from ringwise.core.data.counter import EXPIRY
-from ringwise.core.data.dots import DotSource
-from ringwise.core.data.or_set import MEMBER
+from ringwise.core.data.collections import collection_changes, collection_sync, deltas
+from ringwise.core.data.collections import indexed_collection as rows
+from ringwise.core.data.merging.dots import DotSource
+from ringwise.core.data.merging.versions import Write
 from ringwise.core.data.record import COUNTER_MAX, Record, Sibling
-from ringwise.core.data.versions import Write
+from ringwise.core.data.types.counter import EXPIRY
+from ringwise.core.data.types.or_set import MEMBER
 
 OWN = [NODE + INCARNATION + epoch.to_bytes(6, "big") for epoch in range(40)]
 OTHERS = b"\0" * 16, b"\2" * 16

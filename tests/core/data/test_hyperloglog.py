@@ -11,9 +11,11 @@ from hypothesis import strategies as st
 from tests.core.changes import AddElements, AddMembers, Change, Increment
 from tests.core.data.replicas import NOW_MS, Replica, meet, merge_keeps_its_laws, replicas
 
-from ringwise.core.data import hyperloglog, record, versions
-from ringwise.core.data.collection_json import ESTIMATE_TYPE
-from ringwise.core.data.hyperloglog import EMPTY, covers, from_redis, of_elements, union
+from ringwise.core.data import record
+from ringwise.core.data.merging import versions
+from ringwise.core.data.types import hyperloglog
+from ringwise.core.data.types.collection_json import ESTIMATE_TYPE
+from ringwise.core.data.types.hyperloglog import EMPTY, covers, from_redis, of_elements, union
 from ringwise.core.errors import NotHyperLogLog, WrongType
 from ringwise.core.operations.table import OPERATIONS
 

@@ -27,27 +27,23 @@ from tests.core.data.map_changes import MEGABYTE, change
 from tests.core.data.replicas import NOW_MS, Replica, replicas
 from tests.core.forms import ALWAYS, NEVER, opening
 
-from ringwise.core.data import (
-    collection_excerpts,
-    collection_sync,
-    deltas,
-    record,
-    versions,
-)
-from ringwise.core.data import counter as counters
-from ringwise.core.data import indexed_collection as rows
-from ringwise.core.data import or_map as maps
-from ringwise.core.data import or_set as sets
+from ringwise.core.data import record
 from ringwise.core.data.causal_context import DotSet, Progress
-from ringwise.core.data.collection_excerpts import with_confirmation
-from ringwise.core.data.collection_supplement import supplement
+from ringwise.core.data.collections import collection_excerpts, collection_sync, deltas
+from ringwise.core.data.collections import indexed_collection as rows
+from ringwise.core.data.collections.collection_excerpts import with_confirmation
+from ringwise.core.data.collections.collection_supplement import supplement
+from ringwise.core.data.collections.indexed_collection import IndexedCollection
 from ringwise.core.data.collections.pages import Leaf
-from ringwise.core.data.counter import is_value
-from ringwise.core.data.dots import DotSource
-from ringwise.core.data.hyperloglog import ESTIMATE
-from ringwise.core.data.indexed_collection import IndexedCollection
-from ringwise.core.data.or_map import HASH, SORTED
-from ringwise.core.data.sorted_ranges import LEX, RANK, SCORE, Range, ranked
+from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.dots import DotSource
+from ringwise.core.data.types import counter as counters
+from ringwise.core.data.types import or_map as maps
+from ringwise.core.data.types import or_set as sets
+from ringwise.core.data.types.counter import is_value
+from ringwise.core.data.types.hyperloglog import ESTIMATE
+from ringwise.core.data.types.or_map import HASH, SORTED
+from ringwise.core.data.types.sorted_ranges import LEX, RANK, SCORE, Range, ranked
 from ringwise.core.errors import Failure, RecordDamaged, WrongType
 from ringwise.core.operations.copy import forget, read_context
 from ringwise.core.operations.draft import NX

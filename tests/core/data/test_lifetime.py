@@ -7,12 +7,13 @@ import pytest
 from tests.core import changes
 from tests.core.data.replicas import Replica
 
-from ringwise.core.data import indexed_collection, versions
-from ringwise.core.data.lifetime import LINGER_MS, NEVER, lifetime
-from ringwise.core.data.or_map import HASH
+from ringwise.core.data.collections import indexed_collection
+from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.lifetime import LINGER_MS, NEVER, lifetime
+from ringwise.core.data.merging.register import NO_BALLOT, Register
+from ringwise.core.data.merging.versions import Write
 from ringwise.core.data.record import encoded
-from ringwise.core.data.register import NO_BALLOT, Register
-from ringwise.core.data.versions import Write
+from ringwise.core.data.types.or_map import HASH
 from ringwise.core.errors import Failure
 from ringwise.core.hybrid_clock import stamp_at
 from ringwise.core.operations.counters import increment_once

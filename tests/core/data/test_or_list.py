@@ -10,14 +10,14 @@ from tests.core.data.replicas import LIMIT, NOW_MS, meet, merge_keeps_its_laws, 
 from tests.core.forms import NEVER, opening
 from tests.core.forms import both_forms as both_forms
 
-from ringwise.core.data import deltas, versions
-from ringwise.core.data.collection_sync import as_sent
-from ringwise.core.data.collections import tree
+from ringwise.core.data.collections import deltas, tree
+from ringwise.core.data.collections.collection_sync import as_sent
 from ringwise.core.data.collections.rows import position_of
-from ringwise.core.data.or_list import elements
-from ringwise.core.data.or_map import LIST
+from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.validation import check_record
 from ringwise.core.data.record import decode, encode, encoded, unpack
-from ringwise.core.data.validation import check_record
+from ringwise.core.data.types.or_list import elements
+from ringwise.core.data.types.or_map import LIST
 from ringwise.core.operations import lists
 
 

@@ -30,12 +30,13 @@ from tests.core.data.map_changes import MEGABYTE, change
 from tests.core.data.replicas import NOW_MS, Replica, meet, merge_keeps_its_laws, replicas
 from tests.core.forms import both_forms as both_forms
 
-from ringwise.core.data import counter as counters
-from ringwise.core.data import or_map as maps
-from ringwise.core.data import or_set as sets
-from ringwise.core.data import record, versions
-from ringwise.core.data.collection_json import HASH_TYPE, SORTED_TYPE
-from ringwise.core.data.or_map import HASH, SORTED
+from ringwise.core.data import record
+from ringwise.core.data.merging import versions
+from ringwise.core.data.types import counter as counters
+from ringwise.core.data.types import or_map as maps
+from ringwise.core.data.types import or_set as sets
+from ringwise.core.data.types.collection_json import HASH_TYPE, SORTED_TYPE
+from ringwise.core.data.types.or_map import HASH, SORTED
 from ringwise.core.errors import (
     CollectionTooLarge,
     FieldNotANumber,

@@ -10,8 +10,9 @@ from tests.core.changes import AddMembers, Change, RemoveMembers, StoreMembers
 from tests.core.data.replicas import NOW_MS, Replica, meet, merge_keeps_its_laws, replicas
 from tests.core.forms import both_forms as both_forms
 
-from ringwise.core.data import dots, record, versions
-from ringwise.core.data.collection_json import SET_TYPE
+from ringwise.core.data import record
+from ringwise.core.data.merging import dots, versions
+from ringwise.core.data.types.collection_json import SET_TYPE
 from ringwise.core.errors import CollectionTooLarge, WrongType
 from ringwise.core.operations.table import OPERATIONS
 

@@ -5,10 +5,10 @@ import random
 from tests.core.data.replicas import LIMIT, NOW_MS, replicas, run
 from tests.core.forms import ALWAYS, opening
 
-from ringwise.core.data.collection_sync import as_sent
-from ringwise.core.data.or_stream import stream_in
+from ringwise.core.data.collections.collection_sync import as_sent
 from ringwise.core.data.record import encoded
-from ringwise.core.data.stream_rows import ENTRY_ID, LEAST_ID, pack_fields
+from ringwise.core.data.types.or_stream import stream_in
+from ringwise.core.data.types.stream_rows import ENTRY_ID, LEAST_ID, pack_fields
 from ringwise.core.operations.stream_groups import NEW, group_read, group_set
 from ringwise.core.operations.streams import ANY, stream_add, stream_delete, stream_of
 

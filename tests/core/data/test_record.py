@@ -9,9 +9,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 from xxhash import xxh3_64_digest, xxh3_64_intdigest
 
-from ringwise.core.data.deltas import encode_delta
-from ringwise.core.data.indexed_collection import as_indexed, index_state
-from ringwise.core.data.or_set import MEMBER
+from ringwise.core.data.collections.deltas import encode_delta
+from ringwise.core.data.collections.indexed_collection import as_indexed, index_state
 from ringwise.core.data.record import (
     COUNTER_MAX,
     FORM_AT,
@@ -36,6 +35,7 @@ from ringwise.core.data.record import (
     unpack,
     with_checksum,
 )
+from ringwise.core.data.types.or_set import MEMBER
 from ringwise.core.errors import RecordDamaged
 
 A, B, C = (letter * 16 for letter in (b"A", b"B", b"C"))

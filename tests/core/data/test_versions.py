@@ -14,11 +14,11 @@ from msgspec import structs
 from tests.core.data.plain_dots import INCARNATION, NEVER, NODE, compact, dots_of, expand, plain
 from xxhash import xxh32_digest
 
-from ringwise.core.data import versions
 from ringwise.core.data.causal_context import TOKEN_BYTES_MAX, Context, DotSet
-from ringwise.core.data.counter import session_actor
-from ringwise.core.data.dots import DotSource
-from ringwise.core.data.lifetime import lifetime
+from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.dots import DotSource
+from ringwise.core.data.merging.lifetime import lifetime
+from ringwise.core.data.merging.versions import Write
 from ringwise.core.data.record import (
     COUNTER_MAX,
     FORM_AT,
@@ -31,7 +31,7 @@ from ringwise.core.data.record import (
     decode,
     encode,
 )
-from ringwise.core.data.versions import Write
+from ringwise.core.data.types.counter import session_actor
 from ringwise.core.errors import BadContext, RecordDamaged
 
 NOW_MS = 1_000_000

@@ -17,11 +17,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from ringwise.core.data import causal_context as context
-from ringwise.core.data import versions
 from ringwise.core.data.causal_context import Context
-from ringwise.core.data.dots import DotSource
+from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.dots import DotSource
+from ringwise.core.data.merging.versions import Write
 from ringwise.core.data.record import Record, Sibling, alarms, decode
-from ringwise.core.data.versions import Write
 from ringwise.core.hybrid_clock import HybridClock
 
 REPLICAS = 3

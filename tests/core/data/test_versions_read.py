@@ -21,14 +21,15 @@ from tests.core.data.map_changes import MEGABYTE, change
 from tests.core.data.replicas import NOW_MS, replicas
 from tests.core.forms import ALWAYS, NEVER, opening
 
-from ringwise.core.data import collection_sync, deltas, versions
-from ringwise.core.data import indexed_collection as rows
 from ringwise.core.data import record as records
-from ringwise.core.data.collection_supplement import supplement
-from ringwise.core.data.counter import EXPIRY, session_actor
-from ringwise.core.data.or_map import HASH, KINDS, SORTED
-from ringwise.core.data.or_set import MARK, MEMBER
+from ringwise.core.data.collections import collection_sync, deltas
+from ringwise.core.data.collections import indexed_collection as rows
+from ringwise.core.data.collections.collection_supplement import supplement
+from ringwise.core.data.merging import versions
 from ringwise.core.data.record import Record, Sibling
+from ringwise.core.data.types.counter import EXPIRY, session_actor
+from ringwise.core.data.types.or_map import HASH, KINDS, SORTED
+from ringwise.core.data.types.or_set import MARK, MEMBER
 from ringwise.core.errors import NotHyperLogLog, WrongType
 
 A, B = b"A" * 16, b"B" * 16

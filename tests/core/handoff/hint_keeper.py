@@ -19,11 +19,12 @@ from ringwise.core.cluster.ring import SLOTS, slot_of, slot_of_row
 from ringwise.core.cluster.slot_moves import declare_lost
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.config import NodeConfig
-from ringwise.core.data import indexed_collection as rows
-from ringwise.core.data import or_set as sets
-from ringwise.core.data import record, versions
-from ringwise.core.data.dots import DotSource
+from ringwise.core.data import record
+from ringwise.core.data.collections import indexed_collection as rows
 from ringwise.core.data.keys import BUCKET_BYTES, BucketIncarnation, key_of
+from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.dots import DotSource
+from ringwise.core.data.types import or_set as sets
 from ringwise.core.errors import Failure
 from ringwise.core.handoff.hints import BUCKET, HintedHandoff
 from ringwise.core.hybrid_clock import HybridClock

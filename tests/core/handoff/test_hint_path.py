@@ -16,7 +16,7 @@ from ringwise.core.cluster.paxos_messages import Learn
 from ringwise.core.cluster.ring import SLOTS, slot_of
 from ringwise.core.config import NodeConfig
 from ringwise.core.data import record
-from ringwise.core.data.collection_sync import SENT_WHOLE_MAX
+from ringwise.core.data.collections.collection_sync import SENT_WHOLE_MAX
 from ringwise.core.data.keys import POSITION_BITS, BucketIncarnation, key_of
 from ringwise.core.handoff import hints
 from ringwise.core.handoff.hints import FRAME_BYTES, FRAME_KEYS, LOAD_TRIES_MAX, SLOTS_LOADED

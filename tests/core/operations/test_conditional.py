@@ -12,9 +12,9 @@ from tests.core.tombstones.deletions import cluster_of, first_of, gone, held, un
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.document import BucketRules
 from ringwise.core.consistency import LINEARIZABLE, QUORUM, Level
-from ringwise.core.data import versions
-from ringwise.core.data.dots import DotSource
-from ringwise.core.data.versions import Write
+from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.dots import DotSource
+from ringwise.core.data.merging.versions import Write
 from ringwise.core.operations.conditional import EQUAL, set_if
 from ringwise.core.operations.draft import XX
 from ringwise.core.peers.messages import decode

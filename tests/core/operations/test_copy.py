@@ -8,9 +8,11 @@ from hypothesis import strategies as st
 from tests.core.changes import AddElements, AddMembers, AddToField, Copy, SetFields, SetScores
 from tests.core.data.replicas import NOW_MS, Replica, meet, merge_keeps_its_laws, replicas
 
-from ringwise.core.data import hyperloglog, record, versions
-from ringwise.core.data.hyperloglog import of_elements
-from ringwise.core.data.versions import Write
+from ringwise.core.data import record
+from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.versions import Write
+from ringwise.core.data.types import hyperloglog
+from ringwise.core.data.types.hyperloglog import of_elements
 from ringwise.core.errors import CollectionTooLarge
 
 MEGABYTE = 1 << 20

@@ -6,9 +6,10 @@ import pytest
 from tests.core.changes import BUCKET, Stopped
 from tests.core.forms import ALWAYS, NEVER, opening
 
-from ringwise.core.data import or_list, versions
-from ringwise.core.data.dots import DotSource
-from ringwise.core.data.or_map import HASH, SORTED, score_bytes
+from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.dots import DotSource
+from ringwise.core.data.types import or_list
+from ringwise.core.data.types.or_map import HASH, SORTED, score_bytes
 from ringwise.core.hybrid_clock import stamp_at
 from ringwise.core.operations import expiry, lists, maps, sets, strings
 from ringwise.core.operations.draft import Draft

@@ -7,11 +7,12 @@ import pytest
 from tests.core.changes import BUCKET, Stopped
 from tests.core.forms import ALWAYS, NEVER, opening
 
-from ringwise.core.data import or_map, versions
 from ringwise.core.data import record as records
-from ringwise.core.data.collection_changes import covering
-from ringwise.core.data.dots import DotSource
-from ringwise.core.data.or_map import score_bytes
+from ringwise.core.data.collections.collection_changes import covering
+from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.dots import DotSource
+from ringwise.core.data.types import or_map
+from ringwise.core.data.types.or_map import score_bytes
 from ringwise.core.errors import Failure
 from ringwise.core.hybrid_clock import stamp_at
 from ringwise.core.operations import counters, expiry, maps, sets, strings

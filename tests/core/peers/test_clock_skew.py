@@ -9,7 +9,7 @@ from tests.core.nodes import Cluster, Heard
 from tests.core.outcomes import error, value
 
 from ringwise.core.consistency import ONE, QUORUM
-from ringwise.core.data.versions import Write
+from ringwise.core.data.merging.versions import Write
 from ringwise.core.errors import ClockSkewed
 from ringwise.core.node import Node
 from ringwise.core.peers.clock_skew import INTERVAL_MS

@@ -13,10 +13,10 @@ from ringwise.core.cluster.document_changes import flush, join
 from ringwise.core.cluster.ring import slot_of
 from ringwise.core.config import NodeConfig
 from ringwise.core.consistency import ONE, Level
-from ringwise.core.data import versions
-from ringwise.core.data.dots import DotSource
 from ringwise.core.data.keys import key_of
-from ringwise.core.data.versions import Write
+from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.dots import DotSource
+from ringwise.core.data.merging.versions import Write
 from ringwise.core.peers.messages import (
     BEHIND,
     LEAVES,

@@ -16,9 +16,10 @@ from ringwise.core.cluster.topology import Topology
 from ringwise.core.config import NodeConfig
 from ringwise.core.consistency import ALL, ONE, QUORUM, STRONG, Level
 from ringwise.core.coordinator.keyspace.scan import Page
-from ringwise.core.data import indexed_collection, versions
-from ringwise.core.data.dots import DotSource
+from ringwise.core.data.collections import indexed_collection
 from ringwise.core.data.keys import BucketIncarnation, first_incarnation
+from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.data.record import Record, Sibling
 from ringwise.core.errors import Failure, QuorumNotReached, Replaced, UnknownOutcome
 from ringwise.core.node import Node

@@ -13,7 +13,7 @@ from tests.core.replacing import FAST
 from ringwise.core.bucket_view import BucketView
 from ringwise.core.cluster import bucket_rules
 from ringwise.core.consistency import ALL, LINEARIZABLE, LOCAL_QUORUM, ONE, QUORUM, Level
-from ringwise.core.data import register, versions
+from ringwise.core.data.merging import register, versions
 from ringwise.core.data.record import alarms
 from ringwise.core.node import Node
 

@@ -9,7 +9,7 @@ from tests.core.rebalancing.moves import KEY, SLOT, Moves
 from ringwise.core.config import NodeConfig
 from ringwise.core.consistency import LINEARIZABLE, ONE, QUORUM
 from ringwise.core.data import record as records
-from ringwise.core.data import versions
+from ringwise.core.data.merging import versions
 from ringwise.core.operations.draft import NX
 from ringwise.core.operations.table import Step
 

@@ -6,7 +6,8 @@ from tests.core.nodes import Cluster, Heard
 
 from ringwise.core.config import NodeConfig
 from ringwise.core.consistency import ONE
-from ringwise.core.data import record, versions
+from ringwise.core.data import record
+from ringwise.core.data.merging import versions
 
 
 def test_v2_a_node_that_lost_a_record_does_not_issue_the_lost_dots_again() -> None:

@@ -12,7 +12,8 @@ from tests.core.nodes import Cluster, Heard
 from tests.core.outages import isolate, rejoin, settle
 
 from ringwise.core.consistency import ALL, QUORUM, Level
-from ringwise.core.data import indexed_collection, versions
+from ringwise.core.data.collections import indexed_collection
+from ringwise.core.data.merging import versions
 
 LIMIT = 1 << 25
 ONE = Level.parse(b"one")

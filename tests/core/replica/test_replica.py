@@ -12,11 +12,11 @@ from tests.core.forms import ALWAYS, opening
 from tests.core.nodes import Cluster, change_slots
 
 from ringwise.core.cluster.ring import SLOTS, slot_of
-from ringwise.core.data import versions
 from ringwise.core.data.causal_context import Context
-from ringwise.core.data.dots import DotSource
 from ringwise.core.data.keys import BucketIncarnation
-from ringwise.core.data.versions import Write
+from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.dots import DotSource
+from ringwise.core.data.merging.versions import Write
 from ringwise.core.peers import messages
 from ringwise.core.peers.chunks import decode_chunk, encode_chunk, encode_rows
 from ringwise.core.peers.messages import Read, ReadReply, WriteReply

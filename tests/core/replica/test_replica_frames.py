@@ -13,14 +13,14 @@ from tests.core.nodes import Cluster, change_slots
 from ringwise.core.cluster.document import Former
 from ringwise.core.cluster.ring import slot_of
 from ringwise.core.config import NodeConfig
-from ringwise.core.data import versions
-from ringwise.core.data.collection_excerpts import is_excerpt, with_confirmation
-from ringwise.core.data.collection_sync import as_sent, stub
-from ringwise.core.data.dots import DotSource
-from ringwise.core.data.indexed_collection import IndexedCollection, index_state
+from ringwise.core.data.collections.collection_excerpts import is_excerpt, with_confirmation
+from ringwise.core.data.collections.collection_sync import as_sent, stub
+from ringwise.core.data.collections.indexed_collection import IndexedCollection, index_state
 from ringwise.core.data.keys import BucketIncarnation
-from ringwise.core.data.or_set import MEMBER
+from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.data.record import Record, Sibling, encoded
+from ringwise.core.data.types.or_set import MEMBER
 from ringwise.core.peers import messages
 from ringwise.core.peers.chunks import decode_chunk, encode_chunk
 from ringwise.core.peers.messages import Message, Read, ReadReply, Write, WriteReply

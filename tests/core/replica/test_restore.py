@@ -20,16 +20,16 @@ from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.cluster.restoring import SavedBuckets, begin_restore, end_restore
 from ringwise.core.cluster.ring import OWN_NUMBERS, SLOTS
 from ringwise.core.consistency import QUORUM
-from ringwise.core.data import versions
-from ringwise.core.data.dots import DotSource
 from ringwise.core.data.keys import BucketIncarnation
-from ringwise.core.data.or_map import pack_field
+from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.dots import DotSource
+from ringwise.core.data.merging.register import Register, ballot_of
+from ringwise.core.data.merging.versions import Write
 from ringwise.core.data.record import with_checksum
-from ringwise.core.data.register import Register, ballot_of
-from ringwise.core.data.versions import Write
+from ringwise.core.data.types.or_map import pack_field
 from ringwise.core.errors import Failure
 from ringwise.core.hybrid_clock import stamp_at
-from ringwise.storage.backup import merge_copies, slots_at_risk
+from ringwise.storage.backups.backup import merge_copies, slots_at_risk
 
 DOTS = DotSource(b"source", b"run1")
 OLD = DOTS.put(b"", b"old", 1)

@@ -11,7 +11,7 @@ from ringwise.core.data.keys import storage_key
 from ringwise.core.data.record import encoded
 from ringwise.sim.backups import MediumSnapshot
 from ringwise.sim.engine import Medium
-from ringwise.storage.backup import Backup
+from ringwise.storage.backups.backup import Backup
 
 ACCOUNTS = "{k}a {k}b {k}c"
 

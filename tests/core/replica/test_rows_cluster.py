@@ -10,9 +10,10 @@ from tests.core.roles import parts
 from ringwise.core.cluster.ring import slot_of
 from ringwise.core.consistency import ONE, QUORUM, STRONG, Level
 from ringwise.core.coordinator.reads.explain import Explanation
-from ringwise.core.data import collection_excerpts, collection_sync, versions
-from ringwise.core.data import indexed_collection as rows
+from ringwise.core.data.collections import collection_excerpts, collection_sync
+from ringwise.core.data.collections import indexed_collection as rows
 from ringwise.core.data.keys import BucketIncarnation
+from ringwise.core.data.merging import versions
 from ringwise.core.data.record import encode, encoded
 from ringwise.core.errors import Failure, QuorumNotReached
 from ringwise.core.node import Node

@@ -24,13 +24,13 @@ from tests.core.tombstones.deletions import (
 
 from ringwise.core.cluster.ring import slot_of
 from ringwise.core.consistency import ALL, LINEARIZABLE, ONE, QUORUM
-from ringwise.core.data import versions
 from ringwise.core.data.causal_context import Context
 from ringwise.core.data.keys import BucketIncarnation, key_of
-from ringwise.core.data.lifetime import NEVER
-from ringwise.core.data.or_map import score_bytes
+from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.lifetime import NEVER
+from ringwise.core.data.merging.versions import Write
 from ringwise.core.data.record import size_of
-from ringwise.core.data.versions import Write
+from ringwise.core.data.types.or_map import score_bytes
 from ringwise.core.errors import Failure
 from ringwise.core.node import Node
 from ringwise.core.peers import messages

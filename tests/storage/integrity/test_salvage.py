@@ -12,11 +12,11 @@ from tests.storage.flushing import flush
 
 from ringwise.core.cluster.ring import POSITIONS_END, slot_of
 from ringwise.core.data.keys import HINTS, BucketIncarnation, storage_key
-from ringwise.storage import lsm
 from ringwise.storage.engine import SUMMARY_KEYS, read_each
+from ringwise.storage.engines import lsm
+from ringwise.storage.engines.lsm import LsmEngine
 from ringwise.storage.errors import BlockDamaged, FlushFailed, UnknownFormat
 from ringwise.storage.integrity import manifest, salvage
-from ringwise.storage.lsm import LsmEngine
 
 BUCKET = BucketIncarnation(0, 1)
 KEYS = sorted(storage_key(slot_of(b"%d" % number), BUCKET.row_key(b"%d" % number)) for number in range(2000))

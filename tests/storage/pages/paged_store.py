@@ -4,14 +4,14 @@ from tests.core.changes import BUCKET, Stopped
 from tests.storage.fakes import ManualWorker, MemoryDisk
 
 from ringwise.core.cluster.ring import slot_of
-from ringwise.core.data.dots import DotSource
 from ringwise.core.data.keys import BucketIncarnation, first_incarnation, is_page, storage_key
+from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.hybrid_clock import stamp_at
 from ringwise.core.operations.draft import Draft
 from ringwise.core.peers.chunks import encode_rows
 from ringwise.sim.engine import Medium, ModelEngine
 from ringwise.storage.engine import SUMMARY_KEYS
-from ringwise.storage.engines import Engines
+from ringwise.storage.engines.engines import Engines
 from ringwise.storage.pages.reader import snapshot_in
 from ringwise.storage.store import Store, StoreConfig
 

@@ -4,10 +4,10 @@ import pytest
 from tests.core.data.random_changes import LIMIT, as_bytes
 from tests.storage.pages.paged_store import PagedStore
 
+from ringwise.core.data.collections.indexed_collection import indexed_if_large
 from ringwise.core.data.collections.page_faults import PageUnreadable
-from ringwise.core.data.indexed_collection import indexed_if_large
 from ringwise.core.data.keys import BUCKET_BYTES, storage_key
-from ringwise.core.data.or_list import elements
+from ringwise.core.data.types.or_list import elements
 from ringwise.core.operations import lists, strings
 from ringwise.core.peers.chunks import encode_rows
 from ringwise.storage.pages.reader import LOST

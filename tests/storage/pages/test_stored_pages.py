@@ -8,17 +8,17 @@ from tests.core.data.random_changes import KINDS, LIMIT, as_bytes, changed, show
 from tests.core.forms import ALWAYS, NEVER, opening
 from tests.storage.pages.paged_store import PagedStore
 
-from ringwise.core.data import versions
 from ringwise.core.data.collections.head import is_head
-from ringwise.core.data.lifetime import lifetime
-from ringwise.core.data.or_list import elements
-from ringwise.core.data.or_map import score_bytes
+from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.lifetime import lifetime
 from ringwise.core.data.record import encoded
-from ringwise.core.data.sorted_ranges import SCORE, Range, rank_of, ranked
+from ringwise.core.data.types.or_list import elements
+from ringwise.core.data.types.or_map import score_bytes
+from ringwise.core.data.types.sorted_ranges import SCORE, Range, rank_of, ranked
 from ringwise.core.operations import expiry, lists, maps, strings
 from ringwise.sim.small_trees import small_trees
 from ringwise.storage.errors import FlushFailed
-from ringwise.storage.verification import Verification
+from ringwise.storage.integrity.verification import Verification
 
 
 @pytest.fixture

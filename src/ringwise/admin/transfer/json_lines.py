@@ -29,7 +29,7 @@ from ringwise.admin.transfer.importer import Findings
 from ringwise.client.commands import FLAGS_MAX
 from ringwise.core.cluster.bucket_rules import is_name
 from ringwise.core.cluster.document import NUMBERED_BUCKETS
-from ringwise.core.data.hyperloglog import as_redis_dense
+from ringwise.core.data.types.hyperloglog import as_redis_dense
 from ringwise.runtime.text_files import NoText
 from ringwise.wire.replies import json_value
 

@@ -27,7 +27,7 @@ from ringwise.admin.transfer.redis_router import Answer, RedisRouter
 from ringwise.admin.transfer.redis_server import CommandRefused, Login
 from ringwise.client.access import Access
 from ringwise.core.cluster.document import NUMBERED_BUCKETS
-from ringwise.core.data.hyperloglog import as_redis_dense
+from ringwise.core.data.types.hyperloglog import as_redis_dense
 
 REDIS_PORT = 6379
 READS_MAX = 20  # of a key that has another type each time

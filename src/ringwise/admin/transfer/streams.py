@@ -1,4 +1,4 @@
-"""Streams in an export or an import. Their members are their rows (core/data/stream_rows.py), without tags and times.
+"""Streams in an export or an import. Their members are their rows (core/data/types/stream_rows.py), without tags and times.
 
 So two copies of a stream are equal, and the idle time of a pending entry begins again when it is imported.
 """
@@ -12,8 +12,8 @@ from typing import Annotated, Any, Generic, TypeVar
 import msgspec
 from msgspec import Meta
 
-from ringwise.core.data import stream_rows as rows
-from ringwise.core.data.stream_rows import (
+from ringwise.core.data.types import stream_rows as rows
+from ringwise.core.data.types.stream_rows import (
     COUNT_MAX,
     ENTRIES,
     ENTRY_ID,

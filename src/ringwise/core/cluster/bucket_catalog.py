@@ -31,7 +31,6 @@ from ringwise.core.cluster.ring import (
 )
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.consistency import LINEARIZABLE, LOCAL_QUORUM, QUORUM, Level
-from ringwise.core.data import versions
 from ringwise.core.data.keys import (
     BUCKET_NUMBER_BYTES,
     ENGINES,
@@ -40,6 +39,7 @@ from ringwise.core.data.keys import (
     first_incarnation,
     position_of,
 )
+from ringwise.core.data.merging import versions
 from ringwise.core.data.record import Sibling
 from ringwise.core.errors import NoSuchBucket
 

@@ -19,7 +19,7 @@ from ringwise.core.consistency import level_named
 from ringwise.core.coordinator.forwarding import SILENT_TIMEOUTS, Operation, is_repeatable
 from ringwise.core.coordinator.routes import Routes
 from ringwise.core.coordinator.writes.write import WriteCoordinator
-from ringwise.core.data import collection_sync
+from ringwise.core.data.collections import collection_sync
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.record import encoded, size_of
 from ringwise.core.errors import Failure, NoSuchBucket, OwnersChanged, TooLate, UnknownOutcome, as_unknown

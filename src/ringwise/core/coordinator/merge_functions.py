@@ -18,10 +18,10 @@ from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.consistency import Level
 from ringwise.core.coordinator.reads.read import ReadCoordinator
 from ringwise.core.coordinator.writes.write import WriteCoordinator
-from ringwise.core.data import versions
-from ringwise.core.data.collection_json import COLLECTION_TYPES, ESTIMATE_TYPE
+from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.versions import Write
 from ringwise.core.data.record import CHECKSUM_BYTES, Sibling
-from ringwise.core.data.versions import Write
+from ringwise.core.data.types.collection_json import COLLECTION_TYPES, ESTIMATE_TYPE
 from ringwise.core.errors import Failure
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 from ringwise.core.sink import Sink

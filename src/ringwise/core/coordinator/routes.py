@@ -12,7 +12,7 @@ from typing import Protocol, TypeAlias
 
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.consistency import Level
-from ringwise.core.data.versions import Write
+from ringwise.core.data.merging.versions import Write
 from ringwise.core.operations.table import Step
 from ringwise.core.peers.messages import NodeId
 from ringwise.core.sink import Sink

@@ -36,7 +36,7 @@ import msgspec
 from msgspec import Meta, structs
 from xxhash import xxh3_64, xxh3_64_digest, xxh3_64_intdigest
 
-from ringwise.core.data.pages import hash_of
+from ringwise.core.data.strings.pages import hash_of
 from ringwise.core.errors import RecordDamaged
 from ringwise.core.slices import paced
 from ringwise.wire.frame import MALFORMED
@@ -58,14 +58,16 @@ ROW_TYPES = "\0s", "\0h", "\0z", "\0l", "\0x"  # the content types of members an
 PLAIN = 1
 GENERAL = 2
 ROWS = 3
-DELTA = 4  # changes of a collection, in frames and in the log (core/data/deltas.py)
+DELTA = 4  # changes of a collection, in frames and in the log (core/data/collections/deltas.py)
 STUB = 5  # in frames, in the place of a large state, which the receiver fetches in pages (core/replica/catch_up.py)
-EXCERPT = 6  # in frames: some members of a state (core/data/collection_excerpts.py)
-SUPPLEMENT = 7  # what a reader lacks of a state, in pages and in the log (core/data/collection_supplement.py)
-REGISTER = 8  # the record of a linearizable key (core/data/register.py)
+EXCERPT = 6  # in frames: some members of a state (core/data/collections/collection_excerpts.py)
+SUPPLEMENT = (
+    7  # what a reader lacks of a state, in pages and in the log (core/data/collections/collection_supplement.py)
+)
+REGISTER = 8  # the record of a linearizable key (core/data/merging/register.py)
 REGISTER_CHANGE = 9  # in frames and in the log: such a record, with a delta in the place of its large state
-PAGED = 10  # a long string that was changed in parts (core/data/large_string.py)
-PATCH = 11  # in frames and in the log: such changes (core/data/patches.py)
+PAGED = 10  # a long string that was changed in parts (core/data/strings/large_string.py)
+PATCH = 11  # in frames and in the log: such changes (core/data/strings/patches.py)
 HEAD = 12  # only in an engine: a large collection without its stored pages (core/data/collections/head.py)
 RANGES = 13  # only in frames: where two states differ (core/data/collections/reconciliation.py)
 

@@ -18,7 +18,7 @@ from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.formats import Format
 from ringwise.core.cluster.ring import slot_of_row
 from ringwise.core.data.keys import BUCKET_BYTES, BUCKET_NUMBER_BYTES, is_memory_row, key_of
-from ringwise.core.data.lifetime import lifetime
+from ringwise.core.data.merging.lifetime import lifetime
 from ringwise.core.events.expiry_reads import ExpiryReads
 from ringwise.core.events.known_expiries import KnownExpiries
 from ringwise.core.peers.messages import NodeId

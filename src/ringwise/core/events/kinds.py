@@ -9,8 +9,9 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import NamedTuple, TypeAlias
 
-from ringwise.core.data import or_map, or_set, or_stream, stream_rows, versions
+from ringwise.core.data.merging import versions
 from ringwise.core.data.record import CHECKSUM_BYTES, Sibling, head_of
+from ringwise.core.data.types import or_map, or_set, or_stream, stream_rows
 
 # What has to differ for an event. It gets the record of a key that exists, what that shows, the time, and the command line.
 Measure: TypeAlias = Callable[[bytes, Sibling, int, Sequence[bytes]], object]

@@ -6,7 +6,7 @@ stay for long afterwards, and come up again. So an expiry is news once, and neve
 
 from __future__ import annotations
 
-from ringwise.core.data.lifetime import LINGER_MS, NEVER
+from ringwise.core.data.merging.lifetime import LINGER_MS, NEVER
 
 LATE_MS = LINGER_MS + 5_000  # the index of deaths may have a key so long after its end
 

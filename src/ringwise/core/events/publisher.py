@@ -16,7 +16,7 @@ from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.first_live_owner import is_first
 from ringwise.core.cluster.ring import slot_of_row
 from ringwise.core.data.keys import key_of
-from ringwise.core.data.lifetime import lifetime
+from ringwise.core.data.merging.lifetime import lifetime
 from ringwise.core.errors import Failure
 from ringwise.core.events.expiries import Expiry, ExpiryEvents, bucket_of
 from ringwise.core.events.expiry_reads import ExpiryReads

@@ -18,8 +18,8 @@ from ringwise.core.coordinator.linearizable.registers import Registers
 from ringwise.core.coordinator.routes import Routes
 from ringwise.core.coordinator.updates.updates import Updates
 from ringwise.core.coordinator.writes.write import WriteCoordinator
-from ringwise.core.data.register import is_register
-from ringwise.core.data.versions import Write
+from ringwise.core.data.merging.register import is_register
+from ringwise.core.data.merging.versions import Write
 from ringwise.core.events.kinds import KINDS, OF_OPERATIONS, Look
 from ringwise.core.events.publisher import Announcement, KeyEvents
 from ringwise.core.operations.draft import Draft

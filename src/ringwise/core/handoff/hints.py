@@ -33,10 +33,10 @@ from itertools import islice
 from ringwise.core.cluster.document import NODE_ID_BYTES
 from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.cluster.ring import SLOTS, slot_of, slot_of_row
-from ringwise.core.data import record, versions
-from ringwise.core.data.collection_sync import SENT_WHOLE_MAX
+from ringwise.core.data import record
+from ringwise.core.data.collections.collection_sync import SENT_WHOLE_MAX
+from ringwise.core.data.collections.indexed_collection import IndexedCollection
 from ringwise.core.data.collections.page_faults import PageUnreadable
-from ringwise.core.data.indexed_collection import IndexedCollection
 from ringwise.core.data.keys import (
     BUCKET_BYTES,
     HINTS,
@@ -46,6 +46,7 @@ from ringwise.core.data.keys import (
     is_memory_row,
     is_whole_slot,
 )
+from ringwise.core.data.merging import versions
 from ringwise.core.errors import Failure, Overloaded
 from ringwise.core.peers import messages
 from ringwise.core.peers.chunks import Row, encode_offers

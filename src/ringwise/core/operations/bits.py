@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
-from ringwise.core.data.pages import Edit
+from ringwise.core.data.strings.pages import Edit
 from ringwise.core.errors import ValueTooLong
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.string_parts import Text, edit, old_string

@@ -6,7 +6,7 @@ the register of the key (R7), or reserve it as other updates do (R11).
 
 from __future__ import annotations
 
-from ringwise.core.data import versions
+from ringwise.core.data.merging import versions
 from ringwise.core.operations.draft import NX, XX, Draft
 from ringwise.core.operations.maps import hash_set
 from ringwise.core.operations.strings import delete, set_

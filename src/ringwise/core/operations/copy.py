@@ -13,19 +13,19 @@ from collections.abc import Iterable, Iterator
 
 import msgspec
 
-from ringwise.core.data import or_map as maps
-from ringwise.core.data import or_set as sets
 from ringwise.core.data import record as records
-from ringwise.core.data import versions
 from ringwise.core.data.causal_context import Context, DotSet
 from ringwise.core.data.collections.rows import T, sorted_in_runs
-from ringwise.core.data.counter import CONTRIBUTION, is_value
-from ringwise.core.data.hyperloglog import ESTIMATE
-from ringwise.core.data.or_list import elements
-from ringwise.core.data.or_map import HASH, LIST, SORTED, STREAM
-from ringwise.core.data.or_stream import stream_in
+from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.versions import Write, unseen
 from ringwise.core.data.record import Sibling
-from ringwise.core.data.versions import Write, unseen
+from ringwise.core.data.types import or_map as maps
+from ringwise.core.data.types import or_set as sets
+from ringwise.core.data.types.counter import CONTRIBUTION, is_value
+from ringwise.core.data.types.hyperloglog import ESTIMATE
+from ringwise.core.data.types.or_list import elements
+from ringwise.core.data.types.or_map import HASH, LIST, SORTED, STREAM
+from ringwise.core.data.types.or_stream import stream_in
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.lists import list_store
 from ringwise.core.operations.maps import store_all

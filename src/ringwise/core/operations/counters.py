@@ -6,10 +6,13 @@ import re
 
 from msgspec import Struct
 
-from ringwise.core.data import hyperloglog, versions
 from ringwise.core.data import record as records
-from ringwise.core.data.collection_changes import covering
-from ringwise.core.data.counter import (
+from ringwise.core.data.collections.collection_changes import covering
+from ringwise.core.data.collections.indexed_collection import as_indexed
+from ringwise.core.data.merging import versions
+from ringwise.core.data.record import FORM_AT, GENERAL, Sibling
+from ringwise.core.data.types import hyperloglog
+from ringwise.core.data.types.counter import (
     CONTRIBUTION,
     EXPIRY,
     NO_CUT,
@@ -25,8 +28,6 @@ from ringwise.core.data.counter import (
     number_of,
     session_actor,
 )
-from ringwise.core.data.indexed_collection import as_indexed
-from ringwise.core.data.record import FORM_AT, GENERAL, Sibling
 from ringwise.core.errors import SequenceGap, TooManySessions, WrongType
 from ringwise.core.hybrid_clock import stamp_above
 from ringwise.core.operations.draft import Draft

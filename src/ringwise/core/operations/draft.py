@@ -13,12 +13,12 @@ from msgspec import Struct
 
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.data import record as records
-from ringwise.core.data import versions
-from ringwise.core.data.counter import CONTRIBUTION, DELETES_EARLIER, EXPIRY, has_expired
-from ringwise.core.data.dots import DotSource
-from ringwise.core.data.indexed_collection import without_ended_members
+from ringwise.core.data.collections.indexed_collection import without_ended_members
+from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.dots import DotSource
+from ringwise.core.data.merging.versions import Write
 from ringwise.core.data.record import FORM_AT, PLAIN, Sibling
-from ringwise.core.data.versions import Write
+from ringwise.core.data.types.counter import CONTRIBUTION, DELETES_EARLIER, EXPIRY, has_expired
 from ringwise.core.errors import CollectionTooLarge, WrongType
 from ringwise.core.hybrid_clock import HybridClock, stamp_above
 

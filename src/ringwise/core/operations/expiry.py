@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from math import inf
 
-from ringwise.core.data.counter import has_expired
-from ringwise.core.data.large_string import as_large, with_head
-from ringwise.core.data.versions import has_no_expiry
+from ringwise.core.data.merging.versions import has_no_expiry
+from ringwise.core.data.strings.large_string import as_large, with_head
+from ringwise.core.data.types.counter import has_expired
 from ringwise.core.operations.draft import GT, LT, NX, XX, Draft
 from ringwise.core.operations.strings import DELETE_KEY
 

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from ringwise.core.data import hyperloglog, versions
 from ringwise.core.data import record as records
+from ringwise.core.data.merging import versions
+from ringwise.core.data.types import hyperloglog
 from ringwise.core.operations.draft import Draft
 
 

@@ -11,12 +11,13 @@ from __future__ import annotations
 
 from msgspec import structs
 
-from ringwise.core.data import indexed_collection, versions
 from ringwise.core.data import record as records
 from ringwise.core.data.causal_context import DotSet
-from ringwise.core.data.counter import CONTRIBUTION, EXPIRY, age_key, base_tag, is_value, newest_of, register_of
-from ringwise.core.data.or_set import MARK
+from ringwise.core.data.collections import indexed_collection
+from ringwise.core.data.merging import versions
 from ringwise.core.data.record import Sibling
+from ringwise.core.data.types.counter import CONTRIBUTION, EXPIRY, age_key, base_tag, is_value, newest_of, register_of
+from ringwise.core.data.types.or_set import MARK
 from ringwise.core.errors import Flushed
 from ringwise.core.operations.draft import Draft
 

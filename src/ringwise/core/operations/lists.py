@@ -8,11 +8,12 @@ from functools import partial
 from itertools import islice
 from typing import TypeAlias
 
-from ringwise.core.data import or_list, versions
 from ringwise.core.data.collections.rows import Position, position_of
-from ringwise.core.data.or_list import EDITED, ENTRY, Elements, element_of, inside, pushed, span, tag_of
-from ringwise.core.data.or_map import LIST, entry_of, unpack_field
+from ringwise.core.data.merging import versions
 from ringwise.core.data.record import Sibling, size_of
+from ringwise.core.data.types import or_list
+from ringwise.core.data.types.or_list import EDITED, ENTRY, Elements, element_of, inside, pushed, span, tag_of
+from ringwise.core.data.types.or_map import LIST, entry_of, unpack_field
 from ringwise.core.errors import CollectionTooLarge, Refused, WrongType
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.long_change import AT_ONCE, in_parts

@@ -10,11 +10,12 @@ from functools import cache, partial
 from math import inf, isnan
 from typing import cast
 
-from ringwise.core.data import or_map as maps
-from ringwise.core.data import versions
-from ringwise.core.data.counter import amount_text, checked_sum, decimal_of, text_of, total_of
-from ringwise.core.data.indexed_collection import IndexedCollection
-from ringwise.core.data.or_map import (
+from ringwise.core.data.collections.indexed_collection import IndexedCollection
+from ringwise.core.data.merging import versions
+from ringwise.core.data.record import Sibling, size_of
+from ringwise.core.data.types import or_map as maps
+from ringwise.core.data.types.counter import amount_text, checked_sum, decimal_of, text_of, total_of
+from ringwise.core.data.types.or_map import (
     HASH,
     SORTED,
     Field,
@@ -27,9 +28,8 @@ from ringwise.core.data.or_map import (
     score_in,
     sum_of_scores,
 )
-from ringwise.core.data.or_set import MARK, mark_value
-from ringwise.core.data.record import Sibling, size_of
-from ringwise.core.data.sorted_ranges import Range, Ranked, ranked
+from ringwise.core.data.types.or_set import MARK, mark_value
+from ringwise.core.data.types.sorted_ranges import Range, Ranked, ranked
 from ringwise.core.errors import FieldNotANumber, ScoreNotANumber, WrongType
 from ringwise.core.operations.draft import GT, LT, NX, XX, Draft
 from ringwise.core.operations.long_change import AT_ONCE, in_parts

@@ -7,8 +7,8 @@ beside it could have a greater stamp, and hide it. So it is an update itself, an
 
 from __future__ import annotations
 
-from ringwise.core.data import versions
-from ringwise.core.data.versions import Write
+from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.versions import Write
 from ringwise.core.errors import UnknownOutcome
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.strings import DELETE_KEY, tombstone_of_absent

@@ -6,9 +6,9 @@ from collections.abc import Sequence
 
 from msgspec import Struct
 
-from ringwise.core.data.indexed_collection import IndexedCollection
-from ringwise.core.data.or_set import Members
+from ringwise.core.data.collections.indexed_collection import IndexedCollection
 from ringwise.core.data.record import Sibling
+from ringwise.core.data.types.or_set import Members
 from ringwise.core.operations.draft import Draft
 
 ROWS_MAX = 256  # a few milliseconds

@@ -5,10 +5,10 @@ from __future__ import annotations
 from functools import partial
 from random import Random
 
-from ringwise.core.data import versions
+from ringwise.core.data.collections.indexed_collection import IndexedCollection
 from ringwise.core.data.collections.selection import by_chance
-from ringwise.core.data.indexed_collection import IndexedCollection
-from ringwise.core.data.or_set import MARK, MEMBER, Members, deleted_below, mark_value
+from ringwise.core.data.merging import versions
+from ringwise.core.data.types.or_set import MARK, MEMBER, Members, deleted_below, mark_value
 from ringwise.core.errors import WrongType
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.long_change import AT_ONCE, in_parts

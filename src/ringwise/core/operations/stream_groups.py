@@ -6,10 +6,10 @@ from collections.abc import Iterable, Sequence
 from itertools import islice, pairwise
 from typing import NamedTuple, TypeAlias
 
-from ringwise.core.data import stream_rows as rows
-from ringwise.core.data.or_stream import Stream, page
 from ringwise.core.data.record import Sibling
-from ringwise.core.data.stream_rows import (
+from ringwise.core.data.types import stream_rows as rows
+from ringwise.core.data.types.or_stream import Stream, page
+from ringwise.core.data.types.stream_rows import (
     COUNT_MAX,
     ENTRIES,
     ENTRY_ID,

@@ -6,13 +6,14 @@ from bisect import bisect_left
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
-from ringwise.core.data import or_stream, versions
-from ringwise.core.data import stream_rows as rows
-from ringwise.core.data.or_list import tag_of
-from ringwise.core.data.or_map import STREAM
-from ringwise.core.data.or_stream import ROW, Stream
+from ringwise.core.data.merging import versions
 from ringwise.core.data.record import Sibling, size_of
-from ringwise.core.data.stream_rows import BEYOND, ENTRIES, ENTRY_ID, GREATEST_ID, PART_MAX, Head, Id, make_id
+from ringwise.core.data.types import or_stream
+from ringwise.core.data.types import stream_rows as rows
+from ringwise.core.data.types.or_list import tag_of
+from ringwise.core.data.types.or_map import STREAM
+from ringwise.core.data.types.or_stream import ROW, Stream
+from ringwise.core.data.types.stream_rows import BEYOND, ENTRIES, ENTRY_ID, GREATEST_ID, PART_MAX, Head, Id, make_id
 from ringwise.core.errors import CollectionTooLarge, Refused, WrongType
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.long_change import AT_ONCE, in_parts

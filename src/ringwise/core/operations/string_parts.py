@@ -6,11 +6,8 @@ from typing import TypeAlias
 
 import msgspec
 
-from ringwise.core.data import large_string, patches, versions
-from ringwise.core.data.counter import EXPIRY, VisibleValue, is_value
-from ringwise.core.data.hyperloglog import ESTIMATE
-from ringwise.core.data.large_string import LargeString, as_large
-from ringwise.core.data.pages import Edit, Pages
+from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.versions import Write
 from ringwise.core.data.record import (
     CHECKSUM_BYTES,
     COUNT_AT,
@@ -24,7 +21,11 @@ from ringwise.core.data.record import (
     head_of,
     split_paged,
 )
-from ringwise.core.data.versions import Write
+from ringwise.core.data.strings import large_string, patches
+from ringwise.core.data.strings.large_string import LargeString, as_large
+from ringwise.core.data.strings.pages import Edit, Pages
+from ringwise.core.data.types.counter import EXPIRY, VisibleValue, is_value
+from ringwise.core.data.types.hyperloglog import ESTIMATE
 from ringwise.core.errors import ValueTooLong, WrongType
 from ringwise.core.operations.draft import Draft
 

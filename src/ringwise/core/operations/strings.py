@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from ringwise.core.data import versions
 from ringwise.core.data.causal_context import Context
-from ringwise.core.data.counter import DELETES_EARLIER, VisibleValue, cut_tag
-from ringwise.core.data.or_map import HASH, Fields
-from ringwise.core.data.versions import Write
+from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.versions import Write
+from ringwise.core.data.types.counter import DELETES_EARLIER, VisibleValue, cut_tag
+from ringwise.core.data.types.or_map import HASH, Fields
 from ringwise.core.errors import ContextOvertaken
 from ringwise.core.operations.draft import Draft
 
@@ -15,7 +15,7 @@ DELETE_KEY = Write(value=DELETES_EARLIER, tombstone=True)
 
 
 def tombstone_of_absent(record: bytes, wall_ms: int) -> Write:
-    """The tombstone of a DEL that finds nothing (core/data/counter.py)."""
+    """The tombstone of a DEL that finds nothing (core/data/types/counter.py)."""
     living = versions.living_versions(record)
     return Write(cut_tag(Fields(HASH, living, wall_ms).cut) + VisibleValue(living, wall_ms).tag, tombstone=True)
 

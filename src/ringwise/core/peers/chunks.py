@@ -9,9 +9,9 @@ from typing import TypeAlias
 
 import msgspec
 
-from ringwise.core.data.collection_sync import as_sent, encoded_or_stub, is_stub, stub
+from ringwise.core.data.collections.collection_sync import as_sent, encoded_or_stub, is_stub, stub
+from ringwise.core.data.merging.register import is_register
 from ringwise.core.data.record import UNKNOWN, encoded
-from ringwise.core.data.register import is_register
 
 Row: TypeAlias = tuple[int, bytes, bytes, bytes]  # of a chunk: slot, row key, base, record
 OFFERED = UNKNOWN + b"\1"  # the base of a stub: no state has this digest
@@ -23,7 +23,7 @@ class Chunk(msgspec.Struct, array_like=True, frozen=True):
     slots: list[int]
     rkeys: list[bytes]
     bases: list[bytes]  # the digest of the state that a record was made from: a replica in this state need not merge
-    records: list[bytes]  # if the base has one byte more, a delta (core/data/deltas.py)
+    records: list[bytes]  # if the base has one byte more, a delta (core/data/collections/deltas.py)
 
 
 _chunk_encoder = msgspec.msgpack.Encoder(enc_hook=encoded)

@@ -19,9 +19,9 @@ from typing import Any, NamedTuple, TypeAlias
 import msgspec
 
 from ringwise.core.cluster.paxos_messages import PaxosMessage
+from ringwise.core.data.merging.register import NO_BALLOT
+from ringwise.core.data.merging.versions import Write as WriteSpec
 from ringwise.core.data.record import bytes_header, encoded
-from ringwise.core.data.register import NO_BALLOT
-from ringwise.core.data.versions import Write as WriteSpec
 from ringwise.wire.frame import LargeFrame, frame
 
 NodeId: TypeAlias = bytes
@@ -417,7 +417,7 @@ class Fetch(_Request, frozen=True, tag=21):
 
     slot: int
     rkey: bytes
-    asked: bytes  # describes what it has (core/data/collection_sync.py)
+    asked: bytes  # describes what it has (core/data/collections/collection_sync.py)
     start: int
 
 

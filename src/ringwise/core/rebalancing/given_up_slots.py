@@ -20,7 +20,7 @@ from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.cluster.ring import slot_of_row
 from ringwise.core.cluster.slot_moves import is_to_plan
 from ringwise.core.data.keys import BUCKET_BYTES
-from ringwise.core.data.register import is_register
+from ringwise.core.data.merging.register import is_register
 from ringwise.core.handoff.hints import HintedHandoff
 from ringwise.core.peers.messages import NodeId
 from ringwise.core.rebalancing.copy_search import CopySearch

@@ -36,7 +36,7 @@ from ringwise.core.cluster.slot_moves import (
     start_copying,
 )
 from ringwise.core.consistency import QUORUM
-from ringwise.core.data import register
+from ringwise.core.data.merging import register
 from ringwise.core.peers.topology_sync import ask_for_epochs
 from ringwise.core.rebalancing.given_up_slots import GivenUpSlots
 from ringwise.core.repair.bootstrap import Bootstrap

@@ -32,7 +32,7 @@ from itertools import compress
 
 from ringwise.core.cluster.ring import ALL_SLOTS, POSITIONS_END
 from ringwise.core.data.keys import POSITION_BITS, slots_of_range
-from ringwise.core.data.register import is_register
+from ringwise.core.data.merging.register import is_register
 from ringwise.core.peers import messages
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import NodeId

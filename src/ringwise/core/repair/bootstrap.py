@@ -29,8 +29,8 @@ from itertools import compress
 from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.cluster.ring import ALL_SLOTS
 from ringwise.core.consistency import QUORUM
-from ringwise.core.data import versions
 from ringwise.core.data.keys import POSITION_BITS
+from ringwise.core.data.merging import versions
 from ringwise.core.data.record import size_of
 from ringwise.core.peers import messages
 from ringwise.core.peers.link import Link

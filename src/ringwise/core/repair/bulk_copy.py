@@ -14,9 +14,9 @@ from collections import defaultdict
 from typing import Protocol
 
 from ringwise.core.cluster.ring import slot_of_row
-from ringwise.core.data import versions
-from ringwise.core.data.indexed_collection import as_indexed
+from ringwise.core.data.collections.indexed_collection import as_indexed
 from ringwise.core.data.keys import BUCKET_BYTES, slots_of_range
+from ringwise.core.data.merging import versions
 from ringwise.core.data.record import FORM_AT, GENERAL, PLAIN, ROWS, is_intact
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import DIGEST_BYTES, Answer, DigestsReply, GetDigests, NodeId

@@ -12,7 +12,7 @@ from functools import partial
 from operator import mul
 
 from ringwise.core.cluster.ring import ALL_SLOTS
-from ringwise.core.data.deltas import is_delta
+from ringwise.core.data.collections.deltas import is_delta
 from ringwise.core.data.keys import USUAL_KEY_BYTES, is_memory_row, slots_of_range
 from ringwise.core.peers import messages
 from ringwise.core.peers.link import Link

@@ -16,8 +16,8 @@ from collections.abc import Callable
 
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import BUCKET_BYTES, extra_room_of, is_memory_row
+from ringwise.core.data.merging.register import decode, is_register
 from ringwise.core.data.record import size_of
-from ringwise.core.data.register import decode, is_register
 from ringwise.core.peers import messages
 from ringwise.core.peers.chunks import Row, encode_offers
 from ringwise.core.peers.link import Link

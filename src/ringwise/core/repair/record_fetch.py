@@ -12,10 +12,10 @@ from collections import deque
 from functools import partial
 from math import inf
 
-from ringwise.core.data import versions
-from ringwise.core.data.collection_sync import is_stub
+from ringwise.core.data.collections.collection_sync import is_stub
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import BUCKET_BYTES
+from ringwise.core.data.merging import versions
 from ringwise.core.data.record import is_intact
 from ringwise.core.errors import Failure
 from ringwise.core.peers import messages

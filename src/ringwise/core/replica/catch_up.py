@@ -20,16 +20,17 @@ from dataclasses import dataclass, field
 from functools import partial
 
 from ringwise.core.cluster.formats import Format
-from ringwise.core.data import collection_sync, deltas, patches, versions
-from ringwise.core.data import indexed_collection as rows
-from ringwise.core.data.collection_supplement import supplement
-from ringwise.core.data.collections import reconciliation
+from ringwise.core.data.collections import collection_sync, deltas, reconciliation
+from ringwise.core.data.collections import indexed_collection as rows
+from ringwise.core.data.collections.collection_supplement import supplement
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.collections.reconciliation import Reconciliation
 from ringwise.core.data.keys import BUCKET_BYTES
-from ringwise.core.data.large_string import LargeString, is_paged
+from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.register import NO_BALLOT, decode, is_register
 from ringwise.core.data.record import CHECKSUM_BYTES, encoded, is_intact, size_of
-from ringwise.core.data.register import NO_BALLOT, decode, is_register
+from ringwise.core.data.strings import patches
+from ringwise.core.data.strings.large_string import LargeString, is_paged
 from ringwise.core.errors import RecordDamaged
 from ringwise.core.peers import messages
 from ringwise.core.peers.chunks import encode_chunk

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from ringwise.core.data.lifetime import NEVER, Lifetime
+from ringwise.core.data.merging.lifetime import NEVER, Lifetime
 from ringwise.core.data.record import size_of
 
 _BITS = 48

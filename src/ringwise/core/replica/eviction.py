@@ -1,4 +1,4 @@
-"""Evicts records of `memory` buckets that are above their limit (S7). storage/memory.py chooses them.
+"""Evicts records of `memory` buckets that are above their limit (S7). storage/engines/memory.py chooses them.
 
 An eviction is no deletion: it leaves no tombstone, and other owners do not hear of it. So a node also evicts the slots in which
 it may have missed writes, and remembers for each slot the greatest stamp that it has evicted: an older record may be overwritten.
@@ -11,10 +11,10 @@ from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from functools import partial
 
-from ringwise.core.data import versions
 from ringwise.core.data.keys import POSITION_BITS, is_memory_row
+from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.register import NO_BALLOT, decode, is_register
 from ringwise.core.data.record import CHECKSUM_BYTES
-from ringwise.core.data.register import NO_BALLOT, decode, is_register
 from ringwise.core.peers.messages import NodeId
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState, TopologyChange
 

@@ -6,7 +6,7 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from itertools import groupby
 
-from ringwise.core.data.collection_sync import ready_to_send
+from ringwise.core.data.collections.collection_sync import ready_to_send
 from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.data.record import CHECKSUM_BYTES, size_of
 from ringwise.core.peers.chunks import Chunk, Row, encode_chunk, encode_rows

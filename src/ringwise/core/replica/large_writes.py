@@ -12,7 +12,7 @@ from functools import partial
 
 from msgspec import structs
 
-from ringwise.core.data.indexed_collection import indexed_if_large, is_worth_an_index
+from ringwise.core.data.collections.indexed_collection import indexed_if_large, is_worth_an_index
 from ringwise.core.operations.table import failure_of
 from ringwise.core.peers.chunks import Chunk
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState

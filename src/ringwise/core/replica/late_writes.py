@@ -15,11 +15,11 @@ from collections import deque
 
 from ringwise.core.cluster.document import NODE_ID_BYTES
 from ringwise.core.cluster.ring import slot_of
-from ringwise.core.data import register
-from ringwise.core.data.dots import DotSource
 from ringwise.core.data.keys import HINTS
+from ringwise.core.data.merging import register
+from ringwise.core.data.merging.dots import DotSource
+from ringwise.core.data.merging.versions import has_seen_all
 from ringwise.core.data.record import CHECKSUM_BYTES, encoded
-from ringwise.core.data.versions import has_seen_all
 from ringwise.core.replica.journal import Journal
 from ringwise.core.replica.store_interface import Store
 

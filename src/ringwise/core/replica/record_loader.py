@@ -17,8 +17,8 @@ from typing import TypeAlias
 
 from ringwise.core.config import NodeConfig
 from ringwise.core.data.collections.page_faults import PageUnreadable
-from ringwise.core.data.dots import DotSource
 from ringwise.core.data.keys import is_btree_row, split_storage_key
+from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.errors import Failure, Overloaded
 from ringwise.core.replica.journal import Journal
 from ringwise.core.replica.page_loads import Job, PageLoads, Then

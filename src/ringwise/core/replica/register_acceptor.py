@@ -19,12 +19,12 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import compress, count
 
-from ringwise.core.data import register as registers
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import BUCKET_BYTES
+from ringwise.core.data.merging import register as registers
+from ringwise.core.data.merging.register import NO_BALLOT, Register, is_fast, is_register, stamp_of
+from ringwise.core.data.merging.register_changes import changed, is_change
 from ringwise.core.data.record import CHECKSUM_BYTES, UNKNOWN, encoded
-from ringwise.core.data.register import NO_BALLOT, Register, is_fast, is_register, stamp_of
-from ringwise.core.data.register_changes import changed, is_change
 from ringwise.core.peers import messages
 from ringwise.core.peers.chunks import Chunk, decode_chunk, encode_chunk
 from ringwise.core.peers.link import Link

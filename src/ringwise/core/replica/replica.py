@@ -20,12 +20,14 @@ from typing import Any, Protocol
 from msgspec import structs
 
 from ringwise.core.cluster.ring import slot_of_row
-from ringwise.core.data import collection_excerpts, collection_sync, deltas, patches, versions
-from ringwise.core.data import indexed_collection as rows
+from ringwise.core.data.collections import collection_excerpts, collection_sync, deltas
+from ringwise.core.data.collections import indexed_collection as rows
 from ringwise.core.data.collections.page_faults import PageCold, PageUnreadable, without_waiting
 from ringwise.core.data.keys import BUCKET_BYTES, is_memory_row, is_whole_slot
+from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.register import NO_BALLOT, decode, is_register
 from ringwise.core.data.record import CHECKSUM, UNKNOWN, encoded, size_of
-from ringwise.core.data.register import NO_BALLOT, decode, is_register
+from ringwise.core.data.strings import patches
 from ringwise.core.errors import Failure, Overloaded
 from ringwise.core.peers import messages
 from ringwise.core.peers.chunks import Chunk, decode_chunk

@@ -15,10 +15,10 @@ from typing import Annotated, NamedTuple
 import msgspec
 
 from ringwise.core.cluster.ring import slot_of_row
-from ringwise.core.data.indexed_collection import indexed_if_large
+from ringwise.core.data.collections.indexed_collection import indexed_if_large
 from ringwise.core.data.keys import BUCKET_BYTES, KEY_AT
+from ringwise.core.data.merging.validation import check_record
 from ringwise.core.data.record import CHECKSUM_BYTES
-from ringwise.core.data.validation import check_record
 from ringwise.core.errors import Failure, Overloaded, RecordDamaged, Refused
 from ringwise.core.hybrid_clock import STAMPS_END
 from ringwise.core.peers.chunks import Row, encode_rows

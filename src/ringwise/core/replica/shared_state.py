@@ -11,7 +11,7 @@ from typing import NamedTuple
 from ringwise.core.cluster.bucket_catalog import BucketCatalog
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.config import NodeConfig
-from ringwise.core.data.dots import DotSource
+from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.errors import StampTooFar
 from ringwise.core.hybrid_clock import HybridClock, wall_of
 from ringwise.core.peers import messages

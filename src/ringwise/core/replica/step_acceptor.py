@@ -28,7 +28,7 @@ from ringwise.core.cluster.ring import slot_of
 from ringwise.core.consistency import EVERYWHERE, LOCAL
 from ringwise.core.data import record as records
 from ringwise.core.data.keys import BUCKET_BYTES, HINTS, POSITION_BITS
-from ringwise.core.data.register import NO_BALLOT, ballot_of, node_in, stamp_of
+from ringwise.core.data.merging.register import NO_BALLOT, ballot_of, node_in, stamp_of
 from ringwise.core.hybrid_clock import stamp_at
 from ringwise.core.peers import messages
 from ringwise.core.peers.chunks import decode_chunk

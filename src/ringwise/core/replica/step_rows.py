@@ -7,9 +7,11 @@ from __future__ import annotations
 
 import msgspec
 
-from ringwise.core.data import deltas, patches, versions
 from ringwise.core.data import record as records
-from ringwise.core.data.indexed_collection import indexed_if_large
+from ringwise.core.data.collections import deltas
+from ringwise.core.data.collections.indexed_collection import indexed_if_large
+from ringwise.core.data.merging import versions
+from ringwise.core.data.strings import patches
 
 STEPS = b"{step}"
 _ACTOR = bytes(records.ACTOR_BYTES)

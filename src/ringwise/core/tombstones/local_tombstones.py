@@ -21,11 +21,11 @@ from typing import TypeAlias, TypeVar
 
 from ringwise.core.cluster.ring import HASHTAG, OWN_NUMBERS, SLOTS, slot_of_row
 from ringwise.core.coordinator.linearizable.registers import Registers
-from ringwise.core.data import versions
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import BUCKET_BYTES, BUCKET_NUMBER_BYTES, KEY_AT, key_of
+from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.register import has_base, has_promise_after, is_register, without_state
 from ringwise.core.data.record import FORM_AT, REGISTER, ROWS
-from ringwise.core.data.register import has_base, has_promise_after, is_register, without_state
 from ringwise.core.errors import Failure
 from ringwise.core.operations.table import DROP_REMOVED, Step
 from ringwise.core.peers import messages

@@ -10,7 +10,7 @@ from __future__ import annotations
 from functools import partial
 from typing import Annotated
 
-from ringwise.core.data import versions
+from ringwise.core.data.merging import versions
 from ringwise.core.operations.copy import copied_values, has_later_increments, move_out, place, read_context
 from ringwise.server.commands.buckets import numbered_bucket
 from ringwise.server.errors import CommandError

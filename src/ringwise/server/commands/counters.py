@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Annotated
 
 from ringwise.core.consistency import EVERYWHERE, LOCAL, LOCAL_QUORUM, LOCAL_STRONG, QUORUM, STRONG, Level
-from ringwise.core.data.counter import INTEGER_MAX
 from ringwise.core.data.record import COUNTER_MAX
+from ringwise.core.data.types.counter import INTEGER_MAX
 from ringwise.core.operations import counters
 from ringwise.server.errors import CommandError
 from ringwise.server.execute.arguments import decimal, integer_of

@@ -1,6 +1,6 @@
 """RW.DUMP and RW.DUMPCOPY: all that `ringwise export` and `ringwise import` need to know of a key, from one read.
 
-RW.XDUMP and RW.XLOAD carry the rows of a stream (core/data/stream_rows.py), since XADD and XCLAIM cannot make every state again.
+RW.XDUMP and RW.XLOAD carry the rows of a stream (types/stream_rows.py), since XADD and XCLAIM cannot make every state again.
 """
 
 from __future__ import annotations
@@ -8,13 +8,14 @@ from __future__ import annotations
 from functools import partial
 
 from ringwise.core.cluster.bucket_catalog import Bucket
-from ringwise.core.data import stream_rows, versions
-from ringwise.core.data.hyperloglog import ESTIMATE
-from ringwise.core.data.indexed_collection import as_indexed
-from ringwise.core.data.or_list import elements
-from ringwise.core.data.or_stream import stream_in
+from ringwise.core.data.collections.indexed_collection import as_indexed
+from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.register import decode
 from ringwise.core.data.record import Sibling
-from ringwise.core.data.register import decode
+from ringwise.core.data.types import stream_rows
+from ringwise.core.data.types.hyperloglog import ESTIMATE
+from ringwise.core.data.types.or_list import elements
+from ringwise.core.data.types.or_stream import stream_in
 from ringwise.core.operations.streams import copied_rows, stream_load
 from ringwise.server.commands.key_info import type_of
 from ringwise.server.commands.lists import READ_AT_ONCE

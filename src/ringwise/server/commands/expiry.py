@@ -1,14 +1,14 @@
 """Expiry of keys: EXPIRE, TTL and similar commands, PERSIST, GETEX (V7).
 
 An expiry is a wall-clock time, the same on every node. Setting it does not touch the value: a `SET` on another node at the same
-time is not hidden by an older value with a new expiry (core/data/counter.py).
+time is not hidden by an older value with a new expiry (core/data/types/counter.py).
 """
 
 from __future__ import annotations
 
 from typing import Annotated, TypeAlias
 
-from ringwise.core.data.counter import INTEGER_MAX
+from ringwise.core.data.types.counter import INTEGER_MAX
 from ringwise.core.operations import expiry
 from ringwise.core.operations.draft import GT, LT, NX, XX
 from ringwise.core.operations.expiry import PLAIN

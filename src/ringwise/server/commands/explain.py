@@ -16,15 +16,16 @@ from ringwise.core.cluster.bucket_catalog import context_key
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.consistency import ALL, LOCAL_ONE, LOCAL_QUORUM, LOCAL_STRONG, ONE, QUORUM, STRONG
 from ringwise.core.coordinator.reads.explain import ANSWERED, Copy, Explanation
-from ringwise.core.data import hyperloglog, stream_rows, versions
 from ringwise.core.data import record as records
 from ringwise.core.data.causal_context import Context
 from ringwise.core.data.collections.rows import position_of
-from ringwise.core.data.counter import CONTRIBUTION, EXPIRY, amount_in, is_value
-from ringwise.core.data.or_map import KINDS, LIST, STREAM, as_text
-from ringwise.core.data.or_set import MARK, MEMBER
+from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.register import is_register
 from ringwise.core.data.record import Sibling
-from ringwise.core.data.register import is_register
+from ringwise.core.data.types import hyperloglog, stream_rows
+from ringwise.core.data.types.counter import CONTRIBUTION, EXPIRY, amount_in, is_value
+from ringwise.core.data.types.or_map import KINDS, LIST, STREAM, as_text
+from ringwise.core.data.types.or_set import MARK, MEMBER
 from ringwise.server.commands.clock_text import Names
 from ringwise.server.execute.call import Call
 from ringwise.server.execute.parser import Key

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Annotated
 
-from ringwise.core.data import versions
+from ringwise.core.data.merging import versions
 from ringwise.core.operations import maps
 from ringwise.core.operations.conditional import hash_set_new
 from ringwise.server.commands.pages import Cursor, PageOptions, page_reply

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from ringwise.core.data import hyperloglog, versions
+from ringwise.core.data.merging import versions
+from ringwise.core.data.types import hyperloglog
 from ringwise.core.operations import hyperloglogs
 from ringwise.server.errors import CommandError
 from ringwise.server.execute.parser import Data, Key

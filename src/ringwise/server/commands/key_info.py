@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Annotated
 
-from ringwise.core.data import versions
-from ringwise.core.data.or_map import KINDS
+from ringwise.core.data.merging import versions
 from ringwise.core.data.record import Sibling, size_of
+from ringwise.core.data.types.or_map import KINDS
 from ringwise.server.errors import SYNTAX, CommandError
 from ringwise.server.execute.call import Call
 from ringwise.server.execute.parser import ONCE, Key, Options

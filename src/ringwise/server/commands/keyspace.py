@@ -18,8 +18,8 @@ from math import inf
 
 from ringwise.core.cluster.ring import SLOTS, slot_of
 from ringwise.core.coordinator.keyspace.scan import Page
-from ringwise.core.data import versions
 from ringwise.core.data.keys import POSITION_BITS
+from ringwise.core.data.merging import versions
 from ringwise.core.data.record import head_of
 from ringwise.core.replica.counts import Counts
 from ringwise.server.commands.key_info import type_of

@@ -5,7 +5,7 @@ from __future__ import annotations
 from itertools import islice
 from typing import Annotated
 
-from ringwise.core.data.or_list import Elements, elements, span
+from ringwise.core.data.types.or_list import Elements, elements, span
 from ringwise.core.operations import lists
 from ringwise.server.commands.sets import PopCount
 from ringwise.server.errors import CommandError

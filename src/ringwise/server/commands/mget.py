@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterator
 
-from ringwise.core.data import versions
+from ringwise.core.data.merging import versions
 from ringwise.core.data.record import size_of
 from ringwise.core.slices import PACED_AT_ONCE
 from ringwise.server.commands.strings import REPLY_BYTES_MAX, check_reply_size

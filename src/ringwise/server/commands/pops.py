@@ -9,8 +9,8 @@ from typing import Annotated, Any, NamedTuple, TypeAlias
 
 import hiredis
 
-from ringwise.core.data.or_list import elements
-from ringwise.core.data.or_map import LIST, SORTED, Kind
+from ringwise.core.data.types.or_list import elements
+from ringwise.core.data.types.or_map import LIST, SORTED, Kind
 from ringwise.core.operations import lists, maps
 from ringwise.server.commands.sets import KEY_COUNT
 from ringwise.server.execute.arguments import check_key, distinct

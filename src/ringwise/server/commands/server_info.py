@@ -13,8 +13,8 @@ from typing import Annotated
 from ringwise import __version__
 from ringwise.core.cluster.copies import label_of
 from ringwise.core.cluster.document import NUMBERED_BUCKETS
-from ringwise.core.data.or_stream import is_for_group
 from ringwise.core.data.record import alarms
+from ringwise.core.data.types.or_stream import is_for_group
 from ringwise.core.errors import Failure
 from ringwise.core.events.setting import normalized, with_key_events
 from ringwise.core.pubsub.subscriptions import CHANNEL, PATTERN, SHARD_CHANNEL

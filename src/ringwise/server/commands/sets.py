@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Annotated, TypeAlias
 
-from ringwise.core.data import versions
+from ringwise.core.data.merging import versions
 from ringwise.core.operations import sets
 from ringwise.server.commands.pages import Cursor, PageOptions, page_reply
 from ringwise.server.commands.random_members import by_chance

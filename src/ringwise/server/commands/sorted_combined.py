@@ -10,8 +10,8 @@ from collections.abc import Callable, Sequence
 from math import isnan
 from typing import Annotated, TypeAlias
 
-from ringwise.core.data import versions
-from ringwise.core.data.sorted_ranges import Ranked, ranked
+from ringwise.core.data.merging import versions
+from ringwise.core.data.types.sorted_ranges import Ranked, ranked
 from ringwise.server.commands import sorted_ranges
 from ringwise.server.commands.sets import CountOptions
 from ringwise.server.commands.sorted_sets import Scores, WithScores, in_order, score_in

@@ -1,4 +1,4 @@
-"""Ranges of sorted sets (core/data/sorted_ranges.py): ZRANGE and similar commands, ranks, counts, and removal by range.
+"""Ranges of sorted sets (core/data/types/sorted_ranges.py): ZRANGE and similar commands, ranks, counts, and removal by range.
 
 As in Redis, errors in a range come before those of the key.
 """
@@ -9,8 +9,8 @@ from typing import Annotated, TypeAlias
 
 from msgspec.structs import replace
 
-from ringwise.core.data.or_map import SORTED, score_bytes
-from ringwise.core.data.sorted_ranges import LEX, RANK, SCORE, Range, Ranked, rank_of, ranked
+from ringwise.core.data.types.or_map import SORTED, score_bytes
+from ringwise.core.data.types.sorted_ranges import LEX, RANK, SCORE, Range, Ranked, rank_of, ranked
 from ringwise.core.operations import maps
 from ringwise.core.operations.copy import place
 from ringwise.server.commands.sorted_sets import WithScores, in_order

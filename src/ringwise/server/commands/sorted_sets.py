@@ -9,9 +9,9 @@ import re
 from collections.abc import Mapping
 from typing import Annotated
 
-from ringwise.core.data import versions
-from ringwise.core.data.or_map import score_bytes
-from ringwise.core.data.sorted_ranges import Ranked, score_of
+from ringwise.core.data.merging import versions
+from ringwise.core.data.types.or_map import score_bytes
+from ringwise.core.data.types.sorted_ranges import Ranked, score_of
 from ringwise.core.operations import maps
 from ringwise.core.operations.draft import GT, LT, NX, XX
 from ringwise.server.commands.pages import Cursor, PageOptions, page_reply

@@ -5,7 +5,7 @@ from __future__ import annotations
 from itertools import takewhile
 from typing import Annotated
 
-from ringwise.core.data.stream_rows import COUNT_MAX, ENTRY_ID, LEAST_ID, UNKNOWN, group_name, text_of
+from ringwise.core.data.types.stream_rows import COUNT_MAX, ENTRY_ID, LEAST_ID, UNKNOWN, group_name, text_of
 from ringwise.core.operations import stream_groups as groups
 from ringwise.core.operations.stream_groups import Claim, Delivered
 from ringwise.server.commands.stream_parts import (

@@ -8,11 +8,11 @@ from itertools import islice
 from operator import itemgetter
 from typing import Annotated, NamedTuple
 
-from ringwise.core.data import stream_rows as rows
 from ringwise.core.data.collections.rows import value_of
-from ringwise.core.data.or_stream import Stream, page
 from ringwise.core.data.record import Sibling
-from ringwise.core.data.stream_rows import UNKNOWN, Group, Id, Pending, section_of, text_of
+from ringwise.core.data.types import stream_rows as rows
+from ringwise.core.data.types.or_stream import Stream, page
+from ringwise.core.data.types.stream_rows import UNKNOWN, Group, Id, Pending, section_of, text_of
 from ringwise.core.operations.stream_groups import Counts
 from ringwise.core.operations.streams import BLOCK
 from ringwise.core.slices import paced

@@ -9,8 +9,8 @@ from typing import Annotated, TypeAlias
 
 import hiredis
 
-from ringwise.core.data.or_stream import Stream, stream_in
-from ringwise.core.data.stream_rows import (
+from ringwise.core.data.types.or_stream import Stream, stream_in
+from ringwise.core.data.types.stream_rows import (
     ENTRY_ID,
     GREATEST_ID,
     LEAST_ID,

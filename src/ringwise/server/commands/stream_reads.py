@@ -9,9 +9,9 @@ from math import inf
 from typing import Annotated, Any, TypeAlias
 
 from ringwise.core.data.collections.rows import value_of
-from ringwise.core.data.or_map import STREAM
-from ringwise.core.data.or_stream import page, wanted_after, wanted_by
-from ringwise.core.data.stream_rows import COUNT_MAX, ENTRY_ID, Id
+from ringwise.core.data.types.or_map import STREAM
+from ringwise.core.data.types.or_stream import page, wanted_after, wanted_by
+from ringwise.core.data.types.stream_rows import COUNT_MAX, ENTRY_ID, Id
 from ringwise.core.errors import Failure, OverLimit, UnknownOutcome
 from ringwise.core.operations.stream_groups import NEW, group_read
 from ringwise.core.slices import pause

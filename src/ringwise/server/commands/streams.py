@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Annotated
 
 from ringwise.core.data.collections.rows import value_of
-from ringwise.core.data.or_stream import page
-from ringwise.core.data.stream_rows import COUNT_MAX, LEAST_ID, Id, pack_fields, parts_of, text_of
+from ringwise.core.data.types.or_stream import page
+from ringwise.core.data.types.stream_rows import COUNT_MAX, LEAST_ID, Id, pack_fields, parts_of, text_of
 from ringwise.core.operations import streams
 from ringwise.core.operations.streams import ANY, BLOCK, Trim
 from ringwise.server.commands.stream_parts import (

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Annotated, TypeAlias
 
-from ringwise.core.data import versions
+from ringwise.core.data.merging import versions
 from ringwise.core.data.record import head_of
 from ringwise.core.errors import ConditionNotChecked, OverLimit
 from ringwise.core.operations import conditional as conditions

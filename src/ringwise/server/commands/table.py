@@ -7,8 +7,8 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Any
 
-from ringwise.core.data.or_map import LIST, SORTED
-from ringwise.core.data.sorted_ranges import LEX, RANK, SCORE
+from ringwise.core.data.types.or_map import LIST, SORTED
+from ringwise.core.data.types.sorted_ranges import LEX, RANK, SCORE
 from ringwise.core.pubsub.subscriptions import PATTERN, SHARD_CHANNEL
 from ringwise.server.commands import (
     backup,

@@ -8,11 +8,11 @@ from __future__ import annotations
 
 from typing import Annotated
 
-from ringwise.core.data import versions
 from ringwise.core.data.causal_context import Context
-from ringwise.core.data.counter import INTEGER_MAX
+from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.versions import Write, version_name
 from ringwise.core.data.record import Sibling
-from ringwise.core.data.versions import Write, version_name
+from ringwise.core.data.types.counter import INTEGER_MAX
 from ringwise.core.operations.conditional import SAME_VERSION, set_if
 from ringwise.core.operations.strings import delete
 from ringwise.server.commands.clock_text import clock_of

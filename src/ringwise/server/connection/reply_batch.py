@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
+from ringwise.core.data.merging.versions import value_of
 from ringwise.core.data.record import size_of
-from ringwise.core.data.versions import value_of
 from ringwise.core.errors import Failure
 from ringwise.core.events.kinds import KEY_MISS
 from ringwise.core.operations.string_parts import text_of

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable
 from typing import TypeAlias
 
 from ringwise.core.cluster.ring import SLOTS
-from ringwise.core.data.counter import decimal_of
+from ringwise.core.data.types.counter import decimal_of
 from ringwise.core.errors import CollectionTooLarge, KeyTooLong, OverLimit, ValueTooLong
 from ringwise.server.errors import CommandError
 from ringwise.server.execute.call import Call

@@ -17,8 +17,8 @@ from msgspec import Struct
 
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.coordinator.updates.waiters import QUIET_MS
-from ringwise.core.data.or_map import Kind
-from ringwise.core.data.sorted_ranges import score_of
+from ringwise.core.data.types.or_map import Kind
+from ringwise.core.data.types.sorted_ranges import score_of
 from ringwise.core.errors import Busy, Failure, QuorumNotReached, UnknownOutcome, as_unknown
 from ringwise.core.operations.table import READ_LATEST, Step
 from ringwise.core.sink import Then

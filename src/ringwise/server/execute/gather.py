@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from ringwise.core.data.collections.page_faults import PageUnreadable
-from ringwise.core.data.outline import outline
+from ringwise.core.data.merging.outline import outline
 from ringwise.core.errors import Failure
 from ringwise.core.sink import Collector
 from ringwise.server.errors import is_refusal

@@ -6,7 +6,7 @@ from __future__ import annotations
 from msgspec import Struct
 
 from ringwise.core.consistency import Level
-from ringwise.core.data.lifetime import lifetime
+from ringwise.core.data.merging.lifetime import lifetime
 from ringwise.core.errors import Busy, Failure
 from ringwise.core.operations.table import READ
 from ringwise.core.sink import Sink

@@ -10,10 +10,10 @@ from typing import Any, Concatenate, NamedTuple, ParamSpec, TypeVar
 from msgspec import Struct, msgpack
 from xxhash import xxh3_128_digest
 
-from ringwise.core.data import versions
-from ringwise.core.data.indexed_collection import IndexedCollection
+from ringwise.core.data.collections.indexed_collection import IndexedCollection
+from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.versions import Write
 from ringwise.core.data.record import size_of
-from ringwise.core.data.versions import Write
 from ringwise.core.errors import ConditionNotChecked, Failure, OverLimit, Refused, ScriptNeedsMajority
 from ringwise.core.events.publisher import Announcement
 from ringwise.core.operations.draft import Draft

@@ -18,10 +18,10 @@ from typing import Any, ClassVar, TypeVar, cast
 from msgspec import msgpack
 
 from ringwise.core.consistency import Level
-from ringwise.core.data import versions
 from ringwise.core.data.collections.page_faults import PageUnreadable
+from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.versions import Write
 from ringwise.core.data.record import head_of
-from ringwise.core.data.versions import Write
 from ringwise.core.errors import Failure, WrongType, as_unknown
 from ringwise.core.operations.group import NeedsMore
 from ringwise.core.operations.table import COMMANDS, DELETE, REPLYING, Step, name_of

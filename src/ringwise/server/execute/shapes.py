@@ -15,8 +15,8 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, NamedTuple, overload
 
-from ringwise.core.data import versions
 from ringwise.core.data.collections.page_faults import PageCold, PageUnreadable, without_waiting
+from ringwise.core.data.merging import versions
 from ringwise.core.data.record import EXCERPT, FORM_AT, GENERAL, PLAIN, head_of, size_of
 from ringwise.core.events.kinds import KEY_MISS
 from ringwise.core.operations.table import COMMANDS, DELETE
@@ -47,7 +47,7 @@ _OF_ABSENT_KEYS = tuple(each + b"\r\n" for each in b"$-1 _ *-1 *0 %0 ~0 :0 :-2 +
 class ReadFunction(Function):
     """A long one may return a plan that only pauses. Its reply is still of one moment."""
 
-    outlines: bool = False  # it needs no members of collections (core/data/outline.py)
+    outlines: bool = False  # it needs no members of collections (core/data/merging/outline.py)
 
     def __call__(self, call: Call) -> None:
         view = PlanView.of(call)

@@ -18,9 +18,9 @@ from typing import Any, ClassVar, Concatenate, ParamSpec, TypeAlias, TypeVar
 from msgspec import Struct
 
 from ringwise.core.cluster.bucket_catalog import Bucket
-from ringwise.core.data import versions
+from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.versions import Write
 from ringwise.core.data.record import Sibling, head_of
-from ringwise.core.data.versions import Write
 from ringwise.core.errors import Failure, WrongType
 from ringwise.core.operations import strings
 from ringwise.core.operations.draft import Draft

@@ -11,7 +11,7 @@ from functools import partial
 from msgspec import UNSET
 
 from ringwise.core.config import NodeConfig
-from ringwise.core.data.versions import Write
+from ringwise.core.data.merging.versions import Write
 from ringwise.core.errors import Failure
 from ringwise.server.http.bodies import BATCH_ITEMS_MAX, Conflict, Found, Item, KeyBase64, Written
 from ringwise.server.http.keys import as_json, visible, written

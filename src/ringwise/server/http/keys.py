@@ -12,10 +12,10 @@ from msgspec import structs
 from xxhash import xxh3_64_hexdigest
 
 from ringwise.core.consistency import Level
-from ringwise.core.data import versions
-from ringwise.core.data.collection_json import COLLECTION_TYPES
+from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.versions import Write, version_name
 from ringwise.core.data.record import Sibling
-from ringwise.core.data.versions import Write, version_name
+from ringwise.core.data.types.collection_json import COLLECTION_TYPES
 from ringwise.core.operations.strings import DELETE
 from ringwise.server.commands.clock_text import clock_of
 from ringwise.server.commands.versions import was_overtaken

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
 from ringwise.core.consistency import Level
 from ringwise.core.coordinator.keyspace.scan import Page
 from ringwise.core.coordinator.reads.explain import Explanation
-from ringwise.core.data.versions import Write
+from ringwise.core.data.merging.versions import Write
 from ringwise.core.errors import Failure, NoSuchBucket
 from ringwise.core.operations.table import Step
 from ringwise.core.sink import Collector

@@ -21,8 +21,8 @@ from msgspec import UNSET, Raw, UnsetType
 
 from ringwise.core.config import NodeConfig
 from ringwise.core.data.causal_context import Context
+from ringwise.core.data.merging.versions import Write, version_name
 from ringwise.core.data.record import Sibling
-from ringwise.core.data.versions import Write, version_name
 from ringwise.server.execute.arguments import FLAGS_MAX
 from ringwise.server.http.bodies import (
     GetBatch,

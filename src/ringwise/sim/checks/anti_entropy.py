@@ -11,7 +11,7 @@ from collections.abc import Collection, Iterator, Sequence
 
 from ringwise.core.cluster.ring import slot_of_row
 from ringwise.core.data.keys import BUCKET_BYTES, is_memory_row, split_storage_key
-from ringwise.core.data.lifetime import lifetime
+from ringwise.core.data.merging.lifetime import lifetime
 from ringwise.core.data.record import CHECKSUM_BYTES, is_intact
 from ringwise.core.replica.merkle_tree import MerkleTree
 from ringwise.sim.cluster import Cluster

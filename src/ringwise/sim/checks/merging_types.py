@@ -13,7 +13,7 @@ from typing import Any
 
 import msgspec
 
-from ringwise.core.data.hyperloglog import covers, from_redis, of_elements
+from ringwise.core.data.types.hyperloglog import covers, from_redis, of_elements
 from ringwise.sim.history import Operation, Violation
 
 NUMBER = b"n"

@@ -12,7 +12,7 @@ from math import inf
 from ringwise.core.cluster.bucket_catalog import context_key
 from ringwise.core.data import record
 from ringwise.core.data.causal_context import Context
-from ringwise.core.data.counter import is_session
+from ringwise.core.data.types.counter import is_session
 from ringwise.sim.checks.bucket_rules import check_bucket_rules, expected_values, may_have_expired
 from ringwise.sim.checks.merging_types import check_merging, is_merging
 from ringwise.sim.history import (

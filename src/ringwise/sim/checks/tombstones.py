@@ -7,7 +7,7 @@ Collection is suspended while other checks compare owners, since the owners do n
 
 from collections.abc import Iterator, Sequence
 
-from ringwise.core.data.versions import is_dead
+from ringwise.core.data.merging.versions import is_dead
 from ringwise.sim.cluster import Cluster
 from ringwise.sim.history import Violation
 

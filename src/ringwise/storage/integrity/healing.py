@@ -18,9 +18,9 @@ from ringwise.core.cluster.ring import ALL_SLOTS
 from ringwise.core.data.keys import storage_key
 from ringwise.core.replica.lost_range import LostRange
 from ringwise.core.status_conditions import Conditions
-from ringwise.storage.checkpoints import Checkpoints
 from ringwise.storage.engine import SUMMARY_KEYS, Engine, Worker
 from ringwise.storage.errors import FlushFailed
+from ringwise.storage.memtable.checkpoints import Checkpoints
 from ringwise.storage.summaries.scrub import Scrub
 from ringwise.storage.summaries.summaries import Summaries
 

@@ -26,10 +26,10 @@ from rocksdict import IngestExternalFileOptions, Options, Rdict, SstFileWriter
 from ringwise.core.replica.lost_range import LostRange
 from ringwise.storage.disk import sync_path
 from ringwise.storage.engine import SUMMARY_KEYS
+from ringwise.storage.engines.lsm_iterator import LsmIterator, ReadAhead
+from ringwise.storage.engines.page_cache import PageCacheWatch
 from ringwise.storage.integrity.damage import damaged_tables, is_corruption
 from ringwise.storage.integrity.manifest import check_manifest, without_tables
-from ringwise.storage.lsm_iterator import LsmIterator, ReadAhead
-from ringwise.storage.page_cache import PageCacheWatch
 
 ALL_SUMMARIES = LostRange(SUMMARY_KEYS + b"\0", b"\xff\0")
 _FILE_BYTES = 64 * 1024 * 1024

@@ -6,7 +6,7 @@ from collections import OrderedDict
 from threading import Lock
 
 from ringwise.core.data.collections.pages import Page
-from ringwise.storage.cache import SHRINK_BYTES_MAX
+from ringwise.storage.memtable.cache import SHRINK_BYTES_MAX
 
 ENTRY_BYTES = 400  # what CPython spends on a page without entries, and on its key
 

@@ -1,4 +1,4 @@
-"""The part of a flush (storage/flush.py) that stores large collections as heads and pages, and deletes freed pages (S10)."""
+"""The part of a flush (memtable/flush.py) that stores large collections as heads and pages, and deletes freed pages (S10)."""
 
 from __future__ import annotations
 

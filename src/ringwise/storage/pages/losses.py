@@ -15,7 +15,7 @@ from functools import partial
 from ringwise.core.data.collections.head import collection_in
 from ringwise.core.data.collections.pages import Reference, Snapshot
 from ringwise.core.data.keys import BUCKET_BYTES, split_storage_key, storage_key
-from ringwise.storage.cold_reads import ColdReads
+from ringwise.storage.memtable.cold_reads import ColdReads
 from ringwise.storage.pages.reader import PageFault, PageReader
 from ringwise.storage.summaries.summaries import Summaries, Tables
 

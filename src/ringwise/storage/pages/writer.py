@@ -17,6 +17,7 @@ from xxhash import xxh3_128_digest
 
 from ringwise.core.data.collections import head as heads
 from ringwise.core.data.collections.head import Generation
+from ringwise.core.data.collections.indexed_collection import IndexedCollection, in_latest_snapshot, with_trees
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.collections.pages import (
     NUMBER_BYTES,
@@ -31,10 +32,9 @@ from ringwise.core.data.collections.pages import (
 )
 from ringwise.core.data.collections.rows import sorted_in_runs
 from ringwise.core.data.collections.tree import Tree
-from ringwise.core.data.indexed_collection import IndexedCollection, in_latest_snapshot, with_trees
 from ringwise.core.data.keys import pages_of
-from ringwise.core.data.or_map import SORTED
 from ringwise.core.data.record import CHECKSUM, encoded
+from ringwise.core.data.types.or_map import SORTED
 from ringwise.storage.errors import BlockDamaged
 from ringwise.storage.pages.free_list import FreedPages
 from ringwise.storage.pages.reader import PageReader, StoredSnapshot, snapshot_in

@@ -19,16 +19,16 @@ from xxhash import xxh3_64_digest, xxh3_64_intdigest
 from ringwise.core.cluster.ring import ALL_SLOTS
 from ringwise.core.data.collections.head import has_pages
 from ringwise.core.data.keys import BUCKET_BYTES, HINTS, is_memory_row, key_of, storage_key
-from ringwise.core.data.lifetime import lifetime
+from ringwise.core.data.merging.lifetime import lifetime
 from ringwise.core.data.record import CHECKSUM_BYTES, COUNT_AT, FORM_AT, PLAIN
 from ringwise.core.replica import counts
 from ringwise.core.replica.counts import PLAIN_KEY, SIZE_AT
 from ringwise.core.replica.merkle_tree import HASH_SHIFT, term
-from ringwise.storage.cold_reads import checked
 from ringwise.storage.engine import Engine, Worker, read_each
+from ringwise.storage.memtable.cold_reads import checked
 from ringwise.storage.summaries.bucket import SlotSummary
 from ringwise.storage.summaries.summaries import Summaries, Tables
-from ringwise.storage.walk import Table
+from ringwise.storage.walks.walk import Table
 
 JOB_ROWS = 1_024  # the event loop takes their result in about a millisecond
 JOBS_MAX = 2  # one reads, without the interpreter lock, while the other compares

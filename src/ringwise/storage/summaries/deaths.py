@@ -2,7 +2,7 @@
 
     add ─▶ memory ─▶ a flush ─▶ rows of the engine, ordered by time        take ─▶ the entries that are due, from both
 
-Invariant: a record with a due time (core/data/lifetime.py) has an entry at that time *or earlier*. So a write adds an entry only
+Invariant: a record with a due time (merging/lifetime.py) has an entry at that time *or earlier*. So a write adds an entry only
 if it brings the time forward, and removes none. Whoever takes an entry looks at the record, and adds it again if it still has a
 due time. A stale entry costs one lookup.
 

@@ -15,11 +15,11 @@ from typing import NamedTuple, TypeAlias
 
 from ringwise.core.cluster.ring import slot_of_row
 from ringwise.core.data.keys import BUCKET_BYTES, storage_key
-from ringwise.core.data.lifetime import NEVER, lifetime
+from ringwise.core.data.merging.lifetime import NEVER, lifetime
 from ringwise.core.data.record import CHECKSUM_BYTES, FORM_AT, ROWS
 from ringwise.core.replica.store_interface import DueCallback, DueQuestion
-from ringwise.storage.cold_reads import checked
 from ringwise.storage.engine import Engine, Worker, read_each
+from ringwise.storage.memtable.cold_reads import checked
 from ringwise.storage.summaries.summaries import Summaries
 
 PAUSES_MAX = 30  # times the usual one

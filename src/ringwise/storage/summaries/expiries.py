@@ -17,12 +17,12 @@ from typing import TypeVar
 
 from ringwise.core.cluster.ring import slot_of_row
 from ringwise.core.data.keys import BUCKET_BYTES, storage_key
-from ringwise.core.data.lifetime import NEVER, Lifetime, lifetime
+from ringwise.core.data.merging.lifetime import NEVER, Lifetime, lifetime
 from ringwise.core.data.record import UNDECODABLE
 from ringwise.core.replica.store_interface import ExpiredCallback
-from ringwise.storage.cold_reads import checked
 from ringwise.storage.engine import Engine, Worker, read_each
 from ringwise.storage.errors import ReadFailed
+from ringwise.storage.memtable.cold_reads import checked
 from ringwise.storage.summaries.deaths import Page
 from ringwise.storage.summaries.due_records import Peek
 from ringwise.storage.summaries.summaries import SETTLE_RUN, Summaries

@@ -17,7 +17,7 @@ from typing import NamedTuple, TypeAlias
 
 from ringwise.core.cluster.ring import slot_of_row
 from ringwise.core.data.keys import BUCKET_BYTES, POSITION_BITS, is_memory_row, key_of, position_of, storage_key
-from ringwise.core.data.lifetime import NEVER, lifetime
+from ringwise.core.data.merging.lifetime import NEVER, lifetime
 from ringwise.core.data.record import CHECKSUM_BYTES, UNDECODABLE, is_intact
 from ringwise.core.replica import counts
 from ringwise.core.replica.merkle_tree import LEAF_BITS, LEAF_SHIFT, LEAVES, leaf_of, term

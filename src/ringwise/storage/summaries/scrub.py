@@ -15,7 +15,7 @@ from collections.abc import Callable
 from ringwise.core.cluster.ring import ALL_SLOTS
 from ringwise.core.data.collections import head as heads
 from ringwise.core.data.keys import BUCKET_BYTES, POSITION_BITS
-from ringwise.core.data.lifetime import NEVER
+from ringwise.core.data.merging.lifetime import NEVER
 from ringwise.core.replica import counts
 from ringwise.core.replica.merkle_tree import term
 from ringwise.core.replica.store_interface import Backlog

@@ -32,12 +32,12 @@ from xxhash import xxh3_64_intdigest
 from ringwise.core.cluster.ring import ALL_SLOTS
 from ringwise.core.data.collections.head import has_pages
 from ringwise.core.data.keys import BUCKET_BYTES, HINTS, KEY_AT, POSITION_BITS, is_memory_row, key_of, position_of
-from ringwise.core.data.lifetime import Lifetime, lifetime
+from ringwise.core.data.merging.lifetime import Lifetime, lifetime
 from ringwise.core.data.record import CHECKSUM, FORM_AT, PLAIN
 from ringwise.core.replica import counts
 from ringwise.core.replica.counts import PLAIN_KEY, SIZE_AT, Counts
 from ringwise.core.replica.merkle_tree import HASH_SHIFT, MerkleTree
-from ringwise.storage.purge import VoidRows
+from ringwise.storage.memtable.purge import VoidRows
 from ringwise.storage.summaries.bucket import BucketSummary, SlotSummary
 from ringwise.storage.summaries.deaths import DeathIndex
 from ringwise.storage.summaries.expired import MARK_BYTES, ExpiredKeys

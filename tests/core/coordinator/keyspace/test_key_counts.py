@@ -11,7 +11,7 @@ from tests.server.racing import Racing
 from ringwise.core.cluster.ring import slot_of
 from ringwise.core.consistency import ALL, ONE, QUORUM
 from ringwise.core.coordinator.keyspace.key_counts import BucketKeys
-from ringwise.core.data.versions import Write
+from ringwise.core.data.merging.versions import Write
 from ringwise.server.commands import keyspace
 
 KEYS = 400

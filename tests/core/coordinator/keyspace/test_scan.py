@@ -9,9 +9,9 @@ from ringwise.core.cluster.ring import SLOTS, slot_of
 from ringwise.core.config import NodeConfig
 from ringwise.core.consistency import ALL, ONE, QUORUM, Level
 from ringwise.core.coordinator.keyspace.scan import FIRST_READS, Page
-from ringwise.core.data import versions
 from ringwise.core.data.keys import POSITION_BITS, BucketIncarnation, position_of
-from ringwise.core.data.versions import Write
+from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.versions import Write
 from ringwise.core.errors import Failure, ImpossibleLevel, NotReady, Overloaded, QuorumNotReached
 from ringwise.core.node import Node
 from ringwise.core.peers import messages

@@ -11,7 +11,7 @@ from tests.core.tombstones import deletions
 
 from ringwise.core.cluster.bucket_rules import Settings
 from ringwise.core.consistency import ALL, LINEARIZABLE, STRONG
-from ringwise.core.data import register
+from ringwise.core.data.merging import register
 from ringwise.core.operations.draft import NX
 
 

@@ -9,11 +9,11 @@ from tests.storage.fakes import row
 from tests.storage.machine import Machine
 
 from ringwise.core.consistency import LINEARIZABLE
-from ringwise.core.data import register_changes, versions
-from ringwise.core.data.dots import DotSource
-from ringwise.core.data.indexed_collection import IndexedCollection, indexed_if_large
+from ringwise.core.data.collections.indexed_collection import IndexedCollection, indexed_if_large
+from ringwise.core.data.merging import register_changes, versions
+from ringwise.core.data.merging.dots import DotSource
+from ringwise.core.data.merging.register import Register, ballot_of
 from ringwise.core.data.record import LargeRegister, encoded, is_intact, state_in_register
-from ringwise.core.data.register import Register, ballot_of
 from ringwise.core.node import Node
 from ringwise.core.peers.chunks import encode_chunk, encode_rows
 

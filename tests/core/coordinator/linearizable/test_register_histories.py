@@ -21,9 +21,9 @@ from ringwise.core.coordinator.linearizable import handover as linearizable_hand
 from ringwise.core.coordinator.linearizable import reads as linearizable_reads
 from ringwise.core.coordinator.linearizable.proposer import RegisterProposer
 from ringwise.core.coordinator.linearizable.rounds import PendingKey, Round
-from ringwise.core.data import register as records
-from ringwise.core.data import versions
-from ringwise.core.data.register import NO_BALLOT
+from ringwise.core.data.merging import register as records
+from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.register import NO_BALLOT
 from ringwise.core.errors import Failure, Refused, Relayed, UnknownOutcome
 from ringwise.core.node import Node
 from ringwise.core.operations.conditional import EQUAL

@@ -16,10 +16,10 @@ from ringwise.core.coordinator.linearizable import handover as linearizable_hand
 from ringwise.core.coordinator.linearizable import proposer as linearizable_proposer
 from ringwise.core.coordinator.linearizable import rounds as linearizable_rounds
 from ringwise.core.coordinator.linearizable.rounds import PendingKey
-from ringwise.core.data import versions
-from ringwise.core.data.dots import DotSource
-from ringwise.core.data.register import Register, ballot_of, decode, is_register
-from ringwise.core.data.versions import Write
+from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.dots import DotSource
+from ringwise.core.data.merging.register import Register, ballot_of, decode, is_register
+from ringwise.core.data.merging.versions import Write
 from ringwise.core.errors import QuorumNotReached
 from ringwise.core.node import Node
 from ringwise.core.operations.draft import NX

@@ -7,7 +7,7 @@ from tests.core.nodes import Cluster, Heard
 from ringwise.core.config import NodeConfig
 from ringwise.core.consistency import ALL, Level
 from ringwise.core.coordinator.reads.explain import Explanation
-from ringwise.core.data import versions
+from ringwise.core.data.merging import versions
 from ringwise.core.errors import Failure
 from ringwise.core.node import Node
 

@@ -13,7 +13,7 @@ from ringwise.core.cluster.document_changes import ChangeRefused
 from ringwise.core.cluster.ring import slot_of
 from ringwise.core.consistency import ALL, LINEARIZABLE, ONE, QUORUM, STRONG, Level
 from ringwise.core.coordinator.reads.recent import COPIES_MAX, COPY_BYTES_MAX
-from ringwise.core.data import versions
+from ringwise.core.data.merging import versions
 from ringwise.core.node import Node
 
 CACHE_MS = 100

@@ -14,10 +14,10 @@ from tests.core.nodes import Cluster, Heard
 from ringwise.core.consistency import ALL, QUORUM, Level
 from ringwise.core.coordinator.writes.batch import WriteRequest
 from ringwise.core.coordinator.writes.quorum import WriteQuorum
-from ringwise.core.data import versions
 from ringwise.core.data.keys import key_of
-from ringwise.core.data.or_map import score_bytes
+from ringwise.core.data.merging import versions
 from ringwise.core.data.record import encoded
+from ringwise.core.data.types.or_map import score_bytes
 from ringwise.core.peers.chunks import decode_chunk
 from ringwise.server.commands.table import TABLE
 from ringwise.server.execute.key_step import KeyStep

@@ -14,7 +14,7 @@ from ringwise.core.coordinator.updates.settling import Settling
 from ringwise.core.coordinator.updates.updates import Updates
 from ringwise.core.coordinator.writes.quorum import WriteQuorum
 from ringwise.core.data.keys import HINTS
-from ringwise.core.data.register import NO_BALLOT
+from ringwise.core.data.merging.register import NO_BALLOT
 from ringwise.core.peers.messages import Reserve
 from ringwise.core.replica.reservations import Reservations
 from ringwise.core.replica.step_acceptor import StepAcceptor

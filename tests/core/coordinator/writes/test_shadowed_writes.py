@@ -12,10 +12,10 @@ from ringwise.core.config import NodeConfig
 from ringwise.core.consistency import ALL, QUORUM, Level
 from ringwise.core.coordinator.writes.batch import IssuedWrite, dot_of
 from ringwise.core.coordinator.writes.shadowed import find_replacement
-from ringwise.core.data import versions
 from ringwise.core.data.causal_context import Context
-from ringwise.core.data.dots import DotSource
-from ringwise.core.data.versions import Write
+from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.dots import DotSource
+from ringwise.core.data.merging.versions import Write
 from ringwise.core.errors import UnknownOutcome
 from ringwise.core.node import Node
 

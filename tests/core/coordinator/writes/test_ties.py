@@ -6,7 +6,7 @@ import pytest
 from tests.core.nodes import Cluster, Heard
 
 from ringwise.core.consistency import ONE, QUORUM
-from ringwise.core.data import versions
+from ringwise.core.data.merging import versions
 
 
 @pytest.mark.parametrize("order", [(0, 2), (2, 0)])

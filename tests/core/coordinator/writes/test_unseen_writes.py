@@ -5,7 +5,7 @@ from tests.core.nodes import Heard
 from tests.core.rebalancing.moves import KEY, Moves
 
 from ringwise.core.consistency import ALL, LINEARIZABLE, LOCAL_QUORUM, ONE, QUORUM
-from ringwise.core.data import versions
+from ringwise.core.data.merging import versions
 from ringwise.server.commands.explain import explanation_reply
 
 SIZE = 1 << 25

@@ -7,8 +7,8 @@ from tests.core.nodes import Cluster, Heard
 from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.consistency import QUORUM
 from ringwise.core.coordinator.writes.batch import WriteBatch
-from ringwise.core.data import versions
 from ringwise.core.data.keys import BucketIncarnation
+from ringwise.core.data.merging import versions
 from ringwise.core.data.record import Dot
 
 DEFAULT = BucketIncarnation(0, 1)

@@ -7,11 +7,11 @@ from tests.core.data.random_changes import KINDS, as_bytes, changed
 from tests.core.forms import ALWAYS, opening, tiny_pages
 
 from ringwise.core.data import record as records
-from ringwise.core.data import versions
 from ringwise.core.data.collections import reconciliation
+from ringwise.core.data.collections.indexed_collection import IndexedCollection, indexed_if_large
 from ringwise.core.data.collections.reconciliation import Reconciliation, answer, ranges_in
-from ringwise.core.data.dots import DotSource
-from ringwise.core.data.indexed_collection import IndexedCollection, indexed_if_large
+from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.dots import DotSource
 
 __all__ = ["tiny_pages"]
 

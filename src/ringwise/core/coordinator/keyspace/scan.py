@@ -29,12 +29,12 @@ from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.consistency import Level
 from ringwise.core.coordinator.keyspace.verdicts import ByOwner, Names, agreed, verdict_on
 from ringwise.core.coordinator.reads.read import ReadCoordinator
-from ringwise.core.data import versions
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import KEY_AT, POSITION_BITS, USUAL_KEY_BYTES, position_of
-from ringwise.core.data.outline import outline
+from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.outline import outline
+from ringwise.core.data.merging.register import decode
 from ringwise.core.data.record import head_of, size_of
-from ringwise.core.data.register import decode
 from ringwise.core.errors import Failure, Overloaded, ReadNotAnswered
 from ringwise.core.peers import messages
 from ringwise.core.peers.link import Link, Request

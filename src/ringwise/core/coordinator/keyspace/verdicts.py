@@ -13,10 +13,10 @@ from operator import eq
 from typing import TypeAlias
 
 from ringwise.core.cluster.topology import Topology
-from ringwise.core.data import versions
+from ringwise.core.data.collections.indexed_collection import INDEX_FROM_BYTES_DEFAULT
 from ringwise.core.data.collections.page_faults import PageUnreadable
-from ringwise.core.data.indexed_collection import INDEX_FROM_BYTES_DEFAULT
 from ringwise.core.data.keys import POSITION_BITS
+from ringwise.core.data.merging import versions
 from ringwise.core.data.record import CHECKSUM_BYTES, FORM_AT, PLAIN, REGISTER, ROWS, head_of
 from ringwise.core.peers.messages import NodeId
 

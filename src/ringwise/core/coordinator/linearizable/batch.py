@@ -19,11 +19,11 @@ from ringwise.core.cluster.quorum import PENDING, WON, Outcome, Replicas
 from ringwise.core.coordinator.linearizable.questions import Questions
 from ringwise.core.coordinator.linearizable.rounds import VOTING, PendingKey, Proposer, Round
 from ringwise.core.data import record as records
-from ringwise.core.data import register as registers
-from ringwise.core.data import register_changes
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import BUCKET_BYTES
-from ringwise.core.data.register import is_fast, votes_needed
+from ringwise.core.data.merging import register as registers
+from ringwise.core.data.merging import register_changes
+from ringwise.core.data.merging.register import is_fast, votes_needed
 from ringwise.core.peers import messages
 from ringwise.core.peers.chunks import Chunk, encode_chunk
 from ringwise.core.peers.link import Link, Request

@@ -16,7 +16,7 @@ from ringwise.core.cluster.ring import slot_of
 from ringwise.core.coordinator.linearizable.registers import Registers
 from ringwise.core.data import record as records
 from ringwise.core.data.keys import BUCKET_BYTES, BUCKET_NUMBER_BYTES, HINTS, is_memory_row, key_of
-from ringwise.core.data.versions import has_seen_all
+from ringwise.core.data.merging.versions import has_seen_all
 from ringwise.core.operations.table import MERGE_LATE, Step
 from ringwise.core.replica.late_writes import written_row
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState

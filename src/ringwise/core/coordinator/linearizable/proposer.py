@@ -42,12 +42,20 @@ from ringwise.core.coordinator.linearizable.rounds import (
     Round,
 )
 from ringwise.core.data import record as records
-from ringwise.core.data import register as registers
-from ringwise.core.data import versions
 from ringwise.core.data.collections.page_faults import PageUnreadable, without_waiting
 from ringwise.core.data.keys import BUCKET_BYTES, BUCKET_NUMBER_BYTES, key_of
+from ringwise.core.data.merging import register as registers
+from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.register import (
+    NO_BALLOT,
+    NODE_BYTES,
+    ballot_of,
+    is_fast,
+    node_in,
+    stamp_of,
+    votes_needed,
+)
 from ringwise.core.data.record import BALLOT_BYTES, UNKNOWN
-from ringwise.core.data.register import NO_BALLOT, NODE_BYTES, ballot_of, is_fast, node_in, stamp_of, votes_needed
 from ringwise.core.errors import Failure, Flushed, NoMajority, Overloaded, UnknownOutcome
 from ringwise.core.hybrid_clock import wall_of
 from ringwise.core.operations.draft import Draft

@@ -13,10 +13,10 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from ringwise.core.cluster.quorum import LOST, PENDING, WON, Outcome, Replicas
-from ringwise.core.data import register as registers
 from ringwise.core.data.keys import BUCKET_BYTES
+from ringwise.core.data.merging import register as registers
+from ringwise.core.data.merging.register import NO_BALLOT, votes_needed
 from ringwise.core.data.record import BALLOT_BYTES, CHECKSUM_BYTES, state_in_register
-from ringwise.core.data.register import NO_BALLOT, votes_needed
 from ringwise.core.peers.link import Link, Request
 from ringwise.core.peers.messages import Answer, CompareStates, NodeId, WriteReply, encode
 from ringwise.core.peers.topology_sync import sync_topology

@@ -19,12 +19,12 @@ from ringwise.core.coordinator.forwarding import Forwarding
 from ringwise.core.coordinator.linearizable.proposer import RegisterProposer
 from ringwise.core.coordinator.linearizable.reads import AgreedReads
 from ringwise.core.data import record as records
-from ringwise.core.data import register as registers
-from ringwise.core.data import versions
 from ringwise.core.data.collections.page_faults import PageUnreadable
+from ringwise.core.data.merging import register as registers
+from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.register import node_in
+from ringwise.core.data.merging.versions import Write
 from ringwise.core.data.record import Sibling
-from ringwise.core.data.register import node_in
-from ringwise.core.data.versions import Write
 from ringwise.core.errors import Failure, as_unknown
 from ringwise.core.operations.strings import write_arguments
 from ringwise.core.operations.table import COMMANDS, READ_LATEST, Step, step_of

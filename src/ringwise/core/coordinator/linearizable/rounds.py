@@ -9,8 +9,8 @@ from typing import Protocol
 
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.quorum import Replicas
-from ringwise.core.data import versions
-from ringwise.core.data.register import NO_BALLOT, is_fast, votes_needed
+from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.register import NO_BALLOT, is_fast, votes_needed
 from ringwise.core.errors import Failure
 from ringwise.core.operations.table import READ_LATEST, Step
 from ringwise.core.peers.messages import NodeId, Question, Vote

@@ -10,7 +10,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 
 from ringwise.core.cluster.bucket_catalog import Bucket
-from ringwise.core.data.collection_sync import summary
+from ringwise.core.data.collections.collection_sync import summary
 from ringwise.core.errors import Failure, NotReady
 from ringwise.core.handoff.fallbacks import Fallbacks
 from ringwise.core.handoff.hints import HintedHandoff

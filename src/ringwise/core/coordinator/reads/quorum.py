@@ -21,12 +21,14 @@ from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.coordinator.linearizable.registers import Registers
 from ringwise.core.coordinator.reads.batch import ReadBatch, ReadRequest
 from ringwise.core.coordinator.reads.repair import ReadRepair
-from ringwise.core.data import collection_sync, deltas, patches, versions
-from ringwise.core.data.collection_excerpts import is_excerpt, lacks_only_sums
-from ringwise.core.data.collection_sync import is_stub
+from ringwise.core.data.collections import collection_sync, deltas
+from ringwise.core.data.collections.collection_excerpts import is_excerpt, lacks_only_sums
+from ringwise.core.data.collections.collection_sync import is_stub
 from ringwise.core.data.collections.page_faults import PageCold, PageUnreadable, without_waiting
-from ringwise.core.data.large_string import LargeString
+from ringwise.core.data.merging import versions
 from ringwise.core.data.record import EXCERPT, FORM_AT, PATCH, STUB
+from ringwise.core.data.strings import patches
+from ringwise.core.data.strings.large_string import LargeString
 from ringwise.core.errors import ReadNotAnswered
 from ringwise.core.handoff.fallbacks import Fallbacks
 from ringwise.core.peers import messages

@@ -23,8 +23,8 @@ from ringwise.core.coordinator.linearizable.registers import Registers
 from ringwise.core.coordinator.reads.batch import About, ReadBatch
 from ringwise.core.coordinator.reads.quorum import ReadQuorum
 from ringwise.core.data.keys import BUCKET_BYTES, key_of
+from ringwise.core.data.merging.versions import is_partial
 from ringwise.core.data.record import FORM_AT, REGISTER
-from ringwise.core.data.versions import is_partial
 from ringwise.core.errors import Failure, ReadNotAnswered
 from ringwise.core.handoff.fallbacks import Fallbacks
 from ringwise.core.peers.batch import OPEN

@@ -22,8 +22,8 @@ from ringwise.core.cluster.topology import Topology
 from ringwise.core.consistency import Level
 from ringwise.core.coordinator.reads.batch import About
 from ringwise.core.coordinator.reads.read import ReadCoordinator
+from ringwise.core.data.merging.register import is_register
 from ringwise.core.data.record import CHECKSUM_BYTES, size_of
-from ringwise.core.data.register import is_register
 from ringwise.core.errors import Failure
 from ringwise.core.replica.store_interface import Store
 from ringwise.core.sink import Sink

@@ -14,14 +14,15 @@ from typing import NamedTuple
 
 from ringwise.core.coordinator.linearizable.registers import Registers
 from ringwise.core.coordinator.reads.batch import Names, ReadBatch
-from ringwise.core.data import deltas, versions
-from ringwise.core.data.collection_excerpts import is_excerpt
+from ringwise.core.data.collections import deltas
+from ringwise.core.data.collections.collection_excerpts import is_excerpt
+from ringwise.core.data.collections.indexed_collection import as_indexed
 from ringwise.core.data.collections.page_faults import PageUnreadable
-from ringwise.core.data.indexed_collection import as_indexed
 from ringwise.core.data.keys import key_of
-from ringwise.core.data.large_string import as_large
+from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.register import NO_BALLOT, Register, decode, is_fast, is_register, votes_needed
 from ringwise.core.data.record import FORM_AT, ROWS, Indexed
-from ringwise.core.data.register import NO_BALLOT, Register, decode, is_fast, is_register, votes_needed
+from ringwise.core.data.strings.large_string import as_large
 from ringwise.core.errors import Failure, ReadNotAnswered
 from ringwise.core.hybrid_clock import wall_of
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState

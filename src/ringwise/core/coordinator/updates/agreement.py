@@ -21,7 +21,7 @@ from ringwise.core.consistency import MAJORITY
 from ringwise.core.coordinator.updates.hold import PROMISE, Hold
 from ringwise.core.coordinator.updates.poll import Poll, Polls
 from ringwise.core.data.keys import BUCKET_BYTES, key_of
-from ringwise.core.data.register import NO_BALLOT
+from ringwise.core.data.merging.register import NO_BALLOT
 from ringwise.core.errors import Failure, QuorumNotReached, UnknownOutcome, WritesStopped
 from ringwise.core.operations.group import Drafts, NeedsMore
 from ringwise.core.peers import messages

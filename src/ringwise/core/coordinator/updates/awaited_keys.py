@@ -14,12 +14,13 @@ from typing import NamedTuple
 
 from xxhash import xxh3_64_intdigest
 
-from ringwise.core.data import or_stream, versions
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import BUCKET_BYTES
-from ringwise.core.data.or_map import KINDS
+from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.register import is_register
 from ringwise.core.data.record import state_in_register
-from ringwise.core.data.register import is_register
+from ringwise.core.data.types import or_stream
+from ringwise.core.data.types.or_map import KINDS
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import Awaiting, Line, NodeId, Wake
 from ringwise.core.peers.requests import Peers

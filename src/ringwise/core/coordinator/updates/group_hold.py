@@ -21,14 +21,15 @@ from ringwise.core.coordinator.updates.agreement import Agreement, Promise, merg
 from ringwise.core.coordinator.updates.held_keys import HeldKeys
 from ringwise.core.coordinator.updates.hold import GRANT, HELD, PROMISE, WRITING, HeldKey, Hold, Holds, Waiting
 from ringwise.core.coordinator.updates.used_key import Afters, Sharing, UsedKey
-from ringwise.core.data import collection_sync, versions
+from ringwise.core.data.collections import collection_sync
+from ringwise.core.data.collections.indexed_collection import IndexedCollection
 from ringwise.core.data.collections.page_faults import COLD_RUNS_MAX, PageCold, PageUnreadable, without_waiting
-from ringwise.core.data.indexed_collection import IndexedCollection
 from ringwise.core.data.keys import BUCKET_BYTES
-from ringwise.core.data.large_string import LargeString
-from ringwise.core.data.lifetime import lifetime
+from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.lifetime import lifetime
+from ringwise.core.data.merging.register import is_register
 from ringwise.core.data.record import CHECKSUM_BYTES, FORM_AT, REGISTER, head_of, size_of
-from ringwise.core.data.register import is_register
+from ringwise.core.data.strings.large_string import LargeString
 from ringwise.core.errors import Busy, Failure, Flushed, Refused, UnknownOutcome, as_unknown
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.group import Drafts, NeedsMore, Outcome, WideStep

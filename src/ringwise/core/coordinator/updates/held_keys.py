@@ -15,10 +15,10 @@ from ringwise.core.coordinator.updates.roll_call import ROOM, RollCalls
 from ringwise.core.coordinator.updates.step_pause import StepPause
 from ringwise.core.coordinator.writes.batch import WriteBatch
 from ringwise.core.coordinator.writes.write import WriteCoordinator
-from ringwise.core.data import versions
 from ringwise.core.data.causal_context import Context
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import BUCKET_BYTES
+from ringwise.core.data.merging import versions
 from ringwise.core.hybrid_clock import stamp_at
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.strings import DELETE_KEY

@@ -1,7 +1,7 @@
 """While the members of a backup cut their snapshots, no step changes a group (S8).
 
 Repair and hints carry single keys, so a late snapshot could have a part of a step that all others lack. But if a step has ended
-before the first cut, it is whole in the snapshots, or pending in that of its holder (storage/backup.py).
+before the first cut, it is whole in the snapshots, or pending in that of its holder (storage/backups/backup.py).
 """
 
 from __future__ import annotations

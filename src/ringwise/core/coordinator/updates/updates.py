@@ -40,12 +40,12 @@ from ringwise.core.coordinator.updates.hold import (
     Waiting,
 )
 from ringwise.core.coordinator.updates.reserving import Reserving
-from ringwise.core.data import versions
+from ringwise.core.data.collections.indexed_collection import IndexedCollection
 from ringwise.core.data.collections.page_faults import COLD_RUNS_MAX, PageCold, PageUnreadable, without_waiting
-from ringwise.core.data.indexed_collection import IndexedCollection
 from ringwise.core.data.keys import BUCKET_BYTES
+from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.register import is_register
 from ringwise.core.data.record import CHECKSUM, FORM_AT, REGISTER, UNKNOWN
-from ringwise.core.data.register import is_register
 from ringwise.core.errors import Busy, Failure, Overloaded, QuorumNotReached, UnknownOutcome, as_unknown
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.group import Drafts, NeedsMore, WideStep

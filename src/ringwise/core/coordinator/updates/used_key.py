@@ -9,8 +9,8 @@ from msgspec import Struct
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.consistency import Level
 from ringwise.core.coordinator.updates.hold import SECOND_READ, HeldKey, Hold
-from ringwise.core.data.large_string import LargeString
 from ringwise.core.data.record import CHECKSUM, UNKNOWN
+from ringwise.core.data.strings.large_string import LargeString
 from ringwise.core.errors import Failure
 from ringwise.core.sink import NullSink
 

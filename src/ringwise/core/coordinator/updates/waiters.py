@@ -24,7 +24,7 @@ from msgspec import Struct
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.coordinator.updates.awaited_keys import STIRRED, TELL_MS, AwaitedKeys, digest_of, send_lines
 from ringwise.core.data.keys import BUCKET_BYTES
-from ringwise.core.data.or_stream import is_for_all
+from ringwise.core.data.types.or_stream import is_for_all
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import Awaiting, Line, NodeId, Wake
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
@@ -42,7 +42,7 @@ class Waiter(Protocol):
     def bucket(self) -> Bucket: ...
 
     def roles(self) -> Sequence[str]:
-        """For each key: the content type of the collection, or what is wanted of a stream (core/data/or_stream.py)."""
+        """For each key: the content type of the collection, or what is wanted of a stream (core/data/types/or_stream.py)."""
 
     def wake(self) -> None:
         """One of its keys may have a member now."""

@@ -15,12 +15,13 @@ from ringwise.core.cluster.document import NODE_ID_BYTES
 from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.consistency import EVERYWHERE, MAJORITY
 from ringwise.core.coordinator.batch_groups import GROUP_SHIFT, INTERNAL
-from ringwise.core.data import collection_sync, versions
-from ringwise.core.data.counter import is_value
-from ringwise.core.data.indexed_collection import IndexedCollection
+from ringwise.core.data.collections import collection_sync
+from ringwise.core.data.collections.indexed_collection import IndexedCollection
 from ringwise.core.data.keys import BUCKET_BYTES
-from ringwise.core.data.large_string import LargeString
+from ringwise.core.data.merging import versions
 from ringwise.core.data.record import CHECKSUM, FORM_AT, REGISTER, UNKNOWN, Dot, head_of
+from ringwise.core.data.strings.large_string import LargeString
+from ringwise.core.data.types.counter import is_value
 from ringwise.core.peers.batch import OPEN, BatchRequest, QuorumBatch
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import Answer, NodeId, WriteReply

@@ -17,11 +17,11 @@ from ringwise.core.coordinator.linearizable.registers import Registers
 from ringwise.core.coordinator.writes.batch import WriteBatch, WriteBatches, WriteRequest
 from ringwise.core.coordinator.writes.relay import RelaySender
 from ringwise.core.coordinator.writes.shadowed import ShadowedWrites
-from ringwise.core.data import versions
+from ringwise.core.data.collections.indexed_collection import IndexedCollection
 from ringwise.core.data.collections.page_faults import PageUnreadable
-from ringwise.core.data.indexed_collection import IndexedCollection
 from ringwise.core.data.keys import BUCKET_NUMBER_BYTES, key_of
-from ringwise.core.data.large_string import LargeString
+from ringwise.core.data.merging import versions
+from ringwise.core.data.strings.large_string import LargeString
 from ringwise.core.errors import UnknownOutcome
 from ringwise.core.handoff.fallbacks import Fallbacks
 from ringwise.core.handoff.hints import HintedHandoff

@@ -14,11 +14,11 @@ from collections.abc import Callable, Sequence
 from functools import partial
 
 from ringwise.core.coordinator.writes.batch import IssuedWrite, WriteBatch, WriteBatches, WriteId
-from ringwise.core.data import versions
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import BUCKET_BYTES
+from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.register import is_register
 from ringwise.core.data.record import Dot, Sibling
-from ringwise.core.data.register import is_register
 from ringwise.core.errors import Failure, Flushed, UnknownOutcome
 from ringwise.core.hybrid_clock import stamp_above
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState

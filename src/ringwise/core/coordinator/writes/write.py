@@ -26,14 +26,15 @@ from ringwise.core.coordinator.reads.batch import Names
 from ringwise.core.coordinator.reads.read import ReadCoordinator
 from ringwise.core.coordinator.writes.batch import WriteBatch, WriteBatches
 from ringwise.core.coordinator.writes.quorum import WriteQuorum
-from ringwise.core.data import collection_excerpts, versions
-from ringwise.core.data.collection_sync import SENT_WHOLE_MAX
+from ringwise.core.data.collections import collection_excerpts
+from ringwise.core.data.collections.collection_sync import SENT_WHOLE_MAX
+from ringwise.core.data.collections.indexed_collection import IndexedCollection
 from ringwise.core.data.collections.page_faults import PageUnreadable
-from ringwise.core.data.indexed_collection import IndexedCollection
 from ringwise.core.data.keys import BUCKET_BYTES
+from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.register import is_register
+from ringwise.core.data.merging.versions import Write
 from ringwise.core.data.record import CHECKSUM, FORM_AT, REGISTER
-from ringwise.core.data.register import is_register
-from ringwise.core.data.versions import Write
 from ringwise.core.errors import (
     ClockSkewed,
     Failure,

@@ -15,18 +15,18 @@ from typing import Any
 from msgspec import Struct, msgpack, structs
 from xxhash import xxh3_64_digest
 
-from ringwise.core.data import indexed_collection as indexed
 from ringwise.core.data import record as records
 from ringwise.core.data.causal_context import Progress
+from ringwise.core.data.collections import indexed_collection as indexed
+from ringwise.core.data.collections.deltas import Revisions
+from ringwise.core.data.collections.indexed_collection import IN_ORDER, IndexedCollection, Totals
 from ringwise.core.data.collections.pages import Page, Snapshot, as_lists, from_lists
 from ringwise.core.data.collections.rows import ListRows, Rows
 from ringwise.core.data.collections.score_index import ScoreIndex
 from ringwise.core.data.collections.tree import Tree
-from ringwise.core.data.deltas import Revisions
-from ringwise.core.data.indexed_collection import IN_ORDER, IndexedCollection, Totals
-from ringwise.core.data.or_map import Fields
-from ringwise.core.data.or_set import Members
 from ringwise.core.data.record import CHECKSUM, FORM_AT, HEAD, REGISTER, ROWS_BODY_AT, Dot, LargeRegister, Sibling
+from ringwise.core.data.types.or_map import Fields
+from ringwise.core.data.types.or_set import Members
 
 INLINE_BYTES_MAX = 32 * 1024  # so a state that is sent whole needs no disk. The simulator and the tests change it
 

@@ -20,12 +20,12 @@ from typing import NamedTuple
 from msgspec import Struct, msgpack
 
 from ringwise.core.data import record as records
-from ringwise.core.data.collection_supplement import StateHead, supplement_of_members
+from ringwise.core.data.collections.collection_supplement import StateHead, supplement_of_members
 from ringwise.core.data.collections.comparison import before, differing_keys
+from ringwise.core.data.collections.indexed_collection import IndexedCollection
 from ringwise.core.data.collections.pages import hash_of
 from ringwise.core.data.collections.rows import Rows
 from ringwise.core.data.collections.tree import Run
-from ringwise.core.data.indexed_collection import IndexedCollection
 from ringwise.core.data.record import CHECKSUM, CHECKSUM_BYTES, COUNT_AT, FORM_AT, RANGES, Sibling
 from ringwise.core.errors import RecordDamaged
 

@@ -20,8 +20,8 @@ from xxhash import xxh3_64_digest
 
 from ringwise.core.data.collections.pages import Snapshot
 from ringwise.core.data.collections.tree import Tree
-from ringwise.core.data.counter import age_key
 from ringwise.core.data.record import Sibling, pack
+from ringwise.core.data.types.counter import age_key
 
 Position: TypeAlias = bytes
 Row: TypeAlias = tuple[Sibling, ...]

@@ -12,7 +12,7 @@ from random import Random
 from xxhash import xxh3_64_intdigest
 
 from ringwise.core.data.collections.rows import Rows
-from ringwise.core.data.or_map import LazyMapping
+from ringwise.core.data.types.or_map import LazyMapping
 
 PROBES_SHARE = 8  # to list all members costs as much as to probe for this part of them
 

@@ -1,0 +1,311 @@
+"""Changes of an indexed collection (indexed_collection.py): a delta changes only the members that it names (V3).
+
+`with_delta` does that for the coordinator and for the other owners. It gives exactly the state that `versions.merge_states`, the
+join of two complete states, would give: tests/core/data/test_collection_changes.py compares them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Container, Iterable, Sequence, Set
+from operator import attrgetter
+from typing import TypeAlias
+
+from ringwise.core.data import record as records
+from ringwise.core.data.causal_context import Context, DotSet, Progress
+from ringwise.core.data.collections import deltas
+from ringwise.core.data.collections.deltas import Revision
+from ringwise.core.data.collections.indexed_collection import (
+    CONTRIBUTIONS,
+    OTHERS_MAX,
+    ROLE_CHARS,
+    UNSORTED_BYTES_MAX,
+    IndexedCollection,
+    as_indexed,
+    encode,
+    following,
+    in_latest_snapshot,
+    name_of,
+)
+from ringwise.core.data.collections.rows import Row, Rows
+from ringwise.core.data.collections.score_index import ScoreIndex
+from ringwise.core.data.collections.tree import Tree
+from ringwise.core.data.record import (
+    CHECKSUM,
+    DELTA,
+    FORM_AT,
+    ROW_TYPES,
+    Delta,
+    Dot,
+    Record,
+    Sibling,
+    alarms,
+    dots_in,
+    is_row,
+)
+from ringwise.core.data.types.counter import is_session
+from ringwise.core.data.types.or_map import SORTED, score_in_row
+from ringwise.core.data.types.or_set import MARK, MEMBER
+
+_dot_of = attrgetter("actor", "counter")
+FEW = 8  # members that are faster to change one by one, and dots that a list holds as fast as a set
+UNREAD_CHANGES_MAX = 64  # then a small sorted set drops its score index, which most owners never read
+_FORM, _DELTA_FORM = slice(FORM_AT, FORM_AT + 1), bytes([DELTA])
+_Changed: TypeAlias = Sequence[tuple[bytes, Row, Row]]  # members, with their versions before and after
+# What a delta means for a state: the progress after it, its complete changes, the versions that come, and the dots that go.
+_News: TypeAlias = tuple[Progress, tuple[Dot, ...], list[Sibling], Set[Dot]]
+Join: TypeAlias = Callable[[Record, Record], Record]  # `versions.merge_states`, which joins any two states
+
+
+class Covered(Context, frozen=True):
+    """A context that has seen only some versions, and not those that their actors wrote before."""
+
+    names: tuple[bytes, ...] = ()  # the members that they belong to
+
+
+_NOTHING_COVERED = Covered()
+
+
+def covering(versions: Collection[Sibling]) -> Covered:
+    """The context that covers exactly these versions."""
+    if not versions:
+        return _NOTHING_COVERED
+    delta = delta_of([], versions)
+    return Covered([], delta.covered, names=tuple(delta.names))
+
+
+def delta_of(new: list[Sibling], replaced: Collection[Sibling]) -> Delta:
+    """A write of new versions, whose dots are in ascending order, in the place of some. HOT"""
+    names, covered = [], []
+    for each in replaced:
+        covered.append((each.actor, each.counter))
+        if each.content_type.startswith(ROW_TYPES):
+            names.append(name_of(each))
+    if len(covered) > 1:
+        return Delta(sorted(set(names)), sorted(set(covered)), new)
+    return Delta(names, covered, new)
+
+
+def after_write(state: IndexedCollection, new: Sequence[Sibling], covered: Covered, generic: Join) -> bytes:
+    """The state after a write of new versions, whose dots are in ascending order, in the place of the covered ones."""
+    return after_delta(state, Delta(list(covered.names), covered.cloud, list(new)), generic)
+
+
+def after_delta(state: IndexedCollection, delta: Delta, generic: Join, encoded_delta: bytes = b"") -> bytes:
+    encoded_delta = encoded_delta or deltas.encode_delta(delta)
+    return with_delta(state, delta, encoded_delta) or encode(
+        generic(state.state(), records.unpack(encoded_delta)), _missing_changes(state.progress, delta, delta.changes())
+    )
+
+
+def after_own_delta(state: IndexedCollection, base: bytes, record: bytes) -> IndexedCollection | None:
+    """The state after a row of a chunk (`collection_sync.as_sent`), if that is a delta which was made from this state, and
+    leaves nothing that could hide a write (V5). HOT"""
+    if base != state[CHECKSUM] + b"\1" or record[_FORM] != _DELTA_FORM:
+        return None
+    if state.progress.cloud or state.progress.missing:  # the replica asks for what it lacks
+        return None
+    try:
+        after = with_delta(state, deltas.decode_delta(record), record)
+    except records.UNDECODABLE:  # the merge raises it again, when the other rows of the chunk are stored
+        return None
+    return after if after is not None and (not after.others or after.is_pure) else None
+
+
+def merge_delta(record: bytes, encoded_delta: bytes, generic: Join) -> bytes:
+    delta = deltas.decode_delta(encoded_delta)
+    if deltas.is_delta(record):
+        return deltas.combine([deltas.decode_delta(record), delta])
+    indexed = as_indexed(record)
+    if indexed is not None:
+        return after_delta(indexed, delta, generic, encoded_delta)
+    state = records.decode(record)
+    missing = _missing_changes(Progress.of(state), delta, delta.changes())
+    return encode(generic(state, records.unpack(encoded_delta)), missing)
+
+
+def with_delta(state: IndexedCollection, delta: Delta, encoded_delta: bytes) -> IndexedCollection | None:
+    """The join of a state and a delta; None if it is no single collection, or has too many other versions. HOT"""
+    if len(delta.siblings) <= FEW and (after := _after_few(state, delta, encoded_delta)) is not None:
+        return after
+    role, before = state.content_type, state.progress
+    if not role:
+        return None  # it has no members, so the delta decides its type
+    progress, changes, added, covered = _next_in_order(before, delta) or _in_any_order(state, delta)
+    names = delta.names if added is delta.siblings else [*delta.names, *_names_in(delta.siblings)]
+    is_known = not added and progress.vector == before.vector and progress.cloud == before.cloud
+    if is_known and covered.isdisjoint(dots_in(state.versions_of(names))):
+        state.progress = progress  # a missing change came that has no further effects
+        return state
+    state = in_latest_snapshot(state)
+    removed: list[Sibling] = []
+    new_others: Sequence[Sibling] = ()
+    new_rows, others = added, state.others
+    for each in added:
+        if each.content_type != role and not each.content_type.startswith(role):
+            new_rows = [each for each in added if each.content_type.startswith(role)]
+            new_others = [each for each in added if not each.content_type.startswith(role)]
+            if any(map(is_row, new_others)):
+                return None
+            break
+    if new_others or (others and covered):
+        others = _joined(others, new_others, covered, removed)
+    rows, changed = _rows_after(state.rows, names, new_rows, covered, removed)
+    if not rows.size or len(others) > OTHERS_MAX:
+        return None
+    totals = state.totals
+    revision = Revision(state[CHECKSUM], before, changes, encoded_delta, totals.stamp)
+    revisions = state.revisions.and_then(revision, totals.size)
+    totals = totals.after(added, removed)
+    index = _score_index_after(state, changed, totals.size) if state.kind is SORTED else None
+    return following(state, rows, others, totals, progress, revisions, _removed_after(state, changed), index)
+
+
+def _after_few(state: IndexedCollection, delta: Delta, encoded_delta: bytes) -> IndexedCollection | None:
+    """`with_delta` for what most commands write: the next few versions of their actors, each about one member, which cover only
+    versions that the state has of these members. None for any other delta. HOT"""
+    covered, before, rows = delta.covered, state.progress, state.rows
+    if before.cloud or before.missing or delta.overwritten or delta.repeated or len(covered) > FEW:
+        return None
+    if rows.snapshot.flushed or not (rows.size and delta.siblings):
+        return None
+    vector, others, may_be_removed = {**before.vector}, state.others, state.removed.size
+    changes: tuple[Dot, ...] = ()
+    removed: list[Sibling] = []
+    changed: list[tuple[bytes, Row, Row]] = []
+    row: Row
+    for new in delta.siblings:
+        dot = actor, counter = new.actor, new.counter
+        if vector.get(actor) != counter - 1:
+            return None
+        vector[actor], role = counter, new.content_type
+        changes += (dot,)
+        if role == state.content_type:
+            value, row = new.value, (new,)
+            name = value if role == MEMBER else value[4 : 4 + int.from_bytes(value[:4])]  # as in `name_of`
+        elif role in CONTRIBUTIONS and role[:ROLE_CHARS] == state.content_type:
+            name, may_be_removed = name_of(new), True
+            row = _joined(mine := rows.get(name, ()), (new,), covered, removed)
+            rows = rows.with_row(name, row)[0]
+            changed.append((name, mine, row))
+            continue
+        elif role == MARK and len(delta.names) == 1 and len(others) < OTHERS_MAX:
+            name, row, others, may_be_removed = delta.names[0], (), _joined(others, (new,), covered, removed), True
+        else:
+            return None
+        rows, mine = rows.with_row(name, row)  # it mostly covers all versions of its member, so one search does
+        if len(mine) == 1 and (mine[0].actor, mine[0].counter) in covered:
+            removed += mine
+        elif mine and (joined := _joined(mine, row, covered, removed)) != row:
+            rows = rows.with_row(name, row := joined)[0]
+        changed.append((name, mine, row))
+    if len(removed) != len(covered) or not rows.size:
+        return None
+    totals = state.totals
+    revision = Revision(state[CHECKSUM], before, changes, encoded_delta, totals.stamp)
+    revisions, totals = state.revisions.and_then(revision, totals.size), totals.after(delta.siblings, removed)
+    index = _score_index_after(state, changed, totals.size) if state.kind is SORTED else None
+    absent = _removed_after(state, changed) if may_be_removed else state.removed
+    return following(state, rows, others, totals, Progress(vector), revisions, absent, index)
+
+
+def _next_in_order(before: Progress, delta: Delta) -> _News | None:
+    """For a delta whose changes are the next ones of their actors, and cover only what the state has seen. Most are. HOT"""
+    if before.cloud or before.missing or delta.repeated or not delta.siblings:
+        return None
+    seen = before.vector
+    for actor, counter in delta.covered:
+        if actor not in seen or counter > seen[actor]:
+            return None
+    changes = tuple(map(_dot_of, delta.siblings))
+    if delta.overwritten:
+        changes = tuple(sorted((*changes, *delta.overwritten)))
+    vector = dict(seen)
+    for actor, counter in changes:
+        if counter != vector.get(actor, 0) + 1:
+            return None
+        vector[actor] = counter
+    return Progress(vector), changes, delta.siblings, set(delta.covered)
+
+
+def _in_any_order(state: IndexedCollection, delta: Delta) -> _News:
+    before, dots, changes = state.progress, DotSet(state.progress), delta.changes()
+    dots.add(delta.dots())
+    progress = Progress(dots.vector, frozenset(dots.cloud), _missing_changes(before, delta, changes))
+    added = [each for each in delta.siblings if not before.has_seen(each.dot) or _collides(state, each)]
+    return progress, tuple(changes), added, {*delta.covered, *delta.overwritten} - dots_in(delta.siblings)
+
+
+def _collides(state: IndexedCollection, version: Sibling) -> bool:
+    """A state that has seen a version has it, or has covered it. Or else it has the dot with another content, and keeps both."""
+    mine = state.rows.get(name_of(version), ()) if is_row(version) else state.others
+    if version in mine or version.dot not in dots_in(mine):
+        return False
+    alarms["dot_collision"] += not is_session(version.actor)
+    return True
+
+
+def _names_in(versions: Iterable[Sibling]) -> list[bytes]:
+    return [name_of(each) for each in versions if is_row(each)]
+
+
+def _joined(mine: Row, new: Sequence[Sibling], covered: Container[Dot], removed: list[Sibling]) -> Row:
+    """The versions of a member after a change. Those that go are added to `removed`. HOT"""
+    left = [*new]
+    for each in mine:
+        if (each.actor, each.counter) in covered:
+            removed.append(each)
+        else:
+            left.append(each)
+    if len(left) > 1:
+        left.sort(key=records.order)
+    return tuple(left)
+
+
+def _rows_after(
+    rows: Rows, names: Iterable[bytes], new: Iterable[Sibling], covered: Set[Dot], removed: list[Sibling]
+) -> tuple[Rows, _Changed]:
+    """It first assumes that the change covers all versions of its members, as most do, and then puts the others back. HOT"""
+    by_name: dict[bytes, Row] = dict.fromkeys(names, ())
+    for each in new:
+        name = name_of(each)
+        by_name[name] = _joined(row, (each,), (), removed) if (row := by_name.get(name)) else (each,)
+    if not by_name:
+        return rows, ()
+    rows, before = rows.with_rows(by_name)
+    longer = {}
+    for name, mine in before.items():
+        if len(row := _joined(mine, by_name[name], covered, removed)) > len(by_name[name]):
+            longer[name] = by_name[name] = row
+    if longer:
+        rows = rows.with_rows(longer)[0]
+    return rows, [(name, before.get(name, ()), row) for name, row in by_name.items()] if rows.hash_bytes else ()
+
+
+def _removed_after(state: IndexedCollection, changed: _Changed) -> Tree:
+    """HOT"""
+    removed = state.removed
+    stamps: dict[bytes, bytes | None] = {}
+    for name, before, after in changed:
+        stamp = state.removal_stamp(after)
+        if stamp is not None or ((removed.size or stamps) and state.removal_stamp(before) is not None):
+            stamps[name] = stamp
+    return removed.with_entries(stamps) if stamps else removed
+
+
+def _score_index_after(state: IndexedCollection, changed: _Changed, size: int) -> ScoreIndex | None:
+    """For a sorted set whose versions now have this size. HOT"""
+    index = state.score_index
+    if size <= UNSORTED_BYTES_MAX and (index is None or state.unread_changes > UNREAD_CHANGES_MAX):
+        return None
+    return (state.in_order() if index is None else index).moved(
+        (name, score_in_row(before) if before else None, score_in_row(after) if after else None)
+        for name, before, after in changed
+    )
+
+
+def _missing_changes(before: Progress, delta: Delta, changes: Collection[Dot]) -> frozenset[Dot]:
+    """The missing changes after a delta: those of which it has only the dot, and that had not come before."""
+    incomplete = [dot for dot in (*delta.covered, *delta.repeated) if not before.has_seen(dot)]
+    if not incomplete and not before.missing:
+        return before.missing
+    return before.missing.union(incomplete).difference(changes)

@@ -1,0 +1,93 @@
+"""An excerpt has some members of an indexed collection, so that a command about these need not send the others (V3)."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+from ringwise.core.data import record as records
+from ringwise.core.data.causal_context import DotSet
+from ringwise.core.data.collections import deltas
+from ringwise.core.data.collections.collection_changes import (
+    Join,
+    after_delta,
+    covering,
+)
+from ringwise.core.data.collections.indexed_collection import (
+    CONTRIBUTIONS,
+    IndexedCollection,
+    as_indexed,
+    copy_of,
+)
+from ringwise.core.data.record import (
+    EXCERPT,
+    FORM_AT,
+    Excerpt,
+    Record,
+)
+
+
+def excerpt(state: IndexedCollection, names: Collection[bytes]) -> bytes:
+    """If the state has none of these members, another one is added, so that the reader learns the type."""
+    versions = state.versions_of(names)
+    if len(versions) == len(state.others) and state.rows:
+        name, row = state.any_row()
+        names, versions = [*names, name], [*versions, *row]
+    versions.sort(key=records.order)
+    return _encode_excerpt(list(names), state.with_siblings(versions))
+
+
+def _encode_excerpt(names: list[bytes], state: Record) -> bytes:
+    return records.with_checksum(bytes((EXCERPT,)) + records.pack(Excerpt(names, state)))
+
+
+def is_excerpt(record: bytes) -> bool:
+    return len(record) > FORM_AT and record[FORM_AT] == EXCERPT
+
+
+def with_confirmation(record: bytes, names: Collection[bytes]) -> bytes:
+    """A record after a write that found these members as it wants them. It is sent with their versions, or with the information
+    that there are none, so that as many owners have them as the write needs. The store keeps `unconfirmed`."""
+    state = as_indexed(record)
+    if state is None or not names:
+        return record
+    siblings = sorted((each for name in set(names) for each in state.rows.get(name, ())), key=records.order)
+    same = copy_of(state)
+    same.unconfirmed = state.unconfirmed or state
+    same.confirmation = deltas.repetition(siblings) if siblings else excerpt(state, sorted(names))
+    return same
+
+
+def lacks_only_sums(record: bytes, excerpt: bytes) -> bool:
+    """Whether a record differs from an excerpt in contributions alone. These need no other changes: of each actor, the last one
+    counts, which has the sum of all."""
+    theirs, indexed = records.unpack_excerpt(excerpt), as_indexed(record)
+    if indexed is None:
+        return False
+    differing = set(indexed.versions_of(theirs.names)).symmetric_difference(theirs.state.siblings)
+    return all(each.content_type in CONTRIBUTIONS for each in differing)
+
+
+def merge_excerpt(record: bytes, excerpt: bytes, generic: Join) -> bytes:
+    """The join of a record and an excerpt. If the record is no indexed collection, this is an excerpt, too: nothing is known of
+    other members."""
+    indexed = as_indexed(record)
+    if indexed is not None:
+        delta = delta_from_excerpt(record, excerpt)
+        return after_delta(indexed, deltas.decode_delta(delta), generic, delta) if delta else indexed
+    theirs = records.unpack_excerpt(excerpt)
+    names = {*theirs.names, *(records.unpack_excerpt(record).names if is_excerpt(record) else ())}
+    return _encode_excerpt(sorted(names), generic(records.decode(record), theirs.state))
+
+
+def delta_from_excerpt(record: bytes, excerpt: bytes) -> bytes:
+    """What an excerpt has that a record lacks, as a delta; b"" if the record lacks nothing."""
+    theirs, indexed = records.unpack_excerpt(excerpt), as_indexed(record)
+    siblings = theirs.state.siblings
+    if indexed is None:
+        return deltas.repetition(siblings)
+    dots, alive = DotSet(theirs.state), set(siblings)
+    versions = indexed.versions_of(theirs.names)
+    lost = [each for each in versions if each not in alive and dots.has(each.actor, each.counter)]
+    new = [each for each in siblings if not indexed.progress.has_seen(each.dot)]
+    covered = covering(lost)
+    return deltas.repetition(new, covered.names, covered.cloud) if lost or new else b""

@@ -1,0 +1,127 @@
+"""A supplement: the part of a large collection that another node lacks, if it is too far behind for the last changes (deltas.py).
+
+    checksum 8 | 07 | msgpack [head, alive, pieces], or [head, alive, pieces, names]
+
+A supplement stands for a complete state. Of the versions that the reader has seen, it has only the dots, so that the reader
+learns which of them were removed. To make or merge one needs a look at each member. Workers do so, in pieces (`record.PIECE`).
+
+A supplement with names has only the versions of these members, and says that the reader has the same of all others. A node makes
+it for itself, from a comparison of trees (collections/comparison.py). To merge it costs only as much as it has.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from itertools import chain
+
+import msgspec
+
+from ringwise.core.data import record as records
+from ringwise.core.data.causal_context import DotSet, Progress
+from ringwise.core.data.collections import indexed_collection
+from ringwise.core.data.collections.collection_changes import delta_of, with_delta
+from ringwise.core.data.collections.deltas import Revisions
+from ringwise.core.data.collections.indexed_collection import IndexedCollection, copy_of, name_of, with_trees
+from ringwise.core.data.collections.rows import Rows
+from ringwise.core.data.record import COUNT_AT, PIECE, SUPPLEMENT, Dot, Record, Sibling, dots_in, is_row
+from ringwise.core.data.types.or_map import Fields
+from ringwise.core.data.types.or_set import Members
+
+DELTA_VERSIONS_MAX = 20_000  # to sort more in one call would hold the event loop, so then the collection is built anew
+
+
+class StateHead(msgspec.Struct, array_like=True, frozen=True):
+    """A state without its versions."""
+
+    vector: list[Dot]
+    cloud: list[Dot]
+    missing: list[Dot]
+    world: int
+    partial: int
+
+    @classmethod
+    def of(cls, state: IndexedCollection) -> StateHead:
+        return cls(*state.progress.lists(), state.world, state.partial)
+
+
+class _Supplement(msgspec.Struct, array_like=True, frozen=True):
+    head: StateHead
+    alive: dict[bytes, list[int]]  # by actor: the dots of the living versions that the reader has seen
+    pieces: list[bytes]  # the other versions
+    names: list[bytes] | None = None
+
+
+_decoder = msgspec.msgpack.Decoder(_Supplement)
+_siblings = msgspec.msgpack.Decoder(list[Sibling])
+
+
+def supplement(state: IndexedCollection, reader: Progress) -> bytes:
+    """What a reader with this progress lacks of a state."""
+    alive: dict[bytes, list[int]] = {}
+    new: list[Sibling] = []
+    for each in state.versions():
+        if reader.has_seen(each.dot):
+            alive.setdefault(each.actor, []).append(each.counter)
+        else:
+            new.append(each)
+    return _encode(StateHead.of(state), alive, new)
+
+
+def supplement_of_members(head: StateHead, others: Iterable[Sibling], rows: Rows, keys: Iterable[bytes]) -> bytes:
+    """A state, for a reader whose rows differ only under these keys of their tree."""
+    names = [key[rows.hash_bytes :] for key in keys]
+    return _encode(head, {}, [*others, *(each for name in names for each in rows.get(name, ()))], names)
+
+
+def _encode(head: StateHead, alive: dict[bytes, list[int]], new: list[Sibling], *names: list[bytes]) -> bytes:
+    pieces = [records.pack(new[at : at + PIECE]) for at in range(0, len(new), PIECE)]
+    return records.with_checksum(bytes((SUPPLEMENT,)) + records.pack((head, alive, pieces, *names)))
+
+
+def merge_supplement(record: bytes, supplement: bytes) -> bytes:
+    """The join of the reader's record and the state that a supplement stands for. Since the reader has asked, its record may have
+    seen more, but not less."""
+    theirs = _decoder.decode(memoryview(supplement)[COUNT_AT:])
+    head, alive = theirs.head, {actor: set(counters) for actor, counters in theirs.alive.items()}
+    new = list(chain.from_iterable(map(_siblings.decode, theirs.pieces)))
+    indexed = indexed_collection.as_indexed(record)
+    state = records.unpack(record) if indexed is None else indexed.with_siblings([])
+    progress = Progress.of(state) if indexed is None else indexed.progress
+    their_progress = Progress.of(head, head.missing)
+    new_dots = dots_in(new)
+    mine: Iterable[Sibling] = state.siblings if indexed is None else indexed.versions()
+    if theirs.names is not None:
+        names = set(theirs.names)
+        of_names = (each for each in mine if not is_row(each) or name_of(each) in names)
+        mine = of_names if indexed is None else indexed.versions_of(theirs.names)
+    lost = {
+        each
+        for each in mine
+        if their_progress.has_seen(each.dot) and not (each.dot in new_dots or each.counter in alive.get(each.actor, ()))
+    }
+    added = [each for each in new if not progress.has_seen(each.dot)]
+    dots = DotSet(state)
+    dots.update(DotSet(head))
+    missing = progress.missing_in_join(their_progress)
+    partial = min(state.partial, head.partial) if record else head.partial
+    joined = StateHead(*dots.lists(), sorted(missing), max(state.world, head.world), partial)
+    return with_versions(indexed or state, added, lost, joined)
+
+
+def with_versions(
+    state: IndexedCollection | Record, added: list[Sibling], lost: set[Sibling], head: StateHead
+) -> bytes:
+    """The result of a join, from what it changes of one state. It has no revisions, because no delta leads to it."""
+    if isinstance(state, IndexedCollection) and len(added) + len(lost) <= DELTA_VERSIONS_MAX:
+        own = copy_of(state)
+        own.revisions = Revisions()  # the event loop may be adding to those of the record
+        changed = with_delta(own, delta_of(added, lost), b"")
+        # Only totals that are made anew can show that no member is left from before a DEL.
+        if changed is not None and (Fields if changed.kind else Members).of_rows(changed, 0) is not None:
+            changed.progress, changed.revisions = Progress.of(head, head.missing), Revisions()
+            changed.world, changed.partial = head.world, head.partial
+            return with_trees(changed, changed.trees)
+    kept = [each for each in (state.siblings if isinstance(state, Record) else state.versions()) if each not in lost]
+    return indexed_collection.encode(
+        Record(head.vector, head.cloud, kept + added, head.world, head.partial), head.missing
+    )

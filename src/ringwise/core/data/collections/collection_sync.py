@@ -1,0 +1,258 @@
+"""How owners with different states of a large collection learn from each other without sending all of it (V3, V4).
+
+* For a command about a few members, the reader asks about their *names* (`AboutNames`). An owner with the same versions of them
+  does not answer with a record. Any other owner sends an *excerpt*: the versions of these members, and all dots that it has
+  seen.
+* For a command about all members, the reader sends its *progress* (core/data/causal_context.py). An owner remembers the last
+  revisions to its state, and sends the changes that the reader lacks. Under load, two owners rarely have the same state at the
+  same moment, but each has nearly all changes of the other.
+* If the owner does not remember enough revisions, it sends a *stub*. The reader then fetches what it lacks in pages
+  (core/replica/catch_up.py).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Sequence
+from contextlib import suppress
+
+import msgspec
+from xxhash import xxh3_64_digest
+
+from ringwise.core.data import record as records
+from ringwise.core.data.causal_context import Progress
+from ringwise.core.data.collections import deltas
+from ringwise.core.data.collections.collection_excerpts import excerpt, is_excerpt
+from ringwise.core.data.collections.deltas import Revision
+from ringwise.core.data.collections.indexed_collection import IndexedCollection, as_indexed, copy_of
+from ringwise.core.data.collections.page_faults import PageUnreadable
+from ringwise.core.data.collections.rows import ListRows
+from ringwise.core.data.record import CHECKSUM, CHECKSUM_BYTES, FORM_AT, STUB, UNKNOWN, Dot, Record, Sibling
+from ringwise.core.data.strings import patches
+from ringwise.core.data.strings.large_string import LargeString
+from ringwise.core.data.types.or_map import STREAM
+from ringwise.core.data.types.stream_rows import ENTRIES, HEAD
+
+SENT_WHOLE_MAX = 32 * 1024  # bytes: to encode or merge a larger state would stop the event loop for milliseconds
+
+
+class AboutAll(msgspec.Struct, array_like=True, frozen=True, tag=0):
+    """The progress of a reader, which asks for all changes that it lacks."""
+
+    vector: list[Dot]
+    cloud: list[Dot]
+    missing: list[Dot]
+
+
+class AboutNames(msgspec.Struct, array_like=True, frozen=True, tag=1):
+    """The members that a reader asks about, and a digest of its versions of them."""
+
+    names: list[bytes]
+    content_type: str  # of its collection; empty if it has none
+    digest: bytes
+
+
+_question_decoder = msgspec.msgpack.Decoder(AboutAll | AboutNames)
+
+
+def question(record: bytes, names: Collection[bytes] | None = None) -> bytes:
+    """The question of a reader with this record to other owners, about all members or some.
+
+    It begins with the checksum of the record. Without a record, a question about names begins with UNKNOWN.
+    """
+    checksum = record[:CHECKSUM_BYTES]
+    if isinstance(record, IndexedCollection) and (names is None or len(names) >= len(record.rows)):
+        if not record.question:
+            record.question = checksum + records.pack(AboutAll(*record.progress.lists()))
+        return record.question
+    if type(record) is LargeString:
+        head = records.unpack(record.head)
+        return checksum + records.pack(AboutAll(head.vector, head.cloud, []))
+    if names is None:
+        return checksum
+    content_type, digest = "", _digest(())
+    if isinstance(record, IndexedCollection):
+        content_type, digest = record.content_type, _digest(record.versions_of(names))
+    return (checksum or UNKNOWN) + records.pack(AboutNames(sorted(names), content_type, digest))
+
+
+def _digest(versions: Iterable[Sibling]) -> bytes:
+    return xxh3_64_digest(b"".join(sorted(records.entries.pack(each.actor, each.counter) for each in versions)))
+
+
+def answer(record: bytes, question: bytes) -> bytes | None:
+    """What an owner with this record answers to a question; None if the reader lacks nothing."""
+    if record[CHECKSUM] == question[CHECKSUM]:
+        return None
+    if not isinstance(record, IndexedCollection):
+        if deltas.is_delta(record):
+            return deltas.as_partial_state(record)
+        if type(record) is LargeString and len(question) > CHECKSUM_BYTES:
+            return patches.for_reader(record, question[:CHECKSUM_BYTES], progress_in(question))
+        return None if not record and question.startswith(UNKNOWN) else record
+    if len(question) > CHECKSUM_BYTES:
+        content = _question_decoder.decode(memoryview(question)[CHECKSUM_BYTES:])
+        if isinstance(content, AboutAll):
+            return _changes_for(record, Progress.of(content, content.missing))
+        if content.content_type in ("", record.content_type):
+            is_same = content.content_type and _digest(record.versions_of(content.names)) == content.digest
+            return None if is_same else excerpt(record, content.names)
+    return encoded_or_stub(record)
+
+
+def progress_in(question: bytes) -> Progress:
+    """The progress in a question about all members; an empty one if the reader has no large collection."""
+    if len(question) > CHECKSUM_BYTES:
+        content = _question_decoder.decode(memoryview(question)[CHECKSUM_BYTES:])
+        if isinstance(content, AboutAll):
+            return Progress.of(content, content.missing)
+    return Progress({})
+
+
+def _changes_for(state: IndexedCollection, reader: Progress) -> bytes | None:
+    revisions: Sequence[Revision] | None = state.revisions.missed_by(reader)
+    if revisions is None and reader.includes(state.progress):
+        revisions = ()
+    if revisions is None or (not revisions and _contradicts(state, reader)):
+        return encoded_or_stub(state)
+    return deltas.combine_encoded([revision.delta for revision in revisions]) if revisions else None
+
+
+def _contradicts(state: IndexedCollection, reader: Progress) -> bool:
+    """Whether two different states have the same changes. This must be impossible. If it happens, the complete states are
+    merged."""
+    return state.progress.includes(reader) and not reader.missing and not state.progress.missing
+
+
+def encoded_or_stub(record: bytes) -> bytes:
+    """A record as it is sent to a peer whose own record is not known."""
+    if not isinstance(record, IndexedCollection):
+        return record
+    if record.encoded_size <= SENT_WHOLE_MAX:
+        with suppress(PageUnreadable):  # the peer then asks for it, which waits until this node has it again (S4)
+            return record.encoded()
+    return stub(record)
+
+
+class _Stub(msgspec.Struct, array_like=True, frozen=True):
+    """Stands for a large state in frames: its progress, and its newest change and a short text for people (`summary`)."""
+
+    vector: list[Dot]
+    cloud: list[Dot]
+    missing: list[Dot]
+    last: Dot
+    stamp: records.Natural
+    text: bytes
+
+
+_stub_decoder = msgspec.msgpack.Decoder(_Stub)
+
+
+def stub(state: IndexedCollection) -> bytes:
+    try:
+        last, text = _for_people(state)
+    except PageUnreadable:
+        last, text = max([*state.progress.vector.items(), *state.progress.cloud]), b"a damaged collection"
+    content = _Stub(*state.progress.lists(), last, state.totals.stamp, text)
+    return state[:CHECKSUM_BYTES] + bytes((STUB,)) + records.pack(content)
+
+
+def _for_people(state: IndexedCollection) -> tuple[Dot, bytes]:
+    revision = state.revisions.last
+    last = revision.changes[-1] if revision is not None and revision.changes else state.any_row()[1][0].dot
+    noun = state.kind.noun if state.kind is not None else "set"
+    count = len(rows := state.rows) - len(state.removed)
+    if state.kind is STREAM and type(rows) is ListRows:  # its groups have rows, too
+        count = rows.count_before(HEAD[4:]) - rows.count_before(ENTRIES[4:])
+    return last, f"a {noun} of {count:,}".encode()
+
+
+def summary(record: bytes) -> bytes:
+    """For people: a large collection as a plain value that says what it is, with its context. Other records are returned as they
+    are."""
+    record = encoded_or_stub(record)
+    if not is_stub(record):
+        return record
+    content = _stub_decoder.decode(memoryview(record)[FORM_AT + 1 :])
+    version = Sibling(*content.last, content.stamp, 0, 0, "", False, content.text)
+    return records.encode(Record(content.vector, content.cloud, [version]))
+
+
+def has_all(record: bytes, stub: bytes) -> bool:
+    """Whether a record has all changes of the state that a stub stands for."""
+    if record[:CHECKSUM_BYTES] == stub[:CHECKSUM_BYTES]:
+        return True
+    indexed = as_indexed(record)
+    progress = indexed.progress if indexed is not None else Progress.of(records.unpack(record))
+    return progress.includes(_progress_of(stub))
+
+
+def continues(stub: bytes, record: bytes) -> bool:
+    """Whether the state that a stub stands for has seen all that a record has. If not, the collection may have been deleted, and
+    built anew."""
+    indexed = as_indexed(record)
+    return indexed is not None and _progress_of(stub).includes(indexed.progress)
+
+
+def _progress_of(stub: bytes) -> Progress:
+    content = _stub_decoder.decode(memoryview(stub)[FORM_AT + 1 :])
+    return Progress.of(content, content.missing)
+
+
+def is_stub(record: bytes) -> bool:
+    return len(record) > FORM_AT and record[FORM_AT] == STUB
+
+
+def select_members(record: bytes, names: Collection[bytes]) -> bytes:
+    """A large collection with only these members; any other record as it is."""
+    state = as_indexed(record)
+    if state is None:
+        return record
+    return records.encode(state.with_siblings(sorted(state.versions_of(names), key=records.order)))
+
+
+def ready_to_send(base: bytes, record: bytes) -> bytes:
+    """The record, so that `as_sent` needs no page of it: the end of a turn is too late to raise PageUnreadable. HOT"""
+    if type(record) is not IndexedCollection:
+        return record.encoded() if type(record) is records.LargeRegister else record
+    if (last := record.revisions.last) is not None and last.base == base:
+        return record
+    sent_base, sent = as_sent(base, record)
+    if sent_base != base or record.whole:
+        return record
+    same = copy_of(record)
+    same.whole, same.unconfirmed = sent, record.unconfirmed or record
+    return same
+
+
+def as_sent(base: bytes, record: bytes) -> tuple[bytes, bytes]:
+    """(base, record) in a chunk: the complete state, or the changes since the base, which then has one more byte."""
+    if not isinstance(record, IndexedCollection):
+        patch = patches.since(base, record) if type(record) is LargeString else None
+        return (base, record) if patch is None else (base + b"\1", patch)
+    last = record.revisions.last
+    if last is not None and last.base == base and not record.confirmation:  # as most writes are
+        return base + b"\1", last.delta
+    if record.sent[0] == base and record.sent[1] and not record.confirmation:
+        return base + b"\1", record.sent[1]
+    changes = changes_since(base, record)
+    if changes:
+        delta = deltas.combine_encoded(changes)
+        if not record.confirmation:
+            record.sent = base, delta
+        return base + b"\1", delta
+    if record[:CHECKSUM_BYTES] == base and is_excerpt(record.confirmation):
+        return base + b"\1", record.confirmation
+    return base, record.encoded()
+
+
+def changes_since(base: bytes, record: bytes) -> list[bytes] | None:
+    """The deltas from the state with the checksum `base` to this one, and the confirmation; None if they are not known."""
+    if type(record) is LargeString:
+        return None if (patch := patches.since(base, record)) is None else [patch] * (record[:CHECKSUM_BYTES] != base)
+    if not isinstance(record, IndexedCollection):
+        return None
+    revisions: Sequence[Revision] | None = () if record[:CHECKSUM_BYTES] == base else record.revisions.after(base)
+    if revisions is None:
+        return None
+    confirmation = [record.confirmation] if deltas.is_delta(record.confirmation) else []
+    return [*(revision.delta for revision in revisions), *confirmation]

@@ -1,0 +1,192 @@
+"""A delta is what one change does to a large collection, so that the rest need not be sent (V3; indexed_collection.py).
+
+    checksum 8 | 04 | msgpack [names, covered, siblings, overwritten, repeated]
+
+A node that has nothing else of the key stores the delta as its record. It is then only a part of the key.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+
+import msgspec
+from xxhash import xxh3_64_digest
+
+from ringwise.core.data import record as records
+from ringwise.core.data.causal_context import DotSet, Progress
+from ringwise.core.data.record import COUNT_AT, DELTA, FORM_AT, Delta, Dot, Sibling, dots_in
+from ringwise.core.errors import RecordDamaged
+from ringwise.core.hybrid_clock import stamp_at
+
+REVISION_BYTES = 500  # of memory for a revision, beside its delta
+REVISIONS_SHARE = (
+    3  # revisions take at most this part of the versions' size: the complete state costs little more to send
+)
+REVISIONS_BYTES_MIN, REVISIONS_BYTES_MAX = 4096, 3 * 1024 * 1024
+# However small a collection is, it keeps so much of its latest revisions: their changes may still be on their way.
+RECENT_STAMPS, RECENT_BYTES = stamp_at(50), 48 * 1024
+
+_FORM = bytes((DELTA,))
+_decode = msgspec.msgpack.Decoder(Delta).decode
+
+# Release 0f4377a logged an array of four: names, the vector and the cloud of all dots in the delta, and siblings.
+_FIRST_FORM = bytes((DELTA, 0x94))
+_first_form_decoder = msgspec.msgpack.Decoder(tuple[list[bytes], list[Dot], list[Dot], list[Sibling]])
+_FIRST_FORM_DOTS_MAX = 2_000_000  # more than its largest collection had members
+
+
+def encode_delta(delta: Delta) -> bytes:
+    """HOT"""
+    body = _FORM + records.pack(delta)
+    return xxh3_64_digest(body) + body
+
+
+def decode_delta(record: bytes) -> Delta:
+    """Raises RecordDamaged. HOT"""
+    if xxh3_64_digest(record[FORM_AT:]) != record[:FORM_AT]:
+        raise RecordDamaged("its checksum does not match")
+    return _decode(record[COUNT_AT:])
+
+
+def is_delta(record: bytes) -> bool:
+    return len(record) > FORM_AT and record[FORM_AT] == DELTA
+
+
+def is_first_form(record: bytes) -> bool:
+    return record.startswith(_FIRST_FORM, FORM_AT)
+
+
+def from_first_form(record: bytes, has_base: bool) -> bytes:
+    """A delta from the log of release 0f4377a, in today's form. Raises one of `UNDECODABLE`.
+
+    That form does not say which changes are complete in it. For a node that has the state from which the delta was made
+    (`has_base`), all are. Any other node counts those as missing that have left only their dots.
+    """
+    names, vector, cloud, siblings = _first_form_decoder.decode(memoryview(record)[FORM_AT + 1 :])
+    if not records.is_intact(record) or sum(last for _, last in vector) > _FIRST_FORM_DOTS_MAX:
+        raise RecordDamaged("its checksum or its context is wrong")
+    seen = {*cloud, *((actor, counter) for actor, last in vector for counter in range(1, last + 1))}
+    gone = sorted(seen - dots_in(siblings))
+    return encode_delta(Delta(names, [], siblings, gone) if has_base else Delta(names, gone, siblings))
+
+
+def repetition(siblings: list[Sibling], names: Iterable[bytes] = (), covered: Iterable[Dot] = ()) -> bytes:
+    """A delta with versions that their owners have already sent, without all that they covered."""
+    return encode_delta(Delta(list(names), list(covered), siblings, repeated=[each.dot for each in siblings]))
+
+
+def as_partial_state(delta: bytes) -> bytes:
+    """A delta as a state that has seen nothing else, and is marked as a part."""
+    content = decode_delta(delta)
+    dots = DotSet()
+    dots.add(content.dots())
+    return records.encode(records.Record(*dots.lists(), content.siblings, partial=1))
+
+
+def combine_encoded(deltas: Sequence[bytes]) -> bytes:
+    return deltas[0] if len(deltas) == 1 else combine(map(decode_delta, deltas))
+
+
+def combine(deltas: Iterable[Delta]) -> bytes:
+    """One delta with the effects of several, in any order."""
+    names: set[bytes] = set()
+    covered: set[Dot] = set()
+    complete: set[Dot] = set()
+    siblings: set[Sibling] = set()
+    for delta in deltas:
+        names.update(delta.names)
+        covered.update(delta.covered)
+        complete.update(delta.changes())
+        siblings.update(delta.siblings)
+    left = sorted((each for each in siblings if each.dot not in covered), key=records.order)
+    alive = dots_in(left)
+    return encode_delta(
+        Delta(sorted(names), sorted(covered - complete), left, sorted(complete - alive), sorted(alive - complete))
+    )
+
+
+# -- the revisions to a state
+
+
+class Revision(msgspec.Struct, frozen=True, gc=False):
+    """How a state was made from the one before."""
+
+    base: bytes  # the checksum of the state before
+    progress: Progress  # of the state before
+    changes: tuple[Dot, ...]  # those that are complete in the delta; none if it only repeats versions
+    delta: bytes
+    stamp: int  # the greatest one of the state before
+
+
+class Revisions(msgspec.Struct, gc=False):
+    """The last revisions that led to a state.
+
+    The revisions of the next state are these and one more. Both use the same list, and each knows where its own part ends.
+    """
+
+    _all: list[Revision] = []
+    _end: int = 0
+    size: int = 0  # of memory, in bytes
+    _size_max: int = 0  # beyond it, the first ones are dropped
+
+    def and_then(self, revision: Revision, versions_size: int) -> Revisions:
+        """These revisions and one more, of a collection of this size. HOT"""
+        revisions, size = self._all, self.size + len(revision.delta) + REVISION_BYTES
+        if size > self._size_max or len(revisions) != self._end:  # or another state has continued the list
+            return _latest([*revisions[: self._end], revision], size, versions_size)
+        revisions.append(revision)
+        if revisions[self._end] is not revision:  # another thread has continued it just now
+            return _latest([*revisions[: self._end], revision], size, versions_size)
+        return Revisions(revisions, self._end + 1, size, self._size_max)
+
+    @property
+    def last(self) -> Revision | None:
+        return self._all[self._end - 1] if self._end else None
+
+    def __len__(self) -> int:
+        return self._end
+
+    def __iter__(self) -> Iterator[Revision]:
+        return iter(self._all[: self._end])
+
+    def after(self, checksum: bytes) -> list[Revision] | None:
+        """The revisions since the state with this checksum; None if it is not among them. The search begins at the latest."""
+        for at in range(self._end - 1, -1, -1):
+            if self._all[at].base == checksum:
+                return self._all[at : self._end]
+        return None
+
+    def missed_by(self, reader: Progress) -> list[Revision] | None:
+        """The revisions with changes that the reader lacks; None if it lacks changes from before the first revision.
+
+        The progress of a state includes that of all states before it. So a binary search finds the latest state that the reader
+        includes.
+        """
+        revisions = self._all
+        # The reader includes the state before revision `low`, and not the one before revision `high`.
+        low, high = 0, self._end
+        if low == high or not reader.includes(revisions[low].progress):
+            return None
+        while high - low > 1:
+            middle = (low + high) // 2
+            if reader.includes(revisions[middle].progress):
+                low = middle
+            else:
+                high = middle
+        # Revisions without complete changes are in no progress, so nobody knows whether the reader has them.
+        while low and not revisions[low - 1].changes:
+            low -= 1
+        later = revisions[low : self._end]
+        return [each for each in later if not (each.changes and all(map(reader.contains, each.changes)))]
+
+
+def _latest(revisions: list[Revision], size: int, versions_size: int) -> Revisions:
+    """Drops so many of the first ones that there is room for several more."""
+    size_max = min(max(versions_size // REVISIONS_SHARE, REVISIONS_BYTES_MIN), REVISIONS_BYTES_MAX)
+    dropped, recent = 0, revisions[-1].stamp - RECENT_STAMPS
+    for first in revisions:
+        if 2 * size <= size_max or first is revisions[-1] or (size <= RECENT_BYTES and first.stamp > recent):
+            break
+        dropped, size = dropped + 1, size - len(first.delta) - REVISION_BYTES
+    del revisions[:dropped]
+    return Revisions(revisions, len(revisions), size, max(size_max, 2 * min(size, RECENT_BYTES)))

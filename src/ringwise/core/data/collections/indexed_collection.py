@@ -1,0 +1,407 @@
+"""Large collections, indexed by member (V3, V4). So the cost of a change does not depend on the size of the collection.
+
+A record of 4 KiB or more with members or fields is kept as an `IndexedCollection`: a B+tree with the versions of each member
+(), whose pages may be on the disk. A write is a *delta* (deltas.py), which copies the pages that
+it changes. Whoever holds the state before still sees that, in any thread. The log and the other owners get only the delta:
+
+    SADD k m   state ──▶ state'   delta: dot 7, m          the hash of the new version is added to the checksum (record.py)
+    SREM k m   state' ─▶ state''  delta: dot 7, dot 8, m   the version with dot 7 goes; dot 8 is the mark of the removal
+
+If a change arrives before one that it covers, the earlier one is *missing* until it comes, too (core/data/causal_context.py).
+
+collection_changes.py applies deltas, collection_merge.py joins states, and collection_excerpts.py sends single members.
+
+As bytes, such a record is its checksum and its form. So most code need not know about it; peers get `record.encoded`. It
+behaves as the bytes of the same state do: tests/core/data/test_indexed_collection.py holds both to it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from functools import lru_cache
+from itertools import chain
+from operator import itemgetter, methodcaller
+from struct import Struct
+from typing import Any
+
+import msgspec
+from xxhash import xxh3_64_intdigest
+
+from ringwise.core.data import record as records
+from ringwise.core.data.causal_context import Progress
+from ringwise.core.data.collections.deltas import Revisions
+from ringwise.core.data.collections.pages import SharedSnapshot, Snapshot
+from ringwise.core.data.collections.rows import ListRows, Row, Rows, columns_of
+from ringwise.core.data.collections.score_index import ScoreIndex
+from ringwise.core.data.collections.tree import Tree
+from ringwise.core.data.record import (
+    CHECKSUM_BYTES,
+    FORM_AT,
+    PAGED,
+    REGISTER,
+    REGISTER_BASE_AT,
+    ROWS,
+    ROWS_BODY_AT,
+    WITH_MISSING,
+    Dot,
+    Indexed,
+    LargeRegister,
+    Record,
+    Sibling,
+    is_row,
+    pack,
+)
+from ringwise.core.data.strings.large_string import as_large
+from ringwise.core.data.types import or_map as maps
+from ringwise.core.data.types.counter import EXPIRY
+from ringwise.core.data.types.or_map import Field, Kind
+from ringwise.core.data.types.or_set import MARK, MEMBER, expired_stamp
+
+INDEX_FROM_BYTES_DEFAULT = 4096  # with fewer bytes, a look at all members is faster than an index
+INDEX_FROM_BYTES = INDEX_FROM_BYTES_DEFAULT  # the simulator and the tests change it
+SORTED_SHARE = 4  # the store indexes sorted sets from this part of that size on, since each range needs their order
+OTHERS_MAX = 64  # versions that belong to no member: marks, registers, values that were written at the same time
+ROLE_CHARS = 2  # of the content type of a member or an entry; contributions and removals have a third (core/data/types/or_map.py)
+STATE_BYTES = 1500  # of memory for a collection without members
+UNSORTED_BYTES_MAX = 32 * 1024  # of a sorted set that may lack its score index: to make it takes a millisecond or two
+ENCODED_MAX = 4  # encoded states that are kept
+DECODED_MAX = 4  # indexed collections that are kept, of records that the store has as bytes
+_WITH_MISSING = WITH_MISSING[0]
+_NEVER = (1 << 64) - 1  # above any stamp
+_VERSION_BYTES_MIN, _HEAD_BYTES = 40, 56
+_as_bytes = Struct(">QB").pack
+CONTRIBUTIONS = {kind.contribution for kind in maps.KINDS.values()}
+IN_ORDER = maps.LIST.entry, maps.STREAM.entry  # their rows are a `ListRows`
+_SORTED_ROLE = maps.SORTED.entry.encode()  # the content types of a sorted set begin with it
+# The end of a record tells a sorted set. One with longer members has too few of them to need an index early, and
+# another collection with these bytes only gets its index early.
+_find_sorted_role = methodcaller("rfind", _SORTED_ROLE, -192)
+_form_of = itemgetter(slice(FORM_AT, FORM_AT + 1))
+_PAGED_FORM = bytes([PAGED])
+_INDEXED_FORMS = frozenset([bytes([ROWS]), bytes([REGISTER]), _PAGED_FORM])
+
+
+class Totals(msgspec.Struct, gc=False):
+    """Sums and limits over all versions of a collection, which a change updates without a look at the other versions."""
+
+    hash: int = 0  # XOR of the hashes of all versions
+    size: int = 0  # of all versions as bytes
+    stamp: int = 0  # the greatest stamp, which is also the greatest ever seen
+    oldest_stamp: int = _NEVER  # no member has a smaller one
+    baseless: int = 0  # contributions that name a cut (core/data/types/or_map.py)
+    oldest_cut: int = _NEVER  # none of them names a smaller one
+    newest_cut: int = 0  # nor a greater one
+    count: int = 0  # of all versions
+
+    def after(self, added: Sequence[Sibling], removed: Sequence[Sibling]) -> Totals:
+        """HOT"""
+        checksum, size, stamp, oldest = self.hash, self.size, self.stamp, self.oldest_stamp
+        baseless, oldest_cut, newest_cut = self.baseless, self.oldest_cut, self.newest_cut
+        for each in added:
+            checksum ^= xxh3_64_intdigest(code := pack(each))
+            size += len(code)
+            if each.stamp > stamp:
+                stamp = each.stamp
+            if each.stamp < oldest and is_row(each):
+                oldest = each.stamp
+            if each.content_type in CONTRIBUTIONS and (cut := maps.cut_of(each)) is not None:
+                baseless, oldest_cut, newest_cut = baseless + 1, min(oldest_cut, cut), max(newest_cut, cut)
+        for each in removed:
+            checksum ^= xxh3_64_intdigest(code := pack(each))
+            size -= len(code)
+            if each.content_type in CONTRIBUTIONS and maps.cut_of(each) is not None:
+                baseless -= 1
+        return Totals(
+            checksum, size, stamp, oldest, baseless, oldest_cut, newest_cut, self.count + len(added) - len(removed)
+        )
+
+
+class IndexedCollection(Indexed):
+    """One state of a set, a hash, a sorted set or a list."""
+
+    content_type: str  # of its members or entries
+    kind: Kind | None  # of a hash or a sorted set
+    rows: Rows  # the versions of each member or field
+    others: tuple[Sibling, ...]  # the versions that belong to none
+    totals: Totals
+    progress: Progress
+    world: int
+    partial: int
+    # Fields that do not exist, but of which a removal has left versions: the greatest stamp of these, as u64.
+    removed: Tree
+    score_index: ScoreIndex | None  # of a sorted set. A small one has it only while it is read (`in_order`)
+    unread_changes: int = 0  # of that index
+    revisions: Revisions
+    whole: bytes = b""  # its bytes, in a copy that waits for the log or a frame (`collection_sync.ready_to_send`)
+    sent: tuple[bytes, bytes] = (b"", b"")  # a base, and the delta since (`collection_sync.as_sent`)
+    question: bytes = (
+        b""  # of a reader with this state that asks about all members (core/data/collections/collection_sync.py)
+    )
+    confirmation: bytes = (
+        b""  # the versions that `with_confirmation` sends again: a delta, or an excerpt if there are none
+    )
+    unconfirmed: IndexedCollection | None = None  # this state without `confirmation`
+    outline: bytes = b""  # of a state that was loaded from the disk (core/data/merging/outline.py)
+
+    @property
+    def vector(self) -> Mapping[bytes, int]:
+        return self.progress.vector
+
+    @property
+    def cloud(self) -> frozenset[Dot]:
+        return self.progress.cloud
+
+    @property
+    def is_pure(self) -> bool:
+        """Whether the key has nothing but this collection. HOT"""
+        for each in self.others:  # noqa: SIM110 - a generator takes twice as long
+            if each.content_type != MARK and each.content_type != EXPIRY:
+                return False
+        return True
+
+    @property
+    def trees(self) -> list[Tree]:
+        """They have one snapshot."""
+        return [self.rows, self.removed, *([] if self.score_index is None else [self.score_index])]
+
+    def has_ended(self, wall_ms: int) -> bool:
+        """Whether all its members have expired, and the key has nothing else."""
+        return expired_stamp(self.others, wall_ms) > max(self.totals.stamp, self.totals.newest_cut) and self.is_pure
+
+    def any_row(self) -> tuple[bytes, Row]:
+        """Of a collection that has rows."""
+        return self.rows.at(0)
+
+    def versions(self) -> Iterator[Sibling]:
+        return chain(chain.from_iterable(self.rows.values()), self.others)
+
+    def versions_of(self, names: Iterable[bytes]) -> list[Sibling]:
+        """The versions of these members, and those that belong to none."""
+        return [*(each for name in set(names) for each in self.rows.get(name, ())), *self.others]
+
+    def has_version(self, version: Sibling) -> bool:
+        return version in (self.rows.get(name_of(version), ()) if is_row(version) else self.others)
+
+    def state(self, may_pause: bool = False) -> Record:
+        siblings = [*self.versions()]
+        records.sort_siblings(siblings, may_pause)
+        return self.with_siblings(siblings)
+
+    def with_siblings(self, siblings: list[Sibling]) -> Record:
+        """A state that has seen the same, with these siblings."""
+        vector, cloud, _ = self.progress.lists()
+        return Record(vector, cloud, siblings, self.world, self.partial)
+
+    def encoded(self, may_pause: bool = False) -> bytes:
+        """The bytes of the record. The last ones are kept, since each owner and the disk asks for them. They are kept by
+        checksum: to keep a state would keep its pages, too."""
+        checksum = self[:CHECKSUM_BYTES]
+        record = self.whole or _encoded.get(checksum)
+        if record is None:
+            for old in list(_encoded)[: 1 - ENCODED_MAX]:  # a worker may do the same meanwhile
+                _encoded.pop(old, None)
+            record = records.encode_rows(checksum, self.state(may_pause), sorted(self.progress.missing), may_pause)
+            _encoded[checksum] = record
+        return record
+
+    def in_order(self) -> ScoreIndex:
+        """The members of a sorted set. To make the index takes a quarter of a second for 100,000 members, so the worker that
+        decodes such a set does it."""
+        self.unread_changes = 0
+        if self.score_index is None:
+            scores = ((maps.score_in_row(row), name) for name, row in self.rows.items())
+            members = ((score, name) for score, name in scores if score is not None)
+            self.score_index = ScoreIndex.of(members, self.rows.snapshot)
+        return self.score_index
+
+    def removal_stamps(self) -> Iterator[tuple[bytes, int]]:
+        """The entries of `removed`."""
+        for names, stamps in self.removed.runs(0, self.removed.size):
+            yield from zip(names, map(int.from_bytes, stamps), strict=True)
+
+    def removal_stamp(self, row: Row) -> bytes | None:
+        """The value of a field with these versions in `removed`. HOT"""
+        for each in row:
+            if each.content_type == self.content_type:
+                return None
+        if not row or self.kind is None or Field(self.kind, row, 0).exists:
+            return None
+        return max([each.stamp for each in row]).to_bytes(8)
+
+
+_encoded: dict[bytes, bytes] = {}
+
+
+def name_of(row: Sibling) -> bytes:
+    """The member or field that a version belongs to."""
+    value = row.value
+    return value if row.content_type == MEMBER else value[4 : 4 + int.from_bytes(value[:4])]
+
+
+def as_indexed(record: bytes) -> IndexedCollection | None:
+    """A record as an indexed collection; None if it is small, or something else. HOT: several times for each write of a
+    member."""
+    if type(record) is not bytes:
+        return record if isinstance(record, IndexedCollection) else None
+    size = len(record)
+    # With missing changes, it is indexed at any size, since other code does not know about them.
+    if size <= ROWS_BODY_AT or (size < INDEX_FROM_BYTES and record[ROWS_BODY_AT] != _WITH_MISSING):
+        return None
+    return _decode(record) if record[FORM_AT] == ROWS else None
+
+
+@lru_cache(maxsize=DECODED_MAX)
+def _decode(record: bytes) -> IndexedCollection | None:
+    return shared(_index_bytes(record))
+
+
+def _index_bytes(record: bytes) -> IndexedCollection | None:
+    return index_state(*records.decode_rows(record)) if records.is_intact(record) else None
+
+
+def shared(state: IndexedCollection | None) -> IndexedCollection | None:
+    """A new state, for a cache that goes by its bytes."""
+    snapshot = SharedSnapshot()
+    return state and with_trees(state, [tree.with_root(tree.root, snapshot) for tree in state.trees])
+
+
+def is_worth_an_index(record: bytes) -> bool:
+    """Whether the store keeps these bytes as an indexed collection, if they are one."""
+    size = len(record)
+    if size <= ROWS_BODY_AT or record[FORM_AT] != ROWS:
+        return False
+    if size >= INDEX_FROM_BYTES or record[ROWS_BODY_AT] == _WITH_MISSING:
+        return True
+    return size * SORTED_SHARE >= INDEX_FROM_BYTES and _find_sorted_role(record) >= 0
+
+
+def may_be_large(chunk: Sequence[bytes]) -> bool:
+    """Whether `indexed_if_large` may change one of these records. No Python runs for each of them. HOT"""
+    longest = max(map(len, chunk))
+    if longest * SORTED_SHARE < INDEX_FROM_BYTES or _INDEXED_FORMS.isdisjoint(forms := set(map(_form_of, chunk))):
+        return False
+    return longest >= INDEX_FROM_BYTES or _PAGED_FORM in forms or max(map(_find_sorted_role, chunk)) >= 0
+
+
+def indexed_if_large(record: bytes) -> bytes:
+    """A record from a disk or a peer in the form in which the store keeps it."""
+    if isinstance(record, LargeRegister):
+        return record
+    form = record[FORM_AT] if len(record) > FORM_AT else None
+    if form == REGISTER:
+        state = records.state_in_register(record)
+        collection = indexed_if_large(state)
+        head = record[: len(record) - len(state)]
+        has_base = len(head) > REGISTER_BASE_AT
+        return records.with_collection(head, collection) if isinstance(collection, Indexed) and not has_base else record
+    if form != ROWS:
+        return as_large(record) or record
+    indexed = _index_bytes(record) if type(record) is bytes and is_worth_an_index(record) else None
+    return indexed or record
+
+
+def index_state(state: Record, missing: Iterable[Dot] = ()) -> IndexedCollection | None:
+    """The state as an indexed collection; None if it has no collection, or several. If changes are missing, it may have no
+    members yet: as bytes, such a state could not list them."""
+    types = {each.content_type[:ROLE_CHARS] for each in state.siblings if is_row(each)} or ({""} if missing else set())
+    others = [each for each in state.siblings if not is_row(each)]
+    if len(types) != 1 or len(others) > OTHERS_MAX:
+        return None
+    rows: dict[bytes, tuple[Sibling, ...]] = {}
+    totals = Totals().after(state.siblings, ())
+    for each in state.siblings:
+        if is_row(each):
+            name = name_of(each)
+            rows[name] = tuple(sorted((*rows[name], each), key=records.order)) if name in rows else (each,)
+    others.sort(key=records.order)
+    progress = Progress.of(state, missing)
+    role = types.pop()
+    empty, snapshot = without_content(role, state.world, state.partial), Snapshot()
+    empty.rows = (ListRows if role in IN_ORDER else Rows).of(rows, snapshot)
+    stamps = zip(rows, map(empty.removal_stamp, rows.values()), strict=True)
+    empty.removed = Tree.of_sorted(*columns_of((name, stamp) for name, stamp in stamps if stamp), snapshot)
+    index = empty.in_order() if empty.kind is maps.SORTED and totals.size > UNSORTED_BYTES_MAX else None
+    return following(empty, empty.rows, tuple(others), totals, progress, Revisions(), empty.removed, index)
+
+
+def without_content(role: str, world: int, partial: int) -> IndexedCollection:
+    """What `following` needs of a state before the first."""
+    empty = IndexedCollection()
+    empty.content_type, empty.kind, empty.world, empty.partial = role, maps.KINDS.get(role), world, partial
+    empty.score_index = None
+    return empty
+
+
+def following(
+    state: IndexedCollection,
+    rows: Rows,
+    others: tuple[Sibling, ...],
+    totals: Totals,
+    progress: Progress,
+    revisions: Revisions,
+    removed: Tree,
+    score_index: ScoreIndex | None,
+) -> IndexedCollection:
+    """The next state. HOT"""
+    vector, cloud = sorted(progress.vector.items()), sorted(progress.cloud) if progress.cloud else ()
+    head = pack((vector, cloud, state.world, state.partial))  # as in `record.head_hash`
+    after = IndexedCollection(_as_bytes(totals.hash ^ xxh3_64_intdigest(head), ROWS))
+    after.content_type = state.content_type
+    after.kind = state.kind
+    after.rows = rows
+    after.others = others
+    after.totals = totals
+    after.progress = progress
+    after.removed = removed
+    after.score_index = score_index
+    after.revisions = revisions
+    after.world = state.world
+    after.partial = state.partial
+    after.encoded_size = totals.size + len(head) + _HEAD_BYTES
+    after.memory_size = rows.memory_bytes + removed.memory_bytes + revisions.size + STATE_BYTES
+    if score_index is not None:
+        after.memory_size += score_index.memory_bytes
+        after.unread_changes = state.unread_changes + 1
+    return after
+
+
+def copy_of(state: IndexedCollection) -> IndexedCollection:
+    same = IndexedCollection(bytes(state))
+    same.__dict__.update(state.__dict__)
+    return same
+
+
+def with_trees(state: IndexedCollection, trees: Sequence[Any]) -> IndexedCollection:
+    """The same state in other pages. `trees` are in the order of `state.trees`."""
+    rows, removed, index = (*trees, None)[:3]
+    return following(state, rows, state.others, state.totals, state.progress, state.revisions, removed, index)
+
+
+def in_latest_snapshot(state: IndexedCollection) -> IndexedCollection:
+    """The same state, without the pages in memory that flushes have stored since it was made."""
+    while (flushed := state.rows.snapshot.flushed) is not None:
+        state = with_trees(state, [tree.after(flushed) for tree in state.trees])
+    return state
+
+
+def without_ended_members(record: bytes, wall_ms: int) -> bytes:
+    """A large collection that has expired, as a small record without members; any other record as it is."""
+    state = as_indexed(record)
+    if state is None or not state.others or not state.has_ended(wall_ms):
+        return record
+    return encode_sorted(state.with_siblings(list(state.others)), state.progress.missing)
+
+
+def encode(state: Record, missing: Collection[Dot] = ()) -> bytes:
+    """A state, with its siblings in any order, in the form in which the store keeps it."""
+    state.siblings.sort(key=records.order)
+    return encode_sorted(state, missing)
+
+
+def encode_sorted(state: Record, missing: Collection[Dot] = (), rows_checksum: bytes = b"") -> bytes:
+    record = b""
+    if not missing and len(state.siblings) * _VERSION_BYTES_MIN < INDEX_FROM_BYTES:
+        record = records.encode(state, rows_checksum)
+        if len(record) * SORTED_SHARE < INDEX_FROM_BYTES or not is_worth_an_index(record):
+            return record
+    return index_state(state, missing) or record or records.encode(state)

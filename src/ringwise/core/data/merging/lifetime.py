@@ -1,0 +1,155 @@
+"""When the key of a record ends, and when tombstone collection has to look at it (V7, V8).
+
+Both follow from the record alone, without a clock. So a store can count its keys and index their deaths as it writes them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from ringwise.core.data import record as records
+from ringwise.core.data.collections.indexed_collection import IndexedCollection, as_indexed
+from ringwise.core.data.collections.page_faults import PageUnreadable
+from ringwise.core.data.merging import versions
+from ringwise.core.data.record import COUNT_AT, FORM_AT, GENERAL, PAGED, PLAIN, REGISTER, Sibling, is_row
+from ringwise.core.data.types import or_map as maps
+from ringwise.core.data.types.counter import CONTRIBUTION, EXPIRY, VisibleValue, cut_in, is_session
+from ringwise.core.data.types.or_set import MARK, Members, cut_of_mark, deleted_below, expired_stamp
+from ringwise.core.hybrid_clock import wall_of
+
+NEVER = 1 << 64  # behind every expiry
+LINGER_MS = 10_000
+
+_COUNTER_ROLES = frozenset(["", CONTRIBUTION, EXPIRY])
+
+
+class Lifetime(NamedTuple):
+    """Times are wall milliseconds."""
+
+    ends_ms: int  # from then on the key is absent. 0: it is deleted
+    due_ms: int  # nothing of the record can be collected before
+    lingers: bool = False  # the key expires, and its record stays much longer: it has older siblings, or sessions
+
+    @property
+    def look_ms(self) -> int:
+        """When collection has to look at the record first: to remove it, or to take its key out of the counts."""
+        return min(self.ends_ms, self.due_ms) if self.lingers else self.due_ms
+
+
+FOR_EVER = Lifetime(NEVER, NEVER)
+NO_RECORD = Lifetime(0, NEVER)
+
+
+def lifetime(record: bytes) -> Lifetime:
+    """Takes a few microseconds, also for a large collection unless it has members of several lifetimes."""
+    if not record:
+        return NO_RECORD
+    form = record[FORM_AT]
+    if form == PLAIN:
+        return FOR_EVER
+    if form == PAGED:
+        return lifetime(records.head_of(record))
+    if form == REGISTER:
+        ordinary = records.state_in_register(record)
+        return lifetime(ordinary) if ordinary else Lifetime(0, 0)
+    if len(record) >= records.LONG_BYTES:
+        record = records.without_long_values(record)
+    indexed = as_indexed(record) if form != GENERAL else None
+    if indexed is not None and indexed.is_pure:
+        if indexed.world or is_session(max(indexed.progress.vector, default=b"")) or not _has_members(indexed):
+            return _by_trial(record)
+        found = _of_collection(indexed.others, indexed.totals.stamp) or _by_trial(record)
+        return found._replace(due_ms=0) if indexed.removed.size else found
+    if indexed is not None:
+        return _by_trial(record)
+    state = records.unpack_general(record[COUNT_AT:]) if form == GENERAL else records.unpack(record)
+    siblings = state.siblings
+    if state.world or (state.vector and is_session(state.vector[-1][0])):
+        return _by_trial(record)
+    if len(siblings) == 1 and not (only := siblings[0]).content_type:  # as a SET with an expiry or a DEL leaves it
+        ends_ms = 0 if only.tombstone else only.expiry_ms or NEVER
+        return Lifetime(ends_ms, ends_ms or wall_of(only.stamp))
+    role = siblings[0].content_type if siblings else ""
+    for each in siblings:
+        if each.content_type != role or each.expiry_ms or (role == CONTRIBUTION and each.value[:1] != b"\0"):
+            break
+    else:
+        if role == CONTRIBUTION or role in maps.ROLES:  # as most counters and small collections are
+            return FOR_EVER
+    roles = {each.content_type for each in siblings}
+    evident = _of_counter(siblings) if roles <= _COUNTER_ROLES else _of_small_collection(siblings, roles)
+    return evident or _by_trial(record)
+
+
+def _has_members(indexed: IndexedCollection) -> bool:
+    """Before any expiry. HOT"""
+    if indexed.others and (maps.Fields if indexed.kind else Members).of_rows(indexed, 0) is None:
+        return bool(_by_trial(indexed).ends_ms)
+    return indexed.rows.size > indexed.removed.size
+
+
+def _of_counter(siblings: Sequence[Sibling]) -> Lifetime | None:
+    """None if it has several values, of which an older one may outlive it."""
+    if [each.content_type for each in siblings].count("") > 1:
+        return None
+    for ms in (NEVER, *sorted({each.expiry_ms for each in siblings} - {0}, reverse=True)):
+        value = VisibleValue(siblings, ms - 1)
+        if value.contributions or (value.base is not None and not value.base.tombstone):
+            return Lifetime(ms, ms)
+    return None
+
+
+def _of_small_collection(siblings: Sequence[Sibling], roles: set[str]) -> Lifetime | None:
+    """None unless it shows at once that it has members: no DEL has left a stamp, and no removal meets a later change."""
+    entry = next((entry for entry, own in maps.ROLES.items() if roles <= own), None)
+    marks = [each for each in siblings if each.content_type == MARK] if MARK in roles else []
+    if entry is None or (marks and deleted_below(marks)):
+        return None
+    kind = maps.KINDS.get(entry)
+    has_removed = kind is not None and kind.removal in roles
+    if kind is not None and has_removed:
+        fields = [
+            (each.content_type == kind.removal, maps.unpack_field(each.value)[0]) for each in siblings if is_row(each)
+        ]
+        if {name for is_removal, name in fields if is_removal} & {
+            name for is_removal, name in fields if not is_removal
+        }:
+            return None
+    if entry not in roles:  # only increments from zero, as in a leaderboard
+        added = next((each for each in siblings if kind and each.content_type == kind.contribution), None)
+        if added is None or any(map(cut_of_mark, marks)) or cut_in(maps.unpack_field(added.value)[1]) is None:
+            return None
+    found = _of_collection(siblings, max([each.stamp for each in siblings]))
+    return found._replace(due_ms=0) if found and has_removed else found
+
+
+def _of_collection(others: Sequence[Sibling], stamp: int) -> Lifetime | None:
+    """For a collection that has members, and no stamp above this one. None if some of them outlive the first expiry."""
+    first = None
+    for each in others:
+        if each.expiry_ms and (first is None or each.expiry_ms < first.expiry_ms):
+            first = each
+    if first is None:
+        return FOR_EVER
+    return Lifetime(first.expiry_ms, first.expiry_ms) if stamp < expired_stamp([first], first.expiry_ms) else None
+
+
+def _by_trial(record: bytes) -> Lifetime:
+    """For any record. What it shows changes only at its expiries, so it is asked about these times."""
+    try:
+        return _at_expiries(record)
+    except PageUnreadable:  # S4: as a damaged record, it counts as a key. The store makes the summary of its slot anew
+        return FOR_EVER
+
+
+def _at_expiries(record: bytes) -> Lifetime:
+    expiries = sorted({each.expiry_ms for each in versions.living_versions(record)} - {0})
+    ends_ms = next((ms for ms in (NEVER, *reversed(expiries)) if versions.visible_version(record, ms - 1)), 0)
+    found = FOR_EVER
+    if ends_ms < NEVER:
+        earliest_ms = max(ends_ms, wall_of(versions.max_stamp(record)) + 1)
+        times = [earliest_ms, *(ms for ms in expiries if ms > earliest_ms)]
+        due_ms = next((ms for ms in times if versions.is_dead(record, ms)), NEVER)
+        found = Lifetime(ends_ms, due_ms, bool(ends_ms) and due_ms > earliest_ms + LINGER_MS)
+    return found._replace(due_ms=0) if versions.removed_members(record, NEVER) else found

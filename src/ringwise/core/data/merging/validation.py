@@ -1,0 +1,71 @@
+"""Checks a record that does not come from a member: one that a client restores from a backup (S8).
+
+Nodes trust a record whose checksum is right. But a client can compute checksums, too.
+"""
+
+import struct
+from math import isnan
+
+from ringwise.core.data import record as records
+from ringwise.core.data.merging import register, versions
+from ringwise.core.data.record import COUNT_AT, DELTA, FORM_AT, GENERAL, PAGED, PLAIN, REGISTER_BASE_AT, ROWS, Sibling
+from ringwise.core.data.types import counter, hyperloglog, or_list, or_map, or_set, stream_rows
+from ringwise.core.errors import NotANumber, RecordDamaged
+
+_STATES = {bytes([form]) for form in (PLAIN, GENERAL, ROWS, PAGED)}
+_WITH_ANY_VALUE = {counter.EXPIRY, or_set.MEMBER}
+_CUT_BYTES = 8
+
+
+def check_record(record: bytes) -> int:
+    """Returns the greatest stamp in a record, those of ballots included. Raises RecordDamaged if no node would store it."""
+    if not register.is_register(record):
+        _check_state(record, {*_STATES, bytes([DELTA])})
+        return versions.max_stamp(record)
+    parts = register.decode(record)
+    if len(record) < REGISTER_BASE_AT or parts.encode() != record:
+        raise RecordDamaged("its checksum does not match")
+    stamps = [register.stamp_of(parts.promised), register.stamp_of(parts.accepted)]
+    for state in filter(None, (parts.state, parts.base)):
+        _check_state(state, _STATES)
+        stamps.append(versions.max_stamp(state))
+    return max(stamps)
+
+
+def _check_state(record: bytes, forms: set[bytes]) -> None:
+    if record[FORM_AT:COUNT_AT] not in forms:
+        raise RecordDamaged("it has no form that nodes store")
+    siblings = records.decode(record).siblings
+    try:
+        is_valid = all(map(_is_valid, siblings))
+    except (NotANumber, struct.error) as error:
+        raise RecordDamaged("a version lacks its number") from error
+    if not is_valid:
+        raise RecordDamaged("the value of a version does not fit its type")
+
+
+def _is_valid(version: Sibling) -> bool:
+    """Raises NotANumber and struct.error."""
+    role, value = version.content_type, version.value
+    if counter.is_value(version) or role in _WITH_ANY_VALUE:
+        return True
+    if role == or_set.MARK:
+        return len(value) <= _CUT_BYTES or len(value) == 2 * _CUT_BYTES
+    if role == hyperloglog.ESTIMATE:
+        return hyperloglog.is_valid(value)
+    if role == counter.CONTRIBUTION:
+        counter.number_of(counter.amount_in(value))
+        return True
+    name, rest = or_map.unpack_field(value)
+    if or_map.pack_field(name, rest) != value:
+        return False
+    if role == or_map.LIST.entry:
+        return or_list.is_position(name, version.flags) and rest.startswith(b"\0")
+    if role == or_map.STREAM.entry:
+        return not version.flags and stream_rows.is_valid(value)
+    if role == or_map.HASH.contribution:
+        counter.number_of(counter.amount_in(rest))
+        return True
+    if role in (or_map.SORTED.entry, or_map.SORTED.contribution):
+        return not isnan(or_map.score_from(rest[1:] if role == or_map.SORTED.entry else counter.amount_in(rest)))
+    return role in (or_map.HASH.entry, or_map.HASH.removal, or_map.SORTED.removal)

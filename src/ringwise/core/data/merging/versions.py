@@ -1,0 +1,666 @@
+"""Finds conflicting versions of a key, and merges records (V1, V2, V3, V6).
+
+The method is that of dotted version vector sets (Almeida, Baquero, Goncalves, Preguica, Fonte 2014).
+
+A record has the dots of all writes that it has *seen*, which are its context, and the versions that still live. Each version
+has the dot of the write that made it. A version whose dot is seen, but which does not live, was replaced.
+
+* A **write** with a client's context drops the siblings that this context has seen, and keeps the others. The new version gets
+  a new dot. A plain `SET` drops all siblings of its coordinator.
+* A **merge** unites the seen dots of both records. A version survives unless one record has seen it and no longer has it.
+
+    seen {A:1} live A:1  ── write at B by a client that saw A:1 ──▶    seen {A:1,B:1} live B:1        overwritten
+    seen {A:1} live A:1  ── write at B by a client that saw nothing ──▶ seen {A:1,B:1} live A:1, B:1  siblings
+
+Invariants
+* Merge is commutative, associative and idempotent, byte for byte, and b"" is its neutral element.
+* The stamp of a version is greater than all stamps that its context covers (V1), which dots.py ensures. So the greatest
+  stamp of the living versions is the greatest that the record has ever seen (`max_stamp`).
+
+The hot functions (`value_of`, and `merge` if one side is newer) work on slices of plain records. They give exactly the bytes
+that the decoded states would give: tests/core/data/test_versions.py compares them. Other modules call `versions.merge` and its
+neighbours through the module, so that tests can put faults in their place.
+"""
+
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from functools import lru_cache
+
+import msgspec
+from msgspec import structs
+from xxhash import xxh3_64_digest
+
+from ringwise.core.data import record as records
+from ringwise.core.data.causal_context import Context, DotSet, Progress
+from ringwise.core.data.collections import (
+    collection_changes,
+    collection_merge,
+    collection_sync,
+    deltas,
+    indexed_collection,
+)
+from ringwise.core.data.collections.collection_supplement import merge_supplement
+from ringwise.core.data.collections.indexed_collection import IndexedCollection, as_indexed, without_ended_members
+from ringwise.core.data.merging.register import NO_BALLOT, Register, decode, is_register, newer, taken_over
+from ringwise.core.data.record import (
+    CHECKSUM_BYTES,
+    COUNT_AT,
+    DELTA,
+    DOT_AT,
+    ENTRY_BYTES,
+    FORM_AT,
+    GENERAL,
+    PAGED,
+    PLAIN,
+    REGISTER,
+    ROWS,
+    STAMP_AT,
+    SUPPLEMENT,
+    Record,
+    Sibling,
+    alarms,
+    dots_in,
+    entries,
+    head_of,
+)
+from ringwise.core.data.strings import large_string
+from ringwise.core.data.types import collection_json, hyperloglog
+from ringwise.core.data.types import counter as counters
+from ringwise.core.data.types import or_map as maps
+from ringwise.core.data.types import or_set as sets
+from ringwise.core.data.types.counter import (
+    VisibleValue,
+    age_key,
+    expiry_of,
+    has_expired,
+    is_session,
+    is_value,
+    newest_of,
+)
+from ringwise.core.errors import NotHyperLogLog, WrongType
+from ringwise.core.hybrid_clock import stamp_at
+
+SIBLING_HEAD_BYTES = 1024  # more than a version takes beside its value
+
+
+class Write(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A new version, and the context that it replaces (None: everything that the coordinator has)."""
+
+    value: bytes
+    content_type: str = ""
+    flags: int = 0
+    expiry_ms: int = 0
+    tombstone: bool = False
+    context: Context | None = None
+    derived: bool = False  # made from the versions of the context: its stamp is above theirs, and not above later ones
+    if_current: bool = False  # refused if the context was overtaken
+
+
+def repetition_of(version: Sibling, context: Context, derived: bool = False) -> Write:
+    """Writes a value or a tombstone again, under a new dot."""
+    head = version.value, version.content_type, version.flags, version.expiry_ms, version.tombstone
+    return Write(*head, context, derived)
+
+
+def seen_dots(record: bytes) -> DotSet:
+    return DotSet(as_indexed(record) or records.unpack(head_of(record)))
+
+
+def has_seen_all(record: bytes, other: bytes) -> bool:
+    """Whether the record has seen every write that the other one has seen."""
+    return Progress.of(seen_dots(record)).includes(Progress.of(seen_dots(other)))
+
+
+def unseen(siblings: list[Sibling], client: DotSet) -> list[Sibling]:
+    """The siblings that a write keeps: those that its client has not seen (V1)."""
+    return [sibling for sibling in siblings if not client.has(sibling.actor, sibling.counter)]
+
+
+def merge(a: bytes, b: bytes) -> bytes:
+    """The join of two records of a key. HOT."""
+    if a == b or not b:
+        return a
+    if not a:
+        return b if b[FORM_AT] != SUPPLEMENT else merge_supplement(a, b)
+    if a[FORM_AT] == PLAIN == b[FORM_AT]:
+        # A version has a greater stamp than those that it covers, so only the record with the greater stamp can supersede the
+        # other.
+        if a[STAMP_AT:DOT_AT] < b[STAMP_AT:DOT_AT]:
+            a, b = b, a
+        if supersedes(a, b):
+            return a
+    elif REGISTER in (a[FORM_AT], b[FORM_AT]):
+        return _merge_registers(a, b)
+    elif b[FORM_AT] == SUPPLEMENT:
+        return merge_supplement(a, b)
+    elif PAGED in (a[FORM_AT], b[FORM_AT]):
+        return large_string.merge(a, b, merge_states, merge)
+    elif a[FORM_AT] >= ROWS or b[FORM_AT] >= ROWS:
+        return collection_merge.merge(a, b, merge_states)
+    return records.encode(merge_states(records.decode(a), records.decode(b)))
+
+
+def copy_merge(local: bytes, other: bytes) -> bytes:
+    """The join of the record of a new owner and that of an earlier one (T4)."""
+    if local and other and (is_register(local) or is_register(other)):
+        return _merge_registers(local, other, taken_over)
+    return merge(local, other)
+
+
+def _merge_registers(local: bytes, other: bytes, join: Callable[[Register, Register], Register] = newer) -> bytes:
+    """V10: the state that was accepted last. Only as long as none was accepted, the ordinary states are merged."""
+    mine, theirs = decode(local), decode(other)
+    if mine.accepted == theirs.accepted == NO_BALLOT:
+        merged = Register(max(mine.promised, theirs.promised), NO_BALLOT, merge(mine.state, theirs.state))
+    else:
+        merged = join(mine, theirs)
+    return local if merged == mine else merged.encode()
+
+
+def supersedes(a: bytes, b: bytes) -> bool:
+    """Whether plain record `a` has seen all dots of plain record `b`, and `b` has not seen the value of `a`."""
+    vector_b: dict[bytes, int] = dict(entries.iter_unpack(b[DOT_AT : DOT_AT + b[COUNT_AT] * ENTRY_BYTES]))
+    seen = iter(entries.iter_unpack(a[DOT_AT : DOT_AT + a[COUNT_AT] * ENTRY_BYTES]))
+    actor, counter = next(seen)
+    if vector_b.pop(actor, 0) >= counter:
+        return False
+    vector_a: dict[bytes, int] = dict(seen)
+    return all(vector_a.get(other, 0) >= reached for other, reached in vector_b.items())
+
+
+def merge_states(a: Record, b: Record) -> Record:
+    dots_a, dots_b = DotSet(a), DotSet(b)
+    alive = survivors(a, b, dots_b) | survivors(b, a, dots_a)
+    # Only a session can write one dot twice, with different contents (V9). Both versions stay, so nothing is lost, and all
+    # nodes agree.
+    issued = [sibling for sibling in alive if not is_session(sibling.actor)]
+    alarms["dot_collision"] += len(issued) - len(dots_in(issued))
+    dots_a.update(dots_b)
+    vector, cloud = dots_a.lists()
+    siblings = sorted(alive, key=records.order)
+    # The join with a complete state is complete (V3).
+    return Record(vector, cloud, siblings, max(a.world, b.world), min(a.partial, b.partial))
+
+
+def survivors(mine: Record, other: Record, other_dots: DotSet) -> set[Sibling]:
+    """The siblings in `mine` that the other state also has, or has not seen."""
+    theirs = dots_in(other.siblings)
+    return {
+        sibling
+        for sibling in mine.siblings
+        if (sibling.actor, sibling.counter) in theirs or not other_dots.has(sibling.actor, sibling.counter)
+    }
+
+
+def reply_for(record: bytes, question: bytes) -> bytes | None:
+    """The answer to a reader's question (`collection_sync.question`); None if the reader lacks nothing."""
+    return collection_sync.answer(record, question)
+
+
+def is_partial(record: bytes) -> bool:
+    """Whether the record has only what was written while its node was a fallback (V3)."""
+    indexed = as_indexed(record)
+    if indexed is not None:
+        return bool(indexed.partial)
+    return bool(record) and record[FORM_AT] != PLAIN and bool(records.unpack(head_of(record)).partial)
+
+
+def covers(record: bytes, other: bytes) -> bool:
+    """Whether a merge with the other record would change nothing."""
+    return merge(record, other)[:CHECKSUM_BYTES] == record[:CHECKSUM_BYTES]
+
+
+def value_of(record: bytes, wall_ms: int) -> bytes | None:
+    """The reply of `GET` (V6), or None if the key is absent. Raises WrongType. HOT."""
+    if not record:
+        return None
+    if record[FORM_AT] == PLAIN:
+        return record[DOT_AT + record[COUNT_AT] * ENTRY_BYTES :]
+    if record[FORM_AT] == GENERAL:
+        siblings = records.unpack_general(record[COUNT_AT:]).siblings
+        if len(siblings) == 1 and not (only := siblings[0]).content_type:  # as a SET with an expiry or a DEL leaves it
+            return None if only.tombstone or 0 < only.expiry_ms <= wall_ms else only.value
+    sibling = visible_version(record, wall_ms)
+    if sibling is None:
+        return None
+    if not is_plain(sibling):
+        raise WrongType
+    return sibling.value
+
+
+def visible_version(record: bytes, wall_ms: int) -> Sibling | None:
+    """The newest version with its contributions (V9) and its expiry, or a collection without its members. None if the newest
+    version is deleted or has expired: then the key is absent, even if it has older versions (V6)."""
+    if not record or record[FORM_AT] == PLAIN:
+        return records.unpack(record).siblings[0] if record else None
+    indexed = as_indexed(record)
+    if indexed is not None and indexed.is_pure:
+        return _visible_collection(indexed, wall_ms)
+    siblings = records.unpack(record).siblings
+    if len(siblings) == 1 and is_value(siblings[0]):
+        return siblings[0] if is_live(siblings[0], wall_ms) else None
+    return _visible_of(siblings, wall_ms)
+
+
+def _visible_collection(indexed: IndexedCollection, wall_ms: int) -> Sibling | None:
+    """A large collection as one version, without the dot, which nobody uses."""
+    kind = indexed.kind
+    if not (members_in(indexed, wall_ms) if kind is None else fields_in(kind, indexed, wall_ms)).exists():
+        return None
+    expiry_ms = counters.collection_expiry(indexed.others, wall_ms)
+    return Sibling(b"", 0, indexed.totals.stamp, expiry_ms, 0, indexed.content_type, False, b"")
+
+
+def _visible_of(siblings: list[Sibling], wall_ms: int) -> Sibling | None:
+    """If two types were written at the same time, the one that was written last is shown (V9)."""
+    visible = VisibleValue(siblings, wall_ms)
+    value = visible.version
+    if visible.is_alone:
+        return value
+    collections = _collections_of(siblings, wall_ms)
+    return max(collections if value is None else [value, *collections], key=age_key, default=None)
+
+
+def _collections_of(siblings: list[Sibling], wall_ms: int) -> list[Sibling]:
+    """Each collection of the key as one version."""
+    collections = [
+        sets.as_version(siblings, wall_ms),
+        hyperloglog.as_version(siblings, wall_ms),
+        *(maps.as_version(kind, siblings, wall_ms) for kind in maps.KINDS.values()),
+    ]
+    return [each for each in collections if each is not None]
+
+
+def is_plain(version: Sibling) -> bool:
+    """Whether Redis would call a version a string. A HyperLogLog is one, too."""
+    return version.content_type != sets.MEMBER and version.content_type not in maps.KINDS
+
+
+def allows_type(content_type: str, record: bytes, wall_ms: int) -> bool:
+    """Whether the commands of a collection type may use the key: it has this type, or is absent."""
+    indexed = as_indexed(record)
+    if indexed is not None and indexed.is_pure:
+        return indexed.content_type == content_type or _visible_collection(indexed, wall_ms) is None
+    siblings = records.unpack(record).siblings
+    if {each.content_type for each in siblings} <= maps.ROLES[content_type]:
+        return True  # the usual case: the key has never had another type
+    version = _visible_of(siblings, wall_ms)
+    return version is None or version.content_type == content_type
+
+
+def versions_for(content_type: str, record: bytes, wall_ms: int, starts: tuple[bytes, ...]) -> list[Sibling] | None:
+    """What a change of some members has to know of a small collection: the versions whose values have these beginnings, and all
+    that are no simple members. None if it has to look at all, since some may have ended, or the key has another type. HOT"""
+    if as_indexed(record) is not None:
+        return None
+    siblings = records.unpack(record).siblings
+    some = [each for each in siblings if each.content_type != content_type or each.value.startswith(starts)]
+    for each in some:
+        if each.content_type != content_type:
+            break
+    else:
+        return some
+    members = [each for each in siblings if each.content_type == content_type]
+    ended = max(sets.expired_stamp(some, wall_ms), sets.deleted_below(some))
+    if not members or not {each.content_type for each in some} <= maps.ROLES[content_type]:
+        return None
+    if ended and ended > min([each.stamp for each in members]):
+        return None
+    return some if members[0] in some else [*some, members[0]]  # which shows that the collection exists
+
+
+def members_in(record: bytes, wall_ms: int) -> sets.Members:
+    """The set of a key, even if another type is shown."""
+    indexed = as_indexed(record)
+    rows = indexed if indexed is not None and indexed.content_type == sets.MEMBER else None
+    members = sets.Members.of_rows(rows, wall_ms) if rows is not None else None
+    return members if members is not None else sets.Members(_unexpired(record, wall_ms), wall_ms)
+
+
+def fields_in(kind: maps.Kind, record: bytes, wall_ms: int) -> maps.Fields:
+    """The hash or sorted set of a key, even if another type is shown."""
+    indexed = as_indexed(record)
+    fields = maps.Fields.of_rows(indexed, wall_ms) if indexed is not None and indexed.kind is kind else None
+    return fields if fields is not None else maps.Fields(kind, _unexpired(record, wall_ms), wall_ms)
+
+
+def _unexpired(record: bytes, wall_ms: int) -> list[Sibling]:
+    """The versions of a record, without the members of a large collection that has expired. `Draft.write_each` drops these."""
+    return records.unpack(without_ended_members(record, wall_ms)).siblings
+
+
+def members(record: bytes, wall_ms: int) -> Collection[bytes] | None:
+    """The members of a set, in no order; none if the key is absent; None if it is no set."""
+    return members_in(record, wall_ms).by_name if allows_type(sets.MEMBER, record, wall_ms) else None
+
+
+def fields(record: bytes, wall_ms: int) -> Mapping[bytes, bytes] | None:
+    """The fields of a hash and their values; none if the key is absent; None if it is no hash."""
+    return fields_in(maps.HASH, record, wall_ms).values() if allows_type(maps.HASH.entry, record, wall_ms) else None
+
+
+def scores(record: bytes, wall_ms: int) -> Mapping[bytes, float] | None:
+    """The members of a sorted set and their scores; none if the key is absent; None if it is no sorted set."""
+    kind = maps.SORTED
+    if as_indexed(record) is None and (plain := maps.plain_scores(records.unpack(record).siblings, wall_ms)):
+        return plain
+    return fields_in(kind, record, wall_ms).scores() if allows_type(kind.entry, record, wall_ms) else None
+
+
+def hyperloglog_value(record: bytes, wall_ms: int) -> bytes | None:
+    """The union of all versions of a HyperLogLog; None if the key is absent. Raises WrongType, NotHyperLogLog."""
+    indexed = as_indexed(record)
+    if indexed is not None and indexed.is_pure and _visible_collection(indexed, wall_ms) is not None:
+        raise WrongType
+    siblings = records.unpack(record).siblings
+    version = _visible_of(siblings, wall_ms)
+    if version is None:
+        return None
+    if version.content_type != hyperloglog.ESTIMATE:
+        raise NotHyperLogLog if is_plain(version) else WrongType
+    return hyperloglog.union([each.value for each in hyperloglog.unexpired(siblings, wall_ms)])
+
+
+def newest(record: bytes) -> Sibling | None:
+    """The plain value or tombstone with the greatest (stamp, actor, counter), even if it has expired."""
+    return newest_of(living_versions(record))
+
+
+def living_versions(record: bytes) -> Sequence[Sibling]:
+    """All living versions, but without the members of a large collection."""
+    if deltas.is_delta(record):
+        return [sibling for sibling in deltas.decode_delta(record).siblings if not records.is_row(sibling)]
+    indexed = as_indexed(record)
+    return indexed.others if indexed is not None else records.unpack(record).siblings
+
+
+def registers(record: bytes) -> list[Sibling]:
+    """The expiries that were set after the value (core/data/types/counter.py)."""
+    if has_no_expiry(record):
+        return []
+    return [sibling for sibling in living_versions(record) if sibling.content_type == counters.EXPIRY]
+
+
+def values(record: bytes) -> list[Sibling]:
+    """The living plain values and tombstones."""
+    return [sibling for sibling in living_versions(record) if is_value(sibling)]
+
+
+def adds_sibling(before: bytes, after: bytes) -> bool:
+    """Whether a write has kept other values, and made the record longer by more than its dot. A deletion never does."""
+    return len(after) - records.size_of(before) > SIBLING_HEAD_BYTES and len(values(after)) > 1
+
+
+def version_at(record: bytes, actor: bytes, counter: int) -> Sibling | None:
+    """The living version with this dot."""
+    return next((each for each in records.unpack(record).siblings if each.dot == (actor, counter)), None)
+
+
+def shadowing_stamp(state: bytes, record: bytes) -> int:
+    """The stamp of the version that hides the newest value of `record`, after `record` was merged into `state` (V5); 0 if none
+    does.
+
+    This may be a newer value, another type, or an expiry that was set for an older value. If the state has only one other
+    value, this one replaced that of `record`, so it is no shadow. Equal stamps are decided by the actor (V6), so an equal stamp
+    can hide a value.
+    """
+    state = head_of(state)
+    alive = values(state)
+    if (shown := newest_of(alive)) is None:
+        return 0
+    if (written := newest(head_of(record))) is None or shown.dot != written.dot:
+        return shown.stamp if len(alive) > 1 else 0
+    indexed = as_indexed(state)
+    stamps = [each.stamp for each in living_versions(state) if each.content_type != counters.CONTRIBUTION]
+    greatest = max(stamps if indexed is None else [*stamps, indexed.totals.stamp])
+    return greatest if greatest > shown.stamp else 0
+
+
+def is_replaced(record: bytes, state: bytes) -> bool:
+    """Whether the newest value of `record` is gone from a state that has it merged in."""
+    written = newest(head_of(record))
+    return written is not None and version_at(head_of(state), written.actor, written.counter) is None
+
+
+def is_hidden(record: bytes, state: bytes) -> bool:
+    """Whether the newest value of `record` lives in an ordinary state, behind a greater stamp."""
+    if not state or state[FORM_AT] == REGISTER:
+        return False
+    return not is_replaced(record, state) and shadowing_stamp(state, record) > 0
+
+
+def siblings(record: bytes, wall_ms: int) -> list[Sibling]:
+    """The reply of `RW.GET`: all live versions, newest first. Equal ones (value, type, flags, expiry) are shown once (R1)."""
+    shown: dict[tuple[bytes, str, int, int], Sibling] = {}
+    for sibling in _visible_siblings(records.unpack(record).siblings, wall_ms):
+        shown.setdefault((sibling.value, sibling.content_type, sibling.flags, sibling.expiry_ms), sibling)
+    return list(shown.values())
+
+
+def latest(record: bytes, wall_ms: int) -> list[Sibling]:
+    """The reply of `RW.GET` in a bucket with the policy `lww`: the version that `GET` shows (V6), or nothing."""
+    return siblings(record, wall_ms)[:1] if visible_version(record, wall_ms) is not None else []
+
+
+def _visible_siblings(siblings: list[Sibling], wall_ms: int) -> list[Sibling]:
+    base = newest_of(siblings)
+    older = [
+        structs.replace(sibling, expiry_ms=expiry_of(sibling, siblings))
+        for sibling in sorted(filter(is_value, siblings), key=age_key, reverse=True)
+        if sibling is not base
+    ]
+    collections = [collection_json.as_json(each, siblings, wall_ms) for each in _collections_of(siblings, wall_ms)]
+    versions = (VisibleValue(siblings, wall_ms).version, *older, *collections)
+    shown = [each for each in versions if each is not None and is_live(each, wall_ms)]
+    return sorted(shown, key=age_key, reverse=True) if collections else shown
+
+
+def has_no_expiry(record: bytes) -> bool:
+    """Whether the record shows at once that nothing in it expires. HOT"""
+    return not record or record[FORM_AT] == PLAIN
+
+
+def version_name(version: Sibling) -> str:
+    """The dot of a version as text: unique for ever (V2)."""
+    return f"{version.actor.hex()}:{version.counter}"
+
+
+def with_agreed_expiry(record: bytes, until_ms: int) -> bytes:
+    """The record of a linearizable key, whose expiry is a change like any other (V10). Its value expires after `until_ms` at the
+    earliest, so that no command misses it whose clock is ahead."""
+    if (
+        has_no_expiry(record)
+        or visible_version(head_of(record), until_ms) is not None
+        or visible_version(record, 0) is None
+    ):
+        return record
+    state = records.unpack(record)
+    late = [
+        structs.replace(each, expiry_ms=until_ms + 1) if 0 < each.expiry_ms <= until_ms else each
+        for each in state.siblings
+    ]
+    return records.encode(Record(state.vector, state.cloud, late, state.world, state.partial))
+
+
+def is_dead(record: bytes, wall_ms: int) -> bool:
+    """Whether a record has shown nothing since `wall_ms`, and will never show anything: it is deleted or has expired (V8).
+
+    False if it remembers increments of a session, which would count again without it (V9). HOT
+    """
+    if not record or (form := record[FORM_AT]) == PLAIN:
+        return False
+    if form == GENERAL:
+        state = records.unpack_general(record[COUNT_AT:])
+    elif form == REGISTER and (inner := records.state_in_register(record)):
+        return is_dead(inner, wall_ms)
+    elif form == PAGED:
+        return is_dead(head_of(record), wall_ms)
+    elif (indexed := as_indexed(record)) is not None and _visible_collection(indexed, wall_ms) is not None:
+        return False
+    else:
+        state = records.unpack(without_ended_members(record, wall_ms))
+    siblings = state.siblings
+    if len(siblings) == 1 and not (only := siblings[0]).content_type:  # as a SET with an expiry or a DEL leaves it
+        has_ended = (only.tombstone or 0 < only.expiry_ms <= wall_ms) and only.stamp < stamp_at(wall_ms)
+    else:
+        has_ended = max_stamp(record) < stamp_at(wall_ms) and not _visible_siblings(siblings, wall_ms)
+    return has_ended and not (state.world or (state.vector and is_session(state.vector[-1][0])))  # they sort last
+
+
+def removed_members(record: bytes, wall_ms: int) -> list[bytes]:
+    """The members that do not exist, but of which a removal before `wall_ms` has left versions (core/data/types/or_map.py)."""
+    if not record or record[FORM_AT] < ROWS or record[FORM_AT] == PAGED:
+        return []
+    if type(record) is bytes and not any(kind.removal.encode() in record for kind in maps.KINDS.values()):
+        return []
+    indexed = _index(record)
+    removed = indexed.removal_stamps() if indexed is not None else ()
+    return [name for name, stamp in removed if stamp < stamp_at(wall_ms)]
+
+
+def is_removed(record: bytes, name: bytes, wall_ms: int) -> bool:
+    """Whether a member is one of `removed_members`."""
+    indexed = _index(record)
+    stamp = indexed.removed.find(name) if indexed is not None else None
+    return stamp is not None and int.from_bytes(stamp) < stamp_at(wall_ms)
+
+
+def digest_of_member(record: bytes, name: bytes) -> bytes:
+    """A digest of the versions of a member; b"" if there are none."""
+    indexed = _index(record)
+    row = indexed.rows.get(name, ()) if indexed is not None else ()
+    return xxh3_64_digest(records.pack(row)) if row else b""
+
+
+def without_members(record: bytes, names: Collection[bytes]) -> bytes:
+    """A record without the versions of these members. Their dots stay seen, so no other copy can bring the versions back."""
+    indexed = _index(record)
+    if indexed is None:
+        return record
+    covered = collection_changes.covering([each for name in names for each in indexed.rows.get(name, ())])
+    left = collection_changes.after_write(indexed, (), covered, merge_states)
+    return left if isinstance(record, IndexedCollection) else records.encoded(left)
+
+
+def _index(record: bytes) -> IndexedCollection | None:
+    """A record of any size as an indexed collection."""
+    if is_register(record):
+        record = records.state_in_register(record)
+    return record if isinstance(record, IndexedCollection) else _index_small(record)
+
+
+@lru_cache(maxsize=4)  # callers ask about the members of a collection one after another
+def _index_small(record: bytes) -> IndexedCollection | None:
+    return indexed_collection.shared(indexed_collection.index_state(records.unpack(record)))
+
+
+def is_live(sibling: Sibling, wall_ms: int) -> bool:
+    return not sibling.tombstone and not has_expired(sibling.expiry_ms, wall_ms)
+
+
+def context_of(record: bytes) -> Context:
+    """The context of a client that reads this record, which it returns with its next write of the key."""
+    indexed = as_indexed(record)
+    state = records.unpack(head_of(record)) if indexed is None else indexed.with_siblings([])
+    return Context(state.vector, state.cloud, max_stamp(record))
+
+
+def context_of_version(record: bytes, version: Sibling) -> Context:
+    """The context of a client that has seen `version` and none of its siblings."""
+    context = context_of(record)
+    others = dots_in(records.unpack(record).siblings) - {version.dot}
+    if not others:
+        return context
+    dots = DotSet(context)
+    dots.remove(others)
+    return Context(*dots.lists(), context.stamp)
+
+
+def unseen_dots(context: Context, record: bytes) -> int:
+    """How many writes the record has seen that the context has not."""
+    seen, client = seen_dots(record), DotSet(context)
+    count = sum(not client.has(*dot) for dot in seen.cloud)
+    for actor, counter in seen.vector.items():
+        reached = client.vector.get(actor, 0)
+        if counter > reached:
+            count += counter - reached - sum(reached < each <= counter for own, each in client.cloud if own == actor)
+    return count
+
+
+def is_overtaken(context: Context, record: bytes) -> bool:
+    """Whether the key was written or deleted since the context was read, as far as the record shows. If there is no record, but
+    the context has seen a write, the key was deleted and its tombstone collected (V8)."""
+    return unseen_dots(context, record) > 0 if record else bool(context.vector or context.cloud)
+
+
+def context_with_record(context: Context, record: bytes) -> Context:
+    """A context that has also seen all of the record."""
+    dots = DotSet(context)
+    dots.update(seen_dots(record))
+    return Context(*dots.lists(), max(context.stamp, max_stamp(record)))
+
+
+def with_contributions(version: Sibling, record: bytes) -> tuple[Sibling, list[Sibling]]:
+    """(a version with its contributions and its expiry (V9), the versions that this includes)."""
+    return counters.with_contributions(version, records.unpack(record).siblings)
+
+
+def context_with_version(context: Context, version: Sibling, record: bytes) -> Context:
+    """A context that has also seen this version, and the earlier writes of its actor that no longer live in `record`."""
+    seen, dots = DotSet(context), DotSet(context)
+    dots.update(DotSet(Context([version.dot])))
+    others = dots_in(records.unpack(record).siblings) - {version.dot}
+    dots.remove(dot for dot in others if not seen.has(*dot))
+    return Context(*dots.lists(), max(context.stamp, version.stamp))
+
+
+def with_session_version(record: bytes, version: Sibling, covered: Context) -> bytes:
+    """The record with a version whose dot a client has numbered (V9), in the place of the covered ones."""
+    state = records.unpack(record)
+    dots, client = DotSet(state), DotSet(covered)
+    siblings = [*unseen(state.siblings, client), version]
+    dots.update(client)
+    dots.add([version.dot])
+    siblings.sort(key=records.order)
+    return records.encode(Record(*dots.lists(), siblings, state.world, state.partial))
+
+
+def with_issued(record: bytes, before: bytes, after: bytes, is_own: Callable[[bytes], bool]) -> bytes:
+    """The record, which has also seen the dots that this node issued between `before` and `after`, so that it does not issue
+    them again (V2). The dots of sessions and of late writes stay unseen, because these writes have still to take effect."""
+    state, dots, known = records.unpack(record), DotSet(records.unpack(record)), seen_dots(before)
+    vector, cloud = seen_dots(after).lists()
+    issued = [(actor, counter) for actor, last in vector for counter in range(known.vector.get(actor, 0) + 1, last + 1)]
+    dots.add(sorted(dot for dot in (*issued, *cloud) if is_own(dot[0]) and not known.has(*dot)))
+    return records.encode(Record(*dots.lists(), state.siblings, state.world, state.partial))
+
+
+def last_counter(record: bytes, actor: bytes) -> int:
+    """The greatest counter of an actor that the record has seen."""
+    return seen_dots(record).last_counters(actor).get(actor, 0)
+
+
+def context_with_versions(context: Context, versions: Iterable[Sibling]) -> Context:
+    """A context that has also seen these versions, and nothing else."""
+    dots, siblings = DotSet(context), list(versions)
+    dots.add(sorted(dots_in(siblings)))
+    return Context(*dots.lists(), max([context.stamp, *(each.stamp for each in siblings)]))
+
+
+def max_stamp(record: bytes) -> int:
+    """The greatest stamp that the record has seen."""
+    if not record:
+        return 0
+    if record[FORM_AT] == PLAIN:
+        return int.from_bytes(record[STAMP_AT:DOT_AT], "big")
+    if record[FORM_AT] == GENERAL:
+        record = record if len(record) < records.LONG_BYTES else records.without_long_values(record)
+        if len(siblings := records.unpack(record).siblings) == 1:
+            return siblings[0].stamp
+    if is_register(record):
+        return max_stamp(records.state_in_register(record))
+    indexed = as_indexed(record)
+    if indexed is not None:
+        return indexed.totals.stamp
+    record = head_of(record)
+    siblings = deltas.decode_delta(record).siblings if record[FORM_AT] == DELTA else records.unpack(record).siblings
+    return max([sibling.stamp for sibling in siblings], default=0)

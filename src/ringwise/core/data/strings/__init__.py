@@ -1,0 +1,1 @@
+"""Long strings that are changed in parts (V3)."""

@@ -1,0 +1,126 @@
+"""A string that SETBIT, SETRANGE or APPEND has changed, kept so that the next change costs what it changes (V3).
+
+    checksum 8 | 0a | length of the head u32 | head | value
+
+The *head* is the ordinary record of the same state, with an empty value: one version, and perhaps expiries. The checksum is made
+of the head and the hashes of the value's pages (pages.py). As bytes, a `LargeString` ends before the value.
+
+Only the form is special. Each change makes a new version with a new dot, as a `SET` does, and two that are concurrent become
+siblings. `record.unpack` gives the whole state, and other changes make an ordinary record of it. If one state is ever in both
+forms, their merge is the ordinary one. A state remembers the last edits that led to it, and patches.py sends these.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import NamedTuple
+
+from msgspec import structs
+
+from ringwise.core.data import record as records
+from ringwise.core.data.record import CHECKSUM_BYTES, FORM_AT, GENERAL, PAGED, PLAIN, Indexed, Record, head_of
+from ringwise.core.data.strings.pages import Edit, Pages
+from ringwise.core.data.types.counter import is_value
+
+PAGED_FROM_BYTES = 1024  # a shorter string costs little more to send than a patch
+REVISION_BYTES = 200  # of memory, beside the bytes of its edits
+# Revisions take this part of the string's size, but not less or more than these bytes. They may grow to twice as much.
+REVISIONS_SHARE, REVISIONS_BYTES_MIN, REVISIONS_BYTES_MAX = 4, 4 * 1024, 512 * 1024
+
+
+class Revision(NamedTuple):
+    """How a state was made from the one before."""
+
+    base: bytes  # the checksum of the state before
+    edits: list[Edit]
+    before: Revision | None
+    size: int  # of the memory of this one and all before it, in bytes
+
+
+class LargeString(Indexed):
+    """One state. It is never changed."""
+
+    head: bytes
+    pages: Pages
+    last: Revision | None
+
+    def encoded(self) -> bytes:
+        return b"".join((self, *self.pages.all))
+
+    def state(self) -> Record:
+        return records.with_value(records.unpack(self.head), self.pages[:])
+
+
+def create(head: bytes, pages: Pages, last: Revision | None = None) -> LargeString:
+    """HOT"""
+    checksum = records.paged_checksum(head, pages.size, pages.hash)
+    created = LargeString(b"%b%c%b%b" % (checksum, PAGED, len(head).to_bytes(4, "big"), head))
+    created.head, created.pages, created.last = head, pages, last
+    created.encoded_size = len(created) + pages.size
+    created.memory_size = created.encoded_size + (last.size if last is not None else 0)
+    return created
+
+
+def is_paged(record: bytes) -> bool:
+    return len(record) > FORM_AT and record[FORM_AT] == PAGED
+
+
+def as_large(record: bytes) -> LargeString | None:
+    """None if the record has another form, or is damaged."""
+    if type(record) is LargeString:
+        return record
+    if len(record) <= FORM_AT or record[FORM_AT] != PAGED:
+        return None
+    head, value = records.split_paged(record)
+    large = create(head, Pages.of(value))
+    return large if record.startswith(large) else None
+
+
+def revised(last: Revision | None, changes: Iterable[tuple[bytes, list[Edit]]], string_bytes: int) -> Revision | None:
+    """These revisions and some more, each a base with its edits. Old ones are forgotten, but never one of the new."""
+    size_max = min(max(REVISIONS_BYTES_MIN, string_bytes // REVISIONS_SHARE), REVISIONS_BYTES_MAX)
+    if last is not None and last.size > 2 * size_max:
+        kept, floor = [], last.size - size_max
+        while last is not None and last.before is not None and last.before.size >= floor:
+            kept.append((last.base, last.edits))
+            last = last.before
+        last, changes = None, [*reversed(kept), *changes]
+    for base, edits in changes:
+        size = REVISION_BYTES * max(1, len(edits)) + sum([len(part) for _, part in edits])
+        last = Revision(base, edits, last, size if last is None else last.size + size)
+    return last
+
+
+def with_head(record: LargeString, head: bytes) -> bytes:
+    """The record after a change that was made on its head alone: an expiry, or a deletion."""
+    if head == record.head:
+        return record
+    if any(each.tombstone for each in records.unpack(head).siblings):
+        return head
+    return create(head, record.pages, revised(record.last, [(record[:CHECKSUM_BYTES], [])], record.pages.size))
+
+
+def merge(
+    a: bytes, b: bytes, join: Callable[[Record, Record], Record], generic: Callable[[bytes, bytes], bytes]
+) -> bytes:
+    """The join of two records, one of which is paged. Mostly one has replaced the other, which their heads show."""
+    if a[:CHECKSUM_BYTES] == b[:CHECKSUM_BYTES]:
+        return a
+    if {a[FORM_AT], b[FORM_AT]} <= {PLAIN, GENERAL, PAGED}:
+        mine, theirs = _without_values(a), _without_values(b)
+        joined = join(mine, theirs)
+        if joined == mine != theirs:
+            return a
+        if joined == theirs != mine:
+            return as_large(b) or b
+    return generic(_ordinary(a), _ordinary(b))
+
+
+def _without_values(record: bytes) -> Record:
+    state = records.unpack(head_of(record))
+    siblings = [structs.replace(each, value=b"") if is_value(each) else each for each in state.siblings]
+    return structs.replace(state, siblings=siblings)
+
+
+def _ordinary(record: bytes) -> bytes:
+    return records.encode(records.decode(record)) if record[FORM_AT] == PAGED else record

@@ -1,0 +1,116 @@
+"""A patch is what some changes do to a large string (large_string.py), so that the rest need not be sent or logged (V3).
+
+    checksum 8 | 0b | msgpack [head, revisions]        revision: [base, [[offset, bytes], …]]
+
+Checksum and head are those of the state that it leads to. Unlike the delta of a collection, it fits only the states that it names
+as bases. An owner with any other state fetches what it lacks (core/replica/catch_up.py). A patch without revisions only stands
+for its state, as a stub does (V4).
+"""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+import msgspec
+
+from ringwise.core.data import record as records
+from ringwise.core.data.causal_context import Progress
+from ringwise.core.data.record import CHECKSUM_BYTES, COUNT_AT, FORM_AT, GENERAL, PATCH, PLAIN, head_of
+from ringwise.core.data.strings.large_string import LargeString, as_large, create, revised
+from ringwise.core.data.strings.pages import Edit, Pages
+from ringwise.core.data.types.counter import newest_of
+from ringwise.core.errors import RecordDamaged
+from ringwise.wire.frame import MALFORMED
+
+OFFSET_MAX = 64 * 1024 * 1024  # no option allows a longer value
+
+
+class _Patch(msgspec.Struct, array_like=True, frozen=True):
+    head: bytes
+    revisions: list[tuple[bytes, list[tuple[Annotated[int, msgspec.Meta(ge=0, le=OFFSET_MAX)], bytes]]]]
+
+
+_decoder = msgspec.msgpack.Decoder(_Patch)
+
+
+def is_patch(record: bytes) -> bool:
+    return len(record) > FORM_AT and record[FORM_AT] == PATCH
+
+
+def since(base: bytes, record: LargeString) -> bytes | None:
+    """The patch from the state with the checksum `base` to this one; None if it does not remember that state. HOT"""
+    revisions: list[tuple[bytes, list[Edit]]] = []
+    revision, reached = record.last, record[:CHECKSUM_BYTES]
+    while reached != base:
+        if revision is None:
+            return None
+        revisions.append((revision.base, revision.edits))
+        reached, revision = revision.base, revision.before
+    return b"%b%c%b" % (record[:CHECKSUM_BYTES], PATCH, records.pack((record.head, revisions[::-1])))
+
+
+def for_reader(record: LargeString, checksum: bytes, reader: Progress) -> bytes:
+    """What a reader with another state gets: a patch if that will do, or else the record."""
+    is_ahead = reader.includes(Progress.of(records.unpack(record.head)))
+    return since(record[:CHECKSUM_BYTES] if is_ahead else checksum, record) or record
+
+
+def expanded(record: bytes, answer: bytes) -> bytes:
+    """The answer to a reader with this record, as a whole state. If the owner was behind, that is the reader's own."""
+    if not is_patch(answer):
+        return answer
+    state = applied(record, answer)
+    if state is None and not is_in(record, answer):
+        raise RecordDamaged("a patch does not fit the state for which it was made")
+    return state or record
+
+
+def applied(record: bytes, patch: bytes) -> LargeString | None:
+    """The state after a patch; None if the record is none of its bases. Raises RecordDamaged. HOT"""
+    content, checksum = _decode(patch), record[:CHECKSUM_BYTES]
+    bases = [base for base, _ in content.revisions]
+    if not record or checksum not in bases:
+        return None
+    revisions, large = content.revisions[bases.index(checksum) :], as_large(record)
+    pages = Pages.of(value_to_patch(record) or b"") if large is None else large.pages
+    pages = pages.edited([edit for _, edits in revisions for edit in edits])
+    state = create(content.head, pages, revised(None if large is None else large.last, revisions, pages.size))
+    if state[:CHECKSUM_BYTES] != patch[:CHECKSUM_BYTES]:
+        raise RecordDamaged("a patch does not lead to its checksum")
+    return state
+
+
+def rebuilt(record: bytes, patch: bytes) -> bytes:
+    """The state after a patch, from any record that still has the value of its base; else b""."""
+    content = _decode(patch)
+    edits = [edit for _, edits in content.revisions for edit in edits]
+    for value in (*(each.value for each in records.unpack(record).siblings), b""):
+        state = create(content.head, Pages.of(value).edited(edits))
+        if state[:CHECKSUM_BYTES] == patch[:CHECKSUM_BYTES]:
+            return state
+    return b""
+
+
+def value_to_patch(record: bytes) -> bytes | None:
+    """The value of an ordinary record to which the edits of a first patch apply."""
+    newest = newest_of(records.unpack(record).siblings) if record and record[FORM_AT] in (PLAIN, GENERAL) else None
+    return None if newest is None else newest.value
+
+
+def head_in(patch: bytes) -> bytes:
+    return _decode(patch).head
+
+
+def is_in(record: bytes, patch: bytes) -> bool:
+    """Whether a record has the write that a patch stands for, or what has replaced it."""
+    if not record:
+        return False
+    state = records.unpack(head_of(record))
+    return Progress.of(state).includes(Progress.of(records.decode(head_in(patch))))
+
+
+def _decode(patch: bytes) -> _Patch:
+    try:
+        return _decoder.decode(memoryview(patch)[COUNT_AT:])
+    except MALFORMED as error:
+        raise RecordDamaged(f"the shape of a patch is wrong ({error})") from error

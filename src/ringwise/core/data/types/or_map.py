@@ -1,0 +1,461 @@
+"""Hashes and sorted sets that merge (V9): each field has an entry, and contributions like those of a counter.
+
+    entry          HSET, ZADD: covers the versions of its field that it has seen; the newest entry is shown
+    contribution   HINCRBY, ZINCRBY: the sum of all that one actor has added to one base; it replaces only this actor's last one
+    removal        what HDEL and ZREM leave of a field that was ever incremented
+
+    HSET f 5   HINCRBY f 1 at A   HINCRBY f 1 at B, at the same time
+    f = 5      f = 5, A: +1       f = 5, A: +1, B: +1            shown: 7
+
+A sorted set is the same, with a score for each member. A contribution begins with a tag (counter.py), which names the
+entry by its dot. If the field has no entry, the tag has a *cut*: the greatest stamp of all plain values, tombstones and passed
+expiries of the key, and of the removal of the field. Contributions with an earlier cut do not count, unless their origin is
+later. So an increment that a removal has not seen does not bring back the old total.
+
+A field that was never incremented is removed without a trace. To know this, an entry remembers whether it covers contributions
+(`_ADDED_TO`). A removal stays until the key is deleted or stored anew, or until it is collected (V8): before that, some owner may
+not have it yet. If the versions that a cut came from are covered, a mark keeps the cut (core/data/types/or_set.py).
+
+Fields expire as members of a set do.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, ItemsView, Iterator, Mapping, Sequence, Sized
+from fractions import Fraction
+from math import fsum, inf
+from struct import Struct
+from typing import Protocol, Self, TypeAlias, TypeVar
+
+import msgspec
+
+from ringwise.core.data.collections.score_index import ScoredMember
+from ringwise.core.data.record import Sibling, entries
+from ringwise.core.data.types import counter as counters
+from ringwise.core.data.types.counter import (
+    EXPIRY,
+    Number,
+    age_key,
+    amount_in,
+    collection_expiry,
+    cut_in,
+    is_value,
+    text_of,
+)
+from ringwise.core.data.types.or_set import MARK, MEMBER, Members, Rows, cut_of_mark, expired_stamp, obsolete_registers
+
+
+class Kind(msgspec.Struct, frozen=True):
+    """A type, and the content types of its versions."""
+
+    name: str  # in the reply of TYPE
+    entry: str
+    contribution: str
+    removal: str
+    noun: str  # for messages
+
+
+HASH = Kind("hash", "\0h", "\0hc", "\0hg", "hash")
+SORTED = Kind("zset", "\0z", "\0zc", "\0zg", "sorted set")
+LIST = Kind("list", "\0l", "\0lc", "\0lg", "list")  # it has only entries (or_list.py)
+STREAM = Kind("stream", "\0x", "\0xc", "\0xg", "stream")  # the same (or_stream.py)
+KINDS = {kind.entry: kind for kind in (HASH, SORTED, LIST, STREAM)}
+# By the content type of a collection: the content types in its record, if the key has nothing of another type.
+ROLES = {kind.entry: frozenset([kind.entry, kind.contribution, kind.removal, MARK, EXPIRY]) for kind in KINDS.values()}
+ROLES[MEMBER] = frozenset([MEMBER, MARK, EXPIRY])
+
+_LENGTH_BYTES, _SCORE_BYTES = 4, 8
+_SCORED_NAME = slice(_LENGTH_BYTES, -1 - _SCORE_BYTES)  # in an entry of a sorted set
+_FAR_FROM_OVERFLOW = 1e300
+_ADDED_TO, _PLAIN = b"\1", b"\0"
+_double, _length = Struct(">d"), Struct(">I")
+
+V = TypeVar("V")
+Payload: TypeAlias = bytes  # of a hash: the value; of a sorted set: the score, as eight bytes
+
+
+def pack_field(field: bytes, rest: bytes = b"") -> bytes:
+    """The value of a version: the name of its field, and `rest`."""
+    return _length.pack(len(field)) + field + rest
+
+
+def unpack_field(value: bytes) -> tuple[bytes, bytes]:
+    """(field, rest) in the value of a version."""
+    end = _LENGTH_BYTES + int.from_bytes(value[:_LENGTH_BYTES], "big")
+    return value[_LENGTH_BYTES:end], value[end:]
+
+
+def amount_of(contribution: Sibling) -> Payload:
+    return amount_in(unpack_field(contribution.value)[1])
+
+
+def cut_of(contribution: Sibling) -> int | None:
+    """None if it names a base. HOT"""
+    value = contribution.value
+    at = _LENGTH_BYTES + _length.unpack_from(value)[0]
+    return None if value[at : at + 1] != b"\0" else cut_in(value[at:])
+
+
+def entry_of(name: bytes, payload: Payload, field: Field | None = None) -> bytes:
+    """The value of a new entry, which covers the versions of `field`."""
+    return pack_field(name, (_ADDED_TO if field is not None and field.was_added_to else _PLAIN) + payload)
+
+
+score_bytes: Callable[[float], bytes] = _double.pack
+
+
+def score_from(payload: Payload) -> float:
+    score: float = _double.unpack(payload)[0]
+    return score
+
+
+def score_in(entry: Sibling) -> float:
+    """The score in an entry of a sorted set."""
+    score: float = _double.unpack_from(entry.value, -_SCORE_BYTES)[0]
+    return score
+
+
+def score_in_row(versions: Sequence[Sibling]) -> float | None:
+    """The score of a member of a sorted set whose key has no later cut; None if it does not exist. Its versions, of which it has
+    some, are in their order. HOT"""
+    scores: list[float] = []
+    base = tag = actor = None
+    for each in versions:  # mostly an entry or a cut, and one contribution to it for each actor
+        if each.content_type == SORTED.entry and base is None:
+            base = each
+        elif each.content_type != SORTED.contribution or each.actor == actor:
+            break
+        elif tag is None:
+            tag, actor = each.value[:-_SCORE_BYTES], each.actor
+        elif each.value.startswith(tag):
+            actor = each.actor
+        else:
+            break
+        scores += _double.unpack_from(each.value, -_SCORE_BYTES)
+    else:
+        if tag is None:
+            return scores[0]
+        tag = tag[_LENGTH_BYTES + _length.unpack_from(tag)[0] :]
+        if tag[:1] == b"\0" if base is None else tag == b"\1" + entries.pack(base.actor, base.counter):
+            return sum_of_scores(scores)
+    field = Field(SORTED, versions, 0)
+    return field.score if field.base is not None or field.counted else None
+
+
+def plain_scores(siblings: Sequence[Sibling], wall_ms: int) -> dict[bytes, float] | None:
+    """Of a sorted set with one entry for each member, in which nothing has ended; None for any other key. HOT"""
+    role = SORTED.entry
+    found = {
+        each.value[_SCORED_NAME]: _double.unpack_from(each.value, -_SCORE_BYTES)[0]
+        for each in siblings
+        if each.content_type == role
+    }
+    unexplained = len(siblings) - len(found)
+    for each in siblings if unexplained else ():
+        if each.content_type == EXPIRY:
+            unexplained -= not counters.has_expired(each.expiry_ms, wall_ms)
+        elif each.content_type == MARK:
+            unexplained -= not each.value
+    return None if unexplained else found
+
+
+class Field:
+    """A field of a hash, or a member of a sorted set."""
+
+    __slots__ = ("_contributions", "_kind", "base", "counted", "tag", "versions")
+
+    def __init__(self, kind: Kind, versions: Sequence[Sibling], cut: int) -> None:
+        """`cut`: that of the key. HOT"""
+        self._kind, self.versions = kind, versions
+        base, added, contributions = None, [], []
+        for each in versions:
+            role = each.content_type
+            if role == kind.contribution:
+                added.append(each)
+            elif role == kind.entry:
+                base = each if base is None else max(base, each, key=age_key)
+            elif role == kind.removal and each.stamp > cut:
+                cut = each.stamp
+        if base is not None:
+            tag = counters.base_tag(base)
+        else:
+            for each in added:
+                cut = max(cut, cut_of(each) or 0)
+            tag = counters.cut_tag(cut)
+        if added:
+            at = _LENGTH_BYTES + _length.unpack_from(added[0].value)[0]
+            for each in added:
+                if each.value.startswith(tag, at) or (base is None and each.flags > cut):
+                    contributions.append(each)  # noqa: PERF401 - a comprehension is a call
+        self.base, self.tag, self._contributions = base, tag, contributions
+        self.counted = counters.last_of_each_actor(contributions) if len(contributions) > 1 else contributions
+
+    def of_actor(self, actor: bytes) -> list[Sibling]:
+        """The contributions of one actor to the present base."""
+        return [each for each in self._contributions if each.actor == actor]
+
+    @property
+    def exists(self) -> bool:
+        return self.base is not None or bool(self.counted)
+
+    @property
+    def was_added_to(self) -> bool:
+        """Whether some node may still have a contribution to this field, so that its removal has to leave a cut."""
+        entry = self._kind.entry
+        return any(each.content_type != entry or unpack_field(each.value)[1][:1] == _ADDED_TO for each in self.versions)
+
+    @property
+    def payload(self) -> Payload | None:
+        """The payload of the newest entry."""
+        return unpack_field(self.base.value)[1][1:] if self.base is not None else None
+
+    @property
+    def number(self) -> Number:
+        """In a hash: the sum of value and contributions; raises NotANumber."""
+        return counters.total_of(self.payload, [amount_of(each) for each in self.counted])
+
+    @property
+    def value(self) -> bytes:
+        return text_of(self.number) if self.counted else self.payload or b""
+
+    @property
+    def score(self) -> float:
+        """HOT"""
+        scores = [] if self.base is None else [score_in(self.base)]
+        for each in self.counted:
+            scores += _double.unpack_from(each.value, -_SCORE_BYTES)
+        return sum_of_scores(scores)
+
+
+def sum_of_scores(scores: Sequence[float]) -> float:
+    """The exact sum, rounded once, so that the order does not matter. As in Redis, infinities that cancel are 0."""
+    if len(scores) == 1:
+        return scores[0]
+    if sum(map(abs, scores)) < _FAR_FROM_OVERFLOW:
+        return fsum(scores)
+    infinities = {score for score in scores if score in (inf, -inf)}
+    if infinities:
+        return infinities.pop() if len(infinities) == 1 else 0.0
+    try:
+        return fsum(scores)
+    except OverflowError:  # of the sum, or only of a sum on the way to it
+        exact = sum(map(Fraction, scores))
+        try:
+            return float(exact)
+        except OverflowError:
+            return inf if exact > 0 else -inf
+
+
+class FieldRows(Rows, Protocol):
+    """A large hash or sorted set."""
+
+    @property
+    def kind(self) -> Kind | None: ...
+    @property
+    def removed(self) -> Sized:
+        """Fields that do not exist, but of which a removal has left versions."""
+        ...
+
+    def in_order(self) -> Sequence[ScoredMember]:
+        """Of a sorted set."""
+        ...
+
+
+class Fields(Members):
+    """The fields of a hash, or the members of a sorted set, at `wall_ms`.
+
+    Most fields have a single version, an entry. Such a *simple* field is read without a `Field`, since collections have many.
+    """
+
+    __slots__ = ("_rows", "kind")
+
+    def __init__(self, kind: Kind, siblings: Sequence[Sibling], wall_ms: int) -> None:
+        self.kind = kind
+        self._rows: FieldRows | None = None
+        by_name: dict[bytes, list[Sibling]] = {}
+        self.by_name = by_name
+        self.marks, self.registers, self.obsolete = [], [], []
+        expired_below = expired_stamp(siblings, wall_ms)
+        for each in siblings:
+            role = each.content_type
+            if role == kind.entry or role == kind.contribution or role == kind.removal:
+                value = each.value
+                if each.stamp < expired_below and (role != kind.contribution or cut_in(unpack_field(value)[1]) is None):
+                    self.obsolete.append(each)
+                    continue
+                name = value[_LENGTH_BYTES : _LENGTH_BYTES + _length.unpack_from(value)[0]]
+                versions = by_name.get(name)
+                if versions is None:
+                    by_name[name] = [each]
+                else:
+                    versions.append(each)
+            elif role == MARK:
+                self.marks.append(each)
+            elif role == EXPIRY:
+                self.registers.append(each)
+            else:
+                self.obsolete.append(each)
+        self.cut = expired_below
+        if self.obsolete or self.marks:
+            values = [counters.cut_of_value(each) for each in self.obsolete if is_value(each)]
+            self._drop_deleted(by_name)
+            self.cut = max([expired_below, *values, *map(cut_of_mark, self.marks)])
+        if self.cut:
+            self._drop(by_name, self._is_void)
+        if self.registers:
+            self.obsolete += obsolete_registers(self.registers, self.exists(), wall_ms)
+
+    def _is_void(self, version: Sibling) -> bool:
+        """Contributions with a cut below that of the key do not count."""
+        if version.content_type != self.kind.contribution:
+            return False
+        cut = cut_in(unpack_field(version.value)[1])
+        return cut is not None and cut < self.cut and version.flags <= self.cut
+
+    @classmethod
+    def of_rows(cls, rows: FieldRows, wall_ms: int) -> Self | None:  # type: ignore[override]  # of rows with a kind
+        """The same for a large collection, without a look at its fields; None if some of their versions do not count."""
+        fields = super().of_rows(rows, wall_ms)
+        if fields is None or (fields.cut and rows.totals.baseless and fields.cut > rows.totals.oldest_cut):
+            return None
+        assert rows.kind is not None
+        fields.kind, fields._rows = rows.kind, rows
+        if fields.registers and len(rows.rows) == len(rows.removed):
+            fields.obsolete = fields.registers
+        return fields
+
+    def of(self, name: bytes) -> Field:
+        return Field(self.kind, self.by_name.get(name, ()), self.cut)
+
+    def replaced_by(self, name: bytes, payload: Payload) -> tuple[bytes, Sequence[Sibling]]:
+        """(value of a new entry for a field, the versions that it has to cover)."""
+        versions = self.by_name.get(name, ())
+        if not versions or (
+            self._is_simple(versions) and versions[0].value.startswith(_PLAIN, _LENGTH_BYTES + len(name))
+        ):
+            return pack_field(name, _PLAIN + payload), versions
+        return entry_of(name, payload, self.of(name)), versions
+
+    def _is_simple(self, versions: Sequence[Sibling]) -> bool:
+        return len(versions) == 1 and versions[0].content_type == self.kind.entry
+
+    def exists(self) -> bool:
+        """Whether the collection has any field."""
+        return bool(self.count) if self._rows is not None else any(True for _ in self)
+
+    @property
+    def count(self) -> int:
+        """How many fields it has."""
+        return len(self._rows.rows) - len(self._rows.removed) if self._rows is not None else sum(1 for _ in self)
+
+    def __iter__(self) -> Iterator[bytes]:
+        """The names of its fields."""
+        for name, versions in self.by_name.items():
+            if self._is_simple(versions) or Field(self.kind, versions, self.cut).exists:
+                yield name
+
+    def score(self, name: bytes) -> float | None:
+        """The score of a member in a sorted set."""
+        versions = self.by_name.get(name)
+        return None if versions is None else self._score_in(name, versions)
+
+    def _value_in(self, name: bytes, versions: Sequence[Sibling]) -> bytes | None:
+        if self._is_simple(versions):
+            return versions[0].value[_LENGTH_BYTES + len(name) + 1 :]
+        field = Field(self.kind, versions, self.cut)
+        return field.value if field.exists else None
+
+    def _score_in(self, name: bytes, versions: Sequence[Sibling]) -> float | None:
+        if self._is_simple(versions):
+            return score_in(versions[0])
+        if self._rows is not None:
+            return score_in_row(versions)
+        field = Field(self.kind, versions, self.cut)
+        return field.score if field.exists else None
+
+    @property
+    def in_order(self) -> Sequence[ScoredMember] | None:
+        """Of a sorted set; None if it has no index."""
+        return self._rows.in_order() if self._rows is not None else None
+
+    def values(self) -> Mapping[bytes, bytes]:
+        """The values of all fields in a hash."""
+        return self._mapping(self._value_in)
+
+    def scores(self) -> Mapping[bytes, float]:
+        """The scores of all members in a sorted set."""
+        return self._mapping(self._score_in)
+
+    def _mapping(self, read: Callable[[bytes, Sequence[Sibling]], V | None]) -> Mapping[bytes, V]:
+        if self._rows is not None:
+            return LazyMapping(self, read)
+        return {name: value for name, row in self.by_name.items() if (value := read(name, row)) is not None}
+
+    def newest(self) -> Sibling | None:
+        """The newest version that counts."""
+        shown: list[Sibling] = []
+        for name, versions in self.by_name.items():
+            if self._is_simple(versions):
+                shown += versions
+            else:
+                field = self.of(name)
+                shown += field.counted if field.base is None else [field.base, *field.counted]
+        last = max((each.stamp for each in shown), default=0)
+        return max((each for each in shown if each.stamp == last), key=age_key, default=None)
+
+
+class LazyMapping(Mapping[bytes, V]):
+    """The values or scores of a large collection, each computed when it is asked for."""
+
+    __slots__ = ("_read", "fields")
+
+    def __init__(self, fields: Fields, read: Callable[[bytes, Sequence[Sibling]], V | None]) -> None:
+        self.fields = fields
+        self._read = read
+
+    def __getitem__(self, name: bytes) -> V:
+        value = self.get(name)
+        if value is None:
+            raise KeyError(name)
+        return value
+
+    def get(self, name: bytes, default: V | None = None) -> V | None:  # type: ignore[override]  # of this one type
+        versions = self.fields.by_name.get(name)
+        value = None if versions is None else self._read(name, versions)
+        return default if value is None else value
+
+    def __contains__(self, name: object) -> bool:
+        return isinstance(name, bytes) and self.get(name) is not None
+
+    def items(self) -> ItemsView[bytes, V]:
+        read, rows = self._read, self.fields.by_name.items()
+        return {name: value for name, row in rows if (value := read(name, row)) is not None}.items()
+
+    def __len__(self) -> int:
+        return self.fields.count
+
+    def __iter__(self) -> Iterator[bytes]:
+        return iter(self.fields)
+
+
+def as_text(kind: Kind, version: Sibling) -> bytes:
+    """A version as `ringwise explain` shows it: `field = value`, `field: amount`, or an element."""
+    name, rest = unpack_field(version.value)
+    if kind is LIST:
+        return rest[1:]
+    if version.content_type == kind.removal:
+        return name
+    is_entry = version.content_type == kind.entry
+    payload = rest[1:] if is_entry else amount_in(rest)
+    return b"%b%b%b" % (name, b" = " if is_entry else b": ", b"%a" % score_from(payload) if kind is SORTED else payload)
+
+
+def as_version(kind: Kind, siblings: Sequence[Sibling], wall_ms: int) -> Sibling | None:
+    """The collection as one version, without its fields; None if it has none."""
+    if not any(each.content_type in (kind.entry, kind.contribution) for each in siblings):
+        return None
+    newest = Fields(kind, siblings, wall_ms).newest()
+    if newest is None:
+        return None
+    expiry_ms = collection_expiry(siblings, wall_ms)
+    return Sibling(newest.actor, newest.counter, newest.stamp, expiry_ms, 0, kind.entry, False, b"")

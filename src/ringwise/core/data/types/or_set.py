@@ -1,0 +1,179 @@
+"""Observed-remove sets (V9): a removal deletes the additions that it has seen, and no others.
+
+    SADD k m    a version of its own for each member: dot, stamp, member      two at the same time: both stay, one is shown
+    SREM k m    covers the versions of m that it has seen                     an SADD at the same time survives
+
+This is the set of Bieniusa et al. 2012, which needs no tombstones for members. The context of the record has the dots of all
+additions, so one that is in the context and not alive was removed. Sets merge like any siblings (V1).
+
+A removal leaves a *mark*, which replaces earlier marks, so that the greatest stamp of the record does not fall. Hashes and sorted
+sets also keep a cut in it (or_map.py). A write that replaces the tombstone of a DEL keeps its stamp in a mark, behind
+the cut, so that earlier members which arrive later stay deleted.
+
+When a register has passed (core/data/types/counter.py), members with earlier stamps have expired. The next `SADD` covers them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import Protocol, Self
+
+from ringwise.core.data.record import Sibling
+from ringwise.core.data.types.counter import EXPIRY, age_key, collection_expiry, deleted_stamp, has_expired
+from ringwise.core.hybrid_clock import stamp_above, stamp_at
+
+MEMBER = "\0s"
+MARK = "\0S"
+_STAMP_BYTES = 8
+_new = object.__new__
+
+
+class Rows(Protocol):
+    """A large collection, with its versions indexed by member or field (core/data/collections/indexed_collection.py)."""
+
+    @property
+    def rows(self) -> Mapping[bytes, Sequence[Sibling]]: ...
+    @property
+    def others(self) -> Sequence[Sibling]:
+        """The versions that belong to no member or field."""
+        ...
+
+    @property
+    def totals(self) -> Limits: ...
+
+
+class Limits(Protocol):
+    """What is known of all rows without a look at them."""
+
+    oldest_stamp: int  # no row has a smaller one
+    baseless: int  # contributions that name a cut (core/data/types/or_map.py)
+    oldest_cut: int  # none of them names a smaller one
+
+
+class Members:
+    """The members of a set at `wall_ms`, and the versions of the key that belong to none."""
+
+    __slots__ = ("by_name", "cut", "marks", "obsolete", "registers")
+
+    def __init__(self, siblings: Iterable[Sibling], wall_ms: int) -> None:
+        by_name: dict[bytes, list[Sibling]] = {}
+        self.by_name: Mapping[bytes, Sequence[Sibling]] = by_name  # the versions of each member
+        self.marks: list[Sibling] = []
+        self.registers: list[Sibling] = []
+        self.obsolete: list[Sibling] = []  # versions without any effect, which the next write covers
+        self.cut = 0  # only hashes and sorted sets use it (core/data/types/or_map.py)
+        expired_below = expired_stamp(siblings, wall_ms)
+        for each in siblings:
+            if each.content_type == MEMBER and each.stamp >= expired_below:
+                by_name.setdefault(each.value, []).append(each)
+            elif each.content_type == MARK:
+                self.marks.append(each)
+            elif each.content_type == EXPIRY:
+                self.registers.append(each)
+            else:
+                self.obsolete.append(each)
+        if self.obsolete or self.marks:
+            self._drop_deleted(by_name)
+        if self.registers:
+            self.obsolete += obsolete_registers(self.registers, bool(by_name), wall_ms)
+
+    def _drop_deleted(self, by_name: dict[bytes, list[Sibling]]) -> None:
+        """A DEL also deletes earlier members that it has not seen."""
+        if stamp := deleted_below([*self.obsolete, *self.marks]):
+            self._drop(by_name, lambda version: version.stamp < stamp)
+
+    def _drop(self, by_name: dict[bytes, list[Sibling]], is_void: Callable[[Sibling], bool]) -> None:
+        for name, versions in list(by_name.items()):
+            void = list(filter(is_void, versions))
+            if void:
+                self.obsolete += void
+                by_name[name] = [each for each in versions if each not in void]
+                if not by_name[name]:
+                    del by_name[name]
+
+    @classmethod
+    def of_rows(cls, rows: Rows, wall_ms: int) -> Self | None:
+        """The same for a large collection, without a look at its members; None if some of them have expired or were deleted, or
+        the key has another type, too. HOT"""
+        members = _new(cls)
+        members.by_name, members.obsolete = rows.rows, []
+        members.marks, members.registers = marks, registers = [], []
+        cut = ended = 0
+        for each in rows.others:
+            if each.content_type == MARK:
+                marks.append(each)
+                if each.value:
+                    cut = max(cut, cut_of_mark(each))
+                    ended = max(ended, int.from_bytes(each.value[_STAMP_BYTES:], "big"))
+            elif each.content_type == EXPIRY:
+                registers.append(each)
+                if 0 < each.expiry_ms <= wall_ms:
+                    members.obsolete.append(each)
+                    cut, ended = max(cut, stamp := expired_stamp([each], wall_ms)), max(ended, stamp)
+            else:
+                return None
+        members.cut = 0 if cls is Members else cut
+        return members if ended <= rows.totals.oldest_stamp else None
+
+    def mark(self, cut: int = 0, *, always: bool = False) -> tuple[list[tuple[str, bytes]], list[Sibling]]:
+        """(a version that keeps the cut and the last DEL, the marks that it replaces); nothing if a mark has them already."""
+        marks = self.marks
+        if not (cut or self.obsolete or always):
+            return [], []
+        if len(marks) == 1 and not self.obsolete and cut <= cut_of_mark(marks[0]):  # as in most collections
+            return ([(MARK, marks[0].value)], marks) if always else ([], [])
+        value = mark_value([*self.obsolete, *marks], cut)
+        if not always and (not value or any(each.value == value for each in marks)):
+            return [], []
+        return [(MARK, value)], marks
+
+    def expiries(self) -> list[Sibling]:
+        """The registers that have not passed. One that has goes only with the members that it has ended, or they are back."""
+        return [each for each in self.registers if each not in self.obsolete]
+
+    def exists(self) -> bool:
+        """Whether the set has any member."""
+        return bool(self.by_name)
+
+
+def obsolete_registers(registers: Sequence[Sibling], exists: bool, wall_ms: int) -> list[Sibling]:
+    """The registers that have passed; all if the collection does not exist, since the next one begins without an expiry."""
+    return [each for each in registers if not exists or has_expired(each.expiry_ms, wall_ms)]
+
+
+def expired_stamp(siblings: Iterable[Sibling], wall_ms: int) -> int:
+    """Members and fields with a smaller stamp have expired."""
+    stamp = 0
+    for each in siblings:
+        if each.content_type == EXPIRY and has_expired(each.expiry_ms, wall_ms):
+            stamp = max(stamp, stamp_above(each.stamp, stamp_at(each.expiry_ms)))
+    return stamp
+
+
+def cut_of_mark(mark: Sibling) -> int:
+    """The cut that a hash or a sorted set keeps in a mark (core/data/types/or_map.py), or 0."""
+    return int.from_bytes(mark.value[:_STAMP_BYTES], "big")
+
+
+def deleted_below(siblings: Sequence[Sibling]) -> int:
+    """The stamp of the last DEL, from its tombstone or from a mark; or 0."""
+    kept = [int.from_bytes(each.value[_STAMP_BYTES:], "big") for each in siblings if each.content_type == MARK]
+    return max([deleted_stamp(siblings), *kept])
+
+
+def mark_value(replaced: Sequence[Sibling], cut: int = 0) -> bytes:
+    """The value of a mark in the place of these versions."""
+    cut = max([cut, *(cut_of_mark(each) for each in replaced if each.content_type == MARK)])
+    if deleted := deleted_below(replaced):
+        return cut.to_bytes(_STAMP_BYTES, "big") + deleted.to_bytes(_STAMP_BYTES, "big")
+    return cut.to_bytes(_STAMP_BYTES, "big") if cut else b""
+
+
+def as_version(siblings: Sequence[Sibling], wall_ms: int) -> Sibling | None:
+    """The set as one version, without its members; None if it has none."""
+    members = Members(siblings, wall_ms).by_name
+    if not members:
+        return None
+    newest = max((each for versions in members.values() for each in versions), key=age_key)
+    expiry_ms = collection_expiry(siblings, wall_ms)
+    return Sibling(newest.actor, newest.counter, newest.stamp, expiry_ms, 0, MEMBER, False, b"")

@@ -1,0 +1,221 @@
+"""Streams that merge (V9): a hash (or_map.py) whose fields are its entries and its groups (stream_rows.py).
+
+A partition loses no entry. When it heals, entries appear below ids that readers have passed. A group still delivers them: its
+cursor has the dots that the record had seen, so it can tell which entries it has left out. It looks for these only when the head
+has another epoch than its cursor.
+
+    side A   1  2  5  6      group: up to 6, of those that A has seen
+    side B   1  3  4  6'     then the group delivers 3, 4 and 6'
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from itertools import chain, islice, starmap
+from operator import itemgetter
+from typing import Self
+
+from xxhash import xxh3_64_digest
+
+from ringwise.core.data import record as records
+from ringwise.core.data.causal_context import Progress
+from ringwise.core.data.collections.indexed_collection import as_indexed
+from ringwise.core.data.collections.rows import value_of
+from ringwise.core.data.merging import versions
+from ringwise.core.data.record import Sibling
+from ringwise.core.data.types import stream_rows as rows
+from ringwise.core.data.types.or_list import Elements
+from ringwise.core.data.types.or_map import STREAM
+from ringwise.core.data.types.stream_rows import (
+    BEYOND,
+    ENTRIES,
+    ENTRY_ID,
+    GREATEST_ID,
+    HEAD,
+    LEAST_ID,
+    NAME,
+    UNKNOWN,
+    Consumer,
+    Cursor,
+    Group,
+    Head,
+    Id,
+)
+from ringwise.core.slices import paced
+
+ROW = STREAM.entry
+_AFTER, _FOR_GROUP = ROW + "$", ROW + ">"  # begin what a blocked command waits for
+
+
+class Stream(Elements):
+    """One state of a stream. Its elements are all its rows, so it has none only if the key is absent.
+
+    `consumers`, `pending` and `page` pause if they are long (B6).
+    """
+
+    __slots__ = ("_record",)
+    _record: bytes
+    kind, name_in = STREAM, itemgetter(NAME)
+
+    @classmethod
+    def of(cls, record: bytes, wall_ms: int) -> Self | None:
+        if (found := super().of(record, wall_ms)) is not None:
+            found._record = record
+        return found
+
+    def rank(self, start: bytes) -> int:
+        """How many rows are before these bytes."""
+        return self._rows.count_before(start[len(rows.NAME_LENGTH) :])
+
+    def count(self, start: bytes) -> int:
+        """How many rows begin with these bytes."""
+        return self.rank(start + BEYOND) - self.rank(start)
+
+    def rows(self, low: bytes, high: bytes, backwards: bool = False) -> Iterator[Sibling]:
+        """The rows from one beginning to another."""
+        return self._rows.entries(self.rank(low), self.rank(high + BEYOND), backwards)
+
+    def row(self, start: bytes) -> Sibling | None:
+        """The first one that begins with these bytes."""
+        at = self.rank(start)
+        return row if at < self.size and (row := self._rows.entry(at)).value.startswith(start) else None
+
+    # -- entries
+
+    def head_row(self) -> Sibling | None:
+        """A DEL or an expiry at the same time may have left a stream without one."""
+        return row if self.size and (row := self._rows.entry(self.size - 1)).value.startswith(HEAD) else None
+
+    def head(self) -> Head:
+        """HOT"""
+        if (row := self.head_row()) is None:
+            return Head(self.last_id(), self.length())
+        if not self._has_concurrent or len(concurrent := self.versions_of(row)) == 1:
+            return Head.of(row.value)
+        heads = [Head.of(each.value) for each in concurrent]
+        epoch = xxh3_64_digest(records.pack(sorted(records.dots_in(concurrent))))
+        added = max(self.length(), *(each.added for each in heads))
+        return Head(max(each.last for each in heads), added, max(each.deleted for each in heads), epoch)
+
+    def length(self) -> int:
+        return self.size - self.rank(ENTRIES) - (self.head_row() is not None)
+
+    def between_ids(self, low: Id = LEAST_ID, high: Id = GREATEST_ID, backwards: bool = False) -> Iterator[Sibling]:
+        return self.rows(ENTRIES + low, ENTRIES + high, backwards)
+
+    def after(self, id_: Id) -> Iterator[Sibling]:
+        return self.rows(ENTRIES + id_ + BEYOND, ENTRIES)
+
+    def first_id(self) -> Id:
+        """This and the next are 0-0 if there is no entry."""
+        return row.value[ENTRY_ID] if (row := self.row(ENTRIES)) else LEAST_ID
+
+    def last_id(self) -> Id:
+        return row.value[ENTRY_ID] if (row := next(self.between_ids(backwards=True), None)) else LEAST_ID
+
+    # -- groups
+
+    def group(self, name: bytes) -> Group | None:
+        return self.group_of(row) if (row := self.row(rows.group_name(name))) else None
+
+    def group_of(self, row: Sibling) -> Group:
+        """After concurrent reads, it has delivered what any of them has."""
+        group = rows.group_in(row.value)
+        if len(concurrent := self.versions_of(row)) == 1:
+            return group
+        return Group(
+            group.name, UNKNOWN, [cursor for each in concurrent for cursor in rows.group_in(each.value).cursors]
+        )
+
+    def groups(self) -> list[Group]:
+        return sorted(map(self.group_of, self.rows(rows.GROUPS, rows.GROUPS)), key=lambda each: each.name)
+
+    def consumers(self, group: bytes) -> list[Consumer]:
+        section = rows.section_of(rows.CONSUMERS, group)
+        found = paced(self.rows(section, section))
+        return sorted(map(rows.consumer_in, map(value_of, found)), key=lambda each: each.name)
+
+    def pending(
+        self, group: bytes, low: Id = LEAST_ID, high: Id = GREATEST_ID, consumer: bytes | None = None
+    ) -> Iterator[Sibling]:
+        section = rows.section_of(rows.PENDING, group)
+        found, at = paced(self.rows(section + low, section + high)), rows.CONSUMER_AT
+        return found if consumer is None else (each for each in found if each.value[at:] == consumer)
+
+    def epoch(self) -> bytes:
+        """Of a cursor. A head may have come before the one that it replaces, whose entries can still follow (V3)."""
+        epoch, indexed = self.head().epoch, as_indexed(self._record)
+        missing = indexed.progress.missing if indexed is not None else ()
+        return xxh3_64_digest(epoch + records.pack(sorted(missing))) if missing else epoch
+
+    def _holds(self, cursor: Cursor) -> bool:
+        """Whether it has passed all entries up to its id. It may have come before the head that it has seen, too."""
+        seen = versions.seen_dots(self._record)
+        return cursor.epoch == self.epoch() and all(starmap(seen.has, chain(cursor.vector, cursor.cloud)))
+
+    def is_caught_up(self, group: Group) -> bool:
+        """Whether it is known to have delivered all entries up to its last id."""
+        return len(group.cursors) == 1 and self._holds(group.cursors[0])
+
+    def undelivered(self, group: Group) -> Iterator[Sibling]:
+        start = max([each.id for each in group.cursors if self._holds(each)], default=LEAST_ID)
+        found = self.after(start)
+        for cursor in group.cursors:
+            if cursor.id > start:
+                found = _left_out(found, cursor.id, Progress.of(cursor))
+        return found
+
+
+def _left_out(entries: Iterable[Sibling], last: Id, seen: Progress) -> Iterator[Sibling]:
+    vector, cloud = seen.vector, seen.cloud
+    return (
+        each
+        for each in entries
+        if (each.counter > vector.get(each.actor, 0) and each.dot not in cloud) or each.value[ENTRY_ID] > last
+    )
+
+
+def page(entries: Iterator[Sibling], count: int) -> list[Sibling]:
+    """The first entries; all if `count` is 0. It never ends between twins, because the next page begins behind their id."""
+    found = list(paced(islice(entries, count or None)))
+    while count and found and (twin := next(entries, None)) and twin.value[ENTRY_ID] == found[-1].value[ENTRY_ID]:
+        found.append(twin)
+    return found
+
+
+stream_in = Stream.of
+
+
+# -- what blocked commands wait for (R14), as text
+
+
+def wanted_after(id_: Id) -> str:
+    return _AFTER + id_.hex()
+
+
+def wanted_by(group: bytes) -> str:
+    return _FOR_GROUP + rows.group_name(group).hex()
+
+
+def is_for_all(wanted: str) -> bool:
+    """Whether one entry serves all that wait for this."""
+    return wanted.startswith(_AFTER)
+
+
+def is_for_group(wanted: str) -> bool:
+    return wanted.startswith(_FOR_GROUP)
+
+
+def has_wanted(record: bytes, wall_ms: int, wanted: str) -> bool:
+    """Whether a blocked command would get a reply. If its group is gone, that is an error."""
+    stream = stream_in(record, wall_ms)
+    try:
+        subject = bytes.fromhex(wanted[len(_AFTER) :])
+    except ValueError:  # from a peer
+        return False
+    if is_for_all(wanted):
+        return stream is not None and stream.last_id() > subject
+    if stream is None or not subject.startswith(rows.GROUPS) or (row := stream.row(subject)) is None:
+        return True
+    group = stream.group_of(row)
+    return not stream.is_caught_up(group) or stream.last_id() > group.last

@@ -1,0 +1,192 @@
+"""Ranges of a sorted set by rank, by score, or by the bytes of members, for ZRANGE and ZREMRANGEBY….
+
+A sorted set is in the order of (score, member). Limits and errors are written as in Redis, since clients know them.
+"""
+
+from __future__ import annotations
+
+import re
+from bisect import bisect_left
+from collections.abc import Mapping, Sequence
+from functools import lru_cache
+from math import inf, isinf, nextafter
+from typing import TypeAlias
+
+import msgspec
+
+from ringwise.core.data.collections.score_index import ScoredMember, ScoreIndex
+from ringwise.core.data.types.or_map import LazyMapping
+from ringwise.core.errors import BadRange
+
+NOT_A_FLOAT = "min or max is not a float"
+NOT_LEX = "min or max not valid string range item"
+NOT_AN_INTEGER = "value is not an integer or out of range"
+
+RANK, SCORE, LEX = b"RANK", b"SCORE", b"LEX"
+
+Ranked: TypeAlias = Sequence[ScoredMember]  # in order
+
+_INTEGER = re.compile(rb"-?[1-9][0-9]{0,18}|0")
+# `++` gives no digits back. Otherwise, a long run of digits before a letter takes quadratic time.
+_FINITE = re.compile(rb"[+-]?([0-9]++\.?[0-9]*+|\.[0-9]++)([eE][+-]?[0-9]++)?")
+_HEX = re.compile(rb"[+-]?0[xX]([0-9a-fA-F]++\.?[0-9a-fA-F]*+|\.[0-9a-fA-F]++)([pP][+-]?[0-9]++)?")
+_INFINITY = re.compile(rb"[+-]?inf(inity)?", re.IGNORECASE)
+_TEXT_BYTES_MAX = 512
+_FINITE_DIGITS = 300
+_SPACE = b" \t\n\v\f\r"
+
+
+def score_of(text: bytes) -> float | None:
+    """The score that a client wrote; None if it is no number, or too great or too small for a double."""
+    if text.isdigit() and len(text) < _FINITE_DIGITS:
+        return float(text)
+    number = _double(text)
+    if number is None or (isinf(number) and not _INFINITY.fullmatch(text)):
+        return None
+    is_rounded_to_0 = number == 0 and b"x" not in text and re.search(rb"[1-9]", text.lower().partition(b"e")[0])
+    return None if is_rounded_to_0 else number
+
+
+def _double(text: bytes) -> float | None:
+    """The number in a text by the rules of C's strtod; None for any other text, and for nan."""
+    if len(text) > _TEXT_BYTES_MAX:
+        return None
+    if _FINITE.fullmatch(text) or _INFINITY.fullmatch(text):
+        return float(text)
+    if _HEX.fullmatch(text):
+        try:
+            return float.fromhex(text.decode())
+        except OverflowError:
+            return -inf if text[:1] == b"-" else inf
+    return None
+
+
+def ranked(scores: Mapping[bytes, float]) -> Ranked:
+    """(score, member) in order."""
+    index = scores.fields.in_order if isinstance(scores, LazyMapping) else None
+    return index if index is not None else sorted(zip(scores.values(), scores, strict=True))
+
+
+def rank_of(all_: Ranked, member: ScoredMember) -> int:
+    """How many members are before this one."""
+    return all_.rank_of(*member) if isinstance(all_, ScoreIndex) else bisect_left(all_, member)
+
+
+class Range(msgspec.Struct, frozen=True):
+    """Some members of a sorted set, and their order. `start` and `stop` are as the client wrote them, the lower one first."""
+
+    by: bytes
+    start: bytes
+    stop: bytes
+    reverse: bool = False
+    offset: int = 0  # how many members are left out, in a range by score or by bytes
+    count: int = -1  # the most members; -1: all
+
+    def check(self) -> None:
+        """Raises BadRange."""
+        if self.by == RANK:
+            _integer(self.start), _integer(self.stop)
+        else:
+            self.of([])
+
+    def of(self, all_: Ranked) -> list[ScoredMember]:
+        """The members of this range."""
+        if self.by == RANK:
+            first, end = self._ranks(len(all_))
+            return _slice(all_, first, end, reverse=self.reverse)
+        if self.by == SCORE:
+            first, end = self._scores(all_)
+        else:
+            lower, upper = _bytes_limit(self.start), _bytes_limit(self.stop)
+            if all_ and all_[0][0] != all_[-1][0]:
+                # For different scores, Redis promises nothing. Here the result is these members, in the order of their scores.
+                return self._limited([each for each in all_ if _is_between(each[1], lower, upper)])
+            first, end = _bytes_positions(all_, lower, upper)
+        if self.offset < 0 or first >= end:
+            return []
+        count = end - first if self.count < 0 else self.count
+        if self.reverse:
+            end = max(first, end - self.offset)
+            return _slice(all_, max(first, end - count), end, reverse=True)
+        first += self.offset
+        return _slice(all_, first, min(end, first + count))
+
+    def count_in(self, all_: Ranked) -> int:
+        """How many members a range by score or by bytes has, if it has no limit."""
+        if self.by == SCORE:
+            first, end = self._scores(all_)
+        elif all_ and all_[0][0] == all_[-1][0]:
+            first, end = _bytes_positions(all_, _bytes_limit(self.start), _bytes_limit(self.stop))
+        else:
+            return len(self.of(all_))
+        return max(0, end - first)
+
+    def _ranks(self, size: int) -> tuple[int, int]:
+        first, last = _integer(self.start), _integer(self.stop)
+        first, end = max(0, first + size if first < 0 else first), min(size, 1 + (last + size if last < 0 else last))
+        return (max(0, size - end), size - first) if self.reverse else (first, end)
+
+    def _scores(self, all_: Ranked) -> tuple[int, int]:
+        lowest, without_lowest = _score_limit(self.start)
+        highest, without_highest = _score_limit(self.stop)
+        return _count_below(all_, lowest, without_lowest), _count_below(all_, highest, not without_highest)
+
+    def _limited(self, chosen: list[ScoredMember]) -> list[ScoredMember]:
+        if self.offset < 0:
+            return []
+        end = None if self.count < 0 else self.offset + self.count
+        return (chosen[::-1] if self.reverse else chosen)[self.offset : end]
+
+
+def _count_below(all_: Ranked, score: float, or_equal: bool) -> int:
+    if or_equal and score == inf:
+        return len(all_)
+    return rank_of(all_, (nextafter(score, inf) if or_equal else score, b""))
+
+
+def _slice(all_: Ranked, first: int, end: int, *, reverse: bool = False) -> list[ScoredMember]:
+    chosen = list(all_[first : max(first, end)])
+    return chosen[::-1] if reverse else chosen
+
+
+def _bytes_positions(all_: Ranked, lower: tuple[bytes, bytes], upper: tuple[bytes, bytes]) -> tuple[int, int]:
+    """(first position, position behind the last) among members with the same score."""
+    ends, score = {b"-": 0, b"+": len(all_)}, all_[0][0] if all_ else 0.0
+    sign, limit = lower
+    first = ends[sign] if sign in ends else rank_of(all_, (score, limit if sign == b"[" else limit + b"\0"))
+    sign, limit = upper
+    end = ends[sign] if sign in ends else rank_of(all_, (score, limit + b"\0" if sign == b"[" else limit))
+    return first, end
+
+
+@lru_cache(maxsize=256)  # clients ask for the same few ranks again and again
+def _integer(text: bytes) -> int:
+    if not _INTEGER.fullmatch(text) or not -(2**63) <= (number := int(text)) < 2**63:
+        raise BadRange(NOT_AN_INTEGER)
+    return number
+
+
+def _score_limit(text: bytes) -> tuple[float, bool]:
+    """(a limit of a range, whether the range is without it)."""
+    excluded = text[:1] == b"("
+    digits = text[excluded:]
+    number = 0.0 if not digits else _double(digits.lstrip(_SPACE))
+    if number is None:
+        raise BadRange(NOT_A_FLOAT)
+    return number, excluded
+
+
+def _bytes_limit(text: bytes) -> tuple[bytes, bytes]:
+    """(the sign `-`, `+`, `[` or `(`, the bytes behind it)."""
+    sign, limit = text[:1], text[1:]
+    if sign not in (b"-", b"+", b"[", b"(") or (sign in (b"-", b"+") and limit):
+        raise BadRange(NOT_LEX)
+    return sign, limit
+
+
+def _is_between(member: bytes, lower: tuple[bytes, bytes], upper: tuple[bytes, bytes]) -> bool:
+    sign, limit = lower
+    if not (sign == b"-" or (sign == b"[" and member >= limit) or (sign == b"(" and member > limit)):
+        return False
+    sign, limit = upper
+    return sign == b"+" or (sign == b"[" and member <= limit) or (sign == b"(" and member < limit)

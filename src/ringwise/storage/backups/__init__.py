@@ -1,0 +1,1 @@
+"""The files of a backup: snapshots, manifests and archives (S8)."""

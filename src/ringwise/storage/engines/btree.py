@@ -1,0 +1,418 @@
+"""The `btree` engine: LMDB, a copy-on-write B+tree in one memory-mapped file (H. Chu, 2011).
+
+A read follows one path from the root, and mostly needs one page from the disk. A write replaces a whole page. So the commit log
+and the memtable collect writes, and a flush brings them here in the order of their keys (engines.py).
+
+LMDB has no checksums, and its keys have at most 511 bytes. So an entry is
+
+    key      the storage key; of a long one the beginning, and a digest of it all
+    value    checksum of the key u32 | checksum of what follows u32 | length u32 | the end of a long key | compressed record
+
+A damaged key must not look like an absent one (S4). So a key is absent only if the entries on both sides of its place are intact.
+"""
+
+from __future__ import annotations
+
+import mmap
+import os
+import shutil
+import threading
+from collections import defaultdict
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from struct import Struct
+from tempfile import TemporaryDirectory
+from time import perf_counter
+from typing import Any
+
+import lmdb
+from lmdb.verify import VerifyError, verify
+from xxhash import xxh3_128_digest, xxh32_intdigest
+
+from ringwise.core.cluster.ring import ALL_SLOTS
+from ringwise.core.data.keys import BUCKET_BYTES
+from ringwise.core.errors import RecordDamaged
+from ringwise.storage.disk import sync_path
+from ringwise.storage.engine import READ_BYTES, Pairs
+from ringwise.storage.engines.compression import Compressor, train
+from ringwise.storage.engines.page_cache import PageCacheWatch
+from ringwise.storage.errors import BlockDamaged, EngineDamaged, FlushFailed, ReadFailed, UnknownFormat
+from ringwise.storage.integrity.damage import Damage
+from ringwise.storage.walks.record_page import RecordPage
+from ringwise.storage.walks.walk import Rows, end_key, occupied_ranges, walk_engine
+
+FORMAT = 1
+DATA_FILE = "data.mdb"
+TRANSACTION_ROWS = 2048  # each may change a page of 4 KiB, which stays in memory until the commit
+TRANSACTION_BYTES = 4 * 1024 * 1024
+NOW_BYTES_MAX = 16 * 1024  # of an entry that the event loop reads
+SHRINK_BYTES_MIN = 1024 * 1024  # of free pages
+MAP_BYTES = 1 << 40
+MAP_BYTES_MIN = 16 * 1024 * 1024
+
+_SMALLER = "smaller-"  # the directory in which the file is copied without its free pages
+_ROWS_END = b"\xff"  # storage keys begin with a slot below 0x8000
+_DICTIONARY_KEY = b"\xffdictionary"  # the prefix of a bucket follows
+_META_KEY = b"\xffringwise"
+_meta = Struct(">HQ16s")  # format, log position, and a random name of this state
+_head = Struct(">III")
+_CHECKED_AT = 8  # in a value
+_KEY_BYTES = 480  # of a long key, before its digest
+
+
+class _TreeDamaged(RecordDamaged):
+    """A key or a page is damaged. Unlike a damaged value, it stays when its record is written again."""
+
+
+class BtreeEngine:
+    """An LMDB in a directory of its own. Methods with a name of `Engine` keep its contract."""
+
+    def __init__(self, path: Path, read_only: bool = False, damage: Damage | None = None) -> None:
+        """Raises EngineDamaged and UnknownFormat."""
+        self._damage = damage or Damage()
+        self._path = path
+        self._compressors: defaultdict[bytes, Compressor] = defaultdict(Compressor)  # by the prefix of the bucket
+        self.position = 0  # of the log, at the last complete flush
+        self._state = b""
+        self._page_cache = PageCacheWatch()
+        self._write_lock = threading.Lock()  # `shrink` replaces the file only between two transactions
+        for left in () if read_only else path.glob(_SMALLER + "*"):  # by a crash
+            shutil.rmtree(left, ignore_errors=True)
+        try:
+            # LMDB trusts the structure of its pages, and can crash on damage. A node's start has no time to read them all.
+            if read_only and (problems := verify(str(path / DATA_FILE))):  # type: ignore[no-untyped-call]
+                raise EngineDamaged(f"{path / DATA_FILE} is damaged: {problems[0]}")
+            self._db = _open(path, read_only)
+        except (lmdb.Error, VerifyError, OSError) as error:
+            raise EngineDamaged(f"the storage engine in {path} does not open: {error}") from error
+        try:
+            self._check_size(read_only)
+            self._read_meta()
+        except BaseException as error:
+            self._db.close()
+            if isinstance(error, ReadFailed):
+                raise EngineDamaged(f"the storage engine in {path} does not open: {error}") from error
+            raise
+
+    def get_many(self, keys: Sequence[bytes]) -> list[bytes]:
+        with self._page_cache.in_worker(len(keys)), self._reading() as entries:
+            return [self._record(key, entries.get(key)) for key in keys]
+
+    def get_now(self, key: bytes) -> bytes | None:
+        if not self._page_cache.is_warm:
+            return None
+        began_s, short = perf_counter(), _short(key)
+        try:
+            with self._db.begin(buffers=True) as transaction:
+                value: Any = transaction.get(short)
+                if value is None:
+                    return self._record(key, _Entries(transaction.cursor(), _ROWS_END, self._record).get(key))
+                return self._record(key, decode_entry(short, value)[1]) if len(value) <= NOW_BYTES_MAX else None
+        except (lmdb.Error, RecordDamaged, ReadFailed):  # `get_many` reports it
+            return None
+        finally:
+            self._page_cache.read_on_loop(perf_counter() - began_s)
+
+    def scan(self, start: bytes, end: bytes, limit: int) -> Pairs:
+        pairs: Pairs = []
+        size = 0
+        with self._reading(min(end, _ROWS_END)) as entries:
+            # Long keys with the same beginning are in the order of their digests.
+            entries.seek(start[:_KEY_BYTES])
+            while entries.valid() and (
+                (len(pairs) < limit and size < READ_BYTES) or entries.key().startswith(pairs[-1][0][:_KEY_BYTES])
+            ):
+                if (key := entries.key()) >= start:
+                    pairs.append((key, self._record(key, entries.content())))
+                    size += len(pairs[-1][1])
+                entries.next()
+        return sorted(pairs)[:limit]
+
+    def rows(
+        self,
+        live: Collection[bytes],
+        start: int,
+        end: int,
+        limit: int,
+        wanted: bytes = b"",
+        page: RecordPage | None = None,
+    ) -> tuple[Rows, int]:
+        with self._reading(end_key(end)) as entries:
+            return walk_engine(entries, live, start, end, limit, wanted, page)
+
+    def empty(self) -> bool:
+        try:
+            return not self.scan(b"", _ROWS_END, 1)
+        except ReadFailed:  # damaged rows are rows (S4)
+            return False
+
+    def count(self) -> int:
+        return self._db.stat()["entries"]
+
+    @property
+    def file_bytes(self) -> int:
+        """Size of the file, with its free pages, which later writes use."""
+        return (self._db.info()["last_pgno"] + 1) * self._db.stat()["psize"]
+
+    def write(self, records: Iterable[tuple[bytes, bytes]], position: int) -> None:
+        """Makes the records durable, in many transactions. b"" removes a key. Raises FlushFailed.
+
+        A single transaction could not use the pages that it frees, and would double the file.
+        """
+        changes: Pairs = []
+        size = 0
+        for key, record in records:
+            changes.append((key, record and self._compress(key, record)))
+            size += len(record)
+            if len(changes) >= TRANSACTION_ROWS or size >= TRANSACTION_BYTES:
+                self._commit(changes)
+                changes, size = [], 0
+        state = os.urandom(16)
+        self._commit([*changes, (_META_KEY, _meta.pack(FORMAT, position, state))])
+        self.position, self._state = position, state
+
+    def drop(self, void: Sequence[tuple[bytes, bytes]], first: int, end: int) -> int:
+        try:
+            with self._reading(end.to_bytes(2, "big")) as entries:
+                ranges = occupied_ranges(entries, void, first)
+        except ReadFailed:  # with a damaged key, a range could have rows of other buckets: so this space stays in use
+            return 0
+        count = len(ranges)
+        if end >= ALL_SLOTS:  # a dictionary has parts of the values, so it goes with the last of them
+            ranges += [(_DICTIONARY_KEY + low, _DICTIONARY_KEY + high) for low, high in void]
+            for prefix in list(self._compressors):
+                if any(low <= prefix < high for low, high in void):
+                    del self._compressors[prefix]
+        while ranges:
+            self._delete_some(ranges)
+        return count
+
+    def shrink(self) -> None:
+        """If half of the file is free, replaces it with a copy that has no free pages. Raises FlushFailed and OSError.
+
+        Reads and writes go on meanwhile. After a write, the copy is void. The old file closes with its last reader.
+        """
+        db, pages = self._db, self._db.stat()
+        used_bytes = (pages["branch_pages"] + pages["leaf_pages"] + pages["overflow_pages"]) * pages["psize"]
+        has_room = shutil.disk_usage(self._path).free > 2 * used_bytes
+        if not has_room or self.file_bytes - used_bytes < max(used_bytes, SHRINK_BYTES_MIN):
+            return
+        with _writing(), TemporaryDirectory(prefix=_SMALLER, dir=self._path) as name:
+            with self._write_lock:
+                copied = db.info()["last_txnid"]
+            db.copy(name, compact=True)
+            sync_path(Path(name, DATA_FILE))
+            smaller = _open(Path(name), read_only=False)
+            with self._write_lock:
+                if self._db is db and db.info()["last_txnid"] == copied:
+                    Path(name, DATA_FILE).replace(self._path / DATA_FILE)
+                    self._db = smaller
+                    sync_path(self._path)
+                else:
+                    smaller.close()
+
+    def snapshot(self, directory: Path, previous: Path | None) -> None:
+        """Copies the file without its free pages, or links to the copy in `previous` if nothing was flushed since."""
+        directory.mkdir()
+        name = f"state-{self._state.hex()}"
+        if previous is not None and (previous / name).exists() and (previous / DATA_FILE).exists():
+            os.link(previous / DATA_FILE, directory / DATA_FILE)
+        else:
+            with _writing():
+                self._db.copy(str(directory), compact=True)
+            sync_path(directory / DATA_FILE)
+        (directory / name).touch()
+        sync_path(directory)
+
+    def close(self) -> None:
+        self._db.close()
+
+    def _record(self, key: bytes, content: bytes) -> bytes:
+        return content and self._compressors[key[2 : 2 + BUCKET_BYTES]].decompress(content)
+
+    def _compress(self, key: bytes, record: bytes) -> bytes:
+        prefix = key[2 : 2 + BUCKET_BYTES]
+        compressor = self._compressors[prefix]
+        if (samples := compressor.take_samples()) and (dictionary := train(samples)):
+            with self._transaction() as transaction:
+                # If there is a damaged one, its records would come out wrong with this one.
+                is_first = transaction.put(*encode_entry(_DICTIONARY_KEY + prefix, dictionary), overwrite=False)
+            if is_first:
+                compressor.use(dictionary)
+        return compressor.compress(record)
+
+    def _commit(self, changes: Pairs) -> None:
+        with self._transaction() as transaction:
+            transaction.cursor().putmulti([encode_entry(key, content) for key, content in changes if content])
+            for key, content in changes:
+                if not content:
+                    transaction.delete(_short(key))
+
+    def _delete_some(self, ranges: Pairs) -> None:
+        """One transaction. Ranges that are empty leave the list."""
+        with self._transaction() as transaction:
+            cursor = transaction.cursor()
+            for _ in range(TRANSACTION_ROWS):
+                low, high = ranges[-1]
+                if cursor.set_range(low) and low <= cursor.key() < high:
+                    cursor.delete()
+                else:
+                    ranges.pop()
+                    if not ranges:
+                        return
+
+    @contextmanager
+    def _transaction(self) -> Iterator[Any]:
+        with self._write_lock, _writing(), self._db.begin(write=True) as transaction:
+            yield transaction
+
+    @contextmanager
+    def _reading(self, end: bytes = _ROWS_END) -> Iterator[_Entries]:
+        try:
+            with self._db.begin(buffers=True) as transaction:
+                yield _Entries(transaction.cursor(), end, self._record)
+        except (lmdb.CorruptedError, lmdb.PageNotFoundError, RecordDamaged) as error:
+            if isinstance(error, lmdb.Error | _TreeDamaged):
+                self._damage.incurable = f"{self._path / DATA_FILE}: {error}"
+            raise BlockDamaged(f"reading from {self._path} failed: {error}") from error
+        except lmdb.Error as error:
+            raise ReadFailed(f"reading from {self._path} failed: {error}") from error
+
+    def _check_size(self, read_only: bool) -> None:
+        """A read behind the end of a mapped file kills the process, while a page of zeros is an error like any other."""
+        file = self._path / DATA_FILE
+        if file.stat().st_size < self.file_bytes:
+            if read_only:
+                raise EngineDamaged(
+                    f"{file} is cut short; if only free pages are missing, a start of its node mends that"
+                )
+            os.truncate(file, self.file_bytes)
+
+    def _read_meta(self) -> None:
+        with self._reading(_META_KEY) as entries:
+            meta = entries.get(_META_KEY) or _meta.pack(FORMAT, 0, b"")
+            written, self.position, self._state = _meta.unpack_from(meta)
+            if written > FORMAT:
+                raise UnknownFormat(f"the storage engine in {self._path}", written, FORMAT)
+            entries.seek(_DICTIONARY_KEY)
+            while entries.valid():
+                with suppress(RecordDamaged):  # the records that need it report the damage
+                    self._compressors[entries.key().removeprefix(_DICTIONARY_KEY)].use(entries.content())
+                entries.next()
+
+
+class _Entries:
+    """A cursor over the entries below `end`, which checks them. Its methods raise RecordDamaged."""
+
+    def __init__(self, cursor: Any, end: bytes, record_of: Callable[[bytes, bytes], bytes]) -> None:
+        self._cursor = cursor
+        self._record_of = record_of  # a key and its content
+        self._end = end
+        self._key = b""  # at the cursor, as LMDB has it; empty outside the entries
+
+    def get(self, key: bytes) -> bytes:
+        """The content, or b"" if the key is absent."""
+        short = _short(key)
+        self.seek(short)
+        return self.content() if self._key == short else b""
+
+    def seek(self, key: bytes) -> None:
+        cursor = self._cursor
+        after = self._arrive(cursor.set_range(key))
+        if after != key:
+            before = self._arrive(cursor.prev() if after else cursor.last())
+            if (before and before >= key) or (after and after < key):
+                raise _TreeDamaged("keys of the B-tree are out of order")
+            if after:
+                cursor.next() if before else cursor.first()
+            self._key = after
+
+    def valid(self) -> bool:
+        return b"" < self._key < self._end
+
+    def key(self) -> bytes:
+        return self._key if len(self._key) <= _KEY_BYTES else decode_entry(self._key, self._cursor.value())[0]
+
+    def content(self) -> bytes:
+        return decode_entry(self._key, self._cursor.value())[1]
+
+    def value(self) -> bytes:
+        """The record. A damaged one is b"", so that a walk goes on."""
+        try:
+            return self._record_of(self._key, self.content())
+        except (RecordDamaged, BlockDamaged):
+            return b""
+
+    def next(self) -> None:
+        before = self._key
+        if b"" < self._arrive(self._cursor.next()) <= before:
+            raise _TreeDamaged("keys of the B-tree are out of order")
+
+    def _arrive(self, is_at_entry: bool) -> bytes:
+        self._key = b""
+        if is_at_entry:
+            key, value = self._cursor.item()
+            if len(value) < _head.size or _head.unpack_from(value)[0] != xxh32_intdigest(key):
+                raise _TreeDamaged("a key of the B-tree does not match its checksum")
+            self._key = bytes(key)
+        return self._key
+
+
+def encode_entry(key: bytes, content: bytes) -> tuple[bytes, bytes]:
+    """Key and value for LMDB."""
+    short, key_end = _short(key), key[_KEY_BYTES:]
+    checked = len(key_end).to_bytes(4, "big") + key_end + content
+    of_key = xxh32_intdigest(short)
+    return short, (of_key << 32 | xxh32_intdigest(checked, of_key)).to_bytes(_CHECKED_AT, "big") + checked
+
+
+def decode_entry(short: bytes, value: bytes) -> tuple[bytes, bytes]:
+    """The arguments of `encode_entry`. Raises RecordDamaged."""
+    if len(value) >= _head.size:
+        of_key, of_rest, length = _head.unpack_from(value)
+        if of_key == xxh32_intdigest(short) and of_rest == xxh32_intdigest(value[_CHECKED_AT:], of_key):
+            content_at = _head.size + length
+            return short[:_KEY_BYTES] + value[_head.size : content_at], bytes(value[content_at:])
+    raise RecordDamaged("an entry of the B-tree does not match its checksum")
+
+
+def _open(path: Path, read_only: bool) -> lmdb.Environment:
+    """Maps more addresses than the disk has bytes, which takes no memory. A process may have too few for that: under
+    `ulimit -v`, or on a kernel with 39 bits. Then the file gets a quarter of them, or else room to double."""
+    wanted = size = max(MAP_BYTES, 2 * shutil.disk_usage(path).total)
+    file = path / DATA_FILE
+    needed = max(MAP_BYTES_MIN, file.stat().st_size if file.exists() else 0)
+    while size > needed and not _can_map(size):
+        size //= 2
+    return lmdb.open(
+        str(path),
+        map_size=size if size == wanted else max(needed, size // 4, min(size, 2 * needed)),
+        readonly=read_only,
+        lock=not read_only,
+        readahead=False,  # neighbours in the file are no neighbours in time
+    )
+
+
+def _can_map(size: int) -> bool:
+    try:
+        mmap.mmap(-1, size, flags=mmap.MAP_PRIVATE, prot=0).close()
+    except (OSError, OverflowError):
+        return False
+    return True
+
+
+def _short(key: bytes) -> bytes:
+    return key if len(key) <= _KEY_BYTES else key[:_KEY_BYTES] + xxh3_128_digest(key)
+
+
+@contextmanager
+def _writing() -> Iterator[None]:
+    try:
+        yield
+    except lmdb.MapFullError as error:
+        raise FlushFailed(
+            "the B-tree has used up its addresses; start the node again, with a higher 'ulimit -v'"
+        ) from error
+    except lmdb.Error as error:
+        raise FlushFailed(str(error)) from error

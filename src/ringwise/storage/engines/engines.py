@@ -1,0 +1,275 @@
+"""The engines on a node's disk, as one `Engine`. The incarnation in a key says which one has the row (S6).
+
+    engine/    RocksDB (lsm.py): buckets of `lsm`, the snapshots of `memory` buckets, hints, summaries, and the log position
+    btree/     LMDB (btree.py): buckets of `btree`. It is made by the first flush that has such rows
+
+A flush has to reach both or none (S2). RocksDB's ingest decides:
+
+    1. the rows for the B-tree go to a journal, which is synced       a crash: nothing has happened
+    2. RocksDB ingests its rows, with the name of this journal        a crash: the start reads the journal into the memtable
+    3. the B-tree takes its rows, and the journal is removed
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Collection, Iterator, Sequence
+from contextlib import suppress
+from pathlib import Path
+
+import msgspec
+
+from ringwise.core.cluster.ring import ALL_SLOTS
+from ringwise.core.data.keys import is_btree_row
+from ringwise.storage.disk import sync_path
+from ringwise.storage.engine import READ_BYTES, Pairs
+from ringwise.storage.engines.btree import DATA_FILE, BtreeEngine
+from ringwise.storage.engines.lsm import LsmEngine, LsmWriter
+from ringwise.storage.errors import EngineDamaged, FlushFailed
+from ringwise.storage.log.entries import header, read_entries
+from ringwise.storage.pages.reader import PageReader
+from ringwise.storage.walks.record_page import RecordPage
+from ringwise.storage.walks.walk import Rows, cut
+
+LSM_DIRECTORY = "engine"
+BTREE_DIRECTORY = "btree"
+_JOURNAL = "journal-"  # the position of its flush follows
+
+_decode_run = msgspec.msgpack.Decoder(Pairs).decode
+
+
+class Engines:
+    """The engines in a data directory, or in a snapshot of one."""
+
+    def __init__(
+        self,
+        path: Path,
+        cache_bytes: int = 128 * 1024 * 1024,
+        open_files_max: int = 1024,
+        read_only: bool = False,
+        memtable_bytes: int = 256 * 1024 * 1024,
+    ) -> None:
+        """The limits are RocksDB's: LMDB has one file, and the system's page cache. Raises StorageError."""
+        self.lsm = LsmEngine(path / LSM_DIRECTORY, cache_bytes, open_files_max, read_only, memtable_bytes)
+        self.damage = self.lsm.damage
+        self.btree: BtreeEngine | None = None
+        self.pages = PageReader(self)
+        self._btree_path = path / BTREE_DIRECTORY
+        self._has_journal: bool = self._journal(self.lsm.btree_position).exists()  # the B-tree may lack its rows
+        try:
+            self._open_btree(read_only)
+        except BaseException:
+            self.close()
+            raise
+
+    @property
+    def position(self) -> int:
+        return self.lsm.position
+
+    @property
+    def stamp(self) -> int:
+        return self.lsm.stamp
+
+    @property
+    def table_bytes(self) -> int:
+        """Size of the SSTables and the B-tree."""
+        return self.lsm.table_bytes + (self.btree.file_bytes if self.btree else 0)
+
+    def unfinished(self) -> Iterator[tuple[bytes, bytes]]:
+        journal = self._journal(self.lsm.btree_position)
+        if self.btree is not None and journal.exists():
+            yield from decode_journal(journal.read_bytes(), str(journal))
+
+    def get_many(self, keys: Sequence[bytes]) -> list[bytes]:
+        keys = self.lsm.sizes.first_of(keys)
+        if self.btree is None:
+            records = self.lsm.get_many(keys)
+        else:
+            of_btree = iter(self.btree.get_many([key for key in keys if _is_for_btree(key)]))
+            of_lsm = iter(self.lsm.get_many([key for key in keys if not _is_for_btree(key)]))
+            records = [next(of_btree if _is_for_btree(key) else of_lsm) for key in keys]
+        self.lsm.sizes.note(zip(keys, records, strict=True))
+        return records
+
+    def get_now(self, key: bytes) -> bytes | None:
+        """HOT"""
+        lsm = self.lsm
+        if lsm.sizes.has_large and lsm.sizes.may_be_large(key):  # both engines read a record before they tell its size
+            return None
+        if self.btree is None:
+            return lsm.get_now(key)
+        return self.btree.get_now(key) if _is_for_btree(key) else lsm.get_now(key)
+
+    def take_memory(self, spare_bytes: int) -> int:
+        return self.lsm.take_memory(spare_bytes)
+
+    def flush(self) -> _Writer:
+        return _Writer(self, self.lsm.flush())
+
+    def busy(self) -> bool:
+        return self.lsm.busy()
+
+    @property
+    def compaction_bytes(self) -> int:
+        return self.lsm.compaction_bytes
+
+    def count(self) -> int:
+        return sum(engine.count() for engine in self._all)
+
+    def scan(self, start: bytes, end: bytes, limit: int) -> Pairs:
+        pairs: Pairs = []
+        for engine in self._all:
+            page = engine.scan(start, end, limit)
+            if sum(len(record) for _, record in page) >= READ_BYTES:  # this engine may have more behind them
+                end = page[-1][0] + b"\0"
+            pairs += page
+        return sorted(pair for pair in pairs if pair[0] < end)[:limit]
+
+    def summaries(self, start: bytes, end: bytes, limit: int) -> Pairs:
+        return self.lsm.summaries(start, end, limit)
+
+    def rows(
+        self,
+        live: Collection[bytes],
+        start: int,
+        end: int,
+        limit: int,
+        wanted: bytes = b"",
+        page: RecordPage | None = None,
+    ) -> tuple[Rows, int]:
+        of_btree = set(filter(is_btree_row, live))
+        rows, upto = self.lsm.rows(set(live) - of_btree, start, end, limit, wanted, page)
+        if self.btree is None or not of_btree:
+            return rows, upto
+        more, upto = self.btree.rows(of_btree, start, upto, limit, wanted, page)
+        return cut(sorted(row for row in rows + more if row[0] < upto), upto, limit)
+
+    def drop(self, void: Sequence[tuple[bytes, bytes]], first: int, end: int) -> int:
+        return sum(engine.drop(void, first, end) for engine in self._all)
+
+    def reclaim(self, first: int = 0, end: int = ALL_SLOTS) -> None:
+        self.lsm.reclaim(first, end)
+        if self.btree is not None and end >= ALL_SLOTS:
+            self.btree.shrink()
+
+    def salvage(self) -> None:
+        self.lsm.salvage()
+
+    def empty(self) -> bool:
+        return all(engine.empty() for engine in self._all)
+
+    def snapshot(self, directory: Path, previous: Path | None = None) -> None:
+        """Writes the state of the last flush to `directory`, which then opens like a data directory. It shares unchanged files
+        with the data and with the snapshot `previous`. Call it by `Store.checkpoint`. Raises FlushFailed and OSError."""
+        directory.mkdir(parents=True, exist_ok=True)
+        self.lsm.snapshot(directory / LSM_DIRECTORY)
+        if self.btree is not None:
+            self.btree.snapshot(directory / BTREE_DIRECTORY, previous and previous / BTREE_DIRECTORY)
+        sync_path(directory)
+
+    def close(self) -> None:
+        for engine in self._all:
+            engine.close()
+
+    def finish_flush(self, tables: LsmWriter, runs: deque[Pairs], position: int, stamp: int) -> None:
+        """The three steps of a flush. `runs` are the rows for the B-tree. Raises FlushFailed."""
+        if not runs and not self._has_journal:
+            tables.finish(position, stamp)
+            return
+        try:
+            btree = self.btree = self.btree or self._create_btree()
+            self._write_journal(runs, position)
+            tables.finish(position, stamp, btree_position=position)
+            self._has_journal = True
+            # Run by run, because to free them all at once would hold the interpreter lock.
+            btree.write((pair for _ in range(len(runs)) for pair in runs.popleft()), position)
+            for journal in self._btree_path.glob(_JOURNAL + "*"):
+                journal.unlink()
+            self._has_journal = False
+        except (OSError, EngineDamaged) as error:
+            raise FlushFailed(str(error)) from error
+
+    @property
+    def _all(self) -> list[LsmEngine | BtreeEngine]:
+        return [self.lsm, self.btree] if self.btree else [self.lsm]
+
+    def _journal(self, position: int) -> Path:
+        return self._btree_path / f"{_JOURNAL}{position}"
+
+    def _open_btree(self, read_only: bool) -> None:
+        expected, file = self.lsm.btree_position, self._btree_path / DATA_FILE
+        if not expected:
+            return
+        if not file.exists() or not file.stat().st_size:
+            raise EngineDamaged(f"{file} is missing or empty, and had the buckets of the engine btree")
+        self.btree = BtreeEngine(self._btree_path, read_only, self.damage)
+        if self.btree.position > expected or (self.btree.position < expected and not self._has_journal):
+            raise EngineDamaged(f"{file} is at log position {self.btree.position}, but should be at {expected}")
+
+    def _create_btree(self) -> BtreeEngine:
+        self._btree_path.mkdir(exist_ok=True)
+        (self._btree_path / DATA_FILE).unlink(missing_ok=True)  # of a first flush that a crash has cut short
+        BtreeEngine(self._btree_path).close()
+        for path in (self._btree_path / DATA_FILE, self._btree_path.parent):
+            sync_path(path)
+        return BtreeEngine(self._btree_path, damage=self.damage)
+
+    def _write_journal(self, runs: Collection[Pairs], position: int) -> None:
+        temporary = self._btree_path / f"{_JOURNAL}new"
+        try:
+            with temporary.open("wb") as file:
+                file.writelines(encode_journal(runs))
+            sync_path(temporary)
+        except OSError:
+            with suppress(OSError):  # the log needs the space more
+                temporary.unlink()
+            raise
+        temporary.rename(self._journal(position))
+        sync_path(self._btree_path)
+
+
+class _Writer:
+    """One flush. The rows for the B-tree wait in memory, where the frozen memtable has their records anyway."""
+
+    def __init__(self, engines: Engines, tables: LsmWriter) -> None:
+        self._engines = engines
+        self._tables = tables
+        self._runs: deque[Pairs] = deque()
+
+    def add(self, records: Sequence[tuple[bytes, bytes]]) -> None:
+        self._engines.lsm.sizes.note(records)
+        run = [pair for pair in records if is_btree_row(pair[0][2:])]
+        if run:
+            self._runs.append(run)
+            records = [pair for pair in records if not _is_for_btree(pair[0])]
+        self._tables.add(records)
+
+    def finish(self, position: int, stamp: int) -> None:
+        self._engines.finish_flush(self._tables, self._runs, position, stamp)
+
+    def abort(self) -> None:
+        self._tables.abort()
+
+
+def encode_journal(runs: Collection[Pairs]) -> Iterator[bytes]:
+    """The parts of a journal: entries as in the commit log, numbered, and an empty run at the end."""
+    for number, run in enumerate([*runs, []]):
+        payload = msgspec.msgpack.encode(run)
+        yield header(payload, number, 0) + payload
+
+
+def decode_journal(data: bytes, name: str) -> Iterator[tuple[bytes, bytes]]:
+    """(storage key, record) of a journal. Raises EngineDamaged if a part is missing."""
+    with suppress(msgspec.DecodeError):
+        for number, entry in enumerate(read_entries(data, name)):
+            if entry.position != number:
+                break
+            run = _decode_run(entry.payload)
+            if not run:
+                return
+            yield from run
+    raise EngineDamaged(f"the journal {name} is damaged, and has rows that the B-tree lacks")
+
+
+def _is_for_btree(key: bytes) -> bool:
+    return is_btree_row(key[2:])

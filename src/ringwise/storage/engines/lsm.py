@@ -1,0 +1,562 @@
+"""The `lsm` engine: RocksDB, an LSM tree (O'Neil et al. 1996), which gets whole SSTables.
+
+    flush:  sorted records ▶ SstFileWriter ▶ staging/*.sst ▶ one atomic ingest (files are linked, not copied)
+
+Records get in only by ingest. RocksDB's own log is not used, and its memtable has only the ranges that `drop` removes. The last
+key of a flush is a meta key, which sorts behind every storage key and has the commit log's position. To ingest several files is
+one edit of RocksDB's manifest, so records and position arrive together or not at all (S2).
+
+In rocksdict 0.3, `SstFileWriter.finish` and `ingest_external_file` sync correctly, but hold the interpreter lock meanwhile. So
+filters and indexes have partitions, which are built while records are written, files have a limited size, and a sync saves most
+data before `finish`, without the lock. `get` with a list releases the lock. With one key it does not, so only the event loop
+calls it, and only while that proves fast (page_cache.py). Otherwise the loop asks RocksDB for what its own cache can tell (B4).
+What iterators and `ingest_external_file` read is brought into the page cache first (lsm_iterator.py).
+
+Once RocksDB has found the disk full, it waits for as much room as the input of a compaction takes, even if all of that is void.
+rocksdict has no `Resume`. So a purge that follows such an error first closes the database, and opens it again. A
+compaction that meets a damaged block ends all writing, too, until the file is salvaged (integrity/salvage.py).
+"""
+
+from __future__ import annotations
+
+import errno
+import json
+import os
+import re
+import shutil
+from collections.abc import Callable, Collection, Iterator, Sequence
+from contextlib import ExitStack, closing, contextmanager, suppress
+from pathlib import Path
+from struct import Struct
+from tempfile import TemporaryDirectory
+from time import perf_counter
+
+import msgspec
+from rocksdict import (
+    AccessType,
+    BlockBasedIndexType,
+    BlockBasedOptions,
+    Cache,
+    Checkpoint,
+    CompactOptions,
+    DBCompressionType,
+    IngestExternalFileOptions,
+    Options,
+    Rdict,
+    SstFileWriter,
+    WriteOptions,
+)
+
+from ringwise.core.cluster.ring import ALL_SLOTS, SLOTS
+from ringwise.core.errors import RecordDamaged
+from ringwise.core.replica.lost_range import LostRange
+from ringwise.storage.disk import sync_path
+from ringwise.storage.engine import READ_BYTES, SUMMARY_KEYS
+from ringwise.storage.engines.lsm_iterator import LsmIterator, ReadAhead
+from ringwise.storage.engines.page_cache import PageCacheWatch
+from ringwise.storage.engines.record_sizes import RecordSizes
+from ringwise.storage.engines.shared_lock import SharedLock
+from ringwise.storage.engines.sstable import read_ends
+from ringwise.storage.errors import (
+    BlockDamaged,
+    EngineDamaged,
+    FlushFailed,
+    ForeignDirectory,
+    ReadFailed,
+    UnknownFormat,
+)
+from ringwise.storage.integrity.damage import Damage, damaged_tables, is_corruption
+from ringwise.storage.integrity.manifest import check_manifest
+from ringwise.storage.integrity.salvage import ALL_SUMMARIES, Salvage
+from ringwise.storage.pages.reader import PageReader
+from ringwise.storage.walks.record_page import RecordPage
+from ringwise.storage.walks.walk import Rows, end_key, occupied_ranges, walk_engine
+
+FORMAT = 2  # only while ranges are lost, whose rows an older version would take for absent
+_WHOLE_FORMAT = 1
+_META_KEY = b"\xffringwise"  # behind all storage keys, which begin with a slot below 0x8000
+_LOST_KEY = _META_KEY + b"-lost"  # the lost ranges, in format 2
+_SIZES_KEY = _META_KEY + b"-sizes"  # record_sizes.py, for all engines; older versions do not look at it
+_meta = Struct(">HQQ")  # format, log position, greatest stamp; then `btree_position` as u64, if there is one
+_ERRORS = "rocksdb.background-errors"
+_STAGING = "staging"
+_CONFIG = "rocksdict-config.json"
+_ENGINE_FILES = re.compile(
+    r"CURRENT|IDENTITY|LOCK|LOG.*|MANIFEST-.*|OPTIONS-.*|\d+\.(sst|log|dbtmp|blob)|staging|rocksdict-config\.json"
+)
+
+_FILE_BYTES = 64 * 1024 * 1024  # `finish` holds the interpreter lock about 4 ms for each of this size
+_RANGE_BYTES_MIN = 1024 * 1024  # of records that are worth a file of their own, which needs no compaction
+_LEVEL_BASE_BYTES_MIN = 32 * 1024 * 1024
+_COMPACTION_BYTES_PER_S = 64 * 1024 * 1024  # leaves most of a cheap SSD to reads and the commit log (S5)
+_COMPACTION_FILES = 4  # in level 0, where a read has to ask the filter of each file
+_BUSY_FILES = 64  # with more files that are not compacted, reads are slow: flushes wait, then writers (S5)
+_REOPEN_BYTES = 1024 * 1024  # of free space, for the manifest and the options that RocksDB writes when it opens
+_SALVAGE_CACHE_BYTES, _SALVAGE_FILES_MAX = 8 * 1024 * 1024, 20  # for a second database, which is read once
+_BLOOM_BITS = 10  # for each key: 1% of the reads of absent keys read a block in vain
+_INDEX_SHARE = 100  # an index takes about a hundredth of its file
+
+
+class LsmEngine:
+    """A RocksDB in a directory of its own."""
+
+    def __init__(
+        self,
+        path: str | os.PathLike[str],
+        cache_bytes: int = 128 * 1024 * 1024,
+        open_files_max: int = 1024,
+        read_only: bool = False,
+        memtable_bytes: int = 256 * 1024 * 1024,
+    ) -> None:
+        """At most `open_files_max` SSTables stay open. Others are opened when they are read. The levels have sizes that fit
+        flushes of `memtable_bytes`."""
+        self._path = Path(path)
+        self._staging = self._path / _STAGING
+        if not read_only:
+            self._prepare_directory()
+        for manifest in self._path.glob("MANIFEST-*"):
+            check_manifest(manifest)
+        self._cache, self._cache_bytes_min = Cache(cache_bytes), cache_bytes
+        self._options = _options(self._cache)
+        self._limits = open_files_max, memtable_bytes
+        self._page_cache = PageCacheWatch()
+        self.pages = PageReader(self)
+        self._links = ExitStack()
+        self._lock = SharedLock()  # exclusive while the database is opened again
+        self._numbers: dict[str, int] = {}
+        self._is_open = self._must_reopen = self._is_paused = False
+        try:
+            self._open(read_only)
+        except Exception as error:  # rocksdict raises bare Exception
+            self._links.close()
+            raise EngineDamaged(f"the storage engine in {self._path} does not open: {error}") from error
+        self._ingest_options = IngestExternalFileOptions()
+        self._ingest_options.set_move_files(True)
+        self._unlogged = WriteOptions()
+        self._unlogged.disable_wal = True  # type: ignore[method-assign,assignment]  # the stubs call it a method
+        self._is_damaged = False  # as far as reads have seen
+        self.damage = Damage()
+        self._dropped: list[tuple[bytes, bytes]] = []  # ranges that may be only in RocksDB's memtable
+        self._compaction = CompactOptions()
+        self._compaction.set_exclusive_manual_compaction(False)
+        # `btree_position` is that of the last flush with rows for the B-tree (engines.py).
+        self._position, self._stamp, self.btree_position = self._read_meta()
+        self.sizes = RecordSizes()
+        with suppress(ReadFailed):  # reads fill the table again
+            self.sizes = RecordSizes(*self.get_many([_SIZES_KEY]))
+        self._flushes = 0
+
+    @property
+    def position(self) -> int:
+        return self._position
+
+    @property
+    def stamp(self) -> int:
+        return self._stamp
+
+    def unfinished(self) -> list[tuple[bytes, bytes]]:
+        return []
+
+    def get_many(self, keys: Sequence[bytes]) -> list[bytes]:
+        with self._reading(), self._page_cache.in_worker(len(keys)):
+            records = [record or b"" for record in self._db.get(list(keys)) or []]
+        self.damage.check_records(keys, records)
+        return records
+
+    def get_now(self, key: bytes) -> bytes | None:
+        """HOT. It needs no lock, because no other thread runs Python during these calls, and a closed database raises."""
+        try:
+            if not self._page_cache.is_warm:
+                if not self._db.key_may_exist(key):  # with `fetch`, rocksdict leaks memory for each absent key
+                    return self.damage.absent
+                may_exist, cached = self._db.key_may_exist(key, True)  # type: ignore[misc]  # a pair, with `fetch`
+                return (cached or None) if may_exist else self.damage.absent
+            began_s = perf_counter()
+            record: bytes | None = self._db.get(key)
+        except Exception:  # rocksdict raises bare Exception. `get_many` meets the error again, and reports it
+            return None
+        self._page_cache.read_on_loop(perf_counter() - began_s)
+        return record or self.damage.absent
+
+    def take_memory(self, spare_bytes: int) -> int:
+        # Blocks of records pass through the same cache, and push out filters that have more than about half of it.
+        wanted = 2 * (self.count() * _BLOOM_BITS // 8 + self.table_bytes // _INDEX_SHARE)
+        taken = max(0, min(spare_bytes, wanted - self._cache_bytes_min))
+        self._cache.set_capacity(self._cache_bytes_min + taken)
+        return taken
+
+    def flush(self) -> LsmWriter:
+        self._flushes += 1
+        with _flushing():
+            return LsmWriter(self, self._staging / f"{self._flushes}", self._options)
+
+    def busy(self) -> bool:
+        return self._number("rocksdb.num-files-at-level0") >= _BUSY_FILES
+
+    @property
+    def compaction_bytes(self) -> int:
+        return self._number("rocksdb.estimate-pending-compaction-bytes")
+
+    def count(self) -> int:
+        return self._number("rocksdb.estimate-num-keys")
+
+    @property
+    def table_bytes(self) -> int:
+        """Size of all SSTables, with those that were compacted and are not deleted yet."""
+        return self._number("rocksdb.total-sst-files-size")
+
+    @property
+    def cache_bytes(self) -> int:
+        """Memory for blocks of SSTables, with their indexes and filters."""
+        return self._number("rocksdb.block-cache-usage")
+
+    def scan(self, start: bytes, end: bytes, limit: int) -> list[tuple[bytes, bytes]]:
+        pairs = self._pairs(start, min(end, SUMMARY_KEYS), limit)
+        self.damage.check_range(start, pairs[-1][0] if pairs and len(pairs) >= limit else end)
+        return pairs
+
+    def summaries(self, start: bytes, end: bytes, limit: int) -> list[tuple[bytes, bytes]]:
+        return self._pairs(start, end, limit)
+
+    def _pairs(self, start: bytes, end: bytes, limit: int) -> list[tuple[bytes, bytes]]:
+        pairs: list[tuple[bytes, bytes]] = []
+        size = 0
+        with self._iterate(end) as keys:
+            keys.seek(start)
+            while keys.valid():
+                pairs.append((keys.key(), keys.value()))
+                size += len(pairs[-1][1])
+                if len(pairs) >= limit or size >= READ_BYTES:
+                    break
+                keys.next()
+        return pairs
+
+    def rows(
+        self,
+        live: Collection[bytes],
+        start: int,
+        end: int,
+        limit: int,
+        wanted: bytes = b"",
+        page: RecordPage | None = None,
+    ) -> tuple[Rows, int]:
+        with self._iterate(end_key(end), reads_much=page is not None and page.reads_much) as keys:
+            rows, upto = walk_engine(keys, live, start, end, limit, wanted, page)
+        self.damage.check_walk(live, start, upto, wanted)
+        return rows, upto
+
+    def drop(self, void: Sequence[tuple[bytes, bytes]], first: int, end: int) -> int:
+        if not first and (self._must_reopen or (self._number(_ERRORS) and not self._is_damaged)):
+            # Compactions pause until `reclaim`: one that began before the void rows are dropped would fill the disk again.
+            self._reopen(pause=True)
+        try:
+            with self._iterate(end.to_bytes(2, "big")) as keys:
+                ranges = occupied_ranges(keys, void, first)
+        except ReadFailed:  # rows that cannot be read can still be removed
+            slots = [slot.to_bytes(2, "big") for slot in range(first, end)]
+            ranges = [(slot + low, slot + high) for slot in slots for low, high in void]
+        with self._lock.shared(), self._noting_damage():
+            for low, high in ranges:
+                self._db.delete_range(low, high, self._unlogged)
+            self._dropped += ranges
+        return len(ranges) or self._is_paused  # the failed compaction may have left rows below flushed ranges
+
+    def reclaim(self, first: int = 0, end: int = ALL_SLOTS) -> None:
+        with self._lock.shared(), self._noting_damage():
+            try:
+                flushed = len(self._dropped)
+                self._db.flush()
+                # A compaction that meets damage would end all writing, so this space stays in use.
+                if not self._is_damaged:
+                    del self._dropped[:flushed]
+                    errors = self._number(_ERRORS)  # `compact_range` reports none
+                    self._db.compact_range(first.to_bytes(2, "big"), end.to_bytes(2, "big"), self._compaction)
+                    if self._number(_ERRORS) > errors:
+                        with suppress(FlushFailed), _flushing(), self._noting_damage():
+                            self._db.flush()  # it repeats the error of the compaction
+                        raise FlushFailed(f"a compaction has failed; {self._path / 'LOG'} has the reason")
+            finally:
+                if self._is_paused:
+                    self._db.set_options({"disable_auto_compactions": "false"})
+                    self._is_paused = False
+
+    def salvage(self) -> None:
+        directory = self._staging / "salvage"
+        options = _options(Cache(_SALVAGE_CACHE_BYTES), _SALVAGE_FILES_MAX)
+        options.set_disable_auto_compactions(True)
+
+        def meta(lost: list[LostRange]) -> dict[bytes, bytes]:
+            return self.meta_rows(self._position, self._stamp, self.btree_position, lost)
+
+        def install() -> None:
+            self.damage.add_lost(salvage.lost)
+            salvage.install()
+
+        try:
+            with _flushing():
+                with self._lock.shared():
+                    salvage = Salvage(self._db, self._path, directory, options)
+                    salvage.prepare(self.damage.tables, meta)
+                self._reopen(self._is_paused, install)
+                self.damage.tables, self._is_damaged = frozenset(), False
+                with self._lock.shared():
+                    for low, high in self._dropped:
+                        self._db.delete_range(low, high, self._unlogged)
+        finally:
+            shutil.rmtree(directory, ignore_errors=True)  # else the next start removes it
+
+    def give_up_lost(self) -> None:
+        """From now on, the rows of the lost ranges are absent. The next start makes the summaries anew. Raises FlushFailed."""
+        self.damage.set_lost([ALL_SUMMARIES])
+        self.flush().finish(self._position, self._stamp)
+
+    def empty(self) -> bool:
+        try:
+            return not self.scan(b"", _META_KEY, 1)
+        except ReadFailed:  # damaged rows are rows (S4)
+            return False
+
+    def snapshot(self, directory: Path) -> None:
+        """Makes a directory with hard links to the present SSTables. Raises FlushFailed."""
+        with self._lock.shared(), _flushing():
+            Checkpoint(self._db).create_checkpoint(str(directory))
+
+    def close(self) -> None:
+        """Raises FlushFailed if a compaction has ended all writing."""
+        with self._links, _flushing():
+            self._db.close()
+
+    def read_for_ingest(self, file: Path, first_key: bytes) -> None:
+        """Brings into the page cache what `ingest` reads with the interpreter lock: parts of the finished file, and the blocks
+        by which it finds the file's level."""
+        read_ends(str(file))
+        with self._lock.shared():
+            self._ahead.read(first_key, _META_KEY, 0)
+
+    def ingest(self, files: Sequence[Path], position: int, stamp: int, btree_position: int) -> None:
+        """Take in the files of a flush, all in one step."""
+        with self._lock.shared(), self._noting_damage():
+            self._db.ingest_external_file([str(file) for file in files], self._ingest_options)
+        self._position, self._stamp, self.btree_position = position, stamp, btree_position
+
+    def meta_rows(
+        self, position: int, stamp: int, btree_position: int, newly_lost: Sequence[LostRange] = ()
+    ) -> dict[bytes, bytes]:
+        """The last rows of a flush, in ascending order."""
+        lost = [*self.damage.lost, *newly_lost]
+        meta = _meta.pack(FORMAT if lost else _WHOLE_FORMAT, position, stamp) + btree_position.to_bytes(8, "big")
+        rows = {_META_KEY: meta}
+        if lost:
+            rows[_LOST_KEY] = msgspec.msgpack.encode(lost)
+        if sizes := self.sizes.encode():
+            rows[_SIZES_KEY] = sizes
+        return rows
+
+    def _number(self, name: str) -> int:
+        """The event loop asks, too. So it gets the last value while the database is closed, and does not wait."""
+        with self._lock.shared(wait=False) as is_held:
+            if is_held and self._is_open:
+                self._numbers[name] = self._db.property_int_value(name) or 0
+        return self._numbers.get(name, 0)
+
+    def _open(self, read_only: bool) -> None:
+        directory = self._links.enter_context(_links_to(self._path)) if read_only else str(self._path)
+        options = _options(self._cache, *self._limits)
+        options.set_disable_auto_compactions(self._is_paused)
+        access = AccessType.read_only() if read_only else AccessType.read_write()
+        # Unless the column family is named, rocksdict takes its options from the last run's file, without cache and filters.
+        self._db = Rdict(directory, options, {"default": options}, access)
+        self._ahead = ReadAhead(self._db, self._page_cache)
+        self._is_open = True
+        if not read_only:  # else the blocks of deleted SSTables would fill the cache
+            self._db.set_options({"uncache_aggressiveness": "300"})
+
+    def _reopen(self, pause: bool, while_closed: Callable[[], None] = lambda: None) -> None:
+        """It forgets dropped ranges that are not flushed. If the database does not open, it serves reads until the next try."""
+        if shutil.disk_usage(self._path).free < _REOPEN_BYTES:
+            raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+        with self._lock.exclusive():
+            self._is_open, self._must_reopen, self._is_paused = False, True, pause
+            with suppress(FlushFailed):  # it closes, and repeats the error that has stopped it
+                self.close()
+            try:
+                while_closed()
+                self._remove_half_config()
+                self._open(read_only=False)
+            except Exception:  # rocksdict raises bare Exception
+                self._open(read_only=True)
+                raise
+            self._must_reopen = False
+
+    @contextmanager
+    def _noting_damage(self) -> Iterator[None]:
+        """After a compaction has met damage, each write repeats its error."""
+        try:
+            yield
+        except Exception as error:  # rocksdict raises bare Exception
+            if tables := damaged_tables(error):
+                self._is_damaged = True
+                self.damage.tables |= tables
+            raise
+
+    @contextmanager
+    def _reading(self) -> Iterator[None]:
+        """Raises ReadFailed if the engine cannot read."""
+        try:
+            with self._lock.shared(), self._noting_damage():
+                yield
+        except RecordDamaged as error:
+            raise ReadFailed(f"a storage key is damaged: {error}") from error
+        except Exception as error:  # rocksdict raises bare Exception
+            self._is_damaged = True
+            kind = BlockDamaged if is_corruption(error) else ReadFailed
+            raise kind(f"reading from {self._path} failed: {error}") from error
+
+    @contextmanager
+    def _iterate(self, end: bytes, reads_much: bool = False) -> Iterator[LsmIterator]:
+        """An iterator over the storage keys below `end`."""
+        with self._reading(), closing(LsmIterator(self._ahead, min(end, _META_KEY), reads_much)) as keys:
+            yield keys
+
+    def _prepare_directory(self) -> None:
+        self._path.mkdir(parents=True, exist_ok=True)
+        for entry in self._path.iterdir():
+            if not _ENGINE_FILES.fullmatch(entry.name):
+                raise ForeignDirectory(f"{self._path} holds {entry.name}, which is no file of a storage engine")
+        shutil.rmtree(self._staging, ignore_errors=True)  # of flushes that a crash cut short
+        self._staging.mkdir()
+        self._remove_half_config()
+
+    def _remove_half_config(self) -> None:
+        config = self._path / _CONFIG
+        if config.exists():  # a crash can leave half of it, and rocksdict writes it again at each start
+            try:
+                json.loads(config.read_bytes())
+            except ValueError:
+                config.unlink()
+
+    def _read_meta(self) -> tuple[int, int, int]:
+        try:
+            (meta,) = self.get_many([_META_KEY])
+            if meta.startswith(FORMAT.to_bytes(2)):
+                (lost,) = self.get_many([_LOST_KEY])
+                self.damage.add_lost(msgspec.msgpack.decode(lost, type=list[LostRange]))
+        except (ReadFailed, msgspec.DecodeError) as error:
+            raise EngineDamaged(f"the log position cannot be read: {error}") from error
+        if not meta:
+            if not self.empty():
+                raise ForeignDirectory(f"{self._path} holds a RocksDB of another program")
+            return 0, 0, 0
+        if len(meta) < _meta.size:
+            raise EngineDamaged(f"the log position in {self._path} is cut short")
+        written, position, stamp = _meta.unpack_from(meta)
+        if written > FORMAT:
+            raise UnknownFormat(f"the storage engine in {self._path}", written, FORMAT)
+        return position, stamp, int.from_bytes(meta[_meta.size :], "big")
+
+
+class LsmWriter:
+    """The SSTables of one flush."""
+
+    def __init__(self, engine: LsmEngine, stem: Path, options: Options) -> None:
+        self._engine = engine
+        self._stem = stem
+        self._options = options
+        self._writers: dict[Path, SstFileWriter] = {}
+        self._first_keys: dict[SstFileWriter, bytes] = {}
+        self._slots: list[int] = []  # of the first and the last record of each run, until the summaries begin
+        self._next_file()
+
+    def add(self, records: Sequence[tuple[bytes, bytes]]) -> None:
+        with _flushing():
+            if self._ends_range(records) or self._writer.file_size() >= _FILE_BYTES:
+                self._next_file()
+            writer = self._writer
+            if records:
+                self._first_keys.setdefault(writer, records[0][0])
+            for key, record in records:
+                if record:
+                    writer[key] = record
+                else:
+                    del writer[key]
+
+    def finish(self, position: int, stamp: int, btree_position: int = 0) -> None:
+        btree_position = btree_position or self._engine.btree_position
+        with _flushing():
+            for key, value in self._engine.meta_rows(position, stamp, btree_position).items():
+                self._writer[key] = value
+            for file, writer in self._writers.items():
+                sync_path(file)
+                writer.finish()
+                self._engine.read_for_ingest(file, self._first_keys.get(writer, _META_KEY))
+            self._engine.ingest(list(self._writers), position, stamp, btree_position)
+
+    def abort(self) -> None:
+        for file in self._writers:
+            with suppress(OSError):  # the next start removes the file
+                file.unlink()
+
+    def _ends_range(self, records: Sequence[tuple[bytes, bytes]]) -> bool:
+        """Whether the summaries follow upon the records of few slots, as when slots move (T4). Without them, the file overlaps
+        few others, and RocksDB puts it into a deep level at once."""
+        if not records or records[0][0] < SUMMARY_KEYS:
+            self._slots += [int.from_bytes(key[:2]) for key, _ in (*records[:1], *records[-1:])]
+            return False
+        slots, self._slots = self._slots, []
+        return bool(slots) and slots[-1] - slots[0] < SLOTS // 2 and self._writer.file_size() >= _RANGE_BYTES_MIN
+
+    def _next_file(self) -> None:
+        file = self._stem.with_name(f"{self._stem.name}-{len(self._writers)}.sst")
+        self._writer = SstFileWriter(self._options)
+        self._writer.open(str(file))
+        self._writers[file] = self._writer
+
+
+@contextmanager
+def _flushing() -> Iterator[None]:
+    """Raises FlushFailed for any error."""
+    try:
+        yield
+    except Exception as error:  # rocksdict raises bare Exception
+        raise FlushFailed(str(error)) from error
+
+
+@contextmanager
+def _links_to(path: Path) -> Iterator[str]:
+    """A directory with links to the files of an engine. rocksdict writes its config even where it should only read."""
+    with TemporaryDirectory(prefix="ringwise-") as directory:
+        for file in path.absolute().glob("*"):
+            if file.name != _CONFIG:
+                Path(directory, file.name).symlink_to(file)
+        yield directory
+
+
+def _options(cache: Cache, open_files_max: int = 0, memtable_bytes: int = 0) -> Options:
+    table = BlockBasedOptions()
+    table.set_bloom_filter(_BLOOM_BITS, False)
+    table.set_block_cache(cache)
+    table.set_format_version(5)
+    table.set_index_type(BlockBasedIndexType.two_level_index_search())
+    table.set_partition_filters(True)
+    table.set_metadata_block_size(4 * 1024)  # a part that is not in the cache costs as much as a block of records
+    table.set_cache_index_and_filter_blocks(True)  # so that the cache limits them, too
+    table.set_pin_top_level_index_and_filter(True)
+    table.set_pin_l0_filter_and_index_blocks_in_cache(True)
+    options = Options(raw_mode=True)
+    options.create_if_missing(True)
+    options.set_block_based_table_factory(table)
+    options.set_compression_type(DBCompressionType.lz4())  # Zstandard would double the time of a read
+    options.set_writable_file_max_buffer_size(128 * 1024)  # short writes, because they run on the event loop
+    if open_files_max:  # for the database, not for a writer of SSTables
+        # As large as the files of level 0 together, or each compaction of them would rewrite many times their size.
+        level_base_bytes = max(_LEVEL_BASE_BYTES_MIN, 2 * memtable_bytes)
+        options.set_max_background_jobs(2)
+        options.set_ratelimiter(_COMPACTION_BYTES_PER_S, 100_000, 10)
+        options.set_max_open_files(open_files_max)
+        options.set_target_file_size_base(min(_FILE_BYTES, level_base_bytes // 2))
+        options.set_max_bytes_for_level_base(level_base_bytes)
+        options.set_level_zero_file_num_compaction_trigger(_COMPACTION_FILES)
+        options.set_keep_log_file_num(3)
+        options.set_max_log_file_size(1024 * 1024)
+        options.set_bytes_per_sync(1024 * 1024)
+    return options

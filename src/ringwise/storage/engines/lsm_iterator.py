@@ -1,0 +1,119 @@
+"""Iterates over RocksDB in a worker, and waits for the disk only without the interpreter lock (B4).
+
+rocksdict's iterators keep that lock while they read, so the event loop would stand still with them. An iterator here goes in
+*stretches*: it reads the next blocks of each level into the page cache (sstable.py), and lets RocksDB iterate only over these.
+
+Each stretch sees the database as it is when the stretch begins.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Callable
+from contextlib import suppress
+from operator import attrgetter
+from typing import Any, NamedTuple
+
+from rocksdict import Rdict, ReadOptions
+
+from ringwise.storage.engines.page_cache import PageCacheWatch
+from ringwise.storage.engines.sstable import read_blocks
+
+FIRST_BYTES = 16 * 1024  # of each level, after a jump
+GROWTH = 8  # of a stretch that follows upon another
+BYTES_MAX = 512 * 1024
+CALLS = 8  # of the system, at most, for the blocks of one file
+
+
+class _Table(NamedTuple):
+    first: bytes
+    last: bytes
+    path: str
+
+
+class ReadAhead:
+    """For one open database."""
+
+    def __init__(self, db: Rdict, page_cache: PageCacheWatch) -> None:
+        self.db = db
+        self._page_cache = page_cache
+        # A version, and its lists of SSTables that do not overlap: each one of level 0, and each further level.
+        self._listed: tuple[int, list[list[_Table]]] = -1, []
+
+    @property
+    def version(self) -> int:
+        """Changes with the set of files."""
+        return self.db.property_int_value("rocksdb.current-super-version-number") or 0
+
+    def read(self, start: bytes, end: bytes, size_bytes: int) -> bytes:
+        """Reads about so many bytes of each level. Returns the key, at most `end`, below which an iterator needs no disk."""
+        inside: list[bytes] = []
+        for tables in self._levels():
+            for at in range(bisect_left(tables, start, key=attrgetter("last")), len(tables)):
+                inside.append(max(start, tables[at].first) + b"\0")
+                with self._page_cache.in_worker(CALLS):  # else the records that follow would prove a slow disk fast
+                    upto = read_blocks(tables[at].path, start, size_bytes)
+                if upto is not None:
+                    end = min(end, upto)
+                    break
+        with suppress(Exception):  # rocksdict's is bare. The iterator reports the damage, if it needs that block
+            self.db.get([*inside])  # RocksDB opens the files for this, without the lock
+        return end
+
+    def _levels(self) -> list[list[_Table]]:
+        if (version := self.version) != self._listed[0]:
+            levels: dict[int | str, list[_Table]] = {}
+            for file in self.db.live_files():
+                table = _Table(file["start_key"] or b"", file["end_key"] or b"", self.db.path() + file["name"])
+                levels.setdefault(file["level"] or table.path, []).append(table)
+            self._listed = version, [sorted(tables) for tables in levels.values()]
+        return self._listed[1]
+
+
+class LsmIterator:
+    """The keys below `end`, ascending. Call `seek` first, and `valid` before each of `key`, `value` and `next`, which are
+    rocksdict's own. `valid` raises if it meets damage."""
+
+    key: Callable[[], bytes]
+    value: Callable[[], bytes]
+    next: Callable[[], None]
+
+    def __init__(self, ahead: ReadAhead, end: bytes, reads_much: bool = False) -> None:
+        """`reads_much`: so a long stretch is cheaper than many short ones, even if it has rows that are jumped over."""
+        self._ahead = ahead
+        self._first_bytes = BYTES_MAX // 2 if reads_much else FIRST_BYTES
+        self._end = end
+        self._from = self._upto = b""  # the stretch
+        self._size_bytes = FIRST_BYTES
+
+    def seek(self, key: bytes) -> None:
+        if self._from <= key < self._upto:
+            self._keys.seek(key)
+        else:
+            self._begin(key, self._first_bytes)
+
+    def valid(self) -> bool:
+        while not self._keys.valid():
+            self._keys.status()  # damage looks like the last key
+            if self._upto >= self._end:
+                return False
+            self._begin(self._upto, min(BYTES_MAX, GROWTH * self._size_bytes))
+        return True
+
+    def close(self) -> None:
+        """The database cannot close while one of its iterators exists, as in the traceback of an error."""
+        vars(self).clear()
+
+    def _begin(self, start: bytes, size_bytes: int) -> None:
+        ahead, version = self._ahead, -1
+        while version != ahead.version:  # else a compaction has ended meanwhile
+            version = ahead.version
+            upto = ahead.read(start, self._end, size_bytes)
+            bounds = ReadOptions()
+            bounds.set_iterate_upper_bound(upto)
+            bounds.fill_cache(False)  # type: ignore[call-arg]  # clients do not ask for all records of these blocks
+            keys: Any = ahead.db.iter(bounds)
+        self._keys, self.key, self.value, self.next = keys, keys.key, keys.value, keys.next
+        self._bounds = bounds  # the iterator needs it, and does not keep it
+        self._from, self._upto, self._size_bytes = start, upto, size_bytes
+        keys.seek(start)

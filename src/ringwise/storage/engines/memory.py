@@ -1,0 +1,237 @@
+"""The `memory` engine, for caches: all records of a bucket are in memory, up to a limit in bytes (S7).
+
+    put ─▶ the bucket's entries, compressed ─▶ above the limit: `victim` ─▶ core/replica/eviction.py removes it
+        └▶ memtable ─▶ flush ─▶ SSTables: the snapshot. Only a start reads it, in the background
+
+So a snapshot costs only what has changed since the last one, and scans, moves and backups need nothing of their own.
+
+As in Redis, the victim is the worst of some random entries. `lru` takes the one with the earliest last use. `lfu` spares the
+half that was used last, so that new keys get a chance. It ranks the others by their number of uses, on top of the rank of the
+last victim, so that keys which were popular once do not stay for ever (Arlitt et al. 2000, LFU with dynamic aging).
+
+A linearizable key must not be evicted, because its record has votes (R7). It is no entry here, but an ordinary row of the store.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable, Collection, Mapping, Sequence
+from functools import partial
+from operator import attrgetter
+
+import msgspec
+
+from ringwise.core.cluster.bucket_rules import LFU
+from ringwise.core.cluster.document import BucketRules
+from ringwise.core.cluster.ring import ALL_SLOTS, POSITIONS_END
+from ringwise.core.data.keys import BUCKET_BYTES, POSITION_BITS
+from ringwise.core.data.merging.register import is_register
+from ringwise.core.data.merging.register_changes import is_change
+from ringwise.core.data.record import Indexed, memory_size_of
+from ringwise.core.peers.chunks import decode_chunk, encode_chunk
+from ringwise.storage.engine import Worker
+from ringwise.storage.engines.compression import Compressor, train
+from ringwise.storage.memtable.cache import SHARDS, RecordCache
+from ringwise.storage.memtable.cold_reads import ColdReads
+from ringwise.storage.walks.walk import Rows, Walks
+
+ENTRY_BYTES = 290  # what CPython spends on an entry, beside the bytes of its key and its record
+CANDIDATES = 10  # for one eviction; Redis's `maxmemory-samples` for "very close to true LRU"
+LOAD_ROWS = 256  # in a tick after a start: two milliseconds
+FREE_ENTRIES = 2000  # of an emptied bucket, in a tick: a millisecond
+
+_rank_of, _last_use_of = attrgetter("rank"), attrgetter("last_use")
+
+
+class _Entry(msgspec.Struct, gc=False):
+    slot: int
+    rkey: bytes
+    index: int  # in the list of all entries
+    content: bytes = b""  # the compressed record, or an indexed collection
+    size: int = 0
+    uses: int = 0
+    last_use: int = 0
+    rank: int = 0
+
+
+class MemoryBucket:
+    """The entries of one incarnation of a bucket."""
+
+    def __init__(self, rules: BucketRules, is_empty: bool) -> None:
+        self.rules = rules
+        self.size_bytes = 0
+        self.compressor = Compressor()
+        self.loaded_upto = POSITIONS_END if is_empty else 0  # position: the snapshot was read so far
+        self.has_other_rows = bytearray(ALL_SLOTS)  # by slot: linearizable or damaged ones, which are no entries
+        self.entries: list[_Entry] = []
+        self._shards: list[dict[bytes, _Entry]] = [{} for _ in range(SHARDS)]  # small ones grow without a pause
+        self._too_large: dict[bytes, _Entry] = {}  # they go first, or each would empty the bucket
+        self._uses = 0
+        self._victim_rank = 0
+        self._rng = random.Random(0)
+
+    def get(self, slot: int, rkey: bytes) -> bytes | None:
+        """The record; b"" if there is surely none; None if the rest of the store has to tell."""
+        entry = self._shards[slot % SHARDS].get(rkey)
+        if entry is not None:
+            return self._record(entry)
+        return None if self.has_other_rows[slot] or slot >= self.loaded_upto >> POSITION_BITS else b""
+
+    def row_keys(self, slot: int) -> list[bytes]:
+        """Those of a slot, among those of the other slots of its shard."""
+        return list(self._shards[slot % SHARDS])
+
+    def use(self, slot: int, rkey: bytes) -> None:
+        """Notes a read or a write of the key."""
+        entry = self._shards[slot % SHARDS].get(rkey)
+        if entry is not None:
+            self._uses += 1
+            entry.uses += 1
+            entry.last_use, entry.rank = self._uses, self._victim_rank + entry.uses
+
+    def put(self, slot: int, rkey: bytes, record: bytes) -> None:
+        """b"" removes the key."""
+        shard = self._shards[slot % SHARDS]
+        entry = shard.get(rkey)
+        if not record or is_register(record):
+            self.has_other_rows[slot] |= bool(record)
+            if entry is not None:
+                self.remove(entry)
+            return
+        if entry is None:
+            entry = shard[rkey] = _Entry(slot, rkey, len(self.entries))
+            self.entries.append(entry)
+        entry.content = record if isinstance(record, Indexed) else self.compressor.compress(record)
+        size = len(rkey) + memory_size_of(entry.content) + ENTRY_BYTES
+        self.size_bytes += size - entry.size
+        entry.size = size
+        if size > self.rules.max_mb << 20:
+            self._too_large[rkey] = entry
+        self.use(slot, rkey)
+
+    def remove(self, entry: _Entry) -> None:
+        del self._shards[entry.slot % SHARDS][entry.rkey]
+        self._too_large.pop(entry.rkey, None)
+        self.size_bytes -= entry.size
+        last = self.entries.pop()
+        if last is not entry:
+            self.entries[entry.index] = last
+            last.index = entry.index
+
+    def spill(self, slot: int, rkey: bytes) -> None:
+        """An entry becomes an ordinary row of the store."""
+        self.remove(self._shards[slot % SHARDS][rkey])
+        self.has_other_rows[slot] = True
+
+    def victim(self) -> tuple[int, bytes, bytes] | None:
+        """(slot, row key, record) of the next entry to evict; None if the bucket is within its limit."""
+        if self.size_bytes <= self.rules.max_mb << 20:
+            return None
+        if self._too_large:
+            _, entry = self._too_large.popitem()
+        else:
+            candidates = sorted(self._rng.choices(self.entries, k=CANDIDATES), key=_last_use_of)
+            entry = min(candidates[: CANDIDATES // 2], key=_rank_of) if self.rules.eviction == LFU else candidates[0]
+            self._victim_rank = entry.rank
+        return entry.slot, entry.rkey, self._record(entry)
+
+    def _record(self, entry: _Entry) -> bytes:
+        return entry.content if isinstance(entry.content, Indexed) else self.compressor.decompress(entry.content)
+
+
+class MemoryEngine:
+    """The `memory` buckets of one store."""
+
+    def __init__(
+        self,
+        worker: Worker,
+        walks: Walks,
+        reads: ColdReads,
+        cache: RecordCache,
+        peek: Callable[[int, bytes], bytes | None],
+    ) -> None:
+        self.buckets: dict[bytes, MemoryBucket] = {}  # by prefix; changed in place
+        self.unlogged: set[bytes] = set()  # prefixes
+        self._worker = worker
+        self._walks = walks
+        self._reads = reads
+        self._cache = cache
+        self._peek = peek
+        self._ended: list[MemoryBucket] = []  # their entries are still to be freed
+        self._loading = 0  # the listing and the reads of a page that are under way
+
+    def set_buckets(self, rules: Mapping[bytes, BucketRules], fresh: Collection[bytes]) -> None:
+        """The buckets from now on, by prefix. The `fresh` ones have no rows yet."""
+        self._ended += [self.buckets.pop(prefix) for prefix in list(self.buckets) if prefix not in rules]
+        for prefix, each in rules.items():
+            if prefix not in self.buckets:
+                self.buckets[prefix] = MemoryBucket(each, prefix in fresh)
+            self.buckets[prefix].rules = each
+        self.unlogged = {prefix for prefix, each in rules.items() if not each.log}
+
+    def put_many(self, slots: Sequence[int], rkeys: Sequence[bytes], records: Sequence[bytes]) -> None:
+        """Rows of one incarnation, of any engine."""
+        if rkeys and (bucket := self.buckets.get(rkeys[0][:BUCKET_BYTES])):
+            for slot, rkey, record in zip(slots, rkeys, records, strict=True):
+                bucket.put(slot, rkey, record)
+
+    def as_logged(self, chunk: bytes) -> bytes:
+        """With the log off, a write is logged as an eviction. So a crash loses the key, and brings no old value back."""
+        if not any(prefix in chunk for prefix in self.unlogged):
+            return chunk
+        columns = decode_chunk(chunk)
+        bases, records = list(columns.bases), list(columns.records)
+        for at, (rkey, record) in enumerate(zip(columns.rkeys, columns.records, strict=True)):
+            if record and rkey[:BUCKET_BYTES] in self.unlogged and not (is_register(record) or is_change(record)):
+                bases[at] = records[at] = b""
+        return encode_chunk(columns.slots, columns.rkeys, bases, records)
+
+    def background(self) -> None:
+        """Frees a part of an emptied bucket, has dictionaries trained, and loads the next page of a snapshot."""
+        if self._ended:
+            ended = self._ended[-1]
+            for entry in ended.entries[: -FREE_ENTRIES - 1 : -1]:
+                ended.remove(entry)
+            if not ended.entries:
+                self._ended.pop()
+        for prefix, bucket in self.buckets.items():
+            if samples := bucket.compressor.take_samples():
+                self._worker.submit(partial(train, samples), partial(_use_dictionary, bucket))
+            if bucket.loaded_upto < POSITIONS_END and not self._loading:
+                self._loading = 1
+                listed = partial(self._load_page, bucket)
+                if not self._walks.rows({prefix}, bucket.loaded_upto, POSITIONS_END, LOAD_ROWS, b"", listed, False):
+                    self._loading = 0
+
+    def _load_page(self, bucket: MemoryBucket, rows: Rows | None, upto: int) -> None:
+        if rows is None:  # the disk is damaged there
+            slot = bucket.loaded_upto >> POSITION_BITS
+            bucket.has_other_rows[slot] = True
+            rows, upto = [], (slot + 1) << POSITION_BITS
+        self._loading += len(rows)
+        for position, rkey in rows:
+            slot = position >> POSITION_BITS
+            add = partial(self._add_loaded, bucket, upto, slot, rkey)
+            if self._peek(slot, rkey) is not None or not self._reads.load(slot, rkey, add):
+                add()
+        self._count_loaded(bucket, upto)
+
+    def _add_loaded(self, bucket: MemoryBucket, upto: int, slot: int, rkey: bytes) -> None:
+        record = self._peek(slot, rkey)
+        if record is None:
+            bucket.has_other_rows[slot] = True
+        elif record and rkey[:BUCKET_BYTES] in self.buckets:
+            bucket.put(slot, rkey, record)
+            self._cache.insert_flushed(slot, [(rkey, record)])
+        self._count_loaded(bucket, upto)
+
+    def _count_loaded(self, bucket: MemoryBucket, upto: int) -> None:
+        self._loading -= 1
+        if not self._loading:
+            bucket.loaded_upto = upto
+
+
+def _use_dictionary(bucket: MemoryBucket, dictionary: bytes | BaseException) -> None:
+    if isinstance(dictionary, BaseException):
+        raise dictionary  # a bug
+    bucket.compressor.use(dictionary)

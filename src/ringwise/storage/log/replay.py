@@ -1,0 +1,171 @@
+"""Fills the memtable from the commit log, when a node starts (S2).
+
+The log has final states, and of collections only changes (V3). Only for these does a replay read the engine. The chunks of a turn
+may have the states of a key in another order than they were made. So a record replaces the state from which it was made (its
+base), and is merged with any other. A patch of a large string waits for its base.
+"""
+
+from __future__ import annotations
+
+from ringwise.core.data.collections.collection_excerpts import is_excerpt
+from ringwise.core.data.collections.deltas import from_first_form, is_first_form
+from ringwise.core.data.collections.head import has_pages
+from ringwise.core.data.collections.indexed_collection import indexed_if_large
+from ringwise.core.data.collections.page_faults import PageUnreadable
+from ringwise.core.data.keys import is_memory_row, is_page, key_of, split_storage_key, storage_key
+from ringwise.core.data.merging.register import is_register
+from ringwise.core.data.merging.register_changes import changed, is_change, is_included
+from ringwise.core.data.merging.versions import max_stamp, merge
+from ringwise.core.data.record import (
+    CHECKSUM_BYTES,
+    DOT_AT,
+    FORM_AT,
+    PLAIN,
+    STAMP_AT,
+    Indexed,
+    is_intact,
+    memory_size_of,
+)
+from ringwise.core.data.strings import patches
+from ringwise.core.peers.chunks import decode_chunk
+from ringwise.storage.engine import Engine
+from ringwise.storage.errors import BlockDamaged, ReadFailed
+from ringwise.storage.pages.reader import LOST
+
+
+class Replay:
+    """It begins with the rows of an unfinished flush (S6), which are older than the log."""
+
+    def __init__(self, engine: Engine, tables: list[dict[bytes, bytes]]) -> None:
+        self._engine = engine
+        self._tables = tables
+        self.stamp = engine.stamp  # the greatest one
+        self.records = 0
+        self.size_bytes = 0  # of these records with their keys
+        self.collection_bytes = 0  # memory of indexed collections
+        self.paged: dict[bytes, int] = {}  # as in `Summaries`
+        self._early: dict[
+            bytes, list[tuple[int, bytes]]
+        ] = {}  # by row key: (slot, patch), if its base has not come yet
+        self.unfinished: dict[bytes, bytes] = {}  # by row key
+        engine.pages.unfinished = dict(engine.unfinished())
+        for key, stored in engine.pages.unfinished.items():
+            if is_page(key):
+                continue
+            if stored == LOST:
+                engine.pages.lost.add(key)
+                continue
+            record = engine.pages.opened(key, stored)
+            slot, rkey = split_storage_key(key)
+            self.unfinished[rkey] = record
+            self._put(slot, rkey, record)
+            self.records += 1
+            self.size_bytes += len(rkey) + len(record)
+
+    def apply(self, chunk: bytes) -> None:
+        """Replays the next chunk. Raises ReadFailed."""
+        columns, tables = decode_chunk(chunk), self._tables
+        stamp = b""
+        for slot, rkey, base, record in zip(columns.slots, columns.rkeys, columns.bases, columns.records, strict=True):
+            # Nearly all are plain values that replace their base, and a start may have millions of them.
+            if record and record[FORM_AT] == PLAIN and tables[slot].get(rkey, base)[:CHECKSUM_BYTES] == base:
+                tables[slot][rkey] = record
+                if record[STAMP_AT:DOT_AT] > stamp:
+                    stamp = record[STAMP_AT:DOT_AT]
+            elif not is_excerpt(record):  # that is for other owners; this node had the record already
+                try:
+                    self._merge(slot, rkey, base, record)
+                except PageUnreadable as fault:
+                    self._lose(slot, rkey, fault)
+                    self._merge(slot, rkey, base, record)
+        for rkey in sorted(self._early.keys() & columns.rkeys) if self._early else ():
+            self._patch_again(rkey)
+        self.stamp = max(self.stamp, int.from_bytes(stamp, "big"))
+        self.records += len(columns.slots)
+        self.size_bytes += len(chunk)
+
+    def _lose(self, slot: int, rkey: bytes, fault: PageUnreadable) -> None:
+        """From here on, the record is a damaged one (`_read_now`)."""
+        if not fault.is_lasting:
+            raise _needed(rkey, fault) from fault
+        self._tables[slot].pop(rkey, None)
+        self._engine.pages.lost.add(storage_key(slot, rkey))
+
+    def _merge(self, slot: int, rkey: bytes, base: bytes, record: bytes) -> None:
+        present = self._tables[slot].get(rkey)
+        is_delta = len(base) > CHECKSUM_BYTES
+        if present is None and (is_delta or is_change(record)):
+            present = self._read_now(slot, rkey)
+            if present is None:
+                return
+        present = present or b""
+        if patches.is_patch(record):
+            self._patch(slot, rkey, present, record)
+            return
+        if is_first_form(record):
+            record = from_first_form(record, has_base=present[:CHECKSUM_BYTES] == base[:CHECKSUM_BYTES])
+        if is_change(record):
+            state = changed(present, record)
+            if state is None:  # a flush or a purge was faster than the log
+                assert is_included(record, present), "the log lacks a change of a linearizable key"
+                return
+        elif (
+            is_memory_row(rkey)
+            and not (is_register(present) or is_register(record))
+            and (not record or (is_delta and not present))
+        ):
+            state = b""  # S7: the key was evicted, or written without the log
+        else:
+            state = merge(b"", merge(present, record) if present and present[:CHECKSUM_BYTES] != base else record)
+        self._put(slot, rkey, state)
+
+    def _patch(self, slot: int, rkey: bytes, present: bytes, patch: bytes) -> bool:
+        """Returns whether it has changed the record. If its base never comes, the key was removed or evicted since, or the log
+        has lost the end of a turn, which nobody has acknowledged."""
+        state = patches.applied(present, patch)
+        if state is not None:
+            self._put(slot, rkey, state)
+        elif not patches.is_in(present, patch):
+            self._early.setdefault(rkey, []).append((slot, patch))
+        return state is not None
+
+    def _patch_again(self, rkey: bytes) -> None:
+        changes = 1
+        while changes:
+            changes = 0
+            for slot, patch in self._early.pop(rkey, ()):
+                changes += self._patch(slot, rkey, self._tables[slot].get(rkey, b""), patch)
+
+    def _put(self, slot: int, rkey: bytes, state: bytes) -> None:
+        table = self._tables[slot]
+        if type(state) is bytes:
+            state = indexed_if_large(state)
+        if isinstance(state, Indexed):
+            self.collection_bytes += state.memory_size - memory_size_of(table.get(rkey, b""))
+            if has_pages(state):
+                self.paged[rkey] = slot
+        table[rkey] = state
+        self.stamp = max(self.stamp, max_stamp(state))
+
+    def _read_now(self, slot: int, rkey: bytes) -> bytes | None:
+        """The stored record to which a delta in the log belongs; None if it is damaged.
+
+        A damaged record loses its delta, too. Alone, the delta would look like everything that this node has seen of the key.
+        The damaged record is later fetched from so many other owners that nothing is missing (S4). But if the disk does not
+        answer, the node must not start: the disk may answer later, and then the record would lack the delta.
+        """
+        try:
+            (record,) = self._engine.get_many([key := storage_key(slot, rkey)])
+        except BlockDamaged:
+            return None
+        except ReadFailed as error:
+            raise _needed(rkey, error) from error
+        record = self._engine.pages.opened(key, record)
+        return record if is_intact(record) else None
+
+
+def _needed(rkey: bytes, error: Exception) -> ReadFailed:
+    return ReadFailed(
+        f"{error}; the commit log has changes of the key {key_of(rkey)!r}, which need the stored record: "
+        "try again, or replace the node from its replicas"
+    )

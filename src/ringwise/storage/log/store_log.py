@@ -1,0 +1,85 @@
+"""When the commit log of a store is synced, and what happens if it fails (S3)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from ringwise.core.status_conditions import Conditions
+from ringwise.storage.disk import Disk
+from ringwise.storage.log.commitlog import CommitLog, SyncMode
+
+MEBIBYTE = 1024 * 1024
+SYNC_EVERY_MS = 1000.0  # sync mode `periodic`, as Redis `everysec`
+RETRY_MS = 1_000.0  # after a failed flush, and on a full disk
+ROOM_BYTES = 64 * MEBIBYTE  # a segment of the log: with so much free space, a full disk counts as mended
+
+
+class StoreLog:
+    """The part of `Store` that tells whether writes are durable."""
+
+    _log: CommitLog
+
+    def __init__(
+        self, disk: Disk, sync_mode: SyncMode, clock_ms: Callable[[], float], conditions: Conditions | None
+    ) -> None:
+        self.sync_mode: str = sync_mode
+        self.waits_for_sync = sync_mode == "batch"
+        self.failed = False
+        self.failure = ""
+        self.conditions = conditions or Conditions()
+        self._disk = disk
+        self._clock_ms = clock_ms
+        self._sync_due_ms = 0.0
+        self._wanted = 0  # somebody waits until the log is synced up to here
+        self._resume_ms = 0.0  # when a full disk is looked at again
+
+    @property
+    def position(self) -> int:
+        """The end of the log."""
+        return self._log.position
+
+    @property
+    def synced(self) -> int:
+        """The log is durable up to this position."""
+        return self._log.synced
+
+    def sync_soon(self) -> None:
+        """Has the log synced up to its present end."""
+        self._wanted = self._log.position
+
+    @property
+    def log_bytes(self) -> int:
+        """Size of the commit log's files."""
+        return self._log.size_bytes
+
+    def _sync_if_due(self) -> None:
+        if self.failed:
+            self._resume()
+        if self.sync_mode == "batch":
+            self._log.sync()
+        elif self.sync_mode == "periodic":
+            now_ms = self._clock_ms()
+            if self._log.syncing:
+                self.waits_for_sync = now_ms >= self._sync_due_ms
+            elif now_ms >= self._sync_due_ms or self._log.synced < self._wanted:
+                self.waits_for_sync = False
+                self._sync_due_ms = now_ms + SYNC_EVERY_MS
+                self._log.sync()
+
+    def _log_failed(self, error: BaseException) -> None:
+        self.failed = True
+        remedy = "look at the disk, then start this node again"
+        if self._log.waits_for_room:
+            self._resume_ms = self._clock_ms() + RETRY_MS
+            remedy = f"free at least {ROOM_BYTES // MEBIBYTE} MiB on its disk, and it goes on by itself"
+        message = f"the commit log cannot be written: {error}"
+        self.failure = f"{message}; {remedy}"
+        self.conditions.set("log_failed", message, remedy, severe=True)
+
+    def _resume(self) -> None:
+        """Take writes again if a full disk has room for more than a moment."""
+        if self._log.waits_for_room and self._clock_ms() >= self._resume_ms:
+            self._resume_ms = self._clock_ms() + RETRY_MS
+            if self._disk.free_bytes() >= ROOM_BYTES and self._log.resume():
+                self.failed, self.failure = False, ""
+                self.conditions.clear("log_failed")

@@ -1,0 +1,143 @@
+"""The LRU cache of records that were flushed or loaded. Its size in bytes is limited.
+
+The cache is cut into shards, because Python rebuilds a growing dictionary in one go: with a million records that would block
+the event loop for 0.3 s, with 4,000 for 0.5 ms. Each shard evicts its least recently used record. The shards rotate, which
+comes close to one LRU over all.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Callable, Iterable, Iterator
+
+from ringwise.core.data.keys import BUCKET_BYTES, is_memory_row
+from ringwise.core.data.merging.register import is_register
+from ringwise.core.data.record import memory_size_of
+
+SHARDS = 256
+ENTRY_BYTES = 260  # what CPython spends on an entry: two objects' headers, the dictionary's cell and the list's node
+EXCESS_BYTES_MAX = 8 * 1024 * 1024  # within a turn
+SHRINK_BYTES_MAX = 1024 * 1024  # two milliseconds
+
+
+class RecordCache:
+    """row key -> record, or b"" for a row that is known to be absent."""
+
+    def __init__(self, bytes_max: int, on_evicted: Callable[[bytes], None]) -> None:
+        """`on_evicted` gets the row key of each record, but not of absent rows."""
+        self._shards: list[OrderedDict[bytes, bytes]] = [OrderedDict() for _ in range(SHARDS)]
+        self.bytes_max = bytes_max
+        self._on_evicted = on_evicted
+        self._next_shard = 0
+        self.bytes = 0
+        self.needs_trim = False
+        self.pinned: dict[
+            bytes, bytes | None
+        ] = {}  # row keys that stay in memory, with their records once these are evicted
+
+    def get(self, slot: int, rkey: bytes) -> bytes | None:
+        shard = self._shards[slot % SHARDS]
+        record = shard.get(rkey)
+        if record is not None:
+            shard.move_to_end(rkey)
+        elif self.pinned:
+            return self.pinned.get(rkey)
+        return record
+
+    def peek_many(self, slots: Iterable[int], rkeys: Iterable[bytes]) -> list[bytes | None]:
+        """As `get`, for background work: it does not keep a record from being evicted."""
+        shards = self._shards
+        return [shards[slot % SHARDS].get(rkey) for slot, rkey in zip(slots, rkeys, strict=True)]
+
+    def row_keys(self, slot: int) -> list[bytes]:
+        """Those of a slot, among those of the other slots of its shard."""
+        return [*self._shards[slot % SHARDS], *self.pinned]
+
+    def insert(self, slot: int, rkey: bytes, record: bytes) -> None:
+        """The newest record always stays, whatever its size, because operations wait for it."""
+        shard = self._shards[slot % SHARDS]
+        self._remove(shard, rkey)
+        shard[rkey] = record
+        self.bytes += len(rkey) + memory_size_of(record) + ENTRY_BYTES
+        if self.bytes > self.bytes_max:
+            self._evict(shard)
+
+    def add_until_trim(self, slot: int, rkey: bytes, record: bytes) -> bool:
+        """Adds a new entry, and evicts none: callers rely on records that they have just found. False if there is no room."""
+        if self.bytes > self.bytes_max + EXCESS_BYTES_MAX:
+            return False
+        self._shards[slot % SHARDS][rkey] = record
+        self.bytes += len(rkey) + (len(record) if type(record) is bytes else memory_size_of(record)) + ENTRY_BYTES
+        self.needs_trim = True
+        return True
+
+    def trim(self) -> None:
+        self.needs_trim = False
+        self._evict(None)
+
+    def resize(self, bytes_max: int) -> None:
+        """Call it in each tick: it shrinks by a little at a time, because evictions hold the event loop."""
+        self.bytes_max = max(bytes_max, min(self.bytes_max, self.bytes - SHRINK_BYTES_MAX))
+
+    def insert_flushed(self, slot: int, records: Iterable[tuple[bytes, bytes]]) -> None:
+        """Records of one slot, which the engine has now. Removed ones (b"") leave the cache, because the engine knows of them.
+        So do the entries of `memory` buckets, which are in memory already. In a full cache, a small record that nobody has read
+        counts as evicted at once: a stream of writes must not push out what clients read."""
+        shard = self._shards[slot % SHARDS]
+        for rkey, record in records:
+            is_wanted = rkey in shard
+            if is_wanted:
+                self._remove(shard, rkey)
+            if self.pinned and rkey in self.pinned:
+                self.pinned[rkey], is_wanted = None, True
+            if not record or (is_memory_row(rkey) and not is_register(record)):
+                continue
+            is_bytes = type(record) is bytes
+            size = len(rkey) + (len(record) if is_bytes else memory_size_of(record)) + ENTRY_BYTES
+            if is_bytes and not is_wanted and self.bytes + size > self.bytes_max:
+                self._on_evicted(rkey)
+                continue
+            shard[rkey] = record
+            self.bytes += size
+            if self.bytes > self.bytes_max:
+                self._evict(shard)
+
+    def pass_by(self, slot: int, records: Iterable[tuple[bytes, bytes]]) -> None:
+        """As `insert_flushed`, for records that no client has asked for: they only replace entries, and count as evicted."""
+        shard, by_bucket, replacing = self._shards[slot % SHARDS], {}, []
+        for rkey, record in records:
+            by_bucket[rkey[:BUCKET_BYTES]] = rkey
+            if rkey in shard or rkey in self.pinned:
+                replacing.append((rkey, record))
+        self.insert_flushed(slot, replacing)
+        for rkey in by_bucket.values():
+            self._on_evicted(rkey)
+
+    def drop(self, is_void: Callable[[bytes], bool]) -> Iterator[None]:
+        """Remove the entries with void row keys, one shard in each step. This is no eviction."""
+        for shard in self._shards:
+            for rkey in filter(is_void, list(shard)):
+                self._remove(shard, rkey)
+            yield
+
+    def _remove(self, shard: OrderedDict[bytes, bytes], rkey: bytes) -> None:
+        record = shard.pop(rkey, None)
+        if record is not None:
+            self.bytes -= len(rkey) + memory_size_of(record) + ENTRY_BYTES
+
+    def _evict(self, newest: OrderedDict[bytes, bytes] | None) -> None:
+        """Until the size fits, or only the last record of shard `newest` is left."""
+        empty_shards = 0
+        while self.bytes > self.bytes_max and empty_shards < SHARDS:
+            self._next_shard = (self._next_shard + 1) % SHARDS
+            shard = self._shards[self._next_shard]
+            if len(shard) <= (shard is newest):
+                empty_shards += 1
+                continue
+            empty_shards = 0
+            rkey, record = shard.popitem(last=False)
+            self.bytes -= len(rkey) + (len(record) if type(record) is bytes else memory_size_of(record)) + ENTRY_BYTES
+            if rkey in self.pinned:
+                self.pinned[rkey] = record
+            if record:
+                self._on_evicted(rkey)

@@ -1,0 +1,170 @@
+"""Reads of records that are only on disk, in a worker and in groups (B4).
+
+    load() ─▶ queue ─▶ submit(), once a turn ─▶ worker: read, check ─▶ cache ─▶ the callbacks of the key, in order
+
+A small record that the engine finds without the disk needs none of this, and neither does an absent one (`read_now`).
+
+Invariants
+* A key is read once, however many operations wait for it. They continue in the order in which they came.
+* The callbacks of a key run right after its record is in the cache, one key at a time. So they surely find the record there.
+* An old record never replaces a newer one. If the key was written during the read, the newer record is in memory, and the old
+  one is dropped. If the newer one was also flushed, and even evicted, a flush has ended since the read began, and the key is
+  read again.
+* A damaged record is never taken for an absent one (S4): the callbacks run, and the store still does not find the key.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import partial
+
+from xxhash import xxh3_64_digest
+
+from ringwise.core.data.collections.head import collection_in, gets_head
+from ringwise.core.data.collections.indexed_collection import INDEX_FROM_BYTES, indexed_if_large
+from ringwise.core.data.keys import storage_key
+from ringwise.core.data.merging.outline import add_outline
+from ringwise.core.data.record import (
+    COUNT_AT,
+    FORM_AT,
+    GENERAL,
+    PAGED,
+    PLAIN,
+    REGISTER,
+    ROWS,
+    UNDECODABLE,
+    Indexed,
+    is_intact,
+    memory_size_of,
+)
+from ringwise.storage.engine import Engine, Worker, read_each
+from ringwise.storage.memtable.cache import RecordCache
+
+GROUP_KEYS = 256  # the callbacks of a group take the event loop about a millisecond
+GROUP_BYTES = 16 * 1024 * 1024  # then the rest of a group waits for the next one
+READ_KEYS = 32  # in one call of the engine, which reads fewer if they are large
+NOW_KEYS_MAX = 512  # that the event loop reads in a turn: some milliseconds
+GROUPS_IN_FLIGHT = 2  # the worker's other threads are for the log's sync and for flushes
+
+_SIMPLE = bytes([PLAIN]), bytes([GENERAL])  # records that the store keeps as they are
+
+
+class ColdReads:
+    """The queue of reads of one store."""
+
+    def __init__(
+        self,
+        engine: Engine,
+        worker: Worker,
+        cache: RecordCache,
+        find: Callable[[int, bytes], bytes | None],
+        queue_max: int,
+        convert: Callable[[int, bytes], None],
+    ) -> None:
+        """`convert` gets each collection that was read whole, though it could be in pages (S10)."""
+        self._convert = convert
+        self._engine = engine
+        self._lost = engine.pages.lost
+        self._worker = worker
+        self._cache = cache
+        self._find = find
+        self._queue_max = queue_max
+        self._callback_count = 0
+        self._callbacks: dict[bytes, list[Callable[[], None]]] = {}
+        self._queue: list[tuple[int, bytes]] = []
+        self._in_flight = 0
+        self._now_keys = 0  # in this turn
+        self.flushes = 0  # that have ended; the store counts them
+
+    def load(self, slot: int, rkey: bytes, then: Callable[[], None]) -> bool:
+        if self._callback_count >= self._queue_max:
+            return False
+        callbacks = self._callbacks.setdefault(rkey, [])
+        if not callbacks:
+            self._queue.append((slot, rkey))
+        callbacks.append(then)
+        self._callback_count += 1
+        return True
+
+    def read_now(self, slot: int, rkey: bytes, keep: bool = True) -> bytes | None:
+        """A record that is not in memory; None if it has to be loaded. `keep`: the cache gets it, too. HOT"""
+        if rkey in self._callbacks or self._now_keys >= NOW_KEYS_MAX:  # B1: earlier operations come first
+            return None
+        self._now_keys += 1
+        record = self._engine.get_now(key := storage_key(slot, rkey))
+        if self._lost and key in self._lost:
+            return None
+        if record and not (
+            xxh3_64_digest(record[FORM_AT:]) == record[:FORM_AT] and record[FORM_AT:COUNT_AT] in _SIMPLE
+        ):
+            record = self._engine.pages.opened(key, record)
+            record = None if may_be_large_collection(record) else checked(record)
+        return None if record is None or (keep and not self._cache.add_until_trim(slot, rkey, record)) else record
+
+    def submit(self) -> None:
+        """Give the queue to the worker. Called at the end of each turn."""
+        self._now_keys = 0
+        while self._queue and self._in_flight < GROUPS_IN_FLIGHT:
+            group, self._queue = self._queue[:GROUP_KEYS], self._queue[GROUP_KEYS:]
+            keys = [storage_key(slot, rkey) for slot, rkey in group]
+            self._in_flight += 1
+            whole: set[int] = set()
+            self._worker.submit(
+                partial(_read, self._engine, keys, whole), partial(self._add, group, whole, self.flushes)
+            )
+
+    def _add(
+        self, group: list[tuple[int, bytes]], whole: set[int], flushes: int, records: list[bytes | None] | BaseException
+    ) -> None:
+        self._in_flight -= 1
+        if isinstance(records, BaseException):
+            raise records  # a bug: `_read` raises nothing
+        self._queue[:0] = group[len(records) :]
+        for at, ((slot, rkey), record) in enumerate(zip(group, records, strict=False)):
+            if self._find(slot, rkey) is None:
+                if flushes != self.flushes:
+                    self._queue.append((slot, rkey))
+                    continue
+                if record is not None:
+                    self._cache.insert(slot, rkey, record)
+                if at in whole:
+                    self._convert(slot, rkey)
+            callbacks = self._callbacks.pop(rkey)
+            self._callback_count -= len(callbacks)
+            for then in callbacks:
+                then()
+
+
+def _read(engine: Engine, keys: Sequence[bytes], whole: set[int]) -> list[bytes | None]:
+    """The records of the first keys, until they take GROUP_BYTES; None for a damaged one. `whole` gets the places of
+    those to convert."""
+    records: list[bytes | None] = []
+    size = 0
+    for stored in read_each(engine, keys, READ_KEYS):
+        record = checked(stored)
+        if record is not stored and (state := collection_in(record or b"")) and gets_head(state):
+            whole.add(len(records))
+        records.append(record)
+        size += memory_size_of(record or b"")
+        if size >= GROUP_BYTES:
+            break
+    return records
+
+
+def may_be_large_collection(record: bytes) -> bool:
+    """For a record from the engine. A worker has to decode such a one (V4)."""
+    return len(record) >= INDEX_FROM_BYTES and record[FORM_AT] in (ROWS, REGISTER, PAGED)
+
+
+def checked(record: bytes | None) -> bytes | None:
+    """A record from the engine in the form in which the store keeps it; None if it is damaged."""
+    if isinstance(record, Indexed):  # a head that was opened
+        return record
+    try:
+        if record is None or not is_intact(record):
+            return None
+        record = indexed_if_large(record)
+        add_outline(record)
+    except UNDECODABLE:
+        return None
+    return record

@@ -1,0 +1,218 @@
+"""Writes a full memtable to the engine (a flush), and then moves it to the cache, in slices of the event loop (S5).
+
+    PREPARING  the pages of large collections (pages/)      in a worker
+    WRITING    sorted by storage key, into SSTables         on the loop, a few records at a time;
+                                                            a worker encodes large records
+               then the summaries (summaries/rows.py)
+    FINISHING  the engine syncs the SSTables, and takes     in a worker
+               them in with the log position, in one step
+    MOVING     from the frozen memtable into the cache      on the loop, a few records at a time
+
+Meanwhile, each record is always in the frozen memtable or, once its slot has moved, in the cache or the engine. A slot moves as a
+whole, and its records replace older ones in the cache. Slots with records of another owner (T4) pass it by, so that they do
+not push out what clients read. A flush that fails leaves no trace, and can be tried again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Generator, Iterable, Iterator
+from functools import partial
+from heapq import merge
+from itertools import islice
+from typing import Any, TypeVar
+
+from ringwise.core.data.collections.page_faults import PageUnreadable
+from ringwise.core.data.keys import storage_key
+from ringwise.core.data.merging.versions import max_stamp
+from ringwise.core.data.record import Indexed
+from ringwise.storage.engine import Engine, FlushWriter, Pairs, Worker
+from ringwise.storage.errors import FlushFailed, ReadFailed
+from ringwise.storage.memtable.cache import RecordCache
+from ringwise.storage.pages.flush import PageFlush
+
+T = TypeVar("T")
+
+RUN_RECORDS = 128  # of 2 to 3 µs each, so that a slice of a millisecond ends in time
+RUN_BYTES = 256 * 1024  # of large records there are fewer
+SORTED_AT_ONCE = 1024  # records of a slot: under a millisecond
+ENCODED_ON_LOOP = 64 * 1024  # bytes: a millisecond or two; larger collections go to the worker
+SLOTS_AT_ONCE = 512  # however few records they have
+
+_EMPTY: dict[bytes, bytes] = {}
+
+
+class Flush:
+    """One flush of `tables`, which are not written to any more."""
+
+    def __init__(
+        self,
+        tables: list[dict[bytes, bytes]],
+        summaries: Callable[[], Iterator[Pairs]],
+        pages: PageFlush,
+        position: int,
+        engine: Engine,
+        worker: Worker,
+        cache: RecordCache,
+        uncached: Collection[int],
+        on_flushed: Callable[[BaseException | None], None],
+    ) -> None:
+        """The `uncached` slots pass by the cache. `on_flushed` is called when the engine has the records, or with the error."""
+        self._tables = tables
+        self._summaries = summaries
+        self._pages = pages
+        self._position = position
+        self._stamp = engine.stamp
+        self._worker = worker
+        self._cache = cache
+        self.uncached = uncached
+        self._on_flushed = on_flushed
+        self._engine = engine
+        self._writer: FlushWriter | None = None
+        self._result: Any = None  # of the worker
+        self._paused_steps: Iterator[None] | None = None  # until then
+        self.retry()
+
+    def retry(self) -> None:
+        """Begin again after a failure."""
+        self.failed = False
+        self._writing = True
+        self._steps: Iterator[None] | None = self._write()  # None while there is nothing to do on the loop
+
+    def step(self) -> bool:
+        """Do a little; False if there is nothing to do here at the moment."""
+        steps = self._steps
+        if steps is None:
+            return False
+        try:
+            for _ in steps:
+                return True
+        except (OSError, FlushFailed, ReadFailed, PageUnreadable) as error:
+            self._fail(error)
+            return False
+        if self._steps is steps:  # the worker may have finished within the last step
+            self._steps = None
+        return self._steps is not None
+
+    @property
+    def is_complete(self) -> bool:
+        return not self._tables
+
+    def abort(self) -> None:
+        """Give up. If the engine is finishing the flush, it either has the records, or has failed."""
+        if self._writing:
+            self._writing, self._steps = False, None
+            self._remove_files()
+
+    def _fail(self, error: BaseException) -> None:
+        self._steps = None
+        self.failed = True
+        self._remove_files()
+        self._on_flushed(error)
+
+    def _remove_files(self) -> None:
+        if self._writer is not None:
+            self._writer.abort()
+            self._writer = None
+
+    def _write(self) -> Iterator[None]:
+        if not self._pages.is_prepared:
+            yield from self._in_worker(self._pages.prepare)
+        self._writer = writer = self._engine.flush()
+        for pairs in self._pages.merged_with(self._runs()):
+            yield from self._add(writer, pairs)
+        if pairs := self._pages.free_list_rows():
+            writer.add(pairs)
+        for pairs in self._summaries():
+            writer.add(pairs)
+            yield
+        self._writing = False
+        self._worker.submit(lambda: writer.finish(self._position, self._stamp), self._finished)
+
+    def _runs(self) -> Iterator[Pairs]:
+        for pairs in _sorted_runs(self._tables):
+            self._stamp = max([self._stamp, *[max_stamp(record) for _, record in pairs if record]])
+            yield pairs
+
+    def _add(self, writer: FlushWriter, pairs: Iterable[tuple[bytes, bytes]]) -> Iterator[None]:
+        run: Pairs = []
+        size = 0
+        for key, record in pairs:
+            if isinstance(record, Indexed):
+                row = partial(self._pages.row_of, key, record)
+                is_quick = record.encoded_size <= ENCODED_ON_LOOP or self._pages.has_prepared(key)
+                record = row() if is_quick else (yield from self._in_worker(row))
+            run.append((key, record))
+            size += len(record)
+            if size >= RUN_BYTES:
+                writer.add(run)
+                run, size = [], 0
+                yield
+        if run:
+            writer.add(run)
+        yield
+
+    def _in_worker(self, job: Callable[[], T]) -> Generator[None, None, T]:
+        """Returns or raises what the job does."""
+        self._paused_steps, self._steps = self._steps, None
+        self._worker.submit(job, self._job_done)
+        yield
+        result: T | BaseException = self._result
+        self._result = None
+        if isinstance(result, BaseException):
+            raise result
+        return result
+
+    def _job_done(self, result: object) -> None:
+        self._result = result
+        if self._writing:
+            self._steps, self._paused_steps = self._paused_steps, None
+
+    def _finished(self, error: BaseException | None) -> None:
+        if error is not None:
+            self._fail(error)
+            return
+        self._steps = self._move()
+        self._on_flushed(None)
+
+    def _move(self) -> Iterator[None]:
+        yield from self._pages.commit()
+        tables, moved = self._tables, 0
+        for slot, table in enumerate(tables):
+            records = iter(table.items())
+            move = self._cache.pass_by if slot in self.uncached else self._cache.insert_flushed
+            for _ in range(0, len(table), RUN_RECORDS):
+                if moved >= RUN_RECORDS:
+                    moved = 0
+                    yield
+                move(slot, islice(records, RUN_RECORDS))
+                moved += len(table)
+            tables[slot] = _EMPTY
+            if not slot % SLOTS_AT_ONCE:
+                yield
+        tables.clear()
+
+
+def _sorted_runs(tables: list[dict[bytes, bytes]]) -> Iterator[Pairs]:
+    """(storage key, record) in ascending order, in short runs. Empty runs only divide the work into steps."""
+    run: Pairs = []
+    for slot, table in enumerate(tables):
+        if len(run) + len(table) > RUN_RECORDS or not slot % SLOTS_AT_ONCE:
+            yield sorted(run)
+            run = []
+        if len(table) > RUN_RECORDS:
+            yield from _runs_of_large_slot(slot, table)
+        else:
+            for rkey, record in table.items():
+                run.append((storage_key(slot, rkey), record))
+    yield sorted(run)
+
+
+def _runs_of_large_slot(slot: int, table: dict[bytes, bytes]) -> Iterator[Pairs]:
+    runs: list[Pairs] = []
+    records = iter(table.items())
+    while run := [(storage_key(slot, rkey), record) for rkey, record in islice(records, SORTED_AT_ONCE)]:
+        runs.append(sorted(run))
+        yield []
+    sorted_records = merge(*runs)
+    while pairs := list(islice(sorted_records, RUN_RECORDS)):
+        yield pairs

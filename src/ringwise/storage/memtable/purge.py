@@ -1,0 +1,155 @@
+"""Removes the rows of emptied (FLUSHDB) and dropped buckets from memory and disk (T5, S5).
+
+    MEMORY   from the memtable and the cache            on the event loop, in slices
+    ENGINE   as ranges of keys, 128 slots at a time     in the worker, one job in each slice
+    SPACE    the engine rewrites its SSTables           in the worker, at a limited speed
+
+The work follows the void rows, and not the other buckets: the summaries tell their slots and their size (S9). If they are a small
+part of much data, the usual compactions give back their space.
+
+Nobody reads these void rows, and no new ones are written. So a purge may take its time, and needs no log record. A crash may
+bring rows back that were removed. The next start purges again, because the topology document tells it which rows are void.
+
+A purge that fails, as on a full disk, begins again with the engine after a pause.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import cache, partial
+from math import inf
+from operator import itemgetter
+
+from ringwise.core.cluster.ring import ALL_SLOTS
+from ringwise.core.data.keys import BUCKET_BYTES
+from ringwise.storage.engine import Engine, Worker
+from ringwise.storage.memtable.cache import RecordCache
+
+RUN_ROWS = 4096  # a fraction of a millisecond
+EMPTY_SLOTS_AT_ONCE = 64
+SLOTS_OF_A_JOB = 128  # a few milliseconds for the worker; all slots take seconds
+REWRITE_FACTOR = 20  # all SSTables are rewritten if they are at most so many times as large as the void rows
+REWRITE_BYTES = 64 * 1024 * 1024  # or this small
+PAUSE_MS = 2_000.0  # it doubles with each failure, because a compaction without room fills the disk for a moment
+PAUSE_MS_MAX = 600_000.0
+
+Tables = list[dict[bytes, bytes]]
+Ranges = Sequence[tuple[bytes, bytes]]
+
+
+def void_test(ranges: Ranges) -> Callable[[bytes], bool]:
+    """A function that tells whether a row key is in one of the ranges (low <= prefix < high, ascending)."""
+
+    @cache
+    def is_void(prefix: bytes) -> bool:
+        at = bisect_right(ranges, prefix, key=itemgetter(0))
+        return at > 0 and prefix < ranges[at - 1][1]
+
+    return lambda rkey: is_void(rkey[:BUCKET_BYTES])
+
+
+class VoidRows:
+    """Where the engine may have void rows, and about their size."""
+
+    def __init__(self) -> None:
+        self.slots = bytearray(ALL_SLOTS)
+        self.size_bytes = 0.0
+        self.is_dropped = False  # some of them, whose space is not reclaimed yet
+
+    def add(self, slots: Iterable[int], size_bytes: int) -> None:
+        for slot in slots:
+            self.slots[slot] = 1
+        self.size_bytes += size_bytes
+
+    def add_unknown(self) -> None:
+        self.slots, self.size_bytes = bytearray(b"\1") * ALL_SLOTS, inf
+
+
+class Purge:
+    """The removal of all rows in the void ranges."""
+
+    def __init__(
+        self,
+        layers: Callable[[], list[Tables]],
+        cache: RecordCache,
+        engine: Engine,
+        worker: Worker,
+        rows: VoidRows,
+        void: Ranges,
+        on_memory_purged: Callable[[], None],
+        on_failed: Callable[[BaseException], None],
+        clock_ms: Callable[[], float],
+    ) -> None:
+        self._clock_ms = clock_ms
+        self._pause_ms = PAUSE_MS
+        self._due_ms = clock_ms()
+        self._rows = rows
+        self._void = void
+        self._layers = layers
+        self._cache = cache
+        self._engine = engine
+        self._worker = worker
+        self._on_memory_purged = on_memory_purged
+        self._on_failed = on_failed
+        self._steps: Iterator[None] | None = self._purge_memory()
+        self._next_slot = 0  # of the engine
+        self._working = False
+        self.ended = False
+
+    def step(self) -> bool:
+        """Purge a little of memory. False if nothing is left there."""
+        if self._steps is not None:
+            for _ in self._steps:
+                return True
+            self._steps = None
+            self._on_memory_purged()
+        return False
+
+    def submit(self) -> None:
+        """Give the next job to the worker, unless it has one."""
+        if self._working or self.ended or self._steps is not None or self._clock_ms() < self._due_ms:
+            return
+        if self._next_slot < ALL_SLOTS:
+            # The engines begin and end their work with the first and the last slot.
+            first = self._next_slot and self._rows.slots.find(1, self._next_slot) % ALL_SLOTS
+            first -= first % SLOTS_OF_A_JOB
+            self._next_slot = first + SLOTS_OF_A_JOB
+            self._working = True
+            self._worker.submit(partial(self._engine.drop, self._void, first, self._next_slot), self._job_done)
+        elif self._rows.is_dropped:
+            self._rows.is_dropped = False
+            self._working = True
+            pays = self._engine.table_bytes <= max(REWRITE_BYTES, REWRITE_FACTOR * self._rows.size_bytes)
+            self._worker.submit(partial(self._engine.reclaim, 0, ALL_SLOTS if pays else 0), self._job_done)
+        else:
+            self.ended = True
+
+    def _job_done(self, dropped_ranges: int | BaseException | None) -> None:
+        self._working = False
+        if isinstance(dropped_ranges, BaseException):
+            self._next_slot, self._rows.is_dropped = 0, True  # some may be dropped, and still take their space
+            self._due_ms = self._clock_ms() + self._pause_ms
+            self._pause_ms = min(PAUSE_MS_MAX, 2 * self._pause_ms)
+            self._on_failed(dropped_ranges)
+        else:
+            self._rows.is_dropped |= bool(dropped_ranges)
+
+    def _purge_memory(self) -> Iterator[None]:
+        is_void = void_test(self._void)
+        for tables in self._layers():
+            yield from self._purge_tables(tables, is_void)
+        yield from self._cache.drop(is_void)
+
+    def _purge_tables(self, tables: Tables, is_void: Callable[[bytes], bool]) -> Iterator[None]:
+        for slot, table in enumerate(tables):
+            if table:
+                rkeys = list(table)
+                for at in range(0, len(rkeys), RUN_ROWS):
+                    for rkey in filter(is_void, rkeys[at : at + RUN_ROWS]):
+                        del table[rkey]
+                    yield
+                if not table:
+                    tables[slot] = {}  # an emptied dictionary keeps its memory
+            elif not slot % EMPTY_SLOTS_AT_ONCE:
+                yield

@@ -1,0 +1,442 @@
+"""The records of a store, in memory or on disk.
+
+    put ─▶ memtable            find ─▶ memtable ▶ frozen memtable ▶ cache ▶ is the slot complete? ─▶ absent
+                                                                            else on disk: at once, or load()
+
+Every operation calls `find` and `put`, so these are dictionary accesses and nothing else. A bucket of the engine `memory` has its
+own entries in place of the cache (memory.py).
+
+Invariants
+* A slot is *complete* while memory has everything that the engine has of it. Then a key that is not in memory is absent. The
+  same holds for a slot of a bucket whose incarnation began in this run.
+* `find` returns b"" only for a key that is surely absent. For a damaged record it returns None, before and after `load`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from functools import partial
+from itertools import compress
+from math import inf
+from operator import not_
+
+from ringwise.core.cluster.ring import ALL_SLOTS, slot_of_row
+from ringwise.core.data.collections.collection_changes import after_own_delta
+from ringwise.core.data.collections.indexed_collection import IndexedCollection
+from ringwise.core.data.collections.page_faults import PageCold, PageUnreadable, without_waiting
+from ringwise.core.data.keys import BUCKET_BYTES, key_of, may_have_pages, storage_key
+from ringwise.core.data.merging.register import is_register
+from ringwise.core.data.record import CHECKSUM, CHECKSUM_BYTES, Indexed, memory_size_of, size_of
+from ringwise.core.handoff.hints import BUCKET as HINTS
+from ringwise.core.replica.lost_range import LostRange
+from ringwise.core.replica.merkle_tree import MerkleTree
+from ringwise.core.replica.store_interface import (
+    DigestsCallback,
+    ExpiredCallback,
+    NamesCallback,
+)
+from ringwise.storage.engine import Engine, Worker
+from ringwise.storage.engines.memory import MemoryEngine
+from ringwise.storage.memtable.cache import SHARDS, RecordCache
+from ringwise.storage.memtable.cold_reads import ColdReads
+from ringwise.storage.summaries.deaths import NO_SECOND, DeathIndex
+from ringwise.storage.summaries.due_records import DueRecords
+from ringwise.storage.summaries.expiries import Expiries
+from ringwise.storage.summaries.listings import Listings
+from ringwise.storage.summaries.summaries import Summaries
+from ringwise.storage.walks.record_page import RecordPage
+from ringwise.storage.walks.record_search import JudgedPage, Select, checksum_if, search
+from ringwise.storage.walks.walk import Walks
+
+NEW_BUCKETS_MAX = 64  # whose complete slots are known: 20 KB each
+JUDGED_BYTES = 4 * 1024 * 1024  # that a page of a scan reads from the disk
+REWRITTEN_AT_ONCE = 512  # row keys that are looked at: about a millisecond
+_ONLY_BYTES = frozenset([bytes])
+_UNLISTED = b"?"  # in the place of a record that the memtable lacks; it fits no base
+
+
+class Records:
+    """The part of `Store` that finds, sets and lists records."""
+
+    # What `find` and `put` use. A store has more attributes than Python finds quickly without slots.
+    __slots__ = (
+        "__dict__", "_aside", "_has_older", "_lost", "_memory_buckets", "_written_before", "_written_records",
+        "_written_rkeys", "_written_slots", "tables",
+    )  # fmt: skip
+
+    def __init__(
+        self, engine: Engine, worker: Worker, clock_ms: Callable[[], float], cache_bytes: int, cold_queue_max: int
+    ) -> None:
+        self._engine = engine
+        self._lost = engine.pages.lost  # only the memtable counts for these keys (pages/losses.py)
+        self._worker = worker
+        self.writes_pages = False
+        self.tables = empty_tables()  # the memtable
+        self._frozen: list[dict[bytes, bytes]] | None = None  # while it is flushed
+        self._cache = RecordCache(cache_bytes, self._evicted)
+        is_new = engine.empty()
+        self._has_older = not is_new  # records outside the memtable; a new node has none until its first flush
+        self._complete = bytearray([is_new]) * ALL_SLOTS
+        self._complete_count = ALL_SLOTS if is_new else 0
+        self._complete_in: dict[bytes, bytearray] = {}  # the same for each incarnation that began in this run
+        self._live: frozenset[bytes] | None = None  # incarnations, and the hints; None until `set_live_buckets`
+
+        self._collection_bytes = 0  # memory of changed collections, beside what was appended of them
+        # Since the start. Hints do not count, which are small, and mostly in no SSTable yet.
+        self._removed = self._removed_bytes = 0
+        self._reads = ColdReads(engine, worker, self._cache, self._peek, cold_queue_max, self._convert)
+        self._walks = Walks(engine, worker, self.layers, self._has_older)
+        self.memory = MemoryEngine(worker, self._walks, self._reads, self._cache, self._peek)
+        self._memory_buckets = self.memory.buckets
+        self._summaries = summaries = Summaries(DeathIndex(engine, worker), self.layers, clock_ms)
+        self._listings = Listings(summaries, engine, worker, self.layers, self._walks.rows, lambda: self._reads.flushes)
+        self.due = DueRecords(summaries, engine, worker, self.peek_many, lambda: self._reads.flushes).find
+        self.load, self.digests = self._reads.load, self._listings.digests
+        self.fold, self.settle, self.counts = summaries.fold, summaries.settle, summaries.counts
+        self.set_memory_buckets = self.memory.set_buckets
+        self._expiries: Expiries | None = None
+        self._written_slots, self._written_rkeys = summaries.written_slots, summaries.written_rkeys
+        self._written_before, self._written_records = summaries.written_before, summaries.written_records
+        self._aside = summaries.aside
+
+    def find(self, slot: int, rkey: bytes) -> bytes | None:
+        """The record; b"" if there is surely none; None if only the disk can tell (`load`). HOT"""
+        if self._memory_buckets and (bucket := self._memory_buckets.get(rkey[:BUCKET_BYTES])):
+            bucket.use(slot, rkey)
+        record = self.tables[slot].get(rkey)
+        if record is None:
+            if not self._has_older:
+                return b""
+            record = self._find_older(slot, rkey)
+            if record is None:
+                return self._reads.read_now(slot, rkey)
+        return record
+
+    def put(self, slot: int, rkey: bytes, base: bytes | None, record: bytes) -> None:
+        """Set the record. The caller appends it in the same turn, and has `base` from `find`. HOT."""
+        table = self.tables[slot]
+        before = table.get(rkey)
+        if before is None:
+            before = self._older_of(slot, rkey, base) if self._has_older else b""
+        if rkey not in self._aside:
+            self._written_slots.append(slot)
+            self._written_rkeys.append(rkey)
+            self._written_before.append(before)
+            self._written_records.append(record)
+        if type(record) is not bytes:
+            self._collection_bytes += memory_size_of(record) - memory_size_of(table.get(rkey, b""))
+        elif not record and not rkey.startswith(HINTS.prefix):
+            self._removed += 1
+            self._removed_bytes += len(rkey) + size_of(before)
+        table[rkey] = record
+        if self._memory_buckets and (bucket := self._memory_buckets.get(rkey[:BUCKET_BYTES])):
+            bucket.put(slot, rkey, record)
+
+    def peek_many(self, slots: Sequence[int], rkeys: Sequence[bytes]) -> list[bytes | None]:
+        """`find` for background work on many keys: it keeps none from being evicted, and asks no engine. HOT"""
+        tables = self.tables
+        if self._frozen or self._lost or self._memory_buckets or not self._has_older:
+            return list(map(self._peek, slots, rkeys))
+        records = self._cache.peek_many(slots, rkeys)
+        records = [tables[slot].get(rkey, older) for slot, rkey, older in zip(slots, rkeys, records, strict=True)]
+        for at in range(len(records)) if None in records else ():
+            if records[at] is None:
+                records[at] = self._find_older(slots[at], rkeys[at])
+        return records
+
+    def remove_many(self, slots: Sequence[int], rkeys: Sequence[bytes], present: Sequence[bytes]) -> None:
+        """`put` of no record in the place of each `present` one. The rows are of one incarnation. HOT"""
+        tables, nothing = self.tables, [b""] * len(rkeys)
+        for slot, rkey in zip(slots, rkeys, strict=True):
+            tables[slot][rkey] = b""
+        self._note_written(slots, rkeys, present, nothing)
+        self._removed += len(rkeys)
+        self._removed_bytes += sum(map(len, rkeys)) + sum(map(size_of, present))
+        self.memory.put_many(slots, rkeys, nothing)
+
+    def replace_many(
+        self, slots: Sequence[int], rkeys: Sequence[bytes], bases: Sequence[bytes], records: Sequence[bytes]
+    ) -> list[int]:
+        """Put each record that was made from the present one, by its base, or that has no present one. A delta that was made
+        from the present state is applied. Returns the positions of the others. HOT: `find` and `put` for a frame, in one loop."""
+        tables = self.tables
+        before: list[bytes] = []
+        others: list[int] = []
+        records = list(records)
+        if not _ONLY_BYTES.issuperset(map(type, records)):
+            self._collection_bytes += sum(each.memory_size for each in records if isinstance(each, Indexed))
+        unlisted = _UNLISTED if self._has_older else b""
+        for at, rkey in enumerate(rkeys):
+            table = tables[slots[at]]
+            present = table.get(rkey, unlisted)
+            if present[CHECKSUM] != bases[at]:
+                if (change := self._change(slots[at], rkey, present, bases[at], records[at])) is None:
+                    others.append(at)
+                    continue
+                present, records[at] = change
+            before.append(present)
+            table[rkey] = records[at]
+        if others:
+            replaced = bytearray(b"\x01") * len(rkeys)
+            for position in others:
+                replaced[position] = 0
+            slots, rkeys = tuple(compress(slots, replaced)), tuple(compress(rkeys, replaced))
+            records = list(compress(records, replaced))
+        self._note_written(slots, rkeys, before, records)
+        if self._memory_buckets:
+            self.memory.put_many(slots, rkeys, records)
+        return others
+
+    def _note_written(
+        self, slots: Iterable[int], rkeys: Iterable[bytes], before: Iterable[bytes], records: Iterable[bytes]
+    ) -> None:
+        """For the summaries. A state that they need not see is freed at once, while the processor's cache still has it. HOT"""
+        if self._aside:
+            is_new = list(map(not_, map(self._aside.__contains__, rkeys)))
+            if True not in is_new:
+                return
+            slots, rkeys = compress(slots, is_new), compress(rkeys, is_new)
+            before, records = compress(before, is_new), compress(records, is_new)
+        self._written_slots += slots
+        self._written_rkeys += rkeys
+        self._written_before += before
+        self._written_records += records
+
+    def _change(self, slot: int, rkey: bytes, listed: bytes, base: bytes, record: bytes) -> tuple[bytes, bytes] | None:
+        """The records before and after a row whose base is not in the memtable; None if it has to be merged. HOT"""
+        found = self._find_older(slot, rkey) if listed is _UNLISTED else listed
+        if found is None and (found := self._reads.read_now(slot, rkey, len(base) > CHECKSUM_BYTES)) is None:
+            return None
+        try:
+            if type(found) is IndexedCollection and (state := without_waiting(after_own_delta, found, base, record)):
+                self._collection_bytes += state.memory_size - (found.memory_size if found is listed else 0)
+                return found, state
+        except (PageCold, PageUnreadable):
+            return None
+        # Without a record here, it is taken unless it is a delta, or a state that the owners vote on.
+        if found[CHECKSUM] == base or not (found or len(base) > CHECKSUM_BYTES or is_register(record)):
+            return found, record
+        return None
+
+    def pin(self, rkey: bytes) -> None:
+        self._cache.pinned.setdefault(rkey)
+
+    def unpin(self, rkey: bytes) -> None:
+        self._cache.pinned.pop(rkey, None)
+
+    def names(self, bucket: bytes, start: int, end: int, limit: int, then: NamesCallback) -> bool:
+        """List (position, key) of a bucket; False if too many walks wait."""
+
+        def listed(rows: list[tuple[int, bytes]] | None, upto: int) -> None:
+            then(None if rows is None else sorted({(position, key_of(rkey)) for position, rkey in rows}), upto)
+
+        return self._walks.rows({bucket}, start, end, limit, self._summaries.occupied(bucket), listed, removed=False)
+
+    @property
+    def tree(self) -> MerkleTree:
+        """The Merkle tree, without the changes that wait for `fold` (R5)."""
+        return self._summaries.tree
+
+    @property
+    def mended(self) -> int:
+        """Leaves of the tree, and summaries of slots, that were found wrong."""
+        return self._summaries.mended
+
+    def counts_by_slot(self, bucket: bytes) -> tuple[dict[int, int], dict[int, int]]:
+        """The packed counts, and the numbers of counted keys that are marked as expired."""
+        summary = self._summaries.buckets.get(bucket)
+        return summary.counts if summary else {}, self._summaries.expired.by_slot(bucket)
+
+    @property
+    def expired_keys(self) -> int:
+        return self._summaries.expired.count
+
+    def watch_expiries(self, is_wanted: bool) -> None:
+        summaries = self._summaries
+        if not is_wanted:
+            self._expiries, summaries.note_expiry, summaries.deaths.kept_from = None, None, NO_SECOND
+        elif self._expiries is None:
+            self._expiries = Expiries(summaries, self._engine, self._worker, self.peek_many)
+            summaries.note_expiry = self._expiries.note
+
+    def find_expired(self, until_ms: int, then: ExpiredCallback) -> None:
+        assert self._expiries is not None
+        self._expiries.find(until_ms, then)
+
+    def cached(self, start: int, end: int, limit: int, wanted: bytes, then: DigestsCallback) -> bool:
+        """The same for the `memory` buckets alone."""
+        return self._search(set(self._memory_buckets), start, end, limit, wanted, checksum_if(bool), then)
+
+    def search(
+        self,
+        start: int,
+        end: int,
+        limit: int,
+        wanted: bytes,
+        accepts: Callable[[bytes], bool],
+        then: DigestsCallback,
+    ) -> bool:
+        """List (row key, checksum) of the accepted records among about `limit` rows; False if too many walks wait."""
+        return self._search(self._summaries.live, start, end, limit, wanted, checksum_if(accepts), then)
+
+    def read_range(
+        self, start: int, end: int, limit: int, wanted: bytes, bytes_max: int, then: DigestsCallback
+    ) -> bool:
+        """List (row key, record), with the checksum in the place of a large record; False if too many walks wait."""
+        page = RecordPage(bytes_max)
+        return self._walks.rows(self._summaries.live, start, end, limit, wanted, partial(page.end, then), page=page)
+
+    def judge(self, bucket: bytes, start: int, end: int, limit: int, verdict: Select, then: DigestsCallback) -> bool:
+        """List (row key, verdict) of a bucket; False if too many walks wait."""
+        wanted = self._summaries.occupied(bucket)
+        search_page = partial(search, self.peek_many, self._engine, self._worker, verdict, JUDGED_BYTES, then)
+        if bucket in self._memory_buckets:  # the engine has only their snapshots
+            return self._walks.rows({bucket}, start, end, limit, wanted, search_page, removed=False)
+        page = JudgedPage(verdict, JUDGED_BYTES, lambda: self._reads.flushes, search_page)
+        return self._walks.rows({bucket}, start, end, limit, wanted, partial(page.end, then), removed=False, page=page)
+
+    def _search(
+        self,
+        buckets: Collection[bytes],
+        start: int,
+        end: int,
+        limit: int,
+        wanted: bytes,
+        select: Select,
+        then: DigestsCallback,
+    ) -> bool:
+        search_page = partial(search, self.peek_many, self._engine, self._worker, select, inf, then)
+        return self._walks.rows(buckets, start, end, limit, wanted, search_page, removed=False)
+
+    @property
+    def memory_keys(self) -> int:
+        """The number of keys in `memory` buckets."""
+        return sum(len(bucket.entries) for bucket in self._memory_buckets.values())
+
+    def victim(self) -> tuple[int, bytes, bytes] | None:
+        """(slot, row key, record) that should be evicted next; None if all `memory` buckets are within their limits."""
+        for bucket in self._memory_buckets.values():
+            if victim := bucket.victim():
+                return victim
+        return None
+
+    def spill(self, slot: int, rkey: bytes) -> None:
+        """Leaves a victim to the disk, in place of evicting it."""
+        self._memory_buckets[rkey[:BUCKET_BYTES]].spill(slot, rkey)
+
+    def layers(self) -> list[list[dict[bytes, bytes]]]:
+        """The tables of memory, the newest first."""
+        return [self.tables, self._frozen] if self._frozen else [self.tables]
+
+    @property
+    def cache_bytes(self) -> int:
+        """About the memory of the records and pages in the cache."""
+        return self._cache.bytes + self._engine.pages.cache.bytes
+
+    def _set_live(
+        self, live: Collection[bytes], fresh: Collection[bytes], is_void: Callable[[bytes], bool] | None
+    ) -> None:
+        self._live = frozenset({*live, HINTS.prefix})
+        self._summaries.set_live_buckets(frozenset(live), is_void)
+        for prefix in self._complete_in.keys() - self._live:
+            del self._complete_in[prefix]
+        for prefix in sorted(fresh):
+            self._complete_in[prefix] = bytearray(b"\x01") * ALL_SLOTS
+            if len(self._complete_in) > NEW_BUCKETS_MAX:
+                del self._complete_in[next(iter(self._complete_in))]
+
+    def _put_absent(self, slots: Sequence[int], rkeys: Sequence[bytes], records: Sequence[bytes]) -> list[int]:
+        """Puts the records of one incarnation whose keys are surely absent. Returns the positions of the others. HOT"""
+        complete, complete_in = self._complete, self._complete_in.get(rkeys[0][:BUCKET_BYTES], self._complete)
+        tables, frozen, get_now = self.tables, self._frozen or self.tables, self._engine.get_now
+        cached = self._cache.peek_many(slots, rkeys)
+        others: list[int] = []
+        for at, (slot, rkey) in enumerate(zip(slots, rkeys, strict=True)):
+            if (
+                rkey in tables[slot]
+                or rkey in frozen[slot]
+                or cached[at]
+                or not (complete[slot] or complete_in[slot] or get_now(storage_key(slot, rkey)) == b"")
+            ):
+                others.append(at)
+            else:
+                tables[slot][rkey] = records[at]
+        is_put = bytearray(b"\x01") * len(rkeys)
+        for at in others:
+            is_put[at] = 0
+        self._written_slots += compress(slots, is_put)
+        self._written_rkeys += compress(rkeys, is_put)
+        self._written_before += [b""] * (len(rkeys) - len(others))
+        self._written_records += compress(records, is_put)
+        return others
+
+    def _convert(self, slot: int, rkey: bytes) -> None:
+        """Has the next flush store a collection as pages, which an earlier release has stored whole (S10)."""
+        is_live = self._live is None or rkey[:BUCKET_BYTES] in self._live
+        if self.writes_pages and is_live and may_have_pages(rkey) and self._frozen is None:
+            self._rewrite(slot, rkey)
+
+    def _rewrite(self, slot: int, rkey: bytes) -> bool:
+        """Puts a record that the disk has lost into the memtable, if the cache has it. Returns whether it did."""
+        if rkey in self.tables[slot] or not (record := self._find_older(slot, rkey)):
+            return False
+        self.put(slot, rkey, None, record)
+        return True
+
+    def _rewrite_range(self, lost: LostRange) -> Iterator[None]:
+        """The same for a range, in steps."""
+        count = 0
+        for first in lost.slots[:SHARDS]:
+            of_buckets = [rkey for bucket in self._memory_buckets.values() for rkey in bucket.row_keys(first)]
+            for rkey in self._cache.row_keys(first) + of_buckets:
+                slot, is_live = slot_of_row(rkey), self._live is None or rkey[:BUCKET_BYTES] in self._live
+                if is_live and lost.covers(storage_key(slot, rkey)):
+                    self._rewrite(slot, rkey)
+                count += 1
+                if not count % REWRITTEN_AT_ONCE:
+                    yield
+
+    def _peek(self, slot: int, rkey: bytes) -> bytes | None:
+        """As `find`, for background work: it does not keep a key from being evicted."""
+        record = self.tables[slot].get(rkey)
+        return self._find_older(slot, rkey) if record is None else record
+
+    def _older_of(self, slot: int, rkey: bytes, base: bytes | None) -> bytes:
+        """The record that a `put` replaces, if the memtable has none."""
+        record = self._find_older(slot, rkey)
+        if record is None and base != b"" and not rkey.startswith(HINTS.prefix):  # hints are removed unread
+            self._summaries.doubt(slot)
+        return record or b""
+
+    def _find_older(self, slot: int, rkey: bytes) -> bytes | None:
+        if self._lost and storage_key(slot, rkey) in self._lost:
+            return None
+        if self._frozen:
+            record = self._frozen[slot].get(rkey)
+            if record is not None:
+                return record
+        if self._memory_buckets and (bucket := self._memory_buckets.get(rkey[:BUCKET_BYTES])):
+            record = bucket.get(slot, rkey)
+            if record is None:  # the snapshot is still loading, or the slot has linearizable keys
+                return self._cache.get(slot, rkey) if self._has_older else b""
+            return record
+        record = self._cache.get(slot, rkey)
+        if record is None and (
+            self._complete[slot] or self._complete_in.get(rkey[:BUCKET_BYTES], self._complete)[slot]
+        ):
+            return b""
+        return record
+
+    def _evicted(self, rkey: bytes) -> None:
+        prefix = rkey[:BUCKET_BYTES]
+        if not (self._complete_count or self._complete_in) or (self._live is not None and prefix not in self._live):
+            return
+        slot = slot_of_row(rkey)
+        if prefix in self._complete_in:
+            self._complete_in[prefix][slot] = 0
+        self._complete_count -= self._complete[slot]
+        self._complete[slot] = 0
+
+
+def empty_tables() -> list[dict[bytes, bytes]]:
+    return [{} for _ in range(ALL_SLOTS)]

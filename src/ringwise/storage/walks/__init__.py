@@ -1,0 +1,1 @@
+"""Walks over the keys of a range, for scans, repairs and moves."""

@@ -1,0 +1,57 @@
+"""The records of a walk, for a new owner (T4). They are read in the same pass as their keys, and past the cache.
+
+Nothing is checked here: the new owner compares each record with its checksum, and asks for a damaged one by its key (S4).
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from itertools import accumulate
+
+from ringwise.core.data.collections.head import is_head
+from ringwise.core.data.collections.indexed_collection import INDEX_FROM_BYTES
+from ringwise.core.data.record import CHECKSUM_BYTES, FORM_AT, REGISTER, ROWS, UNKNOWN, Indexed
+from ringwise.core.replica.store_interface import DigestsCallback
+
+
+class RecordPage:
+    """Collects the records of one page, by row key."""
+
+    reads_much = True  # of the slots that the walk comes to
+
+    def __init__(self, bytes_max: int) -> None:
+        self.bytes_max = bytes_max
+        self.in_memory: dict[bytes, bytes] = {}  # when the walk began; b"" hides a row of the engine
+        self.on_disk: dict[bytes, bytes] = {}
+
+    def add(self, rkey: bytes, record: bytes) -> int:
+        """Takes a record of the engine, and returns its size."""
+        size = len(record)
+        is_small = FORM_AT < size < INDEX_FROM_BYTES and (record[FORM_AT] < REGISTER or not is_head(record))
+        self.on_disk[rkey] = record if is_small else self._to_send(record)
+        return size
+
+    def end(self, then: DigestsCallback, rows: list[tuple[int, bytes]] | None, upto: int) -> None:
+        """`then` gets (row key, record) of the first rows, which take about `bytes_max`."""
+        if rows is None:
+            then(None, upto)
+            return
+        records = self.on_disk
+        records.update((rkey, record and self._to_send(record)) for rkey, record in self.in_memory.items())
+        count = bisect_left(list(accumulate([len(records[rkey]) for _, rkey in rows])), self.bytes_max) + 1
+        if count < len(rows):
+            upto = rows[count - 1][0] + 1
+            rows = rows[: bisect_left(rows, (upto, b""))]
+        then([(rkey, record) for _, rkey in rows if (record := records[rkey])], upto)
+
+    def _to_send(self, record: bytes) -> bytes:
+        """Of a large collection (V4), and of a record that is larger than a page, only the checksum."""
+        size = len(record)
+        if size <= FORM_AT:  # cut short
+            return UNKNOWN
+        is_collection = (
+            isinstance(record, Indexed)
+            or is_head(record)
+            or (size >= INDEX_FROM_BYTES and record[FORM_AT] in (ROWS, REGISTER))
+        )
+        return record[:CHECKSUM_BYTES] if is_collection or size > self.bytes_max else record

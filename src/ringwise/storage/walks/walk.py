@@ -1,0 +1,418 @@
+"""A walk lists row keys in the order of their positions, page by page, from memory and from the engine.
+
+    rows() ─▶ memory: the tables of the slots, sorted       at once; about `limit` rows, which set the end of the page
+           ─▶ engine: the same page, in a worker            one walk at a time, so that cold reads and syncs go on
+           ─▶ both merged, and cut to `limit` ─▶ then()
+
+* Memory comes first. A record leaves memory only when the engine has it, so one of the two has each row. In the other order, a
+  flush that ends between the two looks would hide its rows from both.
+* A removed row stays in memory as an empty record until a flush (V8). A scan leaves it out, even if the engine still has the
+  record: else it would read every deleted key. Only the Merkle trees need removed rows, too.
+* A page never ends between rows of one position, because the cursor of a scan is a position.
+
+Most slots have few rows, which are sorted for each page. A slot with many rows, because their keys share a hashtag, gets an
+index. A worker builds it, and later pages add the new rows.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, bisect_right
+from collections import deque
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from functools import partial
+from itertools import accumulate, compress, islice
+from operator import itemgetter
+from typing import NamedTuple, Protocol
+
+from ringwise.core.cluster.ring import ALL_SLOTS
+from ringwise.core.data.keys import (
+    BUCKET_BYTES,
+    POSITION_BITS,
+    behind_pages,
+    first_storage_key,
+    is_page,
+    key_of,
+    position_in,
+    position_of,
+    slots_of_range,
+    split_storage_key,
+)
+from ringwise.core.replica.store_interface import NamesCallback
+from ringwise.storage.engine import Engine, Worker
+from ringwise.storage.errors import ReadFailed
+from ringwise.storage.walks.record_page import RecordPage
+
+Rows = list[tuple[int, bytes]]  # (position, row key), ascending
+Table = dict[bytes, bytes]
+
+WAITING_MAX = 1000  # a walk takes the worker about a millisecond
+LARGE = 2000  # rows of a slot; to sort so many takes two milliseconds
+PAGE_ROWS_MAX = 2500  # that a page looks at in memory, with the removed ones: two milliseconds
+PAGE_KEYS_BYTES = 512 * 1024  # a page of long keys ends before its limit: a millisecond or two
+RECORDS_IN_MEMORY = 256  # for a page of records: most are on the disk, so the page ends long before more are needed
+INDEXES_MAX = 8  # each takes nine bytes a row
+INDEX_BITS = 12  # a million rows in groups of 250
+JUMPS_MAX = 1000  # over rows of other buckets, in one page; each takes as long as ten rows
+
+_POSITION_MASK = (1 << POSITION_BITS) - 1
+_row_key_in = itemgetter(1)
+
+
+class KeyIterator(Protocol):
+    """Storage keys in ascending order, as RocksDB iterates over them."""
+
+    def seek(self, key: bytes) -> object: ...
+    def valid(self) -> bool: ...
+    def key(self) -> bytes: ...
+    def value(self) -> bytes: ...
+    def next(self) -> object: ...
+
+
+class _Walk(NamedTuple):
+    live: Collection[bytes]
+    start: int
+    end: int
+    limit: int
+    wanted: bytes
+    then: NamesCallback
+    removed: bool
+    page: RecordPage | None
+
+
+class Walks:
+    """The walks of one store, in the order in which they were requested."""
+
+    def __init__(self, engine: Engine, worker: Worker, layers: Callable[[], list[list[Table]]], on_disk: bool) -> None:
+        self._engine = engine
+        self._worker = worker
+        self._layers = layers  # the tables of memory, by slot
+        self.on_disk = on_disk  # whether the engine may have rows
+        self._queue: deque[tuple[_Walk, Rows]] = deque()  # for the engine, with the rows from memory
+        self._walking = False
+        self._unindexed: list[_Walk] = []  # they wait for an index
+        self._indexes: dict[int, _Index] = {}  # by identity of the table
+
+    def rows(
+        self,
+        live: Collection[bytes],
+        start: int,
+        end: int,
+        limit: int,
+        wanted: bytes,
+        then: NamesCallback,
+        removed: bool = True,
+        page: RecordPage | None = None,
+    ) -> bool:
+        """List rows of these incarnations, with those that were `removed` since the last flush. False if too many walks wait.
+
+        `wanted` has a byte for each slot, 1 or 0; empty: all are. `page` gets the records of the rows.
+        """
+        if len(self._queue) + len(self._unindexed) >= WAITING_MAX:
+            return False
+        if wanted:
+            first = wanted.find(1, *slots_of_range(start, end))
+            start = max(start, first << POSITION_BITS) if first >= 0 else end
+        if start < end:
+            self._begin(_Walk(live, start, end, limit, wanted, then, removed, page))
+        else:
+            then([], end)
+        return True
+
+    def forget_indexes(self) -> None:
+        """Rows have left the tables of memory. Their length no longer shows which rows an index lacks."""
+        self._indexes.clear()
+
+    def _begin(self, walk: _Walk) -> None:
+        if not self._update_indexes(walk.start >> POSITION_BITS):
+            self._unindexed.append(walk)
+            return
+        rows, upto = self._in_memory(walk) if walk.page is None else self._records_in_memory(walk, walk.page)
+        if self.on_disk:
+            self._queue.append((walk._replace(end=upto), rows))
+            self._submit()
+        else:
+            walk.then(rows, upto)
+
+    # -- memory
+
+    def _records_in_memory(self, walk: _Walk, page: RecordPage) -> tuple[Rows, int]:
+        """Now, because a flush may take them out of memory before the walk ends."""
+        limit = min(walk.limit, RECORDS_IN_MEMORY) if self.on_disk else walk.limit
+        rows, upto = self._in_memory(walk._replace(limit=limit))
+        for layer in reversed(self._layers()):
+            for position, rkey in rows:
+                if (record := layer[position >> POSITION_BITS].get(rkey)) is not None:
+                    page.in_memory[rkey] = record
+        return rows, upto
+
+    def _in_memory(self, walk: _Walk) -> tuple[Rows, int]:
+        layers, end = self._layers(), walk.end
+        first = walk.start >> POSITION_BITS
+        rows: Rows = []
+        count = size = 0
+        for slot in _occupied(layers, *slots_of_range(walk.start, end), walk.wanted):
+            records = newest = layers[0][slot]
+            frozen = layers[1][slot] if len(layers) > 1 else {}
+            if len(newest) > LARGE or len(frozen) > LARGE:
+                if slot == first:
+                    return self._in_large_slot(walk, slot, [layer[slot] for layer in layers])
+                end = slot << POSITION_BITS  # a large slot begins a page of its own
+                break
+            if frozen:
+                records = frozen | newest
+            rows += _select(records if walk.removed else compress(records, records.values()), walk, slot)
+            count += len(records)
+            size += sum(map(len, records))
+            if len(rows) >= walk.limit or count >= PAGE_ROWS_MAX or size >= 2 * PAGE_KEYS_BYTES:
+                end = min(end, (slot + 1) << POSITION_BITS)
+                break
+        return cut(rows, end, walk.limit)
+
+    def _in_large_slot(self, walk: _Walk, slot: int, tables: list[Table]) -> tuple[Rows, int]:
+        upto = min(walk.end, (slot + 1) << POSITION_BITS)
+        rows: set[tuple[int, bytes]] = set()
+        for table in tables:
+            if len(table) > LARGE:
+                page, page_end = self._indexes[id(table)].rows(walk, slot, upto)
+                upto = min(upto, page_end)
+            else:
+                page = _select(table, walk, slot)
+            rows.update(page)
+        page, upto = cut(sorted(row for row in rows if row[0] < upto), upto, walk.limit)
+        return self._without_removed(walk, page), upto
+
+    def _without_removed(self, walk: _Walk, rows: Rows) -> Rows:
+        if walk.removed:
+            return rows
+        newest, *frozen = self._layers()
+        if not frozen:
+            return [row for row in rows if newest[row[0] >> POSITION_BITS].get(row[1]) != b""]
+        present: Rows = []
+        for row in rows:
+            slot, rkey = row[0] >> POSITION_BITS, row[1]
+            record = newest[slot].get(rkey)
+            if record is None:
+                record = frozen[0][slot].get(rkey)
+            if record != b"":
+                present.append(row)
+        return present
+
+    def _update_indexes(self, slot: int) -> bool:
+        """Add new rows to the indexes of a large slot. False if a worker has to do it, which then calls `_indexed`."""
+        ready = True
+        for layer in self._layers():
+            table = layer[slot] if slot < len(layer) else {}
+            if len(table) <= LARGE:
+                continue
+            index = self._indexes.pop(id(table), None) or _Index(table)
+            if len(self._indexes) >= INDEXES_MAX:
+                del self._indexes[next(iter(self._indexes))]  # the least recently used
+            self._indexes[id(table)] = index
+            if not index.in_worker and index.missing <= LARGE:
+                index.add(index.take_missing())
+                continue
+            ready = False
+            if not index.in_worker:
+                index.in_worker = True
+                self._worker.submit(partial(index.add, index.take_missing()), partial(self._indexed, index))
+        return ready
+
+    def _indexed(self, index: _Index, error: BaseException | None) -> None:
+        if error is not None:
+            raise error  # a bug
+        index.in_worker = False
+        walks, self._unindexed = self._unindexed, []
+        for walk in walks:
+            self._begin(walk)
+
+    # -- the engine
+
+    def _submit(self) -> None:
+        if self._queue and not self._walking:
+            self._walking = True
+            walk, rows = self._queue.popleft()
+            work = partial(self._engine.rows, walk.live, walk.start, walk.end, walk.limit, walk.wanted, walk.page)
+            self._worker.submit(work, partial(self._merge, walk, rows))
+
+    def _merge(self, walk: _Walk, in_memory: Rows, on_disk: tuple[Rows, int] | BaseException) -> None:
+        self._walking = False
+        self._submit()
+        if isinstance(on_disk, ReadFailed):
+            walk.then(None, walk.start)
+            return
+        if isinstance(on_disk, BaseException):
+            raise on_disk  # a bug
+        rows, upto = on_disk
+        rows = self._without_removed(walk, rows)
+        if in_memory:
+            rows = list(dict.fromkeys(sorted(rows + in_memory[: bisect_left(in_memory, (upto, b""))])))
+            rows, upto = cut(rows, upto, walk.limit)
+        walk.then(rows, upto)
+
+
+class _Index:
+    """The row keys of one large table, in groups by hash. A group is sorted when it is read.
+
+    New rows are at the end of a table, so its length shows how many the index lacks.
+    """
+
+    __slots__ = ("_count", "_groups", "_table", "in_worker")
+
+    def __init__(self, table: Table) -> None:
+        self._table = table
+        self._count = 0
+        self._groups: list[list[bytes]] = [[] for _ in range(1 << INDEX_BITS)]
+        self.in_worker = False
+
+    @property
+    def missing(self) -> int:
+        return len(self._table) - self._count
+
+    def take_missing(self) -> list[bytes]:
+        """The row keys to `add`."""
+        rkeys = list(islice(reversed(self._table), self.missing))
+        self._count = len(self._table)
+        return rkeys
+
+    def add(self, rkeys: list[bytes]) -> None:
+        groups, shift = self._groups, POSITION_BITS - INDEX_BITS
+        for rkey in rkeys:
+            groups[position_of(0, key_of(rkey)) >> shift].append(rkey)
+
+    def rows(self, walk: _Walk, slot: int, end: int) -> tuple[Rows, int]:
+        rows: Rows = []
+        for group in self._groups[(walk.start & _POSITION_MASK) >> POSITION_BITS - INDEX_BITS :]:
+            rows += _select(group, walk, slot)
+            if len(rows) >= walk.limit:
+                break
+        return cut(rows, end, walk.limit)
+
+
+def _select(rkeys: Iterable[bytes], walk: _Walk, slot: int) -> Rows:
+    """The rows of a slot that the walk lists."""
+    live, start, end = walk.live, walk.start, walk.end
+    rows = [
+        (position, rkey)
+        for rkey in rkeys
+        if rkey[:BUCKET_BYTES] in live and start <= (position := position_of(slot, key_of(rkey))) < end
+    ]
+    rows.sort()
+    return rows
+
+
+def _occupied(layers: Sequence[list[Table]], first: int, last: int, wanted: bytes) -> Iterator[int]:
+    """The wanted slots that have a row in any layer. 16,384 empty ones take a third of a millisecond."""
+    slots = range(first, min(last, ALL_SLOTS))
+    if len(layers) == 1:
+        occupied = compress(slots, layers[0][first:last])
+    else:
+        occupied = compress(slots, map(any, zip(*(layer[first:last] for layer in layers), strict=True)))
+    return filter(wanted.__getitem__, occupied) if wanted else occupied
+
+
+def cut(rows: Rows, upto: int, limit: int) -> tuple[Rows, int]:
+    """The first `limit` of the rows below `upto`, with all others of the last position; and the position behind them.
+
+    Fewer if their keys are long.
+    """
+    if sum(map(len, map(_row_key_in, rows))) > PAGE_KEYS_BYTES:
+        limit = min(limit, bisect_left(list(accumulate(map(len, map(_row_key_in, rows)))), PAGE_KEYS_BYTES) + 1)
+    if len(rows) < limit:
+        return rows, upto
+    last = rows[limit - 1][0]
+    count = limit
+    while count < len(rows) and rows[count][0] == last:
+        count += 1
+    return rows[:count], last + 1
+
+
+def walk_engine(
+    keys: KeyIterator,
+    live: Collection[bytes],
+    start: int,
+    end: int,
+    limit: int,
+    wanted: bytes,
+    page: RecordPage | None = None,
+) -> tuple[Rows, int]:
+    """`Engine.rows` for an iterator that ends at `end_key(end)`.
+
+    Storage keys sort by slot, then bucket, then position. So a slot is read bucket by bucket, and a page ends where the first of
+    them reaches the limit. The walk jumps over other slots and buckets.
+    """
+    prefixes = sorted(live)
+    if not prefixes:
+        return [], end
+    rows: Rows = []
+    slot = group = b""  # a group is the rows of one bucket in one slot
+    jumps = room = count = 0
+    read = read_max = 0  # bytes of keys and records: so far, and at the end of the group
+    bytes_max = room_bytes = page.bytes_max if page else PAGE_KEYS_BYTES
+    last = -1
+    upto = end
+    keys.seek(first_storage_key(prefixes[0], start))
+    while keys.valid():
+        stored = keys.key()
+        if not group or not stored.startswith(group):
+            if not slot or not stored.startswith(slot):
+                number = int.from_bytes(stored[:2], "big")
+                if (slot or jumps) and (upto < end or len(rows) >= limit or read >= bytes_max or jumps > JUMPS_MAX):
+                    upto = min(upto, number << POSITION_BITS)
+                    break
+                if wanted and not wanted[number]:
+                    following = wanted.find(1, number)
+                    if following < 0:
+                        break
+                    keys.seek(following.to_bytes(2, "big") + prefixes[0])
+                    jumps += 1
+                    continue
+                slot, room, room_bytes = stored[:2], limit - len(rows), bytes_max - read
+            at = bisect_left(prefixes, stored[2 : 2 + BUCKET_BYTES])
+            if at == len(prefixes) or not stored.startswith(prefixes[at], 2):
+                next_slot = (int.from_bytes(slot, "big") + 1).to_bytes(2, "big")
+                keys.seek(next_slot + prefixes[0] if at == len(prefixes) else slot + prefixes[at])
+                jumps += 1
+                continue
+            group, count, read_max = slot + prefixes[at], 0, read + room_bytes
+            if is_page(stored):
+                keys.seek(behind_pages(stored))
+                continue
+        position = position_in(stored)
+        if position < start:
+            keys.seek(first_storage_key(group[2:], start))
+        elif position >= upto or ((count >= room or read >= read_max) and position != last):
+            if position < upto:
+                upto = last + 1
+            keys.seek((int.from_bytes(group, "big") + 1).to_bytes(len(group), "big"))
+        else:
+            rkey = split_storage_key(stored)[1]
+            rows.append((position, rkey))
+            read += len(rkey) if page is None else len(rkey) + page.add(rkey, keys.value())
+            count, last = count + 1, position
+            keys.next()
+    rows.sort()
+    return cut(rows[: bisect_left(rows, (upto, b""))], upto, limit)
+
+
+def occupied_ranges(keys: KeyIterator, void: Sequence[tuple[bytes, bytes]], first: int) -> list[tuple[bytes, bytes]]:
+    """The void ranges of storage keys that have rows, from slot `first` to the end of the iterator (see `Engine.drop`)."""
+    ranges: list[tuple[bytes, bytes]] = []
+    highs = [high for _, high in void]
+    keys.seek(first.to_bytes(2, "big"))
+    while void and keys.valid():
+        stored = keys.key()
+        slot, prefix = stored[:2], stored[2 : 2 + BUCKET_BYTES]
+        at = bisect_right(highs, prefix)  # the first range that ends behind the key
+        if at == len(void):
+            keys.seek((int.from_bytes(slot, "big") + 1).to_bytes(2, "big") + void[0][0])
+        elif prefix < void[at][0]:
+            keys.seek(slot + void[at][0])
+        else:
+            ranges.append((slot + void[at][0], slot + void[at][1]))
+            keys.seek(slot + void[at][1])
+    return ranges
+
+
+def end_key(end: int) -> bytes:
+    """The storage key at which a walk up to position `end` ends: the first one of the next slot."""
+    return slots_of_range(0, end)[1].to_bytes(2, "big")
