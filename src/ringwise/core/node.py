@@ -289,6 +289,7 @@ class Node:
             messages.Quiesce: self._tombstones.answer_quiesce,
             messages.DropTombstones: self._tombstones.answer_drop,
             messages.Silent: self._silent_peers.receive,
+            messages.NextMove: self.rebalancing.receive,
             messages.Time: self._skew.receive,
             messages.ShareScripts: self.scripts.receive,
             messages.BackupStage: self.backup_stages.receive,

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from dataclasses import replace
 
 import pytest
 from tests.core.growing import add, settle
@@ -44,6 +45,16 @@ def test_a_new_member_takes_its_share_with_the_data() -> None:
     owners = new.topology.owners
     assert sum(new.id in each for each in owners) == 12288
     check(cluster, 300)
+
+
+def test_new_owners_share_their_documents() -> None:
+    cluster = Cluster(7, config=replace(FAST, step_pause_ms=300))
+    write(cluster, first := cluster.nodes[0], 100)
+    before = first.topology.epoch
+    first.set_weight(cluster.nodes[-1].name, 0.1, lambda _document: None)
+    settle(cluster)
+    assert 5 <= first.topology.epoch - before < 2 + 6 * 3 // 2, "alone, each of six nodes needs three"
+    check(cluster, 100)
 
 
 def test_surplus_copies_wait_for_slots_that_are_copied_but_not_for_ever(monkeypatch):

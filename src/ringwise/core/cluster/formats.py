@@ -16,6 +16,7 @@ class Format(IntEnum):
     AGREED_STEPS = 12  # 0.4.0: owners agree on a step of a group, and a backup pauses such steps (R12)
     REPEATED_EXPIRIES = 13  # 0.5.0: several owners may publish one expiry, because nodes drop repetitions (R13)
     BACKUP_STAGES = 13  # 0.5.0: the members pause their steps for a backup whose command does not do that (S8)
+    JOINT_MOVES = 13  # 0.5.0: one document has the next steps of several new owners (T4)
     SILENT_PEERS = 13  # 0.5.0: a node tells the members of an owner that does not answer (R6)
     COLLECTION_PAGES = 13  # 0.5.0: engines keep a large collection as a head and pages (S10)
     RANGE_RECONCILIATION = 13  # 0.5.0: owners find the differences of a large collection by ranges (V4)

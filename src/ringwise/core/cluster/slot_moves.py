@@ -287,6 +287,11 @@ def plan_moves(document: Document, owners: Sequence[PreferenceList]) -> Document
     return structs.replace(planned, planned_moves=planned.moves_left())
 
 
+def new_owners(document: Document) -> set[NodeId]:
+    """The nodes that the next move of some slot makes an owner."""
+    return {node for lists, _ in document.routes if len(lists) > 1 for node in lists[1] if node not in lists[0]}
+
+
 def can_start(document: Document, node: NodeId) -> bool:
     """Whether slots are planned for the node, and it has no others to finish."""
     phases = {phase for lists, phase in document.routes if _arrives(node, lists)}

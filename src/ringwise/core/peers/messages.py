@@ -619,6 +619,13 @@ class Silent(_Message, frozen=True, tag=120):
     node: NodeId
 
 
+class NextMove(_Message, frozen=True, tag=121):
+    """The step of the sender's moves that may follow the document of this epoch (core/rebalancing/scheduler.py)."""
+
+    epoch: int
+    step: str
+
+
 class BusySlots(_Message, frozen=True, tag=110):
     """The sender is running long steps in these slots (core/replica/long_steps.py)."""
 

@@ -8,16 +8,21 @@
     a member that leaves has handed over all slots, hints and copies ─▶ it is out
 
 All progress is in the topology document, and each step is proposed again until it is decided.
+
+Each document costs all nodes time. So new owners tell each other their next steps, and whoever proposes first takes them along.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from functools import partial
-from typing import NamedTuple
+from typing import NamedTuple, TypeAlias
+
+from msgspec import structs
 
 from ringwise.core.cluster.document import Document
 from ringwise.core.cluster.document_changes import bootstrapped, plan_owners
+from ringwise.core.cluster.formats import Format
 from ringwise.core.cluster.paxos import Paxos, ProposalFailed
 from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.cluster.ring import slot_of_row
@@ -32,11 +37,14 @@ from ringwise.core.cluster.slot_moves import (
     gives_up,
     is_to_plan,
     keep_place,
+    new_owners,
     plan_moves,
     start_copying,
 )
 from ringwise.core.consistency import QUORUM
 from ringwise.core.data.merging import register
+from ringwise.core.peers.link import Link
+from ringwise.core.peers.messages import NextMove, NodeId
 from ringwise.core.peers.topology_sync import ask_for_epochs
 from ringwise.core.rebalancing.given_up_slots import GivenUpSlots
 from ringwise.core.repair.bootstrap import Bootstrap
@@ -46,6 +54,10 @@ from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 PAUSE_MS = 100.0  # between two looks at the topology
 # A member that was declared lost may have been started by mistake; after this time, it is taken to stay.
 BACK_MS = 60_000.0
+# The steps of a new owner. Each changes only slots that move to this node, so those of several nodes do not depend on each other.
+JOINT_STEPS = {"start_copying": start_copying, "end_copying": end_copying, "end_moves": end_moves}
+
+Step: TypeAlias = Callable[[Document, NodeId], Document | None]
 
 
 class _Part(NamedTuple):
@@ -55,6 +67,7 @@ class _Part(NamedTuple):
     taken_over: list[Replicas]  # it answers reads, and the earlier owner still gets the writes
     can_start: bool
     gives_up: bool
+    new_owners: list[NodeId]  # the other nodes to which a slot moves next
 
 
 class Rebalancing(NodeProtocol):
@@ -80,7 +93,12 @@ class Rebalancing(NodeProtocol):
         self._rest_ms = 0.0
         self._back_ms: float | None = None  # since when this node runs although it is declared lost
         self._busy = False  # a step is being made, or decided
-        self._part = _Part(0, [], False, False)
+        self._part = _Part(0, [], False, False, [])
+        self._next_moves: dict[NodeId, NextMove] = {}  # the last that each node has told, this one included
+
+    def receive(self, link: Link, message: NextMove) -> None:
+        if message.step in JOINT_STEPS:
+            self._next_moves[link.peer] = message
 
     def tick(self) -> None:
         document = self._topology.document
@@ -93,45 +111,62 @@ class Rebalancing(NodeProtocol):
         if document.settled and document.epoch != self._epoch:
             pause_ms = self._config.step_pause_ms * self._rng.uniform(1, 2)  # nodes rarely propose at the same time
             self._epoch, self._rest_ms = document.epoch, self._now.now_ms + pause_ms
-        if self._now.now_ms < self._rest_ms:
-            return
+        if (step := self._next_step(document)) is not None:
+            self._tell(document, step)
+            if self._now.now_ms >= self._rest_ms + self._yields_ms(document):
+                self._propose(document, step)
+
+    def _next_step(self, document: Document) -> Step | None:
         me = self._peers.me
         if self._bootstrap.is_done and not any(map(self._is_disputed, self._shared.late_writes.keys)):
-            change = bootstrapped if me in self._topology.bootstrapping else end_copying
-            self._propose(document, change)
-        elif self._stays(document):
-            self._propose(document, keep_place)
-        elif not document.settled:
-            return
-        elif is_to_plan(document) and document.waits_for_survivors:
-            if me in document.survivors and (self._given_up.is_done or not self._given_up.present):
-                self._propose(document, end_sharing)
-        elif is_to_plan(document):
-            if next(filter(self._peers.is_up, self._topology.members), None) == me and self._can_plan(document):
-                self._propose(document, _plan)
-        elif taken_over := self._part_in(document).taken_over:
-            if all(map(self._is_known, taken_over)):
-                self._propose(document, end_moves)
-        elif self._part_in(document).can_start:
-            self._propose(document, start_copying)
-        elif given_up := self._given_up.present:
-            if self._given_up.is_done and all(self._is_known(each, by_majority=True) for each in given_up):
-                self._propose(document, end_giving_up)
-        elif self._part_in(document).gives_up:
-            if all(self._is_known(each, by_majority=True) for each in self._topology.sets if me in each.owners):
-                self._propose(document, give_up)
-        elif (
-            not (self._topology.members[me].weight or document.table.routes)
-            and self._leaves_since != self._topology.changed_max
-        ):
+            return bootstrapped if me in self._topology.bootstrapping else end_copying
+        if self._stays(document):
+            return keep_place
+        if not document.settled:
+            return None
+        if is_to_plan(document) and document.waits_for_survivors:
+            has_shared = me in document.survivors and (self._given_up.is_done or not self._given_up.present)
+            return end_sharing if has_shared else None
+        if is_to_plan(document):
+            is_first = next(filter(self._peers.is_up, self._topology.members), None) == me
+            return _plan if is_first and self._can_plan(document) else None
+        part = self._part_in(document)
+        if part.taken_over:
+            return end_moves if all(map(self._is_known, part.taken_over)) else None
+        if part.can_start:
+            return start_copying
+        is_known = partial(self._is_known, by_majority=True)
+        if given_up := self._given_up.present:
+            return end_giving_up if self._given_up.is_done and all(map(is_known, given_up)) else None
+        if part.gives_up:
+            return give_up if all(is_known(each) for each in self._topology.sets if me in each.owners) else None
+        leaves = not (self._topology.members[me].weight or document.table.routes)
+        if leaves and self._leaves_since != self._topology.changed_max and self._now.now_ms >= self._rest_ms:
             self._leaves_since = self._topology.changed_max
             self._when_quiescent(partial(self._depart, self._leaves_since))
+        return None
+
+    def _tell(self, document: Document, step: Step) -> None:
+        """A node that misses it leaves the step to a later document."""
+        move = NextMove(document.epoch, step.__name__)
+        is_new = self._next_moves.get(self._peers.me) != move
+        if is_new and move.step in JOINT_STEPS and document.allows(Format.JOINT_MOVES):
+            self._next_moves[self._peers.me] = move
+            for node in self._part_in(document).new_owners:
+                self._peers.post_over_any_link(node, move)
+
+    def _yields_ms(self, document: Document) -> float:
+        """Of the nodes that have told a step, each waits a while for those with smaller ids."""
+        me = self._peers.me
+        earlier = sum(node < me and move.epoch == document.epoch for node, move in self._next_moves.items())
+        return 2 * self._config.step_pause_ms * earlier
 
     def _part_in(self, document: Document) -> _Part:
         if self._part.epoch != document.epoch:
             me = self._peers.me
             taken_over = [each for each in self._topology.sets if each.partner == me and each.filling is None]
-            self._part = _Part(document.epoch, taken_over, can_start(document, me), gives_up(document, me))
+            others = sorted(new_owners(document) - {me})
+            self._part = _Part(document.epoch, taken_over, can_start(document, me), gives_up(document, me), others)
         return self._part
 
     def _is_disputed(self, late_write: bytes) -> bool:
@@ -175,9 +210,14 @@ class Rebalancing(NodeProtocol):
         if since == self._topology.changed_max and document is not None and not self._busy:
             self._propose(document, depart)
 
-    def _propose(self, document: Document, make: Callable[[Document, bytes], Document | None]) -> None:
+    def _propose(self, document: Document, step: Step) -> None:
         """Proposes the document that follows this one. To make it takes up to a second, so a worker does that."""
         self._busy = True
+        told = self._next_moves.items() if step.__name__ in JOINT_STEPS else ()
+        steps: dict[NodeId, Step] = {
+            node: JOINT_STEPS[move.step] for node, move in told if move.epoch == document.epoch
+        }
+        steps[self._peers.me] = step
 
         def made(following: Document | BaseException | None) -> None:
             if isinstance(following, BaseException):
@@ -188,7 +228,7 @@ class Rebalancing(NodeProtocol):
 
             self._paxos.propose(change, self._decided, self._now.now_ms)
 
-        self._store.compute(partial(make, document, self._peers.me), made)
+        self._store.compute(partial(_after_steps, document, steps), made)
 
     def _decided(self, _result: Document | ProposalFailed) -> None:
         self._busy = False
@@ -217,6 +257,15 @@ class Rebalancing(NodeProtocol):
             return True
         ask_for_epochs(self._peers, self._topology, behind)
         return False
+
+
+def _after_steps(document: Document, steps: Mapping[NodeId, Step]) -> Document | None:
+    """One document with the steps of all these nodes; None if they change nothing."""
+    following = None
+    for node, step in steps.items():
+        before = document if following is None else structs.replace(following, epoch=document.epoch)
+        following = step(before, node) or following
+    return following
 
 
 def _plan(document: Document, _me: bytes) -> Document | None:
