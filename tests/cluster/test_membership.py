@@ -84,6 +84,9 @@ def test_a_stopped_node_has_left_at_once(cluster: Cluster) -> None:
 def test_a_process_that_is_paused_for_less_than_two_seconds_is_never_dead(cluster: Cluster) -> None:
     """And so is one that is paused again and again, and the one that wakes up accuses nobody."""
     victim, pid, suspected = node_id(cluster, 3), cluster.pid(3), False
+    for other in (1, 2):  # on a busy machine, a node may suspect those that start after it
+        all_say(cluster, (1, 2, 3), node_id(cluster, other), "alive")
+    accused = counted(cluster, 3, "suspicions")
     for _ in range(3):
         ends_s = time.monotonic() + 1.7
         os.kill(pid, signal.SIGSTOP)
@@ -94,7 +97,7 @@ def test_a_process_that_is_paused_for_less_than_two_seconds_is_never_dead(cluste
             os.kill(pid, signal.SIGCONT)
         all_say(cluster, (1, 2, 3), victim, "alive")
     assert [counted(cluster, each, "deaths") for each in (1, 2, 3)] == [0, 0, 0]
-    assert suspected and counted(cluster, 3, "suspicions") == 0
+    assert suspected and counted(cluster, 3, "suspicions") == accused
 
 
 def test_a_node_that_is_frozen_for_long_is_dead_and_comes_back(cluster: Cluster) -> None:
