@@ -307,10 +307,8 @@ PORT = click.IntRange(1, 65535)
 @click.option("--value-bytes-max", type=click.IntRange(1, 64 << 20), help="Longest value.  [default: 16777216]")
 @click.option(
     "--collection-bytes-max",
-    type=click.IntRange(1, 60 << 20),
-    default=32 << 20,
-    show_default=True,
-    help="Largest set, hash, list, sorted set or stream.",
+    type=click.IntRange(1, 1 << 60),
+    help="Largest set, hash, list, sorted set or stream. Without it, the disk is the limit, and 32 MiB in memory buckets.",
 )
 @click.option(
     "--script-ms-max",

@@ -4,6 +4,10 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+WHOLE_BYTES = 32 * 1024 * 1024  # of a collection that is one record, and of the members in one command
+WHOLE_BYTES_MAX = 60 * 1024 * 1024  # the same if a limit is given: they have to fit into a frame
+NO_LIMIT = 1 << 60
+
 
 @dataclass(frozen=True, slots=True)
 class NodeConfig:
@@ -19,7 +23,7 @@ class NodeConfig:
     siblings_bytes_max: int = (
         60 * 1024 * 1024
     )  # a write adds no sibling beyond it, because a record travels in one frame
-    collection_bytes_max: int = 32 * 1024 * 1024  # on disk it is one record, and it may travel in one frame
+    collection_bytes_max: int = 0  # 0: none is given (`collection_limit`)
     frame_bytes_max: int = 256 * 1024  # B3: a frame takes the event loop and the link about a millisecond
     # B3: other frames wait behind a large one. So a peer gets only so many bytes of them before it answers: some milliseconds of
     # its work, and enough to keep a link of 1 ms busy.
@@ -49,6 +53,12 @@ class NodeConfig:
     hint_pause_ms: int = 1_000  # before writes that were not acknowledged are sent again
     forming_queue_max: int = 10_000  # operations that wait until the cluster has formed (T3)
     script_ms_max: int = 5_000  # of the processor
+
+    def collection_limit(self, in_pages: bool) -> int:
+        """Bytes of a collection. Unless a limit is given, only the disk limits one that is stored in pages (S10)."""
+        if in_pages:
+            return self.collection_bytes_max or NO_LIMIT
+        return min(self.collection_bytes_max or WHOLE_BYTES, WHOLE_BYTES_MAX)
 
     @property
     def update_lag_ms(self) -> int:

@@ -64,7 +64,7 @@ class Settings:
     repair_interval_s: int = 10
     key_bytes_max: int | None = None  # these two have their defaults in NodeConfig
     value_bytes_max: int | None = None
-    collection_bytes_max: int = 32 * MEBIBYTE
+    collection_bytes_max: int = 0  # 0: none is given
     multi: bool = True  # MULTI is served
     debug_commands: bool = False  # DEBUG SLEEP is served, for tests of clients
     stop_with_stdin: bool = False  # the node ends with its stdin, so that it does not outlive its supervisor

@@ -19,6 +19,7 @@ from itertools import count as count_from
 
 from ringwise.core.cluster.bucket_rules import LWW, MERGE, level_of
 from ringwise.core.cluster.document import NUMBERED_BUCKETS, BucketRules
+from ringwise.core.cluster.formats import Format
 from ringwise.core.cluster.ring import (
     GROUPED,
     OWN_NUMBERS,
@@ -69,6 +70,7 @@ class Bucket:
         if self.grouped:
             self.slot_of = lambda _key, slot=self.slots.start: slot
         self.dropped = False
+        self.has_pages = False  # its large collections are stored in pages (S10)
         self.watchers: set[Callable[[], None]] = set()  # called when `level`, `default` or `dropped` changes
         self.level: Level | None = None  # of operations without a level; None: the default of the node
         self.merge_failure = ""  # why the merge function failed the last time
@@ -142,9 +144,10 @@ class BucketCatalog:
         for each in rules:
             bucket = self._buckets.get(each.number)
             if bucket is None:
-                self._buckets[each.number] = Bucket(each, default)
+                bucket = self._buckets[each.number] = Bucket(each, default)
             elif bucket.rules != each or bucket.default is not default:
                 bucket.apply_rules(each, default)
+            bucket.has_pages = not each.evicts and self._topology.allows(Format.COLLECTION_PAGES)
         for number in self._buckets.keys() - {each.number for each in rules}:
             bucket = self._buckets.pop(number)
             bucket.dropped = True

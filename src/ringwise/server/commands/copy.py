@@ -80,7 +80,7 @@ def _place(view: View, record: bytes, target: bytes, bucket: Node | None, replac
     if (version := versions.visible_version(record, view.wall_ms)) is None:
         return False
     values = yield from at_length(view, partial(copied_values, record, version, view.wall_ms))
-    limit = view.node.config.collection_bytes_max
+    limit = view.node.config.collection_limit((bucket or view).bucket.has_pages)
     head = replaces, limit, version.expiry_ms, version.flags, version.content_type.encode()
     before, after = yield from view.send(target, place, *head, *values, to=bucket, agreed=not replaces)
     return replaces or before != after

@@ -64,7 +64,7 @@ def rw_xdump(view: View, key: Key) -> Plan[Value]:
 def rw_xload(view: View, key: Key, *values: bytes) -> Value:
     if not all(map(stream_rows.is_valid, values)):
         raise CommandError("ERR an argument is no row of a stream, as RW.XDUMP returns them")
-    view.apply(key, stream_load, view.node.config.collection_bytes_max, values)
+    view.apply(key, stream_load, view.collection_bytes_max, values)
     return DONE
 
 

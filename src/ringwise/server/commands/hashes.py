@@ -56,7 +56,7 @@ def hincrbyfloat(
 
 
 def _increment(view: View, key: Key, field: bytes, amount: bytes, is_decimal: bool) -> bytes:
-    return view.apply(key, maps.hash_increment, view.node.config.collection_bytes_max, field, amount, is_decimal)
+    return view.apply(key, maps.hash_increment, view.collection_bytes_max, field, amount, is_decimal)
 
 
 @read

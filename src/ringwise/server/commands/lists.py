@@ -119,7 +119,7 @@ def lpos(view: View, key: Key, element: bytes, options: _SearchOptions) -> Plan[
 def lset(view: View, key: Key, index: bytes, element: Data) -> Value:
     if view.apply(key, lists.list_peek, True) is None:
         raise CommandError("ERR no such key")
-    view.apply(key, lists.list_set, view.node.config.collection_bytes_max, integer_of(index), element)
+    view.apply(key, lists.list_set, view.collection_bytes_max, integer_of(index), element)
     return DONE
 
 
@@ -127,7 +127,7 @@ def lset(view: View, key: Key, index: bytes, element: Data) -> Value:
 def linsert(
     view: View, key: Key, before: Annotated[bool, choice(BEFORE=True, AFTER=False)], pivot: bytes, element: Data
 ) -> Value:
-    return view.apply(key, lists.list_insert, view.node.config.collection_bytes_max, before, pivot, element)
+    return view.apply(key, lists.list_insert, view.collection_bytes_max, before, pivot, element)
 
 
 def _remove(

@@ -107,7 +107,7 @@ def _move(
         end = view.decode(elements, view.read(source)).end(from_left)
     while end:
         position, element = end
-        copy = yield from view.ask(target, lists.list_put, view.node.config.collection_bytes_max, to_left, element)
+        copy = yield from view.ask(target, lists.list_put, view.collection_bytes_max, to_left, element)
         with after_writes(1, "of 2 keys were written"):
             is_moved = yield from view.ask(source, lists.list_drop, position, element)
             if is_moved or not (yield from view.ask(target, lists.list_drop, copy, element)):

@@ -24,7 +24,7 @@ Combine: TypeAlias = Callable[..., set[bytes]]
 
 @step(splits=Members())
 def sadd(view: View, key: Key, *members: NewMember) -> Value:
-    return view.apply(key, sets.set_add, view.node.config.collection_bytes_max, *members)
+    return view.apply(key, sets.set_add, view.collection_bytes_max, *members)
 
 
 @step(splits=Members())
@@ -86,7 +86,7 @@ def combine(view: View, *keys: bytes, how: Combine) -> Value:
 def store(view: View, target: Key, *keys: bytes, how: Combine) -> Plan[Value]:
     yield from view.fetch(keys)
     members = sorted(_combined(view, how, keys))
-    yield from view.send(target, sets.set_store, view.node.config.collection_bytes_max, *members)
+    yield from view.send(target, sets.set_store, view.collection_bytes_max, *members)
     return len(members)
 
 
@@ -113,5 +113,5 @@ def smove(view: View, source: Key, target: Key, member: bytes) -> Plan[Value]:
         return int(member in present)
     before, after = yield from view.send(source, sets.set_remove, member)
     if before != after:
-        yield from view.send(target, sets.set_add, view.node.config.collection_bytes_max, member)
+        yield from view.send(target, sets.set_add, view.collection_bytes_max, member)
     return int(before != after)

@@ -78,7 +78,7 @@ def _amount(_view: View, key: Key, amount: bytes, member: Data) -> tuple[bytes, 
 
 
 def _increment(view: View, key: bytes, member: Member, amount: bytes, conditions: int) -> Value:
-    score = view.apply(key, maps.score_increment, view.node.config.collection_bytes_max, conditions, member, amount)
+    score = view.apply(key, maps.score_increment, view.collection_bytes_max, conditions, member, amount)
     return None if score is None else Double(score)
 
 

@@ -40,7 +40,7 @@ _subcommand = plan(step_if=always)  # a step whose key is not its first argument
 
 
 def _bytes_max(view: View) -> int:
-    return view.node.config.collection_bytes_max
+    return view.collection_bytes_max
 
 
 class _GroupOptions(Options):

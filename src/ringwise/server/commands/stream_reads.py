@@ -148,7 +148,7 @@ def _read_in_group(view: View, options: _GroupOptions, reading: _Streams) -> Pla
 
 
 def _deliver(view: View, options: _GroupOptions, key: bytes, after: Id, values: list[bytes]) -> Plan[None]:
-    (group, consumer), bytes_max = options.group, view.node.config.collection_bytes_max
+    (group, consumer), bytes_max = options.group, view.collection_bytes_max
     for at in range(0, most := options.count or COUNT_MAX, DELIVERED_AT_ONCE):
         if at and view.is_atomic:
             pause()

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable
 from typing import TypeAlias
 
 from ringwise.core.cluster.ring import SLOTS
+from ringwise.core.config import WHOLE_BYTES
 from ringwise.core.data.types.counter import decimal_of
 from ringwise.core.errors import CollectionTooLarge, KeyTooLong, OverLimit, ValueTooLong
 from ringwise.server.errors import CommandError
@@ -73,9 +74,13 @@ def check_value(view: View, value: bytes) -> bytes:
 
 def limit_for(view: View, parts: Iterable[bytes], noun: str) -> int:
     """The limit of a collection. Refuses parts here whose bytes alone are too many, instead of sending them to an owner."""
-    limit, size = view.node.config.collection_bytes_max, sum(map(len, parts))
+    limit, size = view.node.config.collection_limit(view.bucket.has_pages), sum(map(len, parts))
     if size > limit:
         raise CollectionTooLarge(size, limit, noun)
+    if size > WHOLE_BYTES and size > (at_once := view.node.config.collection_limit(False)):
+        raise OverLimit(
+            f"one command would add {size} bytes to the {noun}, the limit is {at_once}; use several commands"
+        )
     return limit
 
 

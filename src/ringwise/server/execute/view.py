@@ -69,6 +69,10 @@ class View(Struct, eq=False):
         """Whether a fallback node has counted (R2)."""
         return False
 
+    @property
+    def collection_bytes_max(self) -> int:
+        return self.node.config.collection_limit(self.bucket.has_pages)
+
     # -- reads
 
     def read(self, key: bytes) -> bytes:
