@@ -339,6 +339,16 @@ class Node:
         """The exit code of a process that has ended by itself."""
         return None if self._process is None else self._process.popen.poll()
 
+    @property
+    def pid(self) -> int:
+        assert self._process is not None
+        return self._process.popen.pid
+
+    def kill(self) -> None:
+        """As `kill -9`."""
+        os.kill(self.pid, signal.SIGKILL)
+        self.stop()
+
     def stop(self) -> None:
         if self._process is not None:
             self._process.stop()
@@ -352,8 +362,9 @@ def serve(
     behind: Sequence[str] = (),
     data: dict[int, Path] | None = None,
     count: int = NODES,
+    form: bool = True,
 ) -> list[Node]:
-    """Nodes, each a `ringwise serve` of its own; `data` says where some of them keep theirs."""
+    """Nodes, each a `ringwise serve` of its own; `data` says where some of them keep theirs. `form`: with a first write."""
     first = free_base(count)
     directory.mkdir(parents=True, exist_ok=True)
     nodes = []
@@ -368,7 +379,7 @@ def serve(
         nodes[-1].start(behind)
         # One after another: a node gives up to join where the first does not answer for long, on a machine that is busy.
         until(nodes[-1].answers, f"{name} answers")
-    for node in nodes:
+    for node in nodes if form else ():
         until(node.takes_writes, f"{node.name} takes writes")
     return nodes
 
