@@ -117,6 +117,9 @@ class DictStore:
         self.position += 1
         return self.replace_many(slots, rkeys, [b""] * len(rkeys), records)
 
+    def stage(self, slot, rkey, trees, then):
+        self.compute(lambda: [type(each)(each.root, each.size, 0, each.snapshot) for each in trees], then)
+
     def flush_taken(self):
         return True
 

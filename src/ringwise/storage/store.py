@@ -20,6 +20,7 @@ from operator import countOf
 from threading import get_ident
 from typing import TypeVar
 
+from ringwise.core.data.collections.tree import Tree
 from ringwise.core.data.keys import is_btree_row, is_memory_row, split_storage_key, storage_key
 from ringwise.core.hybrid_clock import wall_of
 from ringwise.core.peers.chunks import encode_chunk
@@ -36,9 +37,10 @@ from ringwise.storage.memtable.checkpoints import Checkpoints
 from ringwise.storage.memtable.flush import Flush
 from ringwise.storage.memtable.purge import Purge, VoidRows, void_test
 from ringwise.storage.memtable.records import Records, empty_tables
-from ringwise.storage.pages.flush import PageFlush
+from ringwise.storage.pages.flush import PageFlush, Staging
 from ringwise.storage.pages.free_list import FreeList
 from ringwise.storage.pages.losses import LostCollections
+from ringwise.storage.pages.reader import Fork
 from ringwise.storage.pages.scrub import PageScrub
 from ringwise.storage.reclaim import SpaceReclaimer
 from ringwise.storage.summaries import rows
@@ -123,12 +125,14 @@ class Store(Records, StoreLog):
         self._has_timed_flushes = False
         self._frozen_ms = clock_ms()
         self._purge: Purge | None = None
-        self._free_list = FreeList(engine)
+        self._stagings: list[Staging] = []
+        replayed = Fork()
+        self._free_list = FreeList(engine, replayed, clock_ms())
         self._reclaimer = SpaceReclaimer(engine, worker, self._free_list, clock_ms, self._space_kept)
 
         engine.pages.loop_thread = get_ident()
 
-        replay = Replay(engine, self.tables)
+        replay = Replay(engine, self.tables, replayed)
         self._log = CommitLog(disk, worker, engine.position, replay.apply, self._log_failed, config.segment_bytes)
         self.recovery = self._log.recovery
         self.stamp = replay.stamp  # the greatest one at the start; the clock goes on above it
@@ -246,6 +250,19 @@ class Store(Records, StoreLog):
             self.is_in_haste = in_haste
         return others
 
+    def stage(
+        self, slot: int, rkey: bytes, trees: Sequence[Tree], then: Callable[[list[Tree] | BaseException], None]
+    ) -> None:
+        """Has the next flush store the pages of an unpublished state (S10)."""
+
+        def in_a_turn(result: list[Tree] | BaseException) -> None:
+            self._worker.submit(lambda: result, then)
+
+        with suppress(LogFailed):  # `background` tells it
+            self._log.append([_NO_ROWS])  # as in `take`
+        self._stagings.append(Staging(storage_key(slot, rkey), trees, in_a_turn))
+        self._flush_due = True
+
     def flush_taken(self) -> bool:
         """Returns whether all taken records are on the disk. If not, they are flushed soon."""
         self._flush_due |= bool(self._taken_slots)
@@ -302,6 +319,8 @@ class Store(Records, StoreLog):
 
     def background(self, budget_ms: float) -> bool:
         """Run a slice of the background work. Returns whether there is more to do at once."""
+        while self._stagings and self.failed:
+            self._stagings.pop().then(WritingEnded(self.failure))
         if self.failed and not self._log.waits_for_room:
             self._checkpoints.fail(WritingEnded(self.failure))
             return False
@@ -425,10 +444,12 @@ class Store(Records, StoreLog):
         taken, self._taken_slots = self._taken_slots, set()
         paged, self._summaries.paged = self._summaries.paged, {}
         self._has_flushed_pages = bool(paged)
+        stagings, self._stagings = self._stagings, []
         pages = PageFlush(
             self._frozen,
             paged,
             self._collections.freeze(self._frozen),
+            stagings,
             self._engine.pages,
             self._free_list,
             self.position,

@@ -4,11 +4,12 @@ from tests.core.changes import BUCKET, Stopped
 from tests.storage.fakes import ManualWorker, MemoryDisk
 
 from ringwise.core.cluster.ring import slot_of
+from ringwise.core.data.collections.indexed_collection import with_trees
 from ringwise.core.data.keys import BucketIncarnation, first_incarnation, is_page, storage_key
 from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.hybrid_clock import stamp_at
 from ringwise.core.operations.draft import Draft
-from ringwise.core.peers.chunks import encode_rows
+from ringwise.core.replica.journal import Journal
 from ringwise.sim.engine import Medium, ModelEngine
 from ringwise.storage.engine import SUMMARY_KEYS
 from ringwise.storage.engines.engines import Engines
@@ -42,8 +43,16 @@ class PagedStore:
 
     def put(self, record):
         if (base := self.find()[:8]) != record[:8]:
-            self.store.put(self.slot, self.rkey, base, record)
-            self.store.append([encode_rows([(self.slot, self.rkey, base, record)])])
+            journal = Journal(self.store)
+            journal.store(self.slot, self.rkey, base, record)
+            journal.commit()
+
+    def staged(self, state):
+        results = []
+        self.store.stage(self.slot, self.rkey, state.trees, results.append)
+        while not results:
+            self.work(1)
+        return with_trees(state, results.pop())
 
     def apply(self, operation, *arguments):
         draft = Draft(self.find(), self.wall_ms, self.wall_ms, self.dots, Stopped(0, stamp_at(self.wall_ms)), BUCKET)

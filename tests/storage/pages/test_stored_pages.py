@@ -9,6 +9,7 @@ from tests.core.forms import ALWAYS, NEVER, opening
 from tests.storage.pages.paged_store import PagedStore
 
 from ringwise.core.data.collections.head import is_head
+from ringwise.core.data.collections.indexed_collection import IndexedCollection, indexed_if_large
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.lifetime import lifetime
 from ringwise.core.data.record import encoded
@@ -66,6 +67,54 @@ def test_pages_have_what_a_whole_record_has_and_none_is_left_behind(paged, kind,
         assert as_bytes(paged.find()) == whole and most_pages > 3
         paged.flush()
         assert paged.stored_pages() == paged.used_pages()
+
+
+@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize(("paged", "seed"), [("model", 1), ("model", 2), ("lsm", 3), ("btree", 4)], indirect=["paged"])
+def test_staged_forks_are_published_or_dropped_while_the_record_changes(paged, kind, seed):
+    rng, forks, published = Random(seed), [], 0
+
+    def after_changes(state):
+        for _ in range(3):
+            paged.wall_ms += 1
+            state = changed(rng, kind, state, paged.dots, paged.wall_ms)[0]
+        return state
+
+    with small_trees(ALWAYS):
+        for _ in range(40):
+            paged.put(after_changes(paged.find()))
+            copied = indexed_if_large(as_bytes(paged.find()))
+            fork = after_changes(rng.choice([paged.find(), copied, *(each for each, _ in forks)]))
+            if isinstance(fork, IndexedCollection):
+                forks = [*forks[-2:], (paged.staged(fork), as_bytes(fork))]
+            if forks and rng.random() < 0.4:
+                paged.put(after_changes(rng.choice(forks)[0]))
+                published += 1
+            expected = as_bytes(paged.find())
+            if rng.random() < 0.2:
+                paged.begin_flush()
+                paged.work(rng.randrange(3))
+                paged.crash()
+                forks = []
+            assert as_bytes(paged.find()) == expected and all(as_bytes(each) == whole for each, whole in forks)
+        del forks, fork
+        for _ in range(3):
+            paged.flush()
+        assert paged.stored_pages() == paged.used_pages() and published > 3
+
+
+def test_a_staged_state_takes_no_memory_and_little_of_the_log(paged):
+    fill(paged)
+    whole = encoded(paged.find())
+    paged.apply(strings.delete)
+    state = paged.staged(indexed_if_large(whole))
+    position = paged.store.position
+    paged.put(state)
+    assert max(state.memory_size, paged.store.position - position) < len(whole) // 10
+    for _ in range(2):
+        paged.crash()
+        paged.flush()
+        assert as_bytes(paged.find()) == whole
 
 
 def test_a_state_from_before_several_flushes_can_become_the_record(paged):

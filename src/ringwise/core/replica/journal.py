@@ -6,8 +6,11 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from itertools import groupby
 
-from ringwise.core.data.collections.collection_sync import ready_to_send
-from ringwise.core.data.keys import BUCKET_BYTES
+from ringwise.core.data.collections.collection_sync import changes_since, ready_to_send
+from ringwise.core.data.collections.head import collection_in, encode_head, is_inline
+from ringwise.core.data.collections.indexed_collection import in_latest_snapshot
+from ringwise.core.data.collections.pages import Snapshot
+from ringwise.core.data.keys import BUCKET_BYTES, may_have_pages, storage_key
 from ringwise.core.data.record import CHECKSUM_BYTES, size_of
 from ringwise.core.peers.chunks import Chunk, Row, encode_chunk, encode_rows
 from ringwise.core.replica.store_interface import LogFailed, Store
@@ -42,7 +45,7 @@ class Journal:
         `first`: for hints, so that a log with a torn end has no copy without its hint. `chunk`: the row, if it is encoded
         already. Raises PageUnreadable before it has changed anything.
         """
-        logged = record if chunk or type(record) is bytes else ready_to_send(base or b"", record)
+        logged = record if chunk or type(record) is bytes else self._as_logged(slot, rkey, base or b"", record)
         self.stage(slot, rkey, base, record)
         entries, row = self.entries, (slot, rkey, base or b"", logged)
         last = entries[-1] if entries and not chunk and size_of(record) <= ROW_BYTES_MAX else None
@@ -52,6 +55,18 @@ class Journal:
             last.append(row)
         else:
             entries.append(chunk or [row])
+
+    def _as_logged(self, slot: int, rkey: bytes, base: bytes, record: bytes) -> bytes:
+        """A large collection to which no delta leads is logged as its head, with the pages that are only in memory (S10)."""
+        state = collection_in(record)
+        may_page = state is not None and self._store.writes_pages and may_have_pages(rkey)
+        if state is None or not may_page or is_inline(state) or changes_since(base, record):
+            return ready_to_send(base, record)
+        state = in_latest_snapshot(state)
+        generation = state.rows.snapshot.generation_of(storage_key(slot, rkey))
+        if generation is None and type(state.rows.snapshot) is not Snapshot:  # the pages are those of another key
+            return ready_to_send(base, record)
+        return encode_head(record, state.trees, generation)
 
     def store_chunk(self, chunk: Chunk, encoded: bytes) -> list[int]:
         """The same for the records of a frame that were made from the present ones. Returns the positions of the others. HOT"""

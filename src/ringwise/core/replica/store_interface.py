@@ -9,6 +9,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import NamedTuple, Protocol, TypeAlias, TypeVar
 
 from ringwise.core.cluster.document import BucketRules
+from ringwise.core.data.collections.tree import Tree
 from ringwise.core.data.record import CHECKSUM_BYTES
 from ringwise.core.replica.counts import Counts
 from ringwise.core.replica.lost_range import Losses
@@ -127,6 +128,12 @@ class Store(Protocol):
 
         `in_haste`: no client waits for this node, so its flushes need no pauses.
         """
+
+    def stage(
+        self, slot: int, rkey: bytes, trees: Sequence[Tree], then: Callable[[list[Tree] | BaseException], None]
+    ) -> None:
+        """Stores the pages of a state that is not the key's record yet (S10). In a later turn, `then` gets equal trees that take
+        next to no memory, or the disk's error. The pages go when no state has them any more. It needs `writes_pages`."""
 
     def flush_taken(self) -> bool:
         """Returns whether all taken records are on the disk. If not, they are flushed soon."""

@@ -271,7 +271,7 @@ def _settings(call: Call) -> dict[str, str]:
         "rw.request-timeout-ms": str(config.request_timeout_ms),
         "rw.key-bytes-max": str(config.key_bytes_max),
         "rw.value-bytes-max": str(config.value_bytes_max),
-        "rw.collection-bytes-max": str(config.collection_limit(True)),
+        "rw.collection-bytes-max": str(config.collection_limit(call.node.bucket.has_pages)),
         "rw.script-ms-max": str(config.script_ms_max),
         "rw.multi": "yes" if call.client.clients.multi else "no",
     }

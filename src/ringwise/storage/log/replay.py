@@ -1,15 +1,17 @@
 """Fills the memtable from the commit log, when a node starts (S2).
 
-The log has final states, and of collections only changes (V3). Only for these does a replay read the engine. The chunks of a turn
-may have the states of a key in another order than they were made. So a record replaces the state from which it was made (its
-base), and is merged with any other. A patch of a large string waits for its base.
+The log has final states, and of collections only changes (V3), or heads (S10). Only for changes does a replay read the engine.
+The chunks of a turn may have the states of a key in another order than they were made. So a record replaces the state from which
+it was made (its base), and is merged with any other. A patch of a large string waits for its base.
 """
 
 from __future__ import annotations
 
+from functools import partial
+
 from ringwise.core.data.collections.collection_excerpts import is_excerpt
 from ringwise.core.data.collections.deltas import from_first_form, is_first_form
-from ringwise.core.data.collections.head import has_pages
+from ringwise.core.data.collections.head import decode_head, has_pages, is_head
 from ringwise.core.data.collections.indexed_collection import indexed_if_large
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import is_memory_row, is_page, key_of, split_storage_key, storage_key
@@ -30,13 +32,14 @@ from ringwise.core.data.strings import patches
 from ringwise.core.peers.chunks import decode_chunk
 from ringwise.storage.engine import Engine
 from ringwise.storage.errors import BlockDamaged, ReadFailed
-from ringwise.storage.pages.reader import LOST
+from ringwise.storage.pages.reader import LOST, Fork
 
 
 class Replay:
     """It begins with the rows of an unfinished flush (S6), which are older than the log."""
 
-    def __init__(self, engine: Engine, tables: list[dict[bytes, bytes]]) -> None:
+    def __init__(self, engine: Engine, tables: list[dict[bytes, bytes]], fork: Fork | None = None) -> None:
+        self._fork = fork or Fork()  # of the heads in the log
         self._engine = engine
         self._tables = tables
         self.stamp = engine.stamp  # the greatest one
@@ -99,6 +102,8 @@ class Replay:
             if present is None:
                 return
         present = present or b""
+        if is_head(record):
+            record = decode_head(record, partial(self._engine.pages.forked, storage_key(slot, rkey), self._fork))
         if patches.is_patch(record):
             self._patch(slot, rkey, present, record)
             return

@@ -3,19 +3,29 @@
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from heapq import merge
 from itertools import chain, groupby, repeat
+from typing import NamedTuple
 
 from ringwise.core.data.collections.page_faults import PageUnreadable
+from ringwise.core.data.collections.tree import Tree
 from ringwise.core.data.keys import is_page, may_have_pages, storage_key
 from ringwise.storage.engine import Pairs
-from ringwise.storage.pages.free_list import FreedPages, FreeList
+from ringwise.storage.pages.free_list import FreeList, NextFreeList
 from ringwise.storage.pages.reader import LOST, PageReader, row_of_page, snapshot_in
-from ringwise.storage.pages.writer import CollectionWriter, as_one_row
+from ringwise.storage.pages.writer import CollectionWriter, StagingWriter, as_one_row
 
 RUN_PAGES = 32  # about half a millisecond
 CACHED_AT_ONCE = 256  # pages: a fraction of a millisecond
+
+
+class Staging(NamedTuple):
+    """Asks for the pages of an unpublished state to be stored."""
+
+    key: bytes  # the storage key of its head
+    trees: Sequence[Tree]
+    then: Callable[[list[Tree] | BaseException], None]
 
 
 class PageFlush:
@@ -26,6 +36,7 @@ class PageFlush:
         tables: list[dict[bytes, bytes]],
         paged: Mapping[bytes, int],
         damaged: Mapping[bytes, int],
+        stagings: list[Staging],
         reader: PageReader,
         free_list: FreeList,
         position: int,
@@ -34,21 +45,22 @@ class PageFlush:
     ) -> None:
         """`paged`: the row keys whose records have pages or replace one that had, with their slots. `damaged`: the same
         for records that were lost with a page, also if they are replaced by now."""
-        self._tables, self._reader, self._free_list = tables, reader, free_list
-        self._position, self._now_ms, self._may_page = position, now_ms, may_page
+        self._tables, self._reader, self._free_list = tables, reader, NextFreeList(free_list, now_ms)
+        self._position, self._may_page = position, may_page
         self._unprepared, self._damaged = list({**paged, **damaged}.items()), damaged
         self._writers: dict[bytes, tuple[int, bytes, CollectionWriter]] = {}  # by storage key; with slot and row key
-        self._deleted = free_list.unused(now_ms)
-        self._freed: list[FreedPages] = []  # by this flush
+        self._stagings = stagings
+        self._staged: list[StagingWriter | PageUnreadable] = []  # in their order
         self._lost_before = frozenset(reader.lost)  # the tables lack these
         self.lost: list[tuple[int, bytes]] = []  # (slot, row key) of the records that have needed a damaged page
 
     @property
     def is_prepared(self) -> bool:
-        return not self._unprepared
+        return not self._unprepared and len(self._staged) == len(self._stagings)
 
     def prepare(self) -> None:
         """In a worker. Raises ReadFailed and PageUnreadable."""
+        self._free_list.reserve(filter(is_page, self._reader.unfinished))
         while self._unprepared:
             rkey, slot = self._unprepared[-1]
             key = storage_key(slot, rkey)
@@ -62,13 +74,17 @@ class PageFlush:
                     writer = self._writer(key, LOST)
                     self.lost.append((slot, rkey))
                 self._writers[key] = slot, rkey, writer
-                # A damaged page goes at once, because each check and backup fails while the disk has it.
-                is_damaged = writer.record is LOST or (rkey in self._damaged and snapshot_in(record) is None)
-                (self._deleted if is_damaged else self._freed).extend(filter(None, [writer.freed]))
+                writer.free_pages(was_lost=writer.record is LOST or rkey in self._damaged)
             self._unprepared.pop()
+        for key, trees, _ in self._stagings[len(self._staged) :]:
+            unique = b"%d %d" % (self._position, len(self._staged))
+            try:
+                self._staged.append(StagingWriter(self._reader, key, trees, unique, self._free_list))
+            except PageUnreadable as fault:
+                self._staged.append(fault)
 
     def _writer(self, key: bytes, record: bytes) -> CollectionWriter:
-        return CollectionWriter(self._reader, key, record, self._position, self._now_ms, self._may_have_pages(key))
+        return CollectionWriter(self._reader, key, record, self._position, self._free_list, self._may_have_pages(key))
 
     def has_prepared(self, key: bytes) -> bool:
         return key in self._writers
@@ -98,8 +114,9 @@ class PageFlush:
 
     def _page_rows(self) -> Iterator[tuple[bytes, bytes]]:
         """Those that are written, those that are deleted, and the heads of lost records, ascending."""
-        deleted = merge(*[each.storage_keys() for each in self._deleted])  # the scrub may have freed a page again
-        new = chain.from_iterable(sorted(writer.pages for _, _, writer in self._writers.values()))
+        deleted = merge(*[each.storage_keys() for each in self._free_list.deleted])  # a page may be there twice
+        staged = [each.pages for each in self._staged if isinstance(each, StagingWriter)]
+        new = chain.from_iterable(sorted(staged + [writer.pages for _, _, writer in self._writers.values()]))
         return merge(
             ((key, row_of_page(key, page)) for key, page in new),
             sorted(row for row in self._reader.unfinished.items() if is_page(row[0])),
@@ -108,29 +125,35 @@ class PageFlush:
         )
 
     def free_list_rows(self) -> Pairs:
-        return self._free_list.rows_for(self._free_after())
-
-    def _free_after(self) -> list[FreedPages]:
-        deleted = set(self._deleted)
-        return [each for each in self._free_list.freed if each not in deleted] + self._freed
+        return self._free_list.rows()
 
     def commit(self) -> Iterator[None]:
         """The engine has all rows. Step by step, the written pages move from the frozen memtable to their cache."""
-        self._free_list.freed, self._reader.unfinished, cache = self._free_after(), {}, self._reader.cache
+        self._free_list.commit()
+        self._reader.unfinished, cache = {}, self._reader.cache
         while self._writers:
             _, (slot, rkey, writer) = self._writers.popitem()
             record = writer.commit()
             if rkey in self._tables[slot] and record is not LOST:
                 self._tables[slot][rkey] = record
-            for count, key in enumerate(writer.freed.storage_keys() if writer.freed else (), 1):
-                cache.remove(key)
-                if not count % CACHED_AT_ONCE:
-                    yield
+            yield from self._uncache(writer.freed_keys())
             while writer.pages:
                 cache.insert_flushed(*writer.pages.pop())
                 if not len(writer.pages) % CACHED_AT_ONCE:
                     yield
             yield
+        # The numbers of pages that were only staged may be used again.
+        yield from self._uncache(chain.from_iterable(each.storage_keys() for each in self._free_list.deleted))
+        while self._staged:
+            staged = self._staged.pop()
+            self._stagings.pop().then(staged.trees if isinstance(staged, StagingWriter) else staged)
+            yield
+
+    def _uncache(self, keys: Iterator[bytes]) -> Iterator[None]:
+        for count, key in enumerate(keys, 1):
+            self._reader.cache.remove(key)
+            if not count % CACHED_AT_ONCE:
+                yield
 
     def _may_have_pages(self, key: bytes) -> bool:
         return self._may_page and may_have_pages(key[2:])

@@ -1,61 +1,128 @@
-"""The pages that no head needs any more. A later flush deletes them, when no state in memory can read them (S10).
+"""The pages that no stored head needs: any more, or yet. A flush deletes them when no state in memory can read them (S10).
 
-    fe 'a' 000000     msgpack [[beginning of the storage keys, the numbers of the pages], …]
+    fe 'a' 000000     msgpack [[beginning of the storage keys, the words of a `PageSet`], …]
 
-Each flush stores the list in its one atomic step, so a crash leaves no page behind. To lose this row costs only space.
+Each flush stores the list in its one atomic step, so a crash leaves no page behind.
+
+Invariant: each page of a state in memory is either below the stored head of its key, or on this list.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator
-from dataclasses import dataclass
+import weakref
+from collections import defaultdict
+from collections.abc import Callable, Collection, Iterable, Iterator
+from dataclasses import dataclass, replace
 
 from msgspec import msgpack
 
 from ringwise.core.data.collections.pages import NUMBER_BYTES
 from ringwise.storage.engine import SUMMARY_KEYS, Engine, Pairs
 from ringwise.storage.errors import ReadFailed
+from ringwise.storage.pages.page_set import PageSet
+from ringwise.storage.pages.reader import Fork, StoredSnapshot
 
 KEY = SUMMARY_KEYS + b"a\0\0\0"
 PAGE_BYTES = 4096  # on the disk, about
 KEPT_MS_MAX = 3_600_000.0  # no request takes so long, and a state that was forgotten somewhere must not fill the disk
 
-_decode = msgpack.Decoder(list[tuple[bytes, bytes]]).decode
+_decode = msgpack.Decoder(list[tuple[bytes, dict[int, int]]]).decode
 
 
-@dataclass(frozen=True, eq=False, slots=True)
+@dataclass(eq=False, slots=True)
 class FreedPages:
-    """Those that one flush has replaced in one collection."""
+    """Those that one flush has replaced or staged in one collection."""
 
     prefix: bytes
-    numbers: bytes  # ascending
-    snapshot: Callable[[], object] = lambda: None  # a weak reference to the last one that has them
+    numbers: PageSet
+    pin: Callable[[], StoredSnapshot | Fork | None] = lambda: None  # weak. Each state with these pages keeps it alive
     freed_ms: float = 0.0
 
     def storage_keys(self) -> Iterator[bytes]:
-        return (self.prefix + self.numbers[at : at + NUMBER_BYTES] for at in range(0, len(self.numbers), NUMBER_BYTES))
+        return map(self.prefix.__add__, self.numbers)
 
 
 class FreeList:
     """Of one store."""
 
-    def __init__(self, engine: Engine) -> None:
+    def __init__(self, engine: Engine, replayed: Fork, now_ms: float) -> None:
+        """`replayed`: that of the heads in the log, which may need any of the pages."""
         try:
             rows = engine.summaries(KEY, KEY + b"\0", 1)
-        except ReadFailed:  # a node with a damaged disk has to start, and these pages only keep their space
+        except ReadFailed:  # a node with a damaged disk has to start. Such heads are then lost records (writer.py)
             rows = []
-        self.freed = [FreedPages(*each) for _, row in rows for each in _decode(row)]
+        pin = weakref.ref(replayed)
+        self.freed = [FreedPages(name, PageSet(words), pin, now_ms) for _, row in rows for name, words in _decode(row)]
 
     def unused(self, now_ms: float) -> list[FreedPages]:
         """Those that may be deleted."""
-        return [each for each in self.freed if each.snapshot() is None or now_ms >= each.freed_ms + KEPT_MS_MAX]
+        return [each for each in self.freed if each.pin() is None or now_ms >= each.freed_ms + KEPT_MS_MAX]
 
     def unused_bytes(self, now_ms: float) -> int:
         """About the space of these."""
-        return sum(len(each.numbers) for each in self.unused(now_ms)) // NUMBER_BYTES * PAGE_BYTES
+        return sum(len(each.numbers) for each in self.unused(now_ms)) * PAGE_BYTES
 
     def rows_for(self, freed: Collection[FreedPages]) -> Pairs:
         """What a flush writes that leaves this list."""
         if not freed:
             return [(KEY, b"")] if self.freed else []
-        return [(KEY, msgpack.encode([(each.prefix, each.numbers) for each in freed]))]
+        return [(KEY, msgpack.encode([(each.prefix, each.numbers.words) for each in freed]))]
+
+
+class NextFreeList:
+    """The list as one flush leaves it. All generations are named by their prefix."""
+
+    def __init__(self, present: FreeList, now_ms: float) -> None:
+        self._present, self._now_ms = present, now_ms
+        self._count = len(present.freed)  # the scrub may append more meanwhile
+        self.deleted = present.unused(now_ms)
+        self._kept: defaultdict[bytes, list[FreedPages]] = defaultdict(list)
+        self._ends: defaultdict[bytes, int] = defaultdict(int)
+        deleted = set(self.deleted)
+        for each in present.freed:
+            self._ends[each.prefix] = max(self._ends[each.prefix], each.numbers.end)
+            if each not in deleted:
+                self._kept[each.prefix].append(each)
+
+    def end_of(self, prefix: bytes) -> int:
+        """No page on the list or in this flush has such a number, or a greater one."""
+        return self._ends[prefix]
+
+    def reserve(self, storage_keys: Iterable[bytes]) -> None:
+        """The flush has rows for these pages."""
+        for key in storage_keys:
+            prefix = key[:-NUMBER_BYTES]
+            self._ends[prefix] = max(self._ends[prefix], int.from_bytes(key[-NUMBER_BYTES:]) + 1)
+
+    def pages_of(self, prefix: bytes) -> PageSet:
+        """Those that stay on the disk."""
+        pages = PageSet()
+        for each in self._kept[prefix]:
+            pages.update(each.numbers)
+        return pages
+
+    def add(self, prefix: bytes, numbers: PageSet, pin: StoredSnapshot | Fork) -> None:
+        if numbers:
+            self._kept[prefix].append(FreedPages(prefix, numbers, weakref.ref(pin), self._now_ms))
+
+    def renew(self, prefix: bytes) -> None:
+        """Work on a state of this generation goes on, so that is not forgotten."""
+        for each in self._kept[prefix]:
+            each.freed_ms = self._now_ms
+
+    def take(self, numbers: PageSet, snapshot: StoredSnapshot) -> None:
+        """A stored head names these pages now. Whoever could read them so far keeps them through its snapshot."""
+        for each in self._kept.pop(snapshot.prefix):
+            if (pin := each.pin()) is not None:
+                pin.later += (snapshot,)
+            if left := each.numbers - numbers:
+                self._kept[snapshot.prefix].append(replace(each, numbers=left))
+
+    def rows(self) -> Pairs:
+        return self._present.rows_for(self._freed())
+
+    def commit(self) -> None:
+        self._present.freed = self._freed()
+
+    def _freed(self) -> list[FreedPages]:
+        return [each for some in self._kept.values() for each in some] + self._present.freed[self._count :]

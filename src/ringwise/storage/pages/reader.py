@@ -13,7 +13,7 @@ from collections.abc import Iterator, Sequence
 from functools import partial
 from threading import Lock, get_ident
 from typing import NamedTuple, Protocol
-from weakref import WeakValueDictionary
+from weakref import WeakSet, WeakValueDictionary
 
 from xxhash import xxh3_64_digest
 
@@ -52,10 +52,20 @@ class PageFault(NamedTuple):
     is_lasting: bool
 
 
+class Fork:
+    """Pins the pages of states that were staged, one from another, or that came from the log. No stored head names these."""
+
+    __slots__ = ("__weakref__", "base", "later")
+
+    def __init__(self, base: Snapshot | None = None) -> None:
+        self.base = base  # with which they share pages
+        self.later: tuple[Snapshot, ...] = ()  # that have taken some of their pages
+
+
 class StoredSnapshot(Snapshot):
     """The pages below one head."""
 
-    __slots__ = ("generation", "key", "prefix", "reader", "roots")
+    __slots__ = ("fork", "generation", "key", "later", "prefix", "reader", "roots")
 
     def __init__(self, reader: PageReader, key: bytes, generation: Generation, roots: Sequence[Page]) -> None:
         super().__init__()
@@ -64,6 +74,15 @@ class StoredSnapshot(Snapshot):
         self.generation = generation
         self.roots = roots
         self.prefix = pages_of(key) + generation.name  # of the storage keys of the pages
+        self.fork: Fork | None = None
+        self.later: tuple[Snapshot, ...] = ()  # that have replaced it, without descending from it
+
+    @property
+    def is_stored_head(self) -> bool:
+        return not (self.fork or self.later or self.flushed)
+
+    def generation_of(self, key: bytes) -> Generation | None:
+        return self.generation if key == self.key else None
 
     def load(self, reference: Reference) -> Page:
         """HOT"""
@@ -90,11 +109,11 @@ class StoredSnapshot(Snapshot):
             if row is None:
                 row = self._wait_for(key, reference)
         except ReadFailed as error:
-            raise self._fault(reference, f"cannot be read ({error})", isinstance(error, BlockDamaged)) from error
+            raise self.fault(reference, f"cannot be read ({error})", isinstance(error, BlockDamaged)) from error
         self.reader.reads += 1
         content = row[CHECKSUM_BYTES:]
         if xxh3_64_digest(key + content) != row[CHECKSUM]:
-            raise self._fault(reference, "does not match its checksum" if row else "is missing", True)
+            raise self.fault(reference, "does not match its checksum" if row else "is missing", True)
         return decode_page(content)
 
     def _wait_for(self, key: bytes, reference: Reference) -> bytes:
@@ -105,7 +124,7 @@ class StoredSnapshot(Snapshot):
         with slices.reading.get()():
             return self.reader.row(key)
 
-    def _fault(self, reference: Reference, reason: str, is_lasting: bool) -> PageUnreadable:
+    def fault(self, reference: Reference, reason: str, is_lasting: bool) -> PageUnreadable:
         self.reader.faults.append(PageFault(self, reference, is_lasting))
         return PageUnreadable(f"a page {reason}", self.key, is_lasting)
 
@@ -122,6 +141,7 @@ class PageReader:
         self.reads = 0  # of pages
         self._engine = engine
         self._snapshots: WeakValueDictionary[Generation, StoredSnapshot] = WeakValueDictionary()
+        self._forks: WeakSet[StoredSnapshot] = WeakSet()
         self._lock = Lock()
 
     def opened(self, key: bytes, stored: bytes) -> bytes:
@@ -140,6 +160,13 @@ class PageReader:
         with self._lock:
             return self._snapshots.setdefault(generation, StoredSnapshot(self, key, generation, roots))
 
+    def forked(self, key: bytes, fork: Fork, generation: Generation, roots: Sequence[Page]) -> StoredSnapshot:
+        snapshot = StoredSnapshot(self, key, generation, roots)
+        snapshot.fork = fork
+        with self._lock:
+            self._forks.add(snapshot)
+        return snapshot
+
     def row_now(self, key: bytes) -> bytes | None:
         """As `Engine.get_now`. HOT"""
         return self._engine.get_now(key) if key not in self.unfinished and get_ident() == self.loop_thread else None
@@ -152,7 +179,7 @@ class PageReader:
     def generations_in_use(self) -> set[bytes]:
         """The `prefix` of each snapshot in memory."""
         with self._lock:
-            return {each.prefix for each in self._snapshots.values()}
+            return {each.prefix for each in (*self._snapshots.values(), *self._forks)}
 
 
 def row_of_page(key: bytes, page: Page) -> bytes:

@@ -3,7 +3,7 @@
 Those remain if a head was replaced unread: it was damaged, or a flush could not wait for it after a crash.
 
 Invariant: a generation is freed only if all rows of its slot and bucket were intact, and no state in memory had it before or
-after they were read. Pages come to the engine together with their head, and only such a state can name them again.
+after they were read. Only such a state can give a head to pages that have none.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ from ringwise.core.data.record import is_intact
 from ringwise.storage.engine import Engine, Worker
 from ringwise.storage.errors import ReadFailed
 from ringwise.storage.pages.free_list import FreedPages, FreeList
+from ringwise.storage.pages.page_set import PageSet
 from ringwise.storage.pages.reader import snapshot_in
 from ringwise.storage.summaries.scrub import BYTES_PER_S, PAGE_BYTES
 
@@ -91,11 +92,11 @@ class PageScrub:
                     with suppress(PageUnreadable):  # the store has been told
                         yield from (page.memory_bytes for page in snapshot.read_all())
         for prefix in sorted(unnamed - reader.generations_in_use()) if unnamed and may_free else ():
-            numbers = bytearray()
+            numbers = PageSet()
             for key, row in self._rows(prefix, prefix + _BEHIND):
-                numbers += key[-NUMBER_BYTES:]
+                numbers.add(key[-NUMBER_BYTES:])
                 yield len(row)
-            self._unnamed.append(FreedPages(prefix, bytes(numbers)))
+            self._unnamed.append(FreedPages(prefix, numbers))
 
     def _generations(self, start: bytes, end: bytes) -> Generator[int, None, set[bytes]]:
         """Returns the beginnings of their storage keys."""

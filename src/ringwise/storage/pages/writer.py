@@ -3,16 +3,18 @@
     the stored tree   A ─ B ─ C         the pages of the stored tree that the new one lacks are *freed*: A and C
     the new tree      A'─ B ─ C'        the comparison stops at each page that both have, and reads no leaf
 
-A record that does not descend from the stored head, as after a DEL, frees its whole generation.
+A record of another generation, or a DEL, frees all stored pages. A *fork* is a state that does not descend from the stored head,
+such as one that was staged. It has some pages on the free list, which its flush takes off that.
 
 Invariant: until `commit`, nothing has changed that a reader or a later flush relies on.
 """
 
 from __future__ import annotations
 
-import weakref
-from collections.abc import Iterator
+from collections.abc import Container, Iterator, Sequence
+from typing import cast
 
+from msgspec import structs
 from xxhash import xxh3_128_digest
 
 from ringwise.core.data.collections import head as heads
@@ -30,14 +32,14 @@ from ringwise.core.data.collections.pages import (
     Snapshot,
     reference_to,
 )
-from ringwise.core.data.collections.rows import sorted_in_runs
 from ringwise.core.data.collections.tree import Tree
 from ringwise.core.data.keys import pages_of
 from ringwise.core.data.record import CHECKSUM, encoded
 from ringwise.core.data.types.or_map import SORTED
 from ringwise.storage.errors import BlockDamaged
-from ringwise.storage.pages.free_list import FreedPages
-from ringwise.storage.pages.reader import PageReader, StoredSnapshot, snapshot_in
+from ringwise.storage.pages.free_list import FreedPages, NextFreeList
+from ringwise.storage.pages.page_set import PageSet
+from ringwise.storage.pages.reader import Fork, PageReader, StoredSnapshot, snapshot_in
 
 
 def as_one_row(record: bytes, may_page: bool) -> bytes:
@@ -57,23 +59,81 @@ class _AllPages:
         return True
 
 
-class CollectionWriter:
-    """For a key that has or gets stored pages. A worker calls the constructor, which raises ReadFailed and PageUnreadable."""
+class _PageWriter:
+    """A worker calls the constructors, which raise ReadFailed and PageUnreadable before they have changed the free list."""
+
+    def __init__(self, reader: PageReader, key: bytes, before: Snapshot, free_list: NextFreeList) -> None:
+        self.pages: list[tuple[bytes, Page]] = []  # with their storage keys, ascending
+        self._reader, self._key, self._before, self._free_list = reader, key, before, free_list
+        is_own = isinstance(before, StoredSnapshot) and before.reader is reader and before.key == key
+        self._own = cast("StoredSnapshot", before) if is_own else None  # its generation goes on
+        self._stored = self._own if self._own and self._own.is_stored_head else self._stored_snapshot()
+        self._kept: set[bytes] = set()  # references to earlier pages, in the roots and the new branches
+
+    def _stored_snapshot(self) -> StoredSnapshot | None:
+        try:
+            return snapshot_in(self._reader.decoded(self._key, self._reader.row(self._key)))
+        except BlockDamaged:  # S4: the record takes the place of one that is lost
+            return None
+
+    def _write(self, trees: Sequence[Tree], unique: bytes, token: object = None) -> tuple[Generation, list[Page]]:
+        """Fills `pages`, and returns the roots. `unique` names a new generation. The pages in memory get the `token`."""
+        own, stored = self._own, self._stored
+        earlier = stored.generation if stored else Generation(b"")
+        last = own.generation if own else Generation(xxh3_128_digest(self._key + earlier.name + unique))
+        prefix = pages_of(self._key) + last.name
+        first = max(last.pages, earlier.pages if earlier.name == last.name else 0, self._free_list.end_of(prefix))
+        roots = [self._with_stored_children(tree.root, prefix, first, token) for tree in trees]
+        self._free_list.reserve(key for key, _ in self.pages[-1:])
+        return Generation(last.name, last.flushes + 1, first + len(self.pages)), roots
+
+    def _with_stored_children(self, page: Page, prefix: bytes, first: int, token: object) -> Page:
+        if isinstance(page, Leaf):
+            return page
+        children = page.children.copy()
+        for at, child in enumerate(children):
+            if isinstance(child, bytes):
+                if self._own is not None:
+                    self._kept.add(child)
+                    continue
+                child = self._before.load(child)
+            written = self._with_stored_children(child, prefix, first, token)
+            children[at] = reference = reference_to(written, first + len(self.pages))
+            self.pages.append((prefix + reference[:NUMBER_BYTES], written))
+            if token is not None:
+                child.written = token, reference
+        return Branch(page.keys, children, page.counts, page.height)
+
+
+class StagingWriter(_PageWriter):
+    """Stores the pages of trees that no head names yet. They go on the free list."""
 
     def __init__(
-        self, reader: PageReader, key: bytes, record: bytes, position: int, now_ms: float, may_page: bool
+        self, reader: PageReader, key: bytes, trees: Sequence[Tree], unique: bytes, free_list: NextFreeList
     ) -> None:
-        self.pages: list[tuple[bytes, Page]] = []  # with their storage keys, ascending
-        self.record = record
-        self._reader, self._key = reader, key
-        self._token = object()  # in the pages that it has written
-        self._kept: set[Reference] = set()
-        self._trees: list[Tree] = []  # of the collection, as they are after the flush
+        super().__init__(reader, key, trees[0].snapshot, free_list)
+        generation, roots = self._write(trees, unique)
+        fork = (self._own and self._own.fork) or Fork(self._own)
+        snapshot = reader.forked(key, fork, generation, roots)
+        self.trees = [tree.with_root(root, snapshot) for tree, root in zip(trees, roots, strict=True)]
+        free_list.add(snapshot.prefix, PageSet.of(key[-NUMBER_BYTES:] for key, _ in self.pages), fork)
+        free_list.renew(snapshot.prefix)
+
+
+class CollectionWriter(_PageWriter):
+    """For the record of a key that has or gets stored pages."""
+
+    def __init__(
+        self, reader: PageReader, key: bytes, record: bytes, position: int, free_list: NextFreeList, may_page: bool
+    ) -> None:
         state = heads.collection_in(record)
         state = state and in_latest_snapshot(state)
-        self._before = Snapshot() if state is None else state.rows.snapshot
-        self._stored = self._stored_snapshot()
+        super().__init__(reader, key, Snapshot() if state is None else state.rows.snapshot, free_list)
+        self.record = record
+        self._token = object()  # in the pages that it has written
+        self._trees: list[Tree] = []  # of the collection, as they are after the flush
         self._after = Snapshot()
+        self._taken = PageSet()  # off the free list
         if state is not None and may_page and not heads.is_inline(state) and heads.gets_head(state):
             self.row = self._write_pages(state, position)
         elif state is not None:
@@ -81,79 +141,83 @@ class CollectionWriter:
             self.row = as_one_row(self._with_trees(), may_page)
         else:
             self.row = encoded(record)
-        self._freed = {each for root in (self._stored.roots if self._stored else ()) for each in self._unkept(root)}
-        self.freed: FreedPages | None = None
-        if self._stored is not None and self._freed:
-            numbers = b"".join([number for (number,) in sorted_in_runs((each[:NUMBER_BYTES],) for each in self._freed)])
-            self.freed = FreedPages(self._stored.prefix, numbers, weakref.ref(self._stored), now_ms)
+        stored, own = self._stored, self._own
+        self._shares_pages = bool(self._kept and stored and own and stored.prefix == own.prefix)
+        self._freed = PageSet.of(each for root in (stored.roots if stored else ()) for each in self._unkept(root))
+        if self._kept and own is not None and own is not stored:
+            raise own.fault(min(self._kept), "was deleted with a damaged state of its collection", True)
+        self._gone: Container[Reference] = self._freed if self._shares_pages else _AllPages()  # of `_before`
+
+    def free_pages(self, was_lost: bool) -> None:
+        """A damaged page goes at once, because each check and backup fails while the disk has it."""
+        stored, free_list = self._stored, self._free_list
+        if stored is not None and was_lost and not self._shares_pages:
+            free_list.deleted.append(FreedPages(stored.prefix, self._freed))
+        elif stored is not None:
+            free_list.add(stored.prefix, self._freed, stored)
+        if self._own not in (None, stored) and isinstance(self._after, StoredSnapshot):
+            free_list.take(self._taken, self._after)
+            self._gone = free_list.pages_of(self._after.prefix)
+
+    def freed_keys(self) -> Iterator[bytes]:
+        return map(self._stored.prefix.__add__, self._freed) if self._stored else iter(())
 
     def commit(self) -> bytes:
         """The engine has the rows. Returns the record without the pages that it need not keep in memory any more."""
         stored, before = self._stored, self._before
-        if stored is before:
-            stored.flushed = Flushed(self._after, self._token, self._freed if self._kept else _AllPages())
-        elif stored is not None:
-            stored.flushed = Flushed(Snapshot(), object(), _AllPages())
-        if type(before) is Snapshot and before.flushed is None and self.pages:
+        if self._own is not None:
+            before.flushed = Flushed(self._after, self._token, self._gone)
+        elif type(before) is Snapshot and before.flushed is None and self.pages:
             before.flushed = Flushed(self._after, self._token, ())
+        if stored is not None and stored is not before:
+            stored.later += (self._after,)
         return self._with_trees()
 
     def _with_trees(self) -> bytes:
         state = heads.collection_in(self.record)
         return self.record if state is None else heads.with_collection(self.record, with_trees(state, self._trees))
 
-    def _stored_snapshot(self) -> StoredSnapshot | None:
-        own = self._before
-        if isinstance(own, StoredSnapshot) and own.reader is self._reader and own.key == self._key:
-            return own
-        try:
-            return snapshot_in(self._reader.decoded(self._key, self._reader.row(self._key)))
-        except BlockDamaged:  # S4: the record takes the place of one that is lost
-            return None
-
     def _write_pages(self, state: IndexedCollection, position: int) -> bytes:
         """Returns the head."""
-        if self._stored is self._before:
-            last = self._stored.generation
-        else:  # two flushes may have one position, so the name also differs from the one before
-            earlier = self._stored.generation.name if self._stored else b""
-            last = Generation(xxh3_128_digest(b"%b%b%b%d" % (self._key, state[CHECKSUM], earlier, position)))
-        prefix, trees = pages_of(self._key) + last.name, state.trees
-
-        def with_stored_children(page: Page) -> Page:
-            if isinstance(page, Leaf):
-                return page
-            return Branch(page.keys, list(map(stored, page.children)), page.counts, page.height)
-
-        def stored(child: Child) -> Reference:
-            if isinstance(child, bytes):
-                if self._stored is self._before:
-                    self._kept.add(child)
-                    return child
-                child = self._before.load(child)
-            page = with_stored_children(child)
-            reference = reference_to(page, last.pages + len(self.pages))
-            self.pages.append((prefix + reference[:NUMBER_BYTES], page))
-            child.written = self._token, reference
-            return reference
-
-        roots = [with_stored_children(tree.root) for tree in trees]
-        generation = Generation(last.name, last.flushes + 1, last.pages + len(self.pages))
+        trees, own = state.trees, self._own
+        generation, roots = self._write(trees, b"%b%d" % (state[CHECKSUM], position), self._token)
+        if own is not None and own is not self._stored:
+            # Other states have counted on from the same one, and no two heads may have the same generation.
+            generation = structs.replace(generation, flushes=generation.flushes + position)
+            self._kept, free = set(), self._free_list.pages_of(own.prefix)
+            for tree in trees:
+                self._take_below(tree.root, free)
         self._after = self._reader.snapshot(self._key, generation, roots)
         self._trees = [tree.with_root(root, self._after) for tree, root in zip(trees, roots, strict=True)]
         return heads.encode_head(self.record, self._trees, generation)
 
-    def _unkept(self, page: Page) -> Iterator[Reference]:
-        """The pages below one of the stored tree that the new one lacks."""
-        if self._stored is None or isinstance(page, Leaf):
+    def _take_below(self, page: Page, free: PageSet) -> None:
+        """Of a fork. A page that is not free is in the stored tree, with all below it."""
+        if isinstance(page, Leaf):
             return
         for child in page.children:
-            if isinstance(child, bytes) and child not in self._kept:
-                yield child
-                try:
-                    yield from self._unkept(self._stored.load(child)) if page.height > 1 else ()
-                except PageUnreadable:  # the new tree does not need this page. Those below it keep their space
-                    continue
+            if not isinstance(child, bytes):
+                self._take_below(child, free)
+            elif child in free:
+                self._taken.add(child)
+                if page.height > 1:
+                    self._take_below(self._before.load(child), free)
+            else:
+                self._kept.add(child)
+
+    def _unkept(self, page: Page) -> Iterator[Reference]:
+        """The pages below one of the stored tree that the new one lacks. Those that it has leave `_kept`."""
+        if self._stored is None or isinstance(page, Leaf):
+            return
+        for child in cast("list[Reference]", page.children):
+            if self._shares_pages and child in self._kept:
+                self._kept.remove(child)
+                continue
+            yield child
+            try:
+                yield from self._unkept(self._stored.load(child)) if page.height > 1 else ()
+            except PageUnreadable:  # the new tree does not need this page. Those below it keep their space
+                continue
 
 
 def _in_memory(tree: Tree, child: Child) -> Page:

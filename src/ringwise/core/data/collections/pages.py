@@ -73,6 +73,10 @@ class Snapshot:
         """Raises PageUnreadable."""
         raise AssertionError("a tree without stored pages has no references")
 
+    def generation_of(self, key: bytes) -> Any:
+        """For a head under this storage key (head.py). None if it has no stored pages of that key."""
+        return None
+
 
 class SharedSnapshot(Snapshot):
     """Of a state that several keys may use. Each change or flush of it goes on with a snapshot of its own."""
@@ -133,11 +137,13 @@ def as_lists(child: Child) -> Any:
 
 
 def from_lists(lists: list[Any]) -> Page:
-    """The reverse. Either all children are nested, or none is."""
+    """The reverse."""
     if len(lists) == 2:
         return leaf_of(*lists)
     keys, children, counts, height = lists
-    return Branch(keys, children if type(children[0]) is bytes else list(map(from_lists, children)), counts, height)
+    if not _are_stored(children):
+        children = [each if type(each) is bytes else from_lists(each) for each in children]
+    return Branch(keys, children, counts, height)
 
 
 def encode_page(page: Page) -> bytes:
