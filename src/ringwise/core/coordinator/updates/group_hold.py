@@ -56,6 +56,13 @@ TOO_SLOW = "the step has not found all its keys while they were reserved, nothin
 class GroupHold(Drafts):
     """Runs the steps of a hold whose group is reserved. `is_read`: the grants were a read of the key with its name."""
 
+    # Python finds only 30 attributes quickly without slots.
+    __slots__ = (
+        "_afters", "_agreement", "_cold_runs", "_compared", "_ends_other_lane", "_has_changes", "_held", "_hold", "_holds",
+        "_is_name_read", "_is_pinned", "_is_proposed", "_keys", "_late", "_listed", "_long_runs", "_open", "_pending",
+        "_rounds", "_shared",
+    )  # fmt: skip
+
     def __init__(self, holds: Holds, held: HeldKeys, shared: SharedState, hold: Hold, is_read: bool) -> None:
         self._holds, self._held, self._shared, self._hold, self._is_name_read = holds, held, shared, hold, is_read
         self._keys: dict[bytes, UsedKey] = {}
