@@ -595,7 +595,9 @@ def ranges_question() -> Decoder:
     def decode(data: bytes) -> bytes:
         return reconciliation.answer(_collection(), _present(reconciliation.ranges_in(data)))
 
-    return Decoder([reconciliation.Reconciliation(_collection()).first_question()], decode, (*IN_MESSAGE, Dropped))
+    ranges = reconciliation.Reconciliation(b"")
+    ranges.take(decode(ranges.question()))
+    return Decoder([ranges.question()], decode, (*IN_MESSAGE, Dropped))
 
 
 @covers("core/data/collections/head.py", "core/data/collections/rows.py")

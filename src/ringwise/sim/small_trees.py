@@ -6,7 +6,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from unittest.mock import patch
 
-from ringwise.core.data.collections import head, indexed_collection, tree
+from ringwise.core.data.collections import head, indexed_collection, reconciliation, tree
+from ringwise.core.replica import transfer
 
 
 @contextmanager
@@ -17,5 +18,7 @@ def small_trees(indexed_bytes: int) -> Iterator[None]:
         patch.object(tree, "LEAF_BYTES_MAX", 400),
         patch.object(tree, "CHILDREN_MAX", 3),
         patch.object(head, "INLINE_BYTES_MAX", indexed_bytes + 200),
+        patch.multiple(reconciliation, FROM_BYTES=indexed_bytes + 400, PARTS=3, FEW=2, ANSWER_BYTES=2_000),
+        patch.object(transfer, "LOGGED_BYTES_MAX", 1_500),
     ):
         yield

@@ -3,14 +3,12 @@
     Read with this node's progress ─▶ a delta: merged               mostly, and after a few milliseconds
                                    └▶ a stub: too much has changed ─▶ Fetch, page by page ─▶ a supplement: merged by a worker
 
-A reader with a very large state fetches the answers of a comparison of ranges instead, and makes the supplement itself
-(core/data/collections/reconciliation.py).
+If either state is very large, the reader makes a mirror of the peer's instead (transfer.py). fetch_responder.py answers.
 
 Hints, repairs and strong reads send a stub in place of a large state, and the receiver asks for what it lacks. So a few different
 members never cost a whole collection, and no step holds the event loop for long.
 
-Invariants: a merged state is in the log in the same turn as in the memtable. All pages are of one supplement, which the peer
-keeps while they are asked for.
+Invariant: a merged state is in the log in the same turn as in the memtable.
 """
 
 from __future__ import annotations
@@ -19,29 +17,26 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
 
-from ringwise.core.cluster.formats import Format
 from ringwise.core.data.collections import collection_sync, deltas, reconciliation
 from ringwise.core.data.collections import indexed_collection as rows
-from ringwise.core.data.collections.collection_supplement import supplement
 from ringwise.core.data.collections.page_faults import PageUnreadable
-from ringwise.core.data.collections.reconciliation import Reconciliation
 from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.register import NO_BALLOT, decode, is_register
-from ringwise.core.data.record import CHECKSUM_BYTES, encoded, is_intact, size_of
+from ringwise.core.data.record import CHECKSUM_BYTES, is_intact, size_of
 from ringwise.core.data.strings import patches
 from ringwise.core.data.strings.large_string import LargeString, is_paged
-from ringwise.core.errors import RecordDamaged
 from ringwise.core.peers import messages
 from ringwise.core.peers.chunks import encode_chunk
 from ringwise.core.peers.link import Link, Request
 from ringwise.core.peers.messages import Answer, Fetch, FetchReply, NodeId, ReadReply, encode
+from ringwise.core.replica.fetch_responder import FetchResponder
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
+from ringwise.core.replica.transfer import Transfer, Transferred
 
-PAGE_BYTES = 128 * 1024  # a fraction of a millisecond for either node, and other frames pass between two pages
-SUPPLEMENT_MS = 5_000.0  # after so long without a question, a supplement is dropped
-SUPPLEMENTS_MAX = 8  # of 32 MiB at most each
-COMPARED_MAX = 32  # each keeps the pages that were not flushed when its comparison began
+TRANSFERS_MAX = 4  # for records, and as many for readers: a damaged record must not wait for a transfer that needs it
+# While it copies a collection, a node takes only so many changes beyond the gap, because each makes the next one slower.
+BACKLOG_DOTS_MAX, BACKLOG_BYTES_MAX = 512, 64 * 1024
 # A peer that makes a supplement refuses at once, and is asked again. If it waited with its answer, it would count as late.
 RETRY_MS_MIN, RETRY_MS = 5.0, 50.0
 TRIES_MAX = 200
@@ -69,7 +64,9 @@ class MissingChanges(Request):
     pages: list[bytes] = field(default_factory=list)
     tries: int = 0
     asked: bytes = b""  # what the pages answer
-    ranges: Reconciliation | None = None
+    queued_ms: float = 0.0  # for its transfer
+    transfer: Transfer | None = None
+    like: bytes = b""  # the result of the transfer of this key that it has waited for
 
     def answer(self, link: Link, message: Answer) -> None:
         if isinstance(message, ReadReply):
@@ -78,17 +75,9 @@ class MissingChanges(Request):
             self.catch_up.receive_page(self, link, message)
 
     def lost(self, peer: NodeId) -> None:
-        self.catch_up.end(self, None)
+        self.catch_up.not_answered(self)
 
     forgotten = lost
-
-
-@dataclass(slots=True)
-class _Supplement:
-    record: bytes
-    checksum: bytes  # of the state that it was made from
-    used_ms: float
-    is_sent: bool = False  # up to its last page
 
 
 class CatchUp(NodeProtocol):
@@ -98,17 +87,28 @@ class CatchUp(NodeProtocol):
         super().__init__(shared)
         self._questions: dict[tuple[NodeId, bytes, bool], MissingChanges] = {}  # by peer, row key and `stored`
         self._retries: list[tuple[float, MissingChanges]] = []  # when to ask for a page that was not ready
-        self._supplements: dict[tuple[bytes, bytes], _Supplement] = {}  # by row key and question
-        self._in_progress: set[tuple[bytes, bytes]] = set()  # supplements that a worker makes
-        # The states whose ranges readers compare, by row key and checksum, and when they last asked.
-        self._compared: dict[tuple[bytes, bytes], tuple[rows.IndexedCollection, float]] = {}
+        self._transfers: list[MissingChanges] = []
+        self._queued: list[MissingChanges] = []  # for room among these
+        self._responder = FetchResponder(shared)
+        self.serve = self._responder.serve
 
     @property
     def is_quiescent(self) -> bool:
         """This node waits for no changes (V8)."""
         return not self._questions
 
-    # -- asking
+    def is_copying(self, rkey: bytes) -> bool:
+        """Whether this node lacks so much of a collection that a request should not wait for it."""
+        since_ms = self._now.now_ms - self._timeout_ms / 4
+        return any(each.rkey == rkey and each.queued_ms <= since_ms for each in (*self._transfers, *self._queued))
+
+    def is_backlogged(self, rkey: bytes, local: bytes) -> bool:
+        """Whether it should leave further deltas of a collection to hints."""
+        if not (self._transfers and self.is_copying(rkey)):
+            return False
+        if isinstance(local, rows.IndexedCollection):
+            return len(local.cloud) + len(local.progress.missing) > BACKLOG_DOTS_MAX
+        return deltas.is_delta(local) and len(local) > BACKLOG_BYTES_MAX
 
     def bring(
         self, peer: NodeId, slot: int, rkey: bytes, then: Callback, *, peer_waits: bool = False, is_string: bool = False
@@ -144,6 +144,20 @@ class CatchUp(NodeProtocol):
     def _send(self, question: MissingChanges, message: Callable[[int], messages.Message]) -> None:
         question.id, question.started_ms = self._peers.next_id(), self._now.now_ms
         if not self._peers.ask(question.peer, question, encode(message(question.id))):
+            self.not_answered(question)
+
+    def not_answered(self, question: MissingChanges) -> None:
+        """A transfer that has come far is worth some patience."""
+        if question.transfer is not None and question.transfer.has_staged:
+            self._ask_again(question)
+        else:
+            self.end(question, None)
+
+    def _ask_again(self, question: MissingChanges) -> None:
+        question.pages, question.tries = [], question.tries + 1
+        if question.tries < TRIES_MAX:
+            self._retries.append((self._now.now_ms + min(RETRY_MS, RETRY_MS_MIN * question.tries), question))
+        else:
             self.end(question, None)
 
     def receive_record(self, question: MissingChanges, link: Link, message: ReadReply) -> None:
@@ -163,37 +177,47 @@ class CatchUp(NodeProtocol):
         impatient, question.impatient = question.impatient, []
         for then in impatient:
             then(None)
-        local = question.local
-        if (
-            isinstance(local, rows.IndexedCollection)
-            and local.encoded_size >= reconciliation.FROM_BYTES
-            and self._topology.allows(Format.RANGE_RECONCILIATION)
-        ):
-            question.ranges = Reconciliation(local)
-            self._compute(question, question.ranges.first_question, self._fetch_answer)
+        if self._responder.goes_by_ranges(question.rkey, question.local):
+            self._queue(question)
         else:
-            self._fetch_answer(question, collection_sync.question(local))
+            self._fetch_answer(question, collection_sync.question(question.local))
 
     def _fetch_answer(self, question: MissingChanges, asked: bytes) -> None:
-        """`asked` is empty if a comparison of ranges has ended."""
-        if question.ranges is not None and not asked:
-            self._compute(question, question.ranges.supplement, self._merge)
+        question.asked, question.pages, question.tries = asked, [], 0
+        self._ask_for_page(question)
+
+    def _queue(self, question: MissingChanges) -> None:
+        question.queued_ms = self._now.now_ms
+        self._queued.append(question)
+        self._begin_transfers()
+
+    def _begin_transfers(self) -> None:
+        while (question := next(filter(self._has_room, self._queued), None)) is not None:
+            self._queued.remove(question)
+            self._transfers.append(question)
+            slot, rkey, ask = question.slot, question.rkey, partial(self._fetch_answer, question)
+            question.transfer = Transfer(self._shared, slot, rkey, ask, self._bytes_for_each)
+            like = (self._store.find(slot, rkey) if question.stored else question.like) or question.local
+            local = None if question.stored else question.local
+            question.transfer.begin(like, local, partial(self._transferred, question))
+
+    def _has_room(self, question: MissingChanges) -> bool:
+        """Those of one key run one after another, so that each can go on from the one before."""
+        rkeys = [each.rkey for each in self._transfers if each.stored == question.stored]
+        return len(rkeys) < TRANSFERS_MAX and question.rkey not in rkeys
+
+    def _bytes_for_each(self) -> int:
+        return self._config.memtable_bytes // len(self._transfers)
+
+    def _transferred(self, question: MissingChanges, result: Transferred | None) -> None:
+        if result is None:
+            self.end(question, None)
+        elif result.joined is None:
+            self._merge(question, result.theirs)
+        elif question.stored:
+            self._keep(question, b"", result.joined)
         else:
-            question.asked, question.pages, question.tries = asked, [], 0
-            self._ask_for_page(question)
-
-    def _compute(
-        self, question: MissingChanges, job: Callable[[], bytes], then: Callable[[MissingChanges, bytes], None]
-    ) -> None:
-        def done(result: bytes | BaseException) -> None:
-            if isinstance(result, (RecordDamaged, PageUnreadable)):
-                self.end(question, None)
-            elif isinstance(result, BaseException):
-                raise result  # a mistake in the program
-            else:
-                then(question, result)
-
-        self._store.compute(job, done)
+            self.end(question, result.joined)
 
     def _ask_for_page(self, question: MissingChanges) -> None:
         start, asked = sum(map(len, question.pages)), question.asked
@@ -202,23 +226,25 @@ class CatchUp(NodeProtocol):
 
     def receive_page(self, question: MissingChanges, link: Link, message: FetchReply) -> None:
         self._peers.answered(link.peer, message.id)
-        if message.refused == messages.NOT_READY or (question.pages and message.size != question.size):
-            # The supplement is being made, for the first time or again.
-            question.pages, question.tries = [], question.tries + 1
-            if question.tries < TRIES_MAX:
-                self._retries.append((self._now.now_ms + min(RETRY_MS, RETRY_MS_MIN * question.tries), question))
-                return
-        if message.refused or question.tries >= TRIES_MAX:
+        is_busy = message.refused in (messages.OVERLOADED, messages.BEHIND) and question.transfer is not None
+        if is_busy or message.refused == messages.NOT_READY or (question.pages and message.size != question.size):
+            self._ask_again(question)  # the answer is being made, for the first time or again
+            return
+        if message.refused:
             self.end(question, None)
             return
         question.size = message.size
         question.pages.append(message.page)
         if sum(map(len, question.pages)) < message.size:
             self._ask_for_page(question)
-        elif reconciliation.is_answer(record := b"".join(question.pages)) and question.ranges and is_intact(record):
-            self._compute(question, partial(question.ranges.next_question, record), self._fetch_answer)
+        elif not is_intact(record := b"".join(question.pages)):
+            self.end(question, None)
+        elif question.transfer is not None:
+            question.pages = []
+            question.transfer.resume(record)
+        elif reconciliation.is_answer(record):
+            self._queue(question)
         else:
-            question.ranges = None  # the peer has no such collection any more
             self._merge(question, record)
 
     def _merge(self, question: MissingChanges, record: bytes) -> None:
@@ -256,7 +282,10 @@ class CatchUp(NodeProtocol):
             self.end(question, state)
 
     def _keep(self, question: MissingChanges, record: bytes, state: bytes) -> None:
-        """Merges the state with this node's present record, which may be newer than the question, and logs the changes."""
+        """Merges the state with this node's present record, which may be newer than the question, and logs the changes.
+
+        `record`: what the peer has sent. It is empty if a transfer has just made the state from the present record.
+        """
         slot, rkey = question.slot, question.rkey
         local = self._store.find(slot, rkey)
         if local is None:
@@ -271,20 +300,14 @@ class CatchUp(NodeProtocol):
             self.end(question, None)
             return
         try:
-            logged = [record]
-            if question.ranges is not None and local != question.local:
-                if not isinstance(local, rows.IndexedCollection) or local.kind is not question.ranges.local.kind:
-                    self.end(question, None)  # the comparison says nothing about this record
-                    return
-                logged.append(question.ranges.supplement(local.rows))
-            merged = versions.merge(local, state)
+            merged = versions.merge(local, state) if record else state
             self._shared.late_writes.keep_replaced(rkey, merged, local)
-            if merged != local and (is_paged(local) or is_paged(record)):
+            if merged != local and (not record or is_paged(local) or is_paged(record)):
                 self._journal.store(slot, rkey, local[:CHECKSUM_BYTES], merged)
             elif merged != local:
                 base = local[:CHECKSUM_BYTES]
                 # The longer base tells a replay to merge the record with the state that has this checksum.
-                chunk = encode_chunk([slot] * len(logged), [rkey] * len(logged), [base + b"\1"] * len(logged), logged)
+                chunk = encode_chunk([slot], [rkey], [base + b"\1"], [record])
                 self._journal.store(slot, rkey, base, merged, chunk=chunk)
         except PageUnreadable:
             self.end(question, None)
@@ -296,93 +319,27 @@ class CatchUp(NodeProtocol):
         key = question.peer, question.rkey, question.stored
         if self._questions.get(key) is question:
             del self._questions[key]
+            if question.transfer is not None:
+                self._end_transfer(question, question.transfer, state)
             for then in (*question.impatient, *question.callbacks):
                 then(state)
 
-    # -- answering
-
-    def serve(self, link: Link, message: Fetch) -> None:
-        """Sends a page of the changes that the peer lacks."""
-        slot, rkey = message.slot, message.rkey
-        refusal = messages.BEHIND if message.epoch > self._topology.epoch else 0
-        if rkey[:BUCKET_BYTES] not in self._live:
-            refusal = refusal or messages.STALE
-        if refusal:
-            self._reply(link, message, b"", refusal)
-            return
-        key = rkey, message.asked
-        local, kept = self._store.find(slot, rkey), self._supplements.get(key)
-        if kept is not None:
-            # All nodes without a copy ask the same question. A later one must not get the state of an earlier time.
-            if message.start or not kept.is_sent or (local and local[:CHECKSUM_BYTES] == kept.checksum):
-                kept.used_ms = self._now.now_ms
-                kept.is_sent |= message.start + PAGE_BYTES >= len(kept.record)
-                self._reply(link, message, kept.record)
-                return
-            del self._supplements[key]
-        if local is None:
-            refuse = partial(self._reply, link, message, b"", messages.DAMAGED)
-            self._loader.load(slot, rkey, partial(self.serve, link, message), lambda _error: refuse())
-        elif local[:CHECKSUM_BYTES] == message.asked[:CHECKSUM_BYTES]:
-            self._reply(link, message, b"")
-        elif not isinstance(local, rows.IndexedCollection):
-            try:
-                self._reply(link, message, encoded(local))
-            except PageUnreadable:
-                self._reply(link, message, b"", messages.DAMAGED)
-        elif key in self._in_progress:
-            self._reply(link, message, b"", messages.NOT_READY)
-        elif self._make_room() and (job := self._job_for(message, local)):
-            self._in_progress.add(key)
-            self._store.compute(job, partial(self._supplement_made, key, local[:CHECKSUM_BYTES]))
-            self._reply(link, message, b"", messages.NOT_READY)
-        else:
-            self._reply(link, message, b"", messages.OVERLOADED)
-
-    def _job_for(self, message: Fetch, local: rows.IndexedCollection) -> Callable[[], bytes] | None:
-        """What makes the answer. None if the state that a comparison began with is gone, so the reader has to begin again."""
-        about = reconciliation.ranges_in(message.asked)
-        if about is None or about.content_type != local.content_type:
-            return partial(supplement, local, collection_sync.progress_in(b"" if about else message.asked))
-        key = message.rkey, about.state or local[:CHECKSUM_BYTES]
-        state, _ = self._compared.pop(key, (local, 0.0))
-        if state[:CHECKSUM_BYTES] != key[1]:
-            return None
-        if len(self._compared) >= COMPARED_MAX:
-            del self._compared[next(iter(self._compared))]
-        self._compared[key] = state, self._now.now_ms
-        return partial(reconciliation.answer, state, about)
-
-    def _make_room(self) -> bool:
-        """Returns whether one more supplement fits. If necessary, drops the oldest one that was sent completely."""
-        if len(self._in_progress) + len(self._supplements) < SUPPLEMENTS_MAX:
-            return True
-        sent = [(each.used_ms, key) for key, each in self._supplements.items() if each.is_sent]
-        if sent:
-            del self._supplements[min(sent)[1]]
-        return bool(sent)
-
-    def _supplement_made(self, key: tuple[bytes, bytes], checksum: bytes, record: bytes | BaseException) -> None:
-        self._in_progress.discard(key)
-        if isinstance(record, PageUnreadable):  # the peer asks again, and then waits for the record (S4)
-            return
-        if isinstance(record, BaseException):
-            raise record  # a mistake in the program
-        self._supplements[key] = _Supplement(record, checksum, self._now.now_ms)
-
-    def _reply(self, link: Link, message: Fetch, record: bytes, refusal: int = 0) -> None:
-        page = record[message.start : message.start + PAGE_BYTES]
-        self._peers.post(link, encode(FetchReply(message.id, len(record), page, refusal)))
+    def _end_transfer(self, question: MissingChanges, transfer: Transfer, state: bytes | None) -> None:
+        transfer.cancel()
+        question.transfer = None
+        self._transfers.remove(question)
+        for each in self._queued:
+            if each.rkey == question.rkey:
+                each.like = state or b""
 
     def tick(self) -> None:
-        """Asks again for pages that were not ready, and drops supplements that are no longer asked for."""
+        """Asks again for pages that were not ready, and begins the transfers that have room."""
         now_ms = self._now.now_ms
         if self._retries:
             due = [question for at_ms, question in self._retries if at_ms <= now_ms]
             self._retries = [(at_ms, question) for at_ms, question in self._retries if at_ms > now_ms]
             for question in due:
                 self._ask_for_page(question)
-        for key in [key for key, each in self._supplements.items() if each.used_ms + SUPPLEMENT_MS < now_ms]:
-            del self._supplements[key]
-        for key in [key for key, (_, used_ms) in self._compared.items() if used_ms + SUPPLEMENT_MS < now_ms]:
-            del self._compared[key]
+        if self._queued:
+            self._begin_transfers()
+        self._responder.tick()

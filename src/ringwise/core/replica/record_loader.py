@@ -19,7 +19,7 @@ from ringwise.core.config import NodeConfig
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import is_btree_row, split_storage_key
 from ringwise.core.data.merging.dots import DotSource
-from ringwise.core.errors import Failure, Overloaded
+from ringwise.core.errors import Failure, Overloaded, RecordDamaged
 from ringwise.core.replica.journal import Journal
 from ringwise.core.replica.page_loads import Job, PageLoads, Then
 from ringwise.core.replica.store_interface import Store
@@ -169,6 +169,12 @@ class RecordLoader:
         del self._lost[lost.rkey]
         if self._store.find(lost.slot, lost.rkey) is None:
             self._journal.store(lost.slot, lost.rkey, None, record)
+
+    def refuse_waiting(self, rkey: bytes) -> None:
+        """The lost record is on its way, but too late for the operations that wait for it."""
+        waiting, self._lost[rkey].waiting = self._lost[rkey].waiting, []
+        for _, refuse in waiting:
+            refuse(RecordDamaged("this node is copying it from the other owners"))
 
     def give_up(self, lost: LostRecord) -> None:
         del self._lost[lost.rkey]

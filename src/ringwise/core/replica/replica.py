@@ -34,7 +34,7 @@ from ringwise.core.peers.chunks import Chunk, decode_chunk
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import NodeId, Read, ReadReply, Write, WriteReply
 from ringwise.core.rate_limit import KeyRateLimit
-from ringwise.core.replica.catch_up import CatchUp
+from ringwise.core.replica.catch_up import BACKLOG_BYTES_MAX, CatchUp
 from ringwise.core.replica.eviction import Eviction
 from ringwise.core.replica.large_writes import LARGE_BYTES, LargeWrites
 from ringwise.core.replica.register_acceptor import RegisterAcceptor
@@ -202,6 +202,8 @@ class Replica(NodeProtocol):
                 reply.refused.append((position, messages.LACKING))
         elif collection_sync.is_stub(record):
             self._write_large(link, message.id, position, slot, rkey, local, record)
+        elif self._catch_up.is_backlogged(rkey, local) and deltas.is_delta(record):
+            reply.refused.append((position, messages.LACKING))
         elif local and record and local[:8] == chunk.bases[position] and not is_register(record):
             self._journal.store(slot, rkey, local[:8], record)  # V1: it was made from this one, which was on the disk
             return True
@@ -300,6 +302,8 @@ class Replica(NodeProtocol):
                 reply.holders.append(b"" if is_replaced else holder)
         if isinstance(state, rows.IndexedCollection) and len(state.cloud) + len(state.progress.missing) > GAP_DOTS:
             self._fill_gap(link, slot, rkey)
+        elif len(state) > BACKLOG_BYTES_MAX and deltas.is_delta(state) and self._topology.stores(self._peers.me, slot):
+            self._fill_gap(link, slot, rkey)  # a new owner, whose copy has not come to this key yet
 
     def _merge_fetched(self, link: Link, slot: int, rkey: bytes, change: bytes, _state: bytes | None) -> None:
         """Applies a change to an evicted collection that was fetched again, because the fetched state may lack it."""

@@ -10,7 +10,7 @@ from ringwise.core.data import record as records
 from ringwise.core.data.collections import reconciliation
 from ringwise.core.data.collections.indexed_collection import IndexedCollection, indexed_if_large
 from ringwise.core.data.collections.reconciliation import Reconciliation, answer, ranges_in
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import long_join, versions
 from ringwise.core.data.merging.dots import DotSource
 
 __all__ = ["tiny_pages"]
@@ -22,8 +22,9 @@ def joined(one, other):
 
 @pytest.mark.parametrize("kind", KINDS)
 def test_ranges_give_the_join(kind, monkeypatch):
-    for name, value in {"FEW": 1, "PARTS": 2, "RANGES_MAX": 3}.items():
+    for name, value in {"FEW": 1, "PARTS": 2, "RANGES_MAX": 3, "DROPPED_MAX": 3, "ANSWER_BYTES": 300}.items():
         monkeypatch.setattr(reconciliation, name, value)
+    monkeypatch.setattr(long_join, "PART_MEMBERS", 2)
     rng, times, compared = Random(1), iter(range(1000, 10**6)), 0
     here, there = DotSource(b"node01", b"inc1"), DotSource(b"node02", b"inc1")
 
@@ -40,13 +41,15 @@ def test_ranges_give_the_join(kind, monkeypatch):
             theirs = after_changes(indexed_if_large(as_bytes(rng.choice((common, later)))), there, rng.randrange(15))
             if not all(isinstance(each, IndexedCollection) for each in (local, later, theirs)):
                 continue
-            ranges, compared = Reconciliation(local), compared + 1
-            question = ranges.first_question()
-            while question:
-                question = ranges.next_question(answer(theirs, ranges_in(question)))
-            assert as_bytes(versions.merge(local, ranges.supplement())) == joined(local, theirs)
-            replayed = later
-            for _ in range(2):  # a flush may be faster than the log
-                replayed = versions.merge(versions.merge(replayed, ranges.supplement()), ranges.supplement(later.rows))
-                assert as_bytes(replayed) == joined(later, theirs) == as_bytes(versions.merge(later, theirs))
+            ranges, compared = Reconciliation(rng.choice((local, b""))), compared + 1
+            for _ in range(rng.randrange(3)):  # about a state that the owner then forgets
+                ranges.take(answer(later, ranges_in(ranges.question())))
+            while not (ranges.is_done and ranges.head == theirs):
+                ranges.take(answer(theirs, ranges_in(ranges.question())))
+            state = ranges.mirror()
+            assert as_bytes(state) == as_bytes(theirs)
+            for mine in (local, later):
+                for part in long_join.parts_of_join(state, rng.choice((mine, indexed_if_large(as_bytes(mine))))):
+                    state = part(state)
+                assert as_bytes(state) == joined(mine, theirs) == as_bytes(versions.merge(mine, theirs))
     assert compared > 40

@@ -353,7 +353,9 @@ class ReadQuorum(NodeProtocol):
             age_ms = self._now.now_ms - batch.started_ms
             if age_ms < self._config.hedge_ms:
                 break
-            if age_ms >= self._timeout_ms:
+            if age_ms >= self._timeout_ms and batch.level is None and self._catch_up.is_copying(batch.rkeys[0]):
+                self._loader.refuse_waiting(batch.rkeys[0])  # S4: a lost collection takes as long as it is large
+            elif age_ms >= self._timeout_ms:
                 self.sent.pop(batch.id, None)
                 for position in batch.tally.unreached():
                     self.fail(batch, position)

@@ -7,7 +7,7 @@ nodes, whose pages have other boundaries, the hash of any range of keys follows 
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from functools import reduce
 from operator import xor
 
@@ -28,36 +28,50 @@ def before(tree: Tree, key: bytes | None) -> tuple[int, int]:
     return count + at, hashed ^ hash_of_entries(page.keys[:at], page.values[:at])
 
 
-def differing_keys(one: Tree, other: Tree) -> list[bytes]:
-    """Those that only one tree has, or that have different values."""
-    mine, theirs = _Level(one), _Level(other)
+def differing_keys(one: Tree, other: Tree) -> Iterator[bytes]:
+    """Those that only one tree has, or that have different values, in ascending order."""
+    mine, theirs = _Cursor(one), _Cursor(other)
     while True:
-        shared = set(map(hash_of, mine.pages)).intersection(map(hash_of, theirs.pages))
-        for level in (mine, theirs):
-            level.pages = [each for each in level.pages if hash_of(each) not in shared]
-        if not (height := max(mine.height, theirs.height)):
-            break
-        for level in (mine, theirs):
-            if level.height == height:
-                level.descend()
-    entries = dict(mine.entries())
-    return [*(key for key, value in theirs.entries() if entries.pop(key, None) != value), *entries]
+        if not (mine.entries or theirs.entries) and mine.next_hash() == theirs.next_hash():
+            if not mine.pages:
+                return
+            del mine.pages[-1], theirs.pages[-1]
+        elif (higher := max(mine, theirs, key=_Cursor.height)).height() >= 0:
+            higher.descend()
+        else:
+            yield from _differing_entries(mine.entries, theirs.entries)
 
 
-class _Level:
-    """Some pages of one height."""
+class _Cursor:
+    """What is left of a tree, the first at the end of each list."""
 
     def __init__(self, tree: Tree) -> None:
         self._tree = tree
-        self.pages: Sequence[Child] = [tree.root]
-        self.height = tree.root.height if isinstance(tree.root, Branch) else 0
+        self.entries: list[tuple[bytes, bytes]] = []  # before the pages
+        self.pages: list[tuple[Child, int]] = [(tree.root, tree.root.height if isinstance(tree.root, Branch) else 0)]
+
+    def next_hash(self) -> int | None:
+        return hash_of(self.pages[-1][0]) if self.pages else None
+
+    def height(self) -> int:
+        """Of the page that comes next; -1 if none does."""
+        return self.pages[-1][1] if self.pages and not self.entries else -1
 
     def descend(self) -> None:
-        branches = map(self._tree.page_of, self.pages)
-        self.pages = [child for page in branches if isinstance(page, Branch) for child in page.children]
-        self.height -= 1
+        page = self._tree.page_of(self.pages.pop()[0])
+        if isinstance(page, Leaf):
+            self.entries = list(zip(page.keys, page.values, strict=True))[::-1]
+        else:
+            self.pages += [(child, page.height - 1) for child in reversed(page.children)]
 
-    def entries(self) -> Iterator[tuple[bytes, bytes]]:
-        for leaf in map(self._tree.page_of, self.pages):
-            assert isinstance(leaf, Leaf)
-            yield from zip(leaf.keys, leaf.values, strict=True)
+
+def _differing_entries(mine: list[tuple[bytes, bytes]], theirs: list[tuple[bytes, bytes]]) -> Iterator[bytes]:
+    """Takes entries until one list is used up. If one is empty from the start, its tree has ended."""
+    if not (mine and theirs):
+        while rest := mine or theirs:
+            yield rest.pop()[0]
+    while mine and theirs:
+        if (key := mine[-1][0]) != theirs[-1][0]:
+            yield (mine if key < theirs[-1][0] else theirs).pop()[0]
+        elif mine.pop() != theirs.pop():
+            yield key

@@ -1,18 +1,21 @@
-"""Two nodes find the members in which their states of a collection differ, by dividing ranges (V4).
+"""A node makes a *mirror* of another node's collection, from the state that it has, or from nothing (V4).
 
 This is range-based set reconciliation. Its traffic grows with the differences, and only by the logarithm with the size.
 
-    reader: ranges, each with its count and hash ─▶ owner: same, different, or its entries if either side has few
+    reader: ranges, each with its count and hash ─▶ owner: same, different, or its entries if the reader has few
        ▲                                                      │
        └────────── each different range, divided ◀────────────┘
 
-Invariant: all questions are about one state of the reader, and all answers about one of the owner. So at the end the reader has
-exactly the rows of that state, and can join it with its context in one step. Workers run both sides.
+It goes through one tree after another, about in the order of the keys. The derived trees travel, too: to derive one would touch
+its pages in no order. So the reader can stage the mirror after any answer, and writes each page about once.
+
+Invariant: all answers are about one state of the owner. If that is gone, the reader goes on from the mirror so far, towards the
+owner's present state. Workers run both sides.
 """
 
 from __future__ import annotations
 
-from collections import deque
+from collections.abc import Sequence
 from functools import cache, partial
 from itertools import islice, pairwise
 from typing import NamedTuple
@@ -20,19 +23,20 @@ from typing import NamedTuple
 from msgspec import Struct, msgpack
 
 from ringwise.core.data import record as records
-from ringwise.core.data.collections.collection_supplement import StateHead, supplement_of_members
-from ringwise.core.data.collections.comparison import before, differing_keys
-from ringwise.core.data.collections.indexed_collection import IndexedCollection
-from ringwise.core.data.collections.pages import hash_of
-from ringwise.core.data.collections.rows import Rows
-from ringwise.core.data.collections.tree import Run
-from ringwise.core.data.record import CHECKSUM, CHECKSUM_BYTES, COUNT_AT, FORM_AT, RANGES, Sibling
+from ringwise.core.data.collections.comparison import before
+from ringwise.core.data.collections.head import collection_in, decode_head, encode_head, with_collection
+from ringwise.core.data.collections.indexed_collection import IndexedCollection, with_trees
+from ringwise.core.data.collections.pages import Leaf, Snapshot, hash_of, leaf_of
+from ringwise.core.data.collections.tree import Run, Tree
+from ringwise.core.data.record import CHECKSUM, CHECKSUM_BYTES, COUNT_AT, FORM_AT, RANGES, UNKNOWN
 from ringwise.core.errors import RecordDamaged
 
 FROM_BYTES = 256 * 1024  # for a smaller collection, the dots of all members cost less than several round trips
 PARTS = 8  # of a range
 FEW = 16  # entries, which are sent instead of being divided
-RANGES_MAX = 1_024  # of a question: some 50 KB
+DROPPED_MAX = 512  # entries of the reader that one range loses at once
+RANGES_MAX = 256  # of a question. Each may change a page of the mirror
+ANSWER_BYTES = 2 * 1024 * 1024  # of memory, for the entries of one answer
 _TAG = b"\x94\x02"  # with which msgpack begins an `AboutRanges`
 
 
@@ -46,19 +50,18 @@ class KeyRange(NamedTuple):
 
 
 class AboutRanges(Struct, array_like=True, frozen=True, tag=2):
-    """A question, as those of collection_sync.py."""
+    """A question, as those of collection_sync.py. The first one has no fields."""
 
-    content_type: str
-    state: bytes  # the checksum in the owner's first answer; empty before that
-    ranges: list[KeyRange]
+    state: bytes = b""  # the checksum of the owner's record in its first answer
+    tree: int = 0
+    ranges: list[KeyRange] = []
 
 
 class _Answer(Struct, array_like=True, frozen=True):
-    state: bytes
-    head: StateHead
-    others: list[Sibling]
-    hash: int  # of all entries
-    ranges: list[bool | list[Run]]  # whether each one differs, or its entries
+    head: bytes  # with empty trees; b"" if the question has named this state
+    totals: list[tuple[int, int]]  # with the head: the count and the hash of each tree
+    ranges: list[bool | list[Run]]  # of the first ones: whether each one differs, or its entries
+    rest: bytes | None = None  # the entries of the last one go on with this key
 
 
 _decode_question, _decode_answer = msgpack.Decoder(AboutRanges).decode, msgpack.Decoder(_Answer).decode
@@ -69,15 +72,39 @@ def ranges_in(question: bytes) -> AboutRanges | None:
     return _decode_question(question[CHECKSUM_BYTES:]) if question.startswith(_TAG, CHECKSUM_BYTES) else None
 
 
-def answer(state: IndexedCollection, question: AboutRanges) -> bytes:
-    upto = cache(partial(before, state.rows))
+def is_worth_ranges(record: bytes) -> bool:
+    state = collection_in(record)
+    return state is not None and state.encoded_size >= FROM_BYTES
+
+
+def answer(record: bytes, question: AboutRanges) -> bytes:
+    """Of an owner whose record has a large collection."""
+    trees = _collection_of(record).trees
+    if question.state == record[CHECKSUM] and 0 <= question.tree < len(trees):
+        content = _about_ranges(trees[question.tree], question.ranges)
+    else:
+        head = encode_head(record, [_empty(Snapshot())] * len(trees), None)
+        content = _Answer(head, [before(tree, None) for tree in trees], [])
+    return records.with_checksum(bytes((RANGES,)) + records.pack(content))
+
+
+def _about_ranges(tree: Tree, asked: Sequence[KeyRange]) -> _Answer:
+    upto, room = cache(partial(before, tree)), ANSWER_BYTES
     ranges: list[bool | list[Run]] = []
-    for low, high, size, hashed in question.ranges:
+    for low, high, size, hashed in asked:
         (start, lower), (end, upper) = upto(low), upto(high)
         differs = (end - start, lower ^ upper) != (size, hashed)
-        ranges.append(list(state.rows.runs(start, end)) if differs and min(size, end - start) <= FEW else differs)
-    content = _Answer(state[CHECKSUM], StateHead.of(state), list(state.others), hash_of(state.rows.root), ranges)
-    return records.with_checksum(bytes((RANGES,)) + records.pack(content))
+        if not differs or size > (DROPPED_MAX if end - start <= FEW else FEW):
+            ranges.append(differs)
+            continue
+        runs: list[Run] = []
+        ranges.append(runs)
+        for keys, values in tree.runs(start, end):
+            if room <= 0:
+                return _Answer(b"", [], ranges, keys[0])
+            runs.append((keys, values))
+            room -= leaf_of(keys, values).memory_bytes
+    return _Answer(b"", [], ranges)
 
 
 def is_answer(record: bytes) -> bool:
@@ -85,54 +112,85 @@ def is_answer(record: bytes) -> bool:
 
 
 class Reconciliation:
-    """The reader's side."""
+    """The reader's side. Between two answers, the caller may put equal `trees` in the place of these."""
 
-    def __init__(self, local: IndexedCollection) -> None:
-        self.local = local
-        self._theirs = local.rows  # the owner's rows, as far as they are known
-        self._waiting: deque[KeyRange] = deque()
-        self._asked: list[KeyRange] = []
-        self._last: _Answer | None = None
+    def __init__(self, like: bytes) -> None:
+        """`like`: a record that probably shares many members with the owner's."""
+        self._like = collection_in(like)
+        self.trees: list[Tree] = [_empty(Snapshot())] if self._like is None else self._like.trees
+        self.head = b""  # the owner's record, without its members
+        self._totals: list[tuple[int, int]] = []
+        self._tree = 0  # those before it are equal
+        self._waiting: list[KeyRange] = []  # ascending
 
-    def first_question(self) -> bytes:
-        self._divide(b"", None)
-        return self._question(b"")
+    @property
+    def is_done(self) -> bool:
+        return bool(self.head) and not self._waiting
 
-    def next_question(self, record: bytes) -> bytes:
-        """Takes an intact answer. Returns b"" if that was the last one. Raises RecordDamaged."""
-        self._last = answered = _decode_answer(memoryview(record)[COUNT_AT:])
-        rows = self.local.rows
-        for (low, high, size, _), found in zip(self._asked, answered.ranges, strict=True):
+    def question(self) -> bytes:
+        return UNKNOWN + records.pack(AboutRanges(self.head[CHECKSUM], self._tree, self._waiting[:RANGES_MAX]))
+
+    def take(self, record: bytes) -> None:
+        """Takes an intact answer. Raises RecordDamaged."""
+        answered = _decode_answer(memoryview(record)[COUNT_AT:])
+        if answered.head:
+            self._begin(answered)
+        else:
+            self._change_tree(answered)
+        while not self._waiting and self._tree < len(self.trees):
+            if before(self.trees[self._tree], None) == self._totals[self._tree]:
+                self._tree += 1
+            else:
+                self._waiting = _parts(self.trees[self._tree], b"", None)
+
+    def mirror(self) -> bytes:
+        """The owner's record, once it `is_done`."""
+        state = _collection_of(self.head)
+        trees = [kind.with_root(tree.root, tree.snapshot) for kind, tree in zip(state.trees, self.trees, strict=True)]
+        return with_collection(self.head, with_trees(state, trees))
+
+    def _begin(self, answered: _Answer) -> None:
+        self.head = decode_head(answered.head, lambda *_: Snapshot())
+        like, self._like = self._like, (theirs := _collection_of(self.head))
+        if like is None or like.content_type != theirs.content_type or like.totals.stamp < theirs.totals.oldest_stamp:
+            self.trees = [_empty(Snapshot())]  # they share no member
+        count = len(answered.totals)
+        self.trees = [*self.trees, *[_empty(self.trees[0].snapshot)] * count][:count]
+        self._totals, self._tree, self._waiting = answered.totals, 0, []
+
+    def _change_tree(self, answered: _Answer) -> None:
+        tree, count = self.trees[self._tree], len(answered.ranges)
+        further: list[KeyRange] = []
+        for (low, high, size, _), found in zip(self._waiting[:count], answered.ranges, strict=True):
             if isinstance(found, list):
-                entries: dict[bytes, bytes | None] = dict.fromkeys(islice(rows.keys_from(rows.count_before(low)), size))
+                entries: dict[bytes, bytes | None] = dict.fromkeys(islice(tree.keys_from(tree.count_before(low)), size))
                 for keys, values in found:
                     entries.update(zip(keys, values, strict=True))
-                self._theirs = self._theirs.with_entries(entries)
+                tree = tree.with_entries(entries)
             elif found:
-                self._divide(low, high)
-        if not self._waiting and hash_of(self._theirs.root) != answered.hash:
+                further += _parts(tree, low, high)
+        if answered.rest is not None:
+            further.append(KeyRange(answered.rest, self._waiting[count - 1].high, 0, 0))
+        self.trees[self._tree], self._waiting[:count] = tree, further
+        if not self._waiting and (tree.size, hash_of(tree.root)) != self._totals[self._tree]:
             raise RecordDamaged("its ranges do not add up to the owner's state")
-        return self._question(answered.state) if self._waiting else b""
 
-    def supplement(self, later: Rows | None = None) -> bytes:
-        """The owner's state, as a supplement for `local`. If the reader has `later` rows by now, it needs a second one for the
-        members that it has changed since: the owner may have seen and removed their new versions."""
-        assert self._last is not None
-        keys = differing_keys(self.local.rows, self._theirs if later is None else later)
-        return supplement_of_members(self._last.head, self._last.others, self._theirs, keys)
 
-    def _divide(self, low: bytes, high: bytes | None) -> None:
-        rows = self.local.rows
-        upto = cache(partial(before, rows))
-        start, end = upto(low)[0], upto(high)[0]
-        ranks = sorted({start + part * (end - start) // PARTS for part in range(PARTS)} - {start})
-        lows = [low, *(next(rows.keys_from(rank)) for rank in ranks)]
-        for lower, upper in pairwise([*lows, high]):
-            assert lower is not None
-            self._waiting.append(
-                KeyRange(lower, upper, upto(upper)[0] - upto(lower)[0], upto(upper)[1] ^ upto(lower)[1])
-            )
+def _parts(tree: Tree, low: bytes, high: bytes | None) -> list[KeyRange]:
+    upto = cache(partial(before, tree))
+    start, end = upto(low)[0], upto(high)[0]
+    ranks = sorted({start + part * (end - start) // PARTS for part in range(PARTS)} - {start})
+    return [
+        KeyRange(lower or b"", upper, upto(upper)[0] - upto(lower)[0], upto(upper)[1] ^ upto(lower)[1])
+        for lower, upper in pairwise([low, *(next(tree.keys_from(rank)) for rank in ranks), high])
+    ]
 
-    def _question(self, state: bytes) -> bytes:
-        self._asked = [self._waiting.popleft() for _ in range(min(RANGES_MAX, len(self._waiting)))]
-        return self.local[CHECKSUM] + records.pack(AboutRanges(self.local.content_type, state, self._asked))
+
+def _empty(snapshot: Snapshot) -> Tree:
+    return Tree.with_root(Leaf([], [], 0), snapshot)
+
+
+def _collection_of(record: bytes) -> IndexedCollection:
+    state = collection_in(record)
+    assert state is not None
+    return state
