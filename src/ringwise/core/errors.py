@@ -248,6 +248,14 @@ class CollectionTooLarge(OverLimit):
         )
 
 
+class CopyTooLarge(OverLimit):
+    def __init__(self, limit_bytes: int) -> None:
+        super().__init__(
+            f"the result would take more than {limit_bytes} bytes, the limit for a copy in a MULTI, a script or a memory "
+            "bucket, during an upgrade, or without enough owners; send the command by itself, or split the key"
+        )
+
+
 class NotANumber(Refused):
     """The present value or the increment is no number. The text is that of Redis."""
 

@@ -10,8 +10,12 @@ from __future__ import annotations
 from functools import partial
 from typing import Annotated
 
+from ringwise.core.config import WHOLE_BYTES
 from ringwise.core.data.merging import versions
+from ringwise.core.data.record import size_of
+from ringwise.core.errors import CopyTooLarge
 from ringwise.core.operations.copy import copied_values, has_later_increments, move_out, place, read_context
+from ringwise.core.operations.maps import RECORD_BYTES_MAX
 from ringwise.server.commands.buckets import numbered_bucket
 from ringwise.server.errors import CommandError
 from ringwise.server.execute.function import always
@@ -79,6 +83,9 @@ def _place(view: View, record: bytes, target: bytes, bucket: Node | None, replac
     """Returns whether the target has got what the record shows."""
     if (version := versions.visible_version(record, view.wall_ms)) is None:
         return False
+    at_once = view.node.config.collection_limit(in_pages=False)
+    if size_of(record) > min(max(at_once, WHOLE_BYTES) * 3 // 2, RECORD_BYTES_MAX) and not versions.is_plain(version):
+        raise CopyTooLarge(at_once)
     values = yield from at_length(view, partial(copied_values, record, version, view.wall_ms))
     limit = view.node.config.collection_limit((bucket or view).bucket.has_pages)
     head = replaces, limit, version.expiry_ms, version.flags, version.content_type.encode()

@@ -5,21 +5,25 @@ Commands on several sets read each by itself, at the level of the command; those
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
+from functools import partial
 from typing import Annotated, TypeAlias
 
 from ringwise.core.data.merging import versions
+from ringwise.core.data.types.combinations import Combination, Combine, intersection, set_in
+from ringwise.core.data.types.or_set import MEMBER
 from ringwise.core.operations import sets
+from ringwise.server.commands import combined
 from ringwise.server.commands.pages import Cursor, PageOptions, page_reply
 from ringwise.server.commands.random_members import by_chance
 from ringwise.server.execute.parser import Counted, Key, Late, Member, NewMember, Options, integer
+from ringwise.server.execute.plan import at_length
 from ringwise.server.execute.shapes import Members, plan, read, step
 from ringwise.server.execute.view import Plan, View
 from ringwise.wire.replies import Value
 
 PopCount: TypeAlias = Annotated[int | None, integer("ERR value is out of range, must be positive", 0)]
 KEY_COUNT = integer("ERR numkeys should be greater than 0", 1)
-Combine: TypeAlias = Callable[..., set[bytes]]
 
 
 @step(splits=Members())
@@ -72,22 +76,19 @@ def sscan(view: View, key: bytes, cursor: Cursor, options: Late[PageOptions]) ->
 # -- several sets
 
 
-def _combined(view: View, how: Combine, keys: Sequence[bytes]) -> set[bytes]:
-    first, *others = view.each(versions.members, keys)
-    return how(set(first), *others)
+def _combined(view: View, how: Combine, keys: Sequence[bytes]) -> Combination:
+    return how(view.each(set_in, keys), max)
 
 
 @read
-def combine(view: View, *keys: bytes, how: Combine) -> Value:
-    return _combined(view, how, keys)
+def combine(view: View, *keys: bytes, how: Combine) -> Plan[Value]:
+    return at_length(view, lambda: {name for _, name in combined.listed(_combined(view, how, keys))})
 
 
 @plan(stores=True)
 def store(view: View, target: Key, *keys: bytes, how: Combine) -> Plan[Value]:
     yield from view.fetch(keys)
-    members = sorted(_combined(view, how, keys))
-    yield from view.send(target, sets.set_store, view.collection_bytes_max, *members)
-    return len(members)
+    return (yield from combined.store(view, target, MEMBER, partial(_combined, view, how, keys)))
 
 
 class CountOptions(Options):
@@ -98,9 +99,8 @@ _Keys: TypeAlias = Annotated[list[bytes], Counted(KEY_COUNT, "ERR Number of keys
 
 
 @read
-def sintercard(view: View, keys: _Keys, options: CountOptions) -> Value:
-    size = len(_combined(view, set.intersection, keys))
-    return min(size, options.limit or size)
+def sintercard(view: View, keys: _Keys, options: CountOptions) -> Plan[Value]:
+    return at_length(view, lambda: combined.count(_combined(view, intersection, keys), options.limit))
 
 
 @plan(reads=True)

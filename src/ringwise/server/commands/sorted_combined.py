@@ -1,23 +1,31 @@
 """ZUNION, ZINTER, ZDIFF on sorted sets and sets, and the commands that store the result. Each key is read by itself.
 
-As in Redis, the sum of opposite infinities is 0, and so is an infinite score with the weight 0. Options are checked only after
-the keys have proved to be of the right type.
+As in Redis, options are checked only after the keys have proved to be of the right type.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from math import isnan
-from typing import Annotated, TypeAlias
+from collections.abc import Sequence
+from functools import partial
+from typing import Annotated, Any, TypeAlias
 
-from ringwise.core.data.merging import versions
-from ringwise.core.data.types.sorted_ranges import Ranked, ranked
-from ringwise.server.commands import sorted_ranges
+from ringwise.core.data.types.combinations import (
+    Aggregate,
+    Combination,
+    Combine,
+    add,
+    any_set_in,
+    difference,
+    intersection,
+)
+from ringwise.core.data.types.or_map import SORTED
+from ringwise.server.commands import combined
 from ringwise.server.commands.sets import CountOptions
-from ringwise.server.commands.sorted_sets import Scores, WithScores, in_order, score_in
+from ringwise.server.commands.sorted_sets import WithScores, in_order, score_in
 from ringwise.server.errors import CommandError
 from ringwise.server.execute.arguments import integer_of
 from ringwise.server.execute.parser import EACH_KEY, Counted, Key, Late, Options, choice
+from ringwise.server.execute.plan import at_length
 from ringwise.server.execute.shapes import plan, read
 from ringwise.server.execute.view import Plan, View
 from ringwise.wire.replies import Value
@@ -29,93 +37,58 @@ def _key_count(view: View, text: bytes) -> int:
     return count
 
 
-def _sum(a: float, b: float) -> float:
-    total = a + b
-    return 0.0 if isnan(total) else total
-
-
 _Keys: TypeAlias = Annotated[list[bytes], Counted(_key_count)]
-_Aggregate: TypeAlias = Callable[[float, float], float]
-_Combine: TypeAlias = Callable[[Sequence[tuple[Scores, float]], _Aggregate], Scores]
 
 
 class _Weighing(Options):
     weights: Annotated[
         Sequence[float], lambda _, text: score_in(text, "ERR weight value is not a float"), EACH_KEY
     ] = ()
-    aggregate: Annotated[_Aggregate | None, choice(SUM=_sum, MIN=min, MAX=max)] = None
-
-    def combine(self, sets: Sequence[Scores], how: _Combine) -> Ranked:
-        return ranked(how(list(zip(sets, self.weights or [1.0] * len(sets), strict=True)), self.aggregate or _sum))
+    aggregate: Annotated[Aggregate | None, choice(SUM=add, MIN=min, MAX=max)] = None
 
 
 class _CombineOptions(_Weighing, WithScores): ...
 
 
-def union(weighed: Sequence[tuple[Scores, float]], aggregate: _Aggregate) -> Scores:
-    total: dict[bytes, float] = {}
-    for scores, weight in weighed:
-        for member, score in scores.items():
-            value = _weighed(score, weight)
-            total[member] = aggregate(total[member], value) if member in total else value
-    return total
+def _combined(view: View, how: Combine, keys: Sequence[bytes], options: Late[Any]) -> Combination:
+    operands = view.each(any_set_in, keys)
+    if not isinstance(given := options.get(), _Weighing):
+        return how(operands, add)
+    if given.weights:
+        operands = [each._replace(weight=weight) for each, weight in zip(operands, given.weights, strict=True)]
+    return how(operands, given.aggregate or add)
 
 
-def intersection(weighed: Sequence[tuple[Scores, float]], aggregate: _Aggregate) -> Scores:
-    """Begins with the smallest set. Infinity times 0 is 0 there, and in the other sets it makes the sum 0, as in Redis."""
-    (least, weight), *others = sorted(weighed, key=lambda each: len(each[0]))
-    total: dict[bytes, float] = {}
-    for member, score in least.items():
-        if all(member in scores for scores, _ in others):
-            value = _weighed(score, weight)
-            for scores, other in others:
-                value = aggregate(value, scores[member] * other)
-            total[member] = value
-    return total
+def _reply(view: View, how: Combine, keys: Sequence[bytes], options: Late[Any]) -> Plan[Value]:
+    members = yield from at_length(view, lambda: combined.by_score(_combined(view, how, keys, options)))
+    return in_order(view, members, scores=options.get().withscores)
 
 
-def _difference(sets: Sequence[Scores]) -> Ranked:
-    others = set[bytes]().union(*sets[1:])
-    return ranked({member: score for member, score in sets[0].items() if member not in others})
-
-
-def _weighed(score: float, weight: float) -> float:
-    product = score * weight
-    return 0.0 if isnan(product) else product
-
-
-def _scores_of(record: bytes, wall_ms: int) -> Scores | None:
-    members = versions.members(record, wall_ms)
-    return versions.scores(record, wall_ms) if members is None else dict.fromkeys(members, 1.0)
+def _store(view: View, target: bytes, how: Combine, keys: Sequence[bytes], options: Late[Any]) -> Plan[Value]:
+    yield from view.fetch(keys)
+    return (yield from combined.store(view, target, SORTED.entry, partial(_combined, view, how, keys, options)))
 
 
 @read
-def combine(view: View, keys: _Keys, options: Late[_CombineOptions], *, how: _Combine) -> Value:
-    sets = view.each(_scores_of, keys)
-    return in_order(view, options.get().combine(sets, how), scores=options.get().withscores)
+def combine(view: View, keys: _Keys, options: Late[_CombineOptions], *, how: Combine) -> Plan[Value]:
+    return _reply(view, how, keys, options)
 
 
 @plan(stores=True)
-def store(view: View, target: Key, keys: _Keys, options: Late[_Weighing], *, how: _Combine) -> Plan[Value]:
-    yield from view.fetch(keys)
-    sets = view.each(_scores_of, keys)
-    return (yield from sorted_ranges.store(view, target, options.get().combine(sets, how)))
+def store(view: View, target: Key, keys: _Keys, options: Late[_Weighing], *, how: Combine) -> Plan[Value]:
+    return _store(view, target, how, keys, options)
 
 
 @read
-def zdiff(view: View, keys: _Keys, options: Late[WithScores]) -> Value:
-    return in_order(view, _difference(view.each(_scores_of, keys)), scores=options.get().withscores)
+def zdiff(view: View, keys: _Keys, options: Late[WithScores]) -> Plan[Value]:
+    return _reply(view, difference, keys, options)
 
 
 @plan(stores=True)
 def zdiffstore(view: View, target: Key, keys: _Keys, no_options: Late[Options]) -> Plan[Value]:
-    yield from view.fetch(keys)
-    members = _difference(view.each(_scores_of, keys))
-    no_options.get()
-    return (yield from sorted_ranges.store(view, target, members))
+    return _store(view, target, difference, keys, no_options)
 
 
 @read
-def zintercard(view: View, keys: _Keys, options: Late[CountOptions]) -> Value:
-    size = len(intersection([(each, 1.0) for each in view.each(_scores_of, keys)], _sum))
-    return min(size, options.get().limit or size)
+def zintercard(view: View, keys: _Keys, options: Late[CountOptions]) -> Plan[Value]:
+    return at_length(view, lambda: combined.count(_combined(view, intersection, keys, options), options.get().limit))

@@ -9,13 +9,14 @@ from typing import Annotated, TypeAlias
 
 from msgspec.structs import replace
 
-from ringwise.core.data.types.or_map import SORTED, score_bytes
+from ringwise.core.data.record import size_of
+from ringwise.core.data.types.combinations import Combination
+from ringwise.core.data.types.or_map import SORTED
 from ringwise.core.data.types.sorted_ranges import LEX, RANK, SCORE, Range, Ranked, rank_of, ranked
 from ringwise.core.operations import maps
-from ringwise.core.operations.copy import place
+from ringwise.server.commands import combined
 from ringwise.server.commands.sorted_sets import WithScores, in_order
 from ringwise.server.errors import SYNTAX, CommandError
-from ringwise.server.execute.arguments import limit_for
 from ringwise.server.execute.parser import ENDS_ARITY, ONCE, Key, OneOf, Options, choice, integer
 from ringwise.server.execute.shapes import plan, read, step
 from ringwise.server.execute.view import Plan, View
@@ -55,11 +56,21 @@ def zrange_by(
 @plan(stores=True)
 def zrangestore(view: View, target: Key, source: Key, start: bytes, stop: bytes, options: _Order) -> Plan[Value]:
     yield from view.fetch([source])
-    members = _in_range(view, source, Range(options.by, start, stop, options.rev, *options.limit))
-    return (yield from store(view, target, members))
+    range_ = _checked(Range(options.by, start, stop, options.rev, *options.limit))
+
+    def result() -> Combination:
+        all_ = ranked(view.scores(source))
+        most, candidates = range_.candidates(all_)
+        return Combination(candidates, most and size_of(view.read(source)) * most // len(all_), is_by_hash=False)
+
+    return (yield from combined.store(view, target, SORTED.entry, result))
 
 
 def _in_range(view: View, key: bytes, range_: Range, scores: bool = False) -> Ranked:
+    return _checked(range_, scores).of(ranked(view.scores(key)))
+
+
+def _checked(range_: Range, scores: bool = False) -> Range:
     """`range_` has its ends in the order of the command line."""
     if range_.count != -1 and range_.by == RANK:
         raise CommandError(f"{SYNTAX}, LIMIT is only supported in combination with either BYSCORE or BYLEX")
@@ -68,16 +79,7 @@ def _in_range(view: View, key: bytes, range_: Range, scores: bool = False) -> Ra
     if range_.reverse and range_.by != RANK:
         range_ = replace(range_, start=range_.stop, stop=range_.start)
     range_.check()
-    return range_.of(ranked(view.scores(key)))
-
-
-def store(view: View, target: Key, members: Ranked) -> Plan[int]:
-    """Replaces what is under the key by a sorted set, and returns the number of its members."""
-    limit = limit_for(view, [member for _, member in members], "sorted set")
-    flat = [part for score, member in members for part in (member, score_bytes(score))]
-    replaces, expiry_ms, flags = True, 0, 0
-    yield from view.send(target, place, replaces, limit, expiry_ms, flags, SORTED.entry.encode(), *flat)
-    return len(members)
+    return range_
 
 
 _WithScore: TypeAlias = Annotated[bool, choice(WITHSCORE=True), ENDS_ARITY]

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Any
 
+from ringwise.core.data.types import combinations
 from ringwise.core.data.types.or_map import LIST, SORTED
 from ringwise.core.data.types.sorted_ranges import LEX, RANK, SCORE
 from ringwise.core.pubsub.subscriptions import PATTERN, SHARD_CHANNEL
@@ -472,9 +473,9 @@ TABLE = CommandTable((
          all_keys=True),
     _row("rw.ring", -1, ABOUT, NO_KEYS, ring.rw_ring, "Shows how many slots each member owns, or the owners of a slot: [SLOT n]"),
     _family("script", "noscript", SCRIPT, "Commands about scripts"),
-    _row("sdiff", -2, "readonly", ALL_KEYS, sets.combine.variant(how=set.difference),
+    _row("sdiff", -2, "readonly", ALL_KEYS, sets.combine.variant(how=combinations.difference),
          "Returns the members of the first set that are in no other"),
-    _row("sdiffstore", -3, "write denyoom", ALL_KEYS, sets.store.variant(how=set.difference),
+    _row("sdiffstore", -3, "write denyoom", ALL_KEYS, sets.store.variant(how=combinations.difference),
          "Stores the result of SDIFF under the first key"),
     _row("select", 2, FREE, NO_KEYS, buckets.select, "Selects a bucket: 0 to 15, or a name"),
     _family("sentinel", "noscript", SENTINEL, "Commands with which clients of Redis Sentinel find a node"),
@@ -486,11 +487,11 @@ TABLE = CommandTable((
     _row("setnx", 3, "write denyoom fast", ONE_KEY, strings.set_new, "Sets a value if the key does not exist"),
     _row("setrange", 4, "write denyoom", ONE_KEY, string_parts.setrange,
          "Overwrites a part of a value, and returns the new length"),
-    _row("sinter", -2, "readonly", ALL_KEYS, sets.combine.variant(how=set.intersection),
+    _row("sinter", -2, "readonly", ALL_KEYS, sets.combine.variant(how=combinations.intersection),
          "Returns the members that are in all sets"),
     _row("sintercard", -3, "readonly movablekeys", NO_KEYS, sets.sintercard,
          "Returns how many members are in all sets: numkeys key … [LIMIT n]", find_keys=_SOURCES),
-    _row("sinterstore", -3, "write denyoom", ALL_KEYS, sets.store.variant(how=set.intersection),
+    _row("sinterstore", -3, "write denyoom", ALL_KEYS, sets.store.variant(how=combinations.intersection),
          "Stores the result of SINTER under the first key"),
     _row("sismember", 3, "readonly fast", ONE_KEY, sets.sismember, "Returns 1 if the member is in the set"),
     _family("slowlog", "", SLOWLOG, "Commands about slow commands"),
@@ -507,9 +508,9 @@ TABLE = CommandTable((
     _row("strlen", 2, "readonly fast", ONE_KEY, string_parts.strlen, "Returns the length of a value"),
     _row("subscribe", -2, SUBSCRIBES, NO_KEYS, pubsub.subscribe, "Subscribes to channels"),
     _row("substr", 4, "readonly", ONE_KEY, string_parts.getrange, "Does what GETRANGE does"),
-    _row("sunion", -2, "readonly", ALL_KEYS, sets.combine.variant(how=set.union),
+    _row("sunion", -2, "readonly", ALL_KEYS, sets.combine.variant(how=combinations.union),
          "Returns the members that are in any of the sets"),
-    _row("sunionstore", -3, "write denyoom", ALL_KEYS, sets.store.variant(how=set.union),
+    _row("sunionstore", -3, "write denyoom", ALL_KEYS, sets.store.variant(how=combinations.union),
          "Stores the result of SUNION under the first key"),
     _row("sunsubscribe", -1, SUBSCRIBES, NO_KEYS, partial(pubsub.unsubscribe, kind=SHARD_CHANNEL),
          "Ends subscriptions to these shard channels, or to all"),
@@ -561,11 +562,11 @@ TABLE = CommandTable((
     _row("zdiffstore", -4, "write denyoom movablekeys", NO_KEYS, sorted_combined.zdiffstore,
          "Stores the result of ZDIFF under the first key", find_keys=_STORED),
     _row("zincrby", 4, "write denyoom fast", ONE_KEY, sorted_sets.zincrby, "Adds to a score"),
-    _row("zinter", -3, "readonly movablekeys", NO_KEYS, sorted_combined.combine.variant(how=sorted_combined.intersection),
+    _row("zinter", -3, "readonly movablekeys", NO_KEYS, sorted_combined.combine.variant(how=combinations.intersection),
          "Returns the members that are in all sets: numkeys key [key …], and the options of ZUNION", find_keys=_SOURCES),
     _row("zintercard", -3, "readonly movablekeys", NO_KEYS, sorted_combined.zintercard,
          "Returns how many members are in all sets: numkeys key … [LIMIT n]", find_keys=_SOURCES),
-    _row("zinterstore", -4, "write denyoom movablekeys", NO_KEYS, sorted_combined.store.variant(how=sorted_combined.intersection),
+    _row("zinterstore", -4, "write denyoom movablekeys", NO_KEYS, sorted_combined.store.variant(how=combinations.intersection),
          "Stores the result of ZINTER under the first key", find_keys=_STORED),
     _row("zlexcount", 4, "readonly fast", ONE_KEY, sorted_ranges.zcount.variant(by=LEX),
          "Returns how many members are between min and max"),
@@ -603,10 +604,10 @@ TABLE = CommandTable((
     _row("zscan", -3, "readonly", ONE_KEY, sorted_sets.zscan,
          "Returns a page of members and scores: key cursor [MATCH pattern] [COUNT n]"),
     _row("zscore", 3, "readonly fast", ONE_KEY, sorted_sets.zscore, "Returns the score of a member"),
-    _row("zunion", -3, "readonly movablekeys", NO_KEYS, sorted_combined.combine.variant(how=sorted_combined.union),
+    _row("zunion", -3, "readonly movablekeys", NO_KEYS, sorted_combined.combine.variant(how=combinations.union),
          "Returns the members that are in any set: numkeys key … [WEIGHTS w …] [AGGREGATE SUM | MIN | MAX] [WITHSCORES]",
          find_keys=_SOURCES),
-    _row("zunionstore", -4, "write denyoom movablekeys", NO_KEYS, sorted_combined.store.variant(how=sorted_combined.union),
+    _row("zunionstore", -4, "write denyoom movablekeys", NO_KEYS, sorted_combined.store.variant(how=combinations.union),
          "Stores the result of ZUNION under the first key", find_keys=_STORED),
 ))
 # fmt: on

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import re
 from bisect import bisect_left
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from functools import lru_cache
 from math import inf, isinf, nextafter
 from typing import TypeAlias
@@ -33,6 +33,7 @@ _HEX = re.compile(rb"[+-]?0[xX]([0-9a-fA-F]++\.?[0-9a-fA-F]*+|\.[0-9a-fA-F]++)([
 _INFINITY = re.compile(rb"[+-]?inf(inity)?", re.IGNORECASE)
 _TEXT_BYTES_MAX = 512
 _FINITE_DIGITS = 300
+_READ_AT_ONCE = 64  # members: about a page
 _SPACE = b" \t\n\v\f\r"
 
 
@@ -94,22 +95,33 @@ class Range(msgspec.Struct, frozen=True):
         if self.by == RANK:
             first, end = self._ranks(len(all_))
             return _slice(all_, first, end, reverse=self.reverse)
+        if (span := self._span(all_)) is None:
+            return [(score, member) for member, score in self._between_bytes(all_) if score is not None]
+        return _slice(all_, *span, reverse=self.reverse)
+
+    def candidates(self, all_: Ranked) -> tuple[int, Iterator[tuple[bytes, float | None]]]:
+        """How many members it has at most, and these one by one, as a `Combination` has them."""
+        span = self._ranks(len(all_)) if self.by == RANK else self._span(all_)
+        if span is None:
+            return len(all_), self._between_bytes(all_)
+        return len(range(*span)), ((member, score) for score, member in _each(all_, *span))
+
+    def _span(self, all_: Ranked) -> tuple[int, int] | None:
+        """The ranks of a range by score or by bytes; None if its members need not be neighbours."""
         if self.by == SCORE:
             first, end = self._scores(all_)
+        elif all_ and all_[0][0] != all_[-1][0]:
+            return None
         else:
-            lower, upper = _bytes_limit(self.start), _bytes_limit(self.stop)
-            if all_ and all_[0][0] != all_[-1][0]:
-                # For different scores, Redis promises nothing. Here the result is these members, in the order of their scores.
-                return self._limited([each for each in all_ if _is_between(each[1], lower, upper)])
-            first, end = _bytes_positions(all_, lower, upper)
+            first, end = _bytes_positions(all_, _bytes_limit(self.start), _bytes_limit(self.stop))
         if self.offset < 0 or first >= end:
-            return []
+            return 0, 0
         count = end - first if self.count < 0 else self.count
         if self.reverse:
             end = max(first, end - self.offset)
-            return _slice(all_, max(first, end - count), end, reverse=True)
+            return max(first, end - count), end
         first += self.offset
-        return _slice(all_, first, min(end, first + count))
+        return first, min(end, first + count)
 
     def count_in(self, all_: Ranked) -> int:
         """How many members a range by score or by bytes has, if it has no limit."""
@@ -131,11 +143,19 @@ class Range(msgspec.Struct, frozen=True):
         highest, without_highest = _score_limit(self.stop)
         return _count_below(all_, lowest, without_lowest), _count_below(all_, highest, not without_highest)
 
-    def _limited(self, chosen: list[ScoredMember]) -> list[ScoredMember]:
-        if self.offset < 0:
-            return []
-        end = None if self.count < 0 else self.offset + self.count
-        return (chosen[::-1] if self.reverse else chosen)[self.offset : end]
+    def _between_bytes(self, all_: Ranked) -> Iterator[tuple[bytes, float | None]]:
+        """For different scores, Redis promises nothing. Here the result is these members, in the order of their scores."""
+        lower, upper, found = _bytes_limit(self.start), _bytes_limit(self.stop), 0
+        for score, member in _each(all_, 0, len(all_), self.reverse):
+            if self.offset < 0 or 0 <= self.count <= found - self.offset:
+                return
+            found += (is_between := _is_between(member, lower, upper))
+            yield member, score if is_between and found > self.offset else None
+
+
+def _each(all_: Ranked, first: int, end: int, reverse: bool = False) -> Iterator[ScoredMember]:
+    for at in range(first, end, _READ_AT_ONCE)[:: -1 if reverse else 1]:
+        yield from _slice(all_, at, min(end, at + _READ_AT_ONCE), reverse=reverse)
 
 
 def _count_below(all_: Ranked, score: float, or_equal: bool) -> int:

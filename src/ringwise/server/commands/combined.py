@@ -1,0 +1,64 @@
+"""Lists, counts or stores the result of a command on several sets or sorted sets (core/data/types/combinations.py)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from itertools import islice
+
+from ringwise.core.config import WHOLE_BYTES
+from ringwise.core.data.collections.rows import sorted_in_runs
+from ringwise.core.data.collections.score_index import ScoredMember
+from ringwise.core.data.types.combinations import Combination
+from ringwise.core.data.types.or_map import SORTED, score_bytes
+from ringwise.core.data.types.or_set import MEMBER
+from ringwise.core.errors import CopyTooLarge, OverLimit
+from ringwise.core.operations.copy import place
+from ringwise.core.slices import paced
+from ringwise.server.execute.arguments import limit_for
+from ringwise.server.execute.plan import at_length
+from ringwise.server.execute.view import Plan, View
+
+MEMBER_BYTES = 36  # of a record for each member, beside its name, at least
+REPLY_BYTES_MAX = 64 * 1024 * 1024
+
+
+def count(result: Combination, limit: int) -> int:
+    """Up to a limit, unless that is 0. Raises Later."""
+    return sum(islice((1 for _, score in paced(result.candidates) if score is not None), limit or None))
+
+
+def listed(result: Combination) -> Iterator[ScoredMember]:
+    """The members for a reply, in no order. Raises Later and OverLimit."""
+    text = f"the result has more than {REPLY_BYTES_MAX} bytes; store it under a key, and read that in parts"
+    return _members(result, REPLY_BYTES_MAX, lambda: OverLimit(text))
+
+
+def by_score(result: Combination) -> list[ScoredMember]:
+    """The same in their order."""
+    return list(paced(sorted_in_runs(listed(result))))
+
+
+def store(view: View, target: bytes, role: str, result: Callable[[], Combination]) -> Plan[int]:
+    """Replaces what is under the key by a collection with this content type, and returns the number of its members."""
+    limit = max(view.node.config.collection_limit(in_pages=False), WHOLE_BYTES)
+
+    def as_arguments() -> list[bytes]:
+        members = _members(result(), limit, lambda: CopyTooLarge(limit))
+        if role == MEMBER:
+            return [name for _, name in members]
+        return [part for score, name in members for part in (name, score_bytes(score))]
+
+    values = yield from at_length(view, as_arguments)
+    names = values if role == MEMBER else values[::2]
+    bytes_max = limit_for(view, names, "set" if role == MEMBER else SORTED.noun)
+    replaces, expiry_ms, flags = True, 0, 0
+    yield from view.send(target, place, replaces, bytes_max, expiry_ms, flags, role.encode(), *values)
+    return len(names)
+
+
+def _members(result: Combination, bytes_max: int, refusal: Callable[[], OverLimit]) -> Iterator[ScoredMember]:
+    for name, score in paced(result.candidates):
+        if score is not None:
+            if (bytes_max := bytes_max - len(name) - MEMBER_BYTES) < 0:
+                raise refusal()
+            yield score, name
