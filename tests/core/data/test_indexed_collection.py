@@ -570,7 +570,9 @@ def test_steps_of_states_that_share_a_list_are_their_own(seed: int) -> None:
     for number in range(1_000):
         steps, model = states[-1] if rng.random() < 0.9 else rng.choice(states)
         stamp = number * deltas.RECENT_STAMPS
-        step = deltas.Revision(b"%08d" % number, Progress({}), (), bytes(rng.choice((1, 10, 200))), stamp)
+        step = deltas.Revision(
+            b"%08d" % number, Progress({}), (), bytes(rng.choice((1, 10, 200))), rows.Totals(stamp=stamp)
+        )
         states.append((steps.and_then(step, size), (*model, step)))
         del states[:-5]
     size_max = max(size // deltas.REVISIONS_SHARE, deltas.REVISIONS_BYTES_MIN)

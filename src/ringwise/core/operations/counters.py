@@ -8,7 +8,6 @@ from msgspec import Struct
 
 from ringwise.core.data import record as records
 from ringwise.core.data.collections.collection_changes import covering
-from ringwise.core.data.collections.indexed_collection import as_indexed
 from ringwise.core.data.merging import versions
 from ringwise.core.data.record import FORM_AT, GENERAL, Sibling
 from ringwise.core.data.types import hyperloglog
@@ -114,9 +113,9 @@ def increment_once(draft: Draft, amount: int, session: bytes, counter: int) -> b
 def _number(draft: Draft) -> tuple[list[Sibling], VisibleValue]:
     """The versions of the key, and the value to add to. Raises WrongType."""
     record = draft.record
-    if record and record[FORM_AT] > GENERAL and as_indexed(record) is not None:
-        draft.string()  # before all its members are listed
-    siblings = records.unpack(record).siblings
+    siblings = (
+        versions.beside_members(record) if record and record[FORM_AT] > GENERAL else records.unpack(record).siblings
+    )
     value = VisibleValue(siblings, draft.wall_ms)
     if not value.is_alone and (live := draft.string()) is not None and live.content_type == hyperloglog.ESTIMATE:
         raise WrongType

@@ -13,7 +13,6 @@ from msgspec import Struct
 
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.data import record as records
-from ringwise.core.data.collections.indexed_collection import without_ended_members
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.data.merging.versions import Write
@@ -120,8 +119,7 @@ class Draft(Struct, eq=False):
         origin: int = 0,
     ) -> None:
         """New versions (content type, value) in the place of some, or of all. Raises CollectionTooLarge."""
-        before = without_ended_members(self.whole(), self.wall_ms)
-        record = self.dots.replace(before, new, replaced, self.stamp or self.clock.issue(), origin)
+        record = self.dots.replace(self.whole(), new, replaced, self.stamp or self.clock.issue(), origin)
         if bytes_max and (size := records.size_of(record)) > bytes_max:
             raise CollectionTooLarge(size, bytes_max, noun)
         self._record = record

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from ringwise.core.data import record as records
 from ringwise.core.data.merging import versions
 from ringwise.core.data.types import hyperloglog
 from ringwise.core.operations.draft import Draft
@@ -14,6 +13,6 @@ def estimate_add(draft: Draft, added: bytes) -> bool:
     if present is not None and hyperloglog.covers(present, added):
         return False
     union = added if present is None else hyperloglog.union([present, added])
-    replaced = hyperloglog.replaced_versions(records.unpack(draft.record).siblings, draft.wall_ms)
+    replaced = hyperloglog.replaced_versions(versions.beside_members(draft.record), draft.wall_ms)
     draft.write_each([(hyperloglog.ESTIMATE, union)], replaced)
     return True

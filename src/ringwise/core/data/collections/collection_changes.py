@@ -20,6 +20,7 @@ from ringwise.core.data.collections.indexed_collection import (
     ROLE_CHARS,
     UNSORTED_BYTES_MAX,
     IndexedCollection,
+    are_few,
     as_indexed,
     encode,
     following,
@@ -124,7 +125,7 @@ def merge_delta(record: bytes, encoded_delta: bytes, generic: Join) -> bytes:
 
 
 def with_delta(state: IndexedCollection, delta: Delta, encoded_delta: bytes) -> IndexedCollection | None:
-    """The join of a state and a delta; None if it is no single collection, or has too many other versions. HOT"""
+    """The join of a state and a delta; None if it has no members, or too many other versions. HOT"""
     if len(delta.siblings) <= FEW and (after := _after_few(state, delta, encoded_delta)) is not None:
         return after
     role, before = state.content_type, state.progress
@@ -144,16 +145,14 @@ def with_delta(state: IndexedCollection, delta: Delta, encoded_delta: bytes) -> 
         if each.content_type != role and not each.content_type.startswith(role):
             new_rows = [each for each in added if each.content_type.startswith(role)]
             new_others = [each for each in added if not each.content_type.startswith(role)]
-            if any(map(is_row, new_others)):
-                return None
             break
     if new_others or (others and covered):
         others = _joined(others, new_others, covered, removed)
     rows, changed = _rows_after(state.rows, names, new_rows, covered, removed)
-    if not rows.size or len(others) > OTHERS_MAX:
+    if not rows.size or (rows.size <= max(OTHERS_MAX, len(others)) and not are_few(others)):
         return None
     totals = state.totals
-    revision = Revision(state[CHECKSUM], before, changes, encoded_delta, totals.stamp)
+    revision = Revision(state[CHECKSUM], before, changes, encoded_delta, totals)
     revisions = state.revisions.and_then(revision, totals.size)
     totals = totals.after(added, removed)
     index = _score_index_after(state, changed, totals.size) if state.kind is SORTED else None
@@ -201,7 +200,7 @@ def _after_few(state: IndexedCollection, delta: Delta, encoded_delta: bytes) -> 
     if len(removed) != len(covered) or not rows.size:
         return None
     totals = state.totals
-    revision = Revision(state[CHECKSUM], before, changes, encoded_delta, totals.stamp)
+    revision = Revision(state[CHECKSUM], before, changes, encoded_delta, totals)
     revisions, totals = state.revisions.and_then(revision, totals.size), totals.after(delta.siblings, removed)
     index = _score_index_after(state, changed, totals.size) if state.kind is SORTED else None
     absent = _removed_after(state, changed) if may_be_removed else state.removed
@@ -237,7 +236,7 @@ def _in_any_order(state: IndexedCollection, delta: Delta) -> _News:
 
 def _collides(state: IndexedCollection, version: Sibling) -> bool:
     """A state that has seen a version has it, or has covered it. Or else it has the dot with another content, and keeps both."""
-    mine = state.rows.get(name_of(version), ()) if is_row(version) else state.others
+    mine = state.rows.get(name_of(version), ()) if state.is_of_member(version) else state.others
     if version in mine or version.dot not in dots_in(mine):
         return False
     alarms["dot_collision"] += not is_session(version.actor)

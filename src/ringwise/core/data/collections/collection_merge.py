@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
+from itertools import filterfalse
 
 from ringwise.core.data import record as records
 from ringwise.core.data.causal_context import DotSet, Progress
@@ -10,6 +11,8 @@ from ringwise.core.data.collections import deltas
 from ringwise.core.data.collections.collection_changes import (
     Join,
     after_delta,
+    after_write,
+    covering,
     merge_delta,
     with_delta,
 )
@@ -20,17 +23,23 @@ from ringwise.core.data.collections.collection_excerpts import (
 from ringwise.core.data.collections.collection_supplement import StateHead, with_versions
 from ringwise.core.data.collections.comparison import differing_keys
 from ringwise.core.data.collections.deltas import Revision
+from ringwise.core.data.collections.head import is_inline
 from ringwise.core.data.collections.indexed_collection import (
     IndexedCollection,
     as_indexed,
     encode,
 )
+from ringwise.core.data.collections.sifting import Seen, sift
 from ringwise.core.data.record import (
     CHECKSUM_BYTES,
     Dot,
     Record,
     Sibling,
 )
+from ringwise.core.data.types.counter import is_session
+
+SMALL_SHARE = 8  # a state of less than this part of another one shares too few pages with it
+MISSING_MAX = 10_000  # changes that the context of one client adds
 
 
 def merge(a: bytes, b: bytes, generic: Join) -> bytes:
@@ -56,9 +65,12 @@ def merge(a: bytes, b: bytes, generic: Join) -> bytes:
     state = records.decode(other)
     if indexed is None:
         return encode(generic(records.decode(b), state))
-    return encode(
-        generic(_without_covered(indexed, state), state), indexed.progress.missing_in_join(Progress.of(state))
-    )
+    progress = Progress.of(state)
+    is_later = indexed.progress.includes(progress) and not progress.includes(indexed.progress)
+    # Only a session can write one dot twice (V9).
+    if is_later and not (is_inline(indexed) or indexed.partial or any(map(is_session, progress.vector))):
+        return indexed
+    return _merge_by_sifting(indexed, state, indexed.progress.missing_in_join(progress), generic)
 
 
 def _merge_by_steps(mine: IndexedCollection, theirs: IndexedCollection) -> bytes | None:
@@ -81,11 +93,27 @@ def _merge_by_steps(mine: IndexedCollection, theirs: IndexedCollection) -> bytes
 def _merge_by_pages(mine: IndexedCollection, theirs: IndexedCollection, generic: Join) -> bytes:
     """The join of the members that differ."""
     missing = mine.progress.missing_in_join(theirs.progress)
-    if mine.content_type != theirs.content_type:
-        return encode(generic(mine.state(), theirs.state()), missing)
+    small, large = sorted((mine, theirs), key=records.size_of)
+    if mine.content_type != theirs.content_type or small.encoded_size * SMALL_SHARE < large.encoded_size:
+        return _merge_by_sifting(large, small.state(), missing, generic)
     names = [key[mine.rows.hash_bytes :] for key in differing_keys(mine.rows, theirs.rows)]
-    before = set(mine.versions_of(names))
-    joined = generic(mine.with_siblings(list(before)), theirs.with_siblings(theirs.versions_of(names)))
+    return _merge_some(mine, mine.versions_of(names), theirs.with_siblings(theirs.versions_of(names)), missing, generic)
+
+
+def _merge_by_sifting(large: IndexedCollection, small: Record, missing: Collection[Dot], generic: Join) -> bytes:
+    """A small state has mostly seen few of the members, or has deleted nearly all."""
+    few, are_left = sift(large, Seen.by(small))
+    if not are_left:
+        return _merge_some(large, [*few, *large.others], small, missing, generic)
+    left = {*few, *large.others, *filter(large.has_version, small.siblings)}
+    return encode(generic(large.with_siblings(list(left)), small), missing)
+
+
+def _merge_some(
+    mine: IndexedCollection, some: list[Sibling], theirs: Record, missing: Collection[Dot], generic: Join
+) -> bytes:
+    """The join, if it leaves all versions of a state as they are, but for some."""
+    before, joined = set(some), generic(mine.with_siblings(some), theirs)
     head = StateHead(joined.vector, joined.cloud, sorted(missing), joined.world, joined.partial)
     added = [each for each in joined.siblings if each not in before]
     return with_versions(mine, added, before.difference(joined.siblings), head)
@@ -101,26 +129,20 @@ def _after_revisions(state: IndexedCollection, revisions: Iterable[Revision]) ->
     return result or None
 
 
-def _without_covered(indexed: IndexedCollection, other: Record) -> Record:
-    """A state without the versions that another one covers. If the collection was deleted there, that is all of them."""
-    left = set(unseen_versions(indexed, DotSet(other)))
-    left.update(each for each in other.siblings if indexed.has_version(each))
-    return indexed.with_siblings(sorted(left, key=records.order))
-
-
-def unseen_versions(state: IndexedCollection, dots: DotSet) -> list[Sibling]:
-    """The versions whose dots are not in a set, in no order. If they came with the last revisions, the other members are not
-    looked at."""
-    reader = Progress.of(dots)
-    versions: Iterable[Sibling] = state.versions()
-    if not state.progress.missing:
-        if reader.includes(state.progress):
-            return []
-        revisions = state.revisions.missed_by(reader)
-        if revisions is not None and not any(revision.progress.missing for revision in revisions):
-            new = {each for revision in revisions for each in deltas.decode_delta(revision.delta).siblings}
-            versions = filter(state.has_version, new)
-    return [each for each in versions if not dots.has(each.actor, each.counter)]
+def after_write_with(state: IndexedCollection, new: list[Sibling], client: DotSet, generic: Join) -> bytes:
+    """The state after a write of new versions in the place of those that a client has seen (V1)."""
+    seen, dots = Seen.by(client), DotSet(state)
+    few, are_left = sift(state, seen)
+    dots.update(client)
+    dots.add([each.dot for each in new])
+    head = StateHead(*dots.lists(), sorted(missing_after(state, state, client)), state.world, state.partial)
+    if are_left:
+        kept = [*few, *filterfalse(seen.takes, state.others), *new]
+        return encode(Record(head.vector, head.cloud, kept, head.world, head.partial), head.missing)
+    lost = {*few, *filter(seen.takes, state.others)}
+    if not is_inline(state) and state.progress.includes(seen.context):
+        return after_write(state, new, covering(lost), generic)
+    return with_versions(state, new, lost, head)
 
 
 def missing_after(record: bytes, state: IndexedCollection | Record, client: DotSet) -> set[Dot]:
@@ -132,6 +154,8 @@ def missing_after(record: bytes, state: IndexedCollection | Record, client: DotS
         delta = deltas.decode_delta(record)
         return {*delta.covered, *delta.repeated}
     progress = state.progress
+    if sum(max(0, last - progress.vector.get(actor, 0)) for actor, last in client.vector.items()) > MISSING_MAX:
+        return {*progress.missing}  # as for other records: the write replaces all that these changes have replaced
     new = {
         (actor, counter)
         for actor, last in client.vector.items()

@@ -24,10 +24,10 @@ from ringwise.core.data.collections.deltas import Revisions
 from ringwise.core.data.collections.indexed_collection import IndexedCollection, copy_of, name_of, with_trees
 from ringwise.core.data.collections.rows import Rows
 from ringwise.core.data.record import COUNT_AT, PIECE, SUPPLEMENT, Dot, Record, Sibling, dots_in, is_row
-from ringwise.core.data.types.or_map import Fields
-from ringwise.core.data.types.or_set import Members
 
-DELTA_VERSIONS_MAX = 20_000  # to sort more in one call would hold the event loop, so then the collection is built anew
+DELTA_VERSIONS_MAX = (
+    20_000  # to sort more in one call would hold the event loop, so a collection of such a size is built anew
+)
 
 
 class StateHead(msgspec.Struct, array_like=True, frozen=True):
@@ -112,12 +112,11 @@ def with_versions(
     state: IndexedCollection | Record, added: list[Sibling], lost: set[Sibling], head: StateHead
 ) -> bytes:
     """The result of a join, from what it changes of one state. It has no revisions, because no delta leads to it."""
-    if isinstance(state, IndexedCollection) and len(added) + len(lost) <= DELTA_VERSIONS_MAX:
+    if isinstance(state, IndexedCollection) and len(added) + len(lost) <= max(DELTA_VERSIONS_MAX, state.rows.size // 2):
         own = copy_of(state)
         own.revisions = Revisions()  # the event loop may be adding to those of the record
         changed = with_delta(own, delta_of(added, lost), b"")
-        # Only totals that are made anew can show that no member is left from before a DEL.
-        if changed is not None and (Fields if changed.kind else Members).of_rows(changed, 0) is not None:
+        if changed is not None:
             changed.progress, changed.revisions = Progress.of(head, head.missing), Revisions()
             changed.world, changed.partial = head.world, head.partial
             return with_trees(changed, changed.trees)

@@ -8,6 +8,7 @@ A node that has nothing else of the key stores the delta as its record. It is th
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
+from typing import TYPE_CHECKING
 
 import msgspec
 from xxhash import xxh3_64_digest
@@ -18,7 +19,10 @@ from ringwise.core.data.record import COUNT_AT, DELTA, FORM_AT, Delta, Dot, Sibl
 from ringwise.core.errors import RecordDamaged
 from ringwise.core.hybrid_clock import stamp_at
 
-REVISION_BYTES = 500  # of memory for a revision, beside its delta
+if TYPE_CHECKING:
+    from ringwise.core.data.collections.indexed_collection import Totals
+
+REVISION_BYTES = 700  # of memory for a revision, beside its delta
 REVISIONS_SHARE = (
     3  # revisions take at most this part of the versions' size: the complete state costs little more to send
 )
@@ -115,7 +119,7 @@ class Revision(msgspec.Struct, frozen=True, gc=False):
     progress: Progress  # of the state before
     changes: tuple[Dot, ...]  # those that are complete in the delta; none if it only repeats versions
     delta: bytes
-    stamp: int  # the greatest one of the state before
+    totals: Totals  # of the state before
 
 
 class Revisions(msgspec.Struct, gc=False):
@@ -183,9 +187,9 @@ class Revisions(msgspec.Struct, gc=False):
 def _latest(revisions: list[Revision], size: int, versions_size: int) -> Revisions:
     """Drops so many of the first ones that there is room for several more."""
     size_max = min(max(versions_size // REVISIONS_SHARE, REVISIONS_BYTES_MIN), REVISIONS_BYTES_MAX)
-    dropped, recent = 0, revisions[-1].stamp - RECENT_STAMPS
+    dropped, recent = 0, revisions[-1].totals.stamp - RECENT_STAMPS
     for first in revisions:
-        if 2 * size <= size_max or first is revisions[-1] or (size <= RECENT_BYTES and first.stamp > recent):
+        if 2 * size <= size_max or first is revisions[-1] or (size <= RECENT_BYTES and first.totals.stamp > recent):
             break
         dropped, size = dropped + 1, size - len(first.delta) - REVISION_BYTES
     del revisions[:dropped]

@@ -25,8 +25,6 @@ from ringwise.core.data.collections.rows import ListRows, Rows
 from ringwise.core.data.collections.score_index import ScoreIndex
 from ringwise.core.data.collections.tree import Tree
 from ringwise.core.data.record import CHECKSUM, FORM_AT, HEAD, REGISTER, ROWS_BODY_AT, Dot, LargeRegister, Sibling
-from ringwise.core.data.types.or_map import Fields
-from ringwise.core.data.types.or_set import Members
 
 INLINE_BYTES_MAX = 32 * 1024  # so a state that is sent whole needs no disk. The simulator and the tests change it
 
@@ -67,13 +65,8 @@ def with_collection(record: bytes, state: IndexedCollection) -> bytes:
 
 
 def gets_head(state: IndexedCollection) -> bool:
-    """Other states are stored whole. They are small, or every command has to look at all members: the key has another type,
-    too, or only some members have ended."""
-    if state.encoded_size < indexed.INDEX_FROM_BYTES or not state.rows.size:
-        return False
-    if (Fields if state.kind else Members).of_rows(state, 0) is None:
-        return False
-    return all(state.has_ended(each.expiry_ms) for each in state.others if each.expiry_ms)
+    """Other states are small, and are stored whole."""
+    return state.encoded_size >= indexed.INDEX_FROM_BYTES and state.rows.size > 0
 
 
 def is_inline(state: IndexedCollection) -> bool:

@@ -17,6 +17,7 @@ behaves as the bytes of the same state do: tests/core/data/test_indexed_collecti
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from functools import lru_cache
 from itertools import chain
@@ -55,7 +56,7 @@ from ringwise.core.data.strings.large_string import as_large
 from ringwise.core.data.types import or_map as maps
 from ringwise.core.data.types.counter import EXPIRY
 from ringwise.core.data.types.or_map import Field, Kind
-from ringwise.core.data.types.or_set import MARK, MEMBER, expired_stamp
+from ringwise.core.data.types.or_set import MARK, MEMBER
 
 INDEX_FROM_BYTES_DEFAULT = 4096  # with fewer bytes, a look at all members is faster than an index
 INDEX_FROM_BYTES = INDEX_FROM_BYTES_DEFAULT  # the simulator and the tests change it
@@ -89,7 +90,7 @@ class Totals(msgspec.Struct, gc=False):
     stamp: int = 0  # the greatest stamp, which is also the greatest ever seen
     oldest_stamp: int = _NEVER  # no member has a smaller one
     baseless: int = 0  # contributions that name a cut (core/data/types/or_map.py)
-    oldest_cut: int = _NEVER  # none of them names a smaller one
+    oldest_cut: int = _NEVER  # up to this cut of the key, they all count
     newest_cut: int = 0  # nor a greater one
     count: int = 0  # of all versions
 
@@ -122,7 +123,7 @@ class IndexedCollection(Indexed):
     content_type: str  # of its members or entries
     kind: Kind | None  # of a hash or a sorted set
     rows: Rows  # the versions of each member or field
-    others: tuple[Sibling, ...]  # the versions that belong to none
+    others: tuple[Sibling, ...]  # the versions that belong to none of these
     totals: Totals
     progress: Progress
     world: int
@@ -164,10 +165,6 @@ class IndexedCollection(Indexed):
         """They have one snapshot."""
         return [self.rows, self.removed, *([] if self.score_index is None else [self.score_index])]
 
-    def has_ended(self, wall_ms: int) -> bool:
-        """Whether all its members have expired, and the key has nothing else."""
-        return expired_stamp(self.others, wall_ms) > max(self.totals.stamp, self.totals.newest_cut) and self.is_pure
-
     def any_row(self) -> tuple[bytes, Row]:
         """Of a collection that has rows."""
         return self.rows.at(0)
@@ -180,7 +177,11 @@ class IndexedCollection(Indexed):
         return [*(each for name in set(names) for each in self.rows.get(name, ())), *self.others]
 
     def has_version(self, version: Sibling) -> bool:
-        return version in (self.rows.get(name_of(version), ()) if is_row(version) else self.others)
+        return version in (self.rows.get(name_of(version), ()) if self.is_of_member(version) else self.others)
+
+    def is_of_member(self, version: Sibling) -> bool:
+        """Whether a version would be among its rows."""
+        return is_row(version) and version.content_type[:ROLE_CHARS] == self.content_type
 
     def state(self, may_pause: bool = False) -> Record:
         siblings = [*self.versions()]
@@ -214,9 +215,9 @@ class IndexedCollection(Indexed):
             self.score_index = ScoreIndex.of(members, self.rows.snapshot)
         return self.score_index
 
-    def removal_stamps(self) -> Iterator[tuple[bytes, int]]:
-        """The entries of `removed`."""
-        for names, stamps in self.removed.runs(0, self.removed.size):
+    def removal_stamps(self, start: int, end: int) -> Iterator[tuple[bytes, int]]:
+        """The entries of `removed` between two ranks."""
+        for names, stamps in self.removed.runs(start, end):
             yield from zip(names, map(int.from_bytes, stamps), strict=True)
 
     def removal_stamp(self, row: Row) -> bytes | None:
@@ -301,27 +302,35 @@ def indexed_if_large(record: bytes) -> bytes:
 
 
 def index_state(state: Record, missing: Iterable[Dot] = ()) -> IndexedCollection | None:
-    """The state as an indexed collection; None if it has no collection, or several. If changes are missing, it may have no
+    """The state as an indexed collection; None if it has none, or too much else. If changes are missing, it may have no
     members yet: as bytes, such a state could not list them."""
-    types = {each.content_type[:ROLE_CHARS] for each in state.siblings if is_row(each)} or ({""} if missing else set())
-    others = [each for each in state.siblings if not is_row(each)]
-    if len(types) != 1 or len(others) > OTHERS_MAX:
+    types = Counter(each.content_type[:ROLE_CHARS] for each in state.siblings if is_row(each))
+    if not (types or missing):
         return None
+    role, others = max(types, key=types.__getitem__, default=""), []
     rows: dict[bytes, tuple[Sibling, ...]] = {}
     totals = Totals().after(state.siblings, ())
     for each in state.siblings:
-        if is_row(each):
+        if role and each.content_type.startswith(role):
             name = name_of(each)
             rows[name] = tuple(sorted((*rows[name], each), key=records.order)) if name in rows else (each,)
+        else:
+            others.append(each)
+    if len(rows) <= max(OTHERS_MAX, len(others)) and not are_few(others):
+        return None
     others.sort(key=records.order)
     progress = Progress.of(state, missing)
-    role = types.pop()
     empty, snapshot = without_content(role, state.world, state.partial), Snapshot()
     empty.rows = (ListRows if role in IN_ORDER else Rows).of(rows, snapshot)
     stamps = zip(rows, map(empty.removal_stamp, rows.values()), strict=True)
     empty.removed = Tree.of_sorted(*columns_of((name, stamp) for name, stamp in stamps if stamp), snapshot)
     index = empty.in_order() if empty.kind is maps.SORTED and totals.size > UNSORTED_BYTES_MAX else None
     return following(empty, empty.rows, tuple(others), totals, progress, Revisions(), empty.removed, index)
+
+
+def are_few(others: Sequence[Sibling]) -> bool:
+    """Whether even a small collection keeps its index beside these. A large one does if it has more members than that."""
+    return not others or (len(others) <= OTHERS_MAX and not any(map(is_row, others)))
 
 
 def without_content(role: str, world: int, partial: int) -> IndexedCollection:
@@ -377,19 +386,18 @@ def with_trees(state: IndexedCollection, trees: Sequence[Any]) -> IndexedCollect
     return following(state, rows, state.others, state.totals, state.progress, state.revisions, removed, index)
 
 
+def with_others(state: IndexedCollection, others: Sequence[Sibling]) -> IndexedCollection:
+    """The same members and context, beside these versions. No delta leads to it."""
+    other = copy_of(state)
+    other.others, other.totals, other.revisions = tuple(others), state.totals.after(others, state.others), Revisions()
+    return with_trees(other, other.trees)
+
+
 def in_latest_snapshot(state: IndexedCollection) -> IndexedCollection:
     """The same state, without the pages in memory that flushes have stored since it was made."""
     while (flushed := state.rows.snapshot.flushed) is not None:
         state = with_trees(state, [tree.after(flushed) for tree in state.trees])
     return state
-
-
-def without_ended_members(record: bytes, wall_ms: int) -> bytes:
-    """A large collection that has expired, as a small record without members; any other record as it is."""
-    state = as_indexed(record)
-    if state is None or not state.others or not state.has_ended(wall_ms):
-        return record
-    return encode_sorted(state.with_siblings(list(state.others)), state.progress.missing)
 
 
 def encode(state: Record, missing: Collection[Dot] = ()) -> bytes:

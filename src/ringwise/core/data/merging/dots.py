@@ -25,6 +25,9 @@ from ringwise.core.data import record as records
 from ringwise.core.data.causal_context import Context, DotSet
 from ringwise.core.data.collections import collection_changes, collection_merge, indexed_collection
 from ringwise.core.data.collections.collection_changes import Covered, covering
+from ringwise.core.data.collections.deltas import Revisions
+from ringwise.core.data.collections.ended_members import Bulk, without
+from ringwise.core.data.collections.head import collection_in
 from ringwise.core.data.collections.indexed_collection import IndexedCollection, as_indexed
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.versions import Write
@@ -75,7 +78,7 @@ class DotSource:
         """
         if type(record) is bytes and self.prefix not in record:  # as in most records
             return
-        state = as_indexed(record) or records.unpack(record)
+        state = collection_in(record) or as_indexed(record) or records.unpack(record)
         for actor, _ in (*(state.vector if isinstance(state, Record) else state.vector.items()), *state.cloud):
             if actor.startswith(self.prefix):
                 epoch = _epoch_of(actor)
@@ -288,6 +291,15 @@ class DotSource:
         tombstone: bool,
     ) -> bytes:
         """HOT"""
+        for each in replaced or ():
+            if type(each) is Bulk:
+                rest = without(old, each.sieve) if each.role == old.content_type else old
+                single = [other for other in replaced or () if other is not each]
+                stamp = stamp_above(old.totals.stamp, stamp)
+                after = self.replace(rest, new, single, stamp, flags, expiry_ms, tombstone)
+                if isinstance(after, IndexedCollection) and rest is not old:
+                    after.revisions = Revisions()  # the delta has only a part of this change
+                return after
         progress = old.progress
         actor, last = self._last_dot(progress.vector.items())
         if replaced is None or progress.cloud or not (last and new) or last + len(new) > COUNTER_MAX:
@@ -325,8 +337,10 @@ class DotSource:
             kept = versions.unseen(state.siblings, client) if context is not None else []
         elif isinstance(context, Covered):  # without a look at the other members (V4)
             return collection_changes.after_write(state, siblings, context, versions.merge_states)
+        elif context is not None:
+            return collection_merge.after_write_with(state, siblings, client, versions.merge_states)
         else:
-            kept = collection_merge.unseen_versions(state, client) if context is not None else []
+            kept = []
         missing = collection_merge.missing_after(old, state, client)
         dots.update(client)
         return indexed_collection.encode(Record(*dots.lists(), kept + siblings, state.world, state.partial), missing)

@@ -24,10 +24,11 @@ neighbours through the module, so that tests can put faults in their place.
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from functools import lru_cache
+from typing import cast
 
 import msgspec
 from msgspec import structs
-from xxhash import xxh3_64_digest
+from xxhash import xxh3_64_digest, xxh3_64_intdigest
 
 from ringwise.core.data import record as records
 from ringwise.core.data.causal_context import Context, DotSet, Progress
@@ -36,10 +37,12 @@ from ringwise.core.data.collections import (
     collection_merge,
     collection_sync,
     deltas,
+    ended_members,
     indexed_collection,
 )
 from ringwise.core.data.collections.collection_supplement import merge_supplement
-from ringwise.core.data.collections.indexed_collection import IndexedCollection, as_indexed, without_ended_members
+from ringwise.core.data.collections.head import collection_in, is_inline
+from ringwise.core.data.collections.indexed_collection import IndexedCollection, as_indexed
 from ringwise.core.data.merging.register import NO_BALLOT, Register, decode, is_register, newer, taken_over
 from ringwise.core.data.record import (
     CHECKSUM_BYTES,
@@ -79,6 +82,7 @@ from ringwise.core.data.types.counter import (
 from ringwise.core.errors import NotHyperLogLog, WrongType
 from ringwise.core.hybrid_clock import stamp_at
 
+REMOVED_AT_ONCE = 1_000
 SIBLING_HEAD_BYTES = 1024  # more than a version takes beside its value
 
 
@@ -102,6 +106,7 @@ def repetition_of(version: Sibling, context: Context, derived: bool = False) -> 
 
 
 def seen_dots(record: bytes) -> DotSet:
+    record = record.collection if type(record) is records.LargeRegister else record
     return DotSet(as_indexed(record) or records.unpack(head_of(record)))
 
 
@@ -233,8 +238,10 @@ def visible_version(record: bytes, wall_ms: int) -> Sibling | None:
     if not record or record[FORM_AT] == PLAIN:
         return records.unpack(record).siblings[0] if record else None
     indexed = as_indexed(record)
-    if indexed is not None and indexed.is_pure:
-        return _visible_collection(indexed, wall_ms)
+    if indexed is not None:
+        return _visible_collection(indexed, wall_ms) if indexed.is_pure else _visible_of_mixed(indexed, wall_ms)
+    if type(record) is records.LargeRegister:
+        return visible_version(record.collection, wall_ms)
     siblings = records.unpack(record).siblings
     if len(siblings) == 1 and is_value(siblings[0]):
         return siblings[0] if is_live(siblings[0], wall_ms) else None
@@ -248,6 +255,15 @@ def _visible_collection(indexed: IndexedCollection, wall_ms: int) -> Sibling | N
         return None
     expiry_ms = counters.collection_expiry(indexed.others, wall_ms)
     return Sibling(b"", 0, indexed.totals.stamp, expiry_ms, 0, indexed.content_type, False, b"")
+
+
+def _visible_of_mixed(indexed: IndexedCollection, wall_ms: int) -> Sibling | None:
+    """`_visible_of` for a large collection whose key has something else, too."""
+    own, rival = _visible_collection(indexed, wall_ms), _visible_of(list(indexed.others), wall_ms)
+    if own is None or rival is None:
+        return own or rival
+    members = ended_members.members_of(indexed.kind, indexed, wall_ms)
+    return own if ended_members.has_newer(indexed, members, rival) else rival
 
 
 def _visible_of(siblings: list[Sibling], wall_ms: int) -> Sibling | None:
@@ -280,6 +296,8 @@ def allows_type(content_type: str, record: bytes, wall_ms: int) -> bool:
     indexed = as_indexed(record)
     if indexed is not None and indexed.is_pure:
         return indexed.content_type == content_type or _visible_collection(indexed, wall_ms) is None
+    if indexed is not None:
+        return (shown := _visible_of_mixed(indexed, wall_ms)) is None or shown.content_type == content_type
     siblings = records.unpack(record).siblings
     if {each.content_type for each in siblings} <= maps.ROLES[content_type]:
         return True  # the usual case: the key has never had another type
@@ -311,21 +329,25 @@ def versions_for(content_type: str, record: bytes, wall_ms: int, starts: tuple[b
 def members_in(record: bytes, wall_ms: int) -> sets.Members:
     """The set of a key, even if another type is shown."""
     indexed = as_indexed(record)
-    rows = indexed if indexed is not None and indexed.content_type == sets.MEMBER else None
-    members = sets.Members.of_rows(rows, wall_ms) if rows is not None else None
-    return members if members is not None else sets.Members(_unexpired(record, wall_ms), wall_ms)
+    if indexed is None:
+        return sets.Members(records.unpack(record).siblings, wall_ms)
+    members = sets.Members.of_rows(indexed, wall_ms) if indexed.content_type == sets.MEMBER else None
+    return members if members is not None else ended_members.members_of(None, indexed, wall_ms)
 
 
 def fields_in(kind: maps.Kind, record: bytes, wall_ms: int) -> maps.Fields:
     """The hash or sorted set of a key, even if another type is shown."""
     indexed = as_indexed(record)
-    fields = maps.Fields.of_rows(indexed, wall_ms) if indexed is not None and indexed.kind is kind else None
-    return fields if fields is not None else maps.Fields(kind, _unexpired(record, wall_ms), wall_ms)
+    if indexed is None:
+        return maps.Fields(kind, records.unpack(record).siblings, wall_ms)
+    fields = maps.Fields.of_rows(indexed, wall_ms) if indexed.kind is kind else None
+    return fields if fields is not None else cast("maps.Fields", ended_members.members_of(kind, indexed, wall_ms))
 
 
-def _unexpired(record: bytes, wall_ms: int) -> list[Sibling]:
-    """The versions of a record, without the members of a large collection that has expired. `Draft.write_each` drops these."""
-    return records.unpack(without_ended_members(record, wall_ms)).siblings
+def beside_members(record: bytes) -> list[Sibling]:
+    """The versions from which a write of another type chooses those to replace. One stands for all of a large collection."""
+    indexed = as_indexed(record)
+    return records.unpack(record).siblings if indexed is None else ended_members.beside_members(indexed)
 
 
 def members(record: bytes, wall_ms: int) -> Collection[bytes] | None:
@@ -349,10 +371,8 @@ def scores(record: bytes, wall_ms: int) -> Mapping[bytes, float] | None:
 def hyperloglog_value(record: bytes, wall_ms: int) -> bytes | None:
     """The union of all versions of a HyperLogLog; None if the key is absent. Raises WrongType, NotHyperLogLog."""
     indexed = as_indexed(record)
-    if indexed is not None and indexed.is_pure and _visible_collection(indexed, wall_ms) is not None:
-        raise WrongType
-    siblings = records.unpack(record).siblings
-    version = _visible_of(siblings, wall_ms)
+    siblings = records.unpack(record).siblings if indexed is None else list(indexed.others)
+    version = _visible_of(siblings, wall_ms) if indexed is None else _visible_of_mixed(indexed, wall_ms)
     if version is None:
         return None
     if version.content_type != hyperloglog.ESTIMATE:
@@ -369,7 +389,7 @@ def living_versions(record: bytes) -> Sequence[Sibling]:
     """All living versions, but without the members of a large collection."""
     if deltas.is_delta(record):
         return [sibling for sibling in deltas.decode_delta(record).siblings if not records.is_row(sibling)]
-    indexed = as_indexed(record)
+    indexed = as_indexed(record.collection if type(record) is records.LargeRegister else record)
     return indexed.others if indexed is not None else records.unpack(record).siblings
 
 
@@ -391,8 +411,8 @@ def adds_sibling(before: bytes, after: bytes) -> bool:
 
 
 def version_at(record: bytes, actor: bytes, counter: int) -> Sibling | None:
-    """The living version with this dot."""
-    return next((each for each in records.unpack(record).siblings if each.dot == (actor, counter)), None)
+    """The living version with this dot, unless it belongs to a member of a large collection."""
+    return next((each for each in living_versions(record) if each.dot == (actor, counter)), None)
 
 
 def shadowing_stamp(state: bytes, record: bytes) -> int:
@@ -473,11 +493,14 @@ def with_agreed_expiry(record: bytes, until_ms: int) -> bytes:
         or visible_version(record, 0) is None
     ):
         return record
-    state = records.unpack(record)
+    indexed = as_indexed(record)
+    state = records.unpack(record) if indexed is None else indexed.with_siblings(list(indexed.others))
     late = [
         structs.replace(each, expiry_ms=until_ms + 1) if 0 < each.expiry_ms <= until_ms else each
         for each in state.siblings
     ]
+    if indexed is not None:
+        return indexed_collection.with_others(indexed, late)
     return records.encode(Record(state.vector, state.cloud, late, state.world, state.partial))
 
 
@@ -497,23 +520,31 @@ def is_dead(record: bytes, wall_ms: int) -> bool:
     elif (indexed := as_indexed(record)) is not None and _visible_collection(indexed, wall_ms) is not None:
         return False
     else:
-        state = records.unpack(without_ended_members(record, wall_ms))
+        state = records.unpack(record) if indexed is None else indexed.with_siblings(list(indexed.others))
     siblings = state.siblings
     if len(siblings) == 1 and not (only := siblings[0]).content_type:  # as a SET with an expiry or a DEL leaves it
         has_ended = (only.tombstone or 0 < only.expiry_ms <= wall_ms) and only.stamp < stamp_at(wall_ms)
+        has_ended = has_ended and (form == GENERAL or max_stamp(record) < stamp_at(wall_ms))
     else:
         has_ended = max_stamp(record) < stamp_at(wall_ms) and not _visible_siblings(siblings, wall_ms)
     return has_ended and not (state.world or (state.vector and is_session(state.vector[-1][0])))  # they sort last
 
 
 def removed_members(record: bytes, wall_ms: int) -> list[bytes]:
-    """The members that do not exist, but of which a removal before `wall_ms` has left versions (core/data/types/or_map.py)."""
+    """The members that do not exist, but of which a removal before `wall_ms` has left versions (core/data/types/or_map.py).
+
+    It looks at up to REMOVED_AT_ONCE, and each second at others.
+    """
     if not record or record[FORM_AT] < ROWS or record[FORM_AT] == PAGED:
         return []
     if type(record) is bytes and not any(kind.removal.encode() in record for kind in maps.KINDS.values()):
         return []
     indexed = _index(record)
-    removed = indexed.removal_stamps() if indexed is not None else ()
+    if indexed is None or not indexed.removed.size:
+        return []
+    starts = range(0, indexed.removed.size, REMOVED_AT_ONCE)
+    start = starts[xxh3_64_intdigest(b"%d" % (wall_ms // 1000)) % len(starts)]
+    removed = indexed.removal_stamps(start, start + REMOVED_AT_ONCE)
     return [name for name, stamp in removed if stamp < stamp_at(wall_ms)]
 
 
@@ -567,12 +598,19 @@ def context_of(record: bytes) -> Context:
 def context_of_version(record: bytes, version: Sibling) -> Context:
     """The context of a client that has seen `version` and none of its siblings."""
     context = context_of(record)
+    if _has_many_members(record):
+        return context_with_versions(Context(stamp=context.stamp), [version])
     others = dots_in(records.unpack(record).siblings) - {version.dot}
     if not others:
         return context
     dots = DotSet(context)
     dots.remove(others)
     return Context(*dots.lists(), context.stamp)
+
+
+def _has_many_members(record: bytes) -> bool:
+    """Whether a context that leaves out just their dots would be too long."""
+    return (state := collection_in(record)) is not None and not is_inline(state)
 
 
 def unseen_dots(context: Context, record: bytes) -> int:
@@ -601,11 +639,13 @@ def context_with_record(context: Context, record: bytes) -> Context:
 
 def with_contributions(version: Sibling, record: bytes) -> tuple[Sibling, list[Sibling]]:
     """(a version with its contributions and its expiry (V9), the versions that this includes)."""
-    return counters.with_contributions(version, records.unpack(record).siblings)
+    return counters.with_contributions(version, living_versions(record))
 
 
 def context_with_version(context: Context, version: Sibling, record: bytes) -> Context:
     """A context that has also seen this version, and the earlier writes of its actor that no longer live in `record`."""
+    if _has_many_members(record):
+        return context_with_versions(context, [version])
     seen, dots = DotSet(context), DotSet(context)
     dots.update(DotSet(Context([version.dot])))
     others = dots_in(records.unpack(record).siblings) - {version.dot}
@@ -613,9 +653,11 @@ def context_with_version(context: Context, version: Sibling, record: bytes) -> C
     return Context(*dots.lists(), max(context.stamp, version.stamp))
 
 
-def with_session_version(record: bytes, version: Sibling, covered: Context) -> bytes:
+def with_session_version(record: bytes, version: Sibling, covered: collection_changes.Covered) -> bytes:
     """The record with a version whose dot a client has numbered (V9), in the place of the covered ones."""
-    state = records.unpack(record)
+    if (indexed := as_indexed(record)) is not None and ended_members.Bulk.of(indexed).dot not in covered.cloud:
+        return collection_changes.after_write(indexed, [version], covered, merge_states)
+    state = records.unpack(record) if indexed is None else indexed.with_siblings(list(indexed.others))
     dots, client = DotSet(state), DotSet(covered)
     siblings = [*unseen(state.siblings, client), version]
     dots.update(client)
@@ -627,10 +669,14 @@ def with_session_version(record: bytes, version: Sibling, covered: Context) -> b
 def with_issued(record: bytes, before: bytes, after: bytes, is_own: Callable[[bytes], bool]) -> bytes:
     """The record, which has also seen the dots that this node issued between `before` and `after`, so that it does not issue
     them again (V2). The dots of sessions and of late writes stay unseen, because these writes have still to take effect."""
-    state, dots, known = records.unpack(record), DotSet(records.unpack(record)), seen_dots(before)
+    dots, known = seen_dots(record), seen_dots(before)
     vector, cloud = seen_dots(after).lists()
     issued = [(actor, counter) for actor, last in vector for counter in range(known.vector.get(actor, 0) + 1, last + 1)]
-    dots.add(sorted(dot for dot in (*issued, *cloud) if is_own(dot[0]) and not known.has(*dot)))
+    new = sorted(dot for dot in (*issued, *cloud) if is_own(dot[0]) and not (known.has(*dot) or dots.has(*dot)))
+    if (indexed := as_indexed(record)) is not None:
+        return collection_changes.after_delta(indexed, records.Delta([], [], [], new), merge_states)
+    state = records.unpack(record)
+    dots.add(new)
     return records.encode(Record(*dots.lists(), state.siblings, state.world, state.partial))
 
 

@@ -15,6 +15,7 @@ import msgspec
 
 from ringwise.core.data import record as records
 from ringwise.core.data.causal_context import Progress
+from ringwise.core.data.collections.indexed_collection import as_indexed
 from ringwise.core.data.record import CHECKSUM_BYTES, COUNT_AT, FORM_AT, GENERAL, PATCH, PLAIN, head_of
 from ringwise.core.data.strings.large_string import LargeString, as_large, create, revised
 from ringwise.core.data.strings.pages import Edit, Pages
@@ -84,7 +85,8 @@ def rebuilt(record: bytes, patch: bytes) -> bytes:
     """The state after a patch, from any record that still has the value of its base; else b""."""
     content = _decode(patch)
     edits = [edit for _, edits in content.revisions for edit in edits]
-    for value in (*(each.value for each in records.unpack(record).siblings), b""):
+    siblings = records.unpack(record).siblings if (indexed := as_indexed(record)) is None else indexed.others
+    for value in (*(each.value for each in siblings), b""):
         state = create(content.head, Pages.of(value).edited(edits))
         if state[:CHECKSUM_BYTES] == patch[:CHECKSUM_BYTES]:
             return state
@@ -105,7 +107,7 @@ def is_in(record: bytes, patch: bytes) -> bool:
     """Whether a record has the write that a patch stands for, or what has replaced it."""
     if not record:
         return False
-    state = records.unpack(head_of(record))
+    state = as_indexed(record) or records.unpack(head_of(record))
     return Progress.of(state).includes(Progress.of(records.decode(head_in(patch))))
 
 

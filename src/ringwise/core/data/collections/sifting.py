@@ -1,0 +1,131 @@
+"""Finds the members of a large collection that an expiry, a DEL or a context takes away (V4).
+
+Mostly these are nearly all or nearly none, so only the smaller side is in memory. It follows from the totals of the state, or
+from those of a recent state and the revisions since. Otherwise all pages are read, once for this state and those that follow it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from itertools import chain
+from typing import NamedTuple, Protocol
+
+from msgspec import Struct, structs
+
+from ringwise.core import slices
+from ringwise.core.data.causal_context import HasDots, Progress
+from ringwise.core.data.collections.deltas import decode_delta
+from ringwise.core.data.collections.indexed_collection import IndexedCollection, Totals
+from ringwise.core.data.collections.page_faults import PageCold, may_wait
+from ringwise.core.data.record import Sibling, order
+
+FEW_BYTES = 1024 * 1024  # if both sides take more memory, a second pass collects the smaller one
+VERSION_BYTES = 200  # of memory, beside the value
+NOTES_MAX = 4  # of one state
+
+
+class Sieve(Protocol):
+    """Equal sieves take the same versions."""
+
+    def takes(self, version: Sibling) -> bool: ...
+
+    def takes_all(self, progress: Progress, totals: Totals) -> bool | None:
+        """Of the members of such a state. False: it takes none. None: only a look at them tells."""
+        ...
+
+
+class Seen(Struct, frozen=True):
+    """Takes the versions that a context has seen."""
+
+    context: Progress
+
+    @classmethod
+    def by(cls, context: HasDots) -> Seen:
+        return cls(Progress.of(context))
+
+    def takes(self, version: Sibling) -> bool:
+        return self.context.has_seen((version.actor, version.counter))
+
+    def takes_all(self, progress: Progress, totals: Totals) -> bool | None:
+        context = self.context
+        if context.includes(progress):
+            return True
+        shares = any(map(progress.has_seen, context.cloud)) or any(map(context.has_seen, progress.cloud))
+        return None if shares or context.vector.keys() & progress.vector.keys() else False
+
+
+class Sifted(NamedTuple):
+    """One side of the versions of all members."""
+
+    few: list[Sibling]
+    are_left: bool  # else these are taken
+
+
+class AllPagesNeeded(PageCold):
+    """Its `read` does nothing, so a command goes on in slices, and does not hold up the loads of single pages."""
+
+
+class _Noted(Totals, dict=True, gc=True):
+    """Totals go with their state through flushes and into the next revision, so they carry what was found."""
+
+    @property
+    def notes(self) -> list[tuple[Sieve, Sifted]]:
+        notes: list[tuple[Sieve, Sifted]] = self.__dict__.setdefault("found", [])
+        return notes
+
+
+def sift(state: IndexedCollection, sieve: Sieve) -> Sifted:
+    """Raises PageCold and PageUnreadable."""
+    if (found := _known(sieve, state.progress, state.totals)) is not None:
+        return found
+    if not isinstance(totals := state.totals, _Noted):
+        totals = state.totals = _Noted(*structs.astuple(totals))
+    found = _by_revisions(state, sieve) or _by_pages(state, sieve)
+    if found.are_left and len(found.few) == totals.count - len(state.others):
+        found = Sifted([], False)
+    totals.notes[:] = [(sieve, found), *totals.notes][:NOTES_MAX]
+    return found
+
+
+def all_versions(state: IndexedCollection) -> Iterator[Sibling]:
+    """Of its members. In slices, it pauses. Raises AllPagesNeeded where it must not hold the event loop."""
+    rows = state.rows.values()
+    if slices.is_in_slices():
+        rows = slices.paced(rows)
+    elif state.rows.size > slices.PACED_AT_ONCE and not may_wait.get():
+        raise AllPagesNeeded(lambda: None)
+    return chain.from_iterable(rows)
+
+
+def _known(sieve: Sieve, progress: Progress, totals: Totals) -> Sifted | None:
+    if (takes_all := sieve.takes_all(progress, totals)) is not None:
+        return Sifted([], takes_all)
+    notes = totals.notes if isinstance(totals, _Noted) else ()
+    return next((found for noted, found in notes if noted == sieve), None)
+
+
+def _by_revisions(state: IndexedCollection, sieve: Sieve) -> Sifted | None:
+    revisions = list(state.revisions)
+    for at in reversed(range(len(revisions))):
+        if (earlier := _known(sieve, revisions[at].progress, revisions[at].totals)) is not None:
+            since = chain.from_iterable(decode_delta(each.delta).siblings for each in revisions[at:])
+            few = {*earlier.few, *_side(filter(state.is_of_member, since), sieve, earlier.are_left)}
+            return Sifted(list(filter(state.has_version, sorted(few, key=order))), earlier.are_left)
+    return None
+
+
+def _by_pages(state: IndexedCollection, sieve: Sieve) -> Sifted:
+    sides: list[list[Sibling]] = [[], []]  # by whether they are left
+    sizes = [0, 0]
+    for each in all_versions(state):
+        is_left = not sieve.takes(each)
+        sizes[is_left] += len(each.value) + VERSION_BYTES
+        if sizes[is_left] <= FEW_BYTES:
+            sides[is_left].append(each)
+    are_left = sizes[True] < sizes[False]
+    is_complete = sizes[are_left] <= FEW_BYTES
+    return Sifted(sides[are_left] if is_complete else _side(all_versions(state), sieve, are_left), are_left)
+
+
+def _side(versions: Iterable[Sibling], sieve: Sieve, are_left: bool) -> list[Sibling]:
+    return [each for each in versions if sieve.takes(each) != are_left]

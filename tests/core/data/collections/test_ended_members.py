@@ -1,0 +1,122 @@
+"""V4, V9: large collections after races with DEL, SET, EXPIRE and other types show what their bytes show, and stay in pages."""
+
+from random import Random
+
+import pytest
+from tests.core.changes import Change
+from tests.core.data.replicas import LIMIT, NOW_MS, replicas
+from tests.core.forms import NEVER, opening
+
+from ringwise.core.data import record as records
+from ringwise.core.data.collections import collection_changes, indexed_collection, sifting
+from ringwise.core.data.collections.indexed_collection import indexed_if_large
+from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.dots import DotSource
+from ringwise.core.data.merging.lifetime import lifetime
+from ringwise.core.data.types.or_list import elements
+from ringwise.core.data.types.or_map import score_bytes
+from ringwise.core.errors import Failure
+from ringwise.core.hybrid_clock import stamp_at
+from ringwise.core.operations import counters, expiry, lists, maps, sets, strings
+from ringwise.core.operations.late import with_late
+from ringwise.sim.small_trees import small_trees
+
+TYPES = [
+    [lambda name: Change(sets.set_add, LIMIT, name), lambda name: Change(sets.set_remove, name)],
+    [
+        lambda name: Change(maps.hash_set, LIMIT, name, b"1"),
+        lambda name: Change(maps.hash_increment, LIMIT, name, b"2"),
+        lambda name: Change(maps.hash_remove, name),
+    ],
+    [
+        lambda name: Change(maps.score_increment, LIMIT, 0, name, score_bytes(2)),
+        lambda name: Change(maps.score_set, LIMIT, 0, name, score_bytes(1)),
+        lambda _: Change(maps.score_pop, 1, True),
+    ],
+    [lambda name: Change(lists.list_push, LIMIT, True, True, name), lambda _: Change(lists.list_pop, False, 1)],
+]
+
+
+@pytest.fixture(autouse=True)
+def tiny(monkeypatch):
+    monkeypatch.setattr(sifting, "FEW_BYTES", 500)
+    for module in (indexed_collection, collection_changes):
+        monkeypatch.setattr(module, "OTHERS_MAX", 3)
+    with small_trees(100):
+        yield
+
+
+def plain(record):
+    return records.encode(records.unpack(record))
+
+
+def shown(record, wall_ms):
+    version = versions.visible_version(record, wall_ms)
+    members, listed = versions.members(record, wall_ms), elements(record, wall_ms)
+    return [
+        version and (version.content_type, version.expiry_ms, version.value),
+        None if members is None else sorted(members),
+        None if listed is None else list(listed),
+        [
+            each if each is None else dict(each)
+            for each in (versions.fields(record, wall_ms), versions.scores(record, wall_ms))
+        ],
+        versions.is_dead(record, wall_ms),
+        lifetime(record).ends_ms,
+        plain(versions.with_agreed_expiry(record, wall_ms)),
+    ]
+
+
+def after(change, dots, record, stamp, wall_ms):
+    try:
+        return change.apply(dots, record, stamp, wall_ms)
+    except Failure:
+        return record
+
+
+def put_with(draft, context):
+    draft.write(versions.Write(b"put", context=context))
+
+
+@pytest.mark.parametrize("seed", range(12))
+def test_pages_are_what_bytes_are_after_any_race(seed):
+    rng, nodes, wall_ms = Random(seed), replicas(), NOW_MS
+    own, earlier = TYPES[seed % len(TYPES)], [b""]
+    for _ in range(60):
+        node, other, wall_ms = rng.choice(nodes), rng.choice(nodes), wall_ms + 1
+        rare = [
+            Change(strings.delete),
+            Change(strings.set_, b"7", rng.choice([0, wall_ms + 2])),
+            Change(counters.increment, b"1"),
+            Change(counters.increment_once, 1, b"%d" % wall_ms, 1),
+            Change(put_with, versions.context_of(rng.choice(earlier))),
+            rng.choice(TYPES)[0](b"other"),
+            *[Change(expiry.expire, wall_ms + rng.randrange(1, 5))] * 3,
+        ]
+        many = [rng.choice([own[0], *own])(b"%d" % rng.randrange(30)) for _ in range(rng.choice([1, 12]))]
+        for change in many if rng.random() < 0.6 else [rng.choice(rare)]:
+            stamp, twin = (
+                stamp_at(wall_ms + rng.randrange(3)),
+                DotSource(node.dots.prefix[:6], b"here", node.dots.next_epoch),
+            )
+            with opening(NEVER):
+                expected = after(change, twin, plain(node.state), stamp, wall_ms)
+            node.state = after(change, node.dots, node.state, stamp, wall_ms)
+            assert records.unpack(node.state) == records.unpack(expected)
+        earlier.append(node.state)
+        if (
+            rng.random() < 0.5
+            and node.state
+            and (theirs := rng.choice([other.state, other.state, rng.choice(earlier)]))
+        ):
+            with opening(NEVER):
+                late = with_late(plain(node.state), plain(theirs))
+            assert records.unpack(with_late(node.state, theirs)) == records.unpack(late)
+            joined = versions.merge_states(records.unpack(node.state), records.unpack(theirs))
+            node.merge(theirs)
+            assert records.decode(records.encoded(node.state)) == joined
+        if rng.random() < 0.2:
+            node.state = indexed_if_large(records.encoded(node.state))  # without its revisions
+        with opening(NEVER):
+            expected = shown(plain(node.state), wall_ms)
+        assert shown(node.state, wall_ms) == expected
