@@ -112,7 +112,7 @@ def test_only_a_long_order_follows_changes_that_nobody_reads(size, is_kept):
     assert draft.record.in_order()[0] == (0.0, b"0")
     for score in range(100):
         maps.score_set(draft, LIMIT, 0, b"7", score_bytes(-score))
-    assert (draft.record.score_index is not None) == is_kept
+    assert (draft.record.derived is not None) == is_kept
     assert draft.record.in_order()[0] == (-99.0, b"7")
 
 

@@ -90,4 +90,4 @@ def test_a_large_sorted_set_is_in_order_before_its_first_range_is_read(parts):
         slices = Slices()  # a long change may pause
         slices.run(partial(maps.score_set, draft, 0, 0, *(each for pair in members for each in pair)), lambda: None)
         slices.tick()
-    assert draft.record.score_index is not None
+    assert draft.record.derived is not None

@@ -75,7 +75,9 @@ def hash_set(draft: Draft, bytes_max: int, *pairs: bytes) -> int:
         name = pairs[at]
         entry, covered = fields.replaced_by(name, pairs[at + 1])
         if name not in new and name not in unwritten:
-            added += not (covered and (covered[0].content_type == HASH.entry or fields.of(name).exists))
+            added += not (
+                covered and ((len(covered) == 1 and covered[0].content_type == HASH.entry) or fields.of(name).exists)
+            )
         new[name] = HASH.entry, entry
         replaced += covered
     if not added and 0 < bytes_max < 2 * size_of(draft.written) and _are_no_longer(fields, pairs):
@@ -170,7 +172,9 @@ def _contribute(
     new = {name: (fields.kind.contribution, pack_field(name, field.tag + total))}
     origin = draft.origin(actor, field.base, field.counted)
     bytes_max = _with_headroom(bytes_max) if field.exists else bytes_max
-    write_rows(draft, fields, new, field.of_actor(actor), bytes_max, fields.kind.noun, origin)
+    replaced = field.of_actor(actor)
+    replaced += field.ended
+    write_rows(draft, fields, new, replaced, bytes_max, fields.kind.noun, origin)
 
 
 def hash_remove(draft: Draft, *names: bytes) -> int:

@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator
 from itertools import islice
-from operator import itemgetter
 from typing import Annotated, NamedTuple
 
 from ringwise.core.data.collections.rows import value_of
@@ -36,14 +34,8 @@ from ringwise.wire.replies import NULL_ARRAY, Value
 
 FULL_COUNT_DEFAULT = 10
 GROUPS_AT_ONCE = 50  # a few milliseconds
-_consumer_in = itemgetter(slice(rows.CONSUMER_AT, None))
 
 Described = dict[bytes | str, Value]
-
-
-def _by_consumer(stream: Stream, group: bytes) -> Counter[bytes]:
-    """How many entries are pending for each."""
-    return Counter(map(_consumer_in, map(value_of, stream.pending(group))))
 
 
 class _Wanted(NamedTuple):
@@ -80,7 +72,7 @@ def xpending(view: View, key: Key, name: bytes, wanted: Annotated[_Wanted | None
             if (idle_ms := max(0, view.now_ms - each.delivered_ms)) >= wanted.idle_ms
         )
         return array_of(view, islice(found, wanted.most))
-    if not (counts := _by_consumer(stream, name)):
+    if not (counts := stream.pending_counts(name)):
         return [0, None, None, NULL_ARRAY[view.protocol]]
     ends = [
         text_of(next(stream.rows(section, section, backwards)).value[rows.PENDING_ID]) for backwards in (False, True)
@@ -91,7 +83,7 @@ def xpending(view: View, key: Key, name: bytes, wanted: Annotated[_Wanted | None
 @long_read
 def consumers(view: View, _name: bytes, key: Key, group: bytes) -> Value:
     stream, now_ms = existing(view, key), view.now_ms
-    counts = _by_consumer(stream, group_of(stream, key, group).name)
+    counts = stream.pending_counts(group_of(stream, key, group).name)
     described: Iterator[Described] = (
         {
             "name": each.name,
@@ -164,23 +156,21 @@ def _group_in_full(view: View, stream: Stream, group: Group, count: int) -> Desc
         found = map(Pending.of, map(value_of, islice(pending, count or None)))
         return array_of(view, ([text_of(each.id), *each[start:]] for each in found))
 
-    pending: defaultdict[bytes, list[Sibling]] = defaultdict(list)
-    for row in stream.pending(group.name):
-        pending[_consumer_in(row.value)].append(row)
+    counts = stream.pending_counts(group.name)
     consumers: Iterator[Described] = (
         {
             "name": each.name,
             "seen-time": each.seen_ms,
             "active-time": each.active_ms,
-            "pel-count": len(pending[each.name]),
-            "pending": first(pending[each.name], 2),
+            "pel-count": counts[each.name],
+            "pending": first(stream.pending(group.name, consumer=each.name), 2),
         }
-        for each in stream.consumers(group.name)
+        for each in paced(stream.consumers(group.name), GROUPS_AT_ONCE)
     )
     return {
         "name": group.name,
         **_progress(stream, group),
-        "pel-count": sum(map(len, pending.values())),
+        "pel-count": counts.total(),
         "pending": first(stream.pending(group.name), 1),
         "consumers": array_of(view, consumers),
     }

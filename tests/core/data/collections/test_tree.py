@@ -9,7 +9,7 @@ from tests.core.forms import tiny_pages
 
 from ringwise.core.data.collections import tree as trees
 from ringwise.core.data.collections.pages import Leaf, Snapshot, count_of, hash_of, hash_of_entries, leaf_of
-from ringwise.core.data.collections.score_index import ScoreIndex
+from ringwise.core.data.collections.score_index import ScoreIndex, scored_entry
 from ringwise.core.data.collections.tree import Tree
 
 __all__ = ["tiny_pages"]
@@ -58,7 +58,7 @@ def test_each_state_is_its_own_sorted_dict(seed):
 def test_scores_sort_as_numbers_and_keep_the_sign_of_zero():
     rng, scores = Random(1), (-inf, -1e300, -1.5, -5e-324, -0.0, 0.0, 5e-324, 2.0, inf)
     members = sorted((rng.choice(scores), b"%d" % number) for number in range(60))
-    index = ScoreIndex.of([], Snapshot()).moved((name, None, score) for score, name in members)
+    index = ScoreIndex.of_sorted([], [], Snapshot()).with_entries(dict(scored_entry(*each) for each in members))
     assert repr(list(index)) == repr(members)
     assert [index.rank_of(*each) for each in members] == list(range(60))
     for ranks in (0, -1, slice(3, 40), slice(None, -8, -1), slice(None, -99, -1), slice(9, 2)):

@@ -14,12 +14,15 @@ from ringwise.core.data import record as records
 from ringwise.core.data.causal_context import Context, DotSet, Progress
 from ringwise.core.data.collections import deltas
 from ringwise.core.data.collections.deltas import Revision
+from ringwise.core.data.collections.derived import DERIVATIONS
+from ringwise.core.data.collections.expiry_index import ExpiryIndex
 from ringwise.core.data.collections.indexed_collection import (
     CONTRIBUTIONS,
     OTHERS_MAX,
     ROLE_CHARS,
     UNSORTED_BYTES_MAX,
     IndexedCollection,
+    Totals,
     are_few,
     as_indexed,
     encode,
@@ -28,7 +31,6 @@ from ringwise.core.data.collections.indexed_collection import (
     name_of,
 )
 from ringwise.core.data.collections.rows import Row, Rows
-from ringwise.core.data.collections.score_index import ScoreIndex
 from ringwise.core.data.collections.tree import Tree
 from ringwise.core.data.record import (
     CHECKSUM,
@@ -44,12 +46,14 @@ from ringwise.core.data.record import (
     is_row,
 )
 from ringwise.core.data.types.counter import is_session
-from ringwise.core.data.types.or_map import SORTED, score_in_row
+from ringwise.core.data.types.or_map import FIELD_EXPIRY, HASH, SORTED, STREAM
 from ringwise.core.data.types.or_set import MARK, MEMBER
+from ringwise.core.data.types.stream_rows import PENDING_SECTION
 
 _dot_of = attrgetter("actor", "counter")
 FEW = 8  # members that are faster to change one by one, and dots that a list holds as fast as a set
 UNREAD_CHANGES_MAX = 64  # then a small sorted set drops its score index, which most owners never read
+_ADDITIONS = {*CONTRIBUTIONS, FIELD_EXPIRY}  # they join the other versions of their member
 _FORM, _DELTA_FORM = slice(FORM_AT, FORM_AT + 1), bytes([DELTA])
 _Changed: TypeAlias = Sequence[tuple[bytes, Row, Row]]  # members, with their versions before and after
 # What a delta means for a state: the progress after it, its complete changes, the versions that come, and the dots that go.
@@ -140,22 +144,24 @@ def with_delta(state: IndexedCollection, delta: Delta, encoded_delta: bytes) -> 
     state = in_latest_snapshot(state)
     removed: list[Sibling] = []
     new_others: Sequence[Sibling] = ()
-    new_rows, others = added, state.others
+    new_rows, others, may_derive = added, state.others, state.kind is SORTED or state.kind is STREAM
     for each in added:
-        if each.content_type != role and not each.content_type.startswith(role):
+        if each.content_type != role:
+            may_derive = role in DERIVATIONS
             new_rows = [each for each in added if each.content_type.startswith(role)]
             new_others = [each for each in added if not each.content_type.startswith(role)]
             break
     if new_others or (others and covered):
         others = _joined(others, new_others, covered, removed)
-    rows, changed = _rows_after(state.rows, names, new_rows, covered, removed)
+    rows, changed = _rows_after(state, names, new_rows, covered, removed)
+    may_derive = may_derive or (state.kind is HASH and state.totals.count > state.rows.size + len(state.others))
     if not rows.size or (rows.size <= max(OTHERS_MAX, len(others)) and not are_few(others)):
         return None
     totals = state.totals
     revision = Revision(state[CHECKSUM], before, changes, encoded_delta, totals)
     revisions = state.revisions.and_then(revision, totals.size)
     totals = totals.after(added, removed)
-    index = _score_index_after(state, changed, totals.size) if state.kind is SORTED else None
+    index = _derived_after(state, changed, totals) if state.derived is not None or may_derive else None
     return following(state, rows, others, totals, progress, revisions, _removed_after(state, changed), index)
 
 
@@ -172,6 +178,7 @@ def _after_few(state: IndexedCollection, delta: Delta, encoded_delta: bytes) -> 
     removed: list[Sibling] = []
     changed: list[tuple[bytes, Row, Row]] = []
     row: Row
+    may_derive = state.kind is SORTED
     for new in delta.siblings:
         dot = actor, counter = new.actor, new.counter
         if vector.get(actor) != counter - 1:
@@ -181,9 +188,11 @@ def _after_few(state: IndexedCollection, delta: Delta, encoded_delta: bytes) -> 
         if role == state.content_type:
             value, row = new.value, (new,)
             name = value if role == MEMBER else value[4 : 4 + int.from_bytes(value[:4])]  # as in `name_of`
-        elif role in CONTRIBUTIONS and role[:ROLE_CHARS] == state.content_type:
+        elif role in _ADDITIONS and role[:ROLE_CHARS] == state.content_type:
             name, may_be_removed = name_of(new), True
             row = _joined(mine := rows.get(name, ()), (new,), covered, removed)
+            for each in () if may_derive else row:
+                may_derive |= each.content_type == FIELD_EXPIRY
             rows = rows.with_row(name, row)[0]
             changed.append((name, mine, row))
             continue
@@ -195,14 +204,21 @@ def _after_few(state: IndexedCollection, delta: Delta, encoded_delta: bytes) -> 
         if len(mine) == 1 and (mine[0].actor, mine[0].counter) in covered:
             removed += mine
         elif mine and (joined := _joined(mine, row, covered, removed)) != row:
-            rows = rows.with_row(name, row := joined)[0]
+            rows, may_derive = rows.with_row(name, row := joined)[0], state.content_type in DERIVATIONS
         changed.append((name, mine, row))
     if len(removed) != len(covered) or not rows.size:
         return None
     totals = state.totals
     revision = Revision(state[CHECKSUM], before, changes, encoded_delta, totals)
     revisions, totals = state.revisions.and_then(revision, totals.size), totals.after(delta.siblings, removed)
-    index = _score_index_after(state, changed, totals.size) if state.kind is SORTED else None
+    index = state.derived
+    if state.kind is STREAM:
+        for name, _, _ in changed:
+            if name[0] == PENDING_SECTION:
+                index = _derived_after(state, changed, totals)
+                break
+    elif may_derive or index is not None:
+        index = _derived_after(state, changed, totals)
     absent = _removed_after(state, changed) if may_be_removed else state.removed
     return following(state, rows, others, totals, Progress(vector), revisions, absent, index)
 
@@ -261,7 +277,7 @@ def _joined(mine: Row, new: Sequence[Sibling], covered: Container[Dot], removed:
 
 
 def _rows_after(
-    rows: Rows, names: Iterable[bytes], new: Iterable[Sibling], covered: Set[Dot], removed: list[Sibling]
+    state: IndexedCollection, names: Iterable[bytes], new: Iterable[Sibling], covered: Set[Dot], removed: list[Sibling]
 ) -> tuple[Rows, _Changed]:
     """It first assumes that the change covers all versions of its members, as most do, and then puts the others back. HOT"""
     by_name: dict[bytes, Row] = dict.fromkeys(names, ())
@@ -269,14 +285,16 @@ def _rows_after(
         name = name_of(each)
         by_name[name] = _joined(row, (each,), (), removed) if (row := by_name.get(name)) else (each,)
     if not by_name:
-        return rows, ()
-    rows, before = rows.with_rows(by_name)
+        return state.rows, ()
+    rows, before = state.rows.with_rows(by_name)
     longer = {}
     for name, mine in before.items():
         if len(row := _joined(mine, by_name[name], covered, removed)) > len(by_name[name]):
             longer[name] = by_name[name] = row
     if longer:
         rows = rows.with_rows(longer)[0]
+    if state.kind is STREAM:
+        return rows, [(name, before.get(name, ()), by_name[name]) for name in by_name if name[0] == PENDING_SECTION]
     return rows, [(name, before.get(name, ()), row) for name, row in by_name.items()] if rows.hash_bytes else ()
 
 
@@ -291,15 +309,32 @@ def _removed_after(state: IndexedCollection, changed: _Changed) -> Tree:
     return removed.with_entries(stamps) if stamps else removed
 
 
-def _score_index_after(state: IndexedCollection, changed: _Changed, size: int) -> ScoreIndex | None:
-    """For a sorted set whose versions now have this size. HOT"""
-    index = state.score_index
-    if size <= UNSORTED_BYTES_MAX and (index is None or state.unread_changes > UNREAD_CHANGES_MAX):
+def _derived_after(state: IndexedCollection, changed: _Changed, totals: Totals) -> Tree | None:
+    """The derived tree of the next state. It completes the totals of that. HOT"""
+    index, derivation = state.derived, DERIVATIONS[state.content_type]
+    if state.kind is SORTED:
+        if totals.size <= UNSORTED_BYTES_MAX and (index is None or state.unread_changes > UNREAD_CHANGES_MAX):
+            return None
+        index = state.in_order() if index is None else index
+    entries = derivation.changes(changed)
+    if index is None:
+        if not entries:
+            return None
+        index = derivation.tree_of((), state.rows.snapshot)
+    if len(entries) > 2:
+        index = index.with_entries(entries)
+    else:
+        for key, value in entries.items():
+            index = index.swap(key, value)[0]
+    if not index.size and state.kind is not SORTED:
+        totals.first_expiry_ms = totals.last_expiry_ms = 0
         return None
-    return (state.in_order() if index is None else index).moved(
-        (name, score_in_row(before) if before else None, score_in_row(after) if after else None)
-        for name, before, after in changed
-    )
+    if type(index) is ExpiryIndex and entries:  # an end is looked up only if the change has touched it
+        if not 0 < totals.first_expiry_ms < index.expiry_in(min(entries)):
+            totals.first_expiry_ms = index.expiry_at(0)
+        if totals.last_expiry_ms <= index.expiry_in(max(entries)):
+            totals.last_expiry_ms = index.expiry_at(index.size - 1)
+    return index
 
 
 def _missing_changes(before: Progress, delta: Delta, changes: Collection[Dot]) -> frozenset[Dot]:

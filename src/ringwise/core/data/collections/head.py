@@ -19,10 +19,10 @@ from ringwise.core.data import record as records
 from ringwise.core.data.causal_context import Progress
 from ringwise.core.data.collections import indexed_collection as indexed
 from ringwise.core.data.collections.deltas import Revisions
+from ringwise.core.data.collections.derived import DERIVATIONS
 from ringwise.core.data.collections.indexed_collection import IN_ORDER, IndexedCollection, Totals
 from ringwise.core.data.collections.pages import Page, Snapshot, as_lists, from_lists
 from ringwise.core.data.collections.rows import ListRows, Rows
-from ringwise.core.data.collections.score_index import ScoreIndex
 from ringwise.core.data.collections.tree import Tree
 from ringwise.core.data.record import CHECKSUM, FORM_AT, HEAD, REGISTER, ROWS_BODY_AT, Dot, LargeRegister, Sibling
 
@@ -115,6 +115,6 @@ def decode_head(stored: bytes, snapshot_of: Callable[[Generation, Sequence[Page]
         Progress.of(head, head.missing),
         Revisions(),
         Tree.with_root(roots[1], snapshot),
-        ScoreIndex.with_root(roots[2], snapshot) if len(roots) > 2 else None,
+        DERIVATIONS[head.content_type].tree.with_root(roots[2], snapshot) if len(roots) > 2 else None,
     )
     return state if inner is stored else records.with_collection(stored[: len(stored) - len(inner)], state)

@@ -31,6 +31,8 @@ from xxhash import xxh3_64_intdigest
 from ringwise.core.data import record as records
 from ringwise.core.data.causal_context import Progress
 from ringwise.core.data.collections.deltas import Revisions
+from ringwise.core.data.collections.derived import DERIVATIONS
+from ringwise.core.data.collections.expiry_index import ExpiryIndex
 from ringwise.core.data.collections.pages import SharedSnapshot, Snapshot
 from ringwise.core.data.collections.rows import ListRows, Row, Rows, columns_of
 from ringwise.core.data.collections.score_index import ScoreIndex
@@ -93,6 +95,14 @@ class Totals(msgspec.Struct, gc=False):
     oldest_cut: int = _NEVER  # up to this cut of the key, they all count
     newest_cut: int = 0  # nor a greater one
     count: int = 0  # of all versions
+    # The ends of the expiry index of a hash, so that EXISTS and the like read no page; 0 without one.
+    first_expiry_ms: int = 0
+    last_expiry_ms: int = 0
+
+    def note_ends(self, derived: Tree | None) -> None:
+        """For new totals, with the derived tree of their state."""
+        if type(derived) is ExpiryIndex:
+            self.first_expiry_ms, self.last_expiry_ms = derived.expiry_at(0), derived.expiry_at(derived.size - 1)
 
     def after(self, added: Sequence[Sibling], removed: Sequence[Sibling]) -> Totals:
         """HOT"""
@@ -113,7 +123,16 @@ class Totals(msgspec.Struct, gc=False):
             if each.content_type in CONTRIBUTIONS and maps.cut_of(each) is not None:
                 baseless -= 1
         return Totals(
-            checksum, size, stamp, oldest, baseless, oldest_cut, newest_cut, self.count + len(added) - len(removed)
+            checksum,
+            size,
+            stamp,
+            oldest,
+            baseless,
+            oldest_cut,
+            newest_cut,
+            self.count + len(added) - len(removed),
+            self.first_expiry_ms,
+            self.last_expiry_ms,
         )
 
 
@@ -130,8 +149,11 @@ class IndexedCollection(Indexed):
     partial: int
     # Fields that do not exist, but of which a removal has left versions: the greatest stamp of these, as u64.
     removed: Tree
-    score_index: ScoreIndex | None  # of a sorted set. A small one has it only while it is read (`in_order`)
-    unread_changes: int = 0  # of that index
+    derived: Tree | None  # derived.py. A small sorted set has it only while it is read (`in_order`)
+    unread_changes: int = 0  # of that tree
+    fields_ms: int | None = (
+        None  # in a reader's copy: fields have expired up to this time, whatever its clock says (R7)
+    )
     revisions: Revisions
     whole: bytes = b""  # its bytes, in a copy that waits for the log or a frame (`collection_sync.ready_to_send`)
     sent: tuple[bytes, bytes] = (b"", b"")  # a base, and the delta since (`collection_sync.as_sent`)
@@ -163,7 +185,22 @@ class IndexedCollection(Indexed):
     @property
     def trees(self) -> list[Tree]:
         """They have one snapshot."""
-        return [self.rows, self.removed, *([] if self.score_index is None else [self.score_index])]
+        return [self.rows, self.removed, *([] if self.derived is None else [self.derived])]
+
+    @property
+    def expiries(self) -> ExpiryIndex | None:
+        """None unless it is a hash in which a field has an expiry."""
+        return self.derived if type(self.derived) is ExpiryIndex else None
+
+    @property
+    def has_only_expiring_fields(self) -> bool:
+        return self.expiries is not None and self.expiries.size + self.removed.size == self.rows.size
+
+    def count_expired(self, wall_ms: int) -> int:
+        """How many fields have expired by themselves. It reads a path of pages only if some have, and others are still to."""
+        if (index := self.expiries) is None or wall_ms < self.totals.first_expiry_ms:
+            return 0
+        return index.size if wall_ms >= self.totals.last_expiry_ms else index.count_upto(wall_ms)
 
     def any_row(self) -> tuple[bytes, Row]:
         """Of a collection that has rows."""
@@ -209,11 +246,9 @@ class IndexedCollection(Indexed):
         """The members of a sorted set. To make the index takes a quarter of a second for 100,000 members, so the worker that
         decodes such a set does it."""
         self.unread_changes = 0
-        if self.score_index is None:
-            scores = ((maps.score_in_row(row), name) for name, row in self.rows.items())
-            members = ((score, name) for score, name in scores if score is not None)
-            self.score_index = ScoreIndex.of(members, self.rows.snapshot)
-        return self.score_index
+        if self.derived is None:
+            self.derived = DERIVATIONS[self.content_type].tree_of(self.rows.items(), self.rows.snapshot)
+        return self.derived  # type: ignore[return-value]  # by its kind
 
     def removal_stamps(self, start: int, end: int) -> Iterator[tuple[bytes, int]]:
         """The entries of `removed` between two ranks."""
@@ -324,7 +359,12 @@ def index_state(state: Record, missing: Iterable[Dot] = ()) -> IndexedCollection
     empty.rows = (ListRows if role in IN_ORDER else Rows).of(rows, snapshot)
     stamps = zip(rows, map(empty.removal_stamp, rows.values()), strict=True)
     empty.removed = Tree.of_sorted(*columns_of((name, stamp) for name, stamp in stamps if stamp), snapshot)
-    index = empty.in_order() if empty.kind is maps.SORTED and totals.size > UNSORTED_BYTES_MAX else None
+    index: Tree | None = None
+    if empty.kind is maps.SORTED:
+        index = empty.in_order() if totals.size > UNSORTED_BYTES_MAX else None
+    elif role in DERIVATIONS and (empty.kind is not maps.HASH or totals.count > len(rows) + len(others)):
+        index = DERIVATIONS[role].tree_of(rows.items(), snapshot) or None
+        totals.note_ends(index)
     return following(empty, empty.rows, tuple(others), totals, progress, Revisions(), empty.removed, index)
 
 
@@ -337,7 +377,7 @@ def without_content(role: str, world: int, partial: int) -> IndexedCollection:
     """What `following` needs of a state before the first."""
     empty = IndexedCollection()
     empty.content_type, empty.kind, empty.world, empty.partial = role, maps.KINDS.get(role), world, partial
-    empty.score_index = None
+    empty.derived = None
     return empty
 
 
@@ -349,7 +389,7 @@ def following(
     progress: Progress,
     revisions: Revisions,
     removed: Tree,
-    score_index: ScoreIndex | None,
+    derived: Tree | None,
 ) -> IndexedCollection:
     """The next state. HOT"""
     vector, cloud = sorted(progress.vector.items()), sorted(progress.cloud) if progress.cloud else ()
@@ -362,14 +402,14 @@ def following(
     after.totals = totals
     after.progress = progress
     after.removed = removed
-    after.score_index = score_index
+    after.derived = derived
     after.revisions = revisions
     after.world = state.world
     after.partial = state.partial
     after.encoded_size = totals.size + len(head) + _HEAD_BYTES
     after.memory_size = rows.memory_bytes + removed.memory_bytes + revisions.size + STATE_BYTES
-    if score_index is not None:
-        after.memory_size += score_index.memory_bytes
+    if derived is not None:
+        after.memory_size += derived.memory_bytes
         after.unread_changes = state.unread_changes + 1
     return after
 

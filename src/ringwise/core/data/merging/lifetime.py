@@ -30,6 +30,7 @@ class Lifetime(NamedTuple):
     ends_ms: int  # from then on the key is absent. 0: it is deleted
     due_ms: int  # nothing of the record can be collected before
     lingers: bool = False  # the key expires, and its record stays much longer: it has older siblings, or sessions
+    fields_ms: int = NEVER  # the first expiry of a field of its hash
 
     @property
     def look_ms(self) -> int:
@@ -57,9 +58,15 @@ def lifetime(record: bytes) -> Lifetime:
         record = records.without_long_values(record)
     indexed = as_indexed(record) if form != GENERAL else None
     if indexed is not None and indexed.is_pure:
+        if indexed.totals.last_expiry_ms and maps.Fields.of_rows(indexed, 0) is None:
+            return _by_trial(record)
         if indexed.world or is_session(max(indexed.progress.vector, default=b"")) or not _has_members(indexed):
             return _by_trial(record)
         found = _of_collection(indexed.others, indexed.totals.stamp) or _by_trial(record)
+        if indexed.totals.last_expiry_ms:
+            totals = indexed.totals
+            ends_ms = totals.last_expiry_ms if indexed.has_only_expiring_fields else NEVER
+            found = _with_fields(found._replace(ends_ms=min(found.ends_ms, ends_ms)), totals.first_expiry_ms)
         return found._replace(due_ms=0) if indexed.removed.size else found
     if indexed is not None:
         return _by_trial(record)
@@ -78,8 +85,15 @@ def lifetime(record: bytes) -> Lifetime:
         if role == CONTRIBUTION or role in maps.ROLES:  # as most counters and small collections are
             return FOR_EVER
     roles = {each.content_type for each in siblings}
+    if maps.FIELD_EXPIRY in roles:
+        expiring = versions.expiring_hash(record)
+        return _by_trial(record) if expiring is None else lifetime(expiring)
     evident = _of_counter(siblings) if roles <= _COUNTER_ROLES else _of_small_collection(siblings, roles)
     return evident or _by_trial(record)
+
+
+def _with_fields(life: Lifetime, first_ms: int) -> Lifetime:
+    return life._replace(due_ms=min(life.due_ms, first_ms), fields_ms=first_ms)
 
 
 def _has_members(indexed: IndexedCollection) -> bool:
@@ -145,6 +159,10 @@ def _by_trial(record: bytes) -> Lifetime:
 
 def _at_expiries(record: bytes) -> Lifetime:
     expiries = sorted({each.expiry_ms for each in versions.living_versions(record)} - {0})
+    expiring, living = versions.expiring_hash(record), versions.living_versions(record)
+    if expiring is not None or any(each.content_type == maps.FIELD_EXPIRY for each in living):
+        last = [versions.fields_in(maps.HASH, record, ms).last_expiry_ms() for ms in (0, *expiries)]
+        expiries = sorted({*expiries, *last} - {0})
     ends_ms = next((ms for ms in (NEVER, *reversed(expiries)) if versions.visible_version(record, ms - 1)), 0)
     found = FOR_EVER
     if ends_ms < NEVER:
@@ -152,4 +170,6 @@ def _at_expiries(record: bytes) -> Lifetime:
         times = [earliest_ms, *(ms for ms in expiries if ms > earliest_ms)]
         due_ms = next((ms for ms in times if versions.is_dead(record, ms)), NEVER)
         found = Lifetime(ends_ms, due_ms, bool(ends_ms) and due_ms > earliest_ms + LINGER_MS)
+    if expiring is not None:
+        found = _with_fields(found, expiring.totals.first_expiry_ms)
     return found._replace(due_ms=0) if versions.removed_members(record, NEVER) else found

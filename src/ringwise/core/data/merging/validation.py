@@ -50,7 +50,7 @@ def _is_valid(version: Sibling) -> bool:
     if counter.is_value(version) or role in _WITH_ANY_VALUE:
         return True
     if role == or_set.MARK:
-        return len(value) <= _CUT_BYTES or len(value) == 2 * _CUT_BYTES
+        return len(value) <= _CUT_BYTES or len(value) in (2 * _CUT_BYTES, 3 * _CUT_BYTES)
     if role == hyperloglog.ESTIMATE:
         return hyperloglog.is_valid(value)
     if role == counter.CONTRIBUTION:
@@ -63,6 +63,9 @@ def _is_valid(version: Sibling) -> bool:
         return or_list.is_position(name, version.flags) and rest.startswith(b"\0")
     if role == or_map.STREAM.entry:
         return not version.flags and stream_rows.is_valid(value)
+    if role == or_map.FIELD_EXPIRY:
+        expiry_ms = or_map.time_in(version)
+        return expiry_ms <= or_map.FIELD_EXPIRY_MS_MAX and value == or_map.expiry_value(name, expiry_ms)
     if role == or_map.HASH.contribution:
         counter.number_of(counter.amount_in(rest))
         return True

@@ -84,6 +84,9 @@ from ringwise.core.hybrid_clock import stamp_at
 
 REMOVED_AT_ONCE = 1_000
 SIBLING_HEAD_BYTES = 1024  # more than a version takes beside its value
+_OF_EXPIRING = records.pack(maps.FIELD_EXPIRY)
+# An expiry is left, too, if the removal has not seen it.
+_OF_REMOVED = (*(kind.removal.encode() for kind in maps.KINDS.values()), _OF_EXPIRING)
 
 
 class Write(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -319,7 +322,8 @@ def versions_for(content_type: str, record: bytes, wall_ms: int, starts: tuple[b
         return some
     members = [each for each in siblings if each.content_type == content_type]
     ended = max(sets.expired_stamp(some, wall_ms), sets.deleted_below(some))
-    if not members or not {each.content_type for each in some} <= maps.ROLES[content_type]:
+    roles = {each.content_type for each in some}
+    if not members or not roles <= maps.ROLES[content_type] or maps.FIELD_EXPIRY in roles:
         return None
     if ended and ended > min([each.stamp for each in members]):
         return None
@@ -537,7 +541,7 @@ def removed_members(record: bytes, wall_ms: int) -> list[bytes]:
     """
     if not record or record[FORM_AT] < ROWS or record[FORM_AT] == PAGED:
         return []
-    if type(record) is bytes and not any(kind.removal.encode() in record for kind in maps.KINDS.values()):
+    if type(record) is bytes and not any(role in record for role in _OF_REMOVED):
         return []
     indexed = _index(record)
     if indexed is None or not indexed.removed.size:
@@ -570,6 +574,16 @@ def without_members(record: bytes, names: Collection[bytes]) -> bytes:
     covered = collection_changes.covering([each for name in names for each in indexed.rows.get(name, ())])
     left = collection_changes.after_write(indexed, (), covered, merge_states)
     return left if isinstance(record, IndexedCollection) else records.encoded(left)
+
+
+def expiring_hash(record: bytes) -> IndexedCollection | None:
+    """A hash of any size as an indexed collection; None unless one of its fields has an expiry."""
+    if is_register(record):
+        record = records.state_in_register(record)
+    if not record or record[FORM_AT] != ROWS or (type(record) is bytes and _OF_EXPIRING not in record):
+        return None
+    indexed = _index(record)
+    return indexed if indexed is not None and indexed.totals.last_expiry_ms else None
 
 
 def _index(record: bytes) -> IndexedCollection | None:

@@ -3,6 +3,7 @@
     entry          HSET, ZADD: covers the versions of its field that it has seen; the newest entry is shown
     contribution   HINCRBY, ZINCRBY: the sum of all that one actor has added to one base; it replaces only this actor's last one
     removal        what HDEL and ZREM leave of a field that was ever incremented
+    expiry         HEXPIRE, HPERSIST: replaces only other expiries; the newest one counts, unless the value is still newer
 
     HSET f 5   HINCRBY f 1 at A   HINCRBY f 1 at B, at the same time
     f = 5      f = 5, A: +1       f = 5, A: +1, B: +1            shown: 7
@@ -16,7 +17,8 @@ A field that was never incremented is removed without a trace. To know this, an 
 (`_ADDED_TO`). A removal stays until the key is deleted or stored anew, or until it is collected (V8): before that, some owner may
 not have it yet. If the versions that a cut came from are covered, a mark keeps the cut (core/data/types/or_set.py).
 
-Fields expire as members of a set do.
+With their key, fields expire as members of a set do. A field whose own expiry has passed is absent, and keeps its versions until
+it is written or collected (V8). The stamp of that expiry is then its cut, so nodes that begin its counter anew use the same tag.
 """
 
 from __future__ import annotations
@@ -29,6 +31,7 @@ from typing import Protocol, Self, TypeAlias, TypeVar
 
 import msgspec
 
+from ringwise.core.data.collections.expiry_index import ExpiryIndex
 from ringwise.core.data.collections.score_index import ScoredMember
 from ringwise.core.data.record import Sibling, entries
 from ringwise.core.data.types import counter as counters
@@ -43,6 +46,7 @@ from ringwise.core.data.types.counter import (
     text_of,
 )
 from ringwise.core.data.types.or_set import MARK, MEMBER, Members, Rows, cut_of_mark, expired_stamp, obsolete_registers
+from ringwise.core.hybrid_clock import stamp_at
 
 
 class Kind(msgspec.Struct, frozen=True):
@@ -62,9 +66,12 @@ STREAM = Kind("stream", "\0x", "\0xc", "\0xg", "stream")  # the same (or_stream.
 KINDS = {kind.entry: kind for kind in (HASH, SORTED, LIST, STREAM)}
 # By the content type of a collection: the content types in its record, if the key has nothing of another type.
 ROLES = {kind.entry: frozenset([kind.entry, kind.contribution, kind.removal, MARK, EXPIRY]) for kind in KINDS.values()}
+FIELD_EXPIRY = "\0he"
+FIELD_EXPIRY_MS_MAX = (1 << 46) - 1  # as in Redis
+ROLES[HASH.entry] |= {FIELD_EXPIRY}
 ROLES[MEMBER] = frozenset([MEMBER, MARK, EXPIRY])
 
-_LENGTH_BYTES, _SCORE_BYTES = 4, 8
+_LENGTH_BYTES, _SCORE_BYTES, _TIME_BYTES = 4, 8, 8
 _SCORED_NAME = slice(_LENGTH_BYTES, -1 - _SCORE_BYTES)  # in an entry of a sorted set
 _FAR_FROM_OVERFLOW = 1e300
 _ADDED_TO, _PLAIN = b"\1", b"\0"
@@ -99,6 +106,15 @@ def cut_of(contribution: Sibling) -> int | None:
 def entry_of(name: bytes, payload: Payload, field: Field | None = None) -> bytes:
     """The value of a new entry, which covers the versions of `field`."""
     return pack_field(name, (_ADDED_TO if field is not None and field.was_added_to else _PLAIN) + payload)
+
+
+def expiry_value(name: bytes, expiry_ms: int) -> bytes:
+    """The value of a new expiry of a field. 0: never."""
+    return pack_field(name, expiry_ms.to_bytes(_TIME_BYTES))
+
+
+def time_in(expiry: Sibling) -> int:
+    return int.from_bytes(expiry.value[-_TIME_BYTES:])
 
 
 score_bytes: Callable[[float], bytes] = _double.pack
@@ -162,12 +178,15 @@ def plain_scores(siblings: Sequence[Sibling], wall_ms: int) -> dict[bytes, float
 class Field:
     """A field of a hash, or a member of a sorted set."""
 
-    __slots__ = ("_contributions", "_kind", "base", "counted", "tag", "versions")
+    __slots__ = ("_contributions", "_kind", "base", "counted", "ended", "expiry_ms", "tag", "versions")
 
-    def __init__(self, kind: Kind, versions: Sequence[Sibling], cut: int) -> None:
+    def __init__(self, kind: Kind, versions: Sequence[Sibling], cut: int, wall_ms: int = 0) -> None:
         """`cut`: that of the key. HOT"""
         self._kind, self.versions = kind, versions
+        self.expiry_ms = 0  # of its present value; 0: never
+        self.ended: Sequence[Sibling] = ()  # what an expiry has left without effect. The next write covers it
         base, added, contributions = None, [], []
+        expiry = None
         for each in versions:
             role = each.content_type
             if role == kind.contribution:
@@ -176,6 +195,8 @@ class Field:
                 base = each if base is None else max(base, each, key=age_key)
             elif role == kind.removal and each.stamp > cut:
                 cut = each.stamp
+            elif role == FIELD_EXPIRY:
+                expiry = each if expiry is None else max(expiry, each, key=age_key)
         if base is not None:
             tag = counters.base_tag(base)
         else:
@@ -189,6 +210,31 @@ class Field:
                     contributions.append(each)  # noqa: PERF401 - a comprehension is a call
         self.base, self.tag, self._contributions = base, tag, contributions
         self.counted = counters.last_of_each_actor(contributions) if len(contributions) > 1 else contributions
+        if expiry is not None:
+            self._apply(expiry, added, cut, wall_ms)
+
+    def _apply(self, expiry: Sibling, added: list[Sibling], cut: int, wall_ms: int) -> None:
+        """A counter that has begun after the expiry, without having seen the field, shows that the time has come."""
+        if self.base is not None:
+            applies = age_key(expiry) > age_key(self.base)
+        else:
+            applies = any(each.flags <= expiry.stamp for each in self.counted)
+        if not applies:
+            self.ended = self.expiries
+        elif expiry_ms := time_in(expiry):
+            cut = max([expiry.stamp, cut + 1, *((cut_of(each) or 0) + 1 for each in self.counted)])
+            later = [each for each in added if each.flags > max(cut, stamp_at(expiry_ms))]
+            if later or expiry_ms <= wall_ms:
+                cut = max([cut, *(cut_of(each) or 0 for each in later)])
+                self.base, self.tag, self._contributions = None, counters.cut_tag(cut), later
+                self.counted = counters.last_of_each_actor(later)
+                self.ended = [each for each in self.versions if each not in later]
+            else:
+                self.expiry_ms = expiry_ms
+
+    @property
+    def expiries(self) -> list[Sibling]:
+        return [each for each in self.versions if each.content_type == FIELD_EXPIRY]
 
     def of_actor(self, actor: bytes) -> list[Sibling]:
         """The contributions of one actor to the present base."""
@@ -202,7 +248,12 @@ class Field:
     def was_added_to(self) -> bool:
         """Whether some node may still have a contribution to this field, so that its removal has to leave a cut."""
         entry = self._kind.entry
-        return any(each.content_type != entry or unpack_field(each.value)[1][:1] == _ADDED_TO for each in self.versions)
+        return any(
+            unpack_field(each.value)[1][:1] == _ADDED_TO
+            if each.content_type == entry
+            else each.content_type != FIELD_EXPIRY
+            for each in self.versions
+        )
 
     @property
     def payload(self) -> Payload | None:
@@ -256,6 +307,14 @@ class FieldRows(Rows, Protocol):
         """Fields that do not exist, but of which a removal has left versions."""
         ...
 
+    @property
+    def fields_ms(self) -> int | None: ...
+    @property
+    def expiries(self) -> ExpiryIndex | None: ...
+    @property
+    def has_only_expiring_fields(self) -> bool: ...
+    def count_expired(self, wall_ms: int) -> int: ...
+
     def in_order(self) -> Sequence[ScoredMember]:
         """Of a sorted set."""
         ...
@@ -267,10 +326,10 @@ class Fields(Members):
     Most fields have a single version, an entry. Such a *simple* field is read without a `Field`, since collections have many.
     """
 
-    __slots__ = ("_rows", "kind")
+    __slots__ = ("_rows", "_wall_ms", "kind")
 
     def __init__(self, kind: Kind, siblings: Sequence[Sibling], wall_ms: int) -> None:
-        self.kind = kind
+        self.kind, self._wall_ms = kind, wall_ms
         self._rows: FieldRows | None = None
         by_name: dict[bytes, list[Sibling]] = {}
         self.by_name = by_name
@@ -278,7 +337,12 @@ class Fields(Members):
         expired_below = expired_stamp(siblings, wall_ms)
         for each in siblings:
             role = each.content_type
-            if role == kind.entry or role == kind.contribution or role == kind.removal:
+            if (
+                role == kind.entry
+                or role == kind.contribution
+                or role == kind.removal
+                or (role == FIELD_EXPIRY and kind is HASH)
+            ):
                 value = each.value
                 if each.stamp < expired_below and (role != kind.contribution or cut_in(unpack_field(value)[1]) is None):
                     self.obsolete.append(each)
@@ -320,12 +384,13 @@ class Fields(Members):
             return None
         assert rows.kind is not None
         fields.kind, fields._rows = rows.kind, rows
-        if fields.registers and len(rows.rows) == len(rows.removed):
+        fields._wall_ms = wall_ms if rows.fields_ms is None else rows.fields_ms
+        if fields.registers and not fields.exists():
             fields.obsolete = fields.registers
         return fields
 
     def of(self, name: bytes) -> Field:
-        return Field(self.kind, self.by_name.get(name, ()), self.cut)
+        return Field(self.kind, self.by_name.get(name, ()), self.cut, self._wall_ms)
 
     def replaced_by(self, name: bytes, payload: Payload) -> tuple[bytes, Sequence[Sibling]]:
         """(value of a new entry for a field, the versions that it has to cover)."""
@@ -340,18 +405,43 @@ class Fields(Members):
         return len(versions) == 1 and versions[0].content_type == self.kind.entry
 
     def exists(self) -> bool:
-        """Whether the collection has any field."""
-        return bool(self.count) if self._rows is not None else any(True for _ in self)
+        """Whether the collection has any field. It reads no page."""
+        if (rows := self._rows) is None:
+            return any(True for _ in self)
+        if 0 < rows.totals.last_expiry_ms <= self._wall_ms:
+            return not rows.has_only_expiring_fields
+        return len(rows.rows) > len(rows.removed)
 
     @property
     def count(self) -> int:
         """How many fields it has."""
-        return len(self._rows.rows) - len(self._rows.removed) if self._rows is not None else sum(1 for _ in self)
+        if (rows := self._rows) is None:
+            return sum(1 for _ in self)
+        return len(rows.rows) - len(rows.removed) - (rows.totals.last_expiry_ms and rows.count_expired(self._wall_ms))
+
+    def unexpired(self) -> tuple[ExpiryIndex, int] | None:
+        """Of a large hash whose fields expire: its index, and the rank of the first field there that still exists."""
+        rows = self._rows
+        return None if rows is None or rows.expiries is None else (rows.expiries, rows.count_expired(self._wall_ms))
+
+    def last_expiry_ms(self) -> int:
+        """No field has a later one; 0 if none has any."""
+        if self._rows is not None:
+            return self._rows.totals.last_expiry_ms
+        return max([Field(self.kind, row, self.cut).expiry_ms for row in self.by_name.values() if row[1:]], default=0)
+
+    def copied(self) -> Iterator[tuple[str, bytes]]:
+        """Of a hash: content types and values of new versions that show the same. An expiry follows its entry."""
+        for name, versions in self.by_name.items():
+            if (field := Field(self.kind, versions, self.cut, self._wall_ms)).exists:
+                yield HASH.entry, entry_of(name, field.value)
+                if field.expiry_ms:
+                    yield FIELD_EXPIRY, expiry_value(name, field.expiry_ms)
 
     def __iter__(self) -> Iterator[bytes]:
         """The names of its fields."""
         for name, versions in self.by_name.items():
-            if self._is_simple(versions) or Field(self.kind, versions, self.cut).exists:
+            if self._is_simple(versions) or Field(self.kind, versions, self.cut, self._wall_ms).exists:
                 yield name
 
     def score(self, name: bytes) -> float | None:
@@ -362,7 +452,7 @@ class Fields(Members):
     def _value_in(self, name: bytes, versions: Sequence[Sibling]) -> bytes | None:
         if self._is_simple(versions):
             return versions[0].value[_LENGTH_BYTES + len(name) + 1 :]
-        field = Field(self.kind, versions, self.cut)
+        field = Field(self.kind, versions, self.cut, self._wall_ms)
         return field.value if field.exists else None
 
     def _score_in(self, name: bytes, versions: Sequence[Sibling]) -> float | None:
@@ -370,7 +460,7 @@ class Fields(Members):
             return score_in(versions[0])
         if self._rows is not None:
             return score_in_row(versions)
-        field = Field(self.kind, versions, self.cut)
+        field = Field(self.kind, versions, self.cut, self._wall_ms)
         return field.score if field.exists else None
 
     @property
@@ -443,7 +533,7 @@ def as_text(kind: Kind, version: Sibling) -> bytes:
     name, rest = unpack_field(version.value)
     if kind is LIST:
         return rest[1:]
-    if version.content_type == kind.removal:
+    if version.content_type in (kind.removal, FIELD_EXPIRY):
         return name
     is_entry = version.content_type == kind.entry
     payload = rest[1:] if is_entry else amount_in(rest)

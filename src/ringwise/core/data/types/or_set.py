@@ -8,7 +8,8 @@ additions, so one that is in the context and not alive was removed. Sets merge l
 
 A removal leaves a *mark*, which replaces earlier marks, so that the greatest stamp of the record does not fall. Hashes and sorted
 sets also keep a cut in it (or_map.py). A write that replaces the tombstone of a DEL keeps its stamp in a mark, behind
-the cut, so that earlier members which arrive later stay deleted.
+the cut, so that earlier members which arrive later stay deleted. In a linearizable hash, a third number follows: the
+time up to which its owners agree that fields have expired (R7).
 
 When a register has passed (core/data/types/counter.py), members with earlier stamps have expired. The next `SADD` covers them.
 """
@@ -25,6 +26,7 @@ from ringwise.core.hybrid_clock import stamp_above, stamp_at
 MEMBER = "\0s"
 MARK = "\0S"
 _STAMP_BYTES = 8
+_DELETED, _AGREED = slice(_STAMP_BYTES, 2 * _STAMP_BYTES), slice(2 * _STAMP_BYTES, None)  # in the value of a mark
 _new = object.__new__
 
 
@@ -48,6 +50,7 @@ class Limits(Protocol):
     oldest_stamp: int  # no row has a smaller one
     baseless: int  # contributions that name a cut (core/data/types/or_map.py)
     oldest_cut: int  # none of them names a smaller one
+    last_expiry_ms: int  # of the fields of a hash; 0 if none has one
 
 
 class Members:
@@ -104,7 +107,7 @@ class Members:
                 marks.append(each)
                 if each.value:
                     cut = max(cut, cut_of_mark(each))
-                    ended = max(ended, int.from_bytes(each.value[_STAMP_BYTES:], "big"))
+                    ended = max(ended, int.from_bytes(each.value[_DELETED], "big"))
             elif each.content_type == EXPIRY:
                 registers.append(each)
                 if 0 < each.expiry_ms <= wall_ms:
@@ -157,13 +160,23 @@ def cut_of_mark(mark: Sibling) -> int:
 
 def deleted_below(siblings: Sequence[Sibling]) -> int:
     """The stamp of the last DEL, from its tombstone or from a mark; or 0."""
-    kept = [int.from_bytes(each.value[_STAMP_BYTES:], "big") for each in siblings if each.content_type == MARK]
+    kept = [int.from_bytes(each.value[_DELETED], "big") for each in siblings if each.content_type == MARK]
     return max([deleted_stamp(siblings), *kept])
 
 
-def mark_value(replaced: Sequence[Sibling], cut: int = 0) -> bytes:
+def agreed_time(siblings: Sequence[Sibling]) -> int:
+    """The wall milliseconds up to which the fields of a linearizable hash have expired; or 0."""
+    return max([int.from_bytes(each.value[_AGREED]) for each in siblings if each.content_type == MARK], default=0)
+
+
+def mark_value(replaced: Sequence[Sibling], cut: int = 0, agreed_ms: int = 0) -> bytes:
     """The value of a mark in the place of these versions."""
     cut = max([cut, *(cut_of_mark(each) for each in replaced if each.content_type == MARK)])
+    for each in replaced:
+        if each.content_type == MARK and each.value[_AGREED]:
+            agreed_ms = max(agreed_ms, int.from_bytes(each.value[_AGREED]))
+    if agreed_ms:
+        return b"".join(each.to_bytes(_STAMP_BYTES) for each in (cut, deleted_below(replaced), agreed_ms))
     if deleted := deleted_below(replaced):
         return cut.to_bytes(_STAMP_BYTES, "big") + deleted.to_bytes(_STAMP_BYTES, "big")
     return cut.to_bytes(_STAMP_BYTES, "big") if cut else b""

@@ -10,6 +10,7 @@ has another epoch than its cursor.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable, Iterator
 from itertools import chain, islice, starmap
 from operator import itemgetter
@@ -21,6 +22,7 @@ from ringwise.core.data import record as records
 from ringwise.core.data.causal_context import Progress
 from ringwise.core.data.collections.indexed_collection import as_indexed
 from ringwise.core.data.collections.rows import value_of
+from ringwise.core.data.collections.tree import Tree
 from ringwise.core.data.merging import versions
 from ringwise.core.data.record import Sibling
 from ringwise.core.data.types import stream_rows as rows
@@ -44,6 +46,7 @@ from ringwise.core.data.types.stream_rows import (
 from ringwise.core.slices import paced
 
 ROW = STREAM.entry
+LOOKUPS_AT_ONCE = 200  # of pending entries by their ids: a few milliseconds
 _AFTER, _FOR_GROUP = ROW + "$", ROW + ">"  # begin what a blocked command waits for
 
 
@@ -139,8 +142,38 @@ class Stream(Elements):
         self, group: bytes, low: Id = LEAST_ID, high: Id = GREATEST_ID, consumer: bytes | None = None
     ) -> Iterator[Sibling]:
         section = rows.section_of(rows.PENDING, group)
+        if consumer is not None and (index := self._by_consumer()) is not None:
+            start = rows.start_by_consumer(group, consumer)
+            runs = index.runs(index.count_before(start + low), index.count_before(start + high + BEYOND))
+            ids = (key[len(start) :] for keys, _ in runs for key in keys)
+            return filter(None, (self.row(section + id_) for id_ in paced(ids, LOOKUPS_AT_ONCE)))
         found, at = paced(self.rows(section + low, section + high)), rows.CONSUMER_AT
         return found if consumer is None else (each for each in found if each.value[at:] == consumer)
+
+    def pending_counts(self, group: bytes) -> Counter[bytes]:
+        """How many entries are pending for each consumer that has any."""
+        if (index := self._by_consumer()) is None:
+            return Counter(each.value[rows.CONSUMER_AT :] for each in self.pending(group))
+        return Counter(dict(paced(self._counts_in(index, group), LOOKUPS_AT_ONCE)))
+
+    def _counts_in(self, index: Tree, group: bytes) -> Iterator[tuple[bytes, int]]:
+        """It goes by the entries, since a partition can leave some whose consumer was deleted."""
+        start, section = rows.start_by_consumer(group), rows.section_of(rows.PENDING, group)
+        at, end = index.count_before(start), index.count_before(start + BEYOND)
+        while at < end:
+            key = next(index.keys_from(at))
+            first, following = (
+                self.row(section + key[-len(LEAST_ID) :]),
+                index.count_before(key[: -len(LEAST_ID)] + BEYOND),
+            )
+            assert first is not None
+            yield first.value[rows.CONSUMER_AT :], following - at
+            at = following
+
+    def _by_consumer(self) -> Tree | None:
+        """The derived tree, unless the stream is small, or only some rows of its record count."""
+        indexed = as_indexed(self._record)
+        return indexed.derived if indexed is not None and self._rows is indexed.rows else None
 
     def epoch(self) -> bytes:
         """Of a cursor. A head may have come before the one that it replaces, whose entries can still follow (V3)."""

@@ -9,6 +9,8 @@ versions sort as the names do, and a large stream has the index of a list (colle
     z       | zeros                       the `Head`, which each XADD writes
 
 The tag stands for the write. So if both sides of a partition make the same id, both entries stay: they are *twins*.
+
+The derived tree of a large stream (collections/derived.py) has a key for each pending entry: group 8 | consumer 16 | id 16.
 """
 
 from __future__ import annotations
@@ -35,6 +37,7 @@ NO_EPOCH = bytes(8)
 # The beginnings of values: the length of the name, and the section.
 NAME_LENGTH = b"\0\0\0\x19"
 CONSUMERS, GROUPS, PENDING, ENTRIES, HEAD = (b"%b%c" % (NAME_LENGTH, section) for section in b"cgpxz")
+PENDING_SECTION = PENDING[-1]  # the first byte of such a name
 BEYOND = b"\xff" * 26  # behind a beginning: sorts after all values that have it
 NAME = slice(0, 29)  # of a value, with its length
 ENTRY_ID, GROUP_HASH, PENDING_ID, PAYLOAD = slice(5, 21), slice(5, 13), slice(13, 29), slice(30, None)
@@ -143,6 +146,16 @@ def group_name(group: bytes) -> bytes:
 
 def consumer_name(group: bytes, consumer: bytes) -> bytes:
     return section_of(CONSUMERS, group) + xxh3_128_digest(consumer)
+
+
+def key_by_consumer(pending: bytes) -> bytes:
+    """For the value of a pending entry: its key in the derived tree."""
+    return pending[GROUP_HASH] + xxh3_128_digest(pending[CONSUMER_AT:]) + pending[PENDING_ID]
+
+
+def start_by_consumer(group: bytes, consumer: bytes | None = None) -> bytes:
+    """How the keys of a group begin there, or those of one of its consumers."""
+    return xxh3_64_digest(group) + (b"" if consumer is None else xxh3_128_digest(consumer))
 
 
 def with_time(value: bytes, now_ms: int) -> bytes:
