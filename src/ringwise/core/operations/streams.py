@@ -186,15 +186,18 @@ def cursor_at(draft: Draft, epoch: bytes, id_: Id) -> rows.Cursor:
     return rows.Cursor(id_, epoch, *versions.seen_dots(draft.record).lists())
 
 
+def copied_group(stream: Stream, group: rows.Group) -> bytes:
+    """Its row in a copy. The entries of a copy have new dots, so a group that has yet to catch up begins again at the first
+    entry that it has left out."""
+    last, read, left_out = group.last, group.read, next(stream.undelivered(group), None)
+    if left_out is not None and left_out.value[ENTRY_ID] <= last:
+        last, read = rows.shifted(left_out.value[ENTRY_ID], -1) or rows.LEAST_ID, rows.UNKNOWN
+    return rows.Group(group.name, read, [rows.Cursor(last, rows.NO_EPOCH, [], [])]).value()
+
+
 def copied_rows(stream: Stream) -> list[bytes]:
-    """The arguments of `stream_store`. The entries of a copy have new dots, so a group that has yet to catch up begins again
-    at the first entry that it has left out."""
-    groups = []
-    for group in stream.groups():
-        last, read, left_out = group.last, group.read, next(stream.undelivered(group), None)
-        if left_out is not None and left_out.value[ENTRY_ID] <= last:
-            last, read = rows.shifted(left_out.value[ENTRY_ID], -1) or rows.LEAST_ID, rows.UNKNOWN
-        groups.append(rows.Group(group.name, read, [rows.Cursor(last, rows.NO_EPOCH, [], [])]).value())
+    """The arguments of `stream_store`."""
+    groups = [copied_group(stream, group) for group in stream.groups()]
     others = [*stream.rows(rows.CONSUMERS, rows.CONSUMERS), *stream.rows(rows.PENDING, ENTRIES)]
     return [*groups, *[each.value for each in others], stream.head()._replace(epoch=rows.NO_EPOCH).value()]
 

@@ -1,4 +1,5 @@
-"""RW.DUMP and RW.DUMPCOPY: all that `ringwise export` and `ringwise import` need to know of a key, from one read.
+"""RW.DUMP and RW.DUMPCOPY: all that `ringwise export` and `ringwise import` need to know of a key, from one read
+or page by page.
 
 RW.XDUMP and RW.XLOAD carry the rows of a stream (types/stream_rows.py), since XADD and XCLAIM cannot make every state again.
 """
@@ -6,17 +7,18 @@ RW.XDUMP and RW.XLOAD carry the rows of a stream (types/stream_rows.py), since X
 from __future__ import annotations
 
 from functools import partial
+from typing import Annotated, TypeAlias
 
 from ringwise.core.cluster.bucket_catalog import Bucket
+from ringwise.core.config import WHOLE_BYTES_MAX
 from ringwise.core.data.collections.indexed_collection import as_indexed
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.register import decode
-from ringwise.core.data.record import Sibling
+from ringwise.core.data.record import Sibling, size_of
 from ringwise.core.data.types import stream_rows
 from ringwise.core.data.types.hyperloglog import ESTIMATE
-from ringwise.core.data.types.or_list import elements
-from ringwise.core.data.types.or_stream import stream_in
 from ringwise.core.operations.streams import copied_rows, stream_load
+from ringwise.server.commands.dump_pages import FIRST, Page, page_at
 from ringwise.server.commands.key_info import type_of
 from ringwise.server.commands.lists import READ_AT_ONCE
 from ringwise.server.commands.stream_parts import stream_of
@@ -29,26 +31,32 @@ from ringwise.server.execute.shapes import read, step
 from ringwise.server.execute.view import DONE, Plan, View
 from ringwise.wire.replies import LongArray, Value
 
+FIRST_BYTES_MAX = 16 * 1024  # of a collection that comes with the first reply
+Cursor: TypeAlias = Annotated[bytes | None, lambda _view, text: text]
+
 
 @read
-def rw_dump(view: View, key: Key) -> Value:
+def rw_dump(view: View, key: Key, cursor: Cursor = None) -> Value:
     """Replies with the context, the visible version if the key exists, and its older siblings.
 
     A version is [type, value, expiry in wall ms or 0, content type, flags]. The value of a collection is a list as in the reply
-    of its scan command, of LRANGE or of RW.XDUMP. For an indexed collection it is null, and the client reads the members apart.
+    of its scan command, of LRANGE or of RW.XDUMP.
+
+    With a cursor, which is empty at first, that is one page (dump_pages.py), and the version ends with the next cursor and the
+    expiries of these fields. Without one, as release 0.4.0 asks, it is null for an indexed collection.
     """
-    return _dumped(key, view.read(key), view.bucket, view.wall_ms, whole=False)
+    return _dumped(key, view.read(key), view.bucket, view.wall_ms, cursor, 0)
 
 
 @planned
-def rw_dumpcopy(call: Call, key: Key) -> Plan[Value]:
+def rw_dumpcopy(call: Call, key: Key, cursor: Cursor = None) -> Plan[Value]:
     """As RW.DUMP, but takes a linearizable key as the owners that answer have it, without the agreement of a majority (V10).
 
-    The reply has all members of a collection, because their pages could not be read.
+    Without a cursor, the reply has all members of a collection if they fit, because no other command could read them.
     """
     node = call.node
     record = yield partial(node.reads.get, key, call.level, bucket=node.bucket, raw=True)
-    return _dumped(key, decode(record).state, node.bucket, node.now.wall_ms, whole=True)
+    return _dumped(key, decode(record).state, node.bucket, node.now.wall_ms, cursor, WHOLE_BYTES_MAX)
 
 
 @read
@@ -68,13 +76,15 @@ def rw_xload(view: View, key: Key, *values: bytes) -> Value:
     return DONE
 
 
-def _dumped(key: bytes, record: bytes, bucket: Bucket, wall_ms: int, *, whole: bool) -> Value:
+def _dumped(
+    key: bytes, record: bytes, bucket: Bucket, wall_ms: int, cursor: bytes | None, whole_bytes_max: int
+) -> Value:
     reply: list[Value] = [versions.context_of(record).token(bucket.context_key(key))]
     visible = versions.visible_version(record, wall_ms)
     if visible is not None:
-        reply.append(_visible(visible, record, wall_ms, whole))
+        reply.append(_visible(visible, record, wall_ms, cursor, whole_bytes_max))
         indexed = as_indexed(record)
-        if indexed is None or not indexed.is_pure:
+        if not cursor and (indexed is None or not indexed.is_pure):
             reply += [_string(each) for each in bucket.visible_siblings(record, wall_ms) if each.dot != visible.dot]
     return reply
 
@@ -83,23 +93,22 @@ def _string(version: Sibling) -> Value:
     return ["string", version.value, version.expiry_ms, version.content_type, version.flags]
 
 
-def _visible(version: Sibling, record: bytes, wall_ms: int, whole: bool) -> Value:
+def _visible(version: Sibling, record: bytes, wall_ms: int, cursor: bytes | None, whole_bytes_max: int) -> Value:
     if version.content_type == ESTIMATE:
         return ["hyperloglog", version.value, version.expiry_ms, "", 0]
     if versions.is_plain(version):
         return _string(version)
-    kind = type_of(version)
-    members = _members(kind, record, wall_ms) if whole or as_indexed(record) is None else None
-    return [kind, members, version.expiry_ms, "", 0]
-
-
-def _members(kind: str, record: bytes, wall_ms: int) -> list[Value]:
-    if kind == "set":
-        return list(versions.members(record, wall_ms) or ())
-    if kind == "list":
-        return list(elements(record, wall_ms) or ())
-    if kind == "stream":
-        return [*copied_rows(stream)] if (stream := stream_in(record, wall_ms)) else []
-    if kind == "hash":
-        return [part for pair in (versions.fields(record, wall_ms) or {}).items() for part in pair]
-    return [part for name, score in (versions.scores(record, wall_ms) or {}).items() for part in (name, repr(score))]
+    kind, is_small = type_of(version), as_indexed(record) is None
+    if cursor is None:
+        is_whole = is_small or size_of(record) <= whole_bytes_max
+        return [
+            kind,
+            page_at(kind, record, wall_ms, FIRST, whole=True).members if is_whole else None,
+            version.expiry_ms,
+            "",
+            0,
+        ]
+    # A client asks for the first pages of many keys at once.
+    is_due = cursor or size_of(record) <= FIRST_BYTES_MAX
+    page = page_at(kind, record, wall_ms, cursor or FIRST, whole=not cursor) if is_due else Page([], FIRST, [])
+    return [kind, page.members, version.expiry_ms, "", 0, page.cursor, page.expiries_ms]

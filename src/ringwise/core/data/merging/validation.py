@@ -4,6 +4,7 @@ Nodes trust a record whose checksum is right. But a client can compute checksums
 """
 
 import struct
+from collections.abc import Iterable
 from math import isnan
 
 from ringwise.core.data import record as records
@@ -35,7 +36,11 @@ def check_record(record: bytes) -> int:
 def _check_state(record: bytes, forms: set[bytes]) -> None:
     if record[FORM_AT:COUNT_AT] not in forms:
         raise RecordDamaged("it has no form that nodes store")
-    siblings = records.decode(record).siblings
+    check_versions(records.decode(record).siblings)
+
+
+def check_versions(siblings: Iterable[Sibling]) -> None:
+    """Raises RecordDamaged if no node would write one of them."""
     try:
         is_valid = all(map(_is_valid, siblings))
     except (NotANumber, struct.error) as error:

@@ -15,6 +15,7 @@ The derived tree of a large stream (collections/derived.py) has a key for each p
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from struct import Struct
 from struct import error as struct_error
 from typing import Annotated, NamedTuple, TypeAlias
@@ -142,6 +143,11 @@ def section_of(section: bytes, group: bytes) -> bytes:
 
 def group_name(group: bytes) -> bytes:
     return section_of(GROUPS, group) + bytes(16)
+
+
+def groups_of(values: Iterable[bytes]) -> list[bytes]:
+    """The names of the groups that these rows are, or belong to."""
+    return sorted({GROUPS + each[GROUP_HASH] + bytes(16) for each in values if each < ENTRIES})
 
 
 def consumer_name(group: bytes, consumer: bytes) -> bytes:

@@ -1,0 +1,79 @@
+"""The pages in which RW.DUMP returns a collection. They are bounded in members and in bytes.
+
+A cursor has the *place* of the next member: the hash of its name, or its position in a list or a stream. So it means the same on
+every node and after any change, and the pages have each member that stays in its place throughout.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import NamedTuple
+
+from ringwise.core.data.collections.rows import position_of
+from ringwise.core.data.collections.selection import by_hash
+from ringwise.core.data.merging import versions
+from ringwise.core.data.types import stream_rows as rows
+from ringwise.core.data.types.or_list import element_of, elements
+from ringwise.core.data.types.or_map import HASH, SORTED
+from ringwise.core.data.types.or_stream import Stream, stream_in
+from ringwise.core.operations.streams import copied_group
+from ringwise.server.errors import CommandError
+from ringwise.wire.replies import Value
+
+FIRST = b">"  # each cursor begins with it
+MEMBERS_MAX = 500
+BYTES_MAX = 256 * 1024  # beside the last member
+
+
+class Page(NamedTuple):
+    members: list[Value]
+    cursor: bytes  # of the next one; empty at the end
+    expiries_ms: list[Value]  # of each field of a hash, if any of them has one
+
+
+def page_at(kind: str, record: bytes, wall_ms: int, cursor: bytes, *, whole: bool) -> Page:
+    """Of a record that shows this type. `whole`: all that is left."""
+    if not cursor.startswith(FIRST):
+        raise CommandError("ERR invalid cursor")
+    members: list[bytes] = []
+    expiries_ms: list[Value] = []
+    size, last, following = 0, b"", b""
+    for place, parts, expiry_ms in _members_from(kind, record, wall_ms, cursor[len(FIRST) :]):
+        if (len(expiries_ms) >= MEMBERS_MAX or size >= BYTES_MAX) and place != last and not whole:
+            following = FIRST + place
+            break
+        members += parts
+        expiries_ms.append(expiry_ms)
+        size, last = size + sum(map(len, parts)), place
+    if kind == "stream" and (stream := stream_in(record, wall_ms)):
+        members = _with_groups(stream, members, is_last=not following)
+    return Page([*members], following, expiries_ms if any(expiries_ms) else [])
+
+
+def _members_from(kind: str, record: bytes, wall_ms: int, place: bytes) -> Iterator[tuple[bytes, Sequence[bytes], int]]:
+    """Of each: its place, its words in a reply, and its expiry."""
+    start = int.from_bytes(place[:8])
+    if kind == "set":
+        for hashed, name in by_hash(versions.members(record, wall_ms) or (), start):
+            yield hashed.to_bytes(8), (name,), 0
+    elif kind == "zset":
+        for hashed, name in by_hash(scores := versions.fields_in(SORTED, record, wall_ms).scores(), start):
+            yield hashed.to_bytes(8), (name, b"%a" % scores[name]), 0
+    elif kind == "hash":
+        fields = versions.fields_in(HASH, record, wall_ms)
+        for hashed, name in by_hash(fields.values(), start):
+            field = fields.of(name)
+            yield hashed.to_bytes(8), (name, field.value), field.expiry_ms
+    elif found := elements(record, wall_ms) if kind == "list" else stream_in(record, wall_ms):
+        for entry in map(found.entry, range(found.index_of(place), len(found))):
+            yield position_of(entry), (element_of(entry) if kind == "list" else entry.value,), 0
+
+
+def _with_groups(stream: Stream, values: list[bytes], *, is_last: bool) -> list[bytes]:
+    """Each page has the groups of its consumers and pending entries. Groups and head are as in RW.XDUMP."""
+    groups = map(stream.group_of, filter(None, map(stream.row, rows.groups_of(values))))
+    return [
+        *(copied_group(stream, each) for each in groups),
+        *(value for value in values if not value.startswith((rows.GROUPS, rows.HEAD))),
+        *([stream.head()._replace(epoch=rows.NO_EPOCH).value()] if is_last else []),
+    ]
