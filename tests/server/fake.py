@@ -33,6 +33,7 @@ from ringwise.core.gossip.readiness import Readiness
 from ringwise.core.hybrid_clock import HybridClock
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.table import Step, step_of
+from ringwise.core.peers.kept_replies import KeptReplies
 from ringwise.core.peers.requests import Peers
 from ringwise.core.peers.scripts import Scripts
 from ringwise.core.pubsub.broker import Broker
@@ -207,6 +208,8 @@ class FakeNode:
         self.peers = peers = Peers(self.id, self.config)
         peers.set_dead(member.id for member in (*MEMBERS, FOURTH) if member.id != self.id)  # so nothing waits for them
         self.slices = Slices()
+        self.kept_replies = KeptReplies(peers, self.config.request_timeout_ms, 1)
+        self.loader: Any = SimpleNamespace(read_pages=lambda job, then: then(job()))
         self.member_clients: Any = SimpleNamespace(ask=lambda _connections, done: done([], False))
         self.events: Any = SimpleNamespace(letters=frozenset(), tells_misses=False)
         self.scripts = Scripts(peers, self.topology, self.now)

@@ -8,6 +8,7 @@ from tests.server.fake import Connection
 
 from ringwise.core.data.collections import indexed_collection
 from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.outline import outline
 from ringwise.core.data.record import encoded
 from ringwise.storage.memtable.cold_reads import checked
 
@@ -56,12 +57,14 @@ def test_a_command_lets_go_of_each_collection(command, reply):
 @pytest.mark.parametrize(
     ("add", "remove"), [("SADD k {}", "SREM"), ("HSET k {} 1", "HDEL"), ("ZINCRBY k 1 {}", "ZREM")]
 )
-def test_an_outline_has_the_type_version_and_expiry_of_its_collection(add, remove):
+def test_an_outline_has_the_type_and_expiry_of_its_collection(add, remove):
     cluster = Cluster(1)
     connection = Connection(cluster.nodes[0])
     for command in (*map(add.format, NAMES), f"{remove} k {NAMES[-1]}", "EXPIRE k 10"):
         run(cluster, connection, *command.split())
     (record,) = (checked(encoded(each)) for each in cluster.stores[0].records.values())
-    (whole,), (outlined,) = (versions.siblings(each, cluster.wall_ms) for each in (record, record.outline))
-    assert len(record.outline) < 2000
-    assert (outlined.dot, outlined.content_type, outlined.expiry_ms) == (whole.dot, whole.content_type, whole.expiry_ms)
+    (whole,), (outlined,) = (
+        versions.siblings(each, cluster.wall_ms) for each in (record, outline(record, cluster.wall_ms))
+    )
+    assert len(outline(record, cluster.wall_ms)) < 2000
+    assert (outlined.content_type, outlined.expiry_ms) == (whole.content_type, whole.expiry_ms)

@@ -222,9 +222,9 @@ class TestWait:
         client = Client()
         client("MSET a 1 b 2")
         assert client("WAIT 2 100") == 2
-        assert client.node.log[2:] == [("get", b"a", "wait"), ("get", b"b", "wait")]
+        assert client.node.log[2:] == [("get", b"a", "r=3"), ("get", b"b", "r=3")]
         client("WAIT 2 100")
-        assert client.node.log[4:] == [("get", b"b", "wait")]
+        assert client.node.log[4:] == [("get", b"b", "r=3")]
 
     def test_more_than_there_are(self) -> None:
         client = Client()
@@ -234,7 +234,7 @@ class TestWait:
     def test_a_replica_that_is_away_is_not_counted(self) -> None:
         client = Client()
         client("SET k v")
-        client.node.fail_level["wait"] = QuorumNotReached(needed=3, acknowledged=2)
+        client.node.fail_level["r=3"] = QuorumNotReached(needed=3, acknowledged=2)
         assert client("WAIT 2 0") == 1
 
     def test_its_time_is_kept(self) -> None:
@@ -259,7 +259,7 @@ class TestWait:
         client = Client()
         client("RW.AT one SET weak v")
         client("SET k v")
-        client.node.fail_level["wait"] = QuorumNotReached(needed=3, acknowledged=2)
+        client.node.fail_level["r=3"] = QuorumNotReached(needed=3, acknowledged=2)
         assert client.connection.session.write_levels[-1] == ONE
         assert client("WAIT 1 0") == 0
         assert len(client.node.log) == 2 + 2
@@ -270,17 +270,17 @@ class TestWait:
             client(f"SET k{number} v")
         for _ in range(2):
             assert client("WAIT 2 0") == 1  # k0 is forgotten, and nobody knows who holds it
-        assert "wait" not in {level for _, _, level in client.node.log}
+        assert "r=3" not in {level for _, _, level in client.node.log}
         client("SET k v")
         assert client("WAIT 2 0") == 2
-        assert client.node.log[-1] == ("get", b"k", "wait")
+        assert client.node.log[-1] == ("get", b"k", "r=3")
 
     def test_as_many_writes_as_are_remembered_are_read(self) -> None:
         client = Client()
         for number in range(64):
             client(f"SET k{number} v")
         assert client("WAIT 2 0") == 2
-        assert [level for _, _, level in client.node.log].count("wait") == 64
+        assert [level for _, _, level in client.node.log].count("r=3") == 64
 
     def test_without_a_write_all_that_are_up(self) -> None:
         client = Client()

@@ -13,7 +13,7 @@ from tests.server.fake import Connection, FakeNode
 from tests.server.redis_client import Client
 
 from ringwise.core.errors import QuorumNotReached
-from ringwise.server.commands.strings import REPLY_BYTES_MAX
+from ringwise.server.execute.long_replies import REPLY_BYTES_MAX
 
 
 def read(connection: Connection, *words: bytes | str) -> Any:

@@ -187,6 +187,12 @@ class OwnersChanged(TooLate):
     text = "the key has other owners now; nothing was changed, try again"
 
 
+class NotHere(TooLate):
+    """This node lacks a large collection, or many of its changes (V4). An owner that has them can take the operation."""
+
+    text = "this node has still to copy the collection; nothing was changed, try again"
+
+
 class Replaced(Refused):
     """This node is no member any more: it was replaced or removed, or has left (T4)."""
 

@@ -57,6 +57,7 @@ from ringwise.core.peers import messages
 from ringwise.core.peers.backup_stages import BackupStages
 from ringwise.core.peers.clock_skew import STEP_MS, ClockSkew
 from ringwise.core.peers.handshake import Handshake
+from ringwise.core.peers.kept_replies import KeptReplies
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.member_clients import MemberClients
 from ringwise.core.peers.messages import Hello, Message, NodeId
@@ -196,7 +197,8 @@ class Node:
         self._event_routes = EventRoutes(shared, self.events, forwarding, self.writes, self.updates, registers)
         self.routes = self._event_routes.routes
         steps = partial(commands, self)
-        self.forward_receiver = ForwardReceiver(shared, self.writes, self.routes, steps)
+        self.forward_receiver = ForwardReceiver(shared, reads, self.writes, self.routes, steps)
+        self.kept_replies = KeptReplies(peers, config.request_timeout_ms, started_ms)
         self.merging = MergeFunctions(shared, self.reads, self.writes, merger or NoMerger())
         self.key_counts = KeyCounter(shared)
         self._explanations = Explanations(shared, self.hints, self.fallbacks)
@@ -282,6 +284,7 @@ class Node:
             messages.AcceptStates: self.acceptor.accept_from,
             messages.CompareStates: self.acceptor.compare,
             messages.Forward: self.forward_receiver.receive,
+            messages.GetPiece: self.kept_replies.serve,
             messages.Scan: self.scans.name_keys,
             messages.GetHashes: self.repair.responder.send_hashes,
             messages.GetDigests: self.repair.responder.send_digests,
@@ -417,6 +420,8 @@ class Node:
         self._skew.tick()
         self.writes.quorum.tick()
         self.reads.quorum.tick()
+        self.reads.at_owner.tick()
+        self.kept_replies.tick()
         self._explanations.tick()
         self.scans.tick()
         self.key_counts.tick()

@@ -7,6 +7,9 @@ from dataclasses import dataclass
 
 from ringwise.core.errors import Failure
 
+# What a reader needs of a large collection that its node lacks (core/coordinator/reads/at_owner.py).
+MEMBERS, OUTLINE, OWN_COPY = range(3)
+
 
 class Sink:
     """For example the replies of a session, the answer to a forwarding node, or the first phase of an update.
@@ -15,6 +18,17 @@ class Sink:
     """
 
     __slots__ = ()
+
+    def need(self) -> int:
+        return MEMBERS
+
+    def is_forwarded(self) -> bool:
+        """Whether it reports to another node, which chooses the next owner if this one cannot run the operation."""
+        return False
+
+    def reads_at_length(self, index: int) -> None:
+        """A read goes on at an owner, or waits for a large collection. This comes before the outcome, perhaps repeatedly."""
+        return
 
     def fallback_counted(self, index: int) -> None:
         """A fallback node has counted towards the level (R2). This comes before the outcome."""
@@ -113,36 +127,43 @@ class Collector(Sink):
 class FanOut(Sink):
     """Passes the outcome of one read on to several sinks (B5)."""
 
-    __slots__ = ("_sinks",)
+    __slots__ = ("sinks",)
 
     def __init__(self, sink: Sink, index: int) -> None:
-        self._sinks = [(sink, index)]
+        self.sinks = [(sink, index)]
 
     def add(self, sink: Sink, index: int) -> None:
-        self._sinks.append((sink, index))
+        self.sinks.append((sink, index))
+
+    def need(self) -> int:
+        return max(sink.need() for sink, _ in self.sinks)
+
+    def reads_at_length(self, _index: int) -> None:
+        for sink, index in self.sinks:
+            sink.reads_at_length(index)
 
     def fallback_counted(self, _index: int) -> None:
-        for sink, index in self._sinks:
+        for sink, index in self.sinks:
             sink.fallback_counted(index)
 
     def owners_differ(self, _index: int) -> None:
-        for sink, index in self._sinks:
+        for sink, index in self.sinks:
             sink.owners_differ(index)
 
     def most_owners_lack(self, _index: int) -> None:
-        for sink, index in self._sinks:
+        for sink, index in self.sinks:
             sink.most_owners_lack(index)
 
     def found_linearizable(self, _index: int) -> None:
-        for sink, index in self._sinks:
+        for sink, index in self.sinks:
             sink.found_linearizable(index)
 
     def found(self, _index: int, record: bytes) -> None:
-        for sink, index in self._sinks:
+        for sink, index in self.sinks:
             sink.found(index, record)
 
     def failed(self, _index: int, error: Failure) -> None:
-        for sink, index in self._sinks:
+        for sink, index in self.sinks:
             sink.failed(index, error)
 
 

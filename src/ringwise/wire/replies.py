@@ -92,6 +92,7 @@ class Pieces:
     """A long reply that is encoded as it is sent. It can be read once, and no piece is empty."""
 
     left: Iterator[bytes]
+    stored_bytes: int = 0  # of collections that it reads, at least. Unless this is 0, a piece may need the disk
 
     @staticmethod
     def of_encoded(reply: bytes) -> "Pieces":

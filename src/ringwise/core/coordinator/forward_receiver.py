@@ -15,17 +15,22 @@ from collections.abc import Callable, Collection, Iterator
 from dataclasses import dataclass, field
 from math import inf
 
-from ringwise.core.consistency import level_named
+from ringwise.core.cluster.bucket_catalog import Bucket
+from ringwise.core.cluster.formats import Format
+from ringwise.core.consistency import Level, level_named
 from ringwise.core.coordinator.forwarding import SILENT_TIMEOUTS, Operation, is_repeatable
+from ringwise.core.coordinator.reads.at_owner import OutlineQuery, Query
+from ringwise.core.coordinator.reads.read import ReadCoordinator
 from ringwise.core.coordinator.routes import Routes
 from ringwise.core.coordinator.writes.write import WriteCoordinator
 from ringwise.core.data.collections import collection_sync
 from ringwise.core.data.collections.page_faults import PageUnreadable
+from ringwise.core.data.merging.outline import outline
 from ringwise.core.data.record import encoded, size_of
 from ringwise.core.errors import Failure, NoSuchBucket, OwnersChanged, TooLate, UnknownOutcome, as_unknown
 from ringwise.core.hybrid_clock import stamp_at
 from ringwise.core.operations.strings import write_arguments
-from ringwise.core.operations.table import COMMANDS, Arguments, LabelledStep, Step, names_in
+from ringwise.core.operations.table import COMMANDS, QUERY, WITH_MEMBERS, Arguments, LabelledStep, Step, names_in
 from ringwise.core.peers import messages
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import Forward, ForwardedUpdate, ForwardedWrite, ForwardReply, Outcome, encode
@@ -56,17 +61,27 @@ class _Outcomes(Sink):
     _receiver: ForwardReceiver
     link: Link
     id: int
-    _names: dict[int, Collection[bytes]] = field(default_factory=dict)
+    _names: dict[int, Collection[bytes] | None] = field(default_factory=dict)  # None: all members
     outcomes: list[Outcome] = field(default_factory=list)
     size: int = 0  # of these, in bytes
     _sloppy: set[int] = field(default_factory=set)
     _promises: dict[int, bytes] = field(default_factory=dict)
 
     def about(self, index: int, operation: ForwardedUpdate) -> None:
-        """Notes the members that an operation is about. Of a large collection, its client needs only these."""
+        """Notes the members that an operation is about. Of a large collection, its client needs only these, or else its
+        outline."""
         names = names_in(operation.operation, operation.arguments)
-        if names is not None:
+        if names is not None or operation.kind == WITH_MEMBERS or operation.operation == "move_out":
             self._names[index] = names
+
+    def _as_sent(self, index: int, record: bytes) -> bytes:
+        if index not in self._names:
+            return encoded(self._receiver.outline_of(record))
+        names = self._names[index]
+        return encoded(record if names is None else collection_sync.select_members(record, names))
+
+    def is_forwarded(self) -> bool:
+        return True
 
     def fallback_counted(self, index: int) -> None:
         self._sloppy.add(index)
@@ -82,7 +97,7 @@ class _Outcomes(Sink):
 
     def stored(self, index: int, record: bytes) -> None:
         try:
-            record = record if type(record) is bytes else encoded(record)
+            record = record if type(record) is bytes else self._as_sent(index, record)
         except PageUnreadable as fault:
             self.failed(index, as_unknown(fault.failure))
             return
@@ -90,12 +105,8 @@ class _Outcomes(Sink):
 
     def updated(self, index: int, before: bytes, after: bytes) -> None:
         try:
-            if (names := self._names.get(index)) is not None:
-                before, after = (
-                    collection_sync.select_members(before, names),
-                    collection_sync.select_members(after, names),
-                )
-            before, after = encoded(before), encoded(after)
+            if type(before) is not bytes or type(after) is not bytes:
+                before, after = self._as_sent(index, before), self._as_sent(index, after)
         except PageUnreadable as fault:
             self.failed(index, as_unknown(fault.failure))
             return
@@ -128,6 +139,7 @@ class ForwardReceiver(NodeProtocol):
     def __init__(
         self,
         shared: SharedState,
+        reads: ReadCoordinator,
         writes: WriteCoordinator,
         routes: Routes,
         commands: Callable[[Arguments], Step],
@@ -135,7 +147,7 @@ class ForwardReceiver(NodeProtocol):
         super().__init__(shared)
         self._age_max = stamp_at(self._config.update_lag_ms // 2)  # of the stamp of a write
         self._commands = commands
-        self._writes = writes
+        self._reads, self._writes = reads, writes
         self._routes = routes
         self.replies: list[_Outcomes] = []  # for the end of the turn
         self._senders: dict[bytes, _Sender] = {}
@@ -199,6 +211,8 @@ class ForwardReceiver(NodeProtocol):
                     self._writes.put(key, write.value, level, outcomes, position, write.expiry_ms, bucket, stamp)
                 else:
                     self._routes.write_here(key, write, level, outcomes, position, bucket, stamp=stamp, blind=blind)
+            elif operation.operation == QUERY:
+                self._read(operation, level, outcomes, position, bucket)
             else:
                 outcomes.about(position, operation)
                 name, arguments = operation.operation, operation.arguments
@@ -207,6 +221,17 @@ class ForwardReceiver(NodeProtocol):
                     self._routes.propose_here(key, step, outcomes, position, bucket, link.peer)
                 else:
                     self._routes.run_here(key, step, level, outcomes, position, bucket)
+
+    def _read(self, query: ForwardedUpdate, level: Level, sink: Sink, index: int, bucket: Bucket) -> None:
+        if query.arguments[0] and not level.repair:
+            level = Level(level.r, level.w, True, level.name)  # that of a WAIT
+        if query.arguments[1:] and isinstance(command := self._commands(query.arguments[1:]), Query):
+            command.begin(query.key, level, sink, index, bucket)
+        else:
+            self._reads.get(query.key, level, OutlineQuery(sink), index, bucket)
+
+    def outline_of(self, record: bytes) -> bytes:
+        return outline(record, self._now.wall_ms) if self._topology.allows(Format.READS_AT_OWNER) else record
 
     def _is_new(self, sender: _Sender, message: Forward) -> bool:
         """R1: a frame that comes twice is coordinated once."""

@@ -36,7 +36,7 @@ from ringwise.core.errors import (
 )
 from ringwise.core.hybrid_clock import wall_of
 from ringwise.core.operations.group import WideStep
-from ringwise.core.operations.table import READ_LATEST, Step
+from ringwise.core.operations.table import QUERY, READ_LATEST, Step
 from ringwise.core.peers import messages
 from ringwise.core.peers.link import Link, Request
 from ringwise.core.peers.messages import Answer, Forward, ForwardedUpdate, ForwardedWrite, ForwardReply, NodeId, encode
@@ -115,7 +115,16 @@ class _InOrder(Sink):
     _forwarding: Forwarding
     _key: bytes
     _sink: Sink
-    _kind: int
+    _kind: int  # 0 once it has left the order
+
+    def need(self) -> int:
+        return self._sink.need()
+
+    def reads_at_length(self, index: int) -> None:
+        """Other clients must not wait so long. Its own connection keeps later writes back (server/connection/order.py)."""
+        self._sink.reads_at_length(index)
+        kind, self._kind = self._kind, 0
+        self._forwarding.finish(self._key, kind)
 
     def fallback_counted(self, index: int) -> None:
         self._sink.fallback_counted(index)
@@ -202,7 +211,7 @@ class Forwarding(NodeProtocol):
                 return
             self._unfinished[key] = unfinished + WRITE
             sink = _InOrder(self, key, sink, WRITE)
-        self._add(operation, slot, sink, index, ())
+        self.add(operation, slot, sink, index, ())
 
     def is_busy(self, key: bytes, bucket: Bucket) -> bool:
         """Whether operations on a key are under way, or wait for these."""
@@ -230,6 +239,8 @@ class Forwarding(NodeProtocol):
 
     def finish(self, key: bytes, kind: int) -> None:
         """An operation on the key has ended. After the last one, the waiting operations start in order."""
+        if not kind:
+            return
         unfinished = self._unfinished.pop(key) - kind
         if unfinished:
             self._unfinished[key] = unfinished
@@ -242,7 +253,7 @@ class Forwarding(NodeProtocol):
                 new_queue.extend(waiting)
                 return
 
-    def _owners_up(self, operation: Operation, slot: int, tried: Tried) -> list[NodeId]:
+    def owners_up(self, operation: Operation, slot: int, tried: Tried) -> list[NodeId]:
         """The owners that may coordinate the operation, the best first."""
         topology = self._topology
         owners: Sequence[NodeId] = topology.serving[slot]
@@ -261,7 +272,7 @@ class Forwarding(NodeProtocol):
 
     def _choose(self, operation: Operation, slot: int, sink: Sink, index: int, tried: Tried) -> NodeId | None:
         """The owner that gets the operation; None if it has failed."""
-        owners = self._owners_up(operation, slot, tried)
+        owners = self.owners_up(operation, slot, tried)
         for owner in owners:
             if not self._peers.full(owner):
                 return owner
@@ -272,8 +283,8 @@ class Forwarding(NodeProtocol):
             sink.failed(index, as_unknown(error) if operation.again else error)
         return None
 
-    def _add(self, operation: Operation, slot: int, sink: Sink, index: int, tried: Tried) -> None:
-        """HOT"""
+    def add(self, operation: Operation, slot: int, sink: Sink, index: int, tried: Tried) -> None:
+        """To the batch of the best owner that has not had it, without regard to the order. HOT"""
         owners = self._topology.serving[slot]
         # The first owner is the best one. If it has a batch, it is up and has room.
         batch = None if tried or self._topology.spans_datacenters or not owners else self.open.get((owners[0], ()))
@@ -342,9 +353,9 @@ class Forwarding(NodeProtocol):
         """Gives an operation that its owner has not applied to one that has not had it. False if none is up."""
         operation, tried = batch.operations[position], (*batch.tried, batch.owner)
         slot = slot_in(operation.bucket, operation.key)
-        if not self._owners_up(operation, slot, tried):
+        if not self.owners_up(operation, slot, tried):
             return False
-        self._add(operation, slot, batch.sinks[position], batch.indexes[position], tried)
+        self.add(operation, slot, batch.sinks[position], batch.indexes[position], tried)
         return True
 
     def _refuse(self, batch: ForwardBatch) -> None:
@@ -360,6 +371,8 @@ class Forwarding(NodeProtocol):
             self._receive_refusal(batch, link, message)
             return
         for each in batch.operations if self._shared.has_key_events else ():
+            if isinstance(each, ForwardedUpdate) and each.operation == QUERY:
+                continue
             change = slot_in(each.bucket, each.key), level_named(each.level).w == 1
             self._coordinators[change] = link.peer, self._now.now_ms
         for outcome in message.outcomes:
@@ -383,7 +396,7 @@ class Forwarding(NodeProtocol):
             elif operation.again and not outcome.after:  # an error with `after` is an unknown outcome
                 sink.failed(index, _refusal(operation))
             elif is_repeatable(operation) and self._may_wait_longer(batch, operation, outcome.code):
-                self._add(operation, slot_in(operation.bucket, operation.key), sink, index, ())
+                self.add(operation, slot_in(operation.bucket, operation.key), sink, index, ())
             else:
                 sink.failed(index, Relayed(outcome.code, outcome.text, unknown=bool(outcome.after)))
         if not batch.unanswered:
@@ -424,7 +437,7 @@ class Forwarding(NodeProtocol):
             bucket = self._buckets.get(operation.bucket)  # R12: in a grouped one, the reply of a DEL has to be exact
             if not (operation.again or (bucket and bucket.grouped)) and is_repeatable(operation):
                 operation = structs.replace(operation, again=True)
-                self._add(operation, slot_in(operation.bucket, operation.key), sink, index, (peer,))
+                self.add(operation, slot_in(operation.bucket, operation.key), sink, index, (peer,))
             else:
                 detail = "its coordinator died, or did not answer in time"
                 sink.failed(index, UnknownOutcome(needed=1, acknowledged=0, detail=detail))

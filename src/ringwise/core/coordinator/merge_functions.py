@@ -19,6 +19,7 @@ from ringwise.core.consistency import Level
 from ringwise.core.coordinator.reads.read import ReadCoordinator
 from ringwise.core.coordinator.writes.write import WriteCoordinator
 from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.outline import outline
 from ringwise.core.data.merging.versions import Write
 from ringwise.core.data.record import CHECKSUM_BYTES, Sibling
 from ringwise.core.data.types.collection_json import COLLECTION_TYPES, ESTIMATE_TYPE
@@ -82,7 +83,7 @@ class MergeFunctions(NodeProtocol):
 
     def merge(self, read: _Read, record: bytes) -> None:
         """Answers the reader with the record of R owners, after its siblings were merged if there are any."""
-        siblings = versions.siblings(record, self._now.wall_ms)
+        siblings = versions.siblings(outline(record, self._now.wall_ms), self._now.wall_ms)
         name = read.bucket.merge
         if len(siblings) < 2 or not name or any(each.content_type in SELF_MERGING_TYPES for each in siblings):
             read.show(record)
@@ -148,6 +149,12 @@ class _Read(Sink):
     _sink: Sink
     _index: int
     bucket: Bucket
+
+    def need(self) -> int:
+        return self._sink.need()
+
+    def reads_at_length(self, index: int) -> None:
+        self._sink.reads_at_length(self._index)
 
     def show(self, record: bytes) -> None:
         """Answers the client."""

@@ -19,7 +19,7 @@ from ringwise.core.errors import Failure
 from ringwise.core.operations.table import READ_LATEST, Step
 from ringwise.core.replica.reservations import Reservations
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
-from ringwise.core.sink import Sink
+from ringwise.core.sink import OUTLINE, Sink
 
 Then: TypeAlias = Callable[[bytes | None], None]  # gets the record; None if the read has failed
 
@@ -27,6 +27,9 @@ Then: TypeAlias = Callable[[bytes | None], None]  # gets the record; None if the
 @dataclass(slots=True)
 class _Reader(Sink):
     then: Then
+
+    def need(self) -> int:
+        return OUTLINE
 
     def found(self, index: int, record: bytes) -> None:
         self.then(record)

@@ -66,6 +66,9 @@ class Announcement(Sink):
 
     # -- its outcome
 
+    def is_forwarded(self) -> bool:
+        return self._sink.is_forwarded()
+
     def fallback_counted(self, index: int) -> None:
         self._sink.fallback_counted(index)
 

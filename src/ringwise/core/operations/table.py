@@ -37,6 +37,8 @@ Arguments: TypeAlias = Sequence[bytes | int]
 MISTAKES = ArithmeticError, AttributeError, LookupError, TypeError, ValueError  # in the program
 READ_LATEST = "read"  # changes nothing
 COMMANDS = "commands"  # no operation, but commands of a client (server/execute/key_step.py)
+QUERY = "query"  # nor is a read for a node that lacks the collection (core/coordinator/reads/at_owner.py)
+WITH_MEMBERS = "members"  # the kind of a READ_LATEST for which an outline is not enough
 MERGE_LATE, DROP_REMOVED = "merge_late", "drop_removed"  # of registers, and not from clients (V10)
 
 

@@ -189,6 +189,22 @@ class ForwardReply(Answer, frozen=True, tag=7):
     round: int = 0  # of the Forward, if that was LATE
 
 
+class GetPiece(_Message, frozen=True, tag=80):
+    """Asks for the next piece of a long reply that the receiver keeps (kept_replies.py)."""
+
+    id: int
+    name: bytes
+    number: int
+
+
+class Piece(Answer, frozen=True, tag=81):
+    """It has no data after the last one, or with the code and the text of an error."""
+
+    data: bytes
+    code: str
+    text: str
+
+
 class Scan(_Request, frozen=True, tag=8):
     """Asks for the names of about `limit` keys with start <= position < end. A position is a slot and a hash48."""
 

@@ -145,7 +145,7 @@ def bitop(view: View, combine: _Operator, target: Key, *sources: bytes) -> Plan[
     """Returns the length of the result, which is that of the longest source. The others go on with zeros."""
     if combine is None and len(sources) > 1:
         raise CommandError("ERR BITOP NOT must be called with a single source key.")
-    yield from view.fetch(sources)
+    yield from view.fetch_outlines(sources)
     values = [view.string(key) or b"" for key in sources]
     size = max(map(len, values))
     if combine is None:  # NOT

@@ -22,7 +22,7 @@ def pfadd(view: View, key: Key, *elements: Data) -> Value:
     return int(view.apply(key, hyperloglogs.estimate_add, hyperloglog.of_elements(elements)))
 
 
-@read
+@read(outlines=True)
 def pfcount(view: View, *keys: bytes) -> Value:
     """Of several keys: of their union."""
     return hyperloglog.count(hyperloglog.union(view.each(_estimate, keys)))
@@ -30,7 +30,7 @@ def pfcount(view: View, *keys: bytes) -> Value:
 
 @plan(stores=True)
 def pfmerge(view: View, target: Key, *sources: bytes) -> Plan[Value]:
-    yield from view.fetch([target, *sources])
+    yield from view.fetch_outlines([target, *sources])
     yield from view.send(
         target, hyperloglogs.estimate_add, hyperloglog.union(view.each(_estimate, [target, *sources])[1:])
     )

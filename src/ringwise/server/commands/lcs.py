@@ -23,7 +23,7 @@ class _LcsOptions(Options):
     withmatchlen: bool = False
 
 
-@read
+@read(outlines=True)
 def lcs(view: View, first: bytes, second: bytes, late: Late[_LcsOptions]) -> Value:
     try:
         a, b = (view.string(key) or b"" for key in (first, second))

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from ringwise.core.data.merging import versions
 from ringwise.core.data.record import size_of
 from ringwise.core.slices import PACED_AT_ONCE
-from ringwise.server.commands.strings import REPLY_BYTES_MAX, check_reply_size
+from ringwise.server.execute.long_replies import REPLY_BYTES_MAX, check_reply_size
 from ringwise.server.execute.shapes import read
 from ringwise.server.execute.view import Ending, Plan, View
 from ringwise.wire.replies import PIECE_BYTES, Pieces, Value

@@ -9,6 +9,7 @@ from typing import Annotated, Any, NamedTuple, TypeAlias
 
 import hiredis
 
+from ringwise.core.data.merging.outline import is_outline
 from ringwise.core.data.types.or_list import elements
 from ringwise.core.data.types.or_map import LIST, SORTED, Kind
 from ringwise.core.operations import lists, maps
@@ -60,7 +61,7 @@ def _of_many_until(
 def _pop(view: View, pop: Pop) -> Plan[Value]:
     keys, nothing = distinct(pop.keys), NULL_ARRAY[view.protocol]
     if len(keys) > 1:
-        yield from view.fetch(keys)
+        yield from view.fetch_outlines(keys)
         keys = [key for key in keys if view.visible(key) is not None]
     for key in keys:
         if pop.kind is not LIST:
@@ -103,8 +104,10 @@ def _move(
         end = yield from view.ask(source, lists.list_peek, from_left)
     else:
         yield from view.exclude(source)
-        yield from view.fetch((source, target))
+        yield from view.fetch_outlines((source, target))
         end = view.decode(elements, view.read(source)).end(from_left)
+        if end and is_outline(view.read(source)):
+            end = yield from view.ask(source, lists.list_peek, from_left)
     while end:
         position, element = end
         copy = yield from view.ask(target, lists.list_put, view.collection_bytes_max, to_left, element)

@@ -7,7 +7,7 @@ from typing import TypeVar
 
 from ringwise.core.data.collections import selection
 from ringwise.core.errors import OverLimit
-from ringwise.server.commands.strings import check_reply_size
+from ringwise.server.execute.long_replies import check_reply_size
 from ringwise.server.execute.reply_cache import Decoder
 from ringwise.server.execute.view import View
 from ringwise.wire.replies import Value

@@ -18,9 +18,10 @@ from ringwise.server.commands.pages import Cursor, PageOptions, page_reply
 from ringwise.server.commands.random_members import by_chance
 from ringwise.server.execute.parser import Counted, Key, Late, Member, NewMember, Options, integer
 from ringwise.server.execute.plan import at_length
+from ringwise.server.execute.queries import query, run_query
 from ringwise.server.execute.shapes import Members, plan, read, step
 from ringwise.server.execute.view import Plan, View
-from ringwise.wire.replies import Value
+from ringwise.wire.replies import Encoded, Value
 
 PopCount: TypeAlias = Annotated[int | None, integer("ERR value is out of range, must be positive", 0)]
 KEY_COUNT = integer("ERR numkeys should be greater than 0", 1)
@@ -103,14 +104,20 @@ def sintercard(view: View, keys: _Keys, options: CountOptions) -> Plan[Value]:
     return at_length(view, lambda: combined.count(_combined(view, intersection, keys), options.limit))
 
 
+@query
+def has_member(view: View, key: bytes, member: bytes) -> Encoded:
+    return Encoded(b"%d" % (member in view.members(key)))
+
+
 @plan(reads=True)
 def smove(view: View, source: Key, target: Key, member: bytes) -> Plan[Value]:
     """Removed from one set, then added to the other; in between it is in neither."""
-    yield from view.fetch((source, target))
-    if present := view.members(source):
+    yield from view.fetch_outlines((source, target))
+    if view.members(source):
         view.members(target)  # raises WrongType
-    if source == target or member not in present:
-        return int(member in present)
+    is_present = int((yield from run_query(view, has_member, source, member)))
+    if source == target or not is_present:
+        return is_present
     before, after = yield from view.send(source, sets.set_remove, member)
     if before != after:
         yield from view.send(target, sets.set_add, view.collection_bytes_max, member)

@@ -12,7 +12,7 @@ from typing import Annotated, TypeAlias
 
 from ringwise.core.data.merging import versions
 from ringwise.core.data.record import head_of
-from ringwise.core.errors import ConditionNotChecked, OverLimit
+from ringwise.core.errors import ConditionNotChecked
 from ringwise.core.operations import conditional as conditions
 from ringwise.core.operations import strings
 from ringwise.core.operations.conditional import DIFFERENT, EQUAL
@@ -31,19 +31,10 @@ Condition: TypeAlias = tuple[int, bytes]  # with the expected value
 _COMPARISONS = {"IFEQ": followed(EQUAL), "IFNE": followed(DIFFERENT)}
 _KEEP_TTL = ()
 
-# A request of a few bytes may name one large value a million times. 64 MiB is as much as four of the largest values, and far more
-# than clients ask for at once.
-REPLY_BYTES_MAX = 64 * 1024 * 1024
-
 
 @read
 def get(view: View, key: Key) -> Value:
     return view.string(key)
-
-
-def check_reply_size(size: int) -> None:
-    if size > REPLY_BYTES_MAX:
-        raise OverLimit(f"the reply has more than {REPLY_BYTES_MAX} bytes; ask for fewer at once")
 
 
 @read(outlines=True)

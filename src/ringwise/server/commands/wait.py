@@ -21,7 +21,7 @@ from ringwise.core.errors import QuorumNotReached
 from ringwise.server.errors import CommandError
 from ringwise.server.execute.arguments import integer_of
 from ringwise.server.execute.call import Call
-from ringwise.server.execute.gather import Gather
+from ringwise.server.execute.gather import Gather, Outlines
 from ringwise.server.node_interface import members_up
 
 
@@ -62,8 +62,8 @@ def wait(call: Call) -> None:
             call.answer(count)
 
     def confirm(r: int) -> None:
-        level, done = Level(r=r, w=MAJORITY, repair=True, name="wait"), partial(confirmed, r)
-        gather = Gather(call, len(keys), done, done)
+        level, done = Level(r=r, w=MAJORITY, repair=True, name=f"r={r}"), partial(confirmed, r)
+        gather = Outlines(call, len(keys), done, done)
         for index, key in enumerate(keys):
             call.node.get(key, level, gather, index)
 

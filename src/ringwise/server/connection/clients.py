@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections import Counter, defaultdict, deque
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple, Protocol, TypeVar
 
 from ringwise.core.cluster.document import BucketRules, Document
 from ringwise.core.consistency import Level
 from ringwise.core.errors import Failure
+from ringwise.core.peers.kept_replies import Source
 from ringwise.core.pubsub.subscriptions import CHANNEL, PATTERN, SHARD_CHANNEL
 from ringwise.server.connection.cluster_map import ClusterMap, view_of
 from ringwise.server.connection.command_queue import CommandQueue, Watch
@@ -149,6 +150,7 @@ class Client:
         self.is_dirty = False  # in node.dirty
         self.closing = False  # closes once everything is answered
         self.gone = False
+        self.collected_bytes = 0  # of unfinished replies that have to be whole (execute/long_replies.py)
         # Keys written since the last WAIT (commands/wait.py).
         self.written: deque[bytes] = deque(maxlen=WRITTEN_MAX + 2)
         self.order = Order()
@@ -226,7 +228,7 @@ class Client:
     def when_writable(self, batch: object, index: int, answer: Callable[[], None]) -> None:
         raise NotImplementedError
 
-    def send_pieces(self, batch: object, index: int, pieces: Iterator[bytes], reply: Callable[[bytes], None]) -> None:
+    def send_pieces(self, batch: object, index: int, pieces: Source, reply: Callable[[bytes], None]) -> bool:
         raise NotImplementedError
 
     def push(self, message: bytes) -> None:

@@ -10,7 +10,7 @@ from ringwise.core.data.record import size_of
 from ringwise.core.errors import Failure
 from ringwise.core.events.kinds import KEY_MISS
 from ringwise.core.operations.string_parts import text_of
-from ringwise.core.sink import Sink
+from ringwise.core.sink import OUTLINE, Sink
 from ringwise.server.connection.clients import Client
 from ringwise.wire.replies import BULK_HEADERS, CRLF, OK, bulk, error
 from ringwise.wire.resp import Request
@@ -31,6 +31,9 @@ class ReplyBatch(Sink):
         self.requests = requests
         self.began_ms = client.now.now_ms
         self.replies: list[bytes | None] = [None] * count
+
+    def need(self) -> int:
+        return OUTLINE
 
     def stored(self, index: int, record: bytes) -> None:
         self.replies[index] = OK

@@ -15,9 +15,11 @@ Each wait ends with a reply, so `flush` resumes the backlog; it does so through 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Container, Iterator
+from collections.abc import Callable, Container
 from functools import partial
 
+from ringwise.core.errors import Failure
+from ringwise.core.peers.kept_replies import Source
 from ringwise.server.connection.clients import Client, Clients
 from ringwise.server.connection.command_queue import CommandQueue
 from ringwise.server.connection.order import runs_alone
@@ -115,6 +117,7 @@ class Session(Client):
         "blocked",
         "clients",
         "closing",
+        "collected_bytes",
         "gone",
         "is_dirty",
         "is_listening",
@@ -230,30 +233,39 @@ class Session(Client):
             self._large[batch, index] = answer
             self.in_next_turn(self._run_deferred)
 
-    def send_pieces(self, batch: object, index: int, pieces: Iterator[bytes], reply: Callable[[bytes], None]) -> None:
-        """Writes a long reply, one piece in each turn while the client reads. `reply` then fills its slot with the unwritten
-        rest. That is all of it if the slot does not go straight to the client, as in a MULTI."""
+    def send_pieces(self, batch: object, index: int, pieces: Source, reply: Callable[[bytes], None]) -> bool:
+        """Writes a long reply, at most one piece in each turn while the client reads. `reply` then fills its slot with the
+        unwritten rest. Returns False if the slot does not go straight to the client, as in a MULTI."""
         own = next((each for each in self._batches if each is batch), None)
-        if own is None or isinstance(own.replies, Unheard):
-            reply(b"".join(pieces))
-            return
+        if self.gone or (own is not None and isinstance(own.replies, Unheard)):
+            reply(b"")
+            return True
+        if own is None:
+            return False
         if self.clients.slow_log.is_slow(own.began_ms):
             self._log_as_slow(own, index)
-        self.when_writable(own, index, partial(self._write_piece, own, index, pieces, reply))
+        self.when_writable(own, index, partial(self._ask_for_piece, own, index, pieces, reply))
+        return True
 
-    def _write_piece(
-        self, batch: ReplyBatch, index: int, pieces: Iterator[bytes], reply: Callable[[bytes], None]
-    ) -> None:
-        piece = next(pieces, None)
-        self._is_amid_reply = piece is not None
-        if piece is None:
-            reply(b"")
-            return
-        self._write(piece)
-        self._window = min(self._window, WINDOW_MIN)
-        self._large[batch, index] = partial(self._write_piece, batch, index, pieces, reply)
-        self.is_dirty = True  # so that `flush` asks for the next turn
-        self.node.dirty.append(self)
+    def _ask_for_piece(self, batch: ReplyBatch, index: int, pieces: Source, reply: Callable[[bytes], None]) -> None:
+        def write(piece: bytes | Failure) -> None:
+            if isinstance(piece, Failure) and self._is_amid_reply:
+                self.kill()  # the protocol has no way to take back the first pieces
+            elif isinstance(piece, Failure):
+                reply(error(piece.reply()))
+            elif not piece or self.gone:
+                self._is_amid_reply = False
+                reply(b"")
+            else:
+                self._is_amid_reply = True
+                self._write(piece)
+                self._window = min(self._window, WINDOW_MIN)
+                self._large[batch, index] = partial(self._ask_for_piece, batch, index, pieces, reply)
+                if not self.is_dirty:
+                    self.is_dirty = True  # so that `flush` asks for the next turn
+                    self.node.dirty.append(self)
+
+        pieces(write)
 
     def _first_unanswered(self) -> tuple[object, int]:
         return next(((each, each.replies.index(None)) for each in self._batches if None in each.replies), (None, 0))

@@ -10,15 +10,17 @@ If a group turns out to have linearizable keys, each of them counts as a group o
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import partial
 from typing import NamedTuple
 
+from ringwise.core.slices import Later
 from ringwise.server.connection.command_queue import Watch
 from ringwise.server.connection.order import Order, TransactionOrder
 from ringwise.server.connection.reply_batch import ReplyBatch
 from ringwise.server.execute.call import Call
 from ringwise.server.execute.function import Function
+from ringwise.server.execute.long_replies import REPLY_BYTES_MAX
 from ringwise.server.execute.one_step import CHANGE_THE_MEANING, Known, OneStep
 from ringwise.server.execute.plan import ANSWERED, PlanView
 from ringwise.server.execute.short_step import begin_short_step
@@ -26,11 +28,10 @@ from ringwise.server.execute.view import Plan
 from ringwise.wire.replies import Value, error
 from ringwise.wire.resp import Request
 
-# As MGET (commands/strings.py). Replies beyond it are errors; the batch goes on, since its writes cannot be undone.
-REPLY_BYTES_MAX = 64 * 1024 * 1024
 # Commands of a batch that are under way at once, since their values are in memory before their sizes are known. As many begin in
 # one turn; then other connections are served.
 UNDER_WAY_MAX = 256
+# Replies beyond the limit are errors; the batch goes on, since its writes cannot be undone.
 TOO_LONG = error(f"ERR the replies of this batch have more than {REPLY_BYTES_MAX} bytes; ask for less at once")
 TOO_LONG_WRITTEN = error(
     f"UNKNOWN outcome: the command has run, but the replies of this batch have more than {REPLY_BYTES_MAX} bytes"
@@ -199,8 +200,23 @@ class Batch(ReplyBatch):
         elif (known := self._known.get(at)) is None:
             table.run(client, self._commands[at], client.level, self, at, self._order)
         else:
-            self.fill(at, known if isinstance(known, bytes) else known())
+            self._fill_known(at, known)
         return True
+
+    def _fill_known(self, at: int, known: bytes | Callable[[], bytes]) -> None:
+        if isinstance(known, bytes):
+            self.fill(at, known)
+            return
+        try:
+            self.fill(at, known())
+        except Later:
+            self._resumes, view = True, PlanView.of(self._call)
+            view.run(self._fill_at_length(view, at, known))
+
+    def _fill_at_length(self, view: PlanView, at: int, read: Callable[[], bytes]) -> Plan[Value]:
+        self.fill(at, (yield from view.at_length(read, holds_back=False)))
+        self._resume()
+        return ANSWERED
 
     def _resume(self) -> None:
         self._resumes = False

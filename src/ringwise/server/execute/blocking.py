@@ -68,6 +68,9 @@ class _Try(Call):
         """It has an order of its own only because its command holds back the connection."""
         return False
 
+    def for_long_reply(self) -> Call:
+        return self.batch.leave()
+
     def holds_on(self, index: int, deliver: Callable[[], None]) -> bool:
         """Only at levels at which both sides of a partition may pop one element, since the other side may do so meanwhile."""
         if is_held := self.batch.takes and self.level.sloppy:
@@ -190,7 +193,11 @@ class Blocked(ReplyBatch):
             self._answer(self._last_reply)
 
     def _answer(self, reply: bytes) -> None:
+        self.leave().reply(reply)
+
+    def leave(self) -> Call:
+        """It has a reply. Returns the call that gets it."""
         if self.is_waiting:
             self._call.node.waiters.remove(self)
         self.is_waiting, self.client.blocked = False, None
-        self._call.reply(reply)
+        return self._call

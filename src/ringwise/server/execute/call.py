@@ -65,6 +65,10 @@ class Call(Struct, Sink, eq=False):
         """Runs another command for its client, who gets no reply to it."""
         self.table.run(self.client, line, self.level, ReplyBatch(self.client, 1), 0, Order())
 
+    def for_long_reply(self) -> Call:
+        """The call in whose place a long reply goes to the client."""
+        return self
+
     def answer(self, value: Value) -> None:
         self.reply(encode(value, self.client.protocol))
 

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from ringwise.core.data.collections.collection_sync import SENT_WHOLE_MAX
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.merging.outline import outline
+from ringwise.core.data.record import memory_size_of
 from ringwise.core.errors import Failure
-from ringwise.core.sink import Collector
+from ringwise.core.sink import OUTLINE, Collector
 from ringwise.server.errors import is_refusal
 from ringwise.server.execute.call import Call
 
@@ -50,12 +52,20 @@ class Gather(Collector):
         return min(self.failures.values(), key=is_refusal)
 
 
-class Outlines(Gather):
+class OwnOrOutlines(Gather):
+    """For a command that can do with the outline of a large collection that this node lacks."""
+
+    def need(self) -> int:
+        return OUTLINE
+
+
+class Outlines(OwnOrOutlines):
     """For a command that needs no members of collections, and may name hundreds of large ones."""
 
     def found(self, index: int, record: bytes) -> None:
         try:
-            record = record if type(record) is bytes else outline(record, self.call.node.now.wall_ms)
+            if type(record) is not bytes and memory_size_of(record) > SENT_WHOLE_MAX:
+                record = outline(record, self.call.node.now.wall_ms)
         except PageUnreadable as fault:
             self.failed(index, fault.failure)
         else:

@@ -7,9 +7,10 @@ from msgspec import Struct
 
 from ringwise.core.consistency import Level
 from ringwise.core.data.merging.lifetime import lifetime
-from ringwise.core.errors import Busy, Failure
+from ringwise.core.data.merging.outline import is_outline
+from ringwise.core.errors import Busy, Failure, NotHere
 from ringwise.core.operations.table import READ
-from ringwise.core.sink import Sink
+from ringwise.core.sink import OWN_COPY, Sink
 from ringwise.server.errors import is_refusal
 from ringwise.server.node_interface import Node
 
@@ -36,12 +37,17 @@ class _Reader(Struct, Sink, eq=False):
     began_ms: int
     may_repeat: bool
 
+    def is_forwarded(self) -> bool:
+        return self.sink.is_forwarded()
+
     def fallback_counted(self, index: int) -> None:
         self.sink.fallback_counted(index)
 
     def updated(self, index: int, before: bytes, after: bytes) -> None:
         """HOT"""
-        if not self._has_just_expired(after):
+        if before is not after and is_outline(after) and self.sink.need() == OWN_COPY:  # another owner has run the step
+            self.sink.failed(index, NotHere())
+        elif not self._has_just_expired(after):
             self.sink.found(index, after)
         else:  # a later step may have extended it in time
             read_as_step(self.node, self.key, self.level, self.sink, index, self.may_repeat)

@@ -10,6 +10,7 @@ from typing import Any, Concatenate, NamedTuple, ParamSpec, TypeVar
 from msgspec import Struct, msgpack
 from xxhash import xxh3_128_digest
 
+from ringwise.core.cluster.formats import Format
 from ringwise.core.data.collections.indexed_collection import IndexedCollection
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.versions import Write
@@ -26,9 +27,11 @@ from ringwise.server.execute.arguments import can_be
 from ringwise.server.execute.call import CommandTable
 from ringwise.server.execute.function import Function, function_of
 from ringwise.server.execute.key_step import ARGUMENTS_MAX, KeyStep, reply_to
+from ringwise.server.execute.long_replies import REPLY_BYTES_MAX, joined, ticket_for
+from ringwise.server.execute.queries import ForwardedQuery
 from ringwise.server.execute.view import NO_RECORDS, Plan, View
 from ringwise.server.node_interface import Node
-from ringwise.wire.replies import Value
+from ringwise.wire.replies import Pieces, Value
 from ringwise.wire.resp import Request
 
 P = ParamSpec("P")
@@ -96,6 +99,7 @@ class GroupView(View):
     later: list[Request]  # commands without keys, which run once the step is stored
     announcement: Announcement | None = None  # gets the key events (R13)
     is_conditional: bool = False  # a change rests on a condition that has to hold in a partition, too (R7)
+    keep: Callable[[Pieces], bytes] | None = None  # a long reply, for a client that can take it in pieces
     time: Value = None  # that the present script was told
     script_has_written: bool = False
     pending_bytes: int = 0  # of its changes and messages
@@ -125,6 +129,9 @@ class GroupView(View):
         if isinstance(cause, OverLimit):
             raise cause
         return super().error_reply(failure)
+
+    def long_reply(self, reply: Pieces) -> bytes:
+        return self.keep(reply) if self.keep else super().long_reply(reply)
 
     def read(self, key: bytes) -> bytes:
         return self.drafts.draft(key).record if can_be(self, key) else b""
@@ -190,6 +197,7 @@ class GroupStep(WideStep):
     _table: CommandTable
     task: Task
     announcement: Announcement | None = None
+    _ticket: bytes = b""  # of its last run
 
     @staticmethod
     def of(node: Node, table: CommandTable, task: Task) -> GroupStep:
@@ -220,6 +228,10 @@ class GroupStep(WideStep):
         fingerprints = {key: _fingerprint(drafts.draft(key)) for key in task.watched} if task.watched else task.watched
         replies: list[bytes] = []
         room, later, slices = REPLIES_BYTES_MAX, [], self._node.slices
+        if task.only_reads:
+            room = REPLY_BYTES_MAX
+            if task.is_optional and len(task.lines) == 1 and not task.publishes:
+                view.keep = self._keep
         needed = AMONG_ALL if drafts.in_register else AMONG_LOCAL
         with slices:
             for line in task.lines if fingerprints == task.watched or not any(task.watched.values()) else ():
@@ -250,6 +262,14 @@ class GroupStep(WideStep):
         if view.is_conditional and drafts.bucket.rules.conditions == "agreed" and not drafts.in_register:
             self._ask_for_agreement(drafts, mark)
         return replies[0] if later == [[]] and not fingerprints else msgpack.encode((fingerprints, replies, later))
+
+    def _keep(self, reply: Pieces) -> bytes:
+        if not self._node.topology.allows(Format.READS_AT_OWNER):
+            return joined(reply)
+        if self._ticket:
+            self._node.kept_replies.drop(self._ticket)
+        self._ticket = ticket_for(self._node, reply)
+        return self._ticket
 
     def _name_linearizable(self, view: GroupView, mark: int, needs: NeedsMore) -> bytes:
         """So that the node of the client can make a step of the other keys."""
@@ -284,6 +304,8 @@ def forwarded(table: CommandTable, node: Node, arguments: Any) -> Step:
     """The step of commands that another node has sent."""
     if len(arguments) == 1:
         return KeyStep.forwarded(table, node, arguments[0])
+    if len(arguments) == 3:
+        return ForwardedQuery.of(table, node, arguments)
     return GroupStep.of(node, table, _TASK.decode(arguments[0]))
 
 

@@ -23,7 +23,7 @@ from ringwise.server.execute.call import CommandTable
 from ringwise.server.execute.function import Function, function_of
 from ringwise.server.execute.view import NO_RECORDS, Names, Plan, View
 from ringwise.server.node_interface import Node
-from ringwise.wire.replies import Encoded, Value, encode, error
+from ringwise.wire.replies import Encoded, Pieces, Value, encode, error
 from ringwise.wire.resp import Request
 
 P = ParamSpec("P")
@@ -61,7 +61,8 @@ def reply_to(view: View, function: Function | None, values: Sequence[Any] | None
             return b":%d\r\n" % reply
         if type(reply) is Encoded:
             return bytes(reply)
-        return encode(_at_once(reply) if isinstance(reply, GeneratorType) else cast("Value", reply), view.protocol)
+        value: Any = _at_once(reply) if isinstance(reply, GeneratorType) else reply
+        return view.long_reply(value) if type(value) is Pieces else encode(value, view.protocol)
     except Failure as failure:
         return view.error_reply(failure)
 

@@ -10,8 +10,10 @@ from typing import TypeAlias
 
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.consistency import Level, covering
-from ringwise.core.errors import Failure, OverLimit
+from ringwise.core.data.collections.page_faults import PageUnreadable, without_waiting
+from ringwise.core.errors import Failure, NotHere, OverLimit
 from ringwise.core.operations.group import no_step
+from ringwise.core.sink import OWN_COPY
 from ringwise.server.commands import pubsub
 from ringwise.server.connection.command_queue import Watch
 from ringwise.server.connection.order import Order
@@ -31,7 +33,7 @@ from ringwise.server.execute.group_call import (
 from ringwise.server.execute.group_step import ABSENT, Discarded, Result
 from ringwise.server.execute.key_step import reply_to
 from ringwise.server.execute.plan import ANSWERED, PlanView
-from ringwise.server.execute.view import Plan, view_of
+from ringwise.server.execute.view import Plan, View, view_of
 from ringwise.server.scripting.majority import level_to_write, run_scripts
 from ringwise.wire.replies import NULL_ARRAY, Value, error, integer
 from ringwise.wire.resp import Request
@@ -166,10 +168,14 @@ class OneStep:
         return True
 
     def _read(self, view: PlanView, key: bytes, level: Level, names: set[bytes] | None, done: Done) -> Plan[Value]:
-        records = {key: (yield partial(view.node.get, key, level, about=lambda: names))}
+        view.needed = OWN_COPY
+        try:
+            records = {key: (yield partial(view.node.get, key, level, about=None if names is None else lambda: names))}
+        except NotHere:
+            return (yield from self._run_step(view, [key], level, done))
         for position, line in self._lines.items():
             at_read = view_of(view.node, line, view.protocol, records)
-            self._replies[position] = partial(reply_to, at_read, function_of(self._call.table, line))
+            self._replies[position] = partial(_reply_to_read, at_read, function_of(self._call.table, line))
         self._count_calls()
         done(self._replies)
         return ANSWERED
@@ -270,6 +276,14 @@ class _OneReply(ReplyBatch):
 
     def fill(self, index: int, reply: bytes) -> None:
         self._view.resume(reply)
+
+
+def _reply_to_read(view: View, function: Function | None) -> bytes:
+    """Raises Later."""
+    try:
+        return without_waiting(reply_to, view, function)
+    except PageUnreadable as fault:
+        return error(fault.failure.reply())
 
 
 def _finish(call: Call, result: Result, at: int) -> bytes:

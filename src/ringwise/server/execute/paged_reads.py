@@ -8,25 +8,24 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from functools import partial
 from types import GeneratorType
-from typing import Any, cast
+from typing import Any
 
 from ringwise.core.data.collections.page_faults import COLD_RUNS_MAX, PageCold, PageUnreadable, without_waiting
 from ringwise.core.data.record import CHECKSUM
+from ringwise.core.slices import Later
 from ringwise.server.execute.function import Function
 from ringwise.server.execute.key_step import reply_to
 from ringwise.server.execute.plan import PlanView, wait
-from ringwise.server.execute.view import Plan, View
+from ringwise.server.execute.view import Plan, ReadView
 from ringwise.wire.replies import Pieces, Value, encode
 
 
-def reply_at_once(function: Function, view: PlanView, values: Sequence[Any]) -> bytes | Plan[bytes | Pieces]:
+def reply_at_once(function: Function, view: PlanView, values: Sequence[Any]) -> bytes | Pieces | Plan[bytes | Pieces]:
     """The reply, or a plan for it if the read is long. HOT"""
-    result = function.body(view, *values)
-    return (
-        _reply_of(result, view.protocol)
-        if isinstance(result, GeneratorType)
-        else encode(cast("Value", result), view.protocol)
-    )
+    result: Any = function.body(view, *values)
+    if type(result) is GeneratorType:
+        return _reply_of(result, view.protocol)
+    return result if type(result) is Pieces else encode(result, view.protocol)
 
 
 def _reply_of(plan: Plan[Value], protocol: int) -> Plan[bytes | Pieces]:
@@ -40,10 +39,12 @@ def _reply_of(plan: Plan[Value], protocol: int) -> Plan[bytes | Pieces]:
 
 
 def reply_after(
-    fault: PageCold | PageUnreadable, function: Function, view: PlanView, values: Sequence[Any]
+    fault: Later | PageUnreadable, function: Function, view: PlanView, values: Sequence[Any]
 ) -> Plan[bytes | Pieces]:
-    """Runs the read again when it can have the page. One that lacks many goes on in slices."""
+    """Runs the read again when it can have the page. One that lacks many, or is long, goes on in slices."""
     for _ in range(COLD_RUNS_MAX):
+        if not isinstance(fault, PageCold | PageUnreadable):
+            break
         damage = (
             (yield from wait(partial(view.node.loader.read_pages, fault.read)))
             if isinstance(fault, PageCold)
@@ -53,8 +54,8 @@ def reply_after(
             yield from _fetch_again(damage, function, view, values)
         try:
             reply = without_waiting(reply_at_once, function, view, values)
-            return reply if isinstance(reply, bytes) else (yield from reply)
-        except (PageCold, PageUnreadable) as another:
+            return reply if isinstance(reply, bytes | Pieces) else (yield from reply)
+        except (Later, PageUnreadable) as another:
             fault = another
     try:
         return (yield from _in_slices(function, view, values))
@@ -64,7 +65,9 @@ def reply_after(
 
 
 def _in_slices(function: Function, view: PlanView, values: Sequence[Any]) -> Plan[bytes]:
-    plain = View(view.node, view.arguments, view.protocol, view.bucket, view.wall_ms, view.now_ms, view.records)
+    plain = ReadView(
+        view.node, view.arguments, view.protocol, view.bucket, view.wall_ms, view.now_ms, view.records, view.sloppy
+    )
     return view.at_length(partial(without_waiting, reply_to, plain, function, values), holds_back=False)
 
 

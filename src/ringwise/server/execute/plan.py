@@ -25,17 +25,18 @@ from ringwise.core.data.record import head_of
 from ringwise.core.errors import Failure, WrongType, as_unknown
 from ringwise.core.operations.group import NeedsMore
 from ringwise.core.operations.table import COMMANDS, DELETE, REPLYING, Step, name_of
-from ringwise.core.sink import Sink
+from ringwise.core.sink import MEMBERS, Sink
 from ringwise.core.slices import Later
 from ringwise.server.commands.key_events import labelled
 from ringwise.server.errors import FailedAfterWrite
 from ringwise.server.execute.arguments import can_be
 from ringwise.server.execute.call import Call
-from ringwise.server.execute.gather import Gather, Outlines
+from ringwise.server.execute.gather import Gather, Outlines, OwnOrOutlines
+from ringwise.server.execute.long_replies import LongReply
 from ringwise.server.execute.reply_cache import Decoder
 from ringwise.server.execute.view import DONE, NO_RECORDS, Begin, Ending, Names, Plan, View
 from ringwise.server.node_interface import Node
-from ringwise.wire.replies import Encoded, Value
+from ringwise.wire.replies import Encoded, Pieces, Value
 
 T = TypeVar("T")
 
@@ -85,6 +86,7 @@ class PlanView(View, Sink):
 
     call: Call
     is_random: bool = False  # so no other client can share its reply
+    needed: int = MEMBERS  # by its reads of one key
     _plan: Plan[Value] | None = None  # while it is under way
     _sloppy: bool = False
     _written: int = 0  # keys
@@ -105,7 +107,10 @@ class PlanView(View, Sink):
             self._plan = result
             self.resume()
         elif result is not ANSWERED:
-            self.call.answer(cast("Value", result))
+            if type(result) is Pieces:
+                LongReply(self.call, [result]).send()
+            else:
+                self.call.answer(cast("Value", result))
 
     def resume(self, outcome: object = None, failure: Failure | None = None) -> None:
         """HOT"""
@@ -133,6 +138,9 @@ class PlanView(View, Sink):
         self._plan = None
         if self._leave is not None:
             self._leave()
+
+    def need(self) -> int:
+        return self.needed
 
     def replied(self, index: int, reply: bytes) -> None:
         self.resume(reply)
@@ -219,6 +227,9 @@ class PlanView(View, Sink):
                 if gather.failures:
                     raise gather.worst()
                 records.update(zip(part, gather.records, strict=True))
+
+    def fetch_outlines(self, keys: Sequence[bytes]) -> Plan[None]:
+        return self.fetch(keys, None, OwnOrOutlines)
 
     def pause(self) -> Plan[None]:
         yield from wait(self.call.client.in_next_turn)

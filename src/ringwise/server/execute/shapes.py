@@ -15,11 +15,15 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, NamedTuple, overload
 
-from ringwise.core.data.collections.page_faults import PageCold, PageUnreadable, without_waiting
+from ringwise.core.data.collections.page_faults import PageUnreadable, without_waiting
 from ringwise.core.data.merging import versions
 from ringwise.core.data.record import EXCERPT, FORM_AT, GENERAL, PLAIN, head_of, size_of
+from ringwise.core.errors import NotHere
 from ringwise.core.events.kinds import KEY_MISS
 from ringwise.core.operations.table import COMMANDS, DELETE
+from ringwise.core.peers.kept_replies import TICKET
+from ringwise.core.sink import OWN_COPY
+from ringwise.core.slices import Later
 from ringwise.server.connection.reply_batch import LARGE_BYTES
 from ringwise.server.errors import CommandError
 from ringwise.server.execute.arguments import can_be
@@ -30,13 +34,16 @@ from ringwise.server.execute.gather import Gather, Outlines
 from ringwise.server.execute.group_call import as_one_step, keys_of_step, run_group
 from ringwise.server.execute.group_read import read_as_step, reads_here
 from ringwise.server.execute.key_step import ARGUMENTS_MAX, BYTES_MAX, KeyStep
+from ringwise.server.execute.long_replies import LongReply
 from ringwise.server.execute.paged_reads import reply_after, reply_at_once
 from ringwise.server.execute.plan import ANSWERED, READS_AT_ONCE, PlanView, after_writes, finished, split
+from ringwise.server.execute.queries import ask_owner
 from ringwise.server.execute.view import NO_RECORDS, Ending, Plan, View
 from ringwise.wire.replies import Encoded, Pieces, Value
 from ringwise.wire.resp import Request
 
 MEMBERS_AT_ONCE = 500  # a few milliseconds of the event loop
+_TICKET = TICKET[0]
 _OF_ABSENT_KEYS = tuple(each + b"\r\n" for each in b"$-1 _ *-1 *0 %0 ~0 :0 :-2 +none".split())  # replies
 
 
@@ -61,12 +68,16 @@ def _read(function: Function, view: PlanView, values: Sequence[Any], kind: type[
     """Equal reads of one key in one turn share their reply (B5)."""
     call, clients = view.call, view.call.client.clients
     keys, cache, of_step = call.command.keys_of(call.arguments), clients.replies, keys_of_step(call)
-    if of_step and len(keys) == 1 and call.command.only_reads and reads_here(view.node, call.level):
-        view.records = {keys[0]: (yield partial(read_as_step, view.node, keys[0], call.level))}
-    elif of_step and (reply := (yield from as_one_step(view, of_step))) is not None:
-        return _send(call, reply)
-    else:
-        yield from view.fetch(keys, function.members(values), kind)
+    view.needed = OWN_COPY
+    try:
+        if of_step and len(keys) == 1 and call.command.only_reads and reads_here(view.node, call.level):
+            view.records = {keys[0]: (yield partial(read_as_step, view.node, keys[0], call.level))}
+        elif of_step and (reply := (yield from as_one_step(view, of_step))) is not None:
+            return _send(call, reply)
+        else:
+            yield from view.fetch(keys, function.members(values), kind)
+    except NotHere:
+        return (yield from _read_at_owner(view, keys[0]))
     if not cache.in_use:
         cache.in_use = True
         view.node.dirty.append(cache)
@@ -78,8 +89,8 @@ def _read(function: Function, view: PlanView, values: Sequence[Any], kind: type[
     else:
         try:
             result = without_waiting(reply_at_once, function, view, values)
-            encoded = result if isinstance(result, bytes) else (yield from result)
-        except (PageCold, PageUnreadable) as fault:
+            encoded = result if isinstance(result, bytes) or isinstance(result, Pieces) else (yield from result)  # noqa: SIM101 - HOT
+        except (Later, PageUnreadable) as fault:
             encoded = yield from reply_after(fault, function, view, values)
         else:
             if shared and isinstance(result, bytes) and not view.is_random:
@@ -90,18 +101,29 @@ def _read(function: Function, view: PlanView, values: Sequence[Any], kind: type[
         if _is_hit(view.read(key), encoded, view.wall_ms):
             clients.hits += 1
         else:
-            clients.misses += 1
-            if view.node.events.tells_misses:
-                view.node.events.tell(view.bucket, key, KEY_MISS)
+            _count_miss(view, key)
     return _send(call, encoded)
+
+
+def _read_at_owner(view: PlanView, key: bytes) -> Plan[Value]:
+    exists, reply = yield from ask_owner(view, key, view.arguments)
+    if exists:
+        view.call.client.clients.hits += view.call.command.only_reads
+    elif view.call.command.only_reads:
+        _count_miss(view, key)
+    return _send(view.call, reply)
+
+
+def _count_miss(view: PlanView, key: bytes) -> None:
+    view.call.client.clients.misses += 1
+    if view.node.events.tells_misses:
+        view.node.events.tell(view.bucket, key, KEY_MISS)
 
 
 def _send(call: Call, reply: bytes | Pieces) -> Value:
     """A long reply is not joined with the others of its pipeline, which would copy them all at once."""
-    if isinstance(reply, Pieces):
-        call.client.send_pieces(call.batch, call.index, reply.left, call.reply)
-    elif len(reply) > LARGE_BYTES:
-        _send(call, Pieces.of_encoded(reply))
+    if isinstance(reply, Pieces) or len(reply) > LARGE_BYTES or reply[0] == _TICKET:
+        LongReply(call, [reply]).send()
     else:
         call.reply(reply)
     return ANSWERED
@@ -236,7 +258,9 @@ class PlanFunction(Function):
         if self.excludes and not view.bucket.grouped:
             yield from view.exclude(keys[0])
         reply = yield from as_one_step(view, keys)
-        return (yield from finished(self._apart(view, values))) if reply is None else Encoded(reply)
+        if reply is None:
+            return (yield from finished(self._apart(view, values)))
+        return _send(view.call, reply) if reply[0] == _TICKET else Encoded(reply)
 
     def _apart(self, view: PlanView, values: Sequence[Any]) -> Ending:
         if self.stores and (keys := view.call.command.keys_of(view.arguments)).count(keys[0]) > 1:

@@ -25,9 +25,10 @@ from ringwise.core.errors import Failure, WrongType
 from ringwise.core.operations import strings
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.table import OPERATIONS, step_of
+from ringwise.server.execute.long_replies import joined, ticket_for
 from ringwise.server.execute.reply_cache import Decoder
 from ringwise.server.node_interface import Node
-from ringwise.wire.replies import OK, Encoded, Value, error
+from ringwise.wire.replies import OK, Encoded, Pieces, Value, error
 from ringwise.wire.resp import Request
 
 P = ParamSpec("P")
@@ -116,11 +117,19 @@ class View(Struct, eq=False):
         """The encoded reply to a command that has failed."""
         return error(failure.reply())
 
+    def long_reply(self, reply: Pieces) -> bytes:
+        """The encoded reply, or its ticket. It may pause (B6), and raises OverLimit."""
+        return joined(reply)
+
     # -- for plans. Here is what they do in a step, where nothing waits. plan.py has them for the node of the client
 
     def fetch(self, keys: Sequence[bytes]) -> Plan[None]:
         """Afterwards, these keys can be read."""
         yield from ()
+
+    def fetch_outlines(self, keys: Sequence[bytes]) -> Plan[None]:
+        """The same, but of a large collection that this node lacks it gets only the outline (core/data/merging/outline.py)."""
+        return self.fetch(keys)
 
     def pause(self) -> Plan[None]:
         """Lets other clients be served."""
@@ -165,6 +174,19 @@ class View(Struct, eq=False):
         for key, value in values.items():
             self.apply(key, strings.set_, value, expiry_ms)
         return DONE
+
+
+class ReadView(View):
+    """Of a read outside any step, whose client can take its reply in pieces."""
+
+    is_sloppy: bool
+
+    @property
+    def sloppy(self) -> bool:
+        return self.is_sloppy
+
+    def long_reply(self, reply: Pieces) -> bytes:
+        return ticket_for(self.node, reply)
 
 
 def view_of(node: Node, line: Request, protocol: int, records: Mapping[bytes, bytes] = NO_RECORDS) -> View:

@@ -23,7 +23,6 @@ from xxhash import xxh3_64_digest
 from ringwise.core.data.collections.head import collection_in, gets_head
 from ringwise.core.data.collections.indexed_collection import INDEX_FROM_BYTES, indexed_if_large
 from ringwise.core.data.keys import storage_key
-from ringwise.core.data.merging.outline import add_outline
 from ringwise.core.data.record import (
     COUNT_AT,
     FORM_AT,
@@ -164,7 +163,6 @@ def checked(record: bytes | None) -> bytes | None:
         if record is None or not is_intact(record):
             return None
         record = indexed_if_large(record)
-        add_outline(record)
     except UNDECODABLE:
         return None
     return record

@@ -41,7 +41,7 @@ from ringwise.core.peers.link import Link, Request
 from ringwise.core.peers.messages import Answer, NodeId, ScanReply, encode
 from ringwise.core.peers.topology_sync import sync_topology
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState, TopologyChange
-from ringwise.core.sink import Collector
+from ringwise.core.sink import OUTLINE, Collector
 
 # With more members than this, a page asks only the owners of some slots, so that it does not disturb all of them.
 MEMBERS_ASKED_MAX = 8
@@ -391,6 +391,9 @@ class _Reads(Collector):
         self._read_again: set[int] = set()
         self._done = done
         super().__init__(count)
+
+    def need(self) -> int:
+        return OUTLINE
 
     def found(self, index: int, record: bytes) -> None:
         record = decode(record).state if index in self._read_again else record

@@ -22,15 +22,16 @@ from ringwise.core.data import record as records
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.merging import register as registers
 from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.outline import encode_outline, is_outline, whole_size_of
 from ringwise.core.data.merging.register import node_in
 from ringwise.core.data.merging.versions import Write
 from ringwise.core.data.record import Sibling
-from ringwise.core.errors import Failure, as_unknown
+from ringwise.core.errors import Failure, NotHere, as_unknown
 from ringwise.core.operations.strings import write_arguments
-from ringwise.core.operations.table import COMMANDS, READ_LATEST, Step, step_of
+from ringwise.core.operations.table import COMMANDS, READ_LATEST, WITH_MEMBERS, LabelledStep, Step, step_of
 from ringwise.core.replica.register_acceptor import RegisterAcceptor
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState, TopologyChange
-from ringwise.core.sink import Sink
+from ringwise.core.sink import MEMBERS, OWN_COPY, Sink
 from ringwise.core.turn_clock import TurnClock
 
 SHOWN_MS = 50  # in which a command makes its reply from the state, perhaps on another node
@@ -90,11 +91,15 @@ class Registers(NodeProtocol):
         bucket = bucket or self._buckets.home
         slot, rkey = bucket.slot_of(key), bucket.row_key(key)
         found = _Found(sink, self._now)
-        ask_proposer = partial(self._send, key, Step(READ_LATEST), found, index, bucket, ordered)
+        ask_proposer = partial(self._ask_proposer, key, found, index, bucket, ordered)
         is_busy = rkey in self.proposer.keys or self._forwarding.is_busy(key, bucket)
         record = None if is_busy else self._unexpired_record(slot, rkey)
         if record is None or not self._agreed_reads.add(slot, rkey, record, (found, index, ask_proposer)):
             ask_proposer()
+
+    def _ask_proposer(self, key: bytes, sink: Sink, index: int, bucket: Bucket, ordered: bool) -> None:
+        step = LabelledStep(READ_LATEST, (), WITH_MEMBERS if sink.need() == MEMBERS else "")
+        self._send(key, step, sink, index, bucket, ordered)
 
     def _unexpired_record(self, slot: int, rkey: bytes) -> bytes | None:
         """The record of a linearizable key that this node owns, if the owners need not agree on its expiry first."""
@@ -152,7 +157,10 @@ class _Shown(Sink):
     def _shown(self, state: bytes) -> bytes:
         if versions.has_no_expiry(state):
             return state
-        return versions.with_agreed_expiry(state, self._now.wall_ms + self._now.uncertainty_ms + SHOWN_MS)
+        shown = versions.with_agreed_expiry(state, self._now.wall_ms + self._now.uncertainty_ms + SHOWN_MS)
+        if shown is not state and is_outline(state):
+            return encode_outline(records.unpack(shown), whole_size_of(state))
+        return shown
 
     def updated(self, index: int, before: bytes, after: bytes) -> None:
         self._sink.updated(index, self._shown(before), self._shown(after))
@@ -192,8 +200,14 @@ class _Found(_Shown):
 
     __slots__ = ()
 
+    def need(self) -> int:
+        return self._sink.need()
+
     def updated(self, index: int, before: bytes, after: bytes) -> None:
-        self._sink.found(index, self._shown(after))
+        if is_outline(after) and self.need() == OWN_COPY:
+            self._sink.failed(index, NotHere())
+        else:
+            self._sink.found(index, self._shown(after))
 
 
 class _Stored(_Shown):

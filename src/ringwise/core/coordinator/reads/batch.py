@@ -61,6 +61,8 @@ class ReadBatch(QuorumBatch[ReadRequest]):
     # Positions whose readers take the record of a linearizable key as it is (V10).
     raw: set[int] = field(init=False, default_factory=set)
     differing: dict[int, list[bytes]] = field(init=False, default_factory=dict)  # records of others, by position
+    # The stubs and excerpts for which this node fetches a collection, by position and peer.
+    fetching: dict[tuple[int, NodeId], bytes] | None = field(init=False, default=None)
     counter: AnswerCounter = field(init=False)  # set when the batch is sent, as are the following two
     digests: list[bytes] = field(init=False)
     synced: bool = field(init=False)  # owners answer only with what is on their disks (R3)
@@ -86,6 +88,8 @@ class ReadBatch(QuorumBatch[ReadRequest]):
         position = self._positions.get(rkey, -1)
         if position < 0 or self.records[position] is not local_record or (position in self.raw) != raw:
             return False
+        if not self.owned and (about is None) == (position in self.about):
+            return False  # a reader of some members would have to fetch all
         if position in self.about:
             if about is None:
                 del self.about[position]

@@ -19,6 +19,7 @@ from typing import Any
 
 from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.coordinator.linearizable.registers import Registers
+from ringwise.core.coordinator.reads.at_owner import ReadsAtOwner
 from ringwise.core.coordinator.reads.batch import ReadBatch, ReadRequest
 from ringwise.core.coordinator.reads.repair import ReadRepair
 from ringwise.core.data.collections import collection_sync, deltas
@@ -38,6 +39,7 @@ from ringwise.core.peers.messages import NodeId, ReadReply, encode
 from ringwise.core.peers.topology_sync import sync_topology
 from ringwise.core.replica.catch_up import CatchUp
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
+from ringwise.core.sink import MEMBERS
 
 FETCHES_MAX = 3  # of a large collection from one owner for one read
 _PARTS = bytes([STUB]), bytes([EXCERPT]), bytes([PATCH])  # forms of records
@@ -47,8 +49,11 @@ _checksum_of = itemgetter(slice(8))
 class ReadQuorum(NodeProtocol):
     """The read batches of a node that wait for answers."""
 
-    def __init__(self, shared: SharedState, registers: Registers, fallbacks: Fallbacks, catch_up: CatchUp) -> None:
+    def __init__(
+        self, shared: SharedState, registers: Registers, fallbacks: Fallbacks, catch_up: CatchUp, at_owner: ReadsAtOwner
+    ) -> None:
         super().__init__(shared)
+        self._at_owner = at_owner
         self._fallbacks = fallbacks
         self._catch_up = catch_up
         self.repair = ReadRepair(shared, registers)
@@ -283,9 +288,36 @@ class ReadQuorum(NodeProtocol):
         if others or message.refused:
             differing = [pair for pair in message.differing if pair[0] not in positions]
             self._receive_records(request, link, ReadReply(message.id, others, differing, message.refused))
+        batch = request.batch
         for position, reply in message.differing:
-            if position in positions:
-                self._fetch(request, link, position, reply, request.batch.records[position])
+            if position in positions and self._waits_for(batch, position, reply):
+                batch.fetching = batch.fetching or {}
+                batch.fetching[position, link.peer] = reply
+                self._fetch(request, link, position, reply, batch.records[position])
+
+    def _waits_for(self, batch: ReadBatch, position: int, reply: bytes) -> bool:
+        """Whether a reader is left after those that can do so have gone to an owner with the collection. The owner with the
+        most changes sends none away, so two that copy from each other do not both refuse."""
+        if not batch.tally.is_open(position):
+            return False
+        goes_away = not batch.owned or (
+            self._catch_up.is_copying(batch.rkeys[position])
+            and _changes_in(reply) > _changes_in(batch.records[position])
+        )
+        if not (goes_away and self._at_owner.take_over(batch, position)):
+            return True
+        if not batch.tally.open:
+            self.sent.pop(batch.id, None)
+        return False
+
+    def _long_fetches(self, batch: ReadBatch) -> set[int]:
+        """The positions whose readers need all of a collection that is on its way. They have no deadline."""
+        positions = set()
+        for (position, _), reply in list((batch.fetching or {}).items()):
+            if self._waits_for(batch, position, reply) and batch.level and batch.sinks[position].need() == MEMBERS:
+                batch.sinks[position].reads_at_length(batch.indexes[position])
+                positions.add(position)
+        return positions
 
     def _fetch(
         self, request: ReadRequest, link: Link, position: int, reply: bytes, known: bytes, tries: int = FETCHES_MAX
@@ -314,6 +346,7 @@ class ReadQuorum(NodeProtocol):
         elif record is not None and tries and not collection_sync.has_all(record, reply):
             self._fetch(request, link, position, reply, record, tries)
             return
+        (request.batch.fetching or {}).pop((position, link.peer), None)
         if record is None:
             self._receive_records(request, link, ReadReply(request.id, [], [], [(position, messages.DAMAGED)]))
         else:
@@ -353,12 +386,15 @@ class ReadQuorum(NodeProtocol):
             age_ms = self._now.now_ms - batch.started_ms
             if age_ms < self._config.hedge_ms:
                 break
+            long = self._long_fetches(batch)
             if age_ms >= self._timeout_ms and batch.level is None and self._catch_up.is_copying(batch.rkeys[0]):
                 self._loader.refuse_waiting(batch.rkeys[0])  # S4: a lost collection takes as long as it is large
             elif age_ms >= self._timeout_ms:
-                self.sent.pop(batch.id, None)
+                if not long:
+                    self.sent.pop(batch.id, None)
                 for position in batch.tally.unreached():
-                    self.fail(batch, position)
+                    if position not in long:
+                        self.fail(batch, position)
             elif age_ms >= self._hedge_ms(dict(batch.asked)) + self._config.hedge_ms * batch.hedges:
                 batch.hedges += 1
                 self.ask_more(batch, extra=1)
@@ -406,6 +442,12 @@ def _is_to_fetch(batch: ReadBatch, position: int, record: bytes) -> bool:
         except PageUnreadable:
             return True
     return is_stub(record)
+
+
+def _changes_in(record: bytes) -> int:
+    """How many writes a record, or the state of a stub, has seen without a gap."""
+    seen = collection_sync.progress_of(record) if is_stub(record) else versions.seen_dots(record)
+    return sum(seen.vector.values())
 
 
 def _is_copy(reply: bytes, local_record: bytes = b"") -> bool:

@@ -20,17 +20,18 @@ from ringwise.core.consistency import MAJORITY, Level
 from ringwise.core.coordinator.batch_groups import HEALTHY, BatchGroups
 from ringwise.core.coordinator.forwarding import Forwarding
 from ringwise.core.coordinator.linearizable.registers import Registers
+from ringwise.core.coordinator.reads.at_owner import ReadsAtOwner
 from ringwise.core.coordinator.reads.batch import About, ReadBatch
 from ringwise.core.coordinator.reads.quorum import ReadQuorum
 from ringwise.core.data.keys import BUCKET_BYTES, key_of
 from ringwise.core.data.merging.versions import is_partial
 from ringwise.core.data.record import FORM_AT, REGISTER
-from ringwise.core.errors import Failure, ReadNotAnswered
+from ringwise.core.errors import Failure, NotHere, ReadNotAnswered
 from ringwise.core.handoff.fallbacks import Fallbacks
 from ringwise.core.peers.batch import OPEN
 from ringwise.core.replica.catch_up import CatchUp
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState, TopologyChange
-from ringwise.core.sink import Sink
+from ringwise.core.sink import OWN_COPY, Sink
 
 
 class Get(Protocol):
@@ -56,7 +57,8 @@ class ReadCoordinator(NodeProtocol):
         self._forwarding = forwarding
         self._registers = registers
         self._fallbacks = fallbacks
-        self.quorum = ReadQuorum(shared, registers, fallbacks, catch_up)
+        self.at_owner = ReadsAtOwner(shared, forwarding)
+        self.quorum = ReadQuorum(shared, registers, fallbacks, catch_up, self.at_owner)
         self._remote_collections = self.quorum.repair.remote_collections
         self._home = self._buckets.home
         self._owner_set = self._topology.owner_set
@@ -127,6 +129,9 @@ class ReadCoordinator(NodeProtocol):
             elif batch.need == 1 and not batch.repair:
                 sink.found(index, record)
                 return
+        elif rkey in self.at_owner.known and about is None and batch.is_healthy and sink.need() == OWN_COPY:
+            sink.failed(index, NotHere())
+            return
         else:
             record = self._remote_collections.get(rkey, b"") if about is None and not batch.replicas.parts else b""
         if rkey in self.open_keys and batch.join(rkey, record, about, sink, index, raw):

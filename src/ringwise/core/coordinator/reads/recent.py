@@ -131,6 +131,13 @@ class _Noted(Sink):
     _sink: Sink
     _note: Callable[[bytes], None] | None
 
+    def need(self) -> int:
+        return self._sink.need()
+
+    def reads_at_length(self, index: int) -> None:
+        self._note = None
+        self._sink.reads_at_length(index)
+
     def found_linearizable(self, index: int) -> None:
         self._note = None
 

@@ -56,7 +56,7 @@ class ReadRepair(NodeProtocol):
         super().__init__(shared)
         self._registers = registers
         self.merged: list[MergedRecord] = []  # the write coordinator sends them at the end of the turn
-        # Large collections and strings that this node owns no copy of. The next read asks only for what has changed since.
+        # Large strings and collections that this node has fetched without owning them. The next read asks only for changes.
         self.remote_collections: dict[bytes, Indexed] = {}
         self._next_repair_ms: dict[bytes, float] = {}  # by row key, for large collections
 
@@ -133,7 +133,7 @@ class ReadRepair(NodeProtocol):
 
     def _keep(self, rkey: bytes, record: bytes) -> None:
         collection = as_indexed(record) or as_large(record)
-        if collection is None:
+        if collection is None or collection.encoded_size > REMOTE_BYTES_MAX:  # it would keep pages on the disk
             return
         kept = self.remote_collections
         kept.pop(rkey, None)

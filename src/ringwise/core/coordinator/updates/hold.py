@@ -25,7 +25,7 @@ from ringwise.core.operations.group import Outcome, WideStep
 from ringwise.core.operations.table import Step
 from ringwise.core.peers.messages import NodeId
 from ringwise.core.replica.reservations import IN_REGISTER
-from ringwise.core.sink import Sink
+from ringwise.core.sink import OWN_COPY, Sink
 
 # Of the steps of one hold: a few milliseconds, and half a frame, because the names of replaced members go twice (B3).
 HOLD_PARTS_MAX = 500
@@ -85,6 +85,9 @@ class HeldKey(Sink):
     def names(self) -> Names:
         """The members that the steps are about; None: all."""
         return None
+
+    def need(self) -> int:
+        return OWN_COPY
 
     def owners_differ(self, index: int) -> None:
         self.differs = True  # type: ignore[misc]  # a subclass has the slot

@@ -46,7 +46,7 @@ from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.register import is_register
 from ringwise.core.data.record import CHECKSUM, FORM_AT, REGISTER, UNKNOWN
-from ringwise.core.errors import Busy, Failure, Overloaded, QuorumNotReached, UnknownOutcome, as_unknown
+from ringwise.core.errors import Busy, Failure, NotHere, Overloaded, QuorumNotReached, UnknownOutcome, as_unknown
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.group import Drafts, NeedsMore, WideStep
 from ringwise.core.operations.table import COMMANDS, DELETE, MISTAKES, READ_LATEST, Step, failure_of
@@ -426,6 +426,11 @@ class Updates(NodeProtocol):
     def _fail(self, hold: Hold, waiting: Waiting, failure: Failure) -> None:
         """The read or the write has failed. A step that was refused stays so, and a sink may keep a reply for later (R14)."""
         sink, index, outcome = waiting.sink, waiting.index, waiting.outcome
+        if type(failure) is NotHere and not sink.is_forwarded():  # V4: this owner is far behind
+            self._forwarding.send_step(waiting.key, waiting.step, waiting.level, sink, index, hold.bucket)
+            return
+        if type(failure) is NotHere:  # whatever it has found in the old record
+            outcome = failure
         slot, undecided, fenced = hold.slot, hold.undecided or {}, hold.written if hold.is_exact else b""
 
         def deliver(reply: bytes) -> None:

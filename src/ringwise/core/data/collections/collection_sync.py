@@ -183,17 +183,17 @@ def has_all(record: bytes, stub: bytes) -> bool:
         return True
     indexed = as_indexed(record)
     progress = indexed.progress if indexed is not None else Progress.of(records.unpack(record))
-    return progress.includes(_progress_of(stub))
+    return progress.includes(progress_of(stub))
 
 
 def continues(stub: bytes, record: bytes) -> bool:
     """Whether the state that a stub stands for has seen all that a record has. If not, the collection may have been deleted, and
     built anew."""
     indexed = as_indexed(record)
-    return indexed is not None and _progress_of(stub).includes(indexed.progress)
+    return indexed is not None and progress_of(stub).includes(indexed.progress)
 
 
-def _progress_of(stub: bytes) -> Progress:
+def progress_of(stub: bytes) -> Progress:
     content = _stub_decoder.decode(memoryview(stub)[FORM_AT + 1 :])
     return Progress.of(content, content.missing)
 

@@ -1,28 +1,62 @@
-"""The outline of a large collection has only its newest member. It shows that the key exists, its type and its version.
+"""The outline of a large collection stands for it where no member matters (V4).
 
-A command about many keys keeps that in the place of each collection from the disk. So the cache can free one for the next (B4).
+    an excerpt without names   checksum | 06 | msgpack [[], state, bytes of the collection]
+
+Its state has the context, the versions that belong to no member, and one placeholder for all members. So it shows whether the key
+exists, its type and its expiry. The dot of the placeholder is made of the checksum and the number of members, and is the version
+that clients see. An outline is only looked at: it is never merged or stored.
 """
 
 from __future__ import annotations
 
-from ringwise.core.data.collections.collection_sync import SENT_WHOLE_MAX, select_members
-from ringwise.core.data.collections.indexed_collection import IndexedCollection, name_of
-from ringwise.core.data.merging.versions import visible_version
-from ringwise.core.data.types.counter import age_key
+from msgspec import Struct, msgpack
+
+from ringwise.core.data import record as records
+from ringwise.core.data.collections import collection_sync
+from ringwise.core.data.collections.indexed_collection import IndexedCollection
+from ringwise.core.data.merging import versions
+from ringwise.core.data.record import CHECKSUM, COUNT_AT, COUNTER_MAX, EXCERPT, FORM_AT, Record, Sibling
+from ringwise.core.data.types.or_map import entry_of, score_bytes
+from ringwise.core.data.types.or_set import expired_stamp
+
+_BEGINNING = bytes([EXCERPT, 0x93, 0x90])  # an array of three, whose first element is empty
+_PLACEHOLDER = entry_of(b"", score_bytes(0.0))
 
 
-def add_outline(record: bytes) -> None:
-    """Looks at each member, so the worker that loads the record calls it."""
-    if isinstance(record, IndexedCollection) and record.is_pure and record.encoded_size > SENT_WHOLE_MAX:
-        versions = (each for name, row in record.rows.items() if not record.removal_stamp(row) for each in row)
-        newest = max(versions, key=age_key, default=None)
-        record.outline = select_members(record, [name_of(newest)] if newest is not None else [])
+class _Outline(Struct, array_like=True, frozen=True):
+    names: list[bytes]
+    state: Record
+    size: int
+
+
+_decode = msgpack.Decoder(_Outline).decode
 
 
 def outline(record: bytes, wall_ms: int) -> bytes:
-    """The record itself if it has none."""
-    if isinstance(record, IndexedCollection) and record.outline:
-        # A counter field can expire although it has the newest version.
-        is_alike = (visible_version(record.outline, wall_ms) is None) == (visible_version(record, wall_ms) is None)
-        return record.outline if is_alike else record
-    return record
+    """Any record but a large collection is returned as it is. Raises PageUnreadable."""
+    if type(record) is not IndexedCollection or record.encoded_size <= collection_sync.SENT_WHOLE_MAX:
+        return record
+    # If all members have expired, so has the placeholder. A reader may judge that by another clock.
+    has_expired = expired_stamp(record.others, wall_ms) > max(record.totals.stamp, record.totals.newest_cut)
+    at_ms, kind, siblings = 0 if has_expired else wall_ms, record.kind, list(record.others)
+    count = versions.fields_in(kind, record, at_ms).count if kind else len(versions.members_in(record, at_ms).by_name)
+    if count:
+        shown, stamp = versions.visible_version(record, at_ms), record.totals.stamp
+        if shown is not None and shown.content_type != record.content_type:
+            stamp = shown.stamp - 1
+        dot = record[CHECKSUM] * 2, min(count, COUNTER_MAX)
+        siblings.append(Sibling(*dot, stamp, 0, 0, record.content_type, False, _PLACEHOLDER))
+    return encode_outline(record.with_siblings(siblings), record.encoded_size)
+
+
+def encode_outline(state: Record, size: int) -> bytes:
+    return records.with_checksum(bytes([EXCERPT]) + records.pack(_Outline([], state, size)))
+
+
+def is_outline(record: bytes) -> bool:
+    return record.startswith(_BEGINNING, FORM_AT)
+
+
+def whole_size_of(record: bytes) -> int:
+    """As `size_of`, but for an outline that of its collection."""
+    return _decode(record[COUNT_AT:]).size if is_outline(record) else records.size_of(record)

@@ -1,0 +1,137 @@
+"""A long reply for the client of another node stays where it is made, and that node asks for it piece by piece (B3).
+
+    the owner keeps the source of the pieces ─ a *ticket*, in the place of the reply ─▶ the node of the client
+                                             ◀─ GetPiece, whenever the client has read the last one
+
+The source holds the state that the command has read. The owner drops it if it has not been asked for a while, so the node of a
+slow client says that it still wants it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import partial
+from typing import NamedTuple, TypeAlias
+
+from msgspec import msgpack
+
+from ringwise.core.errors import Busy, Failure, Relayed
+from ringwise.core.peers.link import Link
+from ringwise.core.peers.messages import Answer, GetPiece, NodeId, Piece, encode
+from ringwise.core.peers.requests import Peers
+
+Then: TypeAlias = Callable[[bytes | Failure], None]  # gets the next piece; b"" after the last one
+Source: TypeAlias = Callable[[Then], None]  # it is called again only when it has answered
+
+TICKET = b"@"  # begins a ticket, and no reply
+KEPT_TIMEOUTS = 10  # request timeouts without a question, or without an answer
+STILL_WANTED = -1  # in the place of the number of a piece
+LOST = "the owner that had the reply does not send it, nothing was changed; try again"
+
+
+class Ticket(NamedTuple):
+    owner: NodeId
+    name: bytes
+    stored_bytes: int  # as in `wire.replies.Pieces`
+
+
+def ticket_in(reply: bytes) -> Ticket:
+    return msgpack.decode(reply[1:], type=Ticket)
+
+
+@dataclass(slots=True)
+class _Kept:
+    source: Source
+    asked_ms: float
+    number: int = 0  # of the next piece
+
+
+@dataclass(eq=False, slots=True)
+class _Reader:
+    replies: KeptReplies
+    ticket: Ticket
+    is_wanted: Callable[[], bool]
+    asked_ms: float
+    number: int = 0
+    id: int = 0
+    then: Then | None = None  # while it waits for a piece
+
+    def answer(self, link: Link, message: Answer) -> None:
+        if isinstance(message, Piece):
+            failure = Relayed(message.code, message.text, unknown=False) if message.code else None
+            self.replies.deliver(self, failure or message.data)
+
+
+class KeptReplies:
+    """Those that this node keeps, and those that it reads."""
+
+    def __init__(self, peers: Peers, timeout_ms: float, started_ms: int) -> None:
+        self._peers, self._now, self._timeout_ms, self._started_ms = peers, peers.now, timeout_ms, started_ms
+        self.kept: dict[bytes, _Kept] = {}  # by name
+        self._readers: list[_Reader] = []
+
+    # -- at the owner
+
+    def keep(self, source: Source, stored_bytes: int) -> bytes:
+        """Returns the ticket."""
+        name = b"%d.%d" % (self._started_ms, self._peers.next_id())
+        self.kept[name] = _Kept(source, self._now.now_ms)
+        return TICKET + msgpack.encode(Ticket(self._peers.me, name, stored_bytes))
+
+    def drop(self, ticket: bytes) -> None:
+        self.kept.pop(ticket_in(ticket).name, None)
+
+    def serve(self, link: Link, message: GetPiece) -> None:
+        def send(piece: bytes | Failure) -> None:
+            if isinstance(piece, Failure) or not piece:
+                self.kept.pop(message.name, None)
+            content = (b"", piece.code, str(piece)) if isinstance(piece, Failure) else (piece, "", "")
+            self._peers.post(link, encode(Piece(message.id, *content)))
+
+        if (kept := self.kept.get(message.name)) is None:
+            send(Busy(LOST))
+            return
+        kept.asked_ms = self._now.now_ms
+        if message.number == kept.number:  # a frame may come twice
+            kept.number += 1
+            kept.source(send)
+
+    # -- at the node of the client
+
+    def open(self, ticket: Ticket, is_wanted: Callable[[], bool]) -> Source:
+        """The owner keeps the reply while it is wanted."""
+        if ticket.owner == self._peers.me and (kept := self.kept.pop(ticket.name, None)):
+            return kept.source
+        self._readers.append(reader := _Reader(self, ticket, is_wanted, self._now.now_ms))
+        return partial(self._ask, reader)
+
+    def _ask(self, reader: _Reader, then: Then) -> None:
+        reader.id, reader.then, reader.asked_ms = self._peers.next_id(), then, self._now.now_ms
+        if (link := self._peers.links.get(reader.ticket.owner)) is None:
+            self.deliver(reader, Busy(LOST))
+        else:
+            frame = encode(GetPiece(reader.id, reader.ticket.name, reader.number))
+            self._peers.ask_in_background(link, reader.id, reader, frame)
+
+    def deliver(self, reader: _Reader, piece: bytes | Failure) -> None:
+        self._peers.end_in_background(reader.ticket.owner, reader.id)
+        then, reader.then, reader.number = reader.then, None, reader.number + 1
+        assert then is not None
+        then(piece)
+
+    def tick(self) -> None:
+        if not (self.kept or self._readers):
+            return
+        now_ms = self._now.now_ms
+        old_ms = now_ms - KEPT_TIMEOUTS * self._timeout_ms * self._now.slowness
+        self.kept = {name: each for name, each in self.kept.items() if each.asked_ms > old_ms}
+        self._readers = [each for each in self._readers if each.then or each.is_wanted()]
+        for reader in self._readers.copy():
+            link = self._peers.links.get(reader.ticket.owner)
+            if reader.then is not None:
+                if link is None or reader.asked_ms <= old_ms:
+                    self.deliver(reader, Busy(LOST))
+            elif link is not None and now_ms >= reader.asked_ms + self._timeout_ms:
+                reader.asked_ms = now_ms
+                self._peers.post(link, encode(GetPiece(0, reader.ticket.name, STILL_WANTED)))

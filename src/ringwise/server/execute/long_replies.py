@@ -1,0 +1,179 @@
+"""Replies of any size, in bounded memory (B3).
+
+    the command returns `Pieces` ─▶ straight to a client    a worker makes each piece when the client has read the one before
+                                 ─▶ for another node        the same, by a ticket (core/peers/kept_replies.py)
+                                 ─▶ in a MULTI or a script  it is joined, up to REPLY_BYTES_MAX
+
+The pieces are of the state that the command has read, which never changes (S10).
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterable, Iterator, Sequence
+from functools import partial
+from itertools import chain, islice
+
+from ringwise.core.data.collections.page_faults import PageUnreadable
+from ringwise.core.errors import Failure, OverLimit
+from ringwise.core.operations.table import MISTAKES, failure_of
+from ringwise.core.peers.kept_replies import TICKET, Source, Then, ticket_in
+from ringwise.core.slices import paced
+from ringwise.server.execute.call import Call
+from ringwise.server.node_interface import Node
+from ringwise.wire.replies import PIECE_BYTES, Encoded, Pieces, error
+
+# Of a reply that has to be whole. It is as much as four of the largest values, and more than any collection of release 0.4.0.
+REPLY_BYTES_MAX = 64 * 1024 * 1024
+PIECE_ELEMENTS = 1_000  # a few milliseconds
+STORED_BYTES_MIN = 32  # of an element
+
+
+def too_long() -> OverLimit:
+    return OverLimit(f"the reply has more than {REPLY_BYTES_MAX} bytes; ask for fewer at once")
+
+
+def check_reply_size(size: int) -> None:
+    if size > REPLY_BYTES_MAX:
+        raise too_long()
+
+
+def array_reply(header: bytes, count: int, elements: Iterable[bytes], stored_bytes: int = 0) -> Encoded | Pieces:
+    """A header and `count` encoded elements, which a worker may take from the iterable later. So that must not pause.
+
+    `stored_bytes`: of the collection, if the reply has all of it.
+    """
+    left = iter(elements)
+    if count <= PIECE_ELEMENTS:
+        header = _piece(left, header)
+        if len(header) < PIECE_BYTES:
+            return Encoded(header)
+    return Pieces(_pieces(left, header), max(stored_bytes, count * STORED_BYTES_MIN))
+
+
+def _piece(elements: Iterator[bytes], first: bytes = b"") -> bytes:
+    """HOT"""
+    parts, size = [first], len(first)
+    for each in islice(elements, PIECE_ELEMENTS):
+        parts.append(each)
+        if (size := size + len(each)) >= PIECE_BYTES:
+            break
+    return b"".join(parts)
+
+
+def _pieces(elements: Iterator[bytes], first: bytes) -> Iterator[bytes]:
+    while piece := _piece(elements, first):
+        first = b""
+        yield from Pieces.of_encoded(piece).left if len(piece) > 2 * PIECE_BYTES else (piece,)
+
+
+def concatenated(parts: Sequence[bytes | Pieces]) -> Encoded | Pieces:
+    """None of them is empty, or a ticket."""
+    if long := [each for each in parts if isinstance(each, Pieces)]:
+        pieces = chain.from_iterable(each.left if isinstance(each, Pieces) else (each,) for each in parts)
+        return Pieces(pieces, sum(each.stored_bytes for each in long))
+    return Encoded(b"".join(parts))  # type: ignore[arg-type]
+
+
+def joined(reply: Pieces) -> bytes:
+    """For a step. It pauses (B6), and raises OverLimit."""
+    check_reply_size(reply.stored_bytes)
+    parts, size = [], 0
+    for piece in paced(reply.left, 2):
+        check_reply_size(size := size + len(piece))
+        parts.append(piece)
+    return b"".join(parts)
+
+
+def ticket_for(node: Node, reply: Pieces) -> bytes:
+    return node.kept_replies.keep(partial(_from_worker, node, reply.left), reply.stored_bytes)
+
+
+def _from_worker(node: Node, pieces: Iterator[bytes], then: Then) -> None:
+    made: list[bytes | Exception] = []
+
+    def make() -> None:
+        try:
+            made.append(next(pieces, b""))
+        except MISTAKES as mistake:  # it would stop the node
+            made.append(mistake)
+
+    def done(fault: PageUnreadable | None) -> None:
+        if fault is not None:
+            then(fault.failure)
+        else:
+            then(made[0] if isinstance(made[0], bytes) else failure_of(made[0], node.conditions))
+
+    node.loader.read_pages(make, done)
+
+
+class LongReply:
+    """Answers a call with some parts: encoded bytes, pieces, or tickets."""
+
+    def __init__(self, call: Call, parts: Sequence[bytes | Pieces]) -> None:
+        self._call, self._client = call.for_long_reply(), call.client
+        self._stored_bytes = 0
+        self._parts = deque(map(self._opened, parts))
+        self._collected: list[bytes] = []
+
+    def _opened(self, part: bytes | Pieces) -> Iterator[bytes] | Source:
+        node = self._call.node
+        if isinstance(part, Pieces):
+            self._stored_bytes += part.stored_bytes
+            return partial(_from_worker, node, part.left) if part.stored_bytes else part.left
+        if not part.startswith(TICKET):
+            return Pieces.of_encoded(part).left
+        self._stored_bytes += (ticket := ticket_in(part)).stored_bytes
+        return node.kept_replies.open(ticket, lambda: bool(self._parts) and not self._client.gone)
+
+    def send(self) -> None:
+        call = self._call
+        if self._client.send_pieces(call.batch, call.index, self._next, self._end):
+            return
+        if self._stored_bytes > REPLY_BYTES_MAX:
+            self._collect(too_long())
+        else:
+            self._collect_more()
+
+    def _next(self, then: Then) -> None:
+        def pass_on(piece: bytes | Failure) -> None:
+            if piece != b"":
+                then(piece)
+            else:
+                self._parts.popleft()
+                self._next(then)
+
+        if not self._parts:
+            then(b"")
+        elif isinstance(part := self._parts[0], Iterator):
+            pass_on(next(part, b""))
+        else:
+            part(self._client.guarded(pass_on))
+
+    def _collect_more(self) -> None:
+        while self._parts and isinstance(part := self._parts[0], Iterator):
+            self._parts.popleft()
+            self._keep(b"".join(part))
+        self._next(self._collect)
+
+    def _keep(self, piece: bytes) -> None:
+        self._collected.append(piece)
+        self._client.collected_bytes += len(piece)
+
+    def _collect(self, piece: bytes | Failure) -> None:
+        """The commands of a MULTI run side by side, so they share the limit."""
+        if isinstance(piece, Failure):
+            self._end(error(piece.reply()))
+        elif not piece:
+            self._end(b"".join(self._collected))
+        elif self._client.collected_bytes + len(piece) > REPLY_BYTES_MAX:
+            self._collect(too_long())
+        else:
+            self._keep(piece)
+            self._collect_more()
+
+    def _end(self, rest: bytes) -> None:
+        self._client.collected_bytes -= sum(map(len, self._collected))
+        self._parts.clear()
+        self._collected.clear()
+        self._call.reply(rest)

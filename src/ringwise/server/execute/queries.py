@@ -1,0 +1,141 @@
+"""A read of one large collection, which runs at an owner because the node of its client lacks that (V4).
+
+core/coordinator/reads/at_owner.py finds the owner. A query is a command line, or names a function with `@query`, for a plan that
+needs something that no command returns. Its outcome is one byte that tells whether the key exists, and the reply or its ticket.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any, TypeVar
+
+from msgspec import Struct, msgpack
+
+from ringwise.core.cluster.bucket_catalog import Bucket
+from ringwise.core.consistency import Level
+from ringwise.core.coordinator.reads.at_owner import Query
+from ringwise.core.data.collections.page_faults import COLD_RUNS_MAX, PageCold, PageUnreadable, without_waiting
+from ringwise.core.data.merging.outline import is_outline
+from ringwise.core.errors import Failure
+from ringwise.core.operations.table import MISTAKES, QUERY, failure_of
+from ringwise.core.sink import OWN_COPY, Sink
+from ringwise.core.slices import Later
+from ringwise.server.errors import CommandError
+from ringwise.server.execute.call import CommandTable
+from ringwise.server.execute.function import Function, function_of
+from ringwise.server.execute.group_read import read_as_step
+from ringwise.server.execute.key_step import reply_to
+from ringwise.server.execute.plan import PlanView, at_length
+from ringwise.server.execute.view import Plan, ReadView, View
+from ringwise.server.node_interface import Node
+from ringwise.wire.replies import Encoded, Pieces
+from ringwise.wire.resp import Request
+
+R = TypeVar("R", bound=Encoded | Pieces)
+
+_FUNCTIONS: dict[bytes, Function] = {}
+_LINE = msgpack.Decoder(list[bytes])
+
+
+def query(body: Callable[..., R]) -> Callable[..., R]:
+    """Its arguments are a view, a key and bytes. Nodes send its name, so that may not change (T6)."""
+    _FUNCTIONS[body.__name__.encode()] = Function(body)
+    return body
+
+
+def run_query(view: View, body: Callable[..., R], key: bytes, *arguments: bytes) -> Plan[R | bytes]:
+    """After `fetch_outlines`. Runs it here if that has found the whole record. Otherwise the result may be a ticket."""
+    if not (isinstance(view, PlanView) and is_outline(view.read(key))):
+        return (yield from at_length(view, partial(without_waiting, body, view, key, *arguments)))
+    _, reply = yield from ask_owner(view, key, [body.__name__.encode(), key, *arguments], is_command=False)
+    if reply[:1] == b"-":
+        raise CommandError(reply[1:-2].decode())
+    return reply
+
+
+def ask_owner(view: PlanView, key: bytes, line: Request, is_command: bool = True) -> Plan[tuple[bool, bytes]]:
+    """Returns whether the key exists, and the reply or its ticket."""
+    arguments = msgpack.encode(line), view.protocol, int(is_command)
+    outcome = yield partial(view.node.reads.at_owner.ask, key, arguments, view.call.level, bucket=view.bucket)
+    return bool(outcome[0]), outcome[1:]
+
+
+class ForwardedQuery(Query, kw_only=True):
+    """At the owner."""
+
+    node: Node
+    function: Function | None
+    line: Request
+    protocol: int
+
+    @staticmethod
+    def of(table: CommandTable, node: Node, arguments: Any) -> ForwardedQuery:
+        data, protocol, is_command = arguments
+        line = _LINE.decode(data)
+        function = function_of(table, line) if is_command else _FUNCTIONS.get(line[0])
+        return ForwardedQuery(QUERY, node=node, function=function, line=line, protocol=protocol)
+
+    def begin(self, key: bytes, level: Level, sink: Sink, index: int, bucket: Bucket) -> None:
+        node, run = self.node.view(bucket), _Run(self, key, bucket, sink, index)
+        if bucket.grouped and not (level.linearizable or bucket.merge):
+            read_as_step(node, key, level, run, 0)
+        else:
+            node.get(key, level, run, 0)
+
+
+class _Run(Struct, Sink, eq=False):
+    _query: ForwardedQuery
+    _key: bytes
+    _bucket: Bucket
+    _sink: Sink
+    _index: int
+    _is_sloppy: bool = False
+    _outcome: bytes | Failure = b""
+
+    def need(self) -> int:
+        return OWN_COPY
+
+    def is_forwarded(self) -> bool:
+        return True
+
+    def fallback_counted(self, index: int) -> None:
+        self._is_sloppy = True
+        self._sink.fallback_counted(self._index)
+
+    def failed(self, index: int, error: Failure) -> None:
+        self._sink.failed(self._index, error)
+
+    def found(self, index: int, record: bytes) -> None:
+        asked, wall_ms = self._query, self._query.node.now.wall_ms
+        node, records = asked.node.view(self._bucket), {self._key: record}
+        self._try(ReadView(node, asked.line, asked.protocol, self._bucket, wall_ms, wall_ms, records, self._is_sloppy))
+
+    def _try(self, view: View, runs: int = 0, fault: PageUnreadable | None = None) -> None:
+        """B4, B6. If a page is damaged, the sender asks another owner."""
+        if fault is not None:
+            self.failed(0, fault.failure)
+            return
+        try:
+            without_waiting(self._run, view)
+        except Later as later:
+            if isinstance(later, PageCold) and runs < COLD_RUNS_MAX:
+                view.node.loader.read_pages(later.read, partial(self._try, view, runs + 1))
+            else:
+                view.node.long_steps.run(self._bucket.slot_of(self._key), partial(self._run, view), self._end)
+        else:
+            self._end()
+
+    def _run(self, view: View) -> None:
+        try:
+            self._outcome = bytes([view.visible(self._key) is not None]) + reply_to(view, self._query.function)
+        except PageUnreadable as fault:
+            self._outcome = fault.failure
+        except MISTAKES as mistake:  # amid a peer's frame, it would cost the link
+            self._outcome = failure_of(mistake, view.node.conditions)
+
+    def _end(self) -> None:
+        if isinstance(self._outcome, Failure):
+            self.failed(0, self._outcome)
+        else:
+            self._sink.replied(self._index, self._outcome)
