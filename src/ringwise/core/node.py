@@ -166,7 +166,7 @@ class Node:
         self.fallbacks = Fallbacks(shared, self.hints)
         self.catch_up = CatchUp(shared)
         self.reservations = reservations = Reservations(shared, started_ms, self.eviction)
-        self.acceptor = RegisterAcceptor(shared, reservations)
+        self.acceptor = RegisterAcceptor(shared, reservations, self.catch_up.exact)
         self.replica = Replica(shared, self.catch_up, self.hints, self.acceptor, self.eviction)
         self.step_acceptor = step_acceptor = StepAcceptor(shared, reservations, self.replica)
         self.restore = RestoreReceiver(shared)

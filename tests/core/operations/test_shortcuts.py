@@ -9,8 +9,10 @@ from tests.core.forms import ALWAYS, NEVER, opening
 
 from ringwise.core.data import record as records
 from ringwise.core.data.collections.collection_changes import covering
+from ringwise.core.data.collections.ended_members import Bulk
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.dots import DotSource
+from ringwise.core.data.record import unpack
 from ringwise.core.data.types import or_map
 from ringwise.core.data.types.or_map import score_bytes
 from ringwise.core.errors import Failure
@@ -22,6 +24,9 @@ from ringwise.core.slices import Slices
 
 class GeneralDots(DotSource):
     def replace(self, old, new, replaced, *rest):
+        if bulk := next((each for each in replaced or () if type(each) is Bulk), None):
+            rows = [each for each in unpack(old).siblings if each.content_type.startswith(bulk.role)]
+            replaced = [*filter(bulk.sieve.takes, rows), *(each for each in replaced if each is not bulk)]
         return self.write_each(old, new, None if replaced is None else covering(replaced), *rest)
 
     def replace_one(self, old, role, value, *rest):

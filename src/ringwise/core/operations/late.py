@@ -9,11 +9,19 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from itertools import islice
+
 from msgspec import structs
 
 from ringwise.core.data import record as records
 from ringwise.core.data.causal_context import DotSet
-from ringwise.core.data.collections import indexed_collection
+from ringwise.core.data.collections import deltas, indexed_collection
+from ringwise.core.data.collections.differences import difference
+from ringwise.core.data.collections.ended_members import Ended, without
+from ringwise.core.data.collections.head import is_inline
+from ringwise.core.data.collections.indexed_collection import as_indexed
+from ringwise.core.data.collections.sifting import all_versions
 from ringwise.core.data.merging import versions
 from ringwise.core.data.record import Sibling
 from ringwise.core.data.types.counter import CONTRIBUTION, EXPIRY, age_key, base_tag, is_value, newest_of, register_of
@@ -26,21 +34,84 @@ def with_late(state: bytes, late: bytes) -> bytes:
     """The state of a register after a late state. A second call with the same one changes nothing."""
     if versions.has_seen_all(state, late):
         return state
+    if any((large := as_indexed(each)) is not None and not is_inline(large) for each in (state, late)):
+        after = _with_late_in_pages(state, late)
+        return state if _hash_of_versions(after) == _hash_of_versions(state) else after
     agreed, ordinary = records.unpack(state), records.unpack(late)
-    new = set(versions.unseen(ordinary.siblings, DotSet(agreed)))
     merged = versions.merge_states(agreed, ordinary)
-    kept = merged.siblings
+    kept = _kept(merged.siblings, agreed.siblings, DotSet(agreed), set(ordinary.siblings).__contains__)
+    return state if kept == agreed.siblings else indexed_collection.encode(structs.replace(merged, siblings=kept))
+
+
+def _with_late_in_pages(state: bytes, late: bytes) -> bytes:
+    """The same, where one member of each large collection stands for all."""
+    merged = versions.merge(state, late)
+    value = newest_of(versions.living_versions(merged))
+    if value is not None and (large := as_indexed(merged)) is not None:
+        merged = without(large, Ended(value.stamp))
+    large, in_late = as_indexed(merged), as_indexed(late)
+    some, agreed = (
+        _with_one_member(merged, large is not None and not large.is_pure),
+        _with_one_member(state, value is not None),
+    )
+
+    def is_in_late(version: Sibling) -> bool:
+        theirs = records.unpack(late).siblings if in_late is None else in_late.versions()
+        if large is not None and large.is_of_member(version):
+            return any(large.is_of_member(each) and large.has_version(each) for each in theirs)
+        return version in theirs if in_late is None else in_late.has_version(version)
+
+    kept = _kept(some, agreed, versions.seen_dots(state), is_in_late)
+    if large is not None and any(map(large.is_of_member, kept)):
+        others = [each for each in kept if not large.is_of_member(each)]
+        return large if kept == some else indexed_collection.with_others(large, others)
+    return indexed_collection.encode(
+        structs.replace(records.unpack(merged), siblings=kept) if large is None else large.with_siblings(kept)
+    )
+
+
+def _hash_of_versions(record: bytes) -> int:
+    large = as_indexed(record)
+    return (
+        indexed_collection.Totals().after(records.unpack(record).siblings, ()) if large is None else large.totals
+    ).hash
+
+
+def _with_one_member(record: bytes, is_newest: bool) -> list[Sibling]:
+    if (large := as_indexed(record)) is None or not large.rows.size:
+        return list(versions.living_versions(record))
+    return [*large.others, max(all_versions(large) if is_newest else large.any_row()[1], key=age_key)]
+
+
+def late_part(ordinary: bytes, agreed: bytes) -> bytes:
+    """What a large ordinary state has beyond that of a register, as a late state; b"" if it has nothing."""
+    if versions.has_seen_all(agreed, ordinary):
+        return b""
+    large = as_indexed(ordinary)
+    assert large is not None
+    delta, theirs = difference(large, agreed), as_indexed(agreed)
+    if theirs is not None and any(each.content_type == EXPIRY for each in delta.siblings):
+        # A common member tells for which value the expiry was set.
+        common = list(islice(filter(theirs.has_version, all_versions(large)), 1))
+        return deltas.combine([delta, deltas.decode_delta(deltas.repetition(common))])
+    return deltas.encode_delta(delta)
+
+
+def _kept(
+    kept: list[Sibling], agreed: list[Sibling], seen: DotSet, is_in_late: Callable[[Sibling], bool]
+) -> list[Sibling]:
+    """Those of the merged versions that stay. The register had the `agreed` ones, and had `seen` these dots."""
+    new = set(versions.unseen(kept, seen))
     value = newest_of(kept)
     if value is not None:
         kept = [each for each in kept if each == value or _is_after(each, value)]
-        if value in new and any(each.stamp >= value.stamp for each in agreed.siblings if _replaces(each)):
+        if value in new and any(each.stamp >= value.stamp for each in agreed if _replaces(each)):
             kept.remove(value)  # later members stay, and the earlier ones are gone
     kept = _of_last_type(kept)
-    if not {each for each in kept if _type_of(each)}.intersection(ordinary.siblings):
+    if any(each.content_type == EXPIRY for each in new) and not any(map(is_in_late, filter(_type_of, kept))):
         kept = [each for each in kept if each.content_type != EXPIRY or each not in new]
     expiry = register_of(kept)
-    kept = [each for each in kept if each.content_type != EXPIRY or each == expiry]
-    return state if kept == agreed.siblings else indexed_collection.encode(structs.replace(merged, siblings=kept))
+    return [each for each in kept if each.content_type != EXPIRY or each == expiry]
 
 
 def _is_after(version: Sibling, value: Sibling) -> bool:

@@ -126,7 +126,7 @@ class KeyExchange(RecordFetch):
             rows.append(self._outgoing.popleft())
         self._tally.sent += len(rows)
         self._sent_slots = [slot for slot, *_ in rows]
-        return encode_offers(rows)
+        return encode_offers(self._shared.offered.rows_to_send(rows))
 
     def answer(self, link: Link, message: Answer) -> None:
         if isinstance(message, WriteReply):

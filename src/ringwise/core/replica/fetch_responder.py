@@ -61,7 +61,7 @@ class FetchResponder(NodeProtocol):
             self._reply(link, message, b"", refusal)
             return
         key = rkey, message.asked
-        local, kept = self._store.find(slot, rkey), self._supplements.get(key)
+        local, kept = self._named_in(message) or self._store.find(slot, rkey), self._supplements.get(key)
         if kept is not None:
             # All nodes without a copy ask the same question. A later one must not get the state of an earlier time.
             if message.start or not kept.is_sent or (local and local[:CHECKSUM_BYTES] == kept.checksum):
@@ -89,6 +89,13 @@ class FetchResponder(NodeProtocol):
             self._reply(link, message, b"", messages.NOT_READY)
         else:
             self._reply(link, message, b"", messages.OVERLOADED)
+
+    def _named_in(self, message: Fetch) -> bytes:
+        """The state that a comparison is about, if this node still has it. A proposer need not have stored it."""
+        if (about := reconciliation.ranges_in(message.asked)) is None:
+            return b""
+        key = message.rkey, about.state
+        return self._compared[key][0] if key in self._compared else self._shared.offered.find(*key)
 
     def _job_for(self, message: Fetch, local: bytes) -> Callable[[], bytes]:
         """What makes the answer."""

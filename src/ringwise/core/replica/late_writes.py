@@ -12,6 +12,7 @@ Invariant: the row is in the log before the record or the hint that had the stat
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Callable
 
 from ringwise.core.cluster.document import NODE_ID_BYTES
 from ringwise.core.cluster.ring import slot_of
@@ -20,6 +21,7 @@ from ringwise.core.data.merging import register
 from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.data.merging.versions import has_seen_all
 from ringwise.core.data.record import CHECKSUM_BYTES, encoded
+from ringwise.core.operations.late import late_part
 from ringwise.core.replica.journal import Journal
 from ringwise.core.replica.store_interface import Store
 
@@ -35,7 +37,10 @@ def written_row(key: bytes) -> bytes:
 class LateWrites:
     """The late writes on this node, by the keys of their rows."""
 
-    def __init__(self, store: Store, journal: Journal, dots: DotSource) -> None:
+    def __init__(
+        self, store: Store, journal: Journal, dots: DotSource, is_large: Callable[[bytes, bytes], bool]
+    ) -> None:
+        self._is_large = is_large
         self._store = store
         self._dots = dots
         self.keys: set[bytes] = set()
@@ -53,14 +58,21 @@ class LateWrites:
     def keep_replaced(self, rkey: bytes, record: bytes, *before: bytes) -> None:
         """`record` takes the place of those `before`. Keeps their ordinary states, if it lacks them because of a register.
 
-        An accepted state that has seen them proves nothing, because it need not last.
+        An accepted state that has seen them proves nothing, because it need not last. But a very large state is not copied. It
+        comes into a register only with a founding ballot, whose state counts as an ordinary one, and lasts before any other
+        state is made from it. So only what the register has not seen of it is kept.
         """
         if register.is_register(record) or any(map(register.is_register, before)):
-            left = register.decode(record).ordinary
+            after = register.decode(record)
             for each in before:
-                state = register.decode(each).ordinary
-                if state and not has_seen_all(left, state):
+                state = _without_operations(register.decode(each))
+                if not state or has_seen_all(_without_operations(after), state):
+                    continue
+                if register.is_fast(after.accepted) or not self._is_large(rkey, state):
                     self.keep(rkey, state)
+                else:
+                    self._dots.retire(state)
+                    self.keep(rkey, late_part(state, after.state))
 
     def add(self, key: bytes) -> None:
         """Adds a row to the index."""
@@ -75,3 +87,7 @@ class LateWrites:
 
     def _put(self, key: bytes, base: bytes, state: bytes) -> None:
         self._journal.store(slot_of(key), HINTS.row_key(key), base, state, first=True)
+
+
+def _without_operations(held: register.Register) -> bytes:
+    return held.state if register.is_founding(held.accepted) else held.ordinary

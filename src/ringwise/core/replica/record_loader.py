@@ -67,7 +67,7 @@ class RecordLoader:
         self._conditions = conditions
         self._rng = rng
         self._journal = journal
-        self._pages = PageLoads(store)
+        self._pages, self._long_reads = PageLoads(store), PageLoads(store)
         self._lost: dict[bytes, LostRecord] = {}
         self.to_fetch: list[LostRecord] = []  # from other owners (`ReadCoordinator.fetch_lost`)
         self.damaged = 0  # records and lost ranges, in this run
@@ -106,9 +106,9 @@ class RecordLoader:
 
     @property
     def has_room_for_pages(self) -> bool:
-        return len(self._pages.waiting) < self._config.cold_queue_max
+        return len(self._pages.waiting) + len(self._long_reads.waiting) < self._config.cold_queue_max
 
-    def read_pages(self, job: Job, then: Then) -> None:
+    def read_pages(self, job: Job, then: Then, *, is_long: bool = False) -> None:
         """After a PageCold: a worker runs a job that reads the pages. `then` gets its fault, if it has one."""
         number = self.last_load = self.last_load + 1
         self._loading[number] = None
@@ -117,7 +117,7 @@ class RecordLoader:
             del self._loading[number]
             then(fault)
 
-        self._pages.add(job, done)
+        (self._long_reads if is_long else self._pages).add(job, done)
 
     def recover(self, fault: PageUnreadable, again: Callable[[], None], refuse: Callable[[Failure], None]) -> None:
         """As `load`, for an operation that has met a damaged page. It is refused if another try could meet the same one."""

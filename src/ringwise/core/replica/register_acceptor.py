@@ -19,11 +19,12 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import compress, count
 
+from ringwise.core.data.collections.collection_sync import is_stub
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.data.merging import register as registers
 from ringwise.core.data.merging.register import NO_BALLOT, Register, is_fast, is_register, stamp_of
-from ringwise.core.data.merging.register_changes import changed, is_change
+from ringwise.core.data.merging.register_changes import change, changed, is_change
 from ringwise.core.data.record import CHECKSUM_BYTES, UNKNOWN, encoded
 from ringwise.core.peers import messages
 from ringwise.core.peers.chunks import Chunk, decode_chunk, encode_chunk
@@ -38,6 +39,7 @@ from ringwise.core.peers.messages import (
     WriteReply,
     encode,
 )
+from ringwise.core.replica.exact_states import ExactStates
 from ringwise.core.replica.reservations import Reservations
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 
@@ -55,9 +57,9 @@ _NOT_IN_MEMORY = b"\xff" * messages.DIGEST_BYTES
 class RegisterAcceptor(NodeProtocol):
     """Votes for this node and for the proposers on other nodes."""
 
-    def __init__(self, shared: SharedState, reservations: Reservations) -> None:
+    def __init__(self, shared: SharedState, reservations: Reservations, exact: ExactStates) -> None:
         super().__init__(shared)
-        self.reservations = reservations
+        self.reservations, self.exact = reservations, exact
         # Calls that tell votes, and the keys that these have changed: of this turn, and of earlier ones by log position.
         self.votes: list[Callable[[], None]] = []
         self._changed: set[bytes] = set()
@@ -87,6 +89,11 @@ class RegisterAcceptor(NodeProtocol):
             return
         register = registers.decode(record)
         if ballot and ballot < register.promised:
+            if type(record) is not bytes and (register.accepted, register.promised) == (ballot, next_ballot):
+                self.votes.append(
+                    partial(then, Vote(ballot, ballot))
+                )  # it has fetched the state since it was first asked
+                return
             then(Vote(register.promised))
             return
         if is_fast(ballot) and (is_register(record) or (record[: messages.DIGEST_BYTES] or UNKNOWN) != base):
@@ -123,7 +130,10 @@ class RegisterAcceptor(NodeProtocol):
     def _keep(self, slot: int, rkey: bytes, old: bytes, register: Register) -> None:
         base, record = old[: messages.DIGEST_BYTES], register.encode()
         self._shared.late_writes.keep_replaced(rkey, record, old)
-        self._journal.store(slot, rkey, base, record)
+        delta = type(old) is not bytes and self._shared.offered.is_large(rkey, old) and change(old, record)
+        self._journal.store(
+            slot, rkey, base, record, chunk=encode_chunk([slot], [rkey], [base], [delta]) if delta else b""
+        )
 
     def note_merged(self, rkey: bytes) -> None:
         """A hint or a repair has brought a state. Readers are told of it when it is on the disk."""
@@ -237,7 +247,9 @@ class RegisterAcceptor(NodeProtocol):
         def tell(position: int, vote: Vote) -> None:
             votes = self.answers.setdefault((id(link), message.id), (link, RegisterVotes(message.id, [])))[1].votes
             try:
-                vote = vote._replace(state=encoded(vote.state)) if vote.state else vote
+                if vote.state:
+                    state = self._shared.offered.state_to_send(message.questions[position].rkey, vote.state)
+                    vote = vote._replace(state=encoded(state))
             except PageUnreadable:
                 vote = Vote(b"", refused=messages.DAMAGED)
             votes.append((position, vote))
@@ -245,8 +257,27 @@ class RegisterAcceptor(NodeProtocol):
         for position, question in enumerate(message.questions):
             if refusal or self._topology.changed[question.slot] > message.epoch:
                 tell(position, Vote(b"", refused=refusal or messages.STALE))
+            elif question.state and is_stub(question.state):
+                self._vote_on_stub(link, question, question.state, partial(tell, position))
             else:
                 self.vote(question, partial(tell, position))
+
+    def _vote_on_stub(self, link: Link, question: Question, stub: bytes, then: Then) -> None:
+        """If it has to fetch the state, it says so at once, or it would count as late. A proposer that needs it asks again."""
+        slot, rkey, epoch = question.slot, question.rkey, self._topology.epoch
+
+        def fetched(state: bytes | None) -> None:
+            if state is not None:
+                self._vote_late(epoch, question._replace(state=state), lambda _vote: None)
+
+        if (state := self.exact.find(slot, rkey, stub)) is not None:
+            self.vote(question._replace(state=state), then)
+        elif (promised := registers.decode(self._store.find(slot, rkey) or b"").promised) > question.ballot:
+            then(Vote(promised))
+        else:
+            then(Vote(b"", refused=messages.NOT_READY))
+            if rkey not in self.exact.fetching:
+                self.exact.fetch(link.peer, slot, rkey, stub, fetched)
 
     def seal(self) -> None:
         """Sends the answers of this turn."""

@@ -23,9 +23,11 @@ from ringwise.core.cluster.ring import slot_of_row
 from ringwise.core.data.collections import collection_excerpts, collection_sync, deltas
 from ringwise.core.data.collections import indexed_collection as rows
 from ringwise.core.data.collections.page_faults import PageCold, PageUnreadable, without_waiting
+from ringwise.core.data.collections.reconciliation import is_worth_ranges
 from ringwise.core.data.keys import BUCKET_BYTES, is_memory_row, is_whole_slot
 from ringwise.core.data.merging import versions
-from ringwise.core.data.merging.register import NO_BALLOT, decode, is_register
+from ringwise.core.data.merging.register import NO_BALLOT, decode, is_founding, is_register
+from ringwise.core.data.merging.validation import is_state
 from ringwise.core.data.record import CHECKSUM, UNKNOWN, encoded, size_of
 from ringwise.core.data.strings import patches
 from ringwise.core.errors import Failure, Overloaded
@@ -170,7 +172,9 @@ class Replica(NodeProtocol):
 
         if self._loader.has_room_for_pages:
             self._cold_writes[rkey] += 1
-            self._loader.read_pages(partial(versions.merge, local, record if deltas.is_delta(record) else b""), write)
+            is_long = _is_sifted(local, record)
+            tried = record if is_long or deltas.is_delta(record) else b""
+            self._loader.read_pages(partial(versions.merge, local, tried), write, is_long=is_long)
         else:
             self._late_write(link, message.id).refused.append((position, messages.OVERLOADED))
 
@@ -185,6 +189,8 @@ class Replica(NodeProtocol):
         elif (local := self._store.find(slot, rkey)) is None:
             again = partial(self._write_loaded, link, message, chunk, position)
             self._loader.load(slot, rkey, again, partial(self._refuse_write, link, message.id, position))
+        elif collection_sync.register_in(record):
+            return self._write_register(link, message, chunk, position, local, reply)
         elif is_register(local) and not is_register(record):
             if not record and is_memory_row(rkey):
                 self._evict_ordinary(slot, rkey, local)
@@ -215,6 +221,34 @@ class Replica(NodeProtocol):
             if overlapping and versions.is_hidden(overlapping, self._store.find(slot, rkey) or b""):
                 reply.hidden.append((position, overlapping))
             return True
+        return False
+
+    def _write_register(
+        self, link: Link, message: Write, chunk: Chunk, position: int, local: bytes, reply: WriteReply
+    ) -> bool:
+        """V10: the stub of a very large one. If this node has to fetch its state, it refuses for now."""
+        slot, rkey, stub, exact = (
+            chunk.slots[position],
+            chunk.rkeys[position],
+            chunk.records[position],
+            self._catch_up.exact,
+        )
+
+        def fetched(register: bytes | None) -> None:
+            if register is not None:
+                self._write_one(link, message, chunk, position, WriteReply(0, [], [], []))
+
+        mine, accepted = decode(local), decode(collection_sync.register_in(stub)).accepted
+        is_ordinary = accepted == NO_BALLOT or is_founding(accepted)
+        is_outdated = accepted < mine.promised or accepted <= mine.accepted
+        if is_outdated and not is_ordinary:
+            return True
+        if (register := exact.find(slot, rkey, stub)) is not None:
+            self._merge(link, slot, rkey, local, register, position, reply)
+            return True
+        if rkey not in exact.fetching:
+            exact.fetch(link.peer, slot, rkey, stub, fetched)
+        reply.refused.append((position, messages.LACKING))
         return False
 
     def _write_patch(
@@ -282,7 +316,9 @@ class Replica(NodeProtocol):
             record = collection_excerpts.delta_from_excerpt(local, record)
             if not record:
                 return
-        may_be_cold = type(local) is not bytes and not self._has_waited and deltas.is_delta(record)
+        may_be_cold = (
+            type(local) is not bytes and not self._has_waited and (deltas.is_delta(record) or _is_sifted(local, record))
+        )
         state = without_waiting(versions.merge, local, record) if may_be_cold else versions.merge(local, record)
         if is_register(record):
             self._shared.late_writes.keep_replaced(rkey, state, local, record)
@@ -360,7 +396,7 @@ class Replica(NodeProtocol):
                         difference = (
                             versions.reply_for(record, digest)
                             if type(record) is bytes
-                            else without_waiting(_difference, record, digest)
+                            else without_waiting(self._offer_or_difference, message.rkeys[position], record, digest)
                         )
                     except (PageCold, PageUnreadable):
                         cold.append(position)
@@ -391,6 +427,9 @@ class Replica(NodeProtocol):
         positions = [position for position in range(len(message.slots)) if position not in unanswered]
         refused = [(position, messages.STALE) for position in stale]
         self._reply_in_frames(link, ReadReply(message.id, positions, differing, refused), message.synced)
+
+    def _offer_or_difference(self, rkey: bytes, record: bytes, digest: bytes) -> bytes | None:
+        return _difference(self._shared.offered.record_to_send(rkey, record), digest)
 
     def _reply(self, link: Link, reply: ReadReply, synced: bool) -> None:
         """Only a reply with `synced` values has to wait for the disk."""
@@ -424,6 +463,7 @@ class Replica(NodeProtocol):
             return
         record = self._store.find(slot, rkey)
         assert record is not None
+        record = self._shared.offered.record_to_send(rkey, record)
         differences: list[bytes | None] = []
 
         def compare() -> None:
@@ -483,6 +523,11 @@ def _difference(record: bytes, digest: bytes) -> bytes | None:
     """The answer to a reader, which needs no page any more. Raises PageUnreadable."""
     difference = versions.reply_for(record, digest)
     return difference and encoded(difference)
+
+
+def _is_sifted(local: bytes, record: bytes) -> bool:
+    """Whether their merge may have to read all pages of a large collection."""
+    return is_worth_ranges(local) and not is_register(local) and is_state(record)
 
 
 def _overwrites(record: bytes, local: bytes) -> bool:

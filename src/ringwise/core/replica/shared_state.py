@@ -19,6 +19,7 @@ from ringwise.core.peers.requests import Peers
 from ringwise.core.replica.journal import Journal
 from ringwise.core.replica.late_writes import LateWrites
 from ringwise.core.replica.long_steps import LongSteps
+from ringwise.core.replica.offered_states import OfferedStates
 from ringwise.core.replica.record_loader import RecordLoader
 from ringwise.core.replica.store_interface import Store
 from ringwise.core.slices import Slices
@@ -51,7 +52,8 @@ class SharedState:
         self.now = self.peers.now
         self.journal = Journal(self.store)
         self.loader = RecordLoader(self.store, self.dots, self.config, self.conditions, self.rng, self.journal)
-        self.late_writes = LateWrites(self.store, self.journal, self.dots)
+        self.offered = OfferedStates(self.topology, self.now)
+        self.late_writes = LateWrites(self.store, self.journal, self.dots, self.offered.is_large)
         self.long_steps = LongSteps(self.slices, self.peers, self.topology, self.config)
         self.requests = 0  # grows while this node serves clients, or their coordinators
         self.has_key_events = False  # R13: then the first live owner of a key coordinates all its changes

@@ -55,6 +55,11 @@ class Transfer(NodeProtocol):
         self._running = self._transfer(like, local), then
         self.resume(None)
 
+    def begin_mirror(self, like: bytes, wanted: bytes, then: Callable[[Transferred | None], None]) -> None:
+        """Without a join: of the offered state with this checksum, or else of the peer's record."""
+        self._running = self._mirror(Reconciliation(like, wanted)), then
+        self.resume(None)
+
     def cancel(self) -> None:
         self._running = None
 
@@ -97,6 +102,15 @@ class Transfer(NodeProtocol):
             if missed is not None and len(missed) <= LAST_DELTAS_MAX:
                 return Transferred(theirs, after_deltas(missed, state))
         raise RecordDamaged("it changes faster than it can be joined")
+
+    def _mirror(self, ranges: Reconciliation) -> Work[Transferred]:
+        while not ranges.is_done:
+            if not is_answer(answer := (yield partial(self._send, ranges.question()))):
+                return Transferred(answer, answer)
+            yield partial(self._store.compute, partial(ranges.take, answer))
+            ranges.trees = yield from self._trees_within(ranges.trees, self._bytes_max())
+        theirs = yield from self._within(ranges.mirror(), LOGGED_BYTES_MAX)
+        return Transferred(theirs, theirs)
 
     def _send(self, question: bytes, _resume: Resume) -> None:
         self._ask(question)

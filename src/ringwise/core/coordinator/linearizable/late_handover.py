@@ -15,6 +15,7 @@ from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.ring import slot_of
 from ringwise.core.coordinator.linearizable.registers import Registers
 from ringwise.core.data import record as records
+from ringwise.core.data.collections.deltas import is_delta
 from ringwise.core.data.keys import BUCKET_BYTES, BUCKET_NUMBER_BYTES, HINTS, is_memory_row, key_of
 from ringwise.core.data.merging.versions import has_seen_all
 from ringwise.core.operations.table import MERGE_LATE, Step
@@ -64,6 +65,9 @@ class LateHandover(NodeProtocol):
             )
         elif bucket is None or not state:
             self._late.delete(key)
+        elif is_delta(state) and not is_memory_row(rkey):  # no register has begun from it
+            self._bytes += records.size_of(state)
+            self._merge(key, state, b"")
         else:
             self._bytes += records.size_of(state)
             sink = Then(partial(self._merge, key, state), lambda _: self._end(key, state, is_done=False))

@@ -22,6 +22,7 @@ from functools import partial
 from math import inf
 
 from msgspec import structs
+from xxhash import xxh3_64_digest
 
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.quorum import LOST, WON
@@ -32,6 +33,7 @@ from ringwise.core.coordinator.linearizable.questions import Questions
 from ringwise.core.coordinator.linearizable.rounds import (
     ENDED,
     LOADING,
+    LONG_TRIES_MAX,
     PAUSED,
     READY,
     RUNNING,
@@ -42,15 +44,18 @@ from ringwise.core.coordinator.linearizable.rounds import (
     Round,
 )
 from ringwise.core.data import record as records
+from ringwise.core.data.collections.collection_sync import has_all
 from ringwise.core.data.collections.page_faults import PageUnreadable, without_waiting
 from ringwise.core.data.keys import BUCKET_BYTES, BUCKET_NUMBER_BYTES, key_of
 from ringwise.core.data.merging import register as registers
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.register import (
+    FOUNDER,
     NO_BALLOT,
     NODE_BYTES,
     ballot_of,
     is_fast,
+    is_founding,
     node_in,
     stamp_of,
     votes_needed,
@@ -74,7 +79,6 @@ from ringwise.core.slices import Later
 
 PAUSE_MS = 2.0  # after the first failed round, at most; then twice as long each time
 PAUSE_MS_MAX = 200.0
-LONG_TRIES_MAX = 4  # of a long step. Two proposers with such steps could disturb each other for ever
 WAITING_MAX = 10_000  # operations on one key
 PROMISES_MAX = 100_000  # next ballots that are remembered, in 25 MB
 _NO_NODE = NO_BALLOT[:NODE_BYTES]
@@ -87,6 +91,7 @@ class RegisterProposer(NodeProtocol):
         super().__init__(shared)
         self._acceptor = acceptor
         self._proposer = self._peers.me + self._rng.randbytes(4)
+        self._founder = FOUNDER + xxh3_64_digest(self._proposer)[:NODE_BYTES]
         self._last_operation = 0
         self.keys: dict[bytes, PendingKey] = {}  # by row key
         self.ready: list[PendingKey] = []  # those that are READY, and some that have ENDED since
@@ -165,6 +170,8 @@ class RegisterProposer(NodeProtocol):
             if node_in(register.promised) not in (self._peers.me, _NO_NODE):
                 self._handover.take_back(key.rkey)
             ballot = self._next_ballot(max(register.promised, key.refused_for))
+            if key.founds:
+                ballot, key.founds = ballot_of(stamp_of(ballot), self._founder), False
             self._ask(key, Question(key.slot, key.rkey, ballot, known=known), state)
 
     def _has_majority(self, slot: int) -> bool:
@@ -223,20 +230,26 @@ class RegisterProposer(NodeProtocol):
             key.refused_for = max(key.refused_for, vote.promised)
         elif not vote.refused:
             round_.votes[node] = vote
-        if key.round is not round_:
+        if key.round is not round_ or round_.is_fetching:
             return
         need = votes_needed(ballot, len(round_.replicas.owners)) if is_fast(ballot) else MAJORITY
         outcome = round_.replicas.outcome(round_.votes, round_.waits_for, need)
         if outcome is WON:
-            if round_.question.state is not None:
+            if round_.question.state is not None and is_founding(ballot):
+                self._remember(key.rkey, round_.question.next_ballot + ballot)
+                self._change(key)
+            elif round_.question.state is not None:
                 self.end(key, ballot, round_.question.next_ballot)
             else:
-                try:
-                    self._prepared(key, round_)
-                except PageUnreadable as fault:
-                    self._fail(key, fault.failure)
+                self._go_on(key, round_)
         elif outcome is LOST:
             self.retry(key, at_once=is_fast(ballot))
+
+    def _go_on(self, key: PendingKey, round_: Round) -> None:
+        try:
+            self._prepared(key, round_)
+        except PageUnreadable as fault:
+            self._fail(key, fault.failure)
 
     def _prepared(self, key: PendingKey, round_: Round) -> None:
         """A majority has told its states, and promised the ballot if there is one."""
@@ -245,17 +258,56 @@ class RegisterProposer(NodeProtocol):
         if not (question.ballot or is_chosen):  # the owners differ: a majority has to accept the newest state
             self._change(key)
             return
-        if self._has_common_record(key, question.ballot, accepted):
+        founds = self._has_to_found(key, round_, accepted, is_chosen)
+        if founds != is_founding(question.ballot):
+            key.founds = founds
+            self._change(key)
+            return
+        if not founds and self._has_common_record(key, question.ballot, accepted):
             # The accept goes with those of other keys at the end of the turn. This owner may promise another ballot before that.
             self._remember(key.rkey, question.ballot + accepted)
             self._begin_soon(key)
             return
+        if (lacking := round_.stub_for(accepted)) is not None:
+            self._fetch(key, round_, *lacking)
+            return
         state = round_.state_of(accepted)
+        if founds:
+            next_ballot = self._next_ballot(question.ballot)
+            self._ask(key, Question(key.slot, key.rkey, question.ballot, next_ballot, NO_BALLOT, state), b"")
+            return
         if accepted == NO_BALLOT and state and key.bucket.rules.evicts and round_.has_empty_owner:
             # S7: that one may have evicted a later write, and a register would keep the old value for good.
             is_on_its_way = self._now.wall_ms - wall_of(versions.max_stamp(state)) < self._config.request_timeout_ms
             state = state if is_on_its_way else self._ended(state)
         self._run(key, question.ballot, accepted, state, round_.last_operation if is_chosen else 0)
+
+    def _has_to_found(self, key: PendingKey, round_: Round, accepted: bytes, is_chosen: bool) -> bool:
+        """V10: owners keep no copy of a very large ordinary state (core/replica/late_writes.py). So it has to last by itself
+        before any operation runs on it."""
+        if accepted != NO_BALLOT:
+            return is_founding(accepted) and not is_chosen
+        if is_founding(round_.question.ballot) or round_.stub_for(accepted) is not None:
+            return True
+        states = round_.state, *(vote.state or b"" for vote in round_.votes.values())
+        return any(self._shared.offered.is_large(key.rkey, state) for state in states)
+
+    def _fetch(self, key: PendingKey, round_: Round, node: NodeId, stub: bytes) -> None:
+        """No deadline runs meanwhile (B6)."""
+        round_.is_fetching, end_busy = True, self._long_steps.keep_busy(key.slot)
+
+        def fetched(state: bytes | None) -> None:
+            end_busy()
+            if key.round is round_ and state is None:
+                self.retry(key)
+            elif key.round is round_:
+                round_.votes[node] = round_.votes[node]._replace(state=state)
+                self._go_on(key, round_)
+
+        if round_.votes[node].accepted == round_.question.known == NO_BALLOT and has_all(round_.state, stub):
+            fetched(round_.state)
+        else:
+            self._acceptor.exact.fetch(node, key.slot, key.rkey, stub, fetched)
 
     def _has_common_record(self, key: PendingKey, promised: bytes, accepted: bytes) -> bool:
         """Whether the owners that have just voted should have the same record as this node."""
@@ -281,7 +333,7 @@ class RegisterProposer(NodeProtocol):
         new_state = state
         if not versions.has_no_expiry(state):
             # Before a key becomes linearizable, its expiry is that of any other key.
-            expired_ms = self.certain_ms(state) if accepted != NO_BALLOT else self._now.wall_ms
+            expired_ms = self._now.wall_ms if accepted == NO_BALLOT or is_founding(accepted) else self.certain_ms(state)
             new_state = self._without_expired(state, expired_ms)
             if new_state is not state and self._shared.has_key_events:
                 self._shared.vanished.append((key.rkey, state))
@@ -471,6 +523,7 @@ class RegisterProposer(NodeProtocol):
     def tick(self) -> None:
         """Begins the rounds whose pause is over, and gives up operations past their deadline."""
         self._handover.tick()
+        self.questions.tick()
         now_ms, timeout_ms = self._now.now_ms, self._timeout_ms
         for key in list(self.keys.values()):
             late = [operation for operation in key.operations() if operation.arrived_ms + timeout_ms <= now_ms]
@@ -484,8 +537,8 @@ class RegisterProposer(NodeProtocol):
                 if is_fast(key.round.question.ballot):
                     if age_ms > self._hedge_ms(key.round.replicas.owners):  # an owner is slow
                         self.retry(key, at_once=True)
-                elif age_ms > 2 * timeout_ms:  # a vote is missing, such as this node's own: its log has failed
-                    self.retry(key)
+                elif now_ms - self._long_steps.since_ms(key.slot, key.round.started_ms) > 2 * timeout_ms:
+                    self.retry(key)  # a vote is missing, such as this node's own: its log has failed
 
     def _give_up(self, key: PendingKey, late: Sequence[Operation]) -> None:
         given_up, refused = set(late), set(late).intersection(key.waiting)

@@ -27,6 +27,7 @@ from ringwise.core.data.collections.collection_excerpts import is_excerpt, lacks
 from ringwise.core.data.collections.collection_sync import is_stub
 from ringwise.core.data.collections.page_faults import PageCold, PageUnreadable, without_waiting
 from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.register import NO_BALLOT, Register
 from ringwise.core.data.record import EXCERPT, FORM_AT, PATCH, STUB
 from ringwise.core.data.strings import patches
 from ringwise.core.data.strings.large_string import LargeString
@@ -214,10 +215,10 @@ class ReadQuorum(NodeProtocol):
         if message.differing:
             parts = [each for each in message.differing if each[1][FORM_AT : FORM_AT + 1] in _PARTS]
             if parts:
-                message.differing[:] = [
-                    (at, patches.expanded(batch.records[at], each)) for at, each in message.differing
-                ]
-            to_fetch = {position for position, record in parts if _is_to_fetch(batch, position, record)}
+                message.differing[:] = [(at, _expanded(batch, at, each)) for at, each in message.differing]
+            to_fetch = {
+                position for position, record in parts and message.differing if _is_to_fetch(batch, position, record)
+            }
             if to_fetch:
                 self._fetch_collections(request, link, message, to_fetch)
                 return
@@ -431,6 +432,13 @@ def _alike(batch: ReadBatch) -> Iterable[tuple[Replicas, Sequence[NodeId], int, 
         replicas, answers = batch.sets[position], tally.acknowledged(position) + awaited[position] + own
         groups.setdefault((id(replicas), answers, *nodes), (replicas, nodes, answers, []))[3].append(position)
     return groups.values()
+
+
+def _expanded(batch: ReadBatch, position: int, reply: bytes) -> bytes:
+    """V10: of a large register, a client's read needs to know only that it is one."""
+    if batch.level is not None and position not in batch.raw and collection_sync.register_in(reply):
+        return Register(NO_BALLOT, NO_BALLOT, b"").encode()
+    return patches.expanded(batch.records[position], reply)
 
 
 def _is_to_fetch(batch: ReadBatch, position: int, record: bytes) -> bool:

@@ -269,6 +269,9 @@ class WriteCoordinator(NodeProtocol):
             return
         try:
             merged = versions.merge(local_record, record) if local_record else record
+            if is_register(merged) and self._shared.offered.is_large(rkey, merged):
+                sink.stored(index, merged)  # V10: its own rounds bring it to the owners
+                return
             self._shared.late_writes.keep_replaced(rkey, merged, local_record)
             if isinstance(merged, IndexedCollection) and names is not None:
                 merged = collection_excerpts.with_confirmation(merged, names)

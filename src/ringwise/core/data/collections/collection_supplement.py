@@ -1,12 +1,9 @@
 """A supplement: the part of a large collection that another node lacks, if it is too far behind for the last changes (deltas.py).
 
-    checksum 8 | 07 | msgpack [head, alive, pieces], or [head, alive, pieces, names]
+    checksum 8 | 07 | msgpack [head, alive, pieces]
 
 A supplement stands for a complete state. Of the versions that the reader has seen, it has only the dots, so that the reader
 learns which of them were removed. To make or merge one needs a look at each member. Workers do so, in pieces (`record.PIECE`).
-
-A supplement with names has only the versions of these members, and says that the reader has the same of all others. A node makes
-it for itself, from a comparison of trees (collections/comparison.py). To merge it costs only as much as it has.
 """
 
 from __future__ import annotations
@@ -21,9 +18,8 @@ from ringwise.core.data.causal_context import DotSet, Progress
 from ringwise.core.data.collections import indexed_collection
 from ringwise.core.data.collections.collection_changes import delta_of, with_delta
 from ringwise.core.data.collections.deltas import Revisions
-from ringwise.core.data.collections.indexed_collection import IndexedCollection, copy_of, name_of, with_trees
-from ringwise.core.data.collections.rows import Rows
-from ringwise.core.data.record import COUNT_AT, PIECE, SUPPLEMENT, Dot, Record, Sibling, dots_in, is_row
+from ringwise.core.data.collections.indexed_collection import IndexedCollection, copy_of, with_trees
+from ringwise.core.data.record import COUNT_AT, PIECE, SUPPLEMENT, Dot, Record, Sibling, dots_in
 
 DELTA_VERSIONS_MAX = (
     20_000  # to sort more in one call would hold the event loop, so a collection of such a size is built anew
@@ -48,7 +44,6 @@ class _Supplement(msgspec.Struct, array_like=True, frozen=True):
     head: StateHead
     alive: dict[bytes, list[int]]  # by actor: the dots of the living versions that the reader has seen
     pieces: list[bytes]  # the other versions
-    names: list[bytes] | None = None
 
 
 _decoder = msgspec.msgpack.Decoder(_Supplement)
@@ -64,18 +59,8 @@ def supplement(state: IndexedCollection, reader: Progress) -> bytes:
             alive.setdefault(each.actor, []).append(each.counter)
         else:
             new.append(each)
-    return _encode(StateHead.of(state), alive, new)
-
-
-def supplement_of_members(head: StateHead, others: Iterable[Sibling], rows: Rows, keys: Iterable[bytes]) -> bytes:
-    """A state, for a reader whose rows differ only under these keys of their tree."""
-    names = [key[rows.hash_bytes :] for key in keys]
-    return _encode(head, {}, [*others, *(each for name in names for each in rows.get(name, ()))], names)
-
-
-def _encode(head: StateHead, alive: dict[bytes, list[int]], new: list[Sibling], *names: list[bytes]) -> bytes:
     pieces = [records.pack(new[at : at + PIECE]) for at in range(0, len(new), PIECE)]
-    return records.with_checksum(bytes((SUPPLEMENT,)) + records.pack((head, alive, pieces, *names)))
+    return records.with_checksum(bytes((SUPPLEMENT,)) + records.pack((StateHead.of(state), alive, pieces)))
 
 
 def merge_supplement(record: bytes, supplement: bytes) -> bytes:
@@ -90,10 +75,6 @@ def merge_supplement(record: bytes, supplement: bytes) -> bytes:
     their_progress = Progress.of(head, head.missing)
     new_dots = dots_in(new)
     mine: Iterable[Sibling] = state.siblings if indexed is None else indexed.versions()
-    if theirs.names is not None:
-        names = set(theirs.names)
-        of_names = (each for each in mine if not is_row(each) or name_of(each) in names)
-        mine = of_names if indexed is None else indexed.versions_of(theirs.names)
     lost = {
         each
         for each in mine

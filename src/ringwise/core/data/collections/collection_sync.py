@@ -21,10 +21,13 @@ from xxhash import xxh3_64_digest
 from ringwise.core.data import record as records
 from ringwise.core.data.causal_context import Progress
 from ringwise.core.data.collections import deltas
+from ringwise.core.data.collections.collection_changes import with_delta
 from ringwise.core.data.collections.collection_excerpts import excerpt, is_excerpt
 from ringwise.core.data.collections.deltas import Revision
+from ringwise.core.data.collections.head import collection_in
 from ringwise.core.data.collections.indexed_collection import IndexedCollection, as_indexed, copy_of
 from ringwise.core.data.collections.page_faults import PageUnreadable
+from ringwise.core.data.collections.reconciliation import is_worth_ranges
 from ringwise.core.data.collections.rows import ListRows
 from ringwise.core.data.record import CHECKSUM, CHECKSUM_BYTES, FORM_AT, STUB, UNKNOWN, Dot, Record, Sibling
 from ringwise.core.data.strings import patches
@@ -33,6 +36,8 @@ from ringwise.core.data.types.or_map import STREAM
 from ringwise.core.data.types.stream_rows import ENTRIES, HEAD
 
 SENT_WHOLE_MAX = 32 * 1024  # bytes: to encode or merge a larger state would stop the event loop for milliseconds
+_ACCEPTED = slice(records.ACCEPTED_AT, records.ACCEPTED_AT + records.BALLOT_BYTES)
+LAST_DELTA_MAX = 256 * 1024  # bytes, in an exact stub
 
 
 class AboutAll(msgspec.Struct, array_like=True, frozen=True, tag=0):
@@ -133,7 +138,13 @@ def encoded_or_stub(record: bytes) -> bytes:
     return stub(record)
 
 
-class _Stub(msgspec.Struct, array_like=True, frozen=True):
+class _Exact(msgspec.Struct, array_like=True, frozen=True):
+    register: bytes  # the record without its state; b"" for a state alone
+    checksum: bytes  # of the state
+    revisions: list[tuple[bytes, bytes]]  # the last ones: base and delta
+
+
+class _Stub(msgspec.Struct, array_like=True, frozen=True, omit_defaults=True):
     """Stands for a large state in frames: its progress, and its newest change and a short text for people (`summary`)."""
 
     vector: list[Dot]
@@ -142,18 +153,55 @@ class _Stub(msgspec.Struct, array_like=True, frozen=True):
     last: Dot
     stamp: records.Natural
     text: bytes
+    exact: _Exact | None = None
 
 
 _stub_decoder = msgspec.msgpack.Decoder(_Stub)
 
 
-def stub(state: IndexedCollection) -> bytes:
+def stub(state: IndexedCollection, exact: _Exact | None = None) -> bytes:
     try:
         last, text = _for_people(state)
     except PageUnreadable:
         last, text = max([*state.progress.vector.items(), *state.progress.cloud]), b"a damaged collection"
-    content = _Stub(*state.progress.lists(), last, state.totals.stamp, text)
+    content = _Stub(*state.progress.lists(), last, state.totals.stamp, text, exact)
     return state[:CHECKSUM_BYTES] + bytes((STUB,)) + records.pack(content)
+
+
+def exact_stub(record: bytes, state: IndexedCollection) -> bytes:
+    """Stands for just this state of a linearizable key, or for the register with it (R7)."""
+    recent: list[tuple[bytes, bytes]] = []
+    size = 0
+    for revision in reversed(list(state.revisions)) if record is state else ():
+        if (size := size + len(revision.delta)) > (SENT_WHOLE_MAX if recent else LAST_DELTA_MAX):
+            break
+        recent.append((revision.base, revision.delta))
+    exact = _Exact(b"" if record is state else bytes(record), state[CHECKSUM], recent[::-1])
+    return record[CHECKSUM] + stub(state, exact)[FORM_AT:]
+
+
+def _exact_in(stub: bytes) -> _Exact:
+    return _stub_decoder.decode(memoryview(stub)[FORM_AT + 1 :]).exact or _Exact(b"", stub[CHECKSUM], [])
+
+
+def register_in(record: bytes) -> bytes:
+    """For the stub of a register, a record with its ballots alone; else b""."""
+    return _exact_in(record).register if is_stub(record) else b""
+
+
+def checksum_of_state(stub: bytes) -> bytes:
+    return _exact_in(stub).checksum
+
+
+def resolved(stub: bytes, record: bytes) -> bytes | None:
+    """What an exact stub stands for, if a record has that state, or one from which its revisions lead there."""
+    exact, state = _exact_in(stub), collection_in(record)
+    for base, delta in exact.revisions:
+        if state is not None and state[CHECKSUM] == base:
+            state = with_delta(state, deltas.decode_delta(delta), delta)
+    if state is None or state[CHECKSUM] != exact.checksum:
+        return None
+    return records.with_collection(exact.register, state) if exact.register else state
 
 
 def _for_people(state: IndexedCollection) -> tuple[Dot, bytes]:
@@ -169,7 +217,8 @@ def _for_people(state: IndexedCollection) -> tuple[Dot, bytes]:
 def summary(record: bytes) -> bytes:
     """For people: a large collection as a plain value that says what it is, with its context. Other records are returned as they
     are."""
-    record = encoded_or_stub(record)
+    state = collection_in(record)
+    record = encoded_or_stub(state if state is not None and is_worth_ranges(state) else record)
     if not is_stub(record):
         return record
     content = _stub_decoder.decode(memoryview(record)[FORM_AT + 1 :])
@@ -181,7 +230,9 @@ def has_all(record: bytes, stub: bytes) -> bool:
     """Whether a record has all changes of the state that a stub stands for."""
     if record[:CHECKSUM_BYTES] == stub[:CHECKSUM_BYTES]:
         return True
-    indexed = as_indexed(record)
+    if any(accepted := register_in(stub)[_ACCEPTED]):
+        return len(record) > FORM_AT and record[FORM_AT] == records.REGISTER and record[_ACCEPTED] >= accepted
+    indexed = collection_in(record) or as_indexed(record)
     progress = indexed.progress if indexed is not None else Progress.of(records.unpack(record))
     return progress.includes(progress_of(stub))
 

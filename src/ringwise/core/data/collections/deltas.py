@@ -8,7 +8,7 @@ A node that has nothing else of the key stores the delta as its record. It is th
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
-from typing import TYPE_CHECKING
+from typing import Any
 
 import msgspec
 from xxhash import xxh3_64_digest
@@ -18,9 +18,6 @@ from ringwise.core.data.causal_context import DotSet, Progress
 from ringwise.core.data.record import COUNT_AT, DELTA, FORM_AT, Delta, Dot, Sibling, dots_in
 from ringwise.core.errors import RecordDamaged
 from ringwise.core.hybrid_clock import stamp_at
-
-if TYPE_CHECKING:
-    from ringwise.core.data.collections.indexed_collection import Totals
 
 REVISION_BYTES = 700  # of memory for a revision, beside its delta
 REVISIONS_SHARE = (
@@ -119,7 +116,7 @@ class Revision(msgspec.Struct, frozen=True, gc=False):
     progress: Progress  # of the state before
     changes: tuple[Dot, ...]  # those that are complete in the delta; none if it only repeats versions
     delta: bytes
-    totals: Totals  # of the state before
+    totals: Any  # the `Totals` of the state before
 
 
 class Revisions(msgspec.Struct, gc=False):

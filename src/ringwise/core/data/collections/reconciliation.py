@@ -50,7 +50,7 @@ class KeyRange(NamedTuple):
 
 
 class AboutRanges(Struct, array_like=True, frozen=True, tag=2):
-    """A question, as those of collection_sync.py. The first one has no fields."""
+    """A question, as those of collection_sync.py. The first one names no tree of a state."""
 
     state: bytes = b""  # the checksum of the owner's record in its first answer
     tree: int = 0
@@ -114,8 +114,9 @@ def is_answer(record: bytes) -> bool:
 class Reconciliation:
     """The reader's side. Between two answers, the caller may put equal `trees` in the place of these."""
 
-    def __init__(self, like: bytes) -> None:
-        """`like`: a record that probably shares many members with the owner's."""
+    def __init__(self, like: bytes, wanted: bytes = b"") -> None:
+        """`like`: a record that probably shares many members with the owner's. `wanted`: the checksum of an offered state."""
+        self._wanted = wanted
         self._like = collection_in(like)
         self.trees: list[Tree] = [_empty(Snapshot())] if self._like is None else self._like.trees
         self.head = b""  # the owner's record, without its members
@@ -128,6 +129,8 @@ class Reconciliation:
         return bool(self.head) and not self._waiting
 
     def question(self) -> bytes:
+        if self._wanted and not self.head:
+            return UNKNOWN + records.pack(AboutRanges(self._wanted, -1))
         return UNKNOWN + records.pack(AboutRanges(self.head[CHECKSUM], self._tree, self._waiting[:RANGES_MAX]))
 
     def take(self, record: bytes) -> None:

@@ -33,6 +33,11 @@ def check_record(record: bytes) -> int:
     return max(stamps)
 
 
+def is_state(record: bytes) -> bool:
+    """Whether it is all of an ordinary key, and no change, part or stub."""
+    return record[FORM_AT:COUNT_AT] in _STATES
+
+
 def _check_state(record: bytes, forms: set[bytes]) -> None:
     if record[FORM_AT:COUNT_AT] not in forms:
         raise RecordDamaged("it has no form that nodes store")

@@ -1,0 +1,56 @@
+"""The delta between two states of a collection, for when no revisions lead from one to the other (V3)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+
+from ringwise.core import slices
+from ringwise.core.data import record as records
+from ringwise.core.data.causal_context import Progress
+from ringwise.core.data.collections.comparison import differing_keys
+from ringwise.core.data.collections.indexed_collection import IndexedCollection, as_indexed, name_of
+from ringwise.core.data.collections.sifting import Seen, all_versions, sift
+from ringwise.core.data.record import Delta, Dot, Sibling, is_row
+
+
+def difference(state: IndexedCollection, record: bytes) -> Delta:
+    """The delta whose join with the record is that of the state. It reads only the pages that the two do not share."""
+    other = as_indexed(record) or records.unpack(record)
+    mine, theirs = state.progress, Progress.of(other)
+    new: list[Sibling] = []
+    lost: set[Dot] = set()
+    names: set[bytes] = set()
+    for only_here, only_there in _differing(state, other):
+        new += [each for each in only_here if not theirs.has_seen(each.dot)]
+        for each in only_there:
+            if mine.has_seen(each.dot):
+                lost.add(each.dot)
+                names.update([name_of(each)] if is_row(each) else ())
+    alive = records.dots_in(new)
+    gone = set(_dots_beyond(mine, theirs)) - alive
+    covered, overwritten = sorted(lost | (gone & mine.missing)), sorted(gone - mine.missing)
+    return Delta(sorted(names), covered, sorted(new, key=records.order), overwritten, sorted(alive & mine.missing))
+
+
+def _differing(
+    state: IndexedCollection, other: IndexedCollection | records.Record
+) -> Iterator[tuple[Iterable[Sibling], Iterable[Sibling]]]:
+    """Part by part: versions of the state among which are all that the other has not seen, and those that only the other has."""
+    if isinstance(other, IndexedCollection) and other.content_type == state.content_type:
+        keys = differing_keys(state.rows, other.rows)
+        for key in slices.paced(keys) if slices.is_in_slices() else keys:
+            here, there = (set(each.rows.get(key[state.rows.hash_bytes :], ())) for each in (state, other))
+            yield here, there - here
+        yield state.others, set(other.others).difference(state.others)
+        return
+    few, are_left = sift(state, Seen.by(other))
+    theirs = other.versions() if isinstance(other, IndexedCollection) else other.siblings
+    yield few if are_left else all_versions(state), ()
+    yield state.others, (each for each in theirs if not state.has_version(each))
+
+
+def _dots_beyond(mine: Progress, theirs: Progress) -> Iterator[Dot]:
+    for actor, last in mine.vector.items():
+        counters = range(theirs.vector.get(actor, 0) + 1, last + 1)
+        yield from ((actor, counter) for counter in counters if (actor, counter) not in theirs.cloud)
+    yield from (dot for dot in mine.cloud if not theirs.has_seen(dot))
