@@ -20,8 +20,11 @@ from operator import countOf
 from threading import get_ident
 from typing import TypeVar
 
+from ringwise.core.data.collections.head import after_flush
+from ringwise.core.data.collections.page_faults import PageCold, PageUnreadable, without_waiting
 from ringwise.core.data.collections.tree import Tree
 from ringwise.core.data.keys import is_btree_row, is_memory_row, split_storage_key, storage_key
+from ringwise.core.data.record import memory_size_of
 from ringwise.core.hybrid_clock import wall_of
 from ringwise.core.peers.chunks import encode_chunk
 from ringwise.core.replica.store_interface import Backlog, LogFailed
@@ -53,6 +56,7 @@ T = TypeVar("T")
 
 REPLAY_FACTOR = 3  # the log has at most so many times the memtable's size before a flush
 COLLECTIONS_FACTOR = 2  # the changed pages of collections take at most so many times the memtable's size
+REVISIONS_SHARE = 0.25  # of that size, for the revisions that all collections of a flush keep
 REPLAY_RECORDS_MAX = 2_000_000  # and so many records: a start after a crash replays them in some seconds
 MEMTABLE_ROWS_MAX = 250_000  # after a crash, their summaries catch up in two seconds (summaries/catch_up.py)
 STOP_RECORDS_MAX = 50_000  # with more in the log, a clean stop flushes them, so that the next start is fast
@@ -455,6 +459,7 @@ class Store(Records, StoreLog):
             self.position,
             self._frozen_ms,
             self.writes_pages,
+            partial(self._shrink, int(self._memtable_bytes_max * REVISIONS_SHARE) // max(1, len(paged))),
         )
         self._flush = Flush(
             self._frozen,
@@ -468,6 +473,16 @@ class Store(Records, StoreLog):
             partial(self._flushed, pages.lost),
         )
         return self._flush
+
+    def _shrink(self, revisions_bytes_max: int, slot: int, rkey: bytes) -> None:
+        """Of a collection that was flushed. Its stored pages and its revisions would fill the next memtable at once."""
+        if not (self.writes_pages and self._frozen):
+            return
+        self._frozen[slot][rkey] = after_flush(self._frozen[slot][rkey], revisions_bytes_max)
+        if (later := self.tables[slot].get(rkey)) is not None:
+            with suppress(PageCold, PageUnreadable):  # it stays as it is, until its next change or flush
+                self.tables[slot][rkey] = record = without_waiting(after_flush, later, revisions_bytes_max)
+                self._collection_bytes += memory_size_of(record) - memory_size_of(later)
 
     def _forget(self, slot: int, rkey: bytes) -> None:
         """The record is lost with a page."""

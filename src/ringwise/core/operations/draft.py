@@ -28,7 +28,8 @@ NX, XX, GT, LT = 1, 2, 4, 8  # conditions of SET, EXPIRE and ZADD
 
 
 class Sum(Protocol):
-    """Successive increments, or pushes and pops, which become one change (counters.py, lists.py, B5)."""
+    """Successive increments, or pushes and pops, which become one change (counters.py, lists.py, B5). One of a
+    collection also tells how many `versions` it adds and removes."""
 
     def write(self, draft: Draft) -> None: ...
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.errors import Refused
 from ringwise.core.operations.draft import Draft
+from ringwise.core.operations.row_writes import ROWS_MAX
 from ringwise.core.operations.table import Arguments, Step
 from ringwise.core.slices import paced_if_many
 
@@ -68,10 +69,13 @@ class Drafts:
         raise no_step(self.bucket, "a script cannot list keys that are spread over the cluster")
 
     def draft(self, key: bytes, changes: bool = False) -> Draft:
-        """HOT"""
+        """Successive changes of a collection become one, as long as that is quick to write (B5). HOT"""
         draft = self.open(key, changes)
         draft.is_unbounded = True
-        self._uses[-1].setdefault(key, (draft, draft.whole()))
+        if key not in (uses := self._uses[-1]):
+            uses[key] = draft, draft.whole()
+        elif draft.sum is not None and not (changes and getattr(draft.sum, "versions", ROWS_MAX) < ROWS_MAX):
+            draft.whole()
         return draft
 
     def mark(self) -> int:

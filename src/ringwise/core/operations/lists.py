@@ -65,6 +65,10 @@ class _Ends:
             self.write(draft)
         return popped
 
+    @property
+    def versions(self) -> int:
+        return sum(map(len, self.pushed.values())) + self.first + self.stored.size - self.end
+
     def write(self, draft: Draft) -> None:
         stored, added = self.stored, []
         for left, elements in self.pushed.items():

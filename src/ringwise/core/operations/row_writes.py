@@ -34,6 +34,10 @@ class RowWrites(Struct, gc=False):
         """Whether versions with these names and values will surely join them."""
         return self.size + sum(map(len, parts)) + VERSION_BYTES_MAX * len(parts) <= bytes_max
 
+    @property
+    def versions(self) -> int:
+        return len(self.new) + len(self.replaced)
+
     def write(self, draft: Draft) -> None:
         draft.write_each([*self.new.values()], self.replaced)
 

@@ -110,6 +110,10 @@ class _Ends:
         del self.new[: count - len(oldest)]
         self.number -= count
 
+    @property
+    def versions(self) -> int:
+        return len(self.new) + len(self.trimmed)
+
     def write(self, draft: Draft) -> None:
         head = Head(self.last, self.added, self.head.deleted, self.head.epoch)
         write(draft, self.stored, [*self.new, head.value()], [*self.trimmed, self.stored.head_row()])

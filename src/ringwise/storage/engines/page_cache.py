@@ -34,6 +34,7 @@ class PageCacheWatch:
         self._reads = 0  # of workers, since the last long wait
         self._paid_s = 0.0  # when the pauses for the event loop's waits are over
         self._long_reads = 0  # of the event loop, in a row
+        self._long_calls = 0  # of workers, in a row
         self._loop_faults = 0
 
     @contextmanager
@@ -42,7 +43,11 @@ class PageCacheWatch:
         before, began_s, is_quick = _faults(), perf_counter(), False
         try:
             yield
-            is_quick = perf_counter() - began_s <= LONG_CALL_S * (count if _faults() == before else 1)
+            took_s, has_faults = perf_counter() - began_s, _faults() != before
+            is_quick = took_s <= LONG_CALL_S * (1 if has_faults else count)
+            self._long_calls = 0 if is_quick else self._long_calls + 1
+            if not (is_quick or has_faults) and self._long_calls < LONG_READS_MAX:
+                is_quick, count = True, 0
         finally:
             self._reads = self._reads + count if is_quick else 0
             self.is_warm = self._reads >= WARM_READS and (self.is_warm or began_s >= self._paid_s)

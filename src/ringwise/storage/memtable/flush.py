@@ -18,7 +18,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Generator, Iterable, Iterator
 from functools import partial
 from heapq import merge
-from itertools import islice
+from itertools import compress, islice
 from typing import Any, TypeVar
 
 from ringwise.core.data.collections.page_faults import PageUnreadable
@@ -36,7 +36,6 @@ RUN_RECORDS = 128  # of 2 to 3 µs each, so that a slice of a millisecond ends i
 RUN_BYTES = 256 * 1024  # of large records there are fewer
 SORTED_AT_ONCE = 1024  # records of a slot: under a millisecond
 ENCODED_ON_LOOP = 64 * 1024  # bytes: a millisecond or two; larger collections go to the worker
-SLOTS_AT_ONCE = 512  # however few records they have
 
 _EMPTY: dict[bytes, bytes] = {}
 
@@ -177,8 +176,8 @@ class Flush:
     def _move(self) -> Iterator[None]:
         yield from self._pages.commit()
         tables, moved = self._tables, 0
-        for slot, table in enumerate(tables):
-            records = iter(table.items())
+        for slot in _used_slots(tables):
+            records = iter((table := tables[slot]).items())
             move = self._cache.pass_by if slot in self.uncached else self._cache.insert_flushed
             for _ in range(0, len(table), RUN_RECORDS):
                 if moved >= RUN_RECORDS:
@@ -187,16 +186,20 @@ class Flush:
                 move(slot, islice(records, RUN_RECORDS))
                 moved += len(table)
             tables[slot] = _EMPTY
-            if not slot % SLOTS_AT_ONCE:
-                yield
+        yield
         tables.clear()
+
+
+def _used_slots(tables: list[dict[bytes, bytes]]) -> Iterator[int]:
+    """No Python runs for the others: a few collections can fill a memtable."""
+    return compress(range(len(tables)), tables)
 
 
 def _sorted_runs(tables: list[dict[bytes, bytes]]) -> Iterator[Pairs]:
     """(storage key, record) in ascending order, in short runs. Empty runs only divide the work into steps."""
     run: Pairs = []
-    for slot, table in enumerate(tables):
-        if len(run) + len(table) > RUN_RECORDS or not slot % SLOTS_AT_ONCE:
+    for slot in _used_slots(tables):
+        if len(run) + len(table := tables[slot]) > RUN_RECORDS:
             yield sorted(run)
             run = []
         if len(table) > RUN_RECORDS:

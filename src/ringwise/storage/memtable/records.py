@@ -24,6 +24,7 @@ from ringwise.core.cluster.ring import ALL_SLOTS, slot_of_row
 from ringwise.core.data.collections.collection_changes import after_own_delta
 from ringwise.core.data.collections.indexed_collection import IndexedCollection
 from ringwise.core.data.collections.page_faults import PageCold, PageUnreadable, without_waiting
+from ringwise.core.data.collections.pages import Snapshot
 from ringwise.core.data.keys import BUCKET_BYTES, key_of, may_have_pages, storage_key
 from ringwise.core.data.merging.register import is_register
 from ringwise.core.data.record import CHECKSUM, CHECKSUM_BYTES, Indexed, memory_size_of, size_of
@@ -207,12 +208,17 @@ class Records:
         found = self._find_older(slot, rkey) if listed is _UNLISTED else listed
         if found is None and (found := self._reads.read_now(slot, rkey, len(base) > CHECKSUM_BYTES)) is None:
             return None
-        try:
-            if type(found) is IndexedCollection and (state := without_waiting(after_own_delta, found, base, record)):
+        if type(found) is IndexedCollection:
+            try:
+                if type(snapshot := found.rows.snapshot) is Snapshot and snapshot.flushed is None:  # no stored pages
+                    state = after_own_delta(found, base, record)
+                else:
+                    state = without_waiting(after_own_delta, found, base, record)
+            except (PageCold, PageUnreadable):
+                return None
+            if state is not None:
                 self._collection_bytes += state.memory_size - (found.memory_size if found is listed else 0)
                 return found, state
-        except (PageCold, PageUnreadable):
-            return None
         # Without a record here, it is taken unless it is a delta, or a state that the owners vote on.
         if found[CHECKSUM] == base or not (found or len(base) > CHECKSUM_BYTES or is_register(record)):
             return found, record

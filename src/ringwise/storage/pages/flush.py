@@ -42,9 +42,12 @@ class PageFlush:
         position: int,
         now_ms: float,
         may_page: bool,
+        on_stored: Callable[[int, bytes], None],
     ) -> None:
         """`paged`: the row keys whose records have pages or replace one that had, with their slots. `damaged`: the same
-        for records that were lost with a page, also if they are replaced by now."""
+        for records that were lost with a page, also if they are replaced by now. `on_stored` gets the slot and
+        the row key of each collection whose pages are stored."""
+        self._on_stored = on_stored
         self._tables, self._reader, self._free_list = tables, reader, NextFreeList(free_list, now_ms)
         self._position, self._may_page = position, may_page
         self._unprepared, self._damaged = list({**paged, **damaged}.items()), damaged
@@ -136,6 +139,7 @@ class PageFlush:
             record = writer.commit()
             if rkey in self._tables[slot] and record is not LOST:
                 self._tables[slot][rkey] = record
+                self._on_stored(slot, rkey)
             yield from self._uncache(writer.freed_keys())
             while writer.pages:
                 cache.insert_flushed(*writer.pages.pop())

@@ -10,6 +10,8 @@ from collections.abc import Callable, Collection, Container, Iterable, Sequence,
 from operator import attrgetter
 from typing import TypeAlias
 
+from xxhash import xxh3_64_digest
+
 from ringwise.core.data import record as records
 from ringwise.core.data.causal_context import Context, DotSet, Progress
 from ringwise.core.data.collections import deltas
@@ -18,6 +20,7 @@ from ringwise.core.data.collections.derived import DERIVATIONS
 from ringwise.core.data.collections.expiry_index import ExpiryIndex
 from ringwise.core.data.collections.indexed_collection import (
     CONTRIBUTIONS,
+    NAME_LENGTH,
     OTHERS_MAX,
     ROLE_CHARS,
     UNSORTED_BYTES_MAX,
@@ -30,7 +33,7 @@ from ringwise.core.data.collections.indexed_collection import (
     in_latest_snapshot,
     name_of,
 )
-from ringwise.core.data.collections.rows import Row, Rows
+from ringwise.core.data.collections.rows import Row, Rows, decode_row
 from ringwise.core.data.collections.tree import Tree
 from ringwise.core.data.record import (
     CHECKSUM,
@@ -44,12 +47,14 @@ from ringwise.core.data.record import (
     alarms,
     dots_in,
     is_row,
+    pack,
 )
 from ringwise.core.data.types.counter import is_session
 from ringwise.core.data.types.or_map import FIELD_EXPIRY, HASH, SORTED, STREAM
 from ringwise.core.data.types.or_set import MARK, MEMBER
 from ringwise.core.data.types.stream_rows import PENDING_SECTION
 
+_as_int = int.from_bytes
 _dot_of = attrgetter("actor", "counter")
 FEW = 8  # members that are faster to change one by one, and dots that a list holds as fast as a set
 UNREAD_CHANGES_MAX = 64  # then a small sorted set drops its score index, which most owners never read
@@ -107,7 +112,7 @@ def after_own_delta(state: IndexedCollection, base: bytes, record: bytes) -> Ind
     leaves nothing that could hide a write (V5). HOT"""
     if base != state[CHECKSUM] + b"\1" or record[_FORM] != _DELTA_FORM:
         return None
-    if state.progress.cloud or state.progress.missing:  # the replica asks for what it lacks
+    if (progress := state.progress).cloud or progress.missing:  # the replica asks for what it lacks
         return None
     try:
         after = with_delta(state, deltas.decode_delta(record), record)
@@ -173,22 +178,23 @@ def _after_few(state: IndexedCollection, delta: Delta, encoded_delta: bytes) -> 
         return None
     if rows.snapshot.flushed or not (rows.size and delta.siblings):
         return None
-    vector, others, may_be_removed = {**before.vector}, state.others, state.removed.size
+    own_role, kind, absent = state.content_type, state.kind, state.removed
+    vector, others, may_be_removed = {**before.vector}, state.others, absent.size
     changes: tuple[Dot, ...] = ()
     removed: list[Sibling] = []
     changed: list[tuple[bytes, Row, Row]] = []
     row: Row
-    may_derive = state.kind is SORTED
+    may_derive = kind is SORTED
     for new in delta.siblings:
         dot = actor, counter = new.actor, new.counter
         if vector.get(actor) != counter - 1:
             return None
         vector[actor], role = counter, new.content_type
         changes += (dot,)
-        if role == state.content_type:
+        if role == own_role:
             value, row = new.value, (new,)
-            name = value if role == MEMBER else value[4 : 4 + int.from_bytes(value[:4])]  # as in `name_of`
-        elif role in _ADDITIONS and role[:ROLE_CHARS] == state.content_type:
+            name = value if role == MEMBER else value[4 : 4 + _as_int(value[NAME_LENGTH])]  # as in `name_of`
+        elif role in _ADDITIONS and role[:ROLE_CHARS] == own_role:
             name, may_be_removed = name_of(new), True
             row = _joined(mine := rows.get(name, ()), (new,), covered, removed)
             for each in () if may_derive else row:
@@ -200,11 +206,14 @@ def _after_few(state: IndexedCollection, delta: Delta, encoded_delta: bytes) -> 
             name, row, others, may_be_removed = delta.names[0], (), _joined(others, (new,), covered, removed), True
         else:
             return None
-        rows, mine = rows.with_row(name, row)  # it mostly covers all versions of its member, so one search does
-        if len(mine) == 1 and (mine[0].actor, mine[0].counter) in covered:
+        # It mostly covers all versions of its member, so one search does. `Rows.with_row` is written out.
+        rows, old = rows.swap(xxh3_64_digest(name) + name if rows.hash_bytes else name, pack(row) if row else None)
+        if old is None:
+            mine = ()
+        elif len(mine := decode_row(old)) == 1 and (mine[0].actor, mine[0].counter) in covered:
             removed += mine
-        elif mine and (joined := _joined(mine, row, covered, removed)) != row:
-            rows, may_derive = rows.with_row(name, row := joined)[0], state.content_type in DERIVATIONS
+        elif (joined := _joined(mine, row, covered, removed)) != row:
+            rows, may_derive = rows.with_row(name, row := joined)[0], own_role in DERIVATIONS
         changed.append((name, mine, row))
     if len(removed) != len(covered) or not rows.size:
         return None
@@ -212,14 +221,15 @@ def _after_few(state: IndexedCollection, delta: Delta, encoded_delta: bytes) -> 
     revision = Revision(state[CHECKSUM], before, changes, encoded_delta, totals)
     revisions, totals = state.revisions.and_then(revision, totals.size), totals.after(delta.siblings, removed)
     index = state.derived
-    if state.kind is STREAM:
+    if kind is STREAM:
         for name, _, _ in changed:
             if name[0] == PENDING_SECTION:
                 index = _derived_after(state, changed, totals)
                 break
     elif may_derive or index is not None:
         index = _derived_after(state, changed, totals)
-    absent = _removed_after(state, changed) if may_be_removed else state.removed
+    if may_be_removed:
+        absent = _removed_after(state, changed)
     return following(state, rows, others, totals, Progress(vector), revisions, absent, index)
 
 

@@ -15,7 +15,7 @@ from xxhash import xxh3_64_digest
 
 from ringwise.core.data import record as records
 from ringwise.core.data.causal_context import DotSet, Progress
-from ringwise.core.data.record import COUNT_AT, DELTA, FORM_AT, Delta, Dot, Sibling, dots_in
+from ringwise.core.data.record import CHECKSUM, COUNT_AT, DELTA, FORM_AT, Delta, Dot, Sibling, dots_in
 from ringwise.core.errors import RecordDamaged
 from ringwise.core.hybrid_clock import stamp_at
 
@@ -28,6 +28,7 @@ REVISIONS_BYTES_MIN, REVISIONS_BYTES_MAX = 4096, 3 * 1024 * 1024
 RECENT_STAMPS, RECENT_BYTES = stamp_at(50), 48 * 1024
 
 _FORM = bytes((DELTA,))
+_BODY, _CONTENT = slice(FORM_AT, None), slice(COUNT_AT, None)
 _decode = msgspec.msgpack.Decoder(Delta).decode
 
 # Release 0f4377a logged an array of four: names, the vector and the cloud of all dots in the delta, and siblings.
@@ -44,9 +45,9 @@ def encode_delta(delta: Delta) -> bytes:
 
 def decode_delta(record: bytes) -> Delta:
     """Raises RecordDamaged. HOT"""
-    if xxh3_64_digest(record[FORM_AT:]) != record[:FORM_AT]:
+    if xxh3_64_digest(record[_BODY]) != record[CHECKSUM]:
         raise RecordDamaged("its checksum does not match")
-    return _decode(record[COUNT_AT:])
+    return _decode(record[_CONTENT])
 
 
 def is_delta(record: bytes) -> bool:
@@ -139,6 +140,13 @@ class Revisions(msgspec.Struct, gc=False):
         if revisions[self._end] is not revision:  # another thread has continued it just now
             return _latest([*revisions[: self._end], revision], size, versions_size)
         return Revisions(revisions, self._end + 1, size, self._size_max)
+
+    def within(self, size_max: int) -> Revisions:
+        """The latest ones that fit into so many bytes of memory."""
+        first, size = 0, self.size
+        while size > size_max:
+            first, size = first + 1, size - len(self._all[first].delta) - REVISION_BYTES
+        return Revisions(self._all[first : self._end], self._end - first, size, self._size_max) if first else self
 
     @property
     def last(self) -> Revision | None:

@@ -64,6 +64,18 @@ def with_collection(record: bytes, state: IndexedCollection) -> bytes:
     return records.with_collection(bytes(record), state) if type(record) is LargeRegister else state
 
 
+def after_flush(record: bytes, revisions_bytes_max: int) -> bytes:
+    """The record without the pages in memory that are stored by now, and without its oldest revisions."""
+    if (before := collection_in(record)) is None:
+        return record
+    state = indexed.in_latest_snapshot(before)
+    if (revisions := state.revisions).size > revisions_bytes_max:
+        state = indexed.copy_of(state)
+        state.revisions = revisions.within(revisions_bytes_max)
+        state.memory_size -= revisions.size - state.revisions.size
+    return record if state is before else with_collection(record, state)
+
+
 def gets_head(state: IndexedCollection) -> bool:
     """Other states are small, and are stored whole."""
     return state.encoded_size >= indexed.INDEX_FROM_BYTES and state.rows.size > 0

@@ -72,6 +72,8 @@ DECODED_MAX = 4  # indexed collections that are kept, of records that the store 
 _WITH_MISSING = WITH_MISSING[0]
 _NEVER = (1 << 64) - 1  # above any stamp
 _VERSION_BYTES_MIN, _HEAD_BYTES = 40, 56
+NAME_LENGTH = slice(4)  # in the value of a version
+_as_int = int.from_bytes
 _as_bytes = Struct(">QB").pack
 CONTRIBUTIONS = {kind.contribution for kind in maps.KINDS.values()}
 IN_ORDER = maps.LIST.entry, maps.STREAM.entry  # their rows are a `ListRows`
@@ -271,7 +273,7 @@ _encoded: dict[bytes, bytes] = {}
 def name_of(row: Sibling) -> bytes:
     """The member or field that a version belongs to."""
     value = row.value
-    return value if row.content_type == MEMBER else value[4 : 4 + int.from_bytes(value[:4])]
+    return value if row.content_type == MEMBER else value[4 : 4 + _as_int(value[NAME_LENGTH])]
 
 
 def as_indexed(record: bytes) -> IndexedCollection | None:
@@ -391,25 +393,28 @@ def following(
     removed: Tree,
     derived: Tree | None,
 ) -> IndexedCollection:
-    """The next state. HOT"""
-    vector, cloud = sorted(progress.vector.items()), sorted(progress.cloud) if progress.cloud else ()
-    head = pack((vector, cloud, state.world, state.partial))  # as in `record.head_hash`
+    """The next state. HOT: each attribute of a subclass of bytes takes a slow look-up, so they are set at once."""
+    vector, world, partial = [*progress.vector.items()], state.world, state.partial
+    vector.sort()
+    head = pack((vector, sorted(progress.cloud) if progress.cloud else (), world, partial))  # as in `record.head_hash`
+    memory_size = rows.memory_bytes + removed.memory_bytes + revisions.size + STATE_BYTES
     after = IndexedCollection(_as_bytes(totals.hash ^ xxh3_64_intdigest(head), ROWS))
-    after.content_type = state.content_type
-    after.kind = state.kind
-    after.rows = rows
-    after.others = others
-    after.totals = totals
-    after.progress = progress
-    after.removed = removed
-    after.derived = derived
-    after.revisions = revisions
-    after.world = state.world
-    after.partial = state.partial
-    after.encoded_size = totals.size + len(head) + _HEAD_BYTES
-    after.memory_size = rows.memory_bytes + removed.memory_bytes + revisions.size + STATE_BYTES
+    after.__dict__ = {
+        "content_type": state.content_type,
+        "kind": state.kind,
+        "rows": rows,
+        "others": others,
+        "totals": totals,
+        "progress": progress,
+        "removed": removed,
+        "derived": derived,
+        "revisions": revisions,
+        "world": world,
+        "partial": partial,
+        "encoded_size": totals.size + len(head) + _HEAD_BYTES,
+        "memory_size": memory_size if derived is None else memory_size + derived.memory_bytes,
+    }
     if derived is not None:
-        after.memory_size += derived.memory_bytes
         after.unread_changes = state.unread_changes + 1
     return after
 

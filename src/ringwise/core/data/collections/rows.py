@@ -30,7 +30,7 @@ T = TypeVar("T", bound=tuple[Any, ...])
 SORTED_AT_ONCE = 1_000
 
 value_of = attrgetter("value")
-_decode = msgpack.Decoder(Row).decode
+decode_row = msgpack.Decoder(Row).decode
 
 
 def position_of(entry: Sibling) -> Position:
@@ -69,7 +69,7 @@ class Rows(Tree, Mapping[bytes, Row]):
     def get(self, name: bytes, default: Any = None) -> Any:
         """HOT"""
         value = self.find(xxh3_64_digest(name) + name if self.hash_bytes else name)
-        return default if value is None else _decode(value)
+        return default if value is None else decode_row(value)
 
     def __contains__(self, name: Any) -> bool:
         return self.find(xxh3_64_digest(name) + name if self.hash_bytes else name) is not None
@@ -87,27 +87,29 @@ class Rows(Tree, Mapping[bytes, Row]):
         return map(itemgetter(slice(self.hash_bytes, None)), self.keys_from(rank))
 
     def values(self) -> Iterator[Row]:  # type: ignore[override]
-        return map(_decode, chain.from_iterable(values for _, values in self.runs(0, self.size)))
+        return map(decode_row, chain.from_iterable(values for _, values in self.runs(0, self.size)))
 
     def items(self) -> Iterator[tuple[bytes, Row]]:  # type: ignore[override]
         name_in, runs = itemgetter(slice(self.hash_bytes, None)), self.runs(0, self.size)
-        return chain.from_iterable(zip(map(name_in, keys), map(_decode, values), strict=True) for keys, values in runs)
+        return chain.from_iterable(
+            zip(map(name_in, keys), map(decode_row, values), strict=True) for keys, values in runs
+        )
 
     def at(self, rank: int) -> tuple[bytes, Row]:
         leaf, at = self.leaf_at(rank)
-        return leaf.keys[at][self.hash_bytes :], _decode(leaf.values[at])
+        return leaf.keys[at][self.hash_bytes :], decode_row(leaf.values[at])
 
     def with_row(self, name: bytes, row: Row) -> tuple[Self, Row]:
         """The state in which a member has these versions or none, and those that it had. HOT"""
         rows, old = self.swap(xxh3_64_digest(name) + name if self.hash_bytes else name, pack(row) if row else None)
-        return rows, _decode(old) if old else ()
+        return rows, decode_row(old) if old else ()
 
     def with_rows(self, rows: Mapping[bytes, Row]) -> tuple[Self, dict[bytes, Row]]:
         """The same for several members. Those that had no versions are left out. HOT"""
         replaced: dict[bytes, bytes] = {}
         values, name_at = [pack(row) if row else None for row in rows.values()], self.hash_bytes
         after = self.with_entries(dict(zip(self._keys_of(rows), values, strict=True)), replaced)
-        return after, {key[name_at:]: _decode(value) for key, value in replaced.items()}
+        return after, {key[name_at:]: decode_row(value) for key, value in replaced.items()}
 
 
 class ListRows(Rows):
@@ -130,7 +132,7 @@ class ListRows(Rows):
 
 
 def _entry_in(value: bytes) -> Sibling:
-    row: Row = _decode(value)
+    row: Row = decode_row(value)
     return row[0] if len(row) == 1 else max(row, key=age_key)
 
 

@@ -17,7 +17,7 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import accumulate, chain, pairwise
-from operator import add
+from operator import add, attrgetter
 from typing import Any, Self, TypeAlias
 
 from ringwise.core.data.collections.pages import (
@@ -41,6 +41,7 @@ Run: TypeAlias = tuple[list[bytes], list[bytes]]  # the keys and the values of s
 _Pages: TypeAlias = tuple[list[bytes], Sequence[Page]]  # neighbours, behind the separators between them
 
 _new = object.__new__
+_keys_of = attrgetter("keys")
 
 
 class Tree:
@@ -134,18 +135,19 @@ class Tree:
     def swap(self, key: bytes, value: bytes | None) -> tuple[Self, bytes | None]:
         """The tree in which a key has this value or is absent, and the value that it had. HOT"""
         page: Any = self.root
-        path, memory_bytes = [], self.memory_bytes
+        path: Any = None  # a linked list of branches, the lowest first
+        memory_bytes = self.memory_bytes
         while type(page) is Branch:
             at = bisect_right(page.keys, key)
-            path.append((page, at))
+            path = page, at, path
             page = page.children[at]
             if type(page) is bytes:
                 page = self.snapshot.load(page)
                 memory_bytes += page.memory_bytes
         keys, values, old = page.keys, page.values.copy(), None
-        at = bisect_left(keys, key)
-        if at < len(keys) and keys[at] == key:
-            old = values[at]
+        at = bisect_right(keys, key)
+        if at and keys[at - 1] == key:
+            old = values[at := at - 1]
             if value is None:
                 keys, added, growth = keys.copy(), -1, -len(key) - len(old) - ENTRY_BYTES
                 del keys[at], values[at]
@@ -159,9 +161,11 @@ class Tree:
             values.insert(at, value)
         page = Leaf(keys, values, page.memory_bytes + growth)
         if page.memory_bytes > LEAF_BYTES_MAX or not keys:
-            return self.with_entries({key: value}), old
-        while path:
-            branch, at = path.pop()
+            if path is None or not keys or len((page := _with_split(path[0], path[1], page)).children) > CHILDREN_MAX:
+                return self.with_entries({key: value}), old
+            path = path[2]
+        while path is not None:
+            branch, at, path = path
             children, counts = branch.children.copy(), branch.counts
             children[at] = page
             if added:
@@ -218,7 +222,10 @@ class _Change:
             at = bisect_right(page.keys, changed[end - 1])
             start = bisect_left(changed, page.keys[at - 1], 0, end) if at else 0
             separators, pages = self.below(children[at], changed[start:end])
-            children[at : at + 1], counts[at : at + 1], keys[at:at] = pages, map(count_of, pages), separators
+            if len(pages) == 1:
+                children[at], counts[at] = pages[0], count_of(pages[0])
+            else:
+                children[at : at + 1], counts[at : at + 1], keys[at:at] = pages, map(count_of, pages), separators
             if not pages and keys:
                 del keys[max(0, at - 1)]
             end = start
@@ -237,6 +244,14 @@ class _Change:
                 growth += len(key) + len(value) + ENTRY_BYTES
         self.growth += growth
         return Leaf(keys, values, leaf.memory_bytes + growth)
+
+
+def _with_split(parent: Branch, at: int, leaf: Leaf) -> Branch:
+    """The branch with the parts of a leaf in the place of a child."""
+    keys, children, counts = parent.keys.copy(), parent.children.copy(), parent.counts.copy()
+    keys[at:at], leaves = _split_leaf(leaf)
+    children[at : at + 1], counts[at : at + 1] = leaves, map(len, map(_keys_of, leaves))
+    return Branch(keys, children, counts, parent.height)
 
 
 def _split_leaf(leaf: Leaf) -> _Pages:
@@ -262,7 +277,9 @@ def _split_leaf(leaf: Leaf) -> _Pages:
 
 def _separator(lower: bytes, upper: bytes) -> bytes:
     """The shortest beginning of a key that is above another one (Bayer and Unterauer 1977)."""
-    return upper[: bisect_right(range(len(upper)), lower, key=lambda size: upper[:size])]
+    size = min(len(lower), len(upper))
+    differing_bits = (int.from_bytes(lower[:size]) ^ int.from_bytes(upper[:size])).bit_length()
+    return upper[: size - (differing_bits + 7) // 8 + 1]
 
 
 def _split_branch(branch: Branch) -> _Pages:
