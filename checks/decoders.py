@@ -54,6 +54,7 @@ from ringwise.core.data.collections.pages import NUMBER_BYTES, as_lists
 from ringwise.core.data.keys import ENGINE_SHIFT, ENGINES, BucketIncarnation, pages_of, split_storage_key, storage_key
 from ringwise.core.data.merging import register, register_changes, versions
 from ringwise.core.data.merging.dots import DotSource
+from ringwise.core.data.merging.outline import encode_outline, whole_size_of
 from ringwise.core.data.merging.validation import check_record
 from ringwise.core.data.record import Delta, Record, Sibling
 from ringwise.core.data.strings import large_string, pages, patches
@@ -70,6 +71,7 @@ from ringwise.core.operations import stream_groups, streams
 from ringwise.core.operations.draft import Draft
 from ringwise.core.peers import messages
 from ringwise.core.peers.chunks import decode_chunk, encode_chunk
+from ringwise.core.peers.kept_replies import TICKET, Ticket, ticket_in
 from ringwise.core.repair.hash_responder import unpack_slots
 from ringwise.core.replica import restore, step_rows
 from ringwise.runtime.datagram_encryption import DatagramCipher
@@ -670,6 +672,24 @@ def vote_on_a_step() -> Decoder:
 @covers("core/peers/chunks.py")
 def chunk() -> Decoder:
     return Decoder(CHUNKS, decode_chunk, IN_MESSAGE, is_right=lambda _, rows: len(rows.slots) == len(rows.records))
+
+
+@covers("core/data/merging/outline.py")
+def collection_outline() -> Decoder:
+    return Decoder([encode_outline(records.unpack(STATES[2]), 1 << 30)], whole_size_of, IN_MESSAGE)
+
+
+@covers("core/peers/kept_replies.py")
+def reply_ticket() -> Decoder:
+    return Decoder([TICKET + msgspec.msgpack.encode(Ticket(MEMBERS[0].id, b"1.2", 99))], ticket_in, IN_MESSAGE)
+
+
+@covers("server/execute/queries.py")
+def forwarded_query() -> Decoder:
+    def decode(data: bytes) -> object:
+        return forwarded_commands(None, [data, 2, 1]).name
+
+    return Decoder([msgspec.msgpack.encode([b"XINFO", b"GROUPS", b"k"])], decode, IN_MESSAGE)
 
 
 @covers("server/execute/key_step.py")

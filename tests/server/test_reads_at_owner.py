@@ -3,7 +3,11 @@
 import pytest
 from tests.server.racing import Grouped, encoded, parsed
 
+from ringwise.core.data.collections import reconciliation
+from ringwise.core.data.collections.deltas import Revisions
+from ringwise.core.data.collections.head import collection_in
 from ringwise.core.replica.catch_up import CatchUp
+from ringwise.core.replica.transfer import Transfer
 
 ELEMENTS = [f"{number:0>1000}" for number in range(50)]
 KINDS = ["plain", "grouped", "linearizable", "events", "cached"]
@@ -39,3 +43,47 @@ def test_a_pipeline_keeps_its_order_and_nothing_is_fetched(kind, monkeypatch):
     assert cluster.ask("GET k", other).startswith("-WRONGTYPE")
     assert cluster.ask("SCAN 0 TYPE list", other) == ["0", ["k"]]
     assert pipeline(cluster, other, line) == [1, 50, 51, "a", ELEMENTS[1:3], [None], "a", 50, 1, 0]
+
+
+@pytest.mark.parametrize("fault", ["dead", "silent"])
+def test_a_query_goes_round_the_first_owner(fault):
+    cluster, owners, other = with_list("plain")
+    assert cluster.ask("LLEN k", other) == 50
+    cluster.split(owners[0]) if fault == "dead" else cluster.frozen.add(owners[0].id)
+    began_ms = cluster.now_ms
+    assert cluster.ask("LLEN k", other) == 50
+    assert cluster.now_ms - began_ms < 200
+
+
+def test_the_owner_reads_at_the_level_of_the_client():
+    cluster, owners, other = with_list("plain")
+    for each in owners[1:]:
+        cluster.cut(owners[0], each)
+    assert cluster.ask("RW.AT strong RPUSH k new", owners[1]) == 51
+    assert cluster.ask("RW.AT strong LLEN k", other) == 51
+    assert cluster.ask("RW.AT one LLEN k", other) == 50
+    assert cluster.ask("RW.AT all LLEN k", other).startswith("-NOQUORUM")
+
+
+def test_wait_confirms_a_collection_that_is_elsewhere():
+    cluster, _, other = with_list("plain")
+    assert pipeline(cluster, other, "RPUSH k a; WAIT 2 0") == [51, 2]
+
+
+@pytest.mark.parametrize("kind", ["plain", "grouped", "events"])
+@pytest.mark.parametrize("place", range(3))
+def test_an_owner_that_copies_for_long_still_serves_the_key(kind, place, monkeypatch):
+    cluster, owners, other = with_list(kind)
+    monkeypatch.setattr(reconciliation, "FROM_BYTES", 1_000)
+    monkeypatch.setattr(Transfer, "begin", lambda *_: None)
+    behind, more = owners[place], " ".join(ELEMENTS)
+    cluster.split(behind)
+    assert cluster.ask(f"RW.AT strong RPUSH k {more}", owners[place - 1]) == 100
+    for node in owners:  # as after a restart
+        for state in filter(None, map(collection_in, node.store.records.values())):
+            state.revisions = Revisions()
+    cluster.heal()
+    line = "LLEN k; RPUSH k a; LINDEX k -1; EXISTS k; RW.AT strong LLEN k; RPOP k; MULTI; RPUSH k b; RPOP k; EXEC"
+    for node in (behind, other, owners[place - 1]):
+        assert pipeline(cluster, node, line) == [100, 101, "a", 1, 101, "a", "OK", "QUEUED", "QUEUED", [101, "b"]]
+    assert any(map(behind.catch_up.is_copying, behind.store.records))

@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import AbstractContextManager, nullcontext
-from contextvars import ContextVar
+from contextvars import Context, ContextVar
 from itertools import chain, islice
 from typing import NamedTuple, TypeAlias, TypeVar
 
@@ -45,6 +45,13 @@ def pause() -> None:
     if (wait := _pause.get()) is None:
         raise Later
     wait()
+
+
+def beside_the_loop(work: Callable[[], T]) -> T:
+    """For long work that cannot pause, and touches only what never changes. The node goes on meanwhile, as beside a worker."""
+    pause()
+    with reading.get()():
+        return Context().run(work)
 
 
 def paced(items: Iterable[T], at_once: int = 0) -> Iterator[T]:

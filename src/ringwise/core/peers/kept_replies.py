@@ -36,6 +36,10 @@ class Ticket(NamedTuple):
     stored_bytes: int  # as in `wire.replies.Pieces`
 
 
+def is_ticket(reply: object) -> bool:
+    return isinstance(reply, bytes) and reply.startswith(TICKET)
+
+
 def ticket_in(reply: bytes) -> Ticket:
     return msgpack.decode(reply[1:], type=Ticket)
 

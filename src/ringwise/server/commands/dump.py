@@ -6,7 +6,6 @@ RW.XDUMP and RW.XLOAD carry the rows of a stream (types/stream_rows.py), since X
 
 from __future__ import annotations
 
-from functools import partial
 from typing import Annotated, TypeAlias
 
 from ringwise.core.cluster.bucket_catalog import Bucket
@@ -17,19 +16,23 @@ from ringwise.core.data.merging.register import decode
 from ringwise.core.data.record import Sibling, size_of
 from ringwise.core.data.types import stream_rows
 from ringwise.core.data.types.hyperloglog import ESTIMATE
+from ringwise.core.errors import NotHere
 from ringwise.core.operations.streams import copied_rows, stream_load
+from ringwise.core.sink import OWN_COPY
 from ringwise.server.commands.dump_pages import FIRST, Page, page_at
 from ringwise.server.commands.key_info import type_of
 from ringwise.server.commands.lists import READ_AT_ONCE
 from ringwise.server.commands.stream_parts import stream_of
+from ringwise.server.commands.whole_values import check_shown, is_of_large_collection, outlined_versions, shown_versions
 from ringwise.server.errors import CommandError
 from ringwise.server.execute.call import Call
 from ringwise.server.execute.parser import Key
-from ringwise.server.execute.plan import split
+from ringwise.server.execute.plan import PlanView, split
 from ringwise.server.execute.planned import planned
+from ringwise.server.execute.queries import ON_COPIES, ask_owner
 from ringwise.server.execute.shapes import read, step
 from ringwise.server.execute.view import DONE, Plan, View
-from ringwise.wire.replies import LongArray, Value
+from ringwise.wire.replies import Encoded, LongArray, Value
 
 FIRST_BYTES_MAX = 16 * 1024  # of a collection that comes with the first reply
 Cursor: TypeAlias = Annotated[bytes | None, lambda _view, text: text]
@@ -55,12 +58,22 @@ def rw_dumpcopy(call: Call, key: Key, cursor: Cursor = None) -> Plan[Value]:
     Without a cursor, the reply has all members of a collection if they fit, because no other command could read them.
     """
     node = call.node
-    record = yield partial(node.reads.get, key, call.level, bucket=node.bucket, raw=True)
+
+    def read_copies(view: PlanView, index: int) -> None:
+        view.needed = view.needed if cursor is None else OWN_COPY
+        node.reads.get(key, call.level, view, index, node.bucket, raw=True)
+
+    try:
+        record = yield read_copies
+    except NotHere:
+        return Encoded((yield from ask_owner(PlanView.of(call), key, [b"RW.DUMP", *call.arguments[1:]], ON_COPIES))[1])
     return _dumped(key, decode(record).state, node.bucket, node.now.wall_ms, cursor, WHOLE_BYTES_MAX)
 
 
 @read
 def rw_xdump(view: View, key: Key) -> Plan[Value]:
+    stream_of(view, key)  # raises WrongType
+    check_shown(view.bucket, view.read(key), view.wall_ms)
     values, reply = copied_rows(stream) if (stream := stream_of(view, key)) else [], LongArray()
     for part in split(view, len(values), READ_AT_ONCE):
         yield from view.pause()
@@ -85,7 +98,11 @@ def _dumped(
         reply.append(_visible(visible, record, wall_ms, cursor, whole_bytes_max))
         indexed = as_indexed(record)
         if not cursor and (indexed is None or not indexed.is_pure):
-            reply += [_string(each) for each in bucket.visible_siblings(record, wall_ms) if each.dot != visible.dot]
+            shown = outlined_versions(bucket, record, wall_ms)
+            if any(map(is_of_large_collection, shown[1:])):
+                shown = shown_versions(bucket, record, wall_ms)
+            is_first = indexed is not None and not visible.actor  # an indexed collection is shown without a dot
+            reply += [_string(each) for each in shown[is_first:] if each.dot != visible.dot]
     return reply
 
 

@@ -6,6 +6,8 @@ from collections.abc import Sequence
 from typing import Annotated
 
 from ringwise.core.data.merging import versions
+from ringwise.core.data.record import size_of
+from ringwise.core.data.types.or_map import LazyMapping
 from ringwise.core.operations import maps
 from ringwise.core.operations.conditional import hash_set_new
 from ringwise.server.commands.pages import Cursor, PageOptions, page_reply
@@ -13,10 +15,11 @@ from ringwise.server.commands.random_members import by_chance, members_reply
 from ringwise.server.errors import CommandError, wrong_arity
 from ringwise.server.execute.arguments import decimal, limit_for
 from ringwise.server.execute.function import always
+from ringwise.server.execute.long_replies import array_reply
 from ringwise.server.execute.parser import Data, Key, Late, Member, MemberPairs, NewMember, choice
 from ringwise.server.execute.shapes import Members, read, step
 from ringwise.server.execute.view import View
-from ringwise.wire.replies import Value
+from ringwise.wire.replies import PIECE_BYTES, Value, bulk
 
 
 def _pairs(view: View, key: Key, *pairs: Data, reply: Value = None) -> tuple[bytes, int, Sequence[bytes], Value]:
@@ -71,17 +74,25 @@ def hmget(view: View, key: Key, *names: Member) -> Value:
 
 @read
 def hgetall(view: View, key: Key) -> Value:
-    return dict[bytes | str, Value](sorted(view.fields(key).items()))
+    """This and the next two have the order of the names, or that of HSCAN if the hash is too large to sort."""
+    if type(fields := view.fields(key)) is not LazyMapping or (size := size_of(view.read(key))) <= PIECE_BYTES:
+        return dict[bytes | str, Value](sorted(fields.items()))
+    header = b"%%%d\r\n" % len(fields) if view.protocol == 3 else b"*%d\r\n" % (2 * len(fields))
+    return array_reply(header, len(fields), (bulk(name) + bulk(value) for name, value in fields.pairs()), size)
 
 
 @read
 def hkeys(view: View, key: Key) -> Value:
-    return list[Value](sorted(view.fields(key)))
+    if type(fields := view.fields(key)) is not LazyMapping or size_of(view.read(key)) <= PIECE_BYTES:
+        return list[Value](sorted(fields))
+    return array_reply(b"*%d\r\n" % len(fields), len(fields), map(bulk, fields))
 
 
 @read
 def hvals(view: View, key: Key) -> Value:
-    return [value for _, value in sorted(view.fields(key).items())]
+    if type(fields := view.fields(key)) is not LazyMapping or (size := size_of(view.read(key))) <= PIECE_BYTES:
+        return [value for _, value in sorted(fields.items())]
+    return array_reply(b"*%d\r\n" % len(fields), len(fields), (bulk(value) for _, value in fields.pairs()), size)
 
 
 @read

@@ -5,18 +5,21 @@ from __future__ import annotations
 from itertools import islice
 from typing import Annotated
 
+from ringwise.core.data.record import size_of
 from ringwise.core.data.types.or_list import Elements, elements, span
 from ringwise.core.operations import lists
+from ringwise.core.slices import pause
 from ringwise.server.commands.sets import PopCount
 from ringwise.server.errors import CommandError
 from ringwise.server.execute.arguments import integer_of, limit_for
 from ringwise.server.execute.function import always
 from ringwise.server.execute.key_step import ARGUMENTS_MAX
+from ringwise.server.execute.long_replies import STORED_BYTES_MIN, array_reply, check_reply_size
 from ringwise.server.execute.parser import ENDS_ARITY, Data, Key, Options, choice, integer
 from ringwise.server.execute.plan import after_writes, split
 from ringwise.server.execute.shapes import Members, plan, read, step
-from ringwise.server.execute.view import DONE, Ending, Plan, View
-from ringwise.wire.replies import NULL_ARRAY, LongArray, Value
+from ringwise.server.execute.view import DONE, Plan, View
+from ringwise.wire.replies import NULL_ARRAY, PIECE_BYTES, LongArray, Value, bulk
 
 _LONG_MAX = 2**63 - 1
 CHANGED_AT_ONCE, READ_AT_ONCE = 1_000, 5_000  # elements: a few milliseconds of the event loop
@@ -63,18 +66,15 @@ def lindex(view: View, key: Key, index: bytes) -> Value:
 
 
 @read
-def lrange(view: View, key: Key, start: int, stop: int) -> Ending:
+def lrange(view: View, key: Key, start: int, stop: int) -> Value:
     found = _elements(view, key)
     first, end = span(start, stop, len(found))
-    return list(found.between(first, end)) if end - first <= READ_AT_ONCE else _range(view, found, first, end)
-
-
-def _range(view: View, found: Elements, first: int, end: int) -> Plan[Value]:
-    reply = LongArray()
-    for part in split(view, end - first, READ_AT_ONCE):
-        yield from view.pause()
-        reply.add_strings(found.between(first + part.start, first + part.stop))
-    return reply.reply()
+    count, size = end - first, size_of(view.read(key))
+    if size <= PIECE_BYTES:
+        return list(found.between(first, end))
+    return array_reply(
+        b"*%d\r\n" % count, count, map(bulk, found.each_between(first, end)), size * (count == len(found))
+    )
 
 
 def _negatable(_view: View, text: bytes) -> int:
@@ -100,16 +100,19 @@ def lpos(view: View, key: Key, element: bytes, options: _SearchOptions) -> Plan[
     found, rank, count = _elements(view, key), options.rank, options.count
     size, skipped, reply = len(found), abs(rank) - 1, LongArray()
     wanted = 1 if count is None else count or size
-    for part in split(view, min(size, options.maxlen or size), READ_AT_ONCE):
-        if part.start:
+    for at in range(0, most := min(size, options.maxlen or size), READ_AT_ONCE):
+        if at and view.is_atomic:
+            pause()
+        elif at:
             yield from view.pause()
-        at, end = part.start, part.stop
+        end = min(most, at + READ_AT_ONCE)
         matches = found.find(element, size - end, size - at, True) if rank < 0 else found.find(element, at, end)
         places = [place for place, _ in islice(matches, min(size, skipped + wanted - reply.size))]
         places, skipped = places[skipped:], max(0, skipped - len(places))
         if places and count is None:
             return places[0]
         reply.add_integers(places)
+        check_reply_size(reply.size * STORED_BYTES_MIN)
         if reply.size == wanted:
             break
     return None if count is None else reply.reply()

@@ -10,18 +10,20 @@ from functools import partial
 from typing import Annotated, TypeAlias
 
 from ringwise.core.data.merging import versions
+from ringwise.core.data.record import size_of
 from ringwise.core.data.types.combinations import Combination, Combine, intersection, set_in
 from ringwise.core.data.types.or_set import MEMBER
 from ringwise.core.operations import sets
 from ringwise.server.commands import combined
 from ringwise.server.commands.pages import Cursor, PageOptions, page_reply
 from ringwise.server.commands.random_members import by_chance
+from ringwise.server.execute.long_replies import array_reply
 from ringwise.server.execute.parser import Counted, Key, Late, Member, NewMember, Options, integer
 from ringwise.server.execute.plan import at_length
 from ringwise.server.execute.queries import query, run_query
 from ringwise.server.execute.shapes import Members, plan, read, step
 from ringwise.server.execute.view import Plan, View
-from ringwise.wire.replies import Encoded, Value
+from ringwise.wire.replies import PIECE_BYTES, Encoded, Value, bulk
 
 PopCount: TypeAlias = Annotated[int | None, integer("ERR value is out of range, must be positive", 0)]
 KEY_COUNT = integer("ERR numkeys should be greater than 0", 1)
@@ -45,7 +47,10 @@ def spop(view: View, key: Key, count: PopCount = None) -> Value:
 
 @read
 def smembers(view: View, key: Key) -> Value:
-    return set(view.members(key))
+    if type(members := view.members(key)) is dict or (size := size_of(view.read(key))) <= PIECE_BYTES:
+        return set(members)
+    header = b"%b%d\r\n" % (b"~" if view.protocol == 3 else b"*", len(members))
+    return array_reply(header, len(members), map(bulk, members), size)
 
 
 @read

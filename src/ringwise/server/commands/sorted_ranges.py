@@ -12,15 +12,16 @@ from msgspec.structs import replace
 from ringwise.core.data.record import size_of
 from ringwise.core.data.types.combinations import Combination
 from ringwise.core.data.types.or_map import SORTED
-from ringwise.core.data.types.sorted_ranges import LEX, RANK, SCORE, Range, Ranked, rank_of, ranked
+from ringwise.core.data.types.sorted_ranges import LEX, RANK, SCORE, Range, rank_of, ranked
 from ringwise.core.operations import maps
 from ringwise.server.commands import combined
-from ringwise.server.commands.sorted_sets import WithScores, in_order
+from ringwise.server.commands.sorted_sets import WithScores, in_order, scored_replies
 from ringwise.server.errors import SYNTAX, CommandError
+from ringwise.server.execute.long_replies import array_reply
 from ringwise.server.execute.parser import ENDS_ARITY, ONCE, Key, OneOf, Options, choice, integer
 from ringwise.server.execute.shapes import plan, read, step
 from ringwise.server.execute.view import Plan, View
-from ringwise.wire.replies import NULL_ARRAY, Double, Value
+from ringwise.wire.replies import NULL_ARRAY, Double, Value, bulk
 
 
 class _Limit(Options):
@@ -40,8 +41,7 @@ class _OlderOptions(_Limit, WithScores): ...
 
 @read
 def zrange(view: View, key: Key, start: bytes, stop: bytes, options: _RangeOptions) -> Value:
-    members = _in_range(view, key, Range(options.by, start, stop, options.rev, *options.limit), options.withscores)
-    return in_order(view, members, scores=options.withscores)
+    return _in_range(view, key, Range(options.by, start, stop, options.rev, *options.limit), options.withscores)
 
 
 @read
@@ -49,8 +49,7 @@ def zrange_by(
     view: View, key: Key, start: bytes, stop: bytes, options: _OlderOptions, *, by: bytes, reverse: bool = False
 ) -> Value:
     """The older commands, which have their order in their name."""
-    members = _in_range(view, key, Range(by, start, stop, reverse, *options.limit), options.withscores)
-    return in_order(view, members, scores=options.withscores)
+    return _in_range(view, key, Range(by, start, stop, reverse, *options.limit), options.withscores)
 
 
 @plan(stores=True)
@@ -66,8 +65,13 @@ def zrangestore(view: View, target: Key, source: Key, start: bytes, stop: bytes,
     return (yield from combined.store(view, target, SORTED.entry, result))
 
 
-def _in_range(view: View, key: bytes, range_: Range, scores: bool = False) -> Ranked:
-    return _checked(range_, scores).of(ranked(view.scores(key)))
+def _in_range(view: View, key: bytes, range_: Range, scores: bool) -> Value:
+    count, members = _checked(range_, scores).counted(all_ := ranked(view.scores(key)))
+    if type(members) is list:
+        return in_order(view, members, scores=scores)
+    header = b"*%d\r\n" % (2 * count if scores and view.protocol == 2 else count)
+    elements = scored_replies(members, view.protocol) if scores else (bulk(member) for _, member in members)
+    return array_reply(header, count, elements, size_of(view.read(key)) * (count == len(all_)))
 
 
 def _checked(range_: Range, scores: bool = False) -> Range:

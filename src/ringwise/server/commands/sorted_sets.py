@@ -6,7 +6,7 @@ Ranges are in sorted_ranges.py, commands on several sorted sets in sorted_combin
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Annotated
 
 from ringwise.core.data.merging import versions
@@ -142,10 +142,12 @@ def in_order(view: View, members: Ranked, *, scores: bool) -> Value:
     """A reply with members, alone or with their scores."""
     if not scores:
         return [member for _, member in members]
-    parts, is_paired = [], view.protocol == 3
-    for score, member in members:  # HOT: the page of a leaderboard
+    count = len(members) if view.protocol == 3 else 2 * len(members)
+    return Encoded(b"*%d\r\n%b" % (count, b"".join(scored_replies(members, view.protocol))))
+
+
+def scored_replies(members: Iterable[tuple[float, bytes]], protocol: int) -> Iterator[bytes]:
+    """HOT: the page of a leaderboard"""
+    for score, member in members:
         text = b"%d" % score if 0 < score < _WHOLE_BELOW and score.is_integer() else Double(score).text
-        parts.append(
-            _PAIR % (len(member), member, text) if is_paired else _TWO % (len(member), member, len(text), text)
-        )
-    return Encoded(b"*%d\r\n%b" % (len(parts) * (2 - is_paired), b"".join(parts)))
+        yield _PAIR % (len(member), member, text) if protocol == 3 else _TWO % (len(member), member, len(text), text)

@@ -9,6 +9,7 @@ from typing import Annotated, TypeAlias
 
 import hiredis
 
+from ringwise.core.data.record import Sibling, size_of
 from ringwise.core.data.types.or_stream import Stream, stream_in
 from ringwise.core.data.types.stream_rows import (
     ENTRY_ID,
@@ -27,16 +28,18 @@ from ringwise.core.slices import paced
 from ringwise.server.errors import CommandError
 from ringwise.server.execute.arguments import integer_of
 from ringwise.server.execute.function import Function
+from ringwise.server.execute.long_replies import array_reply
 from ringwise.server.execute.parser import Convert
 from ringwise.server.execute.plan import at_length
 from ringwise.server.execute.shapes import read
 from ringwise.server.execute.view import View
-from ringwise.wire.replies import NULL_ARRAY, Encoded, Value, encode
+from ringwise.wire.replies import NULL_ARRAY, Encoded, Pieces, Value, encode
 
 BAD_ID = "ERR Invalid stream ID specified as stream command argument"
 NO_KEY = "ERR no such key"
 
 _ID = re.compile(rb"\s*\+?(\d{1,100})(?:-\s*\+?(\d{1,100}))?")  # as C reads numbers
+_FEW = 100  # entries, for which it does not pay to count all
 _ENDS = {b"-": LEAST_ID, b"+": GREATEST_ID}
 
 
@@ -142,6 +145,12 @@ def array_of(view: View, values: Iterable[Value]) -> Encoded:
 
 def entries_reply(view: View, values: Iterable[bytes]) -> Encoded:
     return array_of(view, map(partial(entry_reply, view), values))
+
+
+def range_reply(view: View, key: bytes, count: int, entries: Iterable[Sibling]) -> Encoded | Pieces:
+    """Of any length."""
+    size = size_of(view.read(key)) if count > _FEW and count == stream_of(view, key).length() else 0
+    return array_reply(b"*%d\r\n" % count, count, (entry_reply(view, each.value) for each in entries), size)
 
 
 def long_read(body: Callable[..., Value]) -> Function:

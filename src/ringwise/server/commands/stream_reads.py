@@ -2,34 +2,36 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
-from functools import partial
 from math import inf
 from typing import Annotated, Any, TypeAlias
 
-from ringwise.core.data.collections.rows import value_of
 from ringwise.core.data.types.or_map import STREAM
-from ringwise.core.data.types.or_stream import page, wanted_after, wanted_by
-from ringwise.core.data.types.stream_rows import COUNT_MAX, ENTRY_ID, Id
+from ringwise.core.data.types.or_stream import wanted_after, wanted_by
+from ringwise.core.data.types.stream_rows import BEYOND, COUNT_MAX, ENTRY_ID, GREATEST_ID, Id
 from ringwise.core.errors import Failure, OverLimit, UnknownOutcome
 from ringwise.core.operations.stream_groups import NEW, group_read
+from ringwise.core.peers.kept_replies import is_ticket
 from ringwise.core.slices import pause
 from ringwise.server.commands.stream_parts import (
     Count,
     entries_reply,
     id_in,
     no_group,
+    range_reply,
     stream_of,
 )
 from ringwise.server.errors import SYNTAX, CommandError
 from ringwise.server.execute.arguments import check_key, check_value, integer_of
 from ringwise.server.execute.blocking import Wait
+from ringwise.server.execute.long_replies import REPLY_BYTES_MAX, LongReply, concatenated
 from ringwise.server.execute.parser import Options, Rest
-from ringwise.server.execute.plan import at_length
+from ringwise.server.execute.plan import ANSWERED, PlanView, at_length
+from ringwise.server.execute.queries import query, run_query
 from ringwise.server.execute.shapes import PlanFunction
 from ringwise.server.execute.view import Plan, View
-from ringwise.wire.replies import NULL_ARRAY, Encoded, Value, bulk
+from ringwise.wire.replies import NULL_ARRAY, Encoded, Pieces, Value, bulk
 
 DELIVERED_AT_ONCE = 200  # entries: a few milliseconds of the event loop
 _NO_GROUP = b"", b""  # it is told from empty names by its identity
@@ -85,40 +87,56 @@ def _streams(view: View, words: list[bytes]) -> Reading:
 _Streams: TypeAlias = Annotated[Reading, Rest(_streams)]
 
 
-def _reply(view: View, found: Sequence[tuple[bytes, Iterable[bytes]]]) -> Value:
-    """It is encoded here, because a key may be in its map twice."""
+def _reply(view: View, found: Sequence[tuple[bytes, bytes | Pieces]]) -> Value:
+    """`found` has encoded entries, or their tickets. It is encoded here, because a key may be in its map twice."""
     if not found:
         return NULL_ARRAY[view.protocol]
     kind, pair = (b"%", b"") if view.protocol == 3 else (b"*", b"*2\r\n")
-    pieces = [b"%b%d\r\n" % (kind, len(found))]
-    for key, values in found:
-        pieces += pair, bulk(key), entries_reply(view, values)
-    return Encoded(b"".join(pieces))
+    parts: list[bytes | Pieces] = [b"%b%d\r\n" % (kind, len(found))]
+    for key, entries in found:
+        parts += pair + bulk(key), entries
+    if isinstance(view, PlanView) and any(map(is_ticket, parts)):
+        LongReply(view.call, parts).send()
+        return ANSWERED
+    return concatenated(parts)
 
 
-def _after(view: View, key: bytes, word: bytes) -> Id:
-    stream = stream_of(view, key)
+@query
+def last_id(view: View, key: bytes) -> Encoded:
+    return Encoded(b"+" + stream_of(view, key).head().last)
+
+
+@query
+def entries_after(view: View, key: bytes, id_: bytes, count: bytes) -> Encoded | Pieces:
+    return range_reply(view, key, *stream_of(view, key).counted(id_ + BEYOND, GREATEST_ID, int(count)))
+
+
+@query
+def has_group(view: View, key: bytes, group: bytes) -> Encoded:
+    return Encoded(b"%d" % (stream_of(view, key).group(group) is not None))
+
+
+def _after(view: View, key: bytes, word: bytes) -> Plan[Id]:
+    stream_of(view, key)  # raises WrongType
     if word == b">":
         raise CommandError(_NEW_WITHOUT_GROUP)
-    return stream.head().last if word == b"$" else id_in(word)
+    return (yield from run_query(view, last_id, key))[1:] if word == b"$" else id_in(word)
 
 
 def _read(view: View, options: _ReadOptions, reading: _Streams) -> Plan[Value]:
-    def reply() -> Value:
-        found = [
-            (key, map(value_of, entries))
-            for key, id_ in zip(reading.keys, reading.ids, strict=True)
-            if (entries := page(stream_of(view, key).after(id_), options.count))
-        ]
-        return _reply(view, found)
-
-    yield from view.fetch(reading.keys)
-    reading.ids = reading.ids or [_after(view, *each) for each in zip(reading.keys, reading.words, strict=True)]
-    return (yield from at_length(view, reply))
+    yield from view.fetch_outlines(reading.keys)
+    ids, found = list(reading.ids), []
+    for key, word in () if ids else zip(reading.keys, reading.words, strict=True):
+        ids.append((yield from _after(view, key, word)))
+    reading.ids = ids
+    for key, id_ in zip(reading.keys, ids, strict=True):
+        if (entries := (yield from run_query(view, entries_after, key, id_, b"%d" % options.count))) != b"*0\r\n":
+            found.append((key, entries))
+    return _reply(view, found)
 
 
-def _after_in_group(view: View, key: bytes, group: bytes, word: bytes) -> Id:
-    if stream_of(view, key).group(group) is None:
+def _after_in_group(view: View, key: bytes, group: bytes, word: bytes) -> Plan[Id]:
+    if not int((yield from run_query(view, has_group, key, group))):
         raise no_group(key, group, _WHERE)
     if word == b"$":
         raise CommandError(_LAST_IN_GROUP)
@@ -132,8 +150,10 @@ def _read_in_group(view: View, options: _GroupOptions, reading: _Streams) -> Pla
         raise CommandError("ERR Missing GROUP option for XREADGROUP")
     keys, group, ids = reading.keys, options.group[0], [NEW]
     if reading.words != [b">"]:  # nothing is delivered unless all keys and ids are right
-        yield from view.fetch(keys)
-        ids = [_after_in_group(view, key, group, word) for key, word in zip(keys, reading.words, strict=True)]
+        yield from view.fetch_outlines(keys)
+        ids = []
+        for key, word in zip(keys, reading.words, strict=True):
+            ids.append((yield from _after_in_group(view, key, group, word)))
     found: list[tuple[bytes, list[bytes]]] = [(key, []) for key in keys]
     try:
         for (key, values), id_ in zip(found, ids, strict=True):
@@ -144,11 +164,12 @@ def _read_in_group(view: View, options: _GroupOptions, reading: _Streams) -> Pla
             raise
         ids = [NEW] * len(keys)  # an empty history would be a wrong answer
     found = [each for each, id_ in zip(found, ids, strict=True) if each[1] or id_ != NEW]
-    return (yield from at_length(view, partial(_reply, view, found)))
+    return (yield from at_length(view, lambda: _reply(view, [(key, entries_reply(view, each)) for key, each in found])))
 
 
 def _deliver(view: View, options: _GroupOptions, key: bytes, after: Id, values: list[bytes]) -> Plan[None]:
     (group, consumer), bytes_max = options.group, view.collection_bytes_max
+    size = 0
     for at in range(0, most := options.count or COUNT_MAX, DELIVERED_AT_ONCE):
         if at and view.is_atomic:
             pause()
@@ -157,6 +178,8 @@ def _deliver(view: View, options: _GroupOptions, key: bytes, after: Id, values: 
         if more is None:
             raise no_group(key, group, _WHERE)
         values += more
+        if (size := size + sum(map(len, more))) > REPLY_BYTES_MAX:  # the next command gets the others
+            break
         if len(more) < count or (after != NEW and values[-1][ENTRY_ID] == NEW):
             break
         after = NEW if after == NEW else values[-1][ENTRY_ID]

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from typing import Annotated
 
-from ringwise.core.data.collections.rows import value_of
-from ringwise.core.data.types.or_stream import page
 from ringwise.core.data.types.stream_rows import COUNT_MAX, LEAST_ID, Id, pack_fields, parts_of, text_of
 from ringwise.core.operations import streams
 from ringwise.core.operations.streams import ANY, BLOCK, Trim
@@ -15,10 +13,9 @@ from ringwise.server.commands.stream_parts import (
     EntryId,
     at_least,
     end_in,
-    entries_reply,
     existing,
     id_in,
-    long_read,
+    range_reply,
     start_in,
     stream_of,
 )
@@ -156,7 +153,7 @@ class _RangeOptions(Options):
     count: Count = COUNT_MAX
 
 
-@long_read
+@read
 def xrange(
     view: View, key: Key, first: bytes, second: bytes, options: Late[_RangeOptions], *, backwards: bool = False
 ) -> Value:
@@ -164,4 +161,4 @@ def xrange(
     count = options.get().count
     if (stream := stream_of(view, key)) and not count:
         return NULL_ARRAY[view.protocol]
-    return entries_reply(view, map(value_of, page(stream.between_ids(low, high, backwards), count)))
+    return range_reply(view, key, *stream.counted(low, high, count, backwards))

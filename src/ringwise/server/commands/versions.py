@@ -6,6 +6,7 @@ exactly what the client has seen; writes that other clients have made since stay
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Annotated
 
 from ringwise.core.data.causal_context import Context
@@ -15,8 +16,10 @@ from ringwise.core.data.record import Sibling
 from ringwise.core.data.types.counter import INTEGER_MAX
 from ringwise.core.operations.conditional import SAME_VERSION, set_if
 from ringwise.core.operations.strings import delete
+from ringwise.core.slices import beside_the_loop
 from ringwise.server.commands.clock_text import clock_of
 from ringwise.server.commands.expiry import Lifetime
+from ringwise.server.commands.whole_values import check_shown, is_long_to_show, outlined_versions, shown_versions
 from ringwise.server.errors import CommandError
 from ringwise.server.execute.arguments import (
     CONTENT_TYPE_BYTES_MAX,
@@ -36,7 +39,9 @@ from ringwise.wire.replies import Value
 @read
 def rw_get(view: View, key: Key) -> Value:
     record, bucket = view.read(key), view.bucket
-    siblings = [_sibling(each, view.now_ms) for each in bucket.visible_siblings(record, view.wall_ms)]
+    show = partial(shown_versions, bucket, record, view.wall_ms)
+    is_long = is_long_to_show(record) and check_shown(bucket, record, view.wall_ms)
+    siblings = [_sibling(each, view.now_ms) for each in (beside_the_loop(show) if is_long else show())]
     context = versions.context_of(record)
     reply: dict[bytes | str, Value] = {
         "siblings": siblings,
@@ -128,7 +133,7 @@ def _outcome(view: View, key: Key, record: bytes, context: Context | None = None
     It has a context only if there are no siblings. The context would cover siblings that the client has not seen, and its next
     put would silently replace them.
     """
-    count, newest = len(view.bucket.visible_siblings(record, view.wall_ms)), versions.newest(record)
+    count, newest = len(outlined_versions(view.bucket, record, view.wall_ms)), versions.newest(record)
     return {
         "version": version_name(newest) if newest is not None else None,
         "siblings": count,

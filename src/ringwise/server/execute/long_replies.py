@@ -17,7 +17,7 @@ from itertools import chain, islice
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.errors import Failure, OverLimit
 from ringwise.core.operations.table import MISTAKES, failure_of
-from ringwise.core.peers.kept_replies import TICKET, Source, Then, ticket_in
+from ringwise.core.peers.kept_replies import Source, Then, is_ticket, ticket_in
 from ringwise.core.slices import paced
 from ringwise.server.execute.call import Call
 from ringwise.server.node_interface import Node
@@ -121,7 +121,7 @@ class LongReply:
         if isinstance(part, Pieces):
             self._stored_bytes += part.stored_bytes
             return partial(_from_worker, node, part.left) if part.stored_bytes else part.left
-        if not part.startswith(TICKET):
+        if not is_ticket(part):
             return Pieces.of_encoded(part).left
         self._stored_bytes += (ticket := ticket_in(part)).stored_bytes
         return node.kept_replies.open(ticket, lambda: bool(self._parts) and not self._client.gone)

@@ -17,6 +17,7 @@ from ringwise.core.consistency import Level
 from ringwise.core.coordinator.reads.at_owner import Query
 from ringwise.core.data.collections.page_faults import COLD_RUNS_MAX, PageCold, PageUnreadable, without_waiting
 from ringwise.core.data.merging.outline import is_outline
+from ringwise.core.data.merging.register import decode
 from ringwise.core.errors import Failure
 from ringwise.core.operations.table import MISTAKES, QUERY, failure_of
 from ringwise.core.sink import OWN_COPY, Sink
@@ -34,6 +35,9 @@ from ringwise.wire.resp import Request
 
 R = TypeVar("R", bound=Encoded | Pieces)
 
+# What a line is: a call of such a function, a command, or one on a linearizable key as the owners that answer have it (V10).
+FUNCTION, COMMAND, ON_COPIES = range(3)
+
 _FUNCTIONS: dict[bytes, Function] = {}
 _LINE = msgpack.Decoder(list[bytes])
 
@@ -48,15 +52,15 @@ def run_query(view: View, body: Callable[..., R], key: bytes, *arguments: bytes)
     """After `fetch_outlines`. Runs it here if that has found the whole record. Otherwise the result may be a ticket."""
     if not (isinstance(view, PlanView) and is_outline(view.read(key))):
         return (yield from at_length(view, partial(without_waiting, body, view, key, *arguments)))
-    _, reply = yield from ask_owner(view, key, [body.__name__.encode(), key, *arguments], is_command=False)
+    _, reply = yield from ask_owner(view, key, [body.__name__.encode(), key, *arguments], FUNCTION)
     if reply[:1] == b"-":
         raise CommandError(reply[1:-2].decode())
     return reply
 
 
-def ask_owner(view: PlanView, key: bytes, line: Request, is_command: bool = True) -> Plan[tuple[bool, bytes]]:
+def ask_owner(view: PlanView, key: bytes, line: Request, form: int = COMMAND) -> Plan[tuple[bool, bytes]]:
     """Returns whether the key exists, and the reply or its ticket."""
-    arguments = msgpack.encode(line), view.protocol, int(is_command)
+    arguments = msgpack.encode(line), view.protocol, form
     outcome = yield partial(view.node.reads.at_owner.ask, key, arguments, view.call.level, bucket=view.bucket)
     return bool(outcome[0]), outcome[1:]
 
@@ -68,17 +72,20 @@ class ForwardedQuery(Query, kw_only=True):
     function: Function | None
     line: Request
     protocol: int
+    form: int
 
     @staticmethod
     def of(table: CommandTable, node: Node, arguments: Any) -> ForwardedQuery:
-        data, protocol, is_command = arguments
+        data, protocol, form = arguments
         line = _LINE.decode(data)
-        function = function_of(table, line) if is_command else _FUNCTIONS.get(line[0])
-        return ForwardedQuery(QUERY, node=node, function=function, line=line, protocol=protocol)
+        function = function_of(table, line) if form != FUNCTION else _FUNCTIONS.get(line[0])
+        return ForwardedQuery(QUERY, node=node, function=function, line=line, protocol=protocol, form=form)
 
     def begin(self, key: bytes, level: Level, sink: Sink, index: int, bucket: Bucket) -> None:
         node, run = self.node.view(bucket), _Run(self, key, bucket, sink, index)
-        if bucket.grouped and not (level.linearizable or bucket.merge):
+        if self.form == ON_COPIES:
+            node.reads.get(key, level, run, 0, bucket, raw=True)
+        elif bucket.grouped and not (level.linearizable or bucket.merge):
             read_as_step(node, key, level, run, 0)
         else:
             node.get(key, level, run, 0)
@@ -108,6 +115,7 @@ class _Run(Struct, Sink, eq=False):
 
     def found(self, index: int, record: bytes) -> None:
         asked, wall_ms = self._query, self._query.node.now.wall_ms
+        record = decode(record).state if asked.form == ON_COPIES else record
         node, records = asked.node.view(self._bucket), {self._key: record}
         self._try(ReadView(node, asked.line, asked.protocol, self._bucket, wall_ms, wall_ms, records, self._is_sloppy))
 

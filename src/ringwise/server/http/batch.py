@@ -5,14 +5,16 @@ No transactions: some keys may be written and others refused, as their results s
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 
 from msgspec import UNSET
 
 from ringwise.core.config import NodeConfig
+from ringwise.core.data.merging.outline import whole_size_of
 from ringwise.core.data.merging.versions import Write
 from ringwise.core.errors import Failure
+from ringwise.server.execute.long_replies import REPLY_BYTES_MAX
 from ringwise.server.http.bodies import BATCH_ITEMS_MAX, Conflict, Found, Item, KeyBase64, Written
 from ringwise.server.http.keys import as_json, visible, written
 from ringwise.server.http.message import Answer, Refusal, Request, json_answer, refusal_of
@@ -32,26 +34,29 @@ async def batch_get(operations: Operations, request: Request) -> Answer:
     _check_count(len(named), "keys")
     keys = [_key_of(each, config) for each in named]
     outcomes = await operations.get_many(keys, level)
-    room = ANSWER_BYTES_MAX
+    room, large_room = ANSWER_BYTES_MAX, REPLY_BYTES_MAX  # the second counts large collections, too
 
-    def read_result(key: bytes, record: bytes) -> tuple[Found | Conflict, int]:
-        nonlocal room
-        if room < len(record):
+    async def read_result(key: bytes, record: bytes) -> tuple[Found | Conflict, int]:
+        nonlocal room, large_room
+        if room < len(record) or large_room < 0:
             message = f"the values of this batch have more than {ANSWER_BYTES_MAX} bytes; read this key again"
             raise Refusal(413, "batch_too_large", message, limit=ANSWER_BYTES_MAX)
         room -= len(record)
-        return as_json(*visible(operations, record, key), operations.node.now.wall_ms)
+        large_room -= whole_size_of(record)
+        return as_json(*await visible(operations, record, key, level), operations.node.now.wall_ms)
 
-    results = [_result(key, outcome, partial(read_result, key)) for key, outcome in zip(keys, outcomes, strict=True)]
+    results = [
+        await _result(key, outcome, partial(read_result, key)) for key, outcome in zip(keys, outcomes, strict=True)
+    ]
     return json_answer({"results": results})
 
 
-def _result(
-    key: bytes, outcome: Outcome, reply_to: Callable[[bytes], tuple[Mapping[str, object], int]]
+async def _result(
+    key: bytes, outcome: Outcome, reply_to: Callable[[bytes], Awaitable[tuple[Mapping[str, object], int]]]
 ) -> dict[str, object]:
     """The fields of bodies.Result, and those of a single reply: `reply_to` makes that of a record, with its status."""
     try:
-        reply, status = reply_to(record_of(outcome))
+        reply, status = await reply_to(record_of(outcome))
     except (Refusal, Failure) as error:
         refusal = refusal_of(error)
         reply, status = refusal.body(), refusal.status
@@ -70,11 +75,11 @@ async def batch_put(operations: Operations, request: Request) -> Answer:
     writes = [_write(operations, index, item) for index, item in enumerate(items)]
     outcomes = await operations.write_many(writes, level)
 
-    def write_result(key: bytes, write: Write, record: bytes) -> tuple[Written, int]:
+    async def write_result(key: bytes, write: Write, record: bytes) -> tuple[Written, int]:
         return written(operations, record, key, write), 200
 
     results = [
-        _result(key, outcome, partial(write_result, key, write))
+        await _result(key, outcome, partial(write_result, key, write))
         for (key, write), outcome in zip(writes, outcomes, strict=True)
     ]
     return json_answer({"results": results})

@@ -19,6 +19,7 @@ from ringwise.core.data.types.collection_json import COLLECTION_TYPES
 from ringwise.core.operations.strings import DELETE
 from ringwise.server.commands.clock_text import clock_of
 from ringwise.server.commands.versions import was_overtaken
+from ringwise.server.commands.whole_values import is_of_large_collection, outlined_versions
 from ringwise.server.http.bodies import (
     CURSOR_MAX,
     LIST_LIMIT,
@@ -78,7 +79,7 @@ async def _with_conditions(operations: Operations, request: Request, key: bytes,
     if write.context is not None:
         raise Refusal(409, "bad_context", "send the context of a read, or If-Match with its ETag, but not both")
     record = await operations.get(key, level)
-    siblings = operations.node.bucket.visible_siblings(record, operations.node.now.wall_ms)
+    siblings = outlined_versions(operations.node.bucket, record, operations.node.now.wall_ms)
     etag = etag_of(siblings) if siblings else ""
     wanted, unwanted = request.headers.get("If-Match"), request.headers.get("If-None-Match")
     if (wanted is not None and not matches(wanted, etag)) or (unwanted is not None and matches(unwanted, etag)):
@@ -89,7 +90,7 @@ async def _with_conditions(operations: Operations, request: Request, key: bytes,
 
 def written(operations: Operations, record: bytes, key: bytes, write: Write) -> Written:
     """The state after a write. It has a context only if there are no siblings: the client has not seen these."""
-    siblings = operations.node.bucket.visible_siblings(record, operations.node.now.wall_ms)
+    siblings = outlined_versions(operations.node.bucket, record, operations.node.now.wall_ms)
     own = next((each for each in siblings if _CONTENT(each) == _CONTENT(write)), versions.newest(record))
     assert own is not None, "a write leaves a version"
     token = versions.context_of(record).token(operations.node.bucket.context_key(key)).decode("ascii")
@@ -104,8 +105,8 @@ def written(operations: Operations, record: bytes, key: bytes, write: Write) -> 
 async def get(operations: Operations, request: Request) -> Answer:
     config = operations.node.config
     key, raw = key_of(request.key, config), flag_of(request, "raw")
-    record = await operations.get(key, level_of(request, operations.node))
-    siblings, seen = visible(operations, record, key)
+    level = level_of(request, operations.node)
+    siblings, seen = await visible(operations, await operations.get(key, level), key, level)
     wall_ms, token = operations.node.now.wall_ms, seen["context"]
     headers = {"ETag": etag_of(siblings), "Vary": "Accept"}
     if len(token) <= CONTEXT_HEADER_BYTES_MAX:
@@ -117,9 +118,9 @@ async def get(operations: Operations, request: Request) -> Answer:
     return json_answer(*as_json(siblings, seen, wall_ms), headers)
 
 
-def visible(operations: Operations, record: bytes, key: bytes) -> tuple[list[Sibling], Seen]:
+async def visible(operations: Operations, record: bytes, key: bytes, level: Level) -> tuple[list[Sibling], Seen]:
     """The versions that a reader of this record sees; raises Refusal if there are none."""
-    siblings = operations.node.bucket.visible_siblings(record, operations.node.now.wall_ms)
+    record, siblings = await operations.with_members(key, record, level)
     if not siblings:
         raise Refusal(404, "not_found", "there is no such key, or it has expired")
     context = versions.context_of(record)
@@ -142,8 +143,10 @@ def etag_of(siblings: list[Sibling]) -> str:
 
 
 def _tag(sibling: Sibling) -> str:
-    """A collection that loses a member keeps its newest version, so its tag includes a hash of the contents."""
+    """A small collection that loses a member keeps its newest version, so its tag includes a hash of the contents."""
     name = version_name(sibling)
+    if is_of_large_collection(sibling):
+        return name
     return f"{name}-{xxh3_64_hexdigest(sibling.value)}" if sibling.content_type in COLLECTION_TYPES else name
 
 
@@ -199,7 +202,7 @@ async def _keys(
         page = await operations.scan(cursor, max(count, limit - len(keys)), level)
         wall_ms = operations.node.now.wall_ms
         for key, record in page.found:
-            siblings = operations.node.bucket.visible_siblings(record, wall_ms)
+            siblings = outlined_versions(operations.node.bucket, record, wall_ms)
             if not (siblings and key.startswith(prefix)):
                 continue
             position = operations.node.bucket.cursor_of(key)

@@ -27,6 +27,7 @@ from ringwise.core.errors import (
     UnknownOutcome,
     ValueTooLong,
 )
+from ringwise.server.commands.whole_values import TooLargeToShow
 from ringwise.server.http.bodies import Error, ErrorDetails
 
 JSON = "application/json"
@@ -106,6 +107,7 @@ _BY_KIND: list[tuple[type[Failure], int, str]] = [
     (KeyTooLong, 400, "key_too_long"),
     (ValueTooLong, 413, "value_too_large"),
     (SiblingsTooLarge, 413, "value_too_large"),
+    (TooLargeToShow, 413, "value_too_large"),
     (UnknownLevel, 400, "bad_level"),
     (ImpossibleLevel, 400, "bad_level"),
     (BadContext, 409, "bad_context"),

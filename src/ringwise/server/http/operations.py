@@ -13,10 +13,14 @@ from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
 from ringwise.core.consistency import Level
 from ringwise.core.coordinator.keyspace.scan import Page
 from ringwise.core.coordinator.reads.explain import Explanation
+from ringwise.core.data.collections.page_faults import PageUnreadable
+from ringwise.core.data.merging.outline import is_outline
 from ringwise.core.data.merging.versions import Write
+from ringwise.core.data.record import Sibling
 from ringwise.core.errors import Failure, NoSuchBucket
 from ringwise.core.operations.table import Step
-from ringwise.core.sink import Collector
+from ringwise.core.sink import MEMBERS, OUTLINE, Collector
+from ringwise.server.commands.whole_values import check_shown, shown_versions
 from ringwise.server.errors import printable
 from ringwise.server.node_interface import Node
 
@@ -28,9 +32,12 @@ Outcome: TypeAlias = bytes | Failure
 
 
 class _Outcomes(Collector):
-    def __init__(self, count: int, future: Future[None]) -> None:
+    def __init__(self, count: int, future: Future[None], need: int) -> None:
         super().__init__(count)
-        self._future = future
+        self._future, self._need = future, need
+
+    def need(self) -> int:
+        return self._need
 
     def complete(self) -> None:
         if not self._future.done():
@@ -54,8 +61,22 @@ class Operations:
         return Operations(node, self._enter, self._future)
 
     async def get(self, key: bytes, level: Level) -> bytes:
-        """The merged record; raises Failure."""
+        """The merged record, or the outline of a large collection that this node lacks; raises Failure."""
         return record_of(*await self.get_many([key], level))
+
+    async def with_members(self, key: bytes, record: bytes, level: Level) -> tuple[bytes, list[Sibling]]:
+        """For what `get` has found: the whole record, and its versions. Raises Failure."""
+        bucket = self.node.bucket
+        is_large = check_shown(bucket, record, self.node.now.wall_ms)
+        if is_large and is_outline(record):
+            record = record_of(*await self._all(self.node.get, [(key,)], level, MEMBERS))
+        show = partial(shown_versions, bucket, record, self.node.now.wall_ms)
+        shown: list[Sibling] | BaseException = (
+            await self._result(partial(self.node.compute, show)) if is_large else show()
+        )
+        if isinstance(shown, BaseException):
+            raise shown.failure if isinstance(shown, PageUnreadable) else shown
+        return record, shown
 
     async def write(self, key: bytes, write: Write, level: Level) -> bytes:
         """The record that the write left; raises Failure."""
@@ -74,11 +95,11 @@ class Operations:
         return await self._all(self.node.write, writes, level)
 
     async def _all(
-        self, operation: Callable[..., None], each: Sequence[tuple[object, ...]], level: Level
+        self, operation: Callable[..., None], each: Sequence[tuple[object, ...]], level: Level, need: int = OUTLINE
     ) -> list[Outcome]:
         """Runs an operation with each of these arguments, in one turn."""
         done: Future[None] = self._future()
-        sink = _Outcomes(len(each), done)
+        sink = _Outcomes(len(each), done, need)
         self._enter()
         for index, arguments in enumerate(each):
             try:

@@ -111,6 +111,10 @@ class Elements:
     def between(self, start: int, end: int) -> list[bytes]:
         return [element_of(each) if each.flags else each.value[_ELEMENT_AT:] for each in self.entries(start, end)]
 
+    def each_between(self, start: int, end: int) -> Iterator[bytes]:
+        """The same, one by one."""
+        return (element_of(each) if each.flags else each.value[_ELEMENT_AT:] for each in self._rows.entries(start, end))
+
     def last(self, left: bool) -> Sibling:
         """The entry at an end of a list that is not empty."""
         return self._rows.entry(0 if left else self.size - 1)

@@ -521,6 +521,11 @@ class LazyMapping(Mapping[bytes, V]):
         read, rows = self._read, self.fields.by_name.items()
         return {name: value for name, row in rows if (value := read(name, row)) is not None}.items()
 
+    def pairs(self) -> Iterator[tuple[bytes, V]]:
+        """As `items`, one by one."""
+        read, rows = self._read, self.fields.by_name.items()
+        return ((name, value) for name, row in rows if (value := read(name, row)) is not None)
+
     def __len__(self) -> int:
         return self.fields.count
 

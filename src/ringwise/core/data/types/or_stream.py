@@ -109,6 +109,15 @@ class Stream(Elements):
     def after(self, id_: Id) -> Iterator[Sibling]:
         return self.rows(ENTRIES + id_ + BEYOND, ENTRIES)
 
+    def counted(self, low: bytes, high: Id, most: int, backwards: bool = False) -> tuple[int, Iterator[Sibling]]:
+        """As `page` of `between_ids`, but it tells how many entries there are, and reads them one by one."""
+        start, end = self.rank(ENTRIES + low), self.rank(ENTRIES + high + BEYOND)
+        if 0 < most < end - start and backwards:
+            start = self.rank(ENTRIES + self.entry(end - most).value[ENTRY_ID])
+        elif 0 < most < end - start:
+            end = self.rank(ENTRIES + self.entry(start + most - 1).value[ENTRY_ID] + BEYOND)
+        return max(0, end - start), self._rows.entries(start, end, backwards)
+
     def first_id(self) -> Id:
         """This and the next are 0-0 if there is no entry."""
         return row.value[ENTRY_ID] if (row := self.row(ENTRIES)) else LEAST_ID

@@ -17,6 +17,7 @@ import msgspec
 from ringwise.core.data.collections.score_index import ScoredMember, ScoreIndex
 from ringwise.core.data.types.or_map import LazyMapping
 from ringwise.core.errors import BadRange
+from ringwise.core.slices import paced
 
 NOT_A_FLOAT = "min or max is not a float"
 NOT_LEX = "min or max not valid string range item"
@@ -33,6 +34,7 @@ _HEX = re.compile(rb"[+-]?0[xX]([0-9a-fA-F]++\.?[0-9a-fA-F]*+|\.[0-9a-fA-F]++)([
 _INFINITY = re.compile(rb"[+-]?inf(inity)?", re.IGNORECASE)
 _TEXT_BYTES_MAX = 512
 _FINITE_DIGITS = 300
+_LISTED_MAX = 128  # members
 _READ_AT_ONCE = 64  # members: about a page
 _SPACE = b" \t\n\v\f\r"
 
@@ -99,6 +101,18 @@ class Range(msgspec.Struct, frozen=True):
             return [(score, member) for member, score in self._between_bytes(all_) if score is not None]
         return _slice(all_, *span, reverse=self.reverse)
 
+    def counted(self, all_: Ranked) -> tuple[int, list[ScoredMember] | Iterator[ScoredMember]]:
+        """How many members it has, and these: a few in a list, and more one by one. Only the count may pause (B6). HOT"""
+        span = self._ranks(len(all_)) if self.by == RANK else self._span(all_)
+        if span is None:
+            count = sum(score is not None for _, score in paced(self._between_bytes(all_)))
+            found = ((score, member) for member, score in self._between_bytes(all_) if score is not None)
+            return count, found
+        first, end = span
+        if end - first > _LISTED_MAX:
+            return end - first, _each(all_, first, end, self.reverse)
+        return len(few := _slice(all_, first, end, reverse=self.reverse)), few
+
     def candidates(self, all_: Ranked) -> tuple[int, Iterator[tuple[bytes, float | None]]]:
         """How many members it has at most, and these one by one, as a `Combination` has them."""
         span = self._ranks(len(all_)) if self.by == RANK else self._span(all_)
@@ -130,7 +144,7 @@ class Range(msgspec.Struct, frozen=True):
         elif all_ and all_[0][0] == all_[-1][0]:
             first, end = _bytes_positions(all_, _bytes_limit(self.start), _bytes_limit(self.stop))
         else:
-            return len(self.of(all_))
+            return self.counted(all_)[0]
         return max(0, end - first)
 
     def _ranks(self, size: int) -> tuple[int, int]:
