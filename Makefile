@@ -73,6 +73,7 @@ check: lint
 
 test-programs:
 	@scripts/debian-packages redis-server redis-tools prometheus
+	@scripts/install-redis
 
 # Otherwise every worker would compile all tests. The run that follows reports the errors of collection.
 test-bytecode: $(VENV)/.test

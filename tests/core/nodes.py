@@ -22,6 +22,7 @@ from ringwise.core.cluster.topology import Topology
 from ringwise.core.config import NodeConfig
 from ringwise.core.data.keys import BUCKET_BYTES, is_memory_row, key_of, position_of
 from ringwise.core.data.merging.dots import DotSource
+from ringwise.core.data.merging.field_times import expiries_around
 from ringwise.core.data.merging.lifetime import NEVER, lifetime
 from ringwise.core.errors import Failure, RecordDamaged
 from ringwise.core.handoff.hints import BUCKET as HINTS
@@ -238,8 +239,8 @@ class DictStore:
     def find_expired(self, until_ms, then):
         if self.watched_second < until_ms // 1000:
             self.watched_second = until_ms // 1000
-            ends = [(self.lifetime(record).ends_ms, rkey) for rkey, record in self.records.items()]
-            then([each for each in ends if 0 < each[0] <= until_ms], until_ms)
+            found = [(rkey, expiries_around(record, until_ms)) for rkey, record in self.records.items()]
+            then([(each.last_ms, rkey, each.what) for rkey, each in found if each.last_ms], until_ms)
 
     backlog = Backlog()
     losses = SimpleNamespace(

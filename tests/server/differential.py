@@ -49,7 +49,19 @@ def redis(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
     program = shutil.which("redis-server")
     if program is None:
         pytest.skip("redis-server is not installed")
-    folder = tmp_path_factory.mktemp("redis")
+    yield from _serving(program, tmp_path_factory.mktemp("redis"))
+
+
+@pytest.fixture(scope="module")
+def redis_8(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
+    """One whose hashes have fields that expire."""
+    program = Path(__file__).parents[2] / "build" / "redis" / "bin" / "redis-server"
+    if not program.exists():
+        pytest.skip("Redis 8 is not installed; see scripts/install-redis")
+    yield from _serving(str(program), tmp_path_factory.mktemp("redis"))
+
+
+def _serving(program: str, folder: Path) -> Iterator[Path]:
     path = folder / "s"
     arguments = [
         program,

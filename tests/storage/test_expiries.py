@@ -28,7 +28,7 @@ class Watched(Machine):
         self.worker.drain()
 
     def _note(self, expired, _done_ms):
-        for ends_ms, rkey in expired:
+        for ends_ms, rkey, _ in expired:
             assert ends_ms <= self.wall_ms and lifetime(self.record_of(rkey)).ends_ms == ends_ms
             self.found.setdefault((ends_ms, rkey), self.wall_ms)
 

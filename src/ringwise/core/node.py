@@ -87,6 +87,7 @@ from ringwise.core.sink import Sink
 from ringwise.core.slices import Slices
 from ringwise.core.status_conditions import Conditions
 from ringwise.core.tombstones.collector import TombstoneCollector
+from ringwise.core.tombstones.expired_fields import ExpiredFields
 from ringwise.core.tombstones.local_tombstones import LocalTombstones
 from ringwise.core.tombstones.quiescence import Background, QuiescenceBarrier
 from ringwise.core.topology_requests import TopologyRequests
@@ -213,7 +214,8 @@ class Node:
         self._barrier = QuiescenceBarrier(shared, background)
         self.rebalancing = Rebalancing(shared, paxos, self.bootstrap, self.given_up, self._barrier.ask)
         self._tombstones = LocalTombstones(shared, self._barrier, registers)
-        self.tombstones = TombstoneCollector(shared, self._tombstones, self._barrier, chance)
+        expired_fields = ExpiredFields(shared, self.updates)
+        self.tombstones = TombstoneCollector(shared, self._tombstones, expired_fields, self._barrier, chance)
 
         self.scripts = Scripts(peers, topology, self.now)
         self.backup_stages = BackupStages(peers, topology)

@@ -1,4 +1,4 @@
-"""Which owner publishes the expiry of a key, and when (R13).
+"""Which owner publishes the expiry of a key or of fields, and when (R13).
 
     every owner finds it ─┬▶ the first live owner publishes it at once
                           └▶ the others keep it ─▶ that owner is away, or was lately ─▶ a read confirms it ─▶ they publish it, too
@@ -12,12 +12,14 @@ from __future__ import annotations
 from collections import OrderedDict, defaultdict
 from collections.abc import Callable
 from functools import partial
+from operator import itemgetter
 from typing import NamedTuple, TypeAlias
 
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.formats import Format
 from ringwise.core.cluster.ring import slot_of_row
 from ringwise.core.data.keys import BUCKET_BYTES, BUCKET_NUMBER_BYTES, is_memory_row, key_of
+from ringwise.core.data.merging.field_times import Expired, field_expires_between
 from ringwise.core.data.merging.lifetime import lifetime
 from ringwise.core.events.expiry_reads import ExpiryReads
 from ringwise.core.events.known_expiries import KnownExpiries
@@ -35,6 +37,7 @@ READS_MAX = 128  # under way; so many take a millisecond or two to begin
 class Expiry(NamedTuple):
     rkey: bytes
     ends_ms: int
+    what: Expired = Expired.KEY
 
 
 Publish: TypeAlias = Callable[[Bucket, Expiry, bool], None]  # the flag says whether it was kept for a while
@@ -47,7 +50,7 @@ def bucket_of(shared: SharedState, rkey: bytes) -> Bucket | None:
 
 
 class ExpiryEvents(NodeProtocol):
-    """Exists while `expired` is published. `restarted_ms`: when this node started, if that was so before; else 0."""
+    """Exists while expiries are published. `restarted_ms`: when this node started, if that was so before; else 0."""
 
     def __init__(self, shared: SharedState, reads: ExpiryReads, publish: Publish, restarted_ms: int) -> None:
         super().__init__(shared)
@@ -79,15 +82,15 @@ class ExpiryEvents(NodeProtocol):
 
     # -- finding
 
-    def _note_all(self, expired: list[tuple[int, bytes]], done_ms: int) -> None:
-        for ends_ms, rkey in sorted(expired):
-            self.note(Expiry(rkey, ends_ms))
+    def _note_all(self, expired: list[tuple[int, bytes, Expired]], done_ms: int) -> None:
+        for ends_ms, rkey, what in sorted(expired, key=itemgetter(0, 1)):
+            self.note(Expiry(rkey, ends_ms, what))
         self.known.forget(done_ms, self._now.wall_ms)
 
     def note(self, expiry: Expiry) -> None:
         """This node's copy of the key has expired."""
         me, owners = self._peers.me, self._topology.serving[slot_of_row(expiry.rkey)]
-        if not (bucket := bucket_of(self._shared, expiry.rkey)) or not self.known.add(*expiry) or me not in owners:
+        if not (bucket := bucket_of(self._shared, expiry.rkey)) or not self._is_news(expiry) or me not in owners:
             return
         first = next(filter(self._peers.is_up, owners))
         if first == me and not (self._may_repeat and self._has_doubt(bucket, expiry)):
@@ -95,6 +98,9 @@ class ExpiryEvents(NodeProtocol):
         elif self._may_repeat:
             may_never_have_it = is_memory_row(expiry.rkey) and not bucket.rules.log and first in self.away_ms
             self._kept[me if may_never_have_it else first][expiry] = self._now.now_ms
+
+    def _is_news(self, expiry: Expiry) -> bool:
+        return self.known.add(expiry.rkey, expiry.ends_ms, expiry.what is not Expired.KEY)
 
     def _has_doubt(self, bucket: Bucket, expiry: Expiry) -> bool:
         return self._was_away(self._peers.me) or self._reads.may_be_in_step(bucket, key_of(expiry.rkey))
@@ -107,7 +113,7 @@ class ExpiryEvents(NodeProtocol):
         # Other owners have found an older one, unless this node has missed a change that put it off.
         if expiry.ends_ms > self._restarted_ms - FOUND_WITHIN_MS and (bucket := bucket_of(self._shared, expiry.rkey)):
             was_kept = any(each.pop(expiry, None) is not None for each in (self._reading, *self._kept.values()))
-            if was_kept or self.known.add(*expiry):
+            if was_kept or self._is_news(expiry):
                 self._publish(bucket, expiry, was_kept or expiry.ends_ms < self._restarted_ms)
 
     # -- those that are kept
@@ -140,5 +146,11 @@ class ExpiryEvents(NodeProtocol):
             return
         if record is None and self._now.wall_ms < max(expiry.ends_ms, self._restarted_ms) + KEPT_MS:
             self._kept[self._peers.me][expiry] = self._now.now_ms
-        elif not record or lifetime(record).ends_ms == expiry.ends_ms:
+        elif not record or _confirms(record, expiry):
             self._publish(bucket, expiry, True)
+
+
+def _confirms(record: bytes, expiry: Expiry) -> bool:
+    if expiry.what is Expired.FIELDS:
+        return field_expires_between(record, expiry.ends_ms - 1, expiry.ends_ms)
+    return lifetime(record).ends_ms == expiry.ends_ms

@@ -7,7 +7,7 @@ A command declares the kind of its change for each key (server/commands/key_even
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple, TypeAlias, cast
 
 from ringwise.core.data.merging import versions
 from ringwise.core.data.record import CHECKSUM_BYTES, Sibling, head_of
@@ -19,6 +19,7 @@ Event: TypeAlias = tuple[str, bytes]  # the letter of its class, and its name
 
 NEW, DEL, EXPIRE, PERSIST = ("n", b"new"), ("g", b"del"), ("g", b"expire"), ("g", b"persist")
 EXPIRED, EVICTED, KEY_MISS = ("x", b"expired"), ("e", b"evicted"), ("m", b"keymiss")
+HSET, HDEL, HEXPIRE, FIELDS_EXPIRED = ("h", b"hset"), ("h", b"hdel"), ("h", b"hexpire"), ("h", b"hexpired")
 MOVE_FROM, MOVE_TO = ("g", b"move_from"), ("g", b"move_to")
 
 
@@ -90,6 +91,34 @@ class Look(NamedTuple):
     expiry_ms: int
 
 
+def fields_at(line: Sequence[bytes]) -> int:
+    """The position of the first field in a line with FIELDS; it is behind the line if that is wrong."""
+    return next((at for at in range(2, len(line)) if line[at].upper() == b"FIELDS"), len(line)) + 2
+
+
+class _Named(NamedTuple):
+    checksum: object
+    size: int
+    has_first: bool  # of the fields that the command names
+
+
+def _named(record: bytes, _shown: Sibling, wall_ms: int, line: Sequence[bytes]) -> _Named:
+    fields, at = versions.fields(record, wall_ms) or {}, fields_at(line)
+    return _Named(written(record), len(fields), at < len(line) and line[at] in fields)
+
+
+class _ExpiresFields(Kind):
+    """A time in the past deletes them instead. HSETEX has set them before."""
+
+    def events(self, before: Look | None, after: Look | None) -> list[Event]:
+        old, new = (cast("_Named", each.measured) if each else _Named(None, 0, False) for each in (before, after))
+        if old == new:
+            return []
+        sets = self.event == HSET
+        deletes = not new.has_first if sets else new.size < old.size
+        return [NEW] * (before is None) + [HSET] * sets + [HDEL if deletes else HEXPIRE] + [DEL] * (after is None)
+
+
 def of_class(letter: str, names: str, measure: Measure = written, *, replaces: bool = False) -> dict[str, Kind]:
     """Kinds that have the names of their events. `replaces`: an empty result is only a `del`."""
     return {name: Kind((letter, name.encode()), measure, (DEL,) if replaces else None) for name in names.split()}
@@ -114,7 +143,9 @@ KINDS: dict[str, Kind] = {
     **of_class("l", "lset ltrim", always),
     **of_class("s", "sadd srem spop", _size),
     **of_class("s", "sinterstore sunionstore sdiffstore", replaces=True),
-    **of_class("h", "hset"),
+    **of_class("h", "hset hpersist"),
+    "hexpire": _ExpiresFields(HEXPIRE, _named),
+    "hsetex": _ExpiresFields(HSET, _named),
     **of_class("h", "hincrby hincrbyfloat", always),
     **of_class("h", "hdel", _size),
     **of_class("z", "zadd zincr", _scores),

@@ -16,11 +16,13 @@ from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.first_live_owner import is_first
 from ringwise.core.cluster.ring import slot_of_row
 from ringwise.core.data.keys import key_of
-from ringwise.core.data.merging.lifetime import lifetime
+from ringwise.core.data.merging.field_times import Expired, expiries_around
+from ringwise.core.data.merging.lifetime import NEVER
+from ringwise.core.data.merging.versions import expiring_hash
 from ringwise.core.errors import Failure
 from ringwise.core.events.expiries import Expiry, ExpiryEvents, bucket_of
 from ringwise.core.events.expiry_reads import ExpiryReads
-from ringwise.core.events.kinds import EVICTED, EXPIRED, KEY_MISS, MOVE_FROM, MOVE_TO, Event, Look
+from ringwise.core.events.kinds import DEL, EVICTED, EXPIRED, FIELDS_EXPIRED, KEY_MISS, MOVE_FROM, MOVE_TO, Event, Look
 from ringwise.core.events.setting import BY_EVENT, BY_KEY, published_by
 from ringwise.core.peers.messages import KeyEvent, NodeId
 from ringwise.core.pubsub.broker import Broker
@@ -28,6 +30,8 @@ from ringwise.core.replica.shared_state import NodeProtocol, SharedState, Topolo
 from ringwise.core.sink import NULL_SINK, Sink
 
 MOVE_TIMEOUTS = 0.5  # so long `move_to` waits: the deletion may fail, or another node may publish it
+_OF_EXPIRY = {Expired.KEY: [EXPIRED], Expired.FIELDS: [FIELDS_EXPIRED], Expired.LAST_FIELDS: [FIELDS_EXPIRED, DEL]}
+_EXPIRY_LETTERS = frozenset(letter for events in _OF_EXPIRY.values() for letter, _ in events)
 
 
 class Announcement(Sink):
@@ -37,6 +41,7 @@ class Announcement(Sink):
         self._publisher, self.bucket, self._sink, self._is_write = publisher, bucket, sink, is_write
         self.events: list[tuple[bytes, Event]] = []  # with their keys
         self.is_acknowledged = False
+        self.is_expiry = False  # all its events are those of one
         self.expiries: dict[bytes, KeyEvent] = {}  # by key: what goes along with its `expired`
         self.waits_until_ms = 0.0  # its last event, a `move_to`
         self._found: set[bytes] = set()  # keys
@@ -49,8 +54,17 @@ class Announcement(Sink):
 
     def finds_absent(self, key: bytes, record: bytes) -> None:
         """Before a change. If the key has expired, that is told first."""
+        self._finds_expiry(key, record, NEVER)
+
+    def finds_present(self, key: bytes, record: bytes, wall_ms: int) -> None:
+        """The same for its fields."""
+        if expiring_hash(record) is not None:
+            self._finds_expiry(key, record, wall_ms)
+
+    def _finds_expiry(self, key: bytes, record: bytes, wall_ms: int) -> None:
         if record and key not in self._found and (expiries := self._publisher.expiries):
-            expiries.note_before_change(Expiry(self.bucket.row_key(key), lifetime(record).ends_ms))
+            last_ms, what, _ = expiries_around(record, wall_ms)
+            expiries.note_before_change(Expiry(self.bucket.row_key(key), last_ms, what))
             self._publisher.enqueue(self)
 
     def add(self, key: bytes, events: Iterable[Event]) -> None:
@@ -125,8 +139,8 @@ class KeyEvents(NodeProtocol):
             self.end_turn()
             self.letters, self.tells_misses = letters, KEY_MISS[0] in letters
             self._shared.has_key_events = bool(letters)
-            self._store.watch_expiries(EXPIRED[0] in letters)
-            if EXPIRED[0] not in letters:
+            self._store.watch_expiries(bool(letters & _EXPIRY_LETTERS))
+            if not letters & _EXPIRY_LETTERS:
                 self.expiries = None
             elif self.expiries is None:
                 self.expiries = ExpiryEvents(self._shared, self._reads, self._tell_expiry, restarted_ms)
@@ -208,7 +222,11 @@ class KeyEvents(NodeProtocol):
             letter, name = event
             if letter not in letters:
                 continue
-            about = announcement.expiries[key] if event == EXPIRED else KeyEvent(self.primaries(bucket.slot_of(key)))
+            about = (
+                announcement.expiries[key]
+                if event == EXPIRED or announcement.is_expiry
+                else KeyEvent(self.primaries(bucket.slot_of(key)))
+            )
             if BY_KEY in letters:
                 self._publish(b"__keyspace@%b__:%b" % (label, key), name, False, about)
             if BY_EVENT in letters:
@@ -230,16 +248,17 @@ class KeyEvents(NodeProtocol):
         absent = [member for member, at_ms in away_ms.items() if at_ms > expiry.ends_ms]
         age_ms = max(0, self._now.certain_ms - expiry.ends_ms) if is_late else 0
         announcement = Announcement(self, bucket, NULL_SINK)
-        announcement.add(key, [EXPIRED])
+        announcement.is_expiry = True
+        announcement.add(key, _OF_EXPIRY[expiry.what])
         announcement.expiries[key] = KeyEvent(self.primaries(bucket.slot_of(key), absent), expiry.ends_ms, True, age_ms)
         self.acknowledge(announcement)
 
     def _note_vanished(self) -> None:
         vanished, self._shared.vanished = self._shared.vanished, []
         for rkey, record in vanished:
-            ends_ms, owners = lifetime(record).ends_ms, self._topology.serving[slot_of_row(rkey)]
+            (ends_ms, what, _), owners = expiries_around(record, NEVER), self._topology.serving[slot_of_row(rkey)]
             if ends_ms <= self._now.wall_ms:
                 if self.expiries is not None:
-                    self.expiries.note_before_change(Expiry(rkey, ends_ms))
+                    self.expiries.note_before_change(Expiry(rkey, ends_ms, what))
             elif is_first(owners, self._peers.me, self._peers.is_up) and (bucket := bucket_of(self._shared, rkey)):
                 self.tell(bucket, key_of(rkey), EVICTED)

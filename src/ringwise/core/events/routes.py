@@ -39,6 +39,8 @@ class _AnnouncedOperation(Step, kw_only=True):
         announcement.begin()
         if (before := kind.look(record := draft.record, draft.wall_ms)) is None:
             announcement.finds_absent(self.key, record)
+        else:
+            announcement.finds_present(self.key, record, draft.wall_ms)
         outcome = super().run(draft)
         after = kind.look_after(record, draft.record, draft.wall_ms)
         announcement.add(self.key, kind.events(before, after))

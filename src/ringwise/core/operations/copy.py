@@ -9,7 +9,7 @@ later version of the source stays.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 
 import msgspec
 
@@ -28,6 +28,7 @@ from ringwise.core.data.types.or_map import HASH, LIST, SORTED, STREAM
 from ringwise.core.data.types.or_stream import stream_in
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.lists import list_store
+from ringwise.core.operations.long_change import AT_ONCE, in_parts
 from ringwise.core.operations.maps import store_all
 from ringwise.core.operations.sets import set_store
 from ringwise.core.operations.streams import copied_rows, stream_store
@@ -43,7 +44,7 @@ def copied_values(record: bytes, version: Sibling, wall_ms: int) -> list[bytes]:
     if version.content_type == sets.MEMBER:
         return [name for (name,) in _in_order(zip(versions.members(record, wall_ms) or ()))]
     if version.content_type == HASH.entry:
-        return [part for pair in _in_order((versions.fields(record, wall_ms) or {}).items()) for part in pair]
+        return _copied_fields(record, wall_ms)
     if version.content_type == LIST.entry:
         return list(elements(record, wall_ms) or ())
     if version.content_type == STREAM.entry:
@@ -52,6 +53,25 @@ def copied_values(record: bytes, version: Sibling, wall_ms: int) -> list[bytes]:
         scores = _in_order((versions.scores(record, wall_ms) or {}).items())
         return [part for name, score in scores for part in (name, maps.score_bytes(score))]
     return [versions.hyperloglog_value(record, wall_ms) or b"" if version.content_type == ESTIMATE else version.value]
+
+
+def _copied_fields(record: bytes, wall_ms: int) -> list[bytes]:
+    """Field, value, … If some of them expire, one more value follows, which has their expiries by name."""
+    fields = versions.fields_in(HASH, record, wall_ms)
+    pairs = [part for pair in _in_order(fields.values().items()) for part in pair]
+    names = paced(pairs[::2]) if fields.last_expiry_ms() else ()
+    expiries = [(name, expiry_ms) for name in names if (expiry_ms := fields.of(name).expiry_ms)]
+    return [*pairs, msgspec.msgpack.encode(expiries)] if expiries else pairs
+
+
+def _place_fields(draft: Draft, bytes_max: int, values: Sequence[bytes]) -> None:
+    """With expiries."""
+    new = [(maps.FIELD_EXPIRY, maps.expiry_value(*each)) for each in paced(msgspec.msgpack.decode(values[-1]), AT_ONCE)]
+    store_all(draft, HASH, bytes_max, *values[:-1])
+    if len(new) > AT_ONCE:
+        in_parts(draft, new, lambda part: draft.write_each(part, ()))
+    else:
+        draft.write_each(new, ())
 
 
 def _in_order(items: Iterable[T]) -> Iterator[T]:
@@ -74,6 +94,8 @@ def place(
         list_store(draft, bytes_max, values)
     elif role == STREAM.entry:
         stream_store(draft, bytes_max, values)
+    elif role == HASH.entry and len(values) % 2:
+        _place_fields(draft, bytes_max, values)
     elif role in maps.KINDS:
         store_all(draft, maps.KINDS[role], bytes_max, *values)
     else:

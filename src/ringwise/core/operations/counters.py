@@ -30,6 +30,7 @@ from ringwise.core.data.types.counter import (
 from ringwise.core.errors import SequenceGap, TooManySessions, WrongType
 from ringwise.core.hybrid_clock import stamp_above
 from ringwise.core.operations.draft import Draft
+from ringwise.core.operations.field_expiry import end_with_last_field
 
 SESSIONS_MAX = 1000  # of one key, because the context of the key keeps twenty bytes for each
 _FROM_ZERO = re.compile(NO_CUT + rb"(-?[1-9][0-9]{0,17}|0)").fullmatch
@@ -117,8 +118,11 @@ def _number(draft: Draft) -> tuple[list[Sibling], VisibleValue]:
         versions.beside_members(record) if record and record[FORM_AT] > GENERAL else records.unpack(record).siblings
     )
     value = VisibleValue(siblings, draft.wall_ms)
-    if not value.is_alone and (live := draft.string()) is not None and live.content_type == hyperloglog.ESTIMATE:
-        raise WrongType
+    if not value.is_alone:
+        if (live := draft.string()) is None and end_with_last_field(draft):
+            return _number(draft)
+        if live is not None and live.content_type == hyperloglog.ESTIMATE:
+            raise WrongType
     return siblings, value
 
 

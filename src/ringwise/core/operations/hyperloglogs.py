@@ -5,6 +5,7 @@ from __future__ import annotations
 from ringwise.core.data.merging import versions
 from ringwise.core.data.types import hyperloglog
 from ringwise.core.operations.draft import Draft
+from ringwise.core.operations.field_expiry import end_with_last_field
 
 
 def estimate_add(draft: Draft, added: bytes) -> bool:
@@ -12,6 +13,8 @@ def estimate_add(draft: Draft, added: bytes) -> bool:
     present = versions.hyperloglog_value(draft.record, draft.wall_ms)
     if present is not None and hyperloglog.covers(present, added):
         return False
+    if present is None:
+        end_with_last_field(draft)
     union = added if present is None else hyperloglog.union([present, added])
     replaced = hyperloglog.replaced_versions(versions.beside_members(draft.record), draft.wall_ms)
     draft.write_each([(hyperloglog.ESTIMATE, union)], replaced)

@@ -19,13 +19,14 @@ def in_parts(
     items: Sequence[T],
     change: Callable[[Sequence[T]], int | None],
     first: Callable[[Sequence[T]], int | None] | None = None,
+    at_once: int = 0,
 ) -> int:
     """Returns the sum of the results. `first` takes the place of `change` for the first part. A Failure undoes all parts."""
-    before, total = draft.record, 0
+    before, total, size = draft.record, 0, at_once or AT_ONCE
     try:
-        for at in range(0, len(items), AT_ONCE):
+        for at in range(0, len(items), size):
             pause()
-            total += (first if first and not at else change)(items[at : at + AT_ONCE]) or 0
+            total += (first if first and not at else change)(items[at : at + size]) or 0
     except Failure:
         draft.record = before
         raise

@@ -40,7 +40,7 @@ COUNTS_CHANGED = 16  # ZADD with CH
 _NO_ROWS: NewRows = {}
 
 
-def _fields(kind: Kind, draft: Draft, names: Sequence[bytes] = ()) -> Fields:
+def fields_of(kind: Kind, draft: Draft, names: Sequence[bytes] = ()) -> Fields:
     """With `names`, it may lack other fields. Raises WrongType. HOT"""
     pending = draft.sum
     if type(pending) is RowWrites and names and pending.goes_on(kind.entry, names):
@@ -67,7 +67,7 @@ def hash_set(draft: Draft, bytes_max: int, *pairs: bytes) -> int:
         # An entry may take the place of a version that is not written yet.
         fields, unwritten = cast("Fields", pending.members), pending.new
     else:
-        fields, unwritten = _fields(HASH, draft, pairs[::2]), _NO_ROWS
+        fields, unwritten = fields_of(HASH, draft, pairs[::2]), _NO_ROWS
     added = 0
     new: NewRows = {}
     replaced: list[Sibling] = []
@@ -81,7 +81,7 @@ def hash_set(draft: Draft, bytes_max: int, *pairs: bytes) -> int:
         new[name] = HASH.entry, entry
         replaced += covered
     if not added and 0 < bytes_max < 2 * size_of(draft.written) and _are_no_longer(fields, pairs):
-        bytes_max = _with_headroom(bytes_max)
+        bytes_max = with_headroom(bytes_max)
     write_rows(draft, fields, new, replaced, bytes_max, HASH.noun)
     return added
 
@@ -90,7 +90,7 @@ def score_set(draft: Draft, bytes_max: int, conditions: int, *pairs: bytes) -> i
     """`pairs`: member, score, … Returns how many members are new, or have another score if that counts."""
     if len(pairs) > AT_ONCE:
         return in_parts(draft, pairs, lambda part: score_set(draft, bytes_max, conditions, *part))
-    fields, count, adds = _fields(SORTED, draft, pairs[::2]), 0, False
+    fields, count, adds = fields_of(SORTED, draft, pairs[::2]), 0, False
     chosen: dict[bytes, Payload] = {}
     for at in range(0, len(pairs), 2):
         member, payload = pairs[at], pairs[at + 1]
@@ -100,7 +100,7 @@ def score_set(draft: Draft, bytes_max: int, conditions: int, *pairs: bytes) -> i
             adds |= old is None
             chosen[member] = payload
     if chosen:
-        _write_entries(draft, fields, chosen, bytes_max if adds else _with_headroom(bytes_max))
+        _write_entries(draft, fields, chosen, bytes_max if adds else with_headroom(bytes_max))
     return count
 
 
@@ -127,14 +127,14 @@ def _are_no_longer(fields: Fields, pairs: Sequence[bytes]) -> bool:
 
 
 @cache
-def _with_headroom(bytes_max: int) -> int:
+def with_headroom(bytes_max: int) -> int:
     """The limit for a change of present members. It adds no data, but its versions take room."""
     return max(bytes_max, min(bytes_max * 3 // 2, RECORD_BYTES_MAX))
 
 
 def hash_increment(draft: Draft, bytes_max: int, name: bytes, amount: bytes, is_decimal: bool = False) -> bytes:
     """Returns the value."""
-    fields = _fields(HASH, draft, (name,))
+    fields = fields_of(HASH, draft, (name,))
     field, actor = fields.of(name), draft.dots.last_actor(draft.written)
     checked_sum(field, decimal_of(amount) if is_decimal else int(amount), FieldNotANumber)
     own = amount_text(total_of(amount, [maps.amount_of(each) for each in field.counted if each.actor == actor]))
@@ -145,7 +145,7 @@ def hash_increment(draft: Draft, bytes_max: int, name: bytes, amount: bytes, is_
 
 def score_increment(draft: Draft, bytes_max: int, conditions: int, member: bytes, amount: Payload) -> float | None:
     """Returns the score; None if it would not meet the conditions. Raises ScoreNotANumber. HOT"""
-    fields = _fields(SORTED, draft, (member,))
+    fields = fields_of(SORTED, draft, (member,))
     field, actor = fields.of(member), draft.dots.last_actor(draft.written)
     old = fields.score(member)
     if conditions and not _meets(old, inf, conditions & (NX | XX)):
@@ -171,23 +171,23 @@ def _contribute(
     """Writes this actor's contribution to a field, in the place of its last ones."""
     new = {name: (fields.kind.contribution, pack_field(name, field.tag + total))}
     origin = draft.origin(actor, field.base, field.counted)
-    bytes_max = _with_headroom(bytes_max) if field.exists else bytes_max
+    bytes_max = with_headroom(bytes_max) if field.exists else bytes_max
     replaced = field.of_actor(actor)
     replaced += field.ended
     write_rows(draft, fields, new, replaced, bytes_max, fields.kind.noun, origin)
 
 
 def hash_remove(draft: Draft, *names: bytes) -> int:
-    return _remove(draft, _fields(HASH, draft), names)
+    return _remove(draft, fields_of(HASH, draft), names)
 
 
 def score_remove(draft: Draft, *members: bytes) -> int:
-    return _remove(draft, _fields(SORTED, draft), members)
+    return _remove(draft, fields_of(SORTED, draft), members)
 
 
 def score_pop(draft: Draft, count: int, highest: bool) -> Ranked:
     """Removes the members with the lowest or highest scores, and returns them in this order."""
-    fields = _fields(SORTED, draft)
+    fields = fields_of(SORTED, draft)
     members = ranked(fields.scores())
     chosen = list(members[: -count - 1 : -1] if highest else members[:count])
     _remove(draft, fields, [member for _, member in chosen])
@@ -200,7 +200,7 @@ def score_take(draft: Draft, count: int, highest: bool) -> Ranked:
 
 
 def score_remove_range(draft: Draft, by: bytes, start: bytes, stop: bytes) -> int:
-    fields = _fields(SORTED, draft)
+    fields = fields_of(SORTED, draft)
     return _remove(draft, fields, [member for _, member in Range(by, start, stop).of(ranked(fields.scores()))])
 
 
@@ -208,7 +208,7 @@ def _remove(draft: Draft, fields: Fields, names: Sequence[bytes]) -> int:
     """Returns how many there were. If a field was incremented, a version of it stays, so that no late contribution brings its
     total back."""
     if len(names) > AT_ONCE:
-        return in_parts(draft, names, lambda part: _remove(draft, _fields(fields.kind, draft), part))
+        return in_parts(draft, names, lambda part: _remove(draft, fields_of(fields.kind, draft), part))
     removed = {name: field for name in names if (field := fields.of(name)).exists}
     if not removed:
         return 0

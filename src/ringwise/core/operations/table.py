@@ -18,6 +18,7 @@ from ringwise.core.operations import (
     copy,
     counters,
     expiry,
+    field_expiry,
     hyperloglogs,
     late,
     lists,
@@ -52,7 +53,7 @@ def name_of(operation: Callable[..., object]) -> str:
 _REPLYING: Sequence[Callable[..., object]] = (
     *(lists.list_push, lists.list_pop, lists.list_trim, lists.list_set, lists.list_insert, lists.list_remove),
     *(lists.list_peek, lists.list_put, lists.list_drop, maps.score_take),
-    *(streams.stream_trim, stream_groups.group_read),
+    *(streams.stream_trim, stream_groups.group_read, field_expiry.drop_expired),
 )
 REPLYING = {
     name_of(each) for each in _REPLYING

@@ -10,6 +10,7 @@ from typing import NamedTuple, Protocol, TypeAlias, TypeVar
 
 from ringwise.core.cluster.document import BucketRules
 from ringwise.core.data.collections.tree import Tree
+from ringwise.core.data.merging.field_times import Expired
 from ringwise.core.data.record import CHECKSUM_BYTES
 from ringwise.core.replica.counts import Counts
 from ringwise.core.replica.lost_range import Losses
@@ -21,8 +22,8 @@ NamesCallback: TypeAlias = Callable[[list[tuple[int, bytes]] | None, int], None]
 DigestsCallback: TypeAlias = Callable[[list[tuple[bytes, bytes]] | None, int], None]
 # (row key, checksum) of the accepted records, the number of entries that were looked at, and the time of the next one.
 DueCallback: TypeAlias = Callable[[list[tuple[bytes, bytes]], int, int], None]
-# (expiry, row key) of keys that have expired, and the time up to which all were told before.
-ExpiredCallback: TypeAlias = Callable[[list[tuple[int, bytes]], int], None]
+# (expiry, row key, what has expired) of keys or their fields, and the time up to which all were told before.
+ExpiredCallback: TypeAlias = Callable[[list[tuple[int, bytes, Expired]], int], None]
 
 
 UNREADABLE = bytes(CHECKSUM_BYTES)  # the digest of a record that cannot be read: no other replica has it

@@ -48,6 +48,7 @@ from ringwise.core.peers.messages import (
 )
 from ringwise.core.peers.topology_sync import sync_topology
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
+from ringwise.core.tombstones.expired_fields import ExpiredFields
 from ringwise.core.tombstones.local_tombstones import DeadRecord, LocalTombstones
 from ringwise.core.tombstones.quiescence import QuiescenceBarrier
 
@@ -100,7 +101,12 @@ class TombstoneCollector(NodeProtocol):
     """Collects the tombstones of the slots of which this node is the first owner."""
 
     def __init__(
-        self, shared: SharedState, local: LocalTombstones, barrier: QuiescenceBarrier, rng: random.Random
+        self,
+        shared: SharedState,
+        local: LocalTombstones,
+        fields: ExpiredFields,
+        barrier: QuiescenceBarrier,
+        rng: random.Random,
     ) -> None:
         super().__init__(shared)
         self.collected = 0  # records, for which this node was the first owner
@@ -110,6 +116,7 @@ class TombstoneCollector(NodeProtocol):
         self.waits_for: list[NodeId] = []  # members without which nothing can be collected
         self.behind_ms = 0  # for so long the next entry of the index has been due
         self._local = local
+        self._fields = fields
         self._barrier = barrier
         self._rng = rng
         # Finding dead records.
@@ -163,6 +170,8 @@ class TombstoneCollector(NodeProtocol):
         now_ms = self._now.now_ms
         if self._next.epoch != topology.epoch:  # they may have other owners now; they are due again later
             self._next = Candidates(topology.epoch)
+        if self._fields.rkeys and not self.suspended:
+            self._fields.tick()
         self._allow()
         self._find()
         if self._phase is Phase.IDLE:
@@ -189,7 +198,7 @@ class TombstoneCollector(NodeProtocol):
 
     def _find(self) -> None:
         """Asks for the next page, if it is time."""
-        is_full = self._next.room >= ROUND_KEYS or self._allowed <= 0
+        is_full = self._next.room >= ROUND_KEYS or self._allowed <= 0 or self._fields.is_full
         if (
             self.suspended
             or self._is_finding
@@ -202,7 +211,8 @@ class TombstoneCollector(NodeProtocol):
         self._pages_left -= 1
         limit = PAGE_NAMES if self.waits_for else self._portion
         is_held_up = bool(self.waits_for or self._away())
-        self._local.find_due(limit, self._own_slots(), is_held_up, partial(self._add_page, self._topology.epoch))
+        then = partial(self._add_page, self._topology.epoch)
+        self._local.find_due(limit, self._own_slots(), is_held_up, then, self._fields.add)
 
     def _own_slots(self) -> bytes:
         """A byte for each slot: 1 if this node collects its dead records, because it is the first owner. Of a slot that moves,

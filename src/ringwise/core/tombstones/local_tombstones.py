@@ -107,10 +107,35 @@ class LocalTombstones(NodeProtocol):
 
         return is_dead
 
-    def find_due(self, limit: int, wanted: bytes, is_held_up: bool, then: DueCallback) -> None:
-        """Lists the records that have something to collect, of about `limit` that are due (`Store.due`)."""
-        accepts, pause_ms = self._judge(or_members=True), self._config.collect_interval_ms
-        self._store.due(DueQuestion(self._dead_since_ms, limit, wanted, accepts, pause_ms, is_held_up), then)
+    def find_due(
+        self,
+        limit: int,
+        wanted: bytes,
+        is_held_up: bool,
+        then: DueCallback,
+        with_expired_fields: Callable[[bytes], None],
+    ) -> None:
+        """Lists the records that have something to collect, of about `limit` that are due (`Store.due`).
+        `with_expired_fields` gets the row key of each living hash among them that has some."""
+        has_remains, is_dead, since_ms = self._judge(or_members=True), self._judge(), self._dead_since_ms
+        hashes: dict[bytes, bool] = {}  # by digest: whether there is more to collect. A worker may add to it
+
+        def accepts(record: bytes) -> bool:
+            state = versions.expiring_hash(record) if record[FORM_AT] >= ROWS else None
+            if state is None or state.totals.first_expiry_ms > since_ms or is_dead(record):
+                return has_remains(record)
+            hashes[record[:DIGEST_BYTES]] = has_remains(record)
+            return True
+
+        def found(page: list[tuple[bytes, bytes]], looked: int, next_ms: int) -> None:
+            for rkey, digest in page if hashes else ():
+                if digest in hashes:
+                    with_expired_fields(rkey)
+            then([each for each in page if hashes.get(each[1], True)] if hashes else page, looked, next_ms)
+
+        self._store.due(
+            DueQuestion(since_ms, limit, wanted, accepts, self._config.collect_interval_ms, is_held_up), found
+        )
 
     def dead_in(self, page: Sequence[tuple[bytes, bytes]]) -> Iterator[tuple[int, DeadRecord]]:
         """What can be collected of the records that were due, with its slot: a record, or the rests of its members."""

@@ -24,7 +24,7 @@ from ringwise.core.data.merging.register import is_register
 from ringwise.core.data.record import Sibling
 from ringwise.core.data.types import hyperloglog, stream_rows
 from ringwise.core.data.types.counter import CONTRIBUTION, EXPIRY, amount_in, is_value
-from ringwise.core.data.types.or_map import KINDS, LIST, STREAM, as_text
+from ringwise.core.data.types.or_map import FIELD_EXPIRY, HASH, KINDS, LIST, STREAM, as_text, time_in
 from ringwise.core.data.types.or_set import MARK, MEMBER
 from ringwise.server.commands.clock_text import Names
 from ringwise.server.execute.call import Call
@@ -119,6 +119,7 @@ _MAP_ROLES = {
 def _sibling(sibling: Sibling, names: Names, wall_ms: int) -> Value:
     state = "deleted" if sibling.tombstone else "live" if versions.is_live(sibling, wall_ms) else "expired"
     value, content_type = b"" if sibling.tombstone else sibling.value, sibling.content_type
+    expiry_ms = sibling.expiry_ms
     if content_type == CONTRIBUTION:  # V9
         state, value, content_type = "added", amount_in(sibling.value), ""
     elif content_type == hyperloglog.ESTIMATE:
@@ -127,6 +128,8 @@ def _sibling(sibling: Sibling, names: Names, wall_ms: int) -> Value:
         state, value, content_type = _ROLES[content_type], b"" if content_type == MARK else value, ""
     elif content_type == STREAM.entry:
         (state, value), content_type = stream_rows.described(value), ""
+    elif content_type == FIELD_EXPIRY:
+        state, value, content_type, expiry_ms = "field expiry", as_text(HASH, sibling), "", time_in(sibling)
     elif content_type in _MAP_ROLES:
         state, kind = _MAP_ROLES[content_type]
         value, content_type = as_text(kind, sibling), ""
@@ -135,7 +138,7 @@ def _sibling(sibling: Sibling, names: Names, wall_ms: int) -> Value:
         "state": state,
         "dot": names.dot(sibling.actor, sibling.counter),
         "stamp": sibling.stamp,
-        "ttl_ms": sibling.expiry_ms - wall_ms if sibling.expiry_ms else -1,
+        "ttl_ms": expiry_ms - wall_ms if expiry_ms else -1,
         "type": content_type,
         "flags": sibling.flags if is_value(sibling) else 0,
     }

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import TypeAlias
 
-from ringwise.core.events.kinds import KEY_MISS, KINDS, NEW
+from ringwise.core.events.kinds import KEY_MISS, KINDS, NEW, fields_at
 from ringwise.core.events.publisher import Announcement
 from ringwise.core.operations.table import LabelledStep, Step
 from ringwise.server.commands import stream_keys
@@ -41,6 +41,20 @@ def _set(line: Request) -> Changes:
 def _zadd(line: Request) -> Changes:
     """INCR has one score and one member behind it."""
     return [(line[1], "zincr" if len(line) < 12 and _has(b"INCR", line[2:-2]) else "zadd")]
+
+
+def _by_time(width: int, with_time: str, without: str) -> Declaration:
+    """HGETEX and HSETEX, which have so many words for each field."""
+
+    def changes(line: Request) -> Changes:
+        at = fields_at(line)
+        count = b"".join(line[at - 1 : at])
+        options = [*line[2:at], *line[at + width * int(count) :]] if count.isdigit() and len(count) < 10 else []
+        return [
+            (line[1], with_time if any(_has(each, options) for each in (b"EX", b"PX", b"EXAT", b"PXAT")) else without)
+        ]
+
+    return changes
 
 
 def _list_move(line: Request) -> Changes:
@@ -87,6 +101,11 @@ _OTHERS: dict[str, Declaration] = {
     "move": lambda line: [(line[1], "move_from"), (line[1], "move_to")],
     "rename renamenx": _rename,
     "hmset hsetnx": on("hset"),
+    "hexpire hexpireat hpexpire hpexpireat": on("hexpire"),
+    "hpersist": on("hpersist"),
+    "hgetdel": on("hdel"),
+    "hgetex": _by_time(1, "hexpire", "hpersist"),
+    "hsetex": _by_time(2, "hsetex", "hset"),
     "lpushx": on("lpush"),
     "rpushx": on("rpush"),
     "blpop": on("lpop", _BUT_LAST),
@@ -124,6 +143,8 @@ def announce(announcement: Announcement, view: View, run: Callable[[], bytes]) -
     for (key, _), before in zip(changes, looks, strict=True):
         if before is None:
             announcement.finds_absent(key, records[key])
+        else:
+            announcement.finds_present(key, records[key], wall_ms)
     reply, first = run(), len(announcement.events)
     created: set[bytes] = set()
     for (key, kind), before in zip(changes, looks, strict=True) if reply[:1] != b"-" else ():

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Sequence
 from typing import Annotated, TypeAlias
 
-from ringwise.core.data.collections.selection import by_hash
+from ringwise.core.data.collections.selection import by_hash, has_absent_names
 from ringwise.core.errors import OverLimit
 from ringwise.core.glob import PATTERN_BYTES_MAX, Matches, matcher
 from ringwise.server.errors import SYNTAX, CommandError
@@ -20,6 +20,7 @@ from ringwise.server.execute.parser import Late, Options
 from ringwise.wire.replies import Value
 
 SCAN_COUNT = 10
+ABSENT_MAX = 200  # names that a page passes over; then it ends, even if it is empty
 CURSORS = 2**53
 _CURSOR_MAX = 2**64 - 1  # that a command may have, as in Redis
 _CUT_BITS = 64 - 53  # of a hash, that are not in a cursor
@@ -70,12 +71,18 @@ def page_reply(
 def page_of(names: Collection[bytes], cursor: int, count: int, matches: Matches | None) -> tuple[bytes, list[bytes]]:
     """The next cursor, and the names of the page."""
     page: list[bytes] = []
-    last = following = 0
+    last = following = absent = 0
+    may_be_absent = has_absent_names(names)
     for hashed, name in by_hash(names, (cursor & ~1) << _CUT_BITS) if cursor < CURSORS else ():
         place = hashed >> _CUT_BITS | 1  # no cursor is 0
-        if len(page) >= count and place != last:  # a cursor cannot separate names of one place
+        if (
+            len(page) >= count or absent >= max(count, ABSENT_MAX)
+        ) and place != last:  # a cursor cannot separate names of one place
             following = place
             break
-        page.append(name)
+        if may_be_absent and name not in names:
+            absent += 1
+        else:
+            page.append(name)
         last = place
     return b"%d" % following, [name for name in page if matches is None or matches(name)]

@@ -16,7 +16,8 @@ REDIS_COMMANDS: dict[str, str] = {
     ),
     "hash": (
         "hdel hexists hget hgetall hincrby hincrbyfloat hkeys hlen hmget hmset hrandfield hscan hset hsetnx hstrlen "
-        "hvals"
+        "hvals "  # the others came with Redis 7.4 and 8.0
+        "hexpire hexpireat hexpiretime hgetdel hgetex hpersist hpexpire hpexpireat hpexpiretime hpttl hsetex httl"
     ),
     "hyperloglog": "pfadd pfcount pfdebug pfmerge pfselftest",
     "list": (

@@ -6,9 +6,11 @@ from __future__ import annotations
 from msgspec import Struct
 
 from ringwise.core.consistency import Level
-from ringwise.core.data.merging.lifetime import lifetime
+from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.lifetime import Lifetime, lifetime
 from ringwise.core.data.merging.outline import is_outline
 from ringwise.core.errors import Busy, Failure, NotHere
+from ringwise.core.hybrid_clock import wall_of
 from ringwise.core.operations.table import READ
 from ringwise.core.sink import OWN_COPY, Sink
 from ringwise.server.errors import is_refusal
@@ -47,14 +49,19 @@ class _Reader(Struct, Sink, eq=False):
         """HOT"""
         if before is not after and is_outline(after) and self.sink.need() == OWN_COPY:  # another owner has run the step
             self.sink.failed(index, NotHere())
-        elif not self._has_just_expired(after):
+        elif (wall_ms := self.node.now.wall_ms) <= self.began_ms:
             self.sink.found(index, after)
-        else:  # a later step may have extended it in time
+        elif self._has_just_expired(life := lifetime(after)):  # a later step may have extended it in time
             read_as_step(self.node, self.key, self.level, self.sink, index, self.may_repeat)
+        elif life.fields_ms <= wall_ms and (state := versions.expiring_hash(after)) is not None:
+            # The same may hold for a field. Others may expire during each repetition, so this shows a moment before the step.
+            moment_ms = min(wall_ms, max(self.began_ms, wall_of(state.totals.stamp)))
+            self.sink.found(index, after if state.fields_ms is not None else versions.with_fields_at(state, moment_ms))
+        else:
+            self.sink.found(index, after)
 
-    def _has_just_expired(self, record: bytes) -> bool:
-        wall_ms = self.node.now.wall_ms
-        return wall_ms > self.began_ms and self.began_ms < lifetime(record).ends_ms <= wall_ms
+    def _has_just_expired(self, life: Lifetime) -> bool:
+        return self.began_ms < life.ends_ms <= self.node.now.wall_ms
 
     def failed(self, index: int, error: Failure) -> None:
         """An unknown outcome is that of the writes which have shared its reservation."""

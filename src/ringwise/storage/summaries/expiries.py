@@ -1,4 +1,4 @@
-"""Finds keys within a second of their expiry, while key events ask for that (R13).
+"""Finds keys and fields within a second of their expiry, while key events ask for that (R13).
 
     each second: its entries in the index of deaths, from memory and engine ─▶ their records ─▶ expired: reported
                                                                                              └▶ later: into the index again
@@ -16,8 +16,10 @@ from functools import partial
 from typing import TypeVar
 
 from ringwise.core.cluster.ring import slot_of_row
+from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import BUCKET_BYTES, storage_key
-from ringwise.core.data.merging.lifetime import NEVER, Lifetime, lifetime
+from ringwise.core.data.merging import field_times
+from ringwise.core.data.merging.lifetime import NEVER, Lifetime
 from ringwise.core.data.record import UNDECODABLE
 from ringwise.core.replica.store_interface import ExpiredCallback
 from ringwise.storage.engine import Engine, Worker, read_each
@@ -31,6 +33,7 @@ T = TypeVar("T")
 
 PAGE_KEYS = 256  # in a tick: a millisecond or two
 SURELY_AHEAD_MS = 2_000  # a due time so far ahead is an expiry, and not that of a tombstone
+_NONE = field_times.Expiries()
 
 
 class Expiries:
@@ -48,7 +51,9 @@ class Expiries:
 
     def note(self, rkey: bytes, due_before_ms: int, life: Lifetime) -> None:
         """A write is settled."""
-        if 0 < life.ends_ms < NEVER and not 1000 * self._second + SURELY_AHEAD_MS < due_before_ms <= life.ends_ms:
+        if life.fields_ms <= life.ends_ms and life.fields_ms < NEVER:
+            self._look_again(rkey, life.fields_ms)
+        elif 0 < life.ends_ms < NEVER and not 1000 * self._second + SURELY_AHEAD_MS < due_before_ms <= life.ends_ms:
             self._look_again(rkey, life.ends_ms)
 
     def _look_again(self, rkey: bytes, ends_ms: int) -> None:
@@ -74,7 +79,7 @@ class Expiries:
             del self._due[-PAGE_KEYS:]
             rows = zip(rkeys, self._peek(list(map(slot_of_row, rkeys)), rkeys), strict=True)
             if cold := [rkey for rkey, record in rows if record is None]:
-                self._submit(partial(self._read, cold), partial(self._judge, until_ms, then, rkeys))
+                self._submit(partial(self._read, cold, until_ms), partial(self._judge, until_ms, then, rkeys))
             else:
                 self._judge(until_ms, then, rkeys, {})
 
@@ -96,18 +101,27 @@ class Expiries:
         self._due += reversed(rkeys)
         self._next_row = next_row if rows else None
 
-    def _read(self, rkeys: list[bytes]) -> dict[bytes, int]:
-        """In a worker: when these keys end."""
+    def _read(self, rkeys: list[bytes], until_ms: int) -> dict[bytes, field_times.Expiries]:
+        """In a worker: the expiries of these keys."""
         records = map(checked, read_each(self._engine, [storage_key(slot_of_row(rkey), rkey) for rkey in rkeys]))
-        return {rkey: lifetime(record).ends_ms for rkey, record in zip(rkeys, records, strict=True) if record}
+        return {rkey: _expiries_of(record, until_ms) for rkey, record in zip(rkeys, records, strict=True) if record}
 
-    def _judge(self, until_ms: int, then: ExpiredCallback, rkeys: list[bytes], on_disk: dict[bytes, int]) -> None:
+    def _judge(
+        self, until_ms: int, then: ExpiredCallback, rkeys: list[bytes], on_disk: dict[bytes, field_times.Expiries]
+    ) -> None:
         """A record in memory is newer than what the worker has read."""
         expired = []
         for rkey, record in zip(rkeys, self._peek(list(map(slot_of_row, rkeys)), rkeys), strict=True):
-            ends_ms = on_disk.get(rkey, 0) if record is None else lifetime(record).ends_ms
-            if 0 < ends_ms <= until_ms:
-                expired.append((ends_ms, rkey))
-            elif 0 < ends_ms < NEVER:
-                self._look_again(rkey, ends_ms)
+            last_ms, what, next_ms = on_disk.get(rkey, _NONE) if record is None else _expiries_of(record, until_ms)
+            if last_ms:
+                expired.append((last_ms, rkey, what))
+            if next_ms < NEVER:
+                self._look_again(rkey, next_ms)
         then(expired, 1000 * (self._deaths.kept_from - 1))
+
+
+def _expiries_of(record: bytes, until_ms: int) -> field_times.Expiries:
+    try:
+        return field_times.expiries_around(record, until_ms)
+    except PageUnreadable:  # S4: it is looked at again in the next second
+        return field_times.Expiries(next_ms=until_ms + 1000)

@@ -49,6 +49,7 @@ from ringwise.core.data.collections.page_faults import PageUnreadable, without_w
 from ringwise.core.data.keys import BUCKET_BYTES, BUCKET_NUMBER_BYTES, key_of
 from ringwise.core.data.merging import register as registers
 from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.field_times import needs_agreement, with_agreed_time
 from ringwise.core.data.merging.register import (
     FOUNDER,
     NO_BALLOT,
@@ -60,7 +61,8 @@ from ringwise.core.data.merging.register import (
     stamp_of,
     votes_needed,
 )
-from ringwise.core.data.record import BALLOT_BYTES, UNKNOWN
+from ringwise.core.data.record import BALLOT_BYTES, FORM_AT, ROWS, UNKNOWN
+from ringwise.core.data.types.or_set import agreed_time
 from ringwise.core.errors import Failure, Flushed, NoMajority, Overloaded, UnknownOutcome
 from ringwise.core.hybrid_clock import wall_of
 from ringwise.core.operations.draft import Draft
@@ -337,6 +339,8 @@ class RegisterProposer(NodeProtocol):
             new_state = self._without_expired(state, expired_ms)
             if new_state is not state and self._shared.has_key_events:
                 self._shared.vanished.append((key.rkey, state))
+            if new_state[FORM_AT] == ROWS and needs_agreement(new_state, expired_ms):
+                new_state = with_agreed_time(new_state, expired_ms, self._dots)
             if not ballot and new_state is not state:
                 self._change(key)
                 return
@@ -447,6 +451,8 @@ class RegisterProposer(NodeProtocol):
     def certain_ms(self, state: bytes) -> int:
         """A time that has come on all clocks, also on a slow one that computed this expiry and was set right since."""
         now = self._now
+        if state and state[FORM_AT] == ROWS and (expiring := versions.expiring_hash(state)) is not None:
+            return max(now.wall_ms - now.lag_ms(0) if now.slow_clocks else now.certain_ms, agreed_time(expiring.others))
         if not now.slow_clocks or versions.has_no_expiry(state):
             return now.certain_ms
         stamps = [each.stamp for each in versions.living_versions(state) if each.expiry_ms]

@@ -22,6 +22,7 @@ from ringwise.core.data import record as records
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.merging import register as registers
 from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.field_times import needs_agreement
 from ringwise.core.data.merging.outline import encode_outline, is_outline, whole_size_of
 from ringwise.core.data.merging.register import node_in
 from ringwise.core.data.merging.versions import Write
@@ -108,9 +109,9 @@ class Registers(NodeProtocol):
             return None
         state = records.head_of(records.state_in_register(record))
         try:
-            is_valid = (
-                versions.has_no_expiry(state)
-                or versions.visible_version(state, self.proposer.certain_ms(state)) is not None
+            is_valid = versions.has_no_expiry(state) or (
+                versions.visible_version(state, certain_ms := self.proposer.certain_ms(state)) is not None
+                and not needs_agreement(state, certain_ms)
             )
         except PageUnreadable:
             return None

@@ -26,6 +26,7 @@ from ringwise.core.data.collections.indexed_collection import IndexedCollection
 from ringwise.core.data.collections.page_faults import COLD_RUNS_MAX, PageCold, PageUnreadable, without_waiting
 from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.field_times import revives_field
 from ringwise.core.data.merging.lifetime import lifetime
 from ringwise.core.data.merging.register import is_register
 from ringwise.core.data.record import CHECKSUM_BYTES, FORM_AT, REGISTER, head_of, size_of
@@ -152,11 +153,13 @@ class GroupHold(Drafts):
         self._decide(self._note_expiries)
 
     def _note_expiries(self) -> Work:
-        """A GET does not wait for the steps. So it may have seen a key expire, which they must not bring back."""
+        """A GET does not wait for the steps. So it may have seen a key or a field expire, which they must not bring back."""
         then_ms, now_ms = self.wall_ms, self._shared.now.wall_ms
         for key, draft in () if self.bucket.grouped or self._pending else paced_if_many(self._drafts.items()):
             if (before := self._keys[key].record) and draft.record is not before and not _exists(before, now_ms):
                 self._is_outdated |= _exists(before, then_ms) and _exists(draft.record, now_ms)
+            elif draft.record is not before:
+                self._is_outdated |= revives_field(before, draft.record, then_ms, now_ms)
         return self._go_on
 
     def _decide(self, choose: Callable[[], Work]) -> None:
@@ -397,7 +400,8 @@ class GroupHold(Drafts):
                 held.local is None
                 or held.others
                 or held.may_be_evicted
-                or 0 < lifetime(held.record).ends_ms <= self.wall_ms
+                or 0 < (life := lifetime(held.record)).ends_ms <= self.wall_ms
+                or life.fields_ms <= self.wall_ms
             ):
                 return False
         return True

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection
+from itertools import islice
 
 from ringwise.core.data import record as records
 from ringwise.core.data.causal_context import DotSet
@@ -12,6 +13,7 @@ from ringwise.core.data.collections.collection_changes import (
     after_delta,
     covering,
 )
+from ringwise.core.data.collections.expiry_index import ExpiryIndex
 from ringwise.core.data.collections.indexed_collection import (
     CONTRIBUTIONS,
     IndexedCollection,
@@ -24,6 +26,9 @@ from ringwise.core.data.record import (
     Excerpt,
     Record,
 )
+from ringwise.core.data.types.or_map import HASH, Field
+
+SEARCHED_MAX = 32  # fields: about a page
 
 
 def excerpt(state: IndexedCollection, names: Collection[bytes]) -> bytes:
@@ -32,8 +37,18 @@ def excerpt(state: IndexedCollection, names: Collection[bytes]) -> bytes:
     if len(versions) == len(state.others) and state.rows:
         name, row = state.any_row()
         names, versions = [*names, name], [*versions, *row]
+    if state.expiries is not None and (name := _lasting_field(state, state.expiries)) not in names:
+        names, versions = [*names, name], [*versions, *state.rows[name]]
     versions.sort(key=records.order)
     return _encode_excerpt(list(names), state.with_siblings(versions))
+
+
+def _lasting_field(state: IndexedCollection, expiries: ExpiryIndex) -> bytes:
+    """One that shows the type when others have expired: one without an expiry, if that is soon found, or else the last."""
+    for name, row in () if state.has_only_expiring_fields else islice(state.rows.items(), SEARCHED_MAX):
+        if (field := Field(HASH, row, 0)).exists and not field.expiry_ms:
+            return name
+    return next(expiries.names_from(expiries.size - 1))
 
 
 def _encode_excerpt(names: list[bytes], state: Record) -> bytes:

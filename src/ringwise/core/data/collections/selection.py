@@ -5,14 +5,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Sequence
 from itertools import islice
 from random import Random
+from typing import TypeVar
 
 from xxhash import xxh3_64_intdigest
 
 from ringwise.core.data.collections.rows import Rows
 from ringwise.core.data.types.or_map import LazyMapping
+
+T = TypeVar("T")
 
 PROBES_SHARE = 8  # to list all members costs as much as to probe for this part of them
 
@@ -23,21 +26,29 @@ def _rows_of(members: Collection[bytes]) -> Rows | None:
     return rows if isinstance(rows, Rows) else None
 
 
+def has_absent_names(members: Collection[bytes]) -> bool:
+    """Whether `by_hash` may name what is no member."""
+    return (rows := _rows_of(members)) is not None and rows.size > len(members)
+
+
 def by_hash(members: Collection[bytes], start: int) -> Iterator[tuple[int, bytes]]:
-    """(hash, name) in ascending order, from a hash on. Hashes have 64 bits."""
+    """(hash, name) in ascending order, from a hash on. Hashes have 64 bits. The names of fields that were removed or have
+    expired may be among them, since there can be any number of these before the next member."""
     if (rows := _rows_of(members)) is None:
         return iter(sorted((hashed, name) for name in members if (hashed := xxh3_64_intdigest(name)) >= start))
     names = rows.names_from(rows.count_before(start.to_bytes(8)))
-    if rows.size > len(members):
-        names = filter(members.__contains__, names)
     return ((xxh3_64_intdigest(name), name) for name in names)
 
 
 def by_chance(members: Collection[bytes], count: int, rng: Random) -> list[bytes]:
     """So many different members, or all. A negative count may return a member several times."""
-    if (rows := _rows_of(members)) is None or abs(count) * PROBES_SHARE >= len(members):
-        names = sorted(members)
-        return rng.choices(names, k=-count) if names and count < 0 else rng.sample(names, min(abs(count), len(names)))
+    size, rows = len(members), _rows_of(members)
+    index, first = (members.fields.unexpired() if isinstance(members, LazyMapping) else None) or (None, 0)
+    if index is not None and index.size - first == size:  # all expire, so the index passes over those that have
+        ranks = range(first, index.size)
+        return [next(index.names_from(rank)) for rank in _some_of(ranks, count, rng)]
+    if rows is None or abs(count) * PROBES_SHARE >= size:
+        return _some_of(sorted(members), count, rng)
     probes = filter(members.__contains__, iter(lambda: rows.at(rng.randrange(rows.size))[0], None))
     if count < 0:
         return list(islice(probes, -count))
@@ -45,3 +56,7 @@ def by_chance(members: Collection[bytes], count: int, rng: Random) -> list[bytes
     while len(chosen) < count:
         chosen[next(probes)] = None
     return list(chosen)
+
+
+def _some_of(items: Sequence[T], count: int, rng: Random) -> list[T]:
+    return rng.choices(items, k=-count) if items and count < 0 else rng.sample(items, min(abs(count), len(items)))

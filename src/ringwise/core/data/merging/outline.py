@@ -16,7 +16,7 @@ from ringwise.core.data.collections import collection_sync
 from ringwise.core.data.collections.indexed_collection import IndexedCollection
 from ringwise.core.data.merging import versions
 from ringwise.core.data.record import CHECKSUM, COUNT_AT, COUNTER_MAX, EXCERPT, FORM_AT, Record, Sibling
-from ringwise.core.data.types.or_map import entry_of, score_bytes
+from ringwise.core.data.types.or_map import FIELD_EXPIRY, entry_of, expiry_value, score_bytes
 from ringwise.core.data.types.or_set import expired_stamp
 
 _BEGINNING = bytes([EXCERPT, 0x93, 0x90])  # an array of three, whose first element is empty
@@ -39,6 +39,8 @@ def outline(record: bytes, wall_ms: int) -> bytes:
     # If all members have expired, so has the placeholder. A reader may judge that by another clock.
     has_expired = expired_stamp(record.others, wall_ms) > max(record.totals.stamp, record.totals.newest_cut)
     at_ms, kind, siblings = 0 if has_expired else wall_ms, record.kind, list(record.others)
+    ends_ms = record.totals.last_expiry_ms if record.has_only_expiring_fields and record.fields_ms is None else 0
+    at_ms = min(at_ms, ends_ms - 1) if ends_ms else at_ms
     count = versions.fields_in(kind, record, at_ms).count if kind else len(versions.members_in(record, at_ms).by_name)
     if count:
         shown, stamp = versions.visible_version(record, at_ms), record.totals.stamp
@@ -46,6 +48,8 @@ def outline(record: bytes, wall_ms: int) -> bytes:
             stamp = shown.stamp - 1
         dot = record[CHECKSUM] * 2, min(count, COUNTER_MAX)
         siblings.append(Sibling(*dot, stamp, 0, 0, record.content_type, False, _PLACEHOLDER))
+        if ends_ms:
+            siblings.append(Sibling(*dot, stamp, 0, 0, FIELD_EXPIRY, False, expiry_value(b"", ends_ms)))
     return encode_outline(record.with_siblings(siblings), record.encoded_size)
 
 

@@ -490,7 +490,8 @@ def version_name(version: Sibling) -> str:
 
 def with_agreed_expiry(record: bytes, until_ms: int) -> bytes:
     """The record of a linearizable key, whose expiry is a change like any other (V10). Its value expires after `until_ms` at the
-    earliest, so that no command misses it whose clock is ahead."""
+    earliest, so that no command misses it whose clock is ahead. Its fields have expired up to the agreed time."""
+    record = _with_agreed_fields(record) if record and record[FORM_AT] == ROWS else record
     if (
         has_no_expiry(record)
         or visible_version(head_of(record), until_ms) is not None
@@ -502,10 +503,23 @@ def with_agreed_expiry(record: bytes, until_ms: int) -> bytes:
     late = [
         structs.replace(each, expiry_ms=until_ms + 1) if 0 < each.expiry_ms <= until_ms else each
         for each in state.siblings
+        if each.content_type != maps.FIELD_EXPIRY  # that of the placeholder in an outline
     ]
     if indexed is not None:
-        return indexed_collection.with_others(indexed, late)
+        return _with_agreed_fields(indexed_collection.with_others(indexed, late))
     return records.encode(Record(state.vector, state.cloud, late, state.world, state.partial))
+
+
+def _with_agreed_fields(record: bytes) -> bytes:
+    expiring = expiring_hash(record)
+    return record if expiring is None else with_fields_at(expiring, sets.agreed_time(expiring.others))
+
+
+def with_fields_at(state: IndexedCollection, wall_ms: int) -> IndexedCollection:
+    """For a reader: the same hash, whose fields have expired up to this time, whenever it is looked at."""
+    same = indexed_collection.copy_of(state)
+    same.fields_ms = wall_ms
+    return same
 
 
 def is_dead(record: bytes, wall_ms: int) -> bool:

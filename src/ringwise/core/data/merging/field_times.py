@@ -1,0 +1,79 @@
+"""When the fields of a hash expire, for the protocols that have to notice it: agreements (R7, R12) and key events (R13).
+
+Each function takes any record, and reads at most a few paths of the expiry index.
+"""
+
+from __future__ import annotations
+
+from enum import Enum
+from itertools import islice
+from typing import NamedTuple
+
+from ringwise.core.data.collections.page_faults import PageUnreadable
+from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.dots import DotSource
+from ringwise.core.data.merging.lifetime import NEVER, lifetime
+from ringwise.core.data.types.or_map import HASH
+from ringwise.core.data.types.or_set import MARK, agreed_time, mark_value
+from ringwise.core.slices import paced
+
+
+class Expired(Enum):
+    KEY = "the key, by its own expiry"
+    FIELDS = "fields of a hash that has others"
+    LAST_FIELDS = "fields, and with them their key"
+
+
+class Expiries(NamedTuple):
+    """Those of a record on both sides of some time."""
+
+    last_ms: int = 0  # 0: none has passed
+    what: Expired = Expired.KEY
+    next_ms: int = NEVER
+
+
+def expiries_around(record: bytes, wall_ms: int) -> Expiries:
+    """Raises PageUnreadable."""
+    life = lifetime(record)
+    ends_ms, state = life.ends_ms, versions.expiring_hash(record) if life.fields_ms < NEVER else None
+    if ends_ms <= wall_ms:
+        is_empty = state is not None and state.has_only_expiring_fields and state.totals.last_expiry_ms == ends_ms
+        return Expiries(ends_ms, Expired.LAST_FIELDS if is_empty else Expired.KEY)
+    if state is None or (index := state.expiries) is None or not (count := state.count_expired(wall_ms)):
+        return Expiries(next_ms=min(ends_ms, life.fields_ms))
+    next_ms = index.expiry_at(count) if count < index.size else NEVER
+    return Expiries(index.expiry_at(count - 1), Expired.FIELDS, min(ends_ms, next_ms))
+
+
+def field_expires_between(record: bytes, after_ms: int, until_ms: int) -> bool:
+    """In doubt, it does."""
+    state = versions.expiring_hash(record)
+    try:
+        return state is not None and state.count_expired(until_ms) > state.count_expired(after_ms)
+    except PageUnreadable:
+        return True
+
+
+def revives_field(before: bytes, after: bytes, then_ms: int, now_ms: int) -> bool:
+    """Whether a change that has begun at one time keeps a field that has expired since. It pauses if these are many (B6)."""
+    state = versions.expiring_hash(before)
+    if state is None or state.expiries is None:
+        return False
+    first, fields = state.count_expired(then_ms), versions.fields_in(HASH, after, now_ms)
+    names = islice(state.expiries.names_from(first), max(0, state.count_expired(now_ms) - first))
+    return any(fields.of(name).exists for name in paced(names))
+
+
+# -- a linearizable hash shows a field until its owners have agreed on a time behind its expiry (R7)
+
+
+def needs_agreement(state: bytes, certain_ms: int) -> bool:
+    """Whether a field has expired by this time, and not by the agreed one."""
+    expiring = versions.expiring_hash(state)
+    return expiring is not None and field_expires_between(expiring, agreed_time(expiring.others), certain_ms)
+
+
+def with_agreed_time(state: bytes, certain_ms: int, dots: DotSource) -> bytes:
+    """One mark has the time, however many fields expire. It is no write of a client, so its stamp is just above the others."""
+    marks = [each for each in versions.living_versions(state) if each.content_type == MARK]
+    return dots.replace(state, [(MARK, mark_value(marks, agreed_ms=certain_ms))], marks, 0)

@@ -1,0 +1,78 @@
+"""Removes the fields of living hashes that have expired (V8).
+
+    the collector finds the hash in its index ─▶ an update at `all` removes some fields ─▶ again, while there are more
+
+Fields need no tombstones, so this is an ordinary change. It reads all owners, because one that was cut off may have acknowledged
+a longer life for a field (V7). If it fails, the hash is due again later.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from dataclasses import dataclass
+
+from msgspec import msgpack
+
+from ringwise.core.cluster.ring import slot_of_row
+from ringwise.core.consistency import ALL
+from ringwise.core.coordinator.updates.updates import Updates
+from ringwise.core.data.keys import BUCKET_BYTES, BUCKET_NUMBER_BYTES, key_of
+from ringwise.core.errors import Failure
+from ringwise.core.operations.field_expiry import drop_expired
+from ringwise.core.operations.table import Step, name_of
+from ringwise.core.replica.shared_state import NodeProtocol, SharedState
+from ringwise.core.sink import Sink
+
+UNDER_WAY_MAX = 8  # updates that a tick begins
+WAITING_MAX = 10_000  # hashes. Then the collector looks for no more
+
+
+@dataclass(slots=True)
+class _Outcome(Sink):
+    fields: ExpiredFields
+    rkey: bytes
+
+    def replied(self, index: int, reply: bytes) -> None:
+        self.fields.end(self.rkey, has_more=msgpack.decode(reply))
+
+    def failed(self, index: int, error: Failure) -> None:
+        self.fields.end(self.rkey, has_more=False)
+
+
+class ExpiredFields(NodeProtocol):
+    """Of the slots of which this node is the first owner."""
+
+    def __init__(self, shared: SharedState, updates: Updates) -> None:
+        super().__init__(shared)
+        self.rkeys: set[bytes] = set()  # that wait, or are under way
+        self._updates = updates
+        self._new: deque[bytes] = deque()
+        self._unfinished: deque[bytes] = deque()  # each of their updates is a long one, so a tick begins only one
+
+    @property
+    def is_full(self) -> bool:
+        return len(self.rkeys) >= WAITING_MAX
+
+    def add(self, rkey: bytes) -> None:
+        if rkey not in self.rkeys and all(map(self._peers.is_up, self._topology.serving[slot_of_row(rkey)])):
+            self.rkeys.add(rkey)
+            self._new.append(rkey)
+
+    def tick(self) -> None:
+        for queue in (self._unfinished, *[self._new] * UNDER_WAY_MAX):
+            if queue and len(self.rkeys) - len(self._new) - len(self._unfinished) < UNDER_WAY_MAX:
+                self._begin(queue.popleft())
+
+    def _begin(self, rkey: bytes) -> None:
+        bucket = self._buckets.get(int.from_bytes(rkey[:BUCKET_NUMBER_BYTES]))
+        if bucket is None or rkey[:BUCKET_BYTES] not in self._live or self._shared.keeps_records:
+            self.end(rkey, has_more=False)
+        else:
+            step = Step(name_of(drop_expired), (self._now.wall_ms - self._config.collect_after_ms,))
+            self._updates.run(key_of(rkey), step, ALL, _Outcome(self, rkey), 0, bucket)
+
+    def end(self, rkey: bytes, has_more: bool) -> None:
+        if has_more:
+            self._unfinished.append(rkey)
+        else:
+            self.rkeys.remove(rkey)
