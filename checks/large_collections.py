@@ -55,12 +55,12 @@ LOOK_S = 0.05
 
 
 def send(port: int, commands: Iterable[Sequence[Any]], depth: int = 1) -> None:
-    """In pipelines, and again if the node asks for that. Only a depth of 1 keeps the order."""
+    """In transactions of this depth, and again if the node asks for that. Only a depth of 1 keeps the order."""
     rest, deadline_s = iter(commands), time.monotonic() + PHASE_S_MAX
     refused: list[Sequence[Any]] = []
     with connect(port) as client:
         while batch := refused or list(islice(rest, depth)):
-            pipeline, refused = client.pipeline(transaction=False), []
+            pipeline, refused = client.pipeline(transaction=depth > 1), []
             for command in batch:
                 pipeline.execute_command(*command)
             for command, reply in zip(batch, pipeline.execute(raise_on_error=False), strict=True):
@@ -248,7 +248,7 @@ class Run:
         self._restart(others)
         with self.measured("repair") as figures:
             before = loopback_bytes()
-            self._restart([behind])
+            self._start([behind])
             self._await(partial(self._is_repaired, behind, board.key), "the owner is repaired")
             figures["traffic_mb"] = round((loopback_bytes() - before) / 1e6, 3)
             self.verify("repair", "one")
@@ -303,9 +303,14 @@ class Run:
         return peak
 
     def _restart(self, nodes: Sequence[Node]) -> None:
-        """A clean stop flushes, so the start replays no revisions."""
+        """After a flush, so that the start replays no revisions."""
         for node in nodes:
+            with connect(node.port) as client:
+                client.save()
             node.stop()
+        self._start(nodes)
+
+    def _start(self, nodes: Sequence[Node]) -> None:
         for node in nodes:
             node.start(WITHOUT_HINTS)
         for node in nodes:

@@ -55,8 +55,7 @@ from ringwise.storage.summaries.summaries import SETTLE_RUN, UNSETTLED_MAX
 T = TypeVar("T")
 
 REPLAY_FACTOR = 3  # the log has at most so many times the memtable's size before a flush
-COLLECTIONS_FACTOR = 2  # the changed pages of collections take at most so many times the memtable's size
-REVISIONS_SHARE = 0.25  # of that size, for the revisions that all collections of a flush keep
+REVISIONS_SHARE = 0.25  # of the memtable's size, for the revisions that all collections of a flush keep
 REPLAY_RECORDS_MAX = 2_000_000  # and so many records: a start after a crash replays them in some seconds
 MEMTABLE_ROWS_MAX = 250_000  # after a crash, their summaries catch up in two seconds (summaries/catch_up.py)
 STOP_RECORDS_MAX = 50_000  # with more in the log, a clean stop flushes them, so that the next start is fast
@@ -64,6 +63,7 @@ STOP_BYTES_MAX = 64 * MEBIBYTE
 CHECKPOINT_MS = 300_000.0  # with buckets of `btree` or `memory`, a write is flushed after so long at the latest
 UNDER_WAY_BYTES = 32 * MEBIBYTE  # that other nodes may still send to a store which is overloaded
 OVERLOADED_MS = 3_000.0  # a store that refuses writes for longer has more than a burst of them
+STUCK_MS = 10_000.0  # of a flush
 GIVE_UP_PRESSURE = 1.9  # a flush this late does not wait for the summaries of the replayed rows
 GIVE_UP_GROWTH = 0.4  # unless the replay itself has filled the memtable so much
 DEATH_BYTES = 150  # of memory, for an entry of the index of deaths
@@ -120,6 +120,7 @@ class Store(Records, StoreLog):
         self._flush: Flush | None = None
         self._flush_due = False  # so that the log can be cut, though the memtable has room
         self._has_flushed_pages = False  # in the last flush
+        self._has_piled_pages = False  # behind a flush that fails or hangs
         self._flush_retry_ms = 0.0
         self._overloaded_ms: float | None = None  # since when
         self._taken_slots: set[int] = set()  # in which the memtable has taken records
@@ -290,8 +291,7 @@ class Store(Records, StoreLog):
     @property
     def pressure(self) -> float:
         """How late flushes are. The next one begins at 1 at the latest. Above 2, writes are refused (see `overloaded`)."""
-        collections = self._collection_bytes / COLLECTIONS_FACTOR
-        return max(self._memtable_bytes, collections) / self._memtable_bytes_max
+        return max(self._memtable_bytes, self._collection_bytes) / self._memtable_bytes_max
 
     @property
     def is_flushing(self) -> bool:
@@ -304,13 +304,13 @@ class Store(Records, StoreLog):
 
     @property
     def overloaded(self) -> bool:
-        """Flushes are so late that writes must be refused. Changed collections do not count here."""
-        return self._memtable_bytes > 2 * self._memtable_bytes_max
+        """Flushes are so late that writes must be refused."""
+        return self._memtable_bytes > 2 * self._memtable_bytes_max or self._has_piled_pages
 
     @property
     def is_full(self) -> bool:
         """Writes of other coordinators are refused, too. Their outcome is then unknown, so this comes later."""
-        return self._memtable_bytes > 2 * self._memtable_bytes_max + UNDER_WAY_BYTES
+        return self._memtable_bytes > 2 * self._memtable_bytes_max + UNDER_WAY_BYTES or self._has_piled_pages
 
     # -- time
 
@@ -393,7 +393,7 @@ class Store(Records, StoreLog):
             self._flush_due
             or (is_timed and self._clock_ms() >= self._frozen_ms + CHECKPOINT_MS * share)
             or self._logged_records >= REPLAY_RECORDS_MAX * share
-            or self._collection_bytes >= COLLECTIONS_FACTOR * self._memtable_bytes_max * share
+            or self._collection_bytes >= self._memtable_bytes_max * share
             or self._removed - self._frozen_removed >= self._removed_max * share
             or self._summaries.deaths.unflushed * DEATH_BYTES >= self._memtable_bytes_max
             or self._scrub.needs_flush
@@ -516,6 +516,9 @@ class Store(Records, StoreLog):
         self._share_cache()
 
     def _report_overload(self) -> None:
+        """Changed pages count only if their flush is stuck: a collection that is kept whole may have that many for ever."""
+        is_stuck = self._flush is not None and (self._flush.failed or self._clock_ms() > self._frozen_ms + STUCK_MS)
+        self._has_piled_pages = is_stuck and self._collection_bytes > 3 * self._memtable_bytes_max + UNDER_WAY_BYTES
         if not self.overloaded:
             if self._overloaded_ms is not None:
                 self._overloaded_ms = None

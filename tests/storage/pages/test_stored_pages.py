@@ -117,6 +117,20 @@ def test_a_staged_state_takes_no_memory_and_little_of_the_log(paged):
         assert as_bytes(paged.find()) == whole
 
 
+def test_pages_do_not_pile_up_behind_a_flush_that_fails(paged, monkeypatch):
+    fill(paged)
+    monkeypatch.setattr("ringwise.storage.store.UNDER_WAY_BYTES", 0)
+    monkeypatch.setattr(paged.store, "_memtable_bytes_max", 30_000)
+    paged.engine.fail_flushes = True
+    for number in range(0, 3_000, 100):
+        paged.apply(maps.score_remove, b"m%d" % number)
+        paged.work(1)
+    assert paged.store.overloaded and paged.store.is_full
+    paged.engine.fail_flushes = False
+    paged.work(50)
+    assert not paged.store.overloaded
+
+
 def test_a_state_from_before_several_flushes_can_become_the_record(paged):
     fill(paged)
     earlier = paged.find()

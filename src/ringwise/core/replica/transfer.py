@@ -23,7 +23,7 @@ from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 
 T = TypeVar("T")
 
-LOGGED_BYTES_MAX = 4 * 1024 * 1024  # of pages in memory that the log gets with a head: some milliseconds
+LOGGED_BYTES_MAX = 2 * 1024 * 1024  # of pages in memory that the log gets with a head: some milliseconds
 MIRRORS_MAX = 3  # each further one has most of the writes that came during the one before
 JOINS_MAX = 8  # if the record changes faster than they end, the transfer fails
 LAST_DELTAS_MAX = 16  # that the event loop applies itself

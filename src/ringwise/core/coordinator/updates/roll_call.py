@@ -96,7 +96,8 @@ class RollCalls(NodeProtocol):
                 return
         del self._sent[call_id]
         call.is_over = True
-        for then in call.waiting:
+        waiting, call.waiting = call.waiting, []  # a cycle would keep the holds, with the pages of their records
+        for then in waiting:
             then()
 
     def link_down(self, peer: NodeId) -> None:
