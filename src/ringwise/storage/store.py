@@ -131,6 +131,7 @@ class Store(Records, StoreLog):
         self._frozen_ms = clock_ms()
         self._purge: Purge | None = None
         self._stagings: list[Staging] = []
+        self._staged_bytes = 0  # of their pages. They hurry the flush, but one alone holds no writer back
         replayed = Fork()
         self._free_list = FreeList(engine, replayed, clock_ms())
         self._reclaimer = SpaceReclaimer(engine, worker, self._free_list, clock_ms, self._space_kept)
@@ -259,8 +260,11 @@ class Store(Records, StoreLog):
         self, slot: int, rkey: bytes, trees: Sequence[Tree], then: Callable[[list[Tree] | BaseException], None]
     ) -> None:
         """Has the next flush store the pages of an unpublished state (S10)."""
+        size = min(self._memtable_bytes_max // 2, sum(tree.memory_bytes for tree in trees))
+        self._staged_bytes += size
 
         def in_a_turn(result: list[Tree] | BaseException) -> None:
+            self._staged_bytes -= size
             self._worker.submit(lambda: result, then)
 
         with suppress(LogFailed):  # `background` tells it
@@ -291,7 +295,7 @@ class Store(Records, StoreLog):
     @property
     def pressure(self) -> float:
         """How late flushes are. The next one begins at 1 at the latest. Above 2, writes are refused (see `overloaded`)."""
-        return max(self._memtable_bytes, self._collection_bytes) / self._memtable_bytes_max
+        return max(self._memtable_bytes, self._collection_bytes, self._staged_bytes) / self._memtable_bytes_max
 
     @property
     def is_flushing(self) -> bool:
