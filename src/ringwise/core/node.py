@@ -23,6 +23,7 @@ from ringwise.core.cluster.paxos_messages import PaxosMessage
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.config import NodeConfig
 from ringwise.core.consistency import Level
+from ringwise.core.coordinator.copying import Copying
 from ringwise.core.coordinator.forward_receiver import ForwardReceiver
 from ringwise.core.coordinator.forwarding import Forwarding
 from ringwise.core.coordinator.keyspace.key_counts import KeyCounter
@@ -81,6 +82,7 @@ from ringwise.core.replica.replica import Replica
 from ringwise.core.replica.reservations import Reservations
 from ringwise.core.replica.restore import RestoreReceiver
 from ringwise.core.replica.shared_state import SharedState, TopologyChange
+from ringwise.core.replica.staged_copies import StagedCopies
 from ringwise.core.replica.step_acceptor import StepAcceptor
 from ringwise.core.replica.store_interface import Store
 from ringwise.core.sink import Sink
@@ -165,7 +167,13 @@ class Node:
         self._skew = ClockSkew(peers, topology, clock, self.now, self.conditions)
 
         self.fallbacks = Fallbacks(shared, self.hints)
-        self.catch_up = CatchUp(shared)
+        staged = StagedCopies(
+            shared,
+            lambda slot: any(each.slot == slot for each in step_acceptor.pending.values()),
+            lambda rkey: rkey in self.writes.batches.proposed,
+        )
+        self.copying = Copying(shared, staged)
+        self.catch_up = CatchUp(shared, staged)
         self.reservations = reservations = Reservations(shared, started_ms, self.eviction)
         self.acceptor = RegisterAcceptor(shared, reservations, self.catch_up.exact)
         self.replica = Replica(shared, self.catch_up, self.hints, self.acceptor, self.eviction)
@@ -186,7 +194,7 @@ class Node:
         self.relays = self.writes.quorum.relays
         self.waiters = Waiters(shared)
         self.scans = ScanCoordinator(shared, reads)
-        held = HeldKeys(shared, reads, self.writes, self.scans, self.eviction, step_acceptor)
+        held = HeldKeys(shared, reads, self.writes, self.scans, self.eviction, step_acceptor, self.copying)
         self._roll_calls = held.roll_calls
         self.updates = Updates(shared, forming, forwarding, registers, held, reservations)
         self._settling = settling = Settling(shared, step_acceptor, reservations, held.pause, self.updates.finish)
@@ -281,6 +289,8 @@ class Node:
             messages.Wake: self.waiters.woken,
             messages.BusySlots: shared.long_steps.receive,
             messages.KeyCounts: self.key_counts.receive,
+            messages.StagePart: staged.receive,
+            messages.FindStaged: staged.receive,
             messages.Fetch: self.catch_up.serve,
             messages.AskRegisters: self.acceptor.answer,
             messages.AcceptStates: self.acceptor.accept_from,
@@ -436,6 +446,7 @@ class Node:
         self.hints.tick()
         self._late_handover.tick()
         self.catch_up.tick()
+        self.copying.tick()
         self.eviction.tick()
         self.paxos.tick(now_ms)
         self._requests.tick()

@@ -32,6 +32,7 @@ from ringwise.core.cluster.ring import (
 )
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.consistency import LINEARIZABLE, LOCAL_QUORUM, QUORUM, Level
+from ringwise.core.data.collections.indexed_collection import IndexedCollection
 from ringwise.core.data.keys import (
     BUCKET_NUMBER_BYTES,
     ENGINES,
@@ -71,6 +72,9 @@ class Bucket:
             self.slot_of = lambda _key, slot=self.slots.start: slot
         self.dropped = False
         self.has_pages = False  # its large collections are stored in pages (S10)
+        self.staged: dict[
+            bytes, IndexedCollection
+        ] = {}  # the bodies of large copies, by the row key of their actor (V11)
         self.watchers: set[Callable[[], None]] = set()  # called when `level`, `default` or `dropped` changes
         self.level: Level | None = None  # of operations without a level; None: the default of the node
         self.merge_failure = ""  # why the merge function failed the last time

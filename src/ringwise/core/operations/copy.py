@@ -10,12 +10,15 @@ later version of the source stays.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
+from itertools import chain, filterfalse
 
 import msgspec
 
 from ringwise.core.data import record as records
 from ringwise.core.data.causal_context import Context, DotSet
+from ringwise.core.data.collections.indexed_collection import as_indexed
 from ringwise.core.data.collections.rows import T, sorted_in_runs
+from ringwise.core.data.collections.sifting import Seen, all_versions, sift
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.versions import Write, unseen
 from ringwise.core.data.record import Sibling
@@ -112,9 +115,9 @@ def read_context(record: bytes) -> bytes:
 
 def forget(draft: Draft, context: bytes) -> None:
     """RENAME: replaces the versions that were read by a tombstone, or by a mark if a tombstone would hide a later value."""
-    seen, siblings = msgspec.msgpack.decode(context, type=Context), records.unpack(draft.record).siblings
-    later = unseen(siblings, DotSet(seen))
-    if len(later) == len(siblings):
+    seen, siblings = msgspec.msgpack.decode(context, type=Context), versions.living_versions(draft.record)
+    later, state = unseen([*siblings], DotSet(seen)), as_indexed(draft.record)
+    if len(later) == len(siblings) and (state is None or sift(state, Seen.by(seen)) == ([], False)):
         return
     if any(is_value(each) and versions.is_live(each, draft.wall_ms) for each in later):
         marks = [each for each in siblings if each.content_type == sets.MARK]
@@ -131,5 +134,15 @@ def move_out(draft: Draft, context: bytes) -> None:
 
 def has_later_increments(record: bytes, context: bytes) -> bool:
     """They are sums on what was copied, so at the source they would be lost or count twice."""
-    later = unseen(records.unpack(record).siblings, DotSet(msgspec.msgpack.decode(context, type=Context)))
-    return any(each.content_type in _INCREMENTS for each in later) and not any(map(is_value, later))
+    seen = msgspec.msgpack.decode(context, type=Context)
+    if any(map(is_value, unseen([*versions.living_versions(record)], DotSet(seen)))):
+        return False
+    return any(each.content_type in _INCREMENTS for each in later_versions(record, seen))
+
+
+def later_versions(record: bytes, seen: Context) -> Iterable[Sibling]:
+    """Those that a context has not seen. Of a large collection, it mostly reads only their pages."""
+    if (state := as_indexed(record)) is None:
+        return unseen(records.unpack(record).siblings, DotSet(seen))
+    few, are_left = sift(state, sieve := Seen.by(seen))
+    return filterfalse(sieve.takes, chain(state.others, few if are_left else all_versions(state)))

@@ -19,6 +19,7 @@ from typing import Any, NamedTuple, TypeAlias
 import msgspec
 
 from ringwise.core.cluster.paxos_messages import PaxosMessage
+from ringwise.core.data.collections.building import Part
 from ringwise.core.data.merging.register import NO_BALLOT
 from ringwise.core.data.merging.versions import Write as WriteSpec
 from ringwise.core.data.record import bytes_header, encoded
@@ -443,6 +444,29 @@ class FetchReply(Answer, frozen=True, tag=22):
     size: int  # of all pages together
     page: bytes
     refused: int  # 0, or why there is none
+
+
+class StagePart(_Request, frozen=True, tag=85):
+    """The next part of a large copy, for an owner of its target (V11)."""
+
+    slot: int
+    rkey: bytes
+    actor: bytes  # of its versions. It names the copy
+    role: str
+    number: int
+    part: Part
+
+
+class FindStaged(_Request, frozen=True, tag=86):
+    """Asks whether an owner has the state that a stub stands for, or its body. If not, it refuses with LACKING."""
+
+    slot: int
+    rkey: bytes
+    stub: bytes
+
+
+class StagedReply(Answer, frozen=True, tag=87):
+    refused: int
 
 
 class Question(NamedTuple):

@@ -33,6 +33,7 @@ from ringwise.core.peers.messages import Answer, Fetch, FetchReply, NodeId, Read
 from ringwise.core.replica.exact_states import ExactStates
 from ringwise.core.replica.fetch_responder import FetchResponder
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
+from ringwise.core.replica.staged_copies import StagedCopies
 from ringwise.core.replica.transfer import Transfer, Transferred
 
 TRANSFERS_MAX = 4  # for records, and as many for readers: a damaged record must not wait for a transfer that needs it
@@ -85,14 +86,15 @@ class MissingChanges(Request):
 class CatchUp(NodeProtocol):
     """Asks for changes that this node lacks, and answers such questions of others."""
 
-    def __init__(self, shared: SharedState) -> None:
+    def __init__(self, shared: SharedState, staged: StagedCopies) -> None:
         super().__init__(shared)
+        self.staged = staged
         self._questions: dict[tuple[NodeId, bytes, bool, bytes], MissingChanges] = {}  # peer, rkey, stored, wanted
         self._retries: list[tuple[float, MissingChanges]] = []  # when to ask for a page that was not ready
         self._transfers: list[MissingChanges] = []
         self._queued: list[MissingChanges] = []  # for room among these
         self._responder = FetchResponder(shared)
-        self.exact = ExactStates(shared, self._mirror)
+        self.exact = ExactStates(shared, staged, self._mirror)
         self.serve = self._responder.serve
 
     @property
@@ -206,6 +208,7 @@ class CatchUp(NodeProtocol):
             slot, rkey, ask = question.slot, question.rkey, partial(self._fetch_answer, question)
             question.transfer = Transfer(self._shared, slot, rkey, ask, self._bytes_for_each)
             like = (self._store.find(slot, rkey) if question.stored else question.like) or question.local
+            like = self.staged.next_body(rkey, like) or like
             local = None if question.stored else question.local
             if question.wanted:
                 question.transfer.begin_mirror(like, question.wanted, partial(self._transferred, question))

@@ -15,6 +15,7 @@ from ringwise.core.data.collections import collection_sync
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.peers.messages import NodeId
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
+from ringwise.core.replica.staged_copies import StagedCopies
 
 MIRROR_MS = 5_000.0
 MIRRORS_MAX = 4  # each has up to `transfer.LOGGED_BYTES_MAX` in memory
@@ -25,9 +26,14 @@ Then: TypeAlias = Callable[[bytes | None], None]
 class ExactStates(NodeProtocol):
     """`mirror`: that of `CatchUp`."""
 
-    def __init__(self, shared: SharedState, mirror: Callable[[NodeId, int, bytes, bytes, bytes, Then], None]) -> None:
+    def __init__(
+        self,
+        shared: SharedState,
+        staged: StagedCopies,
+        mirror: Callable[[NodeId, int, bytes, bytes, bytes, Then], None],
+    ) -> None:
         super().__init__(shared)
-        self._mirror = mirror
+        self._staged, self._mirror = staged, mirror
         self._mirrors: dict[bytes, tuple[bytes, float]] = {}  # by row key; the oldest first
         self.fetching: dict[
             bytes, list[Callable[[], None]]
@@ -37,6 +43,7 @@ class ExactStates(NodeProtocol):
         """The state or the register; None if it has to be fetched."""
         try:
             found = collection_sync.resolved(stub, self._store.find(slot, rkey) or b"")
+            found = found or self._staged.resolve(rkey, stub)
             return found or collection_sync.resolved(stub, self._last_mirror(rkey))
         except PageUnreadable:
             self._mirrors.pop(rkey, None)

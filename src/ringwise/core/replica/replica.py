@@ -207,6 +207,9 @@ class Replica(NodeProtocol):
             else:  # it gets the whole string
                 reply.refused.append((position, messages.LACKING))
         elif collection_sync.is_stub(record):
+            if (state := self._catch_up.staged.resolve(rkey, record)) is not None:
+                self._merge(link, slot, rkey, local, state, position, reply)
+                return True
             self._write_large(link, message.id, position, slot, rkey, local, record)
         elif self._catch_up.is_backlogged(rkey, local) and deltas.is_delta(record):
             reply.refused.append((position, messages.LACKING))

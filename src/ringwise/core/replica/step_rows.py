@@ -9,6 +9,7 @@ import msgspec
 
 from ringwise.core.data import record as records
 from ringwise.core.data.collections import deltas
+from ringwise.core.data.collections.collection_sync import is_stub
 from ringwise.core.data.collections.indexed_collection import indexed_if_large
 from ringwise.core.data.merging import versions
 from ringwise.core.data.strings import patches
@@ -42,6 +43,8 @@ def decode_row(row: bytes) -> StoredStep:
 
 def with_change(record: bytes, change: bytes) -> bytes:
     """An ordinary record, merged with a pending change of its key."""
+    if is_stub(change):  # V11: the caller has to see whether the record has it
+        return record
     if patches.is_patch(change):  # without its base, the record has the change, or a SET that counts as later
         return versions.merge(record, patches.rebuilt(record, change))
     if not record and deltas.is_delta(change):  # S7: the collection was evicted
@@ -51,7 +54,9 @@ def with_change(record: bytes, change: bytes) -> bytes:
 
 def as_late_write(change: bytes) -> bytes:
     """V10: the state, or b"", for a pending change whose key has become linearizable."""
-    return b"" if patches.is_patch(change) else deltas.as_partial_state(change) if deltas.is_delta(change) else change
+    if patches.is_patch(change) or is_stub(change):
+        return b""
+    return deltas.as_partial_state(change) if deltas.is_delta(change) else change
 
 
 _EMPTY = records.Record([(_ACTOR, 1)], [], [records.Sibling(_ACTOR, 1, 0, 0, 0, "", False, b"")])

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from itertools import islice
 
 from ringwise.core.config import WHOLE_BYTES
@@ -13,8 +14,10 @@ from ringwise.core.data.types.or_map import SORTED, score_bytes
 from ringwise.core.data.types.or_set import MEMBER
 from ringwise.core.errors import CopyTooLarge, OverLimit
 from ringwise.core.operations.copy import place
+from ringwise.core.operations.large_copy import content_of_result
 from ringwise.core.slices import paced
 from ringwise.server.execute.arguments import limit_for
+from ringwise.server.execute.large_copies import place_large
 from ringwise.server.execute.plan import at_length
 from ringwise.server.execute.view import Plan, View
 
@@ -38,8 +41,14 @@ def by_score(result: Combination) -> list[ScoredMember]:
     return list(paced(sorted_in_runs(listed(result))))
 
 
-def store(view: View, target: bytes, role: str, result: Callable[[], Combination]) -> Plan[int]:
+def store(
+    view: View, target: bytes, role: str, sources: Sequence[bytes], result: Callable[[], Combination]
+) -> Plan[int]:
     """Replaces what is under the key by a collection with this content type, and returns the number of its members."""
+    whole = yield from at_length(view, result)
+    size = yield from place_large(view, target, sources, whole.size, partial(content_of_result, role, whole))
+    if size is not None:
+        return size
     limit = max(view.node.config.collection_limit(in_pages=False), WHOLE_BYTES)
 
     def as_arguments() -> list[bytes]:

@@ -15,12 +15,14 @@ from ringwise.core.data.merging import versions
 from ringwise.core.data.record import size_of
 from ringwise.core.errors import CopyTooLarge
 from ringwise.core.operations.copy import copied_values, has_later_increments, move_out, place, read_context
+from ringwise.core.operations.large_copy import content_of
 from ringwise.core.operations.maps import RECORD_BYTES_MAX
 from ringwise.server.commands.buckets import numbered_bucket
 from ringwise.server.errors import CommandError
 from ringwise.server.execute.function import always
+from ringwise.server.execute.large_copies import end_move, place_large
 from ringwise.server.execute.parser import Key, Options
-from ringwise.server.execute.plan import at_length
+from ringwise.server.execute.plan import PlanView, after_writes, at_length
 from ringwise.server.execute.shapes import plan
 from ringwise.server.execute.view import DONE, Plan, View
 from ringwise.server.node_interface import Node
@@ -38,18 +40,20 @@ def _is_elsewhere(view: View, bucket: Node | None) -> bool:
     return bucket is not None and bucket.bucket is not view.bucket
 
 
-@plan(reads=True, apart_if=lambda view, _source, _target, options: _is_elsewhere(view, options.db))
+@plan(reads=True, copies=True, apart_if=lambda view, _source, _target, options: _is_elsewhere(view, options.db))
 def copy(view: View, source: Key, target: Key, options: _CopyOptions) -> Plan[Value]:
     if source == target and not _is_elsewhere(view, options.db):
         raise CommandError(_SAME)
     yield from view.fetch([source])
+    if (size := (yield from _place_large(view, source, target, options.db, options.replace))) is not None:
+        return int(size > 0)
     return int((yield from _place(view, view.read(source), target, options.db, options.replace)))
 
 
-@plan(reads=True, excludes=True)
+@plan(reads=True, copies=True, excludes=True)
 def rename(view: View, source: Key, target: Key, *, replaces: bool = True) -> Plan[Value]:
     """In between, both keys exist."""
-    yield from view.exclude(source)
+    yield from view.exclude(source, lasts=True)
     yield from view.fetch([source])
     if view.visible(source) is None:
         raise CommandError("ERR no such key")
@@ -62,21 +66,36 @@ def move(view: View, key: Key, bucket: Annotated[Node, numbered_bucket]) -> Plan
     """In between, both buckets have the key."""
     if not _is_elsewhere(view, bucket):
         raise CommandError(_SAME)
-    yield from view.exclude(key)
+    yield from view.exclude(key, lasts=True)
     yield from view.fetch([key])
     return int((yield from _move(view, key, key, bucket, False)))
 
 
 def _move(view: View, source: bytes, target: bytes, bucket: Node | None, replaces: bool) -> Plan[bool]:
     record = view.read(source)
-    is_moved = yield from _place(view, record, target, bucket, replaces)
+    shown, size = view.visible(source), (yield from _place_large(view, source, target, bucket, replaces))
+    is_moved = (yield from _place(view, record, target, bucket, replaces)) if size is None else size > 0
     if is_moved and view.is_atomic:
         yield from view.delete([source])
+    elif size and shown and isinstance(view, PlanView):
+        with after_writes(1, "of 2 keys were written"):
+            yield from end_move(view, source, shown.content_type, target, bucket or view.node)
     elif is_moved:
         record, _ = yield from view.send(source, move_out, context := read_context(record))
         if has_later_increments(record, context):
             yield from _place(view, record, target, bucket, True)
     return is_moved
+
+
+def _place_large(view: View, source: bytes, target: bytes, bucket: Node | None, replaces: bool) -> Plan[int | None]:
+    if (shown := view.visible(source)) is None or versions.is_plain(shown):
+        return None
+    size, content = size_of(view.read(source)), partial(content_of, shown.content_type, view.read(source), view.wall_ms)
+    return (
+        yield from place_large(
+            view, target, [source], size, content, to=bucket, replaces=replaces, expiry_ms=shown.expiry_ms
+        )
+    )
 
 
 def _place(view: View, record: bytes, target: bytes, bucket: Node | None, replaces: bool) -> Plan[bool]:

@@ -94,7 +94,7 @@ def combine(view: View, *keys: bytes, how: Combine) -> Plan[Value]:
 @plan(stores=True)
 def store(view: View, target: Key, *keys: bytes, how: Combine) -> Plan[Value]:
     yield from view.fetch(keys)
-    return (yield from combined.store(view, target, MEMBER, partial(_combined, view, how, keys)))
+    return (yield from combined.store(view, target, MEMBER, keys, partial(_combined, view, how, keys)))
 
 
 class CountOptions(Options):

@@ -66,7 +66,7 @@ def _reply(view: View, how: Combine, keys: Sequence[bytes], options: Late[Any]) 
 
 def _store(view: View, target: bytes, how: Combine, keys: Sequence[bytes], options: Late[Any]) -> Plan[Value]:
     yield from view.fetch(keys)
-    return (yield from combined.store(view, target, SORTED.entry, partial(_combined, view, how, keys, options)))
+    return (yield from combined.store(view, target, SORTED.entry, keys, partial(_combined, view, how, keys, options)))
 
 
 @read

@@ -62,7 +62,7 @@ def zrangestore(view: View, target: Key, source: Key, start: bytes, stop: bytes,
         most, candidates = range_.candidates(all_)
         return Combination(candidates, most and size_of(view.read(source)) * most // len(all_), is_by_hash=False)
 
-    return (yield from combined.store(view, target, SORTED.entry, result))
+    return (yield from combined.store(view, target, SORTED.entry, [source], result))
 
 
 def _in_range(view: View, key: bytes, range_: Range, scores: bool) -> Value:

@@ -97,6 +97,7 @@ class GroupView(View):
     table: CommandTable
     drafts: Drafts
     later: list[Request]  # commands without keys, which run once the step is stored
+    task: Task
     announcement: Announcement | None = None  # gets the key events (R13)
     is_conditional: bool = False  # a change rests on a condition that has to hold in a partition, too (R7)
     keep: Callable[[Pieces], bytes] | None = None  # a long reply, for a client that can take it in pieces
@@ -221,7 +222,9 @@ class GroupStep(WideStep):
         now_ms = (
             drafts.now_ms if drafts.now_ms > task.sent_ms else task.sent_ms
         )  # by neither clock does a lock end early
-        view = GroupView(self._node, [], 2, drafts.bucket, drafts.wall_ms, now_ms, NO_RECORDS, self._table, drafts, [])
+        view = GroupView(
+            self._node, [], 2, drafts.bucket, drafts.wall_ms, now_ms, NO_RECORDS, self._table, drafts, [], task
+        )
         if self.announcement is not None:
             view.announcement = self.announcement
             self.announcement.begin()

@@ -236,13 +236,24 @@ class PlanView(View, Sink):
 
     # -- changes
 
-    def exclude(self, key: bytes) -> Plan[None]:
+    def exclude(self, key: bytes, lasts: bool = False) -> Plan[None]:
         if self._leave is None:
             self.hold_keys()
             self._leave = leave = yield from wait(
                 partial(self.node.exclusions.enter, key, self.call.level, self.bucket)
             )
-            self.node.after(self.node.config.request_timeout_ms, leave)  # as its reservation ends
+            if lasts:
+                self._renew_later(key)
+            else:
+                self.node.after(self.node.config.request_timeout_ms, leave)  # as its reservation ends
+
+    def _renew_later(self, key: bytes) -> None:
+        def renew() -> None:
+            if self._plan is not None:
+                self.node.exclusions.renew(key, self.bucket)
+                self._renew_later(key)
+
+        self.node.after(self.node.config.request_timeout_ms / 4, renew)
 
     def step(self, key: bytes, step: Step, level: Level | None = None, to: Node | None = None) -> Begin:
         """What a plan yields for a step that replies."""

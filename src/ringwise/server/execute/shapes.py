@@ -223,6 +223,7 @@ class PlanFunction(Function):
     )
     reads: bool = False  # it begins with a read of its keys
     stores: bool = False  # it reads its other keys, and then changes the first one
+    copies: bool = False  # as a store does, it may make a large copy, during which other steps pass it (V11)
     excludes: bool = (
         False  # as one step on a hash tag, too, it excludes the others that move something out of its first key
     )
@@ -256,7 +257,9 @@ class PlanFunction(Function):
     def _in_group(self, view: PlanView, keys: list[bytes], values: Sequence[Any]) -> Plan[Value]:
         """The step is refused if a key is linearizable, or would become so."""
         if self.excludes and not view.bucket.grouped:
-            yield from view.exclude(keys[0])
+            yield from view.exclude(keys[0], lasts=self.copies)
+        if self.copies or self.stores:  # no later command of its connection on the group may pass it
+            view.call.begin_update([*keys, view.bucket.group_of(keys[0])])
         reply = yield from as_one_step(view, keys)
         if reply is None:
             return (yield from finished(self._apart(view, values)))

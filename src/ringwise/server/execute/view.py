@@ -135,8 +135,9 @@ class View(Struct, eq=False):
         """Lets other clients be served."""
         yield from ()
 
-    def exclude(self, key: bytes) -> Plan[None]:
-        """Until this command ends, it keeps away the others that exclude each other on this key."""
+    def exclude(self, key: bytes, lasts: bool = False) -> Plan[None]:
+        """Until this command ends, it keeps away the others that exclude each other on this key. Unless it `lasts`, that
+        ends after a request timeout."""
         yield from ()
 
     def ask(self, key: bytes, operation: Callable[..., T], *given: bytes | int) -> Plan[T]:

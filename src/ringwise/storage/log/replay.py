@@ -10,6 +10,7 @@ from __future__ import annotations
 from functools import partial
 
 from ringwise.core.data.collections.collection_excerpts import is_excerpt
+from ringwise.core.data.collections.collection_sync import is_stub
 from ringwise.core.data.collections.deltas import from_first_form, is_first_form
 from ringwise.core.data.collections.head import decode_head, has_pages, is_head
 from ringwise.core.data.collections.indexed_collection import indexed_if_large
@@ -75,7 +76,7 @@ class Replay:
                 tables[slot][rkey] = record
                 if record[STAMP_AT:DOT_AT] > stamp:
                     stamp = record[STAMP_AT:DOT_AT]
-            elif not is_excerpt(record):  # that is for other owners; this node had the record already
+            elif not (is_excerpt(record) or is_stub(record)):  # these are for other owners; this node has the record
                 try:
                     self._merge(slot, rkey, base, record)
                 except PageUnreadable as fault:

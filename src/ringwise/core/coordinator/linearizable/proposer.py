@@ -66,6 +66,7 @@ from ringwise.core.data.types.or_set import agreed_time
 from ringwise.core.errors import Failure, Flushed, NoMajority, Overloaded, UnknownOutcome
 from ringwise.core.hybrid_clock import wall_of
 from ringwise.core.operations.draft import Draft
+from ringwise.core.operations.large_copy import Unstaged
 from ringwise.core.operations.strings import DELETE
 from ringwise.core.operations.table import MERGE_LATE, READ_LATEST, Step, outcome_of
 from ringwise.core.peers import messages
@@ -383,16 +384,26 @@ class RegisterProposer(NodeProtocol):
         key.waiting = [operation for operation in due if operation not in ran]
         due = [operation for at, operation in enumerate(due) if at < count or operation in ran]
         results: list[Result] = []
+        copies: list[Unstaged] = []
         epoch = self._topology.epoch
 
         def work() -> None:
             results.clear()
-            for operation in due:
-                results.append(self._run_one(key, operation, results[-1].after if results else state))
+            try:
+                for operation in due:
+                    results.append(self._run_one(key, operation, results[-1].after if results else state))
+            except Unstaged as unstaged:
+                copies.append(unstaged)
 
         def propose() -> None:
             if key.state is ENDED:
                 return
+            if copies and not results:  # V11
+                copies.pop().stage(LINEARIZABLE, partial(self._long_steps.run, key.slot, work, propose))
+                return
+            if copies:  # the operations before it would make another state in each run, so they go first
+                key.waiting[:0] = [each for each in due[len(results) :] if each in ran and each in key.operations()]
+                del due[len(results) :]
             done = {*due, *(each.operation for each in earlier)}
             if self._topology.changed[key.slot] > epoch or not done.issubset(key.operations()):
                 self.retry(key, at_once=True)

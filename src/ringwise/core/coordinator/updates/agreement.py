@@ -20,6 +20,7 @@ from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.consistency import MAJORITY
 from ringwise.core.coordinator.updates.hold import PROMISE, Hold
 from ringwise.core.coordinator.updates.poll import Poll, Polls
+from ringwise.core.data.collections.collection_sync import has_all, is_stub
 from ringwise.core.data.keys import BUCKET_BYTES, key_of
 from ringwise.core.data.merging.register import NO_BALLOT
 from ringwise.core.errors import Failure, QuorumNotReached, UnknownOutcome, WritesStopped
@@ -40,6 +41,7 @@ from ringwise.core.peers.messages import (
 )
 from ringwise.core.peers.topology_sync import sync_topology
 from ringwise.core.replica.shared_state import SharedState
+from ringwise.core.replica.staged_copies import StagedCopies
 from ringwise.core.replica.step_acceptor import StepAcceptor, lane_of, other_scope
 from ringwise.core.replica.step_rows import as_late_write, with_change
 from ringwise.core.slices import paced
@@ -65,19 +67,28 @@ class Proposer(Protocol):
         """None: nothing has happened, and the steps can begin again."""
 
 
-def merge_pending(drafts: Drafts, changes: bytes) -> dict[bytes, bytes]:
-    """Merges pending changes into the drafts. Returns those whose keys have become linearizable since, by row key (V10).
-    Raises Later."""
-    chunk, late = decode_chunk(changes), {}
-    for rkey, change in paced(zip(chunk.rkeys, chunk.records, strict=True)):
+class Unmerged(NamedTuple):
+    """Pending changes that are not in the drafts, by row key."""
+
+    late: dict[bytes, bytes]  # their keys have become linearizable since (V10)
+    lacking: dict[bytes, bytes]  # the stubs of copies that this node has not staged (V11)
+
+
+def merge_pending(drafts: Drafts, changes: bytes, staged: StagedCopies) -> Unmerged:
+    """Merges pending changes into the drafts. Raises Later."""
+    chunk, unmerged = decode_chunk(changes), Unmerged({}, {})
+    for rkey, sent in paced(zip(chunk.rkeys, chunk.records, strict=True)):
+        change = (is_stub(sent) and staged.resolve(rkey, sent)) or sent
         try:
             draft = drafts.open(key_of(rkey), False)
         except NeedsMore:
             if state := as_late_write(change):
-                late[rkey] = state
+                unmerged.late[rkey] = state
         else:
             draft.record = with_change(draft.record, change)
-    return late
+            if is_stub(change) and not has_all(draft.record, change):
+                unmerged.lacking[rkey] = change
+    return unmerged
 
 
 class _Round(Poll):

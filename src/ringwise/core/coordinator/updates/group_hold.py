@@ -34,8 +34,9 @@ from ringwise.core.data.strings.large_string import LargeString
 from ringwise.core.errors import Busy, Failure, Flushed, Refused, UnknownOutcome, as_unknown
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.group import Drafts, NeedsMore, Outcome, WideStep
+from ringwise.core.operations.large_copy import Unstaged
 from ringwise.core.operations.table import COMMANDS, MISTAKES, Step, failure_of
-from ringwise.core.peers.chunks import encode_chunk
+from ringwise.core.peers.chunks import OFFERED, encode_chunk
 from ringwise.core.peers.messages import NodeId
 from ringwise.core.replica.large_writes import LARGE_BYTES
 from ringwise.core.replica.reservations import IN_GROUP
@@ -61,7 +62,7 @@ class GroupHold(Drafts):
     __slots__ = (
         "_afters", "_agreement", "_cold_runs", "_compared", "_ends_other_lane", "_has_changes", "_held", "_hold", "_holds",
         "_is_name_read", "_is_pinned", "_is_proposed", "_keys", "_late", "_listed", "_long_runs", "_open", "_pending",
-        "_rounds", "_shared",
+        "_rounds", "_shared", "_unstaged",
     )  # fmt: skip
 
     def __init__(self, holds: Holds, held: HeldKeys, shared: SharedState, hold: Hold, is_read: bool) -> None:
@@ -206,12 +207,13 @@ class GroupHold(Drafts):
         self._outcomes: list[Outcome | Failure | None] = []  # None: the step goes to the register of its key
         self._guesses: list[Waiting] = []  # steps that have used what is not read yet
         self._size = 0
+        self._unstaged: Unstaged | None = None  # has ended the last step, whose outcome is None
         self._is_confirmed = (
             False  # a majority has kept its promise since this run, so no later step has come before it
         )
         if self._pending:
             self._is_guess = False
-            self._late = merge_pending(self, self._pending)
+            self._late, self._lacking = merge_pending(self, self._pending, self._held.copying.local)
         if self._pending or self._ends_other_lane:
             return
         for waiting in hold.running:
@@ -219,7 +221,7 @@ class GroupHold(Drafts):
             self._outcomes.append(self._outcome(waiting, waiting.step))
             if self._is_guess:
                 self._guesses.append(waiting)
-            if self._size > SHARED_BYTES_MAX:
+            if self._size > SHARED_BYTES_MAX or self._unstaged:
                 break
         self._keep(len(self._outcomes))
 
@@ -239,6 +241,9 @@ class GroupHold(Drafts):
         except NeedsMore as needs:
             may_move = needs.in_register and needs.key == waiting.key and not step.is_several
             return None if may_move else needs.refusal(self.bucket)
+        except Unstaged as unstaged:
+            self._unstaged = unstaged.with_traceback(None)
+            return None
         except Failure as failure:
             return failure
         except MISTAKES as mistake:
@@ -393,7 +398,7 @@ class GroupHold(Drafts):
     def _may_look(self, used: list[UsedKey]) -> bool:
         """Whether a look could be enough for steps that have changed nothing. It is not for an expired key: a late holder may
         have extended it in time, and only a ballot keeps that from taking effect."""
-        if self._wants_list or self._ends_other_lane or not self._held.may_look(self._hold):
+        if self._wants_list or self._ends_other_lane or self._unstaged or not self._held.may_look(self._hold):
             return False
         for held in used:
             if (
@@ -502,8 +507,22 @@ class GroupHold(Drafts):
     def _write(self, used: list[UsedKey], writes: bool) -> None:
         if self._agreement is not None and self._agreement.is_look:  # a majority has all that the replies rest on
             self._end()
+        elif self._pending and self._lacking:
+            self._held.copying.ask_if_lost(self._hold.slot, *self._lacking.popitem(), self._drop_pending)
+        elif self._unstaged and not (writes or self._unstaged.is_first) and len(self._outcomes) == 1:
+            self._pin()
+            self._unstaged.stage(self._hold.level, self.run)
         elif not writes or self._held.pause.admits(self, self._hold.slot, self._end_long_run):
             self._decide(partial(self._gather_changes, used))
+
+    def _drop_pending(self, is_lost: bool) -> None:
+        """V11: if no owner has their copy, none has stored the changes, or ever can. Else they wait for that owner."""
+        if is_lost:
+            self._pending = encode_chunk([], [], [], [])
+            self.run()
+        else:
+            self._hold.failure = Busy(NOT_FINISHED)
+            self._end()
 
     def _gather_changes(self, used: list[UsedKey]) -> Work:
         afters, rows, proposed, is_alike = [], [], {}, True
@@ -515,6 +534,7 @@ class GroupHold(Drafts):
                     rows.append((held.slot, held.rkey, held.record[:CHECKSUM_BYTES], after))
                 else:
                     rows.append((held.slot, held.rkey, *collection_sync.as_sent(held.base_of(after), after)))
+                    is_alike = is_alike and rows[-1][2] != OFFERED  # an owner without the copy would store the rest
                 proposed[held.rkey], is_alike = after, is_alike and held.is_alike and held.key != name
         changes = encode_chunk(*zip(*rows, strict=True)) if rows else self._pending
         if len(used) <= PACED_AT_ONCE:
@@ -661,9 +681,18 @@ class GroupHold(Drafts):
                 else:
                     waiting.outcome = outcome
                     hold.running.append(waiting)
+            if self._unstaged:
+                self._put_off(moved.pop(), self._unstaged)
             for waiting in moved:
                 self._holds.run_anew(waiting, self.bucket, in_register=True)
         self._holds.fence(hold)
+
+    def _put_off(self, waiting: Waiting, unstaged: Unstaged) -> None:
+        """V11: other steps go on during its first copy. For a further one, it becomes the first of the next reservation."""
+        if unstaged.is_first:
+            unstaged.stage(waiting.level, partial(self._holds.run_anew, waiting, self.bucket, False))
+        else:
+            self._hold.waiting.insert(0, waiting)
 
 
 def _to_store(held: UsedKey, local: bytes, after: bytes) -> bytes:
@@ -686,4 +715,6 @@ def size_of_change(before: bytes, after: bytes) -> int:
     if after is before:
         return 0
     changes = type(after) is not bytes and collection_sync.changes_since(before[:CHECKSUM_BYTES], after)
-    return sum(map(len, changes)) if changes else size_of(after)
+    if changes:
+        return sum(map(len, changes))
+    return 0 if type(after) is IndexedCollection and after.is_placed else size_of(after)

@@ -7,6 +7,7 @@ from collections.abc import Callable, Collection
 from msgspec import structs
 
 from ringwise.core.consistency import level_named
+from ringwise.core.coordinator.copying import Copying
 from ringwise.core.coordinator.keyspace.scan import ScanCoordinator
 from ringwise.core.coordinator.reads.read import ReadCoordinator
 from ringwise.core.coordinator.updates.hold import PROMISE, SECOND_READ, HeldKey, Hold
@@ -39,10 +40,11 @@ class HeldKeys(NodeProtocol):
         scans: ScanCoordinator,
         eviction: Eviction,
         acceptor: StepAcceptor,
+        copying: Copying,
     ) -> None:
         super().__init__(shared)
         self._reads, self.writes, self.scan, self._eviction = reads, writes, scans.scan, eviction
-        self.acceptor, self.polls = acceptor, Polls(shared)
+        self.acceptor, self.polls, self.copying = acceptor, Polls(shared), copying
         self.roll_calls = RollCalls(shared, writes.floors)
         self.pause = StepPause(shared.long_steps)
         self._lag = stamp_at(self._config.update_lag_ms)

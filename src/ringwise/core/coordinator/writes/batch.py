@@ -16,6 +16,7 @@ from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.consistency import EVERYWHERE, MAJORITY
 from ringwise.core.coordinator.batch_groups import GROUP_SHIFT, INTERNAL
 from ringwise.core.data.collections import collection_sync
+from ringwise.core.data.collections.collection_sync import RECORD_BYTES_MAX, goes_as_stub
 from ringwise.core.data.collections.indexed_collection import IndexedCollection
 from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.data.merging import versions
@@ -198,6 +199,11 @@ class WriteBatches(NodeProtocol):
             batch.has_collections |= isinstance(record, (IndexedCollection, LargeString))
             if isinstance(record, IndexedCollection):
                 state = local_record if record[CHECKSUM] == base else record.unconfirmed or record
+                if (record.is_placed or record.encoded_size > RECORD_BYTES_MAX) and goes_as_stub(base, record):
+                    if batch.local:  # the log needs its head, which the chunk lacks
+                        self._journal.store(slot, rkey, base, state)
+                    batch.rows.append((slot, rkey, base, record, sink, index))
+                    return state
             if not (batch.in_pages and state is local_record):
                 record = collection_sync.ready_to_send(base, record)
         if batch.local:

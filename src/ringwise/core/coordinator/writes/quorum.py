@@ -17,6 +17,7 @@ from ringwise.core.coordinator.linearizable.registers import Registers
 from ringwise.core.coordinator.writes.batch import WriteBatch, WriteBatches, WriteRequest
 from ringwise.core.coordinator.writes.relay import RelaySender
 from ringwise.core.coordinator.writes.shadowed import ShadowedWrites
+from ringwise.core.data.collections.collection_sync import is_stub
 from ringwise.core.data.collections.indexed_collection import IndexedCollection
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import BUCKET_NUMBER_BYTES, key_of
@@ -216,6 +217,8 @@ class WriteQuorum(NodeProtocol):
             return False
         if batch.started_ms + self._timeout_ms < self._now.now_ms:
             return False  # the client has its answer, and a fallback node would be late at once
+        if batch.has_collections and any(is_stub(batch.sent[1][i]) for i in positions):
+            return False  # it would have to fetch a whole large collection
         for node in self._fallbacks.available(replicas):
             if node != self._me and (replicas, node) not in batch.fallbacks:
                 request = WriteRequest(batch, node, positions, self._peers.next_id(), batch.started_ms, None, owner)

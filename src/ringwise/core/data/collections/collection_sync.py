@@ -38,6 +38,7 @@ from ringwise.core.data.types.stream_rows import ENTRIES, HEAD
 SENT_WHOLE_MAX = 32 * 1024  # bytes: to encode or merge a larger state would stop the event loop for milliseconds
 _ACCEPTED = slice(records.ACCEPTED_AT, records.ACCEPTED_AT + records.BALLOT_BYTES)
 LAST_DELTA_MAX = 256 * 1024  # bytes, in an exact stub
+RECORD_BYTES_MAX = 62 * 1024 * 1024  # of one that is sent whole: it has to fit into a frame
 
 
 class AboutAll(msgspec.Struct, array_like=True, frozen=True, tag=0):
@@ -154,6 +155,7 @@ class _Stub(msgspec.Struct, array_like=True, frozen=True, omit_defaults=True):
     stamp: records.Natural
     text: bytes
     exact: _Exact | None = None
+    others: tuple[Sibling, ...] = ()  # of a copy that was just placed (V11)
 
 
 _stub_decoder = msgspec.msgpack.Decoder(_Stub)
@@ -164,7 +166,9 @@ def stub(state: IndexedCollection, exact: _Exact | None = None) -> bytes:
         last, text = _for_people(state)
     except PageUnreadable:
         last, text = max([*state.progress.vector.items(), *state.progress.cloud]), b"a damaged collection"
-    content = _Stub(*state.progress.lists(), last, state.totals.stamp, text, exact)
+    content = _Stub(
+        *state.progress.lists(), last, state.totals.stamp, text, exact, state.others if state.is_placed else ()
+    )
     return state[:CHECKSUM_BYTES] + bytes((STUB,)) + records.pack(content)
 
 
@@ -202,6 +206,17 @@ def resolved(stub: bytes, record: bytes) -> bytes | None:
     if state is None or state[CHECKSUM] != exact.checksum:
         return None
     return records.with_collection(exact.register, state) if exact.register else state
+
+
+def placement_in(stub: bytes) -> tuple[Sequence[Sibling], Progress]:
+    """What a step has added to the body of a copy."""
+    content = _stub_decoder.decode(memoryview(stub)[FORM_AT + 1 :])
+    return content.others, Progress.of(content, content.missing)
+
+
+def goes_as_stub(base: bytes, state: IndexedCollection) -> bool:
+    """Whether a write has only the stub of its state: the owners have staged that, or it would not fit into a frame."""
+    return (state.is_placed or state.encoded_size > RECORD_BYTES_MAX) and changes_since(base, state) is None
 
 
 def _for_people(state: IndexedCollection) -> tuple[Dot, bytes]:
@@ -293,6 +308,8 @@ def as_sent(base: bytes, record: bytes) -> tuple[bytes, bytes]:
         return base + b"\1", delta
     if record[:CHECKSUM_BYTES] == base and is_excerpt(record.confirmation):
         return base + b"\1", record.confirmation
+    if goes_as_stub(base, record):
+        return UNKNOWN + b"\1", stub(record)
     return base, record.encoded()
 
 

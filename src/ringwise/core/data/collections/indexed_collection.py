@@ -165,6 +165,7 @@ class IndexedCollection(Indexed):
     confirmation: bytes = (
         b""  # the versions that `with_confirmation` sends again: a delta, or an excerpt if there are none
     )
+    is_placed: bool = False  # a step has just made it of a body that its owners have staged (V11)
     unconfirmed: IndexedCollection | None = None  # this state without `confirmation`
     outline: bytes = b""  # of a state that was loaded from the disk (core/data/merging/outline.py)
 

@@ -81,10 +81,17 @@ class DotSource:
         state = collection_in(record) or as_indexed(record) or records.unpack(record)
         for actor, _ in (*(state.vector if isinstance(state, Record) else state.vector.items()), *state.cloud):
             if actor.startswith(self.prefix):
-                epoch = _epoch_of(actor)
-                if epoch >> 3 >= len(self.retired):
-                    self.retired.extend(bytes((epoch >> 3) + 1 - len(self.retired)))
-                self.retired[epoch >> 3] |= 1 << (epoch & 7)
+                self._retire(_epoch_of(actor))
+
+    def _retire(self, epoch: int) -> None:
+        if epoch >> 3 >= len(self.retired):
+            self.retired.extend(bytes((epoch >> 3) + 1 - len(self.retired)))
+        self.retired[epoch >> 3] |= 1 << (epoch & 7)
+
+    def single_use_actor(self) -> bytes:
+        """One whose dots the caller numbers, without a record. No write goes on with it."""
+        self._retire(self.next_epoch)
+        return self._new_actor()
 
     def may_use(self, actor: bytes) -> bool:
         """Whether this node may issue further dots of the actor."""

@@ -1,0 +1,181 @@
+"""The steps of a copy that is too large for one frame (V11). The owners of the target have staged its members before."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
+from typing import TypeAlias
+
+from msgspec import msgpack
+
+from ringwise.core.consistency import Level
+from ringwise.core.data.causal_context import Context, Progress
+from ringwise.core.data.collections import indexed_collection
+from ringwise.core.data.collections.building import Content, NewVersion, placed
+from ringwise.core.data.collections.head import gets_head, is_inline
+from ringwise.core.data.collections.indexed_collection import as_indexed, name_of
+from ringwise.core.data.collections.rows import Rows
+from ringwise.core.data.collections.sifting import VERSION_BYTES
+from ringwise.core.data.collections.tree import Tree
+from ringwise.core.data.merging import versions
+from ringwise.core.data.record import is_row
+from ringwise.core.data.types import stream_rows
+from ringwise.core.data.types.combinations import Combination, any_set_in
+from ringwise.core.data.types.or_list import Elements, elements, pushed, tag_of
+from ringwise.core.data.types.or_map import (
+    FIELD_EXPIRY,
+    HASH,
+    KINDS,
+    LIST,
+    SORTED,
+    STREAM,
+    Kind,
+    entry_of,
+    expiry_value,
+    score_bytes,
+)
+from ringwise.core.data.types.or_set import MARK, MEMBER, deleted_below, mark_value
+from ringwise.core.data.types.or_stream import Stream, stream_in
+from ringwise.core.errors import Busy, OverLimit
+from ringwise.core.operations import maps
+from ringwise.core.operations.copy import forget, has_later_increments, later_versions, read_context
+from ringwise.core.operations.draft import Draft
+from ringwise.core.operations.streams import copied_group
+from ringwise.core.operations.strings import delete
+from ringwise.core.slices import Later, Work, paced, pause
+
+LATER_BYTES_MAX = 48 * 1024 * 1024  # of memory, for what was written to the source of a RENAME while it was copied
+NOT_STAGED = "the owners of the target have changed during the copy, nothing was done; try again"
+
+Member: TypeAlias = tuple[bytes, bytes | None, int]  # its name, its value or score (None: it is absent), and its expiry
+_decode_members = msgpack.Decoder(list[Member]).decode
+
+
+class Unstaged(Later):
+    """Ends a step that has to make a copy of its own keys. It runs again when `stage` has called back."""
+
+    def __init__(self, stage: Callable[[Level, Work], None], is_first: bool) -> None:
+        self.stage = stage
+        self.is_first = is_first  # else the keys have changed during a copy, so they must stay reserved during this one
+
+
+# -- what is copied
+
+
+def content_of_result(role: str, result: Combination) -> Content:
+    def new(_actor: bytes, _stamp: int) -> Iterator[NewVersion | None]:
+        for name, score in result.candidates:
+            yield None if score is None else (role, name if role == MEMBER else entry_of(name, score_bytes(score)))
+
+    return Content(role, new, result.is_by_hash)
+
+
+def content_of(role: str, record: bytes, wall_ms: int) -> Content:
+    """Of a record that shows a collection with this content type."""
+    if role == HASH.entry:
+        fields = versions.fields_in(HASH, record, wall_ms)
+        return Content(role, lambda _actor, _stamp: fields.copied(), isinstance(fields.by_name, Rows))
+    if role == LIST.entry and (all_ := elements(record, wall_ms)) is not None:
+        return Content(role, partial(_of_list, all_))
+    if role == STREAM.entry and (stream := stream_in(record, wall_ms)) is not None:
+        return Content(role, partial(_of_stream, stream))
+    operand = any_set_in(record, wall_ms)
+    assert operand is not None, "it has none of the other types"
+    content = content_of_result(role, Combination(operand.by_hash(), operand.size))
+    index = versions.fields_in(SORTED, record, wall_ms).in_order if role == SORTED.entry else None
+    return content._replace(derived=index) if isinstance(index, Tree) else content
+
+
+def _of_list(all_: Elements, actor: bytes, stamp: int) -> Iterator[NewVersion]:
+    tag = tag_of(actor, stamp)
+    for place, element in enumerate(all_.each_between(0, all_.size), stamp):
+        yield from pushed(None, False, place, tag, (element,))
+
+
+def _of_stream(stream: Stream, actor: bytes, _stamp: int) -> Iterator[NewVersion]:
+    """The cursors of its groups have seen all rows of the copy."""
+    for row in stream.rows(stream_rows.CONSUMERS, stream_rows.ENTRIES):
+        if (value := row.value).startswith(stream_rows.GROUPS):
+            group = stream_rows.group_in(copied_group(stream, stream.group_of(row)))
+            cursor = stream_rows.Cursor(group.last, stream_rows.NO_EPOCH, [(actor, stream.size)], [])
+            value = stream_rows.Group(group.name, group.read, [cursor]).value()
+        yield STREAM.entry, value
+    yield STREAM.entry, stream.head()._replace(epoch=stream_rows.NO_EPOCH).value()
+
+
+# -- at the target
+
+
+def is_absent(draft: Draft) -> bool:
+    return not draft.exists()
+
+
+def place_staged(draft: Draft, actor: bytes, replaces: bool, expiry_ms: int) -> bool:
+    """As `copy.place`, for the body with this actor."""
+    if not replaces and draft.exists():
+        return False
+    pause()  # so no later step shares its write, which the other owners could not make from the body
+    body, old = draft.bucket.staged.get(draft.bucket.row_key(actor)), draft.record
+    if body is None or versions.seen_dots(old).has_actor(actor):
+        raise Busy(NOT_STAGED)
+    if not body.rows.size:
+        delete(draft)
+        return True
+    stamp, expiry_ms = body.totals.stamp, expiry_ms or (0 if draft.exists() else draft.default_expiry_ms)
+    draft.clock.follow(stamp, draft.now_ms)
+    # The mark is that of `maps.replace_all`. But a DEL that came during the copy must not delete its members.
+    earlier = [each for each in versions.living_versions(old) if deleted_below([each]) <= stamp]
+    mark = mark_value(earlier, versions.max_stamp(old) if body.kind else 0)
+    draft.record = draft.dots.replace(old, [(MARK, mark)], None, max(stamp, draft.stamp or draft.clock.issue()))
+    if expiry_ms:
+        draft.expire(expiry_ms)
+    rest, seen = as_indexed(draft.record), versions.seen_dots(draft.record)
+    seen.update(versions.seen_dots(body))
+    missing = rest.progress.missing if rest else ()
+    state = placed(body, versions.living_versions(draft.record), Progress.of(seen, missing))
+    is_small = is_inline(state) or not gets_head(state)
+    draft.record = indexed_collection.encode(state.state(), missing) if is_small else state
+    return True
+
+
+def put_members(draft: Draft, bytes_max: int, role: bytes, packed: bytes) -> None:
+    """RENAME: brings the target what has happened to some members of the source since they were copied."""
+    members, kind = _decode_members(packed), KINDS[role.decode()]
+    if not draft.exists():  # it has expired or was deleted since
+        return
+    if pairs := [part for name, payload, _ in members if payload is not None for part in (name, payload)]:
+        maps.hash_set(draft, bytes_max, *pairs) if kind is HASH else maps.score_set(draft, bytes_max, 0, *pairs)
+    if expiries := [(FIELD_EXPIRY, expiry_value(name, expiry_ms)) for name, _, expiry_ms in members if expiry_ms]:
+        draft.write_each(expiries, ())
+    remove = maps.hash_remove if kind is HASH else maps.score_remove
+    remove(draft, *[name for name, payload, _ in members if payload is None])
+
+
+# -- at the source of a RENAME
+
+
+def members_in(kind: Kind, record: bytes, wall_ms: int, names: Iterable[bytes]) -> Iterator[Member]:
+    """For `put_members`."""
+    fields = versions.fields_in(kind, record, wall_ms)
+    for name in names:
+        if (field := fields.of(name)).exists:
+            yield name, field.value if kind is HASH else score_bytes(field.score), field.expiry_ms
+        else:
+            yield name, None, 0
+
+
+def leave(draft: Draft, role: bytes, context: bytes) -> list[Member]:
+    """As `copy.move_out`, but it returns only the members that were written since the context was read."""
+    record, seen, kind = draft.record, msgpack.decode(context, type=Context), KINDS.get(role.decode())
+    if (state := as_indexed(record)) is not None:
+        count, each_bytes = state.totals.count, state.totals.size // state.totals.count + VERSION_BYTES
+        if min(versions.unseen_dots(seen, record), count) * each_bytes > LATER_BYTES_MAX:
+            raise OverLimit("too much was written to the source during its copy, so it stays; pause its writers")
+    is_same_type = kind is not None and versions.allows_type(kind.entry, record, draft.wall_ms)
+    if kind is None or not (is_same_type and has_later_increments(record, context)):
+        forget(draft, context)
+        return []
+    names = dict.fromkeys(map(name_of, filter(is_row, paced(later_versions(record, seen)))))
+    members = list(members_in(kind, record, draft.wall_ms, paced(names)))
+    forget(draft, read_context(record))
+    return members

@@ -1,0 +1,256 @@
+"""Copies that the owners of their target stage (V11). A few hundred members stand for millions."""
+
+import random
+
+import pytest
+from tests.server.racing import Grouped, says
+
+from ringwise.core.coordinator import copying
+from ringwise.core.coordinator.updates.group_hold import GroupHold
+from ringwise.core.data.collections import building, collection_sync, tree
+from ringwise.core.data.collections.head import collection_in
+from ringwise.core.data.collections.indexed_collection import index_state
+from ringwise.core.data.collections.pages import hash_of
+from ringwise.core.data.record import order
+from ringwise.core.errors import UnknownOutcome
+from ringwise.core.operations import large_copy
+from ringwise.server.commands import combined
+from ringwise.server.commands import copy as copy_commands
+from ringwise.server.execute import large_copies
+from ringwise.sim.small_trees import small_trees
+
+COUNT = 120
+KINDS = ["plain", "tagged", "grouped"]
+
+
+def words(pattern, numbers=range(COUNT)):
+    return " ".join(pattern.format(n=n, score=n * 37 % 50) for n in numbers)
+
+
+BOARD = f"ZADD $a {words('{score} m{n}')}"
+TYPES = {  # how each is made, read, and changed
+    "set": (f"SADD $a {words('m{n}')};SREM $a m3", "SSCAN $ 0 COUNT 999", "SADD $ m4 new"),
+    "hash": (
+        f"HSET $a {words('m{n} {n}')};HINCRBY $a m3 4;HINCRBY $a x 1;HDEL $a x",
+        "HSCAN $ 0 COUNT 999",
+        "HINCRBY $ m3 1",
+    ),
+    "zset": (f"{BOARD};ZINCRBY $a 9 m3;ZINCRBY $a 1 x;ZREM $a x", "ZRANGE $ 0 -1 WITHSCORES", "ZINCRBY $ 5 m3"),
+    "list": (f"LPUSH $a {words('m{n}')};LINSERT $a AFTER m7 x", "LRANGE $ 0 -1", "LPUSH $ first;RPUSH $ last"),
+    "stream": (
+        words("XADD $a 1-{n} f v;") + "XGROUP CREATE $a g 0;XREADGROUP GROUP g c COUNT 9 STREAMS $a >",
+        "MULTI;XRANGE $ - +;XINFO GROUPS $;XPENDING $ g;EXEC",
+        "XADD $ 2-1 f v;XREADGROUP GROUP g d COUNT 2 STREAMS $ >;XGROUP DELCONSUMER $ g c",
+    ),
+}
+
+
+@pytest.fixture(autouse=True)
+def small_parts(monkeypatch):
+    """No large result may go in the ordinary way."""
+    with small_trees(200), monkeypatch.context() as patch:
+        patch.setattr(tree, "CHILDREN_MAX", 8)
+        patch.setattr(collection_sync, "SENT_WHOLE_MAX", 2_000)
+        patch.setattr(building, "PART_BYTES", 1_500)
+        patch.setattr(building, "RUN_BYTES", 3_000)
+        patch.setattr(large_copies, "FROM_BYTES", 1_000)
+        patch.setattr(copy_commands, "RECORD_BYTES_MAX", 1_000)
+        patch.setattr(combined, "MEMBER_BYTES", 1 << 20)
+        yield
+
+
+class Copies(Grouped):
+    """A $ in a line begins the name of a key."""
+
+    def __init__(self, kind, count=5, rules=""):
+        super().__init__(kind, count, rules=rules)
+        for node in self.nodes:
+            node.store.writes_pages = True
+
+    def line(self, text):
+        return text.replace("$", "{k}" if self.kind == "tagged" else "")
+
+    def owners_of(self, name):
+        bucket = self.nodes[0].buckets.find("1" if self.selects else "0")
+        return [self.by_id[each] for each in self.nodes[0].topology.serving[bucket.slot_of(self.line(name).encode())]]
+
+    def states(self, name):
+        rkey = self.nodes[0].buckets.find("1" if self.selects else "0").row_key(self.line(name).encode())
+        return [collection_in(node.store.records.get(rkey, b"")) for node in self.owners_of(name)]
+
+    def begin_copy(self, line, node=None):
+        """The copy stops behind its first part. Returns a function that lets it end, and returns its reply."""
+        held, build = [], copying._Copy._build
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(copying._Copy, "_build", lambda *each: held.append(each) if each[0]._sent else build(*each))
+            client = self.client(node).start(says(self.line(line)))
+            self.until(lambda: held)
+
+        def finish():
+            build(*held.pop())
+            return self.finish([client])[-1].reply
+
+        return finish
+
+    def wait(self, ms):
+        end_ms = self.now_ms + ms
+        self.until(lambda: self.now_ms >= end_ms)
+
+    def check(self, name):
+        """All owners have one state, with the checksum and the trees that its versions give."""
+        self.until(lambda: len(set(self.states(name))) == 1)
+        for state in self.states(name):
+            anew = index_state(state.with_siblings(sorted(state.versions(), key=order)))
+            if state.content_type == "\0z":
+                anew.in_order(), state.in_order()
+            assert anew == state and [hash_of(each.root) for each in anew.trees] == [
+                hash_of(each.root) for each in state.trees
+            ]
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_each_type_is_copied_and_renamed_through_any_node(kind):
+    cluster = Copies(kind)
+    for node, (make, read, change) in zip(cluster.nodes, TYPES.values(), strict=True):
+        assert cluster.ask(f"DEL $a;{make};EXPIREAT $a 4000000000;COPY $a $b REPLACE", node) == 1
+        assert cluster.ask("RENAME $b $c", node) == "OK"  # in the place of the type before
+        assert (cluster.ask("EXISTS $b"), cluster.ask("EXPIRETIME $c")) == (0, 4000000000)
+        cluster.check("$c")
+        for line in read, change, read:
+            reply = cluster.ask(line.replace("$", "$a"))
+            assert isinstance(reply, (list, int)) or reply[0] != "-"
+            assert cluster.ask(line.replace("$", "$c")) == reply
+    cluster.until(lambda: not any(node.copying.local._copies for node in cluster.nodes))
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_results_are_stored(kind):
+    cluster, rng = Copies(kind), random.Random(kind)
+    a, b = ({f"m{n}": rng.randrange(20) for n in rng.sample(range(200), COUNT)} for _ in "ab")
+    for key, scores in ("a", a), ("b", b):
+        cluster.ask(f"SADD $s{key} {' '.join(scores)};ZADD ${key} " + " ".join(f"{scores[m]} {m}" for m in scores))
+    ranked = sorted(a.items(), key=lambda each: each[::-1])
+    for line, expected in {
+        "SUNIONSTORE $t $sa $sb": {*a, *b},
+        "SINTERSTORE $t $sa $sb": {*a} & {*b},
+        "SDIFFSTORE $t $sa $sa": set(),
+        "SDIFFSTORE $t $sa $sb": {*a} - {*b},
+        "ZUNIONSTORE $t 2 $a $b WEIGHTS 2 3": {m: 2 * a.get(m, 0) + 3 * b.get(m, 0) for m in a | b},
+        "ZINTERSTORE $t 2 $a $sb AGGREGATE MAX": {m: max(a[m], 1) for m in a if m in b},
+        "ZDIFFSTORE $t 2 $a $b": {m: a[m] for m in a if m not in b},
+        "ZRANGESTORE $t $a +inf -inf BYSCORE REV LIMIT 5 90": dict(ranked[::-1][5:95]),
+        f"ZRANGESTORE $t $a [{min(a)} [{min(a)} BYLEX": {min(a): a[min(a)]},
+        "ZRANGESTORE $t $a 0 -1": a,
+        "ZUNIONSTORE $t 2 $t $b": {m: a.get(m, 0) + b.get(m, 0) for m in a | b},
+    }.items():
+        assert cluster.ask(line) == len(expected), line
+        if isinstance(expected, set):
+            assert set(cluster.ask("SMEMBERS $t")) == expected
+        else:
+            pairs = sorted(expected.items(), key=lambda each: each[::-1])
+            assert cluster.ask("ZRANGE $t 0 -1 WITHSCORES") == [str(part) for pair in pairs for part in pair]
+    cluster.check("$t")
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_of_two_conditional_copies_one_wins(kind):
+    cluster = Copies(kind)
+    cluster.ask(f"{BOARD};SADD $s {words('m{n}')}")
+    finish = cluster.begin_copy("RENAMENX $a $b")
+    assert cluster.ask("COPY $s $b") == 1 and finish() == 0
+    assert [cluster.ask(each) for each in ("SCARD $b", "ZCARD $a", "COPY $a $b")] == [COUNT, COUNT, 0]
+    assert cluster.ask("RENAME $a $b") == "OK" and cluster.ask("ZCARD $b") == COUNT
+    cluster.check("$b")
+
+
+@pytest.mark.parametrize("level", ["quorum", "linearizable"])
+def test_a_store_into_its_source_loses_no_increment(level):
+    cluster = Copies("plain")
+    cluster.ask(f"RW.AT {level} {BOARD};ZADD b 100 m0")
+    cluster.race([says("ZUNIONSTORE a 2 a b"), *[says(*["ZINCRBY a 1 m0"] * 20) for _ in range(3)]])
+    assert cluster.ask("ZSCORE a m0") == "160"
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_the_old_target_serves_during_a_copy_that_outlasts_all_deadlines(kind):
+    cluster = Copies(kind)
+    cluster.ask(f"{BOARD};ZADD $b 1 old")
+    finish = cluster.begin_copy(
+        "RENAME $a $b;SET $after 1", next(each for each in cluster.nodes if each not in cluster.owners_of("$b"))
+    )
+    rival = cluster.client().start(says(cluster.line("RENAME $a $c"))) if kind != "grouped" else None
+    cluster.wait(3_000)
+    assert cluster.ask("ZRANGE $b 0 -1") == ["old"] and cluster.ask("DEL $b") == 1
+    assert kind == "plain" or not cluster.ask("EXISTS $after")
+    assert cluster.ask("ZINCRBY $a 7 m0") == "7"
+    assert finish() == "OK"
+    assert [cluster.ask(each) for each in ("ZCARD $b", "ZSCORE $b m0", "EXISTS $a")] == [COUNT, "7", 0]
+    assert rival is None or cluster.finish([rival])[0].reply == "-ERR no such key"
+
+
+def test_a_busy_source_hands_its_changes_over(monkeypatch):
+    monkeypatch.setattr(large_copies, "CHANGES_AT_END", 5)
+    monkeypatch.setattr(large_copy, "LATER_BYTES_MAX", 2_000)
+    cluster = Copies("plain")
+    cluster.ask(BOARD)
+    finish = cluster.begin_copy("RENAME a b")
+    expected = cluster.ask(words("ZINCRBY a 1 m{n};", range(80, 160)) + "ZREM a m1;ZRANGE a 0 -1 WITHSCORES")
+    assert finish() == "OK" and cluster.ask("ZRANGE b 0 -1 WITHSCORES") == expected and cluster.ask("EXISTS a") == 0
+
+
+@pytest.mark.parametrize(("pushed", "reply", "left"), [(3, "OK", 3), (30, "too much was written", COUNT + 30)])
+def test_later_elements_stay_at_the_source(monkeypatch, pushed, reply, left):
+    monkeypatch.setattr(large_copy, "LATER_BYTES_MAX", 2_000)
+    cluster = Copies("plain", 3)
+    cluster.ask(f"RPUSH a {words('m{n}')}")
+    finish = cluster.begin_copy("RENAME a b")
+    cluster.ask(f"RPUSH a {words('x', range(pushed))}")
+    assert reply in finish() and (cluster.ask("LLEN a"), cluster.ask("LLEN b")) == (left, COUNT)
+
+
+@pytest.mark.parametrize("lost", [1, 2])
+def test_owners_lose_their_parts(lost):
+    cluster = Copies("plain", 3)
+    cluster.ask(f"{BOARD};ZADD b 1 old")
+    finish = cluster.begin_copy("RENAME a b", cluster.nodes[2])
+    cluster.wait(50)
+    for node in cluster.nodes[:lost]:
+        node.copying.local._copies.clear()
+    if lost == 1:
+        assert finish() == "OK" and cluster.ask("ZCARD b") == COUNT
+        cluster.check("b")
+    else:
+        assert finish().startswith("-NOQUORUM") and (cluster.ask("ZCARD a"), cluster.ask("ZCARD b")) == (COUNT, 1)
+
+
+@pytest.mark.parametrize("are_bodies_lost", [False, True])
+def test_a_rename_in_a_group_that_is_cut_short_is_finished_or_dropped(monkeypatch, are_bodies_lost):
+    cluster = Copies("grouped", 3)
+    cluster.ask(f"{BOARD};ZADD b 1 old")
+    with monkeypatch.context() as patch:
+        patch.setattr(GroupHold, "chosen", lambda hold, _at: hold.not_agreed(UnknownOutcome(2, 1)))
+        assert cluster.ask("RENAME a b", cluster.nodes[0]).startswith("-UNKNOWN")
+    for node in cluster.nodes if are_bodies_lost else cluster.nodes[:1]:
+        node.copying.local._copies.clear()
+    if not are_bodies_lost:
+        assert cluster.ask("ZCARD a", cluster.nodes[0]).startswith("-TRYAGAIN")
+    assert cluster.ask("MULTI;ZCARD a;ZCARD b;EXEC", cluster.nodes[1]) == (
+        [COUNT, 1] if are_bodies_lost else [0, COUNT]
+    )
+
+
+def test_a_transaction_refuses_a_large_copy_whole():
+    cluster = Copies("tagged", 3)
+    cluster.ask(BOARD)
+    for line in "RENAME $a $b", "ZUNIONSTORE $b 1 $a":
+        assert "send the command by itself" in cluster.ask(f"MULTI;SET $x 1;{line};EXEC")
+    assert "send the command by itself" in cluster.ask("EVAL redis.pcall('rename',KEYS[1],KEYS[2]) 2 $a $b")
+    assert cluster.ask("EXISTS $x $b") == 0
+
+
+def test_a_key_moves_into_a_bucket_and_gets_its_time_to_live():
+    cluster = Copies("plain", rules="TTL 500")
+    assert cluster.ask(f"SELECT 0;{BOARD};MOVE a 1") == 1
+    assert (
+        cluster.ask("ZCARD a") == COUNT and 490 < cluster.ask("TTL a") <= 500 and cluster.ask("SELECT 0;EXISTS a") == 0
+    )
