@@ -99,6 +99,7 @@ def increment_once(draft: Draft, amount: int, session: bytes, counter: int) -> b
     if counter > last + 1:
         raise SequenceGap(counter, last)
     siblings, value = _number(draft)
+    record = draft.record  # which may have lost an expiry
     if not last and sum(map(is_session, versions.seen_dots(record).vector)) >= SESSIONS_MAX:
         raise TooManySessions(SESSIONS_MAX)
     checked_sum(value, amount)

@@ -14,6 +14,7 @@ from xxhash import xxh3_64_intdigest
 
 from ringwise.core.data.collections.rows import Rows
 from ringwise.core.data.types.or_map import LazyMapping
+from ringwise.core.slices import paced
 
 T = TypeVar("T")
 
@@ -41,15 +42,18 @@ def by_hash(members: Collection[bytes], start: int) -> Iterator[tuple[int, bytes
 
 
 def by_chance(members: Collection[bytes], count: int, rng: Random) -> list[bytes]:
-    """So many different members, or all. A negative count may return a member several times."""
+    """So many different members, or all. A negative count may return a member several times. It pauses if it
+    meets many fields that have expired (B6)."""
     size, rows = len(members), _rows_of(members)
     index, first = (members.fields.unexpired() if isinstance(members, LazyMapping) else None) or (None, 0)
     if index is not None and index.size - first == size:  # all expire, so the index passes over those that have
         ranks = range(first, index.size)
-        return [next(index.names_from(rank)) for rank in _some_of(ranks, count, rng)]
+        return [next(index.names_from(rank)) for rank in paced(_some_of(ranks, count, rng))]
     if rows is None or abs(count) * PROBES_SHARE >= size:
-        return _some_of(sorted(members), count, rng)
-    probes = filter(members.__contains__, iter(lambda: rows.at(rng.randrange(rows.size))[0], None))
+        names = filter(members.__contains__, paced(rows)) if first and rows else members
+        return _some_of(sorted(names), count, rng)
+    tried = iter(lambda: rows.at(rng.randrange(rows.size))[0], None)
+    probes = filter(members.__contains__, paced(tried) if first else tried)
     if count < 0:
         return list(islice(probes, -count))
     chosen: dict[bytes, None] = {}

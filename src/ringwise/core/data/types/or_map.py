@@ -30,6 +30,7 @@ from struct import Struct
 from typing import Protocol, Self, TypeAlias, TypeVar
 
 import msgspec
+from xxhash import xxh3_64_digest
 
 from ringwise.core.data.collections.expiry_index import ExpiryIndex
 from ringwise.core.data.collections.score_index import ScoredMember
@@ -73,6 +74,7 @@ ROLES[MEMBER] = frozenset([MEMBER, MARK, EXPIRY])
 
 _LENGTH_BYTES, _SCORE_BYTES, _TIME_BYTES = 4, 8, 8
 _SCORED_NAME = slice(_LENGTH_BYTES, -1 - _SCORE_BYTES)  # in an entry of a sorted set
+_LOOKED_UP_MAX = 200  # fields: a few milliseconds
 _FAR_FROM_OVERFLOW = 1e300
 _ADDED_TO, _PLAIN = b"\1", b"\0"
 _double, _length = Struct(">d"), Struct(">I")
@@ -424,6 +426,20 @@ class Fields(Members):
         rows = self._rows
         return None if rows is None or rows.expiries is None else (rows.expiries, rows.count_expired(self._wall_ms))
 
+    def candidates(self) -> Mapping[bytes, Sequence[Sibling]]:
+        """`by_name`; or, if all but a few fields of a large hash have expired, these few in the same order."""
+        rows = self._rows
+        if (
+            rows is not None
+            and rows.totals.last_expiry_ms
+            and rows.has_only_expiring_fields
+            and (found := self.unexpired())
+        ):
+            index, first = found
+            if index.size - first < min(first, _LOOKED_UP_MAX):
+                return {name: self.by_name[name] for name in sorted(index.names_from(first), key=xxh3_64_digest)}
+        return self.by_name
+
     def last_expiry_ms(self) -> int:
         """No field has a later one; 0 if none has any."""
         if self._rows is not None:
@@ -440,7 +456,7 @@ class Fields(Members):
 
     def __iter__(self) -> Iterator[bytes]:
         """The names of its fields."""
-        for name, versions in self.by_name.items():
+        for name, versions in (self.by_name if self._rows is None else self.candidates()).items():
             if self._is_simple(versions) or Field(self.kind, versions, self.cut, self._wall_ms).exists:
                 yield name
 
@@ -518,12 +534,12 @@ class LazyMapping(Mapping[bytes, V]):
         return isinstance(name, bytes) and self.get(name) is not None
 
     def items(self) -> ItemsView[bytes, V]:
-        read, rows = self._read, self.fields.by_name.items()
+        read, rows = self._read, self.fields.candidates().items()
         return {name: value for name, row in rows if (value := read(name, row)) is not None}.items()
 
     def pairs(self) -> Iterator[tuple[bytes, V]]:
         """As `items`, one by one."""
-        read, rows = self._read, self.fields.by_name.items()
+        read, rows = self._read, self.fields.candidates().items()
         return ((name, value) for name, row in rows if (value := read(name, row)) is not None)
 
     def __len__(self) -> int:
