@@ -8,16 +8,16 @@ absent       the owner has no copy, though others do
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Sequence
 from functools import partial, reduce
 from itertools import combinations
 
 from ringwise.core.cluster.bucket_catalog import context_key
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.consistency import ALL, LOCAL_ONE, LOCAL_QUORUM, LOCAL_STRONG, ONE, QUORUM, STRONG
-from ringwise.core.coordinator.reads.explain import ANSWERED, Copy, Explanation
+from ringwise.core.coordinator.reads.explain import ANSWERED, Copy, Explanation, Summary
 from ringwise.core.data import record as records
-from ringwise.core.data.causal_context import Context
+from ringwise.core.data.causal_context import Context, DotSet
 from ringwise.core.data.collections.rows import position_of
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.register import is_register
@@ -91,17 +91,32 @@ def _in_order(siblings: list[Sibling]) -> list[Sibling]:
     )
 
 
-def _merged(copies: Iterable[bytes]) -> bytes:
-    return reduce(versions.merge, copies, b"")
+def _merged(copies: Sequence[bytes]) -> bytes:
+    """Of large collections, it has the summaries of those that no other copy covers."""
+    if Summary not in map(type, copies):
+        return reduce(versions.merge, copies, b"")
+    newest: list[bytes] = []
+    dots = DotSet()
+    for copy in copies:
+        dots.update(versions.seen_dots(copy))
+        if not any(_covers(each, copy) for each in newest):
+            newest = [*(each for each in newest if not _covers(copy, each)), copy]
+    siblings = {version for each in newest for version in records.unpack(each).siblings}
+    return records.encode(records.Record(*dots.lists(), sorted(siblings, key=records.order)))
+
+
+def _covers(record: bytes, other: bytes) -> bool:
+    has_summary = Summary in (type(record), type(other))
+    return versions.has_seen_all(record, other) if has_summary else versions.covers(record, other)
 
 
 def _compared(record: bytes, others: list[bytes]) -> str:
-    more = [other for other in others if not versions.covers(record, other)]
+    more = [other for other in others if not _covers(record, other)]
     if not more:
         return "current"
     if not record:
         return "absent"
-    return "behind" if any(versions.covers(other, record) for other in more) else "conflicting"
+    return "behind" if any(_covers(other, record) for other in more) else "conflicting"
 
 
 _ROLES = {EXPIRY: "expiry", MEMBER: "member", MARK: "removals"}  # versions that are no values (V9)

@@ -11,6 +11,7 @@ from functools import partial
 
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.data.collections.collection_sync import summary
+from ringwise.core.data.record import CHECKSUM
 from ringwise.core.errors import Failure, NotReady
 from ringwise.core.handoff.fallbacks import Fallbacks
 from ringwise.core.handoff.hints import HintedHandoff
@@ -25,6 +26,10 @@ SILENT = "silent"
 REFUSED = "refused"
 
 OTHERS_MAX = 16  # nodes that are asked beside the owners. A fallback node is the first of them that was up
+
+
+class Summary(bytes):
+    """Stands for a large collection. Its context is true, but its one version is made up, so it must not be merged."""
 
 
 @dataclass(frozen=True)
@@ -119,7 +124,9 @@ class Explanations(NodeProtocol):
     def add(self, question: _Question, copy: Copy) -> None:
         """Adds the copy of one node. After the last one, the explanation is complete."""
         if question.copies[copy.owner] is None and question.id in self._open:
-            question.copies[copy.owner] = replace(copy, record=summary(copy.record))
+            record = summary(copy.record)
+            is_whole = record[CHECKSUM] == copy.record[CHECKSUM]
+            question.copies[copy.owner] = replace(copy, record=record if is_whole else Summary(record))
             if None not in question.copies.values():
                 self._end(question)
 
