@@ -16,17 +16,29 @@ from xxhash import xxh32_hexdigest
 from ringwise.admin.node_client import CallError, NodeClient
 from ringwise.cli.archives import SOURCE, unpacked
 from ringwise.cli.backup import risk_text
-from ringwise.cli.jobs import THREADS, TIMEOUT_S, clients_of, document_in, failure_text, patiently, progress, run_jobs
+from ringwise.cli.jobs import (
+    THREADS,
+    TIMEOUT_S,
+    clients_of,
+    document_at,
+    document_in,
+    failure_text,
+    patiently,
+    progress,
+    run_jobs,
+)
 from ringwise.cli.node_options import at_node
 from ringwise.cli.options import as_json
 from ringwise.cli.output import print_result
 from ringwise.core.cluster.copies import copies_text
 from ringwise.core.cluster.document import Document, Member, TopologyTooNew
+from ringwise.core.cluster.formats import Format
 from ringwise.core.cluster.restoring import SavedBuckets
-from ringwise.core.data.keys import BUCKET_BYTES
-from ringwise.core.data.record import CHECKSUM_BYTES
+from ringwise.core.data.collections.page_faults import PageUnreadable
+from ringwise.core.data.keys import BUCKET_BYTES, key_of
+from ringwise.core.data.record import CHECKSUM_BYTES, encoded, size_of
 from ringwise.core.replica.merkle_tree import term
-from ringwise.core.replica.restore import BATCH_ROWS_MAX
+from ringwise.core.replica.restore import BATCH_BYTES_MAX, BATCH_ROWS_MAX, in_parts
 from ringwise.runtime.files import raise_file_limit
 from ringwise.storage.backups.backup import Backup, Snapshot, passed_over, prefixes_of, snapshots_in
 from ringwise.storage.errors import StorageError
@@ -66,8 +78,9 @@ def _restore(backup: Backup, node: NodeClient, as_json: bool) -> None:
         if before.n != rules.n:
             click.echo(f"bucket {rules.label}: N is {copies_text(rules.n)}, and was {copies_text(before.n)}", err=True)
     try:
-        records = _load(backup, name, document, clients_of(document, node))
-    except (CallError, StorageError) as error:
+        takes_parts = document_at(node).allows(Format.COLLECTION_PAGES)
+        records = _load(backup, name, document, clients_of(document, node), takes_parts)
+    except (CallError, StorageError, PageUnreadable, OSError) as error:
         raise click.ClickException(f"{error}. {AGAIN}") from error
     node.call("RW.RESTORE", "END", name, timeout_s=TIMEOUT_S)
     print_result(
@@ -99,7 +112,7 @@ def _verified(directory: Path, partial: bool) -> Backup:
     return backup
 
 
-def _load(backup: Backup, name: str, document: Document, clients: dict[Member, NodeClient]) -> int:
+def _load(backup: Backup, name: str, document: Document, clients: dict[Member, NodeClient], takes_parts: bool) -> int:
     """Returns the number of records, when the disks of all owners have them."""
     owners, hashed = document.owners(), prefixes_of(document, caches=False)
     count = 0
@@ -107,9 +120,10 @@ def _load(backup: Backup, name: str, document: Document, clients: dict[Member, N
         senders = {member.id: _Sender(client, name, pool) for member, client in clients.items()}
         for slot, rkey, record in backup.records():
             count += 1
-            part = term(rkey, record[:CHECKSUM_BYTES]) if rkey[:BUCKET_BYTES] in hashed else 0
+            hash_term = term(rkey, record[:CHECKSUM_BYTES]) if rkey[:BUCKET_BYTES] in hashed else 0
+            _send(rkey, record, [senders[owner] for owner in owners[slot]], takes_parts)
             for owner in owners[slot]:
-                senders[owner].add(rkey, record, part)
+                senders[owner].root ^= hash_term
             show(slot)
         for sender in senders.values():
             sender.send()
@@ -121,6 +135,21 @@ def _load(backup: Backup, name: str, document: Document, clients: dict[Member, N
     if failures:
         raise click.ClickException(f"{failure_text(failures)}. {AGAIN}")
     return count
+
+
+def _send(rkey: bytes, record: bytes, senders: list[_Sender], takes_parts: bool) -> None:
+    if takes_parts and (parts := in_parts(rkey, record)):
+        for part in parts:
+            for sender in senders:
+                sender.send_batch(part)
+        return
+    if size_of(record) > BATCH_BYTES_MAX and not takes_parts:
+        raise click.ClickException(
+            f"key {key_of(rkey)!r} is too large for these nodes: start a new cluster of this version"
+        )
+    record = encoded(record)
+    for sender in senders:
+        sender.add(rkey, record)
 
 
 class _Sender:
@@ -135,15 +164,17 @@ class _Sender:
         self._bytes = 0
         self._request: Future[None] | None = None
 
-    def add(self, rkey: bytes, record: bytes, hash_term: int) -> None:
+    def add(self, rkey: bytes, record: bytes) -> None:
         if len(self._rows) == BATCH_ROWS_MAX or self._bytes + len(record) > PIECE_BYTES:
             self.send()
-        self.root ^= hash_term
         self._rows.append((rkey, record))
         self._bytes += len(rkey) + len(record)
 
     def send(self) -> None:
         batch, self._rows, self._bytes = msgspec.msgpack.encode(self._rows), [], 0
+        self.send_batch(batch)
+
+    def send_batch(self, batch: bytes) -> None:
         self.wait()
         self._request = self._pool.submit(patiently, lambda: self._send_pieces(batch))
 

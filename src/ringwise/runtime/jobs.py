@@ -38,7 +38,7 @@ from ringwise.storage.backups.snapshot_files import can_link, copy_file, describ
 from ringwise.storage.engines.engines import Engines
 from ringwise.storage.errors import DataLost, StorageError
 from ringwise.storage.identity import TOPOLOGY_FILE
-from ringwise.storage.integrity.verification import Verification
+from ringwise.storage.integrity.verification import Verification, open_to_read
 from ringwise.storage.store import Store
 
 T = TypeVar("T")
@@ -300,7 +300,7 @@ class NodeJobs:
 
     async def _describe_snapshot(self, backup: str, document: Document, snapshot: Path, job: Job) -> int:
         """Verifies it, and writes its manifest. Returns the number of its records."""
-        engine = await self._run(partial(Engines, snapshot, read_only=True))
+        engine = await self._run(partial(open_to_read, snapshot))
         verification = Verification(engine)
         try:
             await self._read_all(job, verification, PAGE_PAUSE_S)

@@ -1,20 +1,21 @@
 """An operator who backs a simulated cluster up amid its faults, and restores the backup into a new one (S8)."""
 
 import random
-from collections.abc import Iterator
 from functools import partial
+from pathlib import Path
 
 import msgspec
 
 from ringwise.core.cluster.document import Document, NodeId
 from ringwise.core.cluster.restoring import SavedBuckets, begin_restore, end_restore
-from ringwise.core.data.keys import split_storage_key
 from ringwise.core.data.record import encoded
-from ringwise.sim.cluster import Cluster
-from ringwise.sim.engine import Medium
+from ringwise.core.replica.restore import in_parts
+from ringwise.sim.cluster import ASK_TIMEOUT_MS, Cluster
+from ringwise.sim.engine import Medium, ModelEngine
 from ringwise.sim.member_changes import Steps
 from ringwise.storage.backups.backup import Backup, Manifest, Snapshot
-from ringwise.storage.integrity.verification import StoredRow
+from ringwise.storage.errors import DataLost
+from ringwise.storage.integrity.verification import Verification
 
 NAME = "simulated"
 PAUSE_MS = 300.0
@@ -22,13 +23,19 @@ PAUSE_MS = 300.0
 
 class MediumSnapshot(Snapshot):
     def __init__(self, medium: Medium, node: NodeId, document: Document) -> None:
-        self._records = sorted((key, encoded(record)) for key, record in medium.opened().items())
-        self.manifest = Manifest(NAME, node, b"", len(self._records), 0)
-        self.document = document
+        """Verifies all rows and pages, as a node does. Raises DataLost."""
+        self._medium = Medium()
+        self._medium.write(medium.records.items())
+        verification = Verification(self.open())
+        for _ in verification.pages():
+            if verification.damage:
+                raise DataLost(verification.damage[0])
+        self.manifest = Manifest(NAME, node, b"", verification.records, verification.root)
+        self.path, self.document = Path(node.hex()), document
         self._late = None
 
-    def rows(self) -> Iterator[StoredRow]:
-        return ((key, *split_storage_key(key), record) for key, record in self._records)
+    def open(self) -> ModelEngine:
+        return ModelEngine(self._medium)
 
 
 class Backups:
@@ -76,11 +83,24 @@ class Backups:
 
 def restore(backup: Backup, cluster: Cluster) -> None:
     """Fills a cluster that was never written to."""
+    load(backup, cluster)
+    cluster.change_buckets(partial(end_restore, backup=NAME))
+
+
+def load(backup: Backup, cluster: Cluster) -> None:
+    """A restore without its last step."""
     saved = SavedBuckets.of(backup.document)
     cluster.change_buckets(partial(begin_restore, backup=NAME, saved=saved, members_expected=1))
     records = list(backup.records())
     for node in cluster.nodes:
-        rows = [(rkey, record) for slot, rkey, record in records if node.topology.stores(node.id, slot)]
-        batch = msgspec.msgpack.encode(rows)
-        cluster.ask(cluster.machine(node.name), partial(node.restore.load, NAME, 0, len(batch), batch))
-    cluster.change_buckets(partial(end_restore, backup=NAME))
+        rows, batches = [], list[bytes]()
+        for rkey, record in ((rkey, record) for slot, rkey, record in records if node.topology.stores(node.id, slot)):
+            if parts := in_parts(rkey, record):
+                batches += parts
+            else:
+                rows.append((rkey, encoded(record)))
+        for batch in (*batches, msgspec.msgpack.encode(rows)):
+            cluster.scheduler.run_until(
+                lambda: not any(each.store.overloaded for each in cluster.nodes), ASK_TIMEOUT_MS
+            )
+            cluster.ask(cluster.machine(node.name), partial(node.restore.load, NAME, 0, len(batch), batch))

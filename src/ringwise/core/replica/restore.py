@@ -1,6 +1,7 @@
 """An owner's part in a restore (S8): it checks and stores the records that `ringwise restore` sends.
 
     pieces of a batch ─▶ a worker checks each record ─▶ memtable and commit log
+    parts of a large collection (restored_parts.py) ─▶ a worker checks each row ─▶ staged pages ─▶ its head, likewise
 
 Only a cluster that is being restored takes such records. Nothing else writes to it, and a second run sends the same records
 again. So a record replaces the present one, and nothing is merged.
@@ -8,27 +9,33 @@ again. So a record replaces the present one, and nothing is merged.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from typing import Annotated, NamedTuple
 
 import msgspec
+from msgspec import structs
 
 from ringwise.core.cluster.ring import slot_of_row
+from ringwise.core.data.collections import head
 from ringwise.core.data.collections.indexed_collection import indexed_if_large
-from ringwise.core.data.keys import BUCKET_BYTES, KEY_AT
+from ringwise.core.data.collections.tree import Tree
+from ringwise.core.data.keys import BUCKET_BYTES, KEY_AT, may_have_pages
 from ringwise.core.data.merging.validation import check_record
-from ringwise.core.data.record import CHECKSUM_BYTES
+from ringwise.core.data.record import CHECKSUM_BYTES, size_of
 from ringwise.core.errors import Failure, Overloaded, RecordDamaged, Refused
 from ringwise.core.hybrid_clock import STAMPS_END
 from ringwise.core.peers.chunks import Row, encode_rows
+from ringwise.core.replica.restored_parts import Assembly, Part, parts_of
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
+from ringwise.core.replica.transfer import LOGGED_BYTES_MAX
 from ringwise.wire.frame import MEMBER_FRAME_BYTES_MAX
 
 BATCH_ROWS_MAX = 1_000  # a millisecond or two of the event loop
 BATCH_BYTES_MAX = MEMBER_FRAME_BYTES_MAX  # so that the largest record fits
+STAGED_BYTES_MAX = 64 * 1024 * 1024  # at once: the command waits for their flush
 
-_decoder = msgspec.msgpack.Decoder(Annotated[list[tuple[bytes, bytes]], msgspec.Meta(max_length=BATCH_ROWS_MAX)])
+_decoder = msgspec.msgpack.Decoder(Annotated[list[tuple[bytes, bytes]], msgspec.Meta(max_length=BATCH_ROWS_MAX)] | Part)
 
 
 class _Batch(NamedTuple):
@@ -37,13 +44,27 @@ class _Batch(NamedTuple):
     stamp: int  # the greatest one
 
 
+class _Assembled(NamedTuple):
+    assembly: Assembly
+    is_complete: bool
+
+
+def in_parts(rkey: bytes, record: bytes) -> Iterator[bytes] | None:
+    """The batches for a collection that owners store in pages; None for any other record. Earlier releases stored it whole."""
+    if size_of(record) <= head.INLINE_BYTES_MAX or not may_have_pages(rkey):
+        return None
+    state = head.collection_in(record := indexed_if_large(record))
+    return parts_of(rkey, record) if state is not None and state.rows.size else None
+
+
 class RestoreReceiver(NodeProtocol):
-    """Takes one batch at a time. A batch is a list of (row key, record) in msgpack."""
+    """Takes one batch at a time. A batch is a list of (row key, record) in msgpack, or a `Part`."""
 
     def __init__(self, shared: SharedState) -> None:
         super().__init__(shared)
         self._pieces = bytearray()
         self._checking = False
+        self._assembly: Assembly | None = None
         self.update_condition()
 
     @property
@@ -61,6 +82,7 @@ class RestoreReceiver(NodeProtocol):
                 severe=True,
             )
         else:
+            self._assembly = None
             self._conditions.clear("restoring")
 
     def load(self, backup: str, offset: int, size: int, piece: bytes, done: Callable[[Failure | None], None]) -> None:
@@ -79,7 +101,7 @@ class RestoreReceiver(NodeProtocol):
                 done(None)
                 return
             data, self._pieces, self._checking = self._pieces, bytearray(), True
-            self._store.compute(partial(_checked, data), partial(self._store_batch, backup, done))
+            self._store.compute(partial(_checked, data, self._assembly), partial(self._store_batch, backup, done))
 
     def _refusal(self, backup: str) -> Failure | None:
         if not backup or backup != self.backup:
@@ -90,10 +112,15 @@ class RestoreReceiver(NodeProtocol):
             return Overloaded("restore", 1)
         return None
 
-    def _store_batch(self, backup: str, done: Callable[[Failure | None], None], batch: _Batch | BaseException) -> None:
+    def _store_batch(
+        self, backup: str, done: Callable[[Failure | None], None], batch: _Batch | _Assembled | BaseException
+    ) -> None:
         self._checking = False
         if isinstance(batch, BaseException):
             done(Refused(f"the batch is malformed: {batch}"))
+            return
+        if isinstance(batch, _Assembled):
+            self._take_part(backup, done, *batch)
             return
         refusal = self._refusal(backup) or self._misfit(batch)
         if refusal is None:
@@ -105,6 +132,35 @@ class RestoreReceiver(NodeProtocol):
                 self._journal.log_staged(chunk)
         done(refusal)
 
+    def _take_part(
+        self, backup: str, done: Callable[[Failure | None], None], assembly: Assembly, is_complete: bool
+    ) -> None:
+        slot = slot_of_row(rkey := assembly.head.rkey)
+
+        def keep(trees: Sequence[Tree] | BaseException) -> None:
+            self._checking = False
+            if isinstance(trees, BaseException):
+                done(Refused(f"the pages of a collection cannot be written: {trees}"))
+                return
+            if (refusal := self._refusal(backup)) is None:
+                self._assembly = structs.replace(assembly, trees=trees)
+                if is_complete:
+                    record, self._assembly, present = self._assembly.record(), None, self._store.find(slot, rkey)
+                    self._clock.follow(assembly.stamp, self._now.wall_ms)
+                    self._journal.store(slot, rkey, None if present is None else present[:CHECKSUM_BYTES], record)
+            done(refusal)
+
+        bytes_max = min(self._config.memtable_bytes, LOGGED_BYTES_MAX if is_complete else STAGED_BYTES_MAX)
+        if refusal := self._refusal(backup) or self._misfit(_Batch([(slot, rkey, b"")], [], assembly.stamp)):
+            done(refusal)
+        elif not (self._store.writes_pages and may_have_pages(rkey)):
+            done(Refused("this bucket stores no pages, so its collections have to come whole"))
+        elif assembly.memory_bytes > bytes_max:
+            self._checking = True
+            self._store.stage(slot, rkey, assembly.trees, keep)
+        else:
+            keep(assembly.trees)
+
     def _misfit(self, batch: _Batch) -> Failure | None:
         for slot, rkey, _ in batch.rows:
             if rkey[:BUCKET_BYTES] not in self._live or not self._topology.stores(self._peers.me, slot):
@@ -114,16 +170,33 @@ class RestoreReceiver(NodeProtocol):
         return None
 
 
-def _checked(data: bytearray) -> _Batch:
-    """Raises RecordDamaged and msgspec.DecodeError."""
+def _checked(data: bytearray, assembly: Assembly | None = None) -> _Batch | _Assembled:
+    """Raises RecordDamaged, PageUnreadable and msgspec.DecodeError."""
+    batch = _decoder.decode(data)
+    if isinstance(batch, Part):
+        return _assembled(batch, assembly)
     rows: list[tuple[int, bytes, bytes]] = []
     by_bucket: dict[bytes, list[Row]] = {}  # a chunk has rows of one incarnation (T5)
     stamp = 0
-    for rkey, record in _decoder.decode(data):
-        if len(rkey) != KEY_AT + int.from_bytes(rkey[BUCKET_BYTES:KEY_AT], "big"):
-            raise RecordDamaged("its row key has a wrong length")
+    for rkey, record in batch:
+        _check_row_key(rkey)
         stamp = max(stamp, check_record(record))
         slot = slot_of_row(rkey)
         rows.append((slot, rkey, indexed_if_large(record)))
         by_bucket.setdefault(rkey[:BUCKET_BYTES], []).append((slot, rkey, b"", record))
     return _Batch(rows, [encode_rows(each) for each in by_bucket.values()], stamp)
+
+
+def _assembled(part: Part, assembly: Assembly | None) -> _Assembled:
+    if part.head is not None:
+        _check_row_key(part.head.rkey)
+        assembly = Assembly.of(part.head)
+    if assembly is None:
+        raise RecordDamaged("this node lacks the first parts of a collection; has it restarted?")
+    assembly = assembly.with_part(part)
+    return _Assembled(assembly, part.is_last and bool(assembly.record()))
+
+
+def _check_row_key(rkey: bytes) -> None:
+    if len(rkey) != KEY_AT + int.from_bytes(rkey[BUCKET_BYTES:KEY_AT], "big"):
+        raise RecordDamaged("its row key has a wrong length")

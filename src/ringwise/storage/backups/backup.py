@@ -16,7 +16,7 @@ import re
 import shutil
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
-from contextlib import closing, suppress
+from contextlib import ExitStack, closing, suppress
 from functools import partial, reduce
 from itertools import groupby
 from operator import itemgetter
@@ -29,6 +29,7 @@ from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.cluster.ring import slot_of_row
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.consistency import EACH, LOCAL
+from ringwise.core.data.collections.collection_sync import is_stub
 from ringwise.core.data.collections.indexed_collection import indexed_if_large
 from ringwise.core.data.keys import BUCKET_BYTES, HINTS, MEMORY, BucketIncarnation, is_memory_row, key_of, storage_key
 from ringwise.core.data.merging import register, versions
@@ -37,10 +38,11 @@ from ringwise.core.operations.late import with_late
 from ringwise.core.peers.chunks import decode_chunk
 from ringwise.core.replica.late_writes import LATE, written_row
 from ringwise.core.replica.step_rows import STEPS, StoredStep, as_late_write, decode_row, with_change
+from ringwise.storage.backups.joined_copies import joined
 from ringwise.storage.disk import sync_path
-from ringwise.storage.engines.engines import Engines
+from ringwise.storage.engine import Engine
 from ringwise.storage.errors import BackupUnusable, UnknownFormat
-from ringwise.storage.integrity.verification import StoredRow, Verification
+from ringwise.storage.integrity.verification import StoredRow, Verification, open_to_read
 
 FORMAT = 1
 MANIFEST = "manifest"
@@ -193,14 +195,21 @@ class Snapshot:
         except (OSError, TopologyDamaged, *UNDECODABLE) as error:
             raise BackupUnusable(f"{path / MANIFEST} cannot be read: {error}") from error
 
+    def open(self) -> Engine:
+        """Raises StorageError."""
+        return open_to_read(self.path)
+
     def rows(self) -> Iterator[StoredRow]:
         """All rows in ascending order. Raises StorageError at damage; if rows are missing, only at the end."""
-        with closing(Engines(self.path, read_only=True)) as engine:
-            verification = Verification(engine)
-            for page in verification.pages():
-                if verification.damage:
-                    raise BackupUnusable(f"{self.path} is damaged: {verification.damage[0]}")
-                yield from ((key, slot, rkey, encoded(record)) for key, slot, rkey, record in page)
+        with closing(self.open()) as engine:
+            yield from self.rows_in(Verification(engine))
+
+    def rows_in(self, verification: Verification) -> Iterator[StoredRow]:
+        """The same, of an engine that `open` has returned. A large collection reads its pages from that."""
+        for page in verification.pages():
+            if verification.damage:
+                raise BackupUnusable(f"{self.path} is damaged: {verification.damage[0]}")
+            yield from page
         if (verification.records, verification.root) != (self.manifest.records, self.manifest.root):
             raise BackupUnusable(
                 f"{self.path} is damaged: its {verification.records:,} records are not the "
@@ -215,7 +224,7 @@ class Snapshot:
             for _, _, row, state in rows:
                 if row.startswith(HINTS.prefix) and key_of(row).startswith(LATE):
                     rkey = written_row(key_of(row))
-                    late.append((storage_key(slot_of_row(rkey), rkey), slot_of_row(rkey), rkey, state))
+                    late.append((storage_key(slot_of_row(rkey), rkey), slot_of_row(rkey), rkey, encoded(state)))
                 elif row.startswith(HINTS.prefix) and key_of(row).startswith(STEPS):
                     self.steps[key_of(row)] = decode_row(state)
         self._late = sorted(late)
@@ -278,7 +287,18 @@ class Backup:
         self.missing = [member.name for member in self._topology.members.values() if member.id not in self.snapshots]
 
     def records(self) -> Iterator[tuple[int, bytes, bytes]]:
-        """(slot, row key, record) of each key, by slot. Hints and flushed rows are left out. Raises StorageError."""
+        """(slot, row key, record) of each key, by slot. Hints and flushed rows are left out.
+
+        A large collection can be read until the iteration ends. Raises StorageError, PageUnreadable and OSError.
+        """
+        with ExitStack() as stack:
+            passes = {
+                node: each.rows_in(Verification(stack.enter_context(closing(each.open())), reads_pages=False))
+                for node, each in self.snapshots.items()
+            }
+            yield from self._merged(passes)
+
+    def _merged(self, passes: Mapping[NodeId, Iterable[StoredRow]]) -> Iterator[tuple[int, bytes, bytes]]:
         live, topology = prefixes_of(self.document), self._topology
 
         def live_rows(node: NodeId, rows: Iterable[StoredRow]) -> Iterator[tuple[bytes, int, bytes, NodeId, bytes]]:
@@ -288,7 +308,7 @@ class Backup:
 
         sources = [live_rows(_LATE, each.late_writes()) for each in self.snapshots.values()]
         sources.append(live_rows(_PENDING, self._pending_changes()))
-        sources += [live_rows(node, each.rows()) for node, each in self.snapshots.items()]
+        sources += [live_rows(node, rows) for node, rows in passes.items()]
         for (slot, rkey), rows in groupby(heapq.merge(*sources), itemgetter(1, 2)):
             found = [(node, record) for _, _, _, node, record in rows]
             copies = {node: record for node, record in found if node not in (_LATE, _PENDING)}
@@ -302,7 +322,7 @@ class Backup:
             if changes and register.is_register(record):
                 record = merge([*late, *map(as_late_write, changes)])
             elif changes:
-                record = encoded(reduce(with_change, changes, indexed_if_large(record)))
+                record = reduce(with_change, changes, indexed_if_large(record))
             if record:
                 yield slot, rkey, record
 
@@ -317,6 +337,7 @@ class Backup:
         return sorted(
             (storage_key(slot, rkey), slot, rkey, change)
             for chunk in (decode_chunk(step.changes) for step in newest if step.changes)
+            if not any(map(is_stub, chunk.records))  # V11: no snapshot has a copy that is only staged
             for slot, rkey, change in zip(chunk.slots, chunk.rkeys, chunk.records, strict=True)
         )
 
@@ -329,7 +350,7 @@ def merge_copies(
     `present`: the nodes that have a snapshot.
     """
     if not any(map(register.is_register, copies.values())):
-        return encoded(reduce(versions.merge, dict.fromkeys((*copies.values(), *late))))
+        return joined((*copies.values(), *late))
     # As a proposer after its prepare (R7). `versions.merge` is the rule of an owner, which keeps its promises.
     registers = {node: register.decode(record) for node, record in copies.items()}
     owners = replicas.writers if replicas.gives_up else replicas.owners
@@ -344,7 +365,7 @@ def merge_copies(
     lasting = [each for each in registers.values() if may_last(each.accepted)]
     ordinary = [*(each.ordinary for each in registers.values()), *late]
     if not lasting:
-        return encoded(reduce(versions.merge, ordinary))
+        return joined(ordinary)
     agreed = max(lasting, key=lambda each: (each.accepted, each.promised))
     state = reduce(with_late, sorted(filter(None, ordinary), key=versions.max_stamp), agreed.state)
-    return agreed._replace(state=encoded(state)).encode()
+    return agreed._replace(state=state).encode()

@@ -12,13 +12,14 @@ import msgspec
 
 from ringwise.core.cluster.document import TopologyDamaged
 from ringwise.core.cluster.paxos import PaxosStateDamaged, saved_document
+from ringwise.core.data.keys import is_page
 from ringwise.core.peers.chunks import decode_chunk
 from ringwise.storage.backups.backup import MANIFEST, Backup, Snapshot, passed_over, snapshots_in
 from ringwise.storage.disk import OsDisk
 from ringwise.storage.engines.engines import Engines
 from ringwise.storage.errors import DataLost, LogUnreadable, StorageError, UnknownFormat
 from ringwise.storage.identity import TOPOLOGY_FILE, Identity, read_identity
-from ringwise.storage.integrity.verification import Verification, count_summaries
+from ringwise.storage.integrity.verification import Verification, count_summaries, open_to_read
 from ringwise.storage.log.commitlog import read_log, segments_of
 
 BACKUP_REMEDY = (
@@ -102,11 +103,12 @@ def _check_node(disk: OsDisk, progress: Progress) -> list[Finding]:
     with ExitStack() as stack:
         engine: Engines | None = None
         with _checking(findings, "records", remedy) as finding:
-            engine = stack.enter_context(closing(Engines(disk.path, read_only=True)))
+            engine = stack.enter_context(closing(open_to_read(disk.path)))
+            engine.pages.unfinished = dict(engine.unfinished())  # the B-tree may have a head without its pages yet
             verification = Verification(engine)
             for _ in verification.pages():
                 progress(verification.slot)
-            in_journal = sum(1 for _ in engine.unfinished())
+            in_journal = sum(not is_page(key) for key in engine.pages.unfinished)
             finding.text = f"{verification.records + in_journal:,} are intact"
             of_records = remedy if engine.damage.incurable else f"{HEALS}; or {remedy}"
             findings += [Finding("records", damage, of_records) for damage in verification.damage]

@@ -8,35 +8,47 @@ from __future__ import annotations
 from collections.abc import Container, Iterator
 from functools import reduce
 from operator import xor
+from pathlib import Path
 
 from ringwise.core.cluster.ring import ALL_SLOTS
 from ringwise.core.data.collections.page_faults import PageUnreadable
-from ringwise.core.data.keys import BUCKET_BYTES, BUCKET_NUMBER_BYTES, is_page, key_of, split_storage_key
+from ringwise.core.data.keys import BUCKET_BYTES, BUCKET_NUMBER_BYTES, behind_pages, is_page, key_of, split_storage_key
 from ringwise.core.data.record import CHECKSUM_BYTES, is_intact
 from ringwise.core.errors import RecordDamaged
 from ringwise.core.replica.merkle_tree import term
 from ringwise.storage.engine import SUMMARY_KEYS, Engine
+from ringwise.storage.engines.engines import Engines
 from ringwise.storage.errors import ReadFailed
 from ringwise.storage.pages.reader import snapshot_in
 
 PAGE_ROWS_MAX = 256  # a millisecond, during which a thread may keep the interpreter lock from the event loop
 PAGE_BYTES = 1024 * 1024
 DAMAGE_MAX = 20  # more places tell an operator nothing new
+BLOCK_CACHE_BYTES = 8 * 1024 * 1024  # for indexes and filters: each other block is read once
+PAGE_CACHE_BYTES = 1024 * 1024  # for the paths to some leaves
 _END = ALL_SLOTS.to_bytes(2, "big")
 
 StoredRow = tuple[bytes, int, bytes, bytes]  # storage key, slot, row key, record
 
 
+def open_to_read(path: Path) -> Engines:
+    """The engines of a snapshot or of a stopped node, for one pass in little memory. Raises StorageError."""
+    engine = Engines(path, BLOCK_CACHE_BYTES, read_only=True)
+    engine.pages.cache.resize(PAGE_CACHE_BYTES)
+    return engine
+
+
 class Verification:
     """One pass over an engine. The attributes describe the rows so far."""
 
-    def __init__(self, engine: Engine, buckets: Container[bytes] | None = None) -> None:
-        """`buckets`: the prefixes of the row keys that count; None: all."""
+    def __init__(self, engine: Engine, buckets: Container[bytes] | None = None, *, reads_pages: bool = True) -> None:
+        """`buckets`: the prefixes of the row keys that count; None: all. `reads_pages`: also those of large collections."""
         self.records = 0
         self.roots = [0] * ALL_SLOTS
         self.damage: list[str] = []
         self._engine = engine
         self._buckets = buckets
+        self._reads_pages = reads_pages
         self._start = b""
         self._limit = 1
 
@@ -63,11 +75,13 @@ class Verification:
                 yield []
                 continue
             self._start = max(self._start, page[-1][0]) + b"\0" if page else _END
+            if page and not self._reads_pages and is_page(page[-1][0]):
+                self._start = max(self._start, behind_pages(page[-1][0]))
             is_large = sum(len(record) for _, record in page) > PAGE_BYTES
             self._limit = max(1, self._limit // 2) if is_large else min(PAGE_ROWS_MAX, 2 * self._limit)
             rows = list(self._intact([row for row in page if not is_page(row[0])]))
             for _, _, rkey, record in rows:
-                yield from self._read_pages(rkey, record) if type(record) is not bytes else ()
+                yield from self._read_pages(rkey, record) if type(record) is not bytes and self._reads_pages else ()
             yield rows
 
     def _read_pages(self, rkey: bytes, record: bytes) -> Iterator[list[StoredRow]]:

@@ -1,0 +1,114 @@
+"""Collections in pages through a backup and a restore (S8, S10)."""
+
+import random
+from functools import partial, reduce
+
+import pytest
+from tests.sim.day import Day
+
+from ringwise.core.data.collections.head import collection_in
+from ringwise.core.data.collections.indexed_collection import IndexedCollection, indexed_if_large
+from ringwise.core.data.collections.pages import hash_of
+from ringwise.core.data.keys import key_of
+from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.register import is_register
+from ringwise.core.data.record import encoded
+from ringwise.core.replica import restore, restored_parts
+from ringwise.sim import backups
+from ringwise.sim.scenario import Scenario
+from ringwise.sim.simulator import Simulation
+from ringwise.sim.small_ring import small_ring
+from ringwise.sim.small_trees import small_trees
+from ringwise.storage.backups import joined_copies
+from ringwise.storage.backups.backup import Backup
+from ringwise.storage.errors import DataLost
+
+NAMES = range(150)
+PAIRS = [word for name in NAMES for word in (name, name)]
+
+
+@pytest.fixture
+def day(monkeypatch):
+    monkeypatch.setattr(restored_parts, "PART_BYTES", 1_000)
+    monkeypatch.setattr(restore, "STAGED_BYTES_MAX", 5_000)
+    monkeypatch.setattr(joined_copies, "MEMORY_BYTES_MAX", 1)
+    with small_ring(), small_trees(500):
+        day = Day()
+        for words in (
+            ("SADD", "set", *NAMES),
+            ("HSET", "hash", *PAIRS),
+            ("HINCRBY", "hash", 1, 1),
+            ("HDEL", "hash", 1),
+            ("HEXPIRE", "hash", 9000, "FIELDS", 2, 2, 3),
+            ("ZADD", "zset", *PAIRS),
+            ("RPUSH", "list", *NAMES),
+            ("EXPIRE", "list", 9000),
+            *[("XADD", "stream", "*", "f", "v")] * 20,
+            ("XGROUP", "CREATE", "stream", "g", 0),
+            ("XREADGROUP", "GROUP", "g", "c", "COUNT", 5, "STREAMS", "stream", ">"),
+            ("RW.AT", "linearizable", "HSET", "register", *PAIRS),
+            ("HSET", "register", 1, "again"),
+        ):
+            assert not isinstance(reply := day.call(day.machines[0], *words), Exception), reply
+        day.wait(100)
+        yield day
+
+
+def snapshot_of(day, machine):
+    node = machine.node
+    make = partial(backups.MediumSnapshot, machine.medium, node.id, node.topology.document)
+    return day.ask(machine, partial(node.store.checkpoint, make))
+
+
+def diverge(day):
+    day.cut_off(day.machines[0])
+    for side, machine in enumerate(day.machines[:2]):
+        for words in (
+            ("SREM", "set", *NAMES[side::3]),
+            ("HDEL", "hash", 10 + side),
+            ("ZREM", "zset", *NAMES[side::3]),
+            ("ZINCRBY", "zset", 500, 2),
+            ("RPUSH", "list", *NAMES),
+            ("XADD", "stream", "*", "side", side),
+        ):
+            assert not isinstance(reply := day.call(machine, "RW.AT", "one", *words), Exception), reply
+    assert day.call(day.machines[1], "HSET", "register", "last", 1) == 1
+
+
+@pytest.mark.parametrize("runs", [1, 2])
+def test_copies_that_differ_are_joined_and_restored_without_being_read_whole(day, monkeypatch, runs):
+    diverge(day)
+    backup, copies = Backup([snapshot_of(day, machine) for machine in day.machines]), {}
+    for snapshot in backup.snapshots.values():
+        for key, _, _, record in snapshot.rows():
+            copies.setdefault(key, []).append(encoded(record))
+    new = Simulation(0, Scenario(nodes=4, witnessed=False), random.Random(runs))
+    new.cluster.scheduler.run(day.scheduler.now_ms)
+    new.form()
+    day.cluster, day.scheduler = new.cluster, new.cluster.scheduler
+    with monkeypatch.context() as patch:
+        patch.setattr(IndexedCollection, "versions", lambda _: pytest.fail("a collection is read whole"))
+        for _ in range(runs):
+            backups.load(backup, new.cluster)
+    day.wait(100)
+    day.lose(*new.cluster.machines)
+    for machine in new.cluster.machines:
+        machine.start()
+    found = []
+    for machine in new.cluster.machines:
+        for key, _, rkey, record in snapshot_of(day, machine).rows():
+            if state := collection_in(record):
+                assert encoded(record) == encoded(reduce(versions.copy_merge, copies[key]))
+                anew = collection_in(indexed_if_large(encoded(record)))
+                assert all(hash_of(a.root) == hash_of(b.root) for a, b in zip(state.trees, anew.trees, strict=False))
+                found.append((key_of(rkey).decode(), is_register(record), len(state.trees)))
+    trees = {"set": 2, "hash": 3, "zset": 3, "list": 2, "stream": 3, "register": 2}
+    assert sorted(found) == sorted(3 * [(key, key == "register", count) for key, count in trees.items()])
+
+
+def test_a_snapshot_with_a_damaged_page_is_refused(day):
+    machine = day.machines[0]
+    snapshot_of(day, machine)
+    machine.medium.damage(max(page for key in machine.medium.opened() for page in machine.medium.pages(key)))
+    with pytest.raises(DataLost, match="a page of key"):
+        backups.MediumSnapshot(machine.medium, machine.node.id, machine.node.topology.document)
