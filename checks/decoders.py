@@ -26,7 +26,7 @@ from xxhash import xxh3_64_digest, xxh32_digest, xxh32_intdigest
 
 from ringwise.admin.autoscaling.provider import Drain, decode_drain
 from ringwise.admin.supervision.dev_layout import ClusterState, Layout
-from ringwise.admin.transfer.entry import TransferError, members_of
+from ringwise.admin.transfer.entry import Collector, TransferError
 from ringwise.admin.transfer.json_lines import FileSource
 from ringwise.client import connection
 from ringwise.core.cluster.bucket_catalog import Bucket
@@ -74,6 +74,7 @@ from ringwise.core.peers.chunks import decode_chunk, encode_chunk
 from ringwise.core.peers.kept_replies import TICKET, Ticket, ticket_in
 from ringwise.core.repair.hash_responder import unpack_slots
 from ringwise.core.replica import restore, step_rows
+from ringwise.core.replica.restored_parts import parts_of
 from ringwise.runtime.datagram_encryption import DatagramCipher
 from ringwise.runtime.peer_authentication import NotAMember, PasswordAuthenticator
 from ringwise.runtime.settings import StartError
@@ -97,7 +98,7 @@ from ringwise.storage.store import Store
 from ringwise.storage.summaries import rows as summary_rows
 from ringwise.storage.summaries.deaths import DeathIndex
 from ringwise.storage.summaries.summaries import Summaries
-from ringwise.wire.frame import FrameDamaged, FrameReader, frame
+from ringwise.wire.frame import MALFORMED, FrameDamaged, FrameReader, frame
 from ringwise.wire.resp import PureParser, RequestParser
 
 
@@ -452,6 +453,14 @@ def backup_manifest() -> Decoder:
     return Decoder([sample], decode, (StorageError, TopologyTooNew), True, _repair_checksum, cost=10)
 
 
+@covers("core/replica/restored_parts.py")
+def restored_part() -> Decoder:
+    def decode(data: bytes) -> object:
+        return restore._checked(bytearray(data))
+
+    return Decoder(list(parts_of(RKEY, _collection())), decode, (RecordDamaged, *MALFORMED))
+
+
 @covers("core/replica/restore.py", "core/data/merging/validation.py")
 def restored_record() -> Decoder:
     def decode(data: bytes) -> object:
@@ -472,9 +481,9 @@ def stream_row() -> Decoder:
         delivered = [
             stream_groups.group_read(draft, 1 << 20, b"g", b"c", at, 0, True) for at in (entry, stream_groups.NEW)
         ]
-        copied = members_of("stream", streams.copied_rows(streams.stream_of(draft)))
+        (copied := Collector("stream")).add(streams.copied_rows(streams.stream_of(draft)))
         check_record(records.encoded(draft.record))
-        return delivered, copied, stream_rows.described(data), versions.siblings(draft.record, 1)
+        return delivered, copied.members, stream_rows.described(data), versions.siblings(draft.record, 1)
 
     samples = [
         stream_rows.ENTRIES + entry + b"tag..tag\0" + stream_rows.pack_fields([b"field", b"value"]),
@@ -498,6 +507,7 @@ def export_line() -> Decoder:
         b'{"bucket":"0","key":{"base64":"/wA="},"type":"zset","value":[["ann",1.5],["ben","inf"]]}',
         b'{"key":"k","type":"stream","value":{"entries":[["1-0",["f","v"]]],"last_id":"2-0","entries_added":2,'
         b'"groups":[{"name":"g","last_id":"1-0","entries_read":1,"consumers":["c"],"pending":[["1-0","c",1]]}]}}',
+        b'{"key":"k","type":"hash","part":1,"more":false,"value":[["f","v"]],"fields_expire_at_ms":[["f",4102444800000]]}',
         b'{"bucket":"sessions","rules":{"policy":"lww","ttl":3600}}',
     ]
     return Decoder(samples, decode, (TransferError,), cost=2)

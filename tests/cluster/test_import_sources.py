@@ -2,10 +2,10 @@
 
 import json
 import random
-import re
 import sqlite3
 from contextlib import ExitStack, closing
 from functools import partial
+from pathlib import Path
 
 import pytest
 import redis
@@ -19,6 +19,7 @@ from ringwise.client.backends.blocking import Connection
 from .conftest import Cluster, until
 from .redis_sources import RedisCluster, Server
 
+REDIS_8 = Path(__file__).parents[2] / "build" / "redis" / "bin"
 RELEASED_SCHEMA = """
 CREATE TABLE buckets (id INTEGER PRIMARY KEY, route, label, incarnation, UNIQUE (route, label, incarnation));
 CREATE TABLE keys (bucket, key, digest, expiry_ms, PRIMARY KEY (bucket, key)) WITHOUT ROWID;
@@ -326,15 +327,19 @@ def test_the_master_and_the_named_sentinel_die_during_an_import(target, server, 
     assert target.run(sentinels[1])["deleted"] == 1 and not target.differences(replica)
 
 
-@pytest.mark.parametrize("field", [b"subexpiry", b"keys_with_volatile_items"])
-@pytest.mark.parametrize("count", [0, 10])
-def test_field_expiries_give_a_warning(target, pair, monkeypatch, field, count):
-    """Debian's Redis has no field expiries, so its INFO gets the field of Redis 8 or of Valkey 9."""
-    exchange, extended = Connection.exchange, partial(re.sub, rb"avg_ttl=0", b"avg_ttl=0,%s=%d" % (field, count))
-
-    def newer(*arguments):
-        return [extended(reply) if isinstance(reply, bytes) else reply for reply in exchange(*arguments)]
-
-    monkeypatch.setattr(Connection, "exchange", newer)
-    warnings = target.run(pair[0], codes=[3 if count else 0])["warnings"]
-    assert any("fields of hashes" in warning for warning in warnings) == bool(count)
+@pytest.mark.skipif(not REDIS_8.exists(), reason="Redis 8 is not installed; see scripts/install-redis")
+def test_fields_keep_their_expiries_through_a_catch_up(target, server, monkeypatch):
+    monkeypatch.setenv("PATH", str(REDIS_8), prepend=":")
+    source, names = server(), range(700)
+    source.hset("h", mapping=dict.fromkeys(names, "v"))
+    for name in names[::7]:
+        source.hexpire("h", 5000 + name // 20, name)
+    source.hset("brief", mapping={"goes": 1, "stays": 1})
+    source.hpexpire("brief", 2000, "goes")
+    assert target.run(source)["written"] == 2
+    until(lambda: source.hkeys("brief") == target.hkeys("brief") == [b"stays"], "the expiry")
+    source.hset("brief", "stays", 2)
+    source.hpersist("h", 7)
+    source.hexpire("h", 9000, 8, 14)
+    assert (target.run(source)["written"], target.run(source)["written"]) == (2, 0)
+    assert target.hpexpiretime("h", *names) == source.hpexpiretime("h", *names) and not target.differences(source)

@@ -18,6 +18,7 @@ from harness import servers
 from tests.runtime import certificates
 
 from ringwise import Client
+from ringwise.admin.transfer import members
 from ringwise.admin.transfer.cluster import BucketClient
 from ringwise.admin.transfer.entry import TransferError, Words
 from ringwise.admin.transfer.journal import Journal
@@ -105,6 +106,61 @@ def test_a_catch_up_follows_every_change_of_type_and_expiry(move: Move) -> None:
     assert move.run(code=3)["written"] == 0
 
 
+@pytest.fixture
+def little_memory(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Collections wait in files, and have several lines."""
+    for name in ("MEMORY_BYTES_MAX", "WHOLE_BYTES"):
+        monkeypatch.setattr(members, name, 10_000)
+
+
+@pytest.mark.usefixtures("little_memory")
+def test_large_collections_move_in_and_out_by_pages(move: Move) -> None:
+    source, numbers = move.source, {b"\xff%d" % number: number for number in range(1100)}
+    source.sadd("set", *numbers)
+    source.hset("hash", mapping=numbers)
+    source.zadd("zset", numbers)
+    source.rpush("list", *numbers)
+    source.expire("list", 5000)
+    assert move.run()["written"] == 4
+    source.srem("set", b"\xff7")
+    source.zincrby("zset", 0.5, b"\xff7")
+    assert move.run()["written"] == 2
+    move.target.hpexpireat("hash", 4102444800123, *list(numbers)[::2])
+    exported = move.command("export", "--bucket", "0")
+    assert exported.count('"part":3,"more":false') == 4
+    move.target.flushall()
+    move.command("import", "-", stdin=exported)
+    assert not move.differences()
+    assert move.target.hpexpiretime("hash", *numbers) == [4102444800123, -1] * 550
+
+
+def test_a_list_that_rotates_during_its_export_keeps_all_elements(move: Move, monkeypatch: pytest.MonkeyPatch) -> None:
+    dump = BucketClient._dump
+
+    def rotating(*arguments: Any, **options: Any) -> list[Any]:
+        move.target.rpoplpush("ring", "ring")
+        return dump(*arguments, **options)
+
+    move.target.rpush("ring", *range(700))
+    monkeypatch.setattr(BucketClient, "_dump", rotating)
+    line = move.command("export", "--bucket", "0").splitlines()[1]
+    assert sorted(map(int, json.loads(line)["value"])) == list(range(700))
+
+
+def test_nodes_that_know_no_cursors_give_the_same_export(move: Move, monkeypatch: pytest.MonkeyPatch) -> None:
+    ask = BucketClient._ask
+
+    def refused(client: BucketClient, requests: list[Words], **options: Any) -> list[Any]:
+        return ask(client, [each[:1] if each[0] == b"RW.DUMP" and each[2:] else each for each in requests], **options)
+
+    for number, (command, *arguments) in enumerate(values(1)):
+        move.target.execute_command(command, number, *arguments)
+    exported = move.command("export")
+    monkeypatch.setattr(BucketClient, "_ask", refused)
+    assert move.command("export") == exported
+
+
+@pytest.mark.usefixtures("little_memory")
 def test_a_stream_moves_in_and_out_with_its_groups(move: Move) -> None:
     source = move.source
     ids = [source.xadd("log", {"n": number, b"\xfe": b""}) for number in range(620)]
@@ -193,8 +249,8 @@ def test_keys_over_limits_are_listed_and_leave_nothing_behind(move: Move) -> Non
 def test_an_interrupted_import_goes_on(move: Move, monkeypatch: pytest.MonkeyPatch) -> None:
     ask = BucketClient._ask
 
-    def interrupted(client: BucketClient, requests: list[Words]) -> list[Any]:
-        replies = ask(client, requests)
+    def interrupted(client: BucketClient, requests: list[Words], **options: Any) -> list[Any]:
+        replies = ask(client, requests, **options)
         if requests and requests[0][0] == b"SADD":
             raise TransferError("interrupted")
         return replies
@@ -213,9 +269,9 @@ def test_an_interrupted_import_goes_on(move: Move, monkeypatch: pytest.MonkeyPat
 def test_a_push_that_is_sent_twice_leaves_its_elements_once(move: Move, monkeypatch: pytest.MonkeyPatch) -> None:
     ask = BucketClient._ask
 
-    def repeated(client: BucketClient, requests: list[Words]) -> list[Any]:
+    def repeated(client: BucketClient, requests: list[Words], **options: Any) -> list[Any]:
         ask(client, [words for words in requests if words[0] == b"RPUSH"])
-        return ask(client, requests)
+        return ask(client, requests, **options)
 
     move.source.rpush("list", *range(700))
     monkeypatch.setattr(BucketClient, "_ask", repeated)

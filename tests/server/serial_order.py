@@ -12,7 +12,7 @@ from urllib.parse import quote
 from tests.server.fake import Connection, FakeNode
 from tests.server.racing import encoded, parsed, says
 
-from ringwise.admin.transfer.entry import members_of
+from ringwise.admin.transfer.entry import Collector
 from ringwise.core.data.merging import versions
 from ringwise.core.data.types.or_map import STREAM
 from ringwise.core.operations.copy import copied_values
@@ -26,7 +26,8 @@ def shown(record, wall_ms):
     version = versions.visible_version(record, wall_ms)
     values = version and copied_values(record, version, wall_ms)
     if version and version.content_type == STREAM.entry:  # without its tags and times
-        values = members_of("stream", values).items()
+        (stream := Collector("stream")).add(values)
+        values = stream.members.items()
     return version and (tuple(values), round(version.expiry_ms, -6))
 
 

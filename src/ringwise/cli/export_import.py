@@ -19,7 +19,8 @@ import click
 from ringwise.admin.node_client import NodeClient
 from ringwise.admin.transfer import json_lines, libraries
 from ringwise.admin.transfer.cluster import Cluster, has_default_rules
-from ringwise.admin.transfer.entry import EXPIRY_TOLERANCE_MS, Rules, TransferError, wall_ms
+from ringwise.admin.transfer.entry import Rules, TransferError
+from ringwise.admin.transfer.fingerprint import EXPIRY_TOLERANCE_MS, wall_ms
 from ringwise.admin.transfer.importer import Findings, Importer
 from ringwise.admin.transfer.journal import Journal
 from ringwise.admin.transfer.redis_layout import Primary
@@ -64,8 +65,8 @@ def export(file: str, only: tuple[str, ...], level: str, node: NodeClient) -> No
                 if not bucket.isdigit() or not has_default_rules(rules[bucket]):
                     output.write(json_lines.bucket_line(bucket, rules[bucket]))
                 for entry in (entry for keys in client.pages() for entry in client.read(keys) if entry.versions):
-                    line = json_lines.key_line(bucket, entry)
-                    output.write(escaped_json(line) if is_terminal else line)
+                    for line in json_lines.key_lines(bucket, entry):
+                        output.write(escaped_json(line) if is_terminal else line)
                     count += 1
                     progress("exporting", 1)
                 unagreed += client.unagreed

@@ -12,7 +12,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from ringwise.admin.transfer.entry import Entry, TransferError, Version, score_text
-from ringwise.admin.transfer.json_lines import BEGIN, END, FileSource, key_line, library_line
+from ringwise.admin.transfer.json_lines import BEGIN, END, FileSource, key_lines, library_line
 from ringwise.runtime.text_files import lines_of
 
 GOOD = b'{"key":"good","value":"v"}\n'
@@ -33,7 +33,7 @@ def test_any_entry_comes_back(key: bytes, kind: str, data: st.DataObject) -> Non
         else data.draw(st.dictionaries(st.binary(), MEMBERS[kind], min_size=1))
     )
     entry = Entry(key, [Version(kind, value, 2**50), Version("string", key, 0, "text/plain", 7)])
-    assert entries(BEGIN, key_line("0", entry), END) == [entry]
+    assert entries(BEGIN, *key_lines("0", entry), END) == [entry]
 
 
 @pytest.mark.parametrize(
@@ -57,6 +57,10 @@ def test_any_entry_comes_back(key: bytes, kind: str, data: st.DataObject) -> Non
         (b'{"key":"k","value":"HYLL\\u0001","type":"hyperloglog"}', "no hyperloglog"),
         (b'{"export":"begin","format":2}', "format 2"),
         (b'{"export":"begin","format":"1"}', "format '1'"),
+        (b'{"key":"k","value":"v","part":1}', "only a collection has parts"),
+        (b'{"key":"k","type":"set","value":["a"],"part":0}', "part"),
+        (b'{"key":"k","type":"set","value":["a"],"fields_expire_at_ms":[["a",1]]}', "only a hash"),
+        (b'{"key":"k","type":"hash","value":[["a",""]],"fields_expire_at_ms":[["b",1]]}', "lacks a field"),
         (b"# my keys", "remove comments"),
         (b'{"library":"a"}', "`code`"),
         (b'{"library":"a","code":"#!lua name=ab\\n"}', "must begin with the line #!lua name=a"),

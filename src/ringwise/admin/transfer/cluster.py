@@ -3,33 +3,35 @@
 from __future__ import annotations
 
 import time
+from collections import defaultdict
 from collections.abc import Callable, Iterator
-from typing import Any
+from typing import Any, TypeAlias
 
 from ringwise.admin.bucket_defaults import UNCHANGED
 from ringwise.admin.node_client import DECISION_TIMEOUT_S, Credentials, NodeClient, NodeError
 from ringwise.admin.transfer.entry import (
     COLLECTIONS,
     PAGE_KEYS,
-    PAGE_MEMBERS,
+    Collector,
     Entry,
     Limits,
-    Members,
     Rules,
     TransferError,
     Version,
     Words,
-    members_of,
 )
+from ringwise.admin.transfer.members import PAGE_MEMBERS, Members, by_hash, fits_one_record, in_order, in_pages
 from ringwise.client import Client, commands
 from ringwise.client.errors import InvalidRequest, NoSuchBucket, NotAuthenticated, QuorumNotReached, RingwiseError
 from ringwise.client.pipeline import BATCH_BYTES, batches
 from ringwise.core.cluster.bucket_rules import copies_decided_by
+from ringwise.core.data.types.stream_rows import GROUPS
 from ringwise.core.errors import RECOVER
 
 PATIENCE_S = 60.0  # for a cluster that is overloaded or has lost its quorum: enough for the restart of a node
 PAUSE_S = 0.5
 READ_AT_ONCE: dict[str, Words] = {"list": (b"0", b"-1"), "stream": ()}  # with these arguments
+Step: TypeAlias = Words | list[Words]  # the commands of a list may be applied in any order
 ONE_COPY = ("one", "local_one")  # levels
 NEEDS_MAJORITY = f"a linearizable key, such as one made by SET NX, needs a majority of its owners: {RECOVER}"
 EXPORT_ONE = "'ringwise export --level one' saves what the members that are up have"
@@ -114,6 +116,7 @@ class BucketClient(Client):
         self.label: str = description["bucket"]
         self.incarnation = f"{description['number']}.{description['flushes']}"
         self.unagreed = 0  # linearizable keys that were read from one copy
+        self._knows_cursors = True  # RW.DUMP of release 0.4.0 does not (T6)
         self._has_ttl = bool(description["ttl"])
         self._warn = warn
         self._takes_copies = takes_copies
@@ -127,48 +130,77 @@ class BucketClient(Client):
 
     def read(self, keys: list[bytes]) -> Iterator[Entry]:
         """An entry for each key, in order. A large collection is read only when the caller gets there."""
-        for key, reply in zip(keys, self._dump(keys), strict=True):
-            while (entry := self._entry(key, *self._checked(reply))) is None:
-                (reply,) = self._dump([key])
+        for key, (command, reply) in zip(keys, self._first_dumps(keys), strict=True):
+            while (entry := self._entry(key, command, *self._checked(reply))) is None:
+                ((command, reply),) = self._first_dumps([key])
+            self.unagreed += command == b"RW.DUMPCOPY"
             yield entry
 
-    def _dump(self, keys: list[bytes]) -> list[Any]:
-        requests: list[Words] = [(b"RW.DUMP", key) for key in keys]
-        if not self._takes_copies:
-            return self._ask(requests)
-        replies = self._ask(requests, waits_for_quorum=False)
+    def _first_dumps(self, keys: list[bytes]) -> list[tuple[bytes, Any]]:
+        """The replies, each behind the command that has got it."""
+        replies = self._dump(b"RW.DUMP", keys, b"", waits_for_quorum=not self._takes_copies)
+        dumps = [(b"RW.DUMP", reply) for reply in replies]
         failed = [at for at, reply in enumerate(replies) if isinstance(reply, QuorumNotReached)]
-        for at, reply in zip(failed, self._ask([(b"RW.DUMPCOPY", keys[at]) for at in failed]), strict=True):
+        for at, reply in zip(failed, self._dump(b"RW.DUMPCOPY", [keys[at] for at in failed], b""), strict=True):
             if isinstance(reply, InvalidRequest) and "unknown command" in str(reply):  # T6
                 raise TransferError(f"bucket {self.label}: {_cause(replies[at])}; {NEEDS_MAJORITY}")
-            replies[at] = reply
-            self.unagreed += 1
-        return replies
+            dumps[at] = b"RW.DUMPCOPY", reply
+        return dumps
 
-    def _entry(self, key: bytes, context: bytes, *dumped: list[Any]) -> Entry | None:
+    def _dump(self, command: bytes, keys: list[bytes], cursor: bytes, *, waits_for_quorum: bool = True) -> list[Any]:
+        if self._knows_cursors:
+            replies = self._ask([(command, key, cursor) for key in keys], waits_for_quorum=waits_for_quorum)
+            if not any(
+                isinstance(each, InvalidRequest) and "wrong number of arguments" in str(each) for each in replies
+            ):
+                return replies
+            self._knows_cursors = False
+        return self._ask([(command, key) for key in keys], waits_for_quorum=waits_for_quorum)
+
+    def _entry(self, key: bytes, command: bytes, context: bytes, *dumped: list[Any]) -> Entry | None:
         """None if a collection was deleted or replaced while its pages were read."""
         versions = []
-        for type_name, value, expiry_ms, content_type, flags in dumped:
-            kind = type_name.decode()
+        for type_name, value, expiry_ms, content_type, flags, *paging in dumped:
+            version: Version | None = Version(
+                kind := type_name.decode(), value, expiry_ms, content_type.decode(), flags
+            )
             if kind in COLLECTIONS:
-                value = self._members(key, kind) if value is None else members_of(kind, value)
-                if not value:
-                    return None
-            versions.append(Version(kind, value, expiry_ms, content_type.decode(), flags))
+                found = self._scanned(key, kind) if value is None else self._paged(key, kind, command, value, *paging)
+                version = found.version(expiry_ms)
+            if version is None:
+                return None
+            versions.append(version)
         return Entry(key, versions, context)
 
-    def _members(self, key: bytes, kind: str) -> Members:
-        """A list is read at once, because a pop between two pages would move an element past the reader."""
-        members: Members = {}
-        cursor = b""
+    def _paged(
+        self, key: bytes, kind: str, command: bytes, page: list[bytes], cursor: bytes = b"", expiries_ms: Any = ()
+    ) -> Collector:
+        """Empty if the key has lost its type. A list or a stream that has changed meanwhile is read again at once, if it fits
+        into a reply: an element may have moved past the reader."""
+        found, first, has_changed = Collector(kind), b"", False
+        found.add(page, expiries_ms)
+        while cursor:
+            match self._checked(*self._dump(command, [key], cursor)):
+                case [context, [name, page, _, _, _, cursor, expiries_ms]] if name.decode() == kind:
+                    found.add(page, expiries_ms)
+                    first = first or context
+                    has_changed = context != first
+                case _:
+                    return Collector(kind)
+        may_have_moved = has_changed and kind in READ_AT_ONCE and command == b"RW.DUMP"
+        return self._scanned(key, kind) if may_have_moved and fits_one_record(found.members) else found
+
+    def _scanned(self, key: bytes, kind: str) -> Collector:
+        """By the commands that every release has."""
+        found, cursor = Collector(kind), b""
         while cursor != b"0":
             words = READ_AT_ONCE.get(kind, (cursor or b"0", b"COUNT", b"%d" % PAGE_MEMBERS))
             (reply,) = self._ask([(COLLECTIONS[kind].scan, key, *words)])
             if isinstance(reply, InvalidRequest) and str(reply).startswith("WRONGTYPE"):
-                return {}
+                return Collector(kind)
             cursor, page = (b"0", self._checked(reply)) if kind in READ_AT_ONCE else self._checked(reply)
-            members |= members_of(kind, page)
-        return members
+            found.add(page)
+        return found
 
     def write(self, changes: list[tuple[Entry, Entry]]) -> dict[bytes, str]:
         """Turns the first entry of each pair, which `read` has returned, into the second one.
@@ -177,17 +209,20 @@ class BucketClient(Client):
         """
         plans = {new.key: self._commands(old, new) for old, new in changes}
         refusals: dict[bytes, str] = {}
-        # One command for each key at a time, so that a command that is sent again cannot overtake the next one.
-        while step := {key: words for key, plan in plans.items() if (words := next(plan, None))}:
-            for key, reply in zip(step, self._ask(list(step.values())), strict=True):
+        # One step for each key at a time, so that a command that is sent again cannot overtake the next one.
+        while steps := {key: step for key, plan in plans.items() if (step := next(plan, None))}:
+            sent = [
+                (key, words) for key, step in steps.items() for words in (step if isinstance(step, list) else [step])
+            ]
+            for (key, _), reply in zip(sent, self._ask([words for _, words in sent]), strict=True):
                 if isinstance(reply, InvalidRequest):
                     refusals[key] = str(reply).removeprefix("ERR ")
-                    del plans[key]
+                    plans.pop(key, None)
         for reply in self._ask([(b"DEL", key) for key in refusals]):
             self._checked(reply)
         return refusals
 
-    def _commands(self, old: Entry, new: Entry) -> Iterator[Words]:
+    def _commands(self, old: Entry, new: Entry) -> Iterator[Step]:
         key = new.key
         delete = (b"RW.DEL", key, b"CONTEXT", old.context)
         if not new.versions:
@@ -209,10 +244,11 @@ class BucketClient(Client):
             elif visible.type == "list":
                 yield from _element_commands(key, visible.value)
             elif visible.type == "stream":
-                rows = ((name + rest,) for name, rest in visible.value.items())
-                yield from _in_parts((COLLECTIONS["stream"].add, key), rows)
+                yield from _in_parts((COLLECTIONS["stream"].add, key), _stream_rows(visible.value))
             else:
-                yield from _member_commands(key, visible.type, members, visible.value)
+                expiring = old.versions[0].field_expiries if members else {}
+                yield from _member_commands(key, visible.type, members, visible.value, expiring)
+                yield from _expiry_commands(key, visible.field_expiries)
             if visible.expiry_ms:
                 yield (b"PEXPIREAT", key, b"%d" % visible.expiry_ms)
         if self._has_ttl and not visible.expiry_ms:
@@ -275,25 +311,40 @@ def _cause(error: object) -> str:
 def _reusable_members(old: Entry, kind: str) -> Members:
     """The members that need not be written again. A collection with an expiry has none: it could expire during the write."""
     match old.versions:
-        case [Version(type=old_kind, value=dict(members), expiry_ms=0)] if old_kind == kind not in READ_AT_ONCE:
-            return members
+        case [Version(type=old_kind, value=members, expiry_ms=0)] if old_kind == kind not in READ_AT_ONCE:
+            return {} if isinstance(members, bytes) else members
     return {}
 
 
-def _member_commands(key: bytes, kind: str, old: Members, new: Members) -> Iterator[Words]:
+def _member_commands(key: bytes, kind: str, old: Members, new: Members, expiring: Members) -> Iterator[Words]:
+    """The `expiring` ones of the old fields are written again, which clears their expiry."""
     yield from _in_parts((COLLECTIONS[kind].remove, key), ((name,) for name in old if name not in new))
     added = (
         (name,) if kind == "set" else (name, value) if kind == "hash" else (value, name)
-        for name, value in new.items()
-        if old.get(name) != value
+        for name, value in by_hash(new)
+        if old.get(name) != value or name in expiring
     )
     yield from _in_parts((COLLECTIONS[kind].add, key), added)
+
+
+def _expiry_commands(key: bytes, expiries: Members) -> Iterator[list[Words]]:
+    for page in in_pages(by_hash(expiries)):
+        by_time = defaultdict(list)
+        for name, expiry_ms in page:
+            by_time[expiry_ms].append(name)
+        yield [(b"HPEXPIREAT", key, ms, b"FIELDS", b"%d" % len(names), *names) for ms, names in by_time.items()]
+
+
+def _stream_rows(members: Members) -> Iterator[Words]:
+    """The entries come before the groups that have read them."""
+    for are_groups in (False, True):
+        yield from ((name + rest,) for name, rest in in_order(members) if name.startswith(GROUPS) == are_groups)
 
 
 def _element_commands(key: bytes, elements: Members) -> Iterator[Words]:
     """If a push is applied twice, the command after it removes the repetition."""
     length = 0
-    for words in _in_parts((COLLECTIONS["list"].add, key), ((element,) for element in elements.values())):
+    for words in _in_parts((COLLECTIONS["list"].add, key), ((element,) for _, element in in_order(elements))):
         yield words
         length += len(words) - 2
         yield (COLLECTIONS["list"].remove, key, b"0", b"%d" % (length - 1))

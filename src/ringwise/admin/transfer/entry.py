@@ -2,25 +2,19 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Iterator, Sequence
+from types import MappingProxyType
 from typing import NamedTuple, Protocol, TypeAlias
 
-import msgspec
-from xxhash import xxh3_128_digest
-
 from ringwise.admin.transfer import streams
+from ringwise.admin.transfer.fingerprint import ABSENT, Fingerprint, digest_of
+from ringwise.admin.transfer.members import MEMBER_BYTES, Members, MemberTable, sizes_of
 from ringwise.runtime.settings import StartError
 
 PAGE_KEYS = 256  # a page takes a node or a Redis a few milliseconds
-PAGE_MEMBERS = 500  # the same for the members of one collection
-# The expiry of a key in Redis is the sum of two replies, TIME and PTTL, so two reads of it may differ a little.
-EXPIRY_TOLERANCE_MS = 1000
 
 Words: TypeAlias = tuple[bytes, ...]  # a command
 Rules: TypeAlias = dict[str, str | int]  # of a bucket, named as RW.BUCKET names them
-# By name: the value of a field, a score as `score_text`, or b"" in a set. The name of a list's element is its index.
-Members: TypeAlias = dict[bytes, bytes]
 
 
 class TransferError(StartError):
@@ -48,26 +42,7 @@ class Version(NamedTuple):
     expiry_ms: int = 0  # Unix time; 0: never
     content_type: str = ""
     flags: int = 0
-
-    def parts(self) -> list[bytes]:
-        """The value, or all names and values of a collection."""
-        return [self.value] if isinstance(self.value, bytes) else [*self.value, *self.value.values()]
-
-
-class Fingerprint(NamedTuple):
-    """Enough of an entry to tell whether another one is equal."""
-
-    digest: bytes
-    expiry_ms: int
-
-    def matches(self, other: Fingerprint) -> bool:
-        """A key that expires about now also matches an absent one, because the two are read at different moments."""
-        if self.digest == other.digest:
-            return abs(self.expiry_ms - other.expiry_ms) <= EXPIRY_TOLERANCE_MS
-        return ABSENT in (self, other) and 0 < self.expiry_ms + other.expiry_ms <= wall_ms() + EXPIRY_TOLERANCE_MS
-
-
-ABSENT = Fingerprint(b"", 0)
+    field_expiries: Members = MappingProxyType({})  # of a hash: Unix times in milliseconds, as text
 
 
 class Entry(NamedTuple):
@@ -79,12 +54,17 @@ class Entry(NamedTuple):
     def fingerprint(self) -> Fingerprint:
         if not self.versions:
             return ABSENT
-        (kind, value, expiry_ms, *labels), *siblings = self.versions
-        ordered = value if isinstance(value, bytes) else sorted(value.items())
-        return Fingerprint(xxh3_128_digest(msgspec.msgpack.encode((kind, ordered, labels, siblings))), expiry_ms)
+        kind, value, expiry_ms, *labels, expiries = self.versions[0]
+        siblings = [each[:-1] for each in self.versions[1:]]
+        return Fingerprint(digest_of(kind, value, expiries, labels, siblings), expiry_ms)
 
     def size_bytes(self) -> int:
-        return sum(sum(map(len, version.parts())) for version in self.versions)
+        return sum(sizes_of(version.value)[0] for version in self.versions)
+
+    def memory_bytes(self) -> int:
+        """At most, about."""
+        values = (version.value for version in self.versions)
+        return self.size_bytes() + sum(MEMBER_BYTES * len(each) for each in values if not isinstance(each, bytes))
 
 
 class Limits(NamedTuple):
@@ -98,7 +78,7 @@ class Limits(NamedTuple):
         """The entry, or its refusal if it is over a limit."""
         if not entry.key:
             return Entry(entry.key, refusal="the key is empty; rename it")
-        longest = max((len(part) for version in entry.versions for part in version.parts()), default=0)
+        longest = max((sizes_of(version.value)[1] for version in entry.versions), default=0)
         is_collection = entry.versions and entry.versions[0].type in COLLECTIONS
         sizes = (len(entry.key), longest, entry.size_bytes() if is_collection else 0)
         for noun, size, limit in zip(("key", "value", "collection"), sizes, self, strict=True):
@@ -143,22 +123,38 @@ class Target(Protocol):
         """Takes pairs of a present and a wanted entry. Returns the reason for each key that the cluster refuses."""
 
 
-def members_of(kind: str, page: list[bytes], first: int = 0) -> Members:
-    """The members in a reply of SSCAN, HSCAN or ZSCAN, of RW.XDUMP, or of LRANGE from the index `first`."""
-    if kind == "stream":
-        return streams.members_in(streams.value_of(page, bytes), bytes) if page else {}
-    if kind == "list":
-        return {at.to_bytes(4, "big"): element for at, element in enumerate(page, first)}
-    if kind == "set":
-        return dict.fromkeys(page, b"")
-    values = page[1::2] if kind == "hash" else [score_text(float(score)) for score in page[1::2]]
-    return dict(zip(page[::2], values, strict=True))
+class Collector:
+    """Puts a collection together from its pages."""
+
+    def __init__(self, kind: str) -> None:
+        self.kind = kind
+        self.members, self.field_expiries = MemberTable(), MemberTable()
+        self.stream = streams.StreamRows(self.members)
+        self._length = 0  # of a list
+
+    def add(self, page: list[bytes], expiries_ms: Sequence[int] = ()) -> None:
+        """`page`: as in a reply of SSCAN, HSCAN, ZSCAN, LRANGE or RW.XDUMP. `expiries_ms`: of each field of a hash; 0: never."""
+        if self.kind == "stream":
+            if page:
+                self.stream.add(streams.value_of(page, bytes), bytes)
+        elif self.kind == "list":
+            self.members.update({at.to_bytes(4): element for at, element in enumerate(page, self._length)})
+            self._length += len(page)
+        elif self.kind == "set":
+            self.members.update(dict.fromkeys(page, b""))
+        else:
+            values = page[1::2] if self.kind == "hash" else [score_text(float(score)) for score in page[1::2]]
+            self.members.update(dict(zip(page[::2], values, strict=True)))
+        if expiries_ms:
+            self.field_expiries.update(
+                {name: b"%d" % ms for name, ms in zip(page[::2], expiries_ms, strict=True) if ms}
+            )
+
+    def version(self, expiry_ms: int) -> Version | None:
+        """None if it has no members."""
+        return Version(self.kind, self.members, expiry_ms, field_expiries=self.field_expiries) if self.members else None
 
 
 def score_text(score: float) -> bytes:
     """One spelling for equal scores, also for 0 and -0."""
     return repr(score + 0.0).encode()
-
-
-def wall_ms() -> int:
-    return time.time_ns() // 1_000_000

@@ -16,9 +16,13 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from itertools import chain
+from typing import TypeVar
 
-from ringwise.admin.transfer.entry import ABSENT, Entry, Fingerprint, Limits, Source, Target
+from ringwise.admin.transfer.entry import Entry, Limits, Source, Target
+from ringwise.admin.transfer.fingerprint import ABSENT, Fingerprint
 from ringwise.admin.transfer.journal import RELEASED, WRITING, Claim, Journal
+
+T = TypeVar("T")
 
 BATCH_BYTES = 4 * 1024 * 1024  # of values that wait in memory, beside the last one
 
@@ -66,23 +70,27 @@ class Importer:
         self._journal.select(target.label, target.incarnation)
         deleted = (self._source.missing(target.label, keys) for keys in self._journal.pages())
         for batch in self._batches(target.label, chain(deleted, self._source.pages(target.label))):
-            changes: list[tuple[Entry, Entry]] = []
-            results: dict[bytes, Fingerprint] = {}
-            for old, new in self._pairs(target, batch):
-                last = self._journal.get(new.key)
-                must_write, result = self._decide(old, new, last)
-                if must_write:
-                    changes.append((old, new))
-                if must_write or result != last:
-                    results[new.key] = result
-            self._journal.update({new.key: WRITING for _, new in changes})
-            refusals = target.write(changes)
-            self._journal.update(results | dict.fromkeys(refusals, ABSENT))
-            self._refusals |= {(target.label, key): reason for key, reason in refusals.items()}
-            self.written += sum(bool(new.versions) and new.key not in refusals for _, new in changes)
-            self.deleted += sum(not new.versions for _, new in changes)
+            for pairs in _bounded(self._pairs(target, batch), lambda pair: pair[0].memory_bytes()):
+                self._copy_keys(target, pairs)
             self._progress("copying", len(batch))
         self._journal.finish()
+
+    def _copy_keys(self, target: Target, pairs: list[tuple[Entry, Entry]]) -> None:
+        changes: list[tuple[Entry, Entry]] = []
+        results: dict[bytes, Fingerprint] = {}
+        for old, new in pairs:
+            last = self._journal.get(new.key)
+            must_write, result = self._decide(old, new, last)
+            if must_write:
+                changes.append((old, new))
+            if must_write or result != last:
+                results[new.key] = result
+        self._journal.update({new.key: WRITING for _, new in changes})
+        refusals = target.write(changes)
+        self._journal.update(results | dict.fromkeys(refusals, ABSENT))
+        self._refusals |= {(target.label, key): reason for key, reason in refusals.items()}
+        self.written += sum(bool(new.versions) and new.key not in refusals for _, new in changes)
+        self.deleted += sum(not new.versions for _, new in changes)
 
     def _decide(self, old: Entry, new: Entry, last: Fingerprint) -> tuple[bool, Fingerprint]:
         """Whether to write the key, and what the journal says of it afterwards."""
@@ -154,7 +162,7 @@ class Importer:
         if not new.versions and (newer := [holder for holder in holders if holder.is_newer]):
             self.only_in_cluster.add(bucket, new.key, f"it came from {newer[0].source}")
             return
-        if len(new.versions) > 1 and old.versions[:1] == new.versions[:1]:
+        if len(new.versions) > 1 and _of_newest(old) == _of_newest(new):
             reason = "the cluster has its newest value, but not the same siblings"
         elif _is_ours(present, self._journal.get(new.key)):
             reason = "the source is ahead; the next import catches up"
@@ -167,22 +175,31 @@ class Importer:
         self.differing.add(bucket, new.key, reason)
 
     def _batches(self, bucket: str, pages: Iterable[list[bytes]]) -> Iterator[list[Entry]]:
+        def checked(entry: Entry) -> Entry:
+            refusal = self._refusals.get((bucket, entry.key))
+            return Entry(entry.key, refusal=refusal) if refusal else self._limits.checked(entry)
+
         for keys in pages:
-            batch: list[Entry] = []
-            size_bytes = 0
-            for entry in self._source.read(bucket, keys):
-                refusal = self._refusals.get((bucket, entry.key))
-                batch.append(Entry(entry.key, refusal=refusal) if refusal else self._limits.checked(entry))
-                size_bytes += entry.size_bytes()
-                if size_bytes >= BATCH_BYTES:
-                    yield batch
-                    batch, size_bytes = [], 0
-            yield batch
+            yield from _bounded(map(checked, self._source.read(bucket, keys)), Entry.memory_bytes)
 
     def _pairs(self, target: Target, batch: list[Entry]) -> Iterator[tuple[Entry, Entry]]:
         """(in the cluster, in the source) for each key that the cluster can have."""
         possible = [entry for entry in batch if 0 < len(entry.key) <= self._limits.key_bytes]
         return zip(target.read([entry.key for entry in possible]), possible, strict=True)
+
+
+def _bounded(items: Iterable[T], bytes_of: Callable[[T], int]) -> Iterator[list[T]]:
+    batch, size_bytes = [], 0
+    for item in items:
+        batch.append(item)
+        if (size_bytes := size_bytes + bytes_of(item)) >= BATCH_BYTES:
+            yield batch
+            batch, size_bytes = [], 0
+    yield batch
+
+
+def _of_newest(entry: Entry) -> Fingerprint:
+    return Entry(entry.key, entry.versions[:1]).fingerprint()
 
 
 def _holders(present: Fingerprint, claims: list[Claim]) -> list[Claim]:

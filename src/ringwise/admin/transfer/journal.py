@@ -13,7 +13,8 @@ from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import NamedTuple
 
-from ringwise.admin.transfer.entry import ABSENT, PAGE_KEYS, Fingerprint
+from ringwise.admin.transfer.entry import PAGE_KEYS
+from ringwise.admin.transfer.fingerprint import ABSENT, Fingerprint
 
 WRITING = Fingerprint(b"writing", 0)
 RELEASED = Fingerprint(b"released", 0)  # the source has lost the key, and another source has yet to confirm its claim

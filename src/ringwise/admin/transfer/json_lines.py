@@ -1,4 +1,8 @@
-"""The file of `ringwise export`: JSON Lines, a line for each library, bucket and key (docs/operate/moving-in.md#the-file)."""
+"""The file of `ringwise export`: JSON Lines, a line for each library, bucket and key (docs/operate/moving-in.md#the-file).
+
+A collection that is too large for releases without pages has several lines, its *parts*. These releases refuse such a line, as
+they do one with the expiries of fields, and read all others. So the number of the format has stayed.
+"""
 
 from __future__ import annotations
 
@@ -6,7 +10,7 @@ import re
 import sqlite3
 from collections.abc import Iterable, Iterator
 from datetime import UTC, datetime
-from itertools import chain, islice
+from itertools import chain, islice, pairwise
 from math import isinf
 from typing import Annotated, Any, Literal, TypeAlias
 
@@ -15,17 +19,18 @@ from msgspec import Meta
 
 from ringwise.admin.transfer import streams
 from ringwise.admin.transfer.entry import (
+    COLLECTIONS,
     PAGE_KEYS,
+    Collector,
     Entry,
-    Members,
     Rules,
     TransferError,
     Version,
-    members_of,
     score_text,
-    wall_ms,
 )
+from ringwise.admin.transfer.fingerprint import wall_ms
 from ringwise.admin.transfer.importer import Findings
+from ringwise.admin.transfer.members import Pair, fits_one_record, in_order, in_pages
 from ringwise.client.commands import FLAGS_MAX
 from ringwise.core.cluster.bucket_rules import is_name
 from ringwise.core.cluster.document import NUMBERED_BUCKETS
@@ -39,6 +44,17 @@ END = b'{"export":"end"}\n'
 BAD_LINES_MAX = 10  # that an error names
 _SECONDS = range(10**9, 10**11)  # Unix times from 2001 on; as milliseconds, they are before 1974
 _NUMBERED = {str(number) for number in range(NUMBERED_BUCKETS)}
+_BAD_PARTS = f"""
+SELECT this.number, CASE
+    WHEN this.part > 1 AND earlier.part IS NULL THEN 'part ' || (this.part - 1) || ' of this key is missing'
+    WHEN NOT earlier.more THEN 'the part before this one lacks "more":true'
+    WHEN earlier.kind != this.kind THEN 'the part before this one has another type or expiry'
+    WHEN this.more AND later.part IS NULL THEN 'part ' || (this.part + 1) || ' of this key is missing'
+END AS problem FROM lines this
+LEFT JOIN lines earlier ON (earlier.bucket, earlier.key, earlier.part) = (this.bucket, this.key, this.part - 1)
+LEFT JOIN lines later ON (later.bucket, later.key, later.part) = (this.bucket, this.key, this.part + 1)
+WHERE (this.part > 1 OR this.more) AND problem IS NOT NULL ORDER BY this.rowid LIMIT {BAD_LINES_MAX}
+"""
 
 
 class _Object(msgspec.Struct, forbid_unknown_fields=True):
@@ -65,6 +81,9 @@ class _KeyLine(_Sibling):
     bucket: str = "0"
     type: Literal["string", "hyperloglog", "set", "hash", "zset", "list", "stream"] = "string"
     siblings: tuple[_Sibling, ...] = ()
+    fields_expire_at_ms: list[tuple[_Text, Annotated[int, Meta(ge=0, le=2**53)] | _Whole]] | None = None
+    part: Annotated[float, Meta(ge=1, le=2**53, multiple_of=1)] | None = None
+    more: bool | None = None  # whether another part follows
 
 
 class _BucketLine(_Object):
@@ -85,31 +104,43 @@ def bucket_line(bucket: str, rules: Rules) -> bytes:
     return msgspec.json.encode(_BucketLine(bucket, {**rules})) + b"\n"
 
 
-def key_line(bucket: str, entry: Entry) -> bytes:
-    """The line of a key that exists."""
+def key_lines(bucket: str, entry: Entry) -> Iterator[bytes]:
+    """The lines of a key that exists."""
     visible, *siblings = entry.versions
-    line = {"bucket": bucket, "key": json_value(entry.key), "type": visible.type, **_fields_of(visible)}
-    if siblings:
-        line["siblings"] = [_fields_of(sibling) for sibling in siblings]
-    return msgspec.json.encode(line) + b"\n"
+    head = {"bucket": bucket, "key": json_value(entry.key), "type": visible.type}
+    older = {"siblings": [_fields_of(sibling, []) for sibling in siblings]} if siblings else {}
+    pairs = () if isinstance(visible.value, bytes) else in_order(visible.value)
+    if isinstance(visible.value, bytes) or fits_one_record(visible.value):
+        yield msgspec.json.encode({**head, **_fields_of(visible, list(pairs)), **older}) + b"\n"
+        return
+    for part, (page, following) in enumerate(pairwise(chain(in_pages(pairs), [[]])), 1):
+        line = {**head, "part": part, "more": bool(following), **_fields_of(visible, page), **older}
+        yield msgspec.json.encode(line) + b"\n"
+        older = {}
 
 
-def _fields_of(version: Version) -> dict[str, object]:
+def _fields_of(version: Version, page: list[Pair]) -> dict[str, object]:
+    """`page`: the members for this line."""
     value: object
     if isinstance(version.value, bytes):
-        value = version.value
-    elif version.type == "set":
-        value = sorted(version.value)
-    elif version.type == "list":
-        value = list(version.value.values())
+        value = json_value(version.value)
+    elif version.type in ("set", "list"):
+        value = [json_value(name if version.type == "set" else element) for name, element in page]
     elif version.type == "stream":
-        value = streams.value_of([name + rest for name, rest in version.value.items()], json_value)
+        value = streams.value_of(streams.with_groups(page, version.value), json_value)
     elif version.type == "hash":
-        value = sorted(map(list, version.value.items()))
+        value = [(json_value(name), json_value(each)) for name, each in page]
     else:  # JSON has no infinity
-        value = [[name, text if isinf(float(text)) else float(text)] for name, text in sorted(version.value.items())]
-    optional = {"expires_at_ms": version.expiry_ms, "content_type": version.content_type, "flags": version.flags}
-    return {"value": json_value(value), **{name: each for name, each in optional.items() if each}}
+        value = [(json_value(name), text.decode() if isinf(float(text)) else float(text)) for name, text in page]
+    expiries = version.field_expiries
+    optional = {
+        "expires_at_ms": version.expiry_ms,
+        "content_type": version.content_type,
+        "flags": version.flags,
+        "fields_expire_at_ms": expiries
+        and [(json_value(name), int(ms)) for name, _ in page if (ms := expiries.get(name))],
+    }
+    return {"value": value, **{name: each for name, each in optional.items() if each}}
 
 
 class FileSource:
@@ -119,7 +150,9 @@ class FileSource:
         self.expired = Findings(listed_max)
         self._times_in_seconds = 0
         self._database = sqlite3.connect("")
-        self._database.execute("CREATE TABLE lines (bucket, key, line, PRIMARY KEY (bucket, key))")
+        self._database.execute(
+            "CREATE TABLE lines (bucket, key, part, more, kind, number, line, PRIMARY KEY (bucket, key, part))"
+        )
         self._buckets: dict[str, Rules] = {}
         self._libraries: dict[bytes, bytes] = {}  # codes, by name
         self._open_exports = 0
@@ -149,7 +182,7 @@ class FileSource:
             return [f"the input {kind}"]
         for number, line in chain(head, numbered):
             try:
-                self._add(line)
+                self._add(number, line)
             except (ValueError, RecursionError, msgspec.DecodeError) as error:
                 problems.append(f"line {number}: {_reason(error)}")
                 if len(problems) == BAD_LINES_MAX:
@@ -158,9 +191,9 @@ class FileSource:
         else:
             if self._open_exports > 0:
                 problems.append(f"the export is cut off after line {number}: it lacks {END.decode().strip()}")
-        return problems
+        return problems or [f"line {number}: {problem}" for number, problem in self._database.execute(_BAD_PARTS)]
 
-    def _add(self, line: bytes) -> None:
+    def _add(self, line_number: int, line: bytes) -> None:
         if not line.startswith((b"{", b"[")):
             raise ValueError("it is no JSON object; remove comments and other text")
         match fields := msgspec.json.decode(line):
@@ -177,18 +210,21 @@ class FileSource:
                 rules = {name: each if isinstance(each, str) else int(each) for name, each in bucket.rules.items()}
                 self._rules_of(bucket.bucket).update(rules)
             case _:
-                parsed = msgspec.convert(fields, _KeyLine)
-                self._rules_of(parsed.bucket)
-                entry = _entry_of(parsed)
-                row = (parsed.bucket, entry.key, line)
-                if not self._database.execute("INSERT OR IGNORE INTO lines VALUES (?, ?, ?)", row).rowcount:
-                    raise ValueError("an earlier line has the same key")
-                if not entry.versions and (expiry_ms := int(parsed.expires_at_ms or 0)):
-                    moment = datetime.fromtimestamp(expiry_ms / 1000, UTC)
-                    self.expired.add(
-                        parsed.bucket, entry.key, f"its time was over on {moment:%Y-%m-%d at %H:%M:%S} UTC"
-                    )
-                    self._times_in_seconds += expiry_ms in _SECONDS
+                self._add_key(line_number, line, msgspec.convert(fields, _KeyLine))
+
+    def _add_key(self, number: int, line: bytes, parsed: _KeyLine) -> None:
+        self._rules_of(parsed.bucket)
+        entry, part, expiry_ms = _entry_of(parsed), int(parsed.part or 1), int(parsed.expires_at_ms or 0)
+        row = (parsed.bucket, entry.key, part, bool(parsed.more), f"{parsed.type} {expiry_ms}", number, line)
+        if not self._database.execute("INSERT OR IGNORE INTO lines VALUES (?, ?, ?, ?, ?, ?, ?)", row).rowcount:
+            raise ValueError(f"an earlier line has the same key{' and part' if parsed.part else ''}")
+        of_fields = [int(ms) for _, ms in parsed.fields_expire_at_ms or ()]
+        if any(ms in _SECONDS for ms in of_fields):
+            raise ValueError("a time in fields_expire_at_ms looks like seconds; multiply it by 1,000")
+        if not entry.versions and part == 1 and (_is_over(expiry_ms) or not parsed.more):
+            moment = datetime.fromtimestamp(max(filter(_is_over, [expiry_ms, *of_fields])) / 1000, UTC)
+            self.expired.add(parsed.bucket, entry.key, f"its time was over on {moment:%Y-%m-%d at %H:%M:%S} UTC")
+            self._times_in_seconds += expiry_ms in _SECONDS
 
     def _add_library(self, line: _LibraryLine) -> None:
         """Exports of several buckets may have been joined, so a library may come again."""
@@ -211,19 +247,20 @@ class FileSource:
         return self._buckets
 
     def count(self) -> int:
-        return int(self._database.execute("SELECT count(*) FROM lines").fetchone()[0])
+        return int(self._database.execute("SELECT count(*) FROM lines WHERE part = 1").fetchone()[0])
 
     def pages(self, bucket: str) -> Iterator[list[bytes]]:
-        cursor = self._database.execute("SELECT key FROM lines WHERE bucket = ?", (bucket,))
+        cursor = self._database.execute("SELECT key FROM lines WHERE bucket = ? AND part = 1", (bucket,))
         while rows := cursor.fetchmany(PAGE_KEYS):
             yield [key for (key,) in rows]
 
     def read(self, bucket: str, keys: list[bytes]) -> Iterator[Entry]:
+        query = "SELECT line FROM lines WHERE bucket = ? AND key = ? ORDER BY part"
         for key in keys:
-            row = self._database.execute(
-                "SELECT line FROM lines WHERE bucket = ? AND key = ?", (bucket, key)
-            ).fetchone()
-            yield _entry_of(msgspec.json.decode(row[0], type=_KeyLine)) if row else Entry(key)
+            lines = (
+                msgspec.json.decode(line, type=_KeyLine) for (line,) in self._database.execute(query, (bucket, key))
+            )
+            yield _entry_of(first, lines) if (first := next(lines, None)) else Entry(key)
 
     def missing(self, bucket: str, keys: list[bytes]) -> list[bytes]:
         query = "SELECT 1 FROM lines WHERE bucket = ? AND key = ?"
@@ -257,42 +294,61 @@ def _reason(error: Exception) -> str:
     return "it is no text in UTF-8; save the file as UTF-8" if isinstance(error, UnicodeError) else str(error)
 
 
-def _entry_of(line: _KeyLine) -> Entry:
+def _entry_of(line: _KeyLine, later_parts: Iterable[_KeyLine] = ()) -> Entry:
     """The entry without expired versions. If the newest one has expired, the key is absent (V6). Raises ValueError."""
     if line.type != "string" and (line.content_type or line.flags):
         raise ValueError("only a string has a content type and flags")
-    versions = [_version_of(line.type, line), *(_version_of("string", sibling) for sibling in line.siblings)]
-    live = [version for version in versions if not 0 < version.expiry_ms <= wall_ms()]
+    if line.type != "hash" and line.fields_expire_at_ms:
+        raise ValueError("only a hash has fields_expire_at_ms")
+    if line.type not in COLLECTIONS and (line.part or line.more):
+        raise ValueError("only a collection has parts")
+    if line.siblings and (line.part or 1) > 1:
+        raise ValueError("only the first part has siblings")
+    versions = [_version_of(line.type, line, later_parts), *(_version_of("string", each) for each in line.siblings)]
+    live = [version for version in versions if version and not _is_over(version.expiry_ms)]
     return Entry(_bytes_of(line.key), live if live and live[0] is versions[0] else [])
 
 
-def _version_of(kind: str, fields: _Sibling) -> Version:
+def _is_over(expiry_ms: int) -> bool:
+    return 0 < expiry_ms <= wall_ms()
+
+
+def _version_of(kind: str, fields: _Sibling, later_parts: Iterable[_KeyLine] = ()) -> Version | None:
+    """None for a hash whose fields have all expired."""
+    expiry_ms = int(fields.expires_at_ms or 0)
     try:
-        value = _value_of(kind, fields.value)
-        return Version(kind, value, int(fields.expires_at_ms or 0), fields.content_type or "", fields.flags or 0)
+        if kind in COLLECTIONS and isinstance(fields, _KeyLine):
+            found = Collector(kind)
+            for part in chain([fields], later_parts):
+                _add_members(found, part)
+            return found.version(expiry_ms)
+        text = _bytes_of(msgspec.convert(fields.value, _Text))
+        if (value := text if kind == "string" else as_redis_dense(text)) is None:
+            raise ValueError("it is not in the encoding of Redis")
+        return Version(kind, value, expiry_ms, fields.content_type or "", fields.flags or 0)
     except (ValueError, msgspec.ValidationError) as error:
         raise ValueError(f"the value is no {kind}: {error}") from error
 
 
-def _value_of(kind: str, value: object) -> bytes | Members:
-    if kind in ("string", "hyperloglog"):
-        text = _bytes_of(msgspec.convert(value, _Text))
-        checked = text if kind == "string" else as_redis_dense(text)
-        if checked is None:
-            raise ValueError("it is not in the encoding of Redis")
-        return checked
-    if kind == "stream":
-        return streams.members_in(msgspec.convert(value, streams.StreamValue[_Text]), _bytes_of)
-    if value == []:
+def _add_members(found: Collector, line: _KeyLine) -> None:
+    if line.type == "stream":
+        found.stream.add(msgspec.convert(line.value, streams.StreamValue[_Text]), _bytes_of)
+    elif line.value == []:
         raise ValueError("it has no members")
-    if kind == "set":
-        return {_bytes_of(name): b"" for name in msgspec.convert(value, list[_Text])}
-    if kind == "list":
-        return members_of(kind, list(map(_bytes_of, msgspec.convert(value, list[_Text]))))
-    if kind == "hash":
-        return {_bytes_of(name): _bytes_of(each) for name, each in msgspec.convert(value, list[tuple[_Text, _Text]])}
-    scores = msgspec.convert(value, list[tuple[_Text, float | Literal["inf", "-inf"]]])
-    return {_bytes_of(name): score_text(float(score)) for name, score in scores}
+    elif line.type in ("set", "list"):
+        found.add(list(map(_bytes_of, msgspec.convert(line.value, list[_Text]))))
+    elif line.type == "hash":
+        fields = {
+            _bytes_of(name): _bytes_of(each) for name, each in msgspec.convert(line.value, list[tuple[_Text, _Text]])
+        }
+        expiries = {_bytes_of(name): int(ms) for name, ms in line.fields_expire_at_ms or ()}
+        if expiries.keys() - fields.keys():
+            raise ValueError("it lacks a field that fields_expire_at_ms names")
+        names = [name for name in fields if not _is_over(expiries.get(name, 0))]
+        found.add([part for name in names for part in (name, fields[name])], [expiries.get(name, 0) for name in names])
+    else:
+        scores = msgspec.convert(line.value, list[tuple[_Text, float | Literal["inf", "-inf"]]])
+        found.members.update({_bytes_of(name): score_text(float(score)) for name, score in scores})
 
 
 def _bytes_of(text: _Text) -> bytes:

@@ -80,7 +80,7 @@ class ClusterLibraries:
     def _write(self, old: Entry, new: Entry) -> str:
         """Returns why the cluster refuses the change, or an empty text."""
         load = [b"LOAD", b"REPLACE"] if old.versions else [b"LOAD"]
-        words = load + new.versions[0].parts() if new.versions else [b"DELETE", new.key]
+        words: list[Any] = [*load, new.versions[0].value] if new.versions else [b"DELETE", new.key]
         try:
             self._node.call("FUNCTION", *words, timeout_s=DECISION_TIMEOUT_S)
         except NodeError as error:

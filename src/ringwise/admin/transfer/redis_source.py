@@ -12,16 +12,15 @@ from urllib.parse import urlsplit
 from ringwise.admin.transfer import libraries, streams
 from ringwise.admin.transfer.entry import (
     COLLECTIONS,
-    PAGE_MEMBERS,
+    Collector,
     Entry,
     Limits,
-    Members,
     Rules,
     TransferError,
     Version,
     Words,
-    members_of,
 )
+from ringwise.admin.transfer.members import next_count, sizes_of
 from ringwise.admin.transfer.redis_layout import Primary
 from ringwise.admin.transfer.redis_router import Answer, RedisRouter
 from ringwise.admin.transfer.redis_server import CommandRefused, Login
@@ -30,7 +29,9 @@ from ringwise.core.cluster.document import NUMBERED_BUCKETS
 from ringwise.core.data.types.hyperloglog import as_redis_dense
 
 REDIS_PORT = 6379
+FIRST_MEMBERS = 64  # of each collection in a page of keys. Their size decides how many are read next
 READS_MAX = 20  # of a key that has another type each time
+_NO_FIELD = -2  # in the reply of HPEXPIRETIME
 _FIELD_EXPIRIES = re.compile(r"(subexpiry|keys_with_volatile_items)=[1-9]")  # in INFO of Redis, and of Valkey
 
 
@@ -61,6 +62,7 @@ class RedisSource:
         self.only_bucket = _bucket_of(parts.path[1:]) if parts.path[1:] else None
         self._limits = limits
         self._libraries_refusal = ""
+        self._has_field_expiries = False
         login = Login(access.options.get("username"), access.options.get("password"), sentinel_password, access.tls)
         self.router = RedisRouter((host, port), login, master)
 
@@ -75,8 +77,6 @@ class RedisSource:
         infos = self._infos()
         if any(info.get("master_link_status") == "down" for info in infos):
             warnings.append("this Redis is a replica that has lost its primary, so its data may be old")
-        if any(_FIELD_EXPIRIES.search(line) for info in infos for line in self._keyspace(info).values()):
-            warnings.append("some fields of hashes have a time to live of their own; they are copied without it")
         if self.router.may_have_missed_keys:
             warnings.append("slots of Redis kept moving or had no primary, so keys may be missing; import again")
         if self._libraries_refusal and any(int(info.get("number_of_libraries", 0)) for info in infos):
@@ -106,6 +106,8 @@ class RedisSource:
         return [primary for primary, info in infos if primary.slots and not self._keyspace(info)]
 
     def pages(self, bucket: str) -> Iterator[list[bytes]]:
+        lines = (self._keyspace(info).get(bucket, "") for info in self._infos())
+        self._has_field_expiries = any(map(_FIELD_EXPIRIES.search, lines))
         return self.router.pages(bucket)
 
     def missing(self, bucket: str, keys: list[bytes]) -> list[bytes]:
@@ -129,7 +131,7 @@ class RedisSource:
     def _first_read(self, key: bytes, kind: str) -> Words:
         if kind == "string":  # one byte over the limit is enough to refuse it
             return (b"GETRANGE", key, b"0", b"%d" % self._limits.value_bytes)
-        return _scan(key, kind, b"0") if kind in COLLECTIONS and kind != "stream" else (b"EXISTS", key)
+        return _scan(key, kind, b"0", FIRST_MEMBERS) if kind in COLLECTIONS and kind != "stream" else (b"EXISTS", key)
 
     def _entry(self, bucket: str, key: bytes, kind: str, first: Answer) -> Entry | None:
         """The entry that begins with the answer to `_first_read`; None if the key has changed its type or its server."""
@@ -144,32 +146,57 @@ class RedisSource:
             return Entry(key, [Version("hyperloglog" if dense else kind, dense or reply, expiry_ms)])
         if kind not in COLLECTIONS:
             return Entry(key, refusal=f"the type {kind} is not supported")
-        if kind == "stream":
-            rows = self._stream(bucket, key)
-            return Entry(key, [Version(kind, rows, expiry_ms)]) if rows else None
-        (cursor, members), size_bytes = _page(kind, b"0", reply), 0
-        while cursor != b"0" and size_bytes <= self._limits.collection_bytes:  # a larger one is refused anyway
-            ((server, (kind_now, _, _, reply)),) = self._ask([_scan(key, kind, cursor)], bucket)
-            if kind_now.decode() != kind or server is not first.server:  # a cursor means nothing to another server
-                return None
-            cursor, page = _page(kind, cursor, reply)
-            for name, value in page.items():
-                if name not in members:
-                    members[name] = value
-                    size_bytes += len(name) + len(value)
-        return Entry(key, [Version(kind, members, expiry_ms)]) if members else None
+        found = Collector(kind)
+        is_read = (
+            self._read_stream(bucket, key, found) if kind == "stream" else self._read_pages(bucket, key, first, found)
+        )
+        return Entry(key, [version]) if is_read and (version := found.version(expiry_ms)) else None
 
-    def _stream(self, bucket: str, key: bytes) -> Members:
-        """None at all if the stream or one of its groups has gone meanwhile."""
-        reads, reply = streams.read_from_redis(key, PAGE_MEMBERS, self._limits.collection_bytes), None
+    def _read_pages(self, bucket: str, key: bytes, first: Answer, found: Collector) -> bool:
+        """False if the key has changed its type or its server."""
+        kind, reply, cursor, count = found.kind, first.reply[-1], b"0", FIRST_MEMBERS
         while True:
+            cursor, page = (
+                reply if kind != "list" else (b"%d" % (int(cursor) + count if len(reply) == count else 0), reply)
+            )
+            if not (kind == "hash" and page and self._has_field_expiries):
+                found.add(page)
+            elif not self._add_expiring(bucket, key, page, found):
+                return False
+            if cursor == b"0" or self._is_too_large(found):
+                return True
+            count = next_count(count, sum(map(len, page)))
+            ((server, (kind_now, _, _, reply)),) = self._ask([_scan(key, kind, cursor, count)], bucket)
+            if kind_now.decode() != kind or server is not first.server:  # a cursor means nothing to another server
+                return False
+
+    def _add_expiring(self, bucket: str, key: bytes, page: list[bytes], found: Collector) -> bool:
+        """A field that has gone since the page was read is left out, or it would stay for ever."""
+        read = b"HPEXPIRETIME", key, b"FIELDS", b"%d" % (len(page) // 2), *page[::2]
+        ((_, (kind, _, _, times)),) = self._ask([read], bucket)
+        if kind != b"hash":
+            return False
+        left = [at for at, expiry_ms in enumerate(times) if expiry_ms != _NO_FIELD]
+        found.add([part for at in left for part in page[2 * at : 2 * at + 2]], [max(0, times[at]) for at in left])
+        return True
+
+    def _read_stream(self, bucket: str, key: bytes, found: Collector) -> bool:
+        """False if the stream or one of its groups has gone meanwhile."""
+        reads, reply = streams.read_from_redis(key, FIRST_MEMBERS, found.stream), None
+        while not self._is_too_large(found):
             try:
                 read = reads.send(reply)
-            except StopIteration as end:
-                return streams.members_in(end.value, bytes)
+            except StopIteration:
+                break
             (answer,) = self.router.ask(bucket, [(key, [(b"MULTI",), read, (b"EXEC",)])])
             if isinstance(reply := answer.reply[0], Exception):
-                return {}
+                return False
+        return True
+
+    def _is_too_large(self, found: Collector) -> bool:
+        """Then the key is refused, so the rest need not be read."""
+        limit = self._limits.collection_bytes
+        return found.members.added_bytes > limit and sizes_of(found.members)[0] > limit
 
     def _infos(self) -> list[dict[str, str]]:
         return self.router.on_primaries(lambda primary: primary.server.info())
@@ -204,18 +231,10 @@ def milliseconds_of(clock: Any) -> int:
     return int(clock[0]) * 1000 + int(clock[1]) // 1000
 
 
-def _scan(key: bytes, kind: str, cursor: bytes) -> Words:
+def _scan(key: bytes, kind: str, cursor: bytes, count: int) -> Words:
     """The cursor of a list is an index."""
-    words = (b"%d" % (int(cursor) + PAGE_MEMBERS - 1),) if kind == "list" else (b"COUNT", b"%d" % PAGE_MEMBERS)
+    words = (b"%d" % (int(cursor) + count - 1),) if kind == "list" else (b"COUNT", b"%d" % count)
     return (COLLECTIONS[kind].scan, key, cursor, *words)
-
-
-def _page(kind: str, cursor: bytes, reply: Any) -> tuple[bytes, Members]:
-    """The next cursor and the members, in the reply to `_scan`."""
-    if kind != "list":
-        return reply[0], members_of(kind, reply[1])
-    following = int(cursor) + PAGE_MEMBERS if len(reply) == PAGE_MEMBERS else 0
-    return b"%d" % following, members_of(kind, reply, int(cursor))
 
 
 def _bucket_of(database: str) -> str:

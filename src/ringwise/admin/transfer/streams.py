@@ -12,6 +12,7 @@ from typing import Annotated, Any, Generic, TypeVar
 import msgspec
 from msgspec import Meta
 
+from ringwise.admin.transfer.members import PAGE_MEMBERS, Members, MemberTable, Pair, next_count
 from ringwise.core.data.types import stream_rows as rows
 from ringwise.core.data.types.stream_rows import (
     COUNT_MAX,
@@ -61,25 +62,46 @@ def _id_of(text: str) -> Id:
     return rows.make_id(*parts)
 
 
-def members_in(stream: StreamValue[Text], bytes_of: Callable[[Text], bytes]) -> dict[bytes, bytes]:
-    """The entries come before the groups that have read them. Raises ValueError."""
-    values, twins = [], Counter[Id]()
-    for text, fields in stream.entries:
-        if (id_ := _id_of(text)) == LEAST_ID or not fields or len(fields) % 2:
-            raise ValueError(f"the entry {text} needs an id above 0-0, and a value for each of its fields")
-        twins[id_] += 1
-        payload = rows.pack_fields(list(map(bytes_of, fields)))
-        values.append(b"".join((ENTRIES, id_, twins[id_].to_bytes(8, "big"), b"\0", payload)))
-    last, added = max([_id_of(stream.last_id), *twins]), max(stream.entries_added, len(values))
-    values.append(Head(last, added, _id_of(stream.max_deleted_id)).value())
-    for group in stream.groups:
-        name, read = bytes_of(group.name), UNKNOWN if group.entries_read is None else group.entries_read
-        pending = [Pending(_id_of(text), bytes_of(consumer), 0, count) for text, consumer, count in group.pending]
-        values += [each.value(name) for each in pending]
-        consumers = [*map(bytes_of, group.consumers), *(each.consumer for each in pending)]
-        values += [Consumer(each, 0).value(name) for each in dict.fromkeys(consumers)]
-        values.append(Group(name, read, [Cursor(_id_of(group.last_id), NO_EPOCH, [], [])]).value())
-    return {value[NAME]: value[NAME.stop :] for value in values}
+class StreamRows:
+    """Makes the members of a stream from its parts. A group comes again in each part that has more of it."""
+
+    def __init__(self, members: MemberTable) -> None:
+        self._members = members
+        self._head = Head()
+        self._entries = 0
+
+    def add(self, part: StreamValue[Text], bytes_of: Callable[[Text], bytes]) -> None:
+        """Raises ValueError."""
+        values, twins, head = [], Counter[Id](), self._head
+        for text, fields in part.entries:
+            if (id_ := _id_of(text)) == LEAST_ID or not fields or len(fields) % 2:
+                raise ValueError(f"the entry {text} needs an id above 0-0, and a value for each of its fields")
+            twins[id_] += 1
+            while id_ <= head.last and ENTRIES + id_ + twins[id_].to_bytes(8) in self._members:
+                twins[id_] += 1
+            payload = rows.pack_fields(list(map(bytes_of, fields)))
+            values.append(b"".join((ENTRIES, id_, twins[id_].to_bytes(8), b"\0", payload)))
+        self._entries += len(values)
+        self._head = Head(
+            max(head.last, _id_of(part.last_id), *twins),
+            max(head.added, part.entries_added, self._entries),
+            max(head.deleted, _id_of(part.max_deleted_id)),
+        )
+        values.append(self._head.value())
+        for group in part.groups:
+            name, read = bytes_of(group.name), UNKNOWN if group.entries_read is None else group.entries_read
+            pending = [Pending(_id_of(text), bytes_of(consumer), 0, count) for text, consumer, count in group.pending]
+            values += [each.value(name) for each in pending]
+            consumers = [*map(bytes_of, group.consumers), *(each.consumer for each in pending)]
+            values += [Consumer(each, 0).value(name) for each in dict.fromkeys(consumers)]
+            values.append(Group(name, read, [Cursor(_id_of(group.last_id), NO_EPOCH, [], [])]).value())
+        self._members.update({value[NAME]: value[NAME.stop :] for value in values})
+
+
+def with_groups(page: list[Pair], members: Members) -> set[bytes]:
+    """The values of some rows, and of the groups to which they belong."""
+    groups = rows.groups_of(name for name, _ in page)
+    return {*(name + rest for name, rest in page), *(name + members[name] for name in groups)}
 
 
 def value_of(values: Iterable[bytes], text: Callable[[bytes], Text]) -> StreamValue[Text]:
@@ -118,27 +140,24 @@ def _behind(text: str) -> bytes | None:
     return following and text_of(following)
 
 
-def read_from_redis(key: bytes, page: int, bytes_max: int) -> Generator[tuple[bytes, ...], Any, StreamValue[bytes]]:
-    """Yields short reads, and gets their replies. It stops reading entries behind `bytes_max`."""
-    stream: StreamValue[bytes] = StreamValue()
-    count, size_bytes = b"%d" % page, 0
+def read_from_redis(key: bytes, count: int, stream: StreamRows) -> Generator[tuple[bytes, ...], Any, None]:
+    """Yields short reads, and gets their replies. The first one asks for `count` entries."""
     start: bytes | None = b"-"
-    while start and size_bytes <= bytes_max:
-        found = [(id_.decode(), fields) for id_, fields in (yield b"XRANGE", key, start, b"+", b"COUNT", count)]
-        stream.entries += found
-        size_bytes += sum(sum(map(len, fields)) for _, fields in found)
-        start = _behind(found[-1][0]) if len(found) == page else None
+    while start:
+        found = [(id_.decode(), fields) for id_, fields in (yield b"XRANGE", key, start, b"+", b"COUNT", b"%d" % count)]
+        stream.add(StreamValue(found), bytes)
+        start = _behind(found[-1][0]) if len(found) == count else None
+        count = next_count(count, sum(sum(map(len, fields)) for _, fields in found))
     info = _named((yield b"XINFO", b"STREAM", key))
-    stream.last_id, stream.entries_added = info[b"last-generated-id"].decode(), info.get(b"entries-added", 0)
-    stream.max_deleted_id = info.get(b"max-deleted-entry-id", b"0-0").decode()
+    last, deleted = info[b"last-generated-id"].decode(), info.get(b"max-deleted-entry-id", b"0-0").decode()
+    stream.add(StreamValue([], last, info.get(b"entries-added", 0), deleted), bytes)
     groups = (yield b"XINFO", b"GROUPS", key) if info[b"groups"] else ()
     for info in map(_named, groups):
         group = GroupValue(info[b"name"], info[b"last-delivered-id"].decode(), info.get(b"entries-read"))
         group.consumers = [_named(each)[b"name"] for each in (yield b"XINFO", b"CONSUMERS", key, group.name)]
         start = b"-"
         while start:
-            pending = yield b"XPENDING", key, group.name, start, b"+", count
-            group.pending += [(id_.decode(), consumer, deliveries) for id_, consumer, _, deliveries in pending]
-            start = _behind(group.pending[-1][0]) if len(pending) == page else None
-        stream.groups.append(group)
-    return stream
+            pending = yield b"XPENDING", key, group.name, start, b"+", b"%d" % PAGE_MEMBERS
+            group.pending = [(id_.decode(), consumer, deliveries) for id_, consumer, _, deliveries in pending]
+            stream.add(StreamValue(groups=[group]), bytes)
+            start, group.consumers = _behind(group.pending[-1][0]) if len(pending) == PAGE_MEMBERS else None, []
