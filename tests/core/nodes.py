@@ -80,7 +80,7 @@ class DictStore:
     def is_full(self):
         return self.overloaded
 
-    def find(self, slot: int, rkey: bytes) -> bytes | None:
+    def find(self, slot: int, rkey: bytes, known: bytes = b"") -> bytes | None:
         return None if rkey in self.cold or rkey in self.damaged else self.records.get(rkey, b"")
 
     def put(self, slot: int, rkey: bytes, base: bytes | None, record: bytes) -> None:

@@ -289,7 +289,7 @@ def acknowledged_before_it_is_synced(patch: Patch) -> None:
 def key_on_disk_taken_for_absent(patch: Patch) -> None:
     """B4: a write does not wait until the old record is loaded."""
     find = Store.find
-    patch.setattr(Store, "find", lambda self, slot, rkey: find(self, slot, rkey) or b"")
+    patch.setattr(Store, "find", lambda *arguments: find(*arguments) or b"")
 
 
 # Scans.

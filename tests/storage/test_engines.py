@@ -419,6 +419,18 @@ def test_b4_short_waits_for_the_disk_take_the_event_loop_two_milliseconds_in_a_r
     assert waits == 7 and not worker_reads(32, 0.009) and worker_reads(32, 0.001)
 
 
+def test_b4_a_worker_that_has_waited_for_a_processor_does_not_prove_the_disk_slow(monkeypatch):
+    now_s, watch, warm = [0.0], page_cache.PageCacheWatch(), []
+    monkeypatch.setattr(page_cache, "_faults", int)
+    monkeypatch.setattr(page_cache, "perf_counter", lambda: now_s[0])
+    monkeypatch.setattr(page_cache, "WARM_READS", 1)
+    for took_s in (1, 0, 1, 1, 0, 1, 1, 1):
+        with watch.in_worker(1):
+            now_s[0] += took_s
+        warm.append(watch.is_warm)
+    assert warm == [False, *[True] * 6, False]
+
+
 def test_b4_the_event_loop_reads_only_so_many_keys_in_a_turn(tmp_path, monkeypatch):
     monkeypatch.setattr(cold_reads, "NOW_KEYS_MAX", 3)
     with closing(Machine(tmp_path, "lsm")) as machine:

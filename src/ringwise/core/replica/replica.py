@@ -386,7 +386,7 @@ class Replica(NodeProtocol):
             refused = [(i, refusal) for i in range(len(message.slots))]
             self._reply(link, ReadReply(message.id, [], [], refused), False)
             return
-        records = list(map(self._store.find, message.slots, message.rkeys))
+        records = list(map(self._store.find, message.slots, message.rkeys, message.digests))
         differing: list[tuple[int, bytes]] = []
         cold: list[int] = []
         size = 0
@@ -394,7 +394,7 @@ class Replica(NodeProtocol):
             for position, (record, digest) in enumerate(zip(records, message.digests, strict=False)):
                 if record is None:
                     cold.append(position)
-                elif record[CHECKSUM] != digest:
+                elif record[CHECKSUM] != digest[CHECKSUM]:
                     try:
                         difference = (
                             versions.reply_for(record, digest)

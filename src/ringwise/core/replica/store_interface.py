@@ -100,8 +100,11 @@ class Store(Protocol):
     def is_full(self) -> bool:
         """It has no room even for the writes that other nodes have begun."""
 
-    def find(self, slot: int, rkey: bytes) -> bytes | None:
-        """The record of a key, or b"" if there is none. None if it is not in memory: then `load` it."""
+    def find(self, slot: int, rkey: bytes, known: bytes = b"") -> bytes | None:
+        """The record of a key, or b"" if there is none. None if it is not in memory: then `load` it.
+
+        If `known` begins with the checksum of the record, it may return only that checksum.
+        """
 
     def put(self, slot: int, rkey: bytes, base: bytes | None, record: bytes) -> None:
         """Puts a record into the memtable. The caller appends it to the log in the same turn.

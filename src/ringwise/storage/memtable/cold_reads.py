@@ -24,9 +24,11 @@ from ringwise.core.data.collections.head import collection_in, gets_head
 from ringwise.core.data.collections.indexed_collection import INDEX_FROM_BYTES, indexed_if_large
 from ringwise.core.data.keys import storage_key
 from ringwise.core.data.record import (
+    CHECKSUM,
     COUNT_AT,
     FORM_AT,
     GENERAL,
+    HEAD,
     PAGED,
     PLAIN,
     REGISTER,
@@ -43,8 +45,10 @@ GROUP_KEYS = 256  # the callbacks of a group take the event loop about a millise
 GROUP_BYTES = 16 * 1024 * 1024  # then the rest of a group waits for the next one
 READ_KEYS = 32  # in one call of the engine, which reads fewer if they are large
 NOW_KEYS_MAX = 512  # that the event loop reads in a turn: some milliseconds
+COMPARED_HEADS = 17  # of so many that are only compared, one is decoded and cached. So hot ones soon are
 GROUPS_IN_FLIGHT = 2  # the worker's other threads are for the log's sync and for flushes
 
+_FORM, _BODY, _HEAD = slice(FORM_AT, COUNT_AT), slice(FORM_AT, None), bytes([HEAD])
 _SIMPLE = bytes([PLAIN]), bytes([GENERAL])  # records that the store keeps as they are
 
 
@@ -73,6 +77,7 @@ class ColdReads:
         self._queue: list[tuple[int, bytes]] = []
         self._in_flight = 0
         self._now_keys = 0  # in this turn
+        self._compared = 0  # heads
         self.flushes = 0  # that have ended; the store counts them
 
     def load(self, slot: int, rkey: bytes, then: Callable[[], None]) -> bool:
@@ -85,19 +90,22 @@ class ColdReads:
         self._callback_count += 1
         return True
 
-    def read_now(self, slot: int, rkey: bytes, keep: bool = True) -> bytes | None:
-        """A record that is not in memory; None if it has to be loaded. `keep`: the cache gets it, too. HOT"""
+    def read_now(self, slot: int, rkey: bytes, keep: bool = True, known: bytes = b"") -> bytes | None:
+        """A record that is not in memory; None if it has to be loaded. `keep`: the cache gets it, too.
+        `known`: as in `Store.find`. HOT"""
         if rkey in self._callbacks or self._now_keys >= NOW_KEYS_MAX:  # B1: earlier operations come first
             return None
         self._now_keys += 1
         record = self._engine.get_now(key := storage_key(slot, rkey))
         if self._lost and key in self._lost:
             return None
-        if record and not (
-            xxh3_64_digest(record[FORM_AT:]) == record[:FORM_AT] and record[FORM_AT:COUNT_AT] in _SIMPLE
-        ):
-            record = self._engine.pages.opened(key, record)
-            record = None if may_be_large_collection(record) else checked(record)
+        if record and not (record[_FORM] in _SIMPLE and xxh3_64_digest(record[_BODY]) == record[CHECKSUM]):
+            if record[_FORM] == _HEAD and known[CHECKSUM] == record[CHECKSUM]:
+                self._compared += 1
+                if self._compared % COMPARED_HEADS and is_intact(record):
+                    return record[CHECKSUM]
+            if type(record := self._engine.pages.decoded(key, record)) is bytes:
+                record = None if may_be_large_collection(record) else checked(record)
         return None if record is None or (keep and not self._cache.add_until_trim(slot, rkey, record)) else record
 
     def submit(self) -> None:

@@ -100,7 +100,7 @@ class Records:
         self._written_before, self._written_records = summaries.written_before, summaries.written_records
         self._aside = summaries.aside
 
-    def find(self, slot: int, rkey: bytes) -> bytes | None:
+    def find(self, slot: int, rkey: bytes, known: bytes = b"") -> bytes | None:
         """The record; b"" if there is surely none; None if only the disk can tell (`load`). HOT"""
         if self._memory_buckets and (bucket := self._memory_buckets.get(rkey[:BUCKET_BYTES])):
             bucket.use(slot, rkey)
@@ -110,7 +110,7 @@ class Records:
                 return b""
             record = self._find_older(slot, rkey)
             if record is None:
-                return self._reads.read_now(slot, rkey)
+                return self._reads.read_now(slot, rkey, True, known)
         return record
 
     def put(self, slot: int, rkey: bytes, base: bytes | None, record: bytes) -> None:

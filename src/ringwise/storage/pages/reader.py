@@ -28,6 +28,7 @@ from ringwise.core.data.collections.pages import (
     Snapshot,
     decode_page,
     encode_page,
+    hash_of,
 )
 from ringwise.core.data.keys import pages_of
 from ringwise.core.data.record import CHECKSUM, CHECKSUM_BYTES, HEAD, is_intact
@@ -114,7 +115,9 @@ class StoredSnapshot(Snapshot):
         content = row[CHECKSUM_BYTES:]
         if xxh3_64_digest(key + content) != row[CHECKSUM]:
             raise self.fault(reference, "does not match its checksum" if row else "is missing", True)
-        return decode_page(content)
+        page = decode_page(content)
+        page.hash = hash_of(reference)
+        return page
 
     def _wait_for(self, key: bytes, reference: Reference) -> bytes:
         if slices.is_in_slices():

@@ -12,6 +12,8 @@ Invariant: until `commit`, nothing has changed that a reader or a later flush re
 from __future__ import annotations
 
 from collections.abc import Container, Iterator, Sequence
+from itertools import compress, filterfalse, repeat
+from operator import not_
 from typing import cast
 
 from msgspec import structs
@@ -91,11 +93,13 @@ class _PageWriter:
         if isinstance(page, Leaf):
             return page
         children = page.children.copy()
-        for at, child in enumerate(children):
-            if isinstance(child, bytes):
-                if self._own is not None:
-                    self._kept.add(child)
-                    continue
+        changed: Sequence[int] = range(len(children))
+        if self._own is not None:
+            is_stored = list(map(isinstance, children, repeat(bytes)))
+            self._kept.update(compress(cast("list[Reference]", children), is_stored))
+            changed = list(compress(changed, map(not_, is_stored)))
+        for at in changed:
+            if isinstance(child := children[at], bytes):
                 child = self._before.load(child)
             written = self._with_stored_children(child, prefix, first, token)
             children[at] = reference = reference_to(written, first + len(self.pages))
@@ -209,10 +213,11 @@ class CollectionWriter(_PageWriter):
         """The pages below one of the stored tree that the new one lacks. Those that it has leave `_kept`."""
         if self._stored is None or isinstance(page, Leaf):
             return
-        for child in cast("list[Reference]", page.children):
-            if self._shares_pages and child in self._kept:
-                self._kept.remove(child)
-                continue
+        unkept = children = cast("list[Reference]", page.children)
+        if self._shares_pages:
+            unkept = list(filterfalse(self._kept.__contains__, children))
+            self._kept.difference_update(children)
+        for child in unkept:
             yield child
             try:
                 yield from self._unkept(self._stored.load(child)) if page.height > 1 else ()

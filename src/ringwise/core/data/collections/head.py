@@ -10,7 +10,7 @@ linearizable key, the head stands in the place of the state.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any
+from functools import lru_cache
 
 from msgspec import Struct, msgpack, structs
 from xxhash import xxh3_64_digest
@@ -21,10 +21,11 @@ from ringwise.core.data.collections import indexed_collection as indexed
 from ringwise.core.data.collections.deltas import Revisions
 from ringwise.core.data.collections.derived import DERIVATIONS
 from ringwise.core.data.collections.indexed_collection import IN_ORDER, IndexedCollection, Totals
-from ringwise.core.data.collections.pages import Page, Snapshot, as_lists, from_lists
+from ringwise.core.data.collections.pages import Page, Snapshot, as_lists
 from ringwise.core.data.collections.rows import ListRows, Rows
 from ringwise.core.data.collections.tree import Tree
 from ringwise.core.data.record import CHECKSUM, FORM_AT, HEAD, REGISTER, ROWS_BODY_AT, Dot, LargeRegister, Sibling
+from ringwise.core.data.types.or_map import SORTED
 
 INLINE_BYTES_MAX = 32 * 1024  # so a state that is sent whole needs no disk. The simulator and the tests change it
 
@@ -46,11 +47,12 @@ class Head(Struct, array_like=True, frozen=True, gc=False):
     partial: int
     others: tuple[Sibling, ...]
     totals: tuple[int, ...]
-    roots: list[Any]  # of `IndexedCollection.trees`
+    trees: list[tuple[Page, int, int]]  # of each of `IndexedCollection.trees`: its root, its size, its bytes of memory
     generation: Generation | None  # None: all pages are here
 
 
 _decode = msgpack.Decoder(Head).decode
+_without_content = lru_cache(indexed.without_content)
 
 
 def collection_in(record: bytes) -> IndexedCollection | None:
@@ -78,7 +80,8 @@ def after_flush(record: bytes, revisions_bytes_max: int) -> bytes:
 
 def gets_head(state: IndexedCollection) -> bool:
     """Other states are small, and are stored whole."""
-    return state.encoded_size >= indexed.INDEX_FROM_BYTES and state.rows.size > 0
+    share = indexed.SORTED_SHARE if state.kind is SORTED else 1
+    return state.encoded_size * share >= indexed.INDEX_FROM_BYTES and state.rows.size > 0
 
 
 def is_inline(state: IndexedCollection) -> bool:
@@ -99,7 +102,7 @@ def encode_head(record: bytes, trees: Sequence[Tree], generation: Generation | N
     state = collection_in(record)
     assert state is not None
     context = *state.progress.lists(), state.world, state.partial
-    roots = [as_lists(tree.root) for tree in trees]
+    roots = [(as_lists(tree.root), tree.size, tree.memory_bytes) for tree in trees]
     body = records.pack(
         Head(state.content_type, *context, state.others, structs.astuple(state.totals), roots, generation)
     )
@@ -117,16 +120,16 @@ def decode_head(stored: bytes, snapshot_of: Callable[[Generation, Sequence[Page]
     """The record as the store keeps it, for a head whose checksum is right. HOT"""
     inner = stored if stored[FORM_AT] == HEAD else records.state_in_register(stored)
     head = _decode(memoryview(inner)[ROWS_BODY_AT:])
-    roots = list(map(from_lists, head.roots))
-    snapshot = Snapshot() if head.generation is None else snapshot_of(head.generation, roots)
+    role, trees = head.content_type, head.trees
+    snapshot = Snapshot() if head.generation is None else snapshot_of(head.generation, [each[0] for each in trees])
     state = indexed.following(
-        indexed.without_content(head.content_type, head.world, head.partial),
-        (ListRows if head.content_type in IN_ORDER else Rows).with_root(roots[0], snapshot),
+        _without_content(role, head.world, head.partial),
+        (ListRows if role in IN_ORDER else Rows)(*trees[0], snapshot),
         head.others,
         Totals(*head.totals),
-        Progress.of(head, head.missing),
+        Progress.of(head, head.missing) if head.cloud or head.missing else Progress(dict(head.vector)),
         Revisions(),
-        Tree.with_root(roots[1], snapshot),
-        DERIVATIONS[head.content_type].tree.with_root(roots[2], snapshot) if len(roots) > 2 else None,
+        Tree(*trees[1], snapshot),
+        DERIVATIONS[role].tree(*trees[2], snapshot) if len(trees) > 2 else None,
     )
     return state if inner is stored else records.with_collection(stored[: len(stored) - len(inner)], state)

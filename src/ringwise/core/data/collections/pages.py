@@ -1,7 +1,7 @@
 """The pages of a B+tree (tree.py), in memory and as bytes.
 
-    leaf        msgpack [keys, values]
-    branch      msgpack [separators, children, counts, height]
+    leaf        msgpack [0, keys, values, bytes of memory]
+    branch      msgpack [1, separators, children, counts, height]
     reference   number u48 | XOR of the hashes of all entries below u64
 
 A child is a page in memory, or the reference to a stored one. A stored page is never changed, and its number is never used
@@ -10,10 +10,10 @@ again: a change makes a copy in memory, which the next flush stores under a new 
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterable
+from collections.abc import Callable, Container, Iterable
 from functools import reduce
 from operator import add, xor
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple, TypeAlias, cast
 
 from msgspec import Struct, msgpack
 from xxhash import xxh3_64_intdigest
@@ -21,19 +21,20 @@ from xxhash import xxh3_64_intdigest
 ENTRY_BYTES = 90  # of memory, beside a key and a value
 CHILD_BYTES = 130  # of memory, for a child of a branch
 NUMBER_BYTES = 6
+_HASH_BITS = (1 << 64) - 1  # of a reference
 
 Reference: TypeAlias = bytes
 
 
-class Leaf(Struct, gc=False, eq=False):
+class Leaf(Struct, array_like=True, tag=0, gc=False, eq=False):
     keys: list[bytes]  # ascending
     values: list[bytes]
     memory_bytes: int
     written: tuple[object, Reference] = (None, b"")  # the token of the last flush that has written it, and as what
-    hash: int | None = None  # once `hash_of` has computed it
+    hash: int | None = None  # if it is known: from its reference, from the leaf before a change, or by `hash_of`
 
 
-class Branch(Struct, gc=False, eq=False):
+class Branch(Struct, array_like=True, tag=1, gc=False, eq=False):
     keys: list[bytes]  # one between each two children: above the keys of the first, and not above any of the second
     children: list[Child]
     counts: list[int]  # of the entries below each child
@@ -43,7 +44,7 @@ class Branch(Struct, gc=False, eq=False):
 
     @property
     def memory_bytes(self) -> int:
-        return CHILD_BYTES * len(self.children) + sum(map(len, self.keys))
+        return CHILD_BYTES * len(self.children) + len(b"".join(self.keys))
 
 
 Page: TypeAlias = Leaf | Branch
@@ -108,6 +109,8 @@ def hash_of(child: Child) -> int:
         return child.hash
     if isinstance(child, Leaf):
         child.hash = hash_of_entries(child.keys, child.values)
+    elif _are_stored(child.children):
+        child.hash = reduce(xor, map(int.from_bytes, cast("list[Reference]", child.children)), 0) & _HASH_BITS
     else:
         child.hash = reduce(xor, map(hash_of, child.children), 0)
     return child.hash
@@ -131,28 +134,16 @@ def as_lists(child: Child) -> Any:
     if isinstance(child, bytes):
         return child
     if isinstance(child, Leaf):
-        return child.keys, child.values
+        return 0, child.keys, child.values, child.memory_bytes
     children = child.children if _are_stored(child.children) else list(map(as_lists, child.children))
-    return child.keys, children, child.counts, child.height
-
-
-def from_lists(lists: list[Any]) -> Page:
-    """The reverse."""
-    if len(lists) == 2:
-        return leaf_of(*lists)
-    keys, children, counts, height = lists
-    if not _are_stored(children):
-        children = [each if type(each) is bytes else from_lists(each) for each in children]
-    return Branch(keys, children, counts, height)
+    return 1, child.keys, children, child.counts, child.height
 
 
 def encode_page(page: Page) -> bytes:
     return msgpack.encode(as_lists(page))
 
 
-def decode_page(content: bytes | memoryview) -> Page:
-    """For bytes whose checksum is right."""
-    return from_lists(msgpack.decode(content))
+decode_page: Callable[[bytes], Page] = msgpack.Decoder(Page).decode  # for bytes whose checksum is right
 
 
 def _are_stored(children: Iterable[object]) -> bool:

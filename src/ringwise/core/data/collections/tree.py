@@ -20,6 +20,8 @@ from itertools import accumulate, chain, pairwise
 from operator import add, attrgetter
 from typing import Any, Self, TypeAlias
 
+from xxhash import xxh3_64_intdigest
+
 from ringwise.core.data.collections.pages import (
     ENTRY_BYTES,
     Branch,
@@ -159,7 +161,9 @@ class Tree:
             keys, added, growth = keys.copy(), 1, len(key) + len(value) + ENTRY_BYTES
             keys.insert(at, key)
             values.insert(at, value)
-        page = Leaf(keys, values, page.memory_bytes + growth)
+        known, page = page.hash, Leaf(keys, values, page.memory_bytes + growth)
+        if known is not None:
+            page.hash = known ^ _hash_of_change(key, old, value)
         if page.memory_bytes > LEAF_BYTES_MAX or not keys:
             if path is None or not keys or len((page := _with_split(path[0], path[1], page)).children) > CHILDREN_MAX:
                 return self.with_entries({key: value}), old
@@ -232,7 +236,7 @@ class _Change:
         return _split_branch(Branch(keys, children, counts, page.height))
 
     def _leaf_after(self, leaf: Leaf, changed: list[bytes]) -> Leaf:
-        keys, values, growth = leaf.keys.copy(), leaf.values.copy(), 0
+        keys, values, growth, old = leaf.keys.copy(), leaf.values.copy(), 0, None
         for key in changed:
             at = bisect_left(keys, key)
             if at < len(keys) and keys[at] == key:
@@ -243,7 +247,15 @@ class _Change:
                 values.insert(at, value)
                 growth += len(key) + len(value) + ENTRY_BYTES
         self.growth += growth
-        return Leaf(keys, values, leaf.memory_bytes + growth)
+        after = Leaf(keys, values, leaf.memory_bytes + growth)
+        if leaf.hash is not None and len(changed) == 1:
+            after.hash = leaf.hash ^ _hash_of_change(key, old, value)
+        return after
+
+
+def _hash_of_change(key: bytes, old: bytes | None, new: bytes | None) -> int:
+    """So a flush need not hash the other entries of the leaf. HOT"""
+    return (0 if old is None else xxh3_64_intdigest(key + old)) ^ (0 if new is None else xxh3_64_intdigest(key + new))
 
 
 def _with_split(parent: Branch, at: int, leaf: Leaf) -> Branch:

@@ -1,0 +1,72 @@
+"""Work that reads and flushes of collections leave out, without another result."""
+
+from contextlib import closing
+
+import pytest
+from tests.storage.pages.paged_store import PagedStore
+
+from ringwise.core.data.collections.head import is_head
+from ringwise.core.data.collections.pages import hash_of, hash_of_entries
+from ringwise.core.data.types.or_map import score_bytes
+from ringwise.core.operations import maps
+from ringwise.storage import store
+from ringwise.storage.memtable.cold_reads import COMPARED_HEADS
+
+
+@pytest.fixture
+def key(tmp_path):
+    return PagedStore("model", tmp_path)
+
+
+def set_fields(key, numbers, value=b"v" * 100):
+    key.apply(maps.hash_set, 0, *(word for number in numbers for word in (b"%d" % number, value)))
+
+
+def test_the_hash_of_a_stored_leaf_follows_its_changes(key):
+    set_fields(key, range(1000))
+    for number, count in enumerate((1, 1, 20, 200)):
+        key.flush()
+        key.crash()
+        set_fields(key, range(count), b"%d" % number)
+        set_fields(key, range(2000 + number, 2000 + number + count))
+        key.apply(maps.hash_remove, *(b"%d" % (500 + number + each) for each in range(count)))
+        rows, expected = key.find().rows, 0
+        for keys, values in rows.runs(0, rows.size):
+            expected ^= hash_of_entries(keys, values)
+        assert hash_of(rows.root) == expected
+
+
+@pytest.mark.parametrize("rounds", [1, 20], ids=["during", "after"])
+def test_a_change_brings_neither_flushed_pages_nor_old_revisions_into_the_next_memtable(key, monkeypatch, rounds):
+    monkeypatch.setattr(store, "REVISIONS_SHARE", 10_000 / store.StoreConfig().memtable_bytes)
+    for first in range(0, 4000, 40):
+        set_fields(key, range(first, first + 40))
+    assert key.find().revisions.size > 100_000
+    key.store.pin(key.rkey)
+    key.begin_flush()
+    key.work(rounds)
+    assert key.store.is_flushing == (rounds == 1)
+    set_fields(key, [0], b"new")
+    key.work(20)
+    assert 0 < key.store.memtable_bytes < 40_000 and len(key.find().revisions) == 2
+
+
+def test_a_small_sorted_set_is_stored_with_its_order(key):
+    key.apply(maps.score_set, 0, 0, *(word for at in range(40) for word in (b"%d" % at, score_bytes(-at))))
+    key.flush()
+    key.crash()
+    assert is_head(key.row()) and key.find().derived[0] == (-39, b"39")
+
+
+def test_a_head_that_is_only_compared_is_not_decoded_until_it_is_hot(tmp_path):
+    key = PagedStore("lsm", tmp_path)
+    set_fields(key, range(50))
+    checksum = key.find()[:8]
+    key.flush()
+    key.crash()
+    with closing(key.engine):
+        key.row()  # into the cache of blocks
+        assert key.store.find(key.slot, key.rkey, b"another!").rows.size == 50
+        key.store.end_turn()
+        *compared, hot = [key.store.find(key.slot, key.rkey, checksum + b"names") for _ in range(COMPARED_HEADS)]
+        assert set(compared) == {checksum} and hot.rows.size == 50
