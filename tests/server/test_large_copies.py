@@ -14,9 +14,9 @@ from ringwise.core.data.collections.pages import hash_of
 from ringwise.core.data.record import order
 from ringwise.core.errors import UnknownOutcome
 from ringwise.core.operations import large_copy
-from ringwise.server.commands import combined
+from ringwise.server.commands import combined, operands
 from ringwise.server.commands import copy as copy_commands
-from ringwise.server.execute import large_copies
+from ringwise.server.execute import large_copies, long_replies
 from ringwise.sim.small_trees import small_trees
 
 COUNT = 120
@@ -55,7 +55,7 @@ def small_parts(monkeypatch):
         patch.setattr(building, "RUN_BYTES", 3_000)
         patch.setattr(large_copies, "FROM_BYTES", 1_000)
         patch.setattr(copy_commands, "RECORD_BYTES_MAX", 1_000)
-        patch.setattr(combined, "MEMBER_BYTES", 1 << 20)
+        patch.setattr(combined, "_bytes_max", lambda _view: 1_000)
         yield
 
 
@@ -66,6 +66,9 @@ class Copies(Grouped):
         super().__init__(kind, count, rules=rules)
         for node in self.nodes:
             node.store.writes_pages = True
+        self.until(
+            lambda: all(node.hints.ready for node in self.nodes)
+        )  # before that, owners fetch each new collection
 
     def line(self, text):
         return text.replace("$", "{k}" if self.kind == "tagged" else "")
@@ -254,3 +257,36 @@ def test_a_key_moves_into_a_bucket_and_gets_its_time_to_live():
     assert (
         cluster.ask("ZCARD a") == COUNT and 490 < cluster.ask("TTL a") <= 500 and cluster.ask("SELECT 0;EXISTS a") == 0
     )
+
+
+def test_a_small_operand_is_looked_up_in_a_large_one(monkeypatch):
+    """Through each node: an owner does not walk the large one, and no other node fetches it."""
+    cluster = Copies("plain")
+    cluster.ask(f"{BOARD};SADD s {words('m{n}')};SADD few m1 m2 x")
+    cluster.check("a")
+    cluster.check("s")
+    walked, runs = [], tree.Tree.runs
+    monkeypatch.setattr(tree.Tree, "runs", lambda *each: walked.append(each[2] - each[1]) or runs(*each))
+    monkeypatch.setattr(operands, "NAMES_AT_ONCE", 2)
+    for node in cluster.nodes:
+        for line, reply in {
+            "SINTERCARD 2 s few": 2,
+            "SINTER s absent": [],
+            "SDIFF few s": ["x"],
+            "ZINTER 3 a few s WITHSCORES": ["m2", "26", "m1", "39"],
+            "ZDIFF 2 few a": ["x"],
+            "ZINTERSTORE t 2 a few": 2,
+            "ZRANGESTORE t a 0 1;ZRANGE t 0 -1": ["m0", "m100"],
+        }.items():
+            assert cluster.ask(line, node) == reply, line
+        assert cluster.ask("SINTER few a", node).startswith("-WRONGTYPE")
+    assert max(walked) < COUNT // 10
+
+
+def test_a_long_union_is_computed_while_it_is_sent(monkeypatch):
+    monkeypatch.setattr(combined, "KEPT_BYTES_MAX", 500)
+    monkeypatch.setattr(long_replies, "PIECE_ELEMENTS", 7)
+    cluster = Copies("plain")
+    cluster.ask(f"SADD s {words('m{n}')};SADD few m1 x")
+    for node in cluster.nodes:
+        assert sorted(cluster.ask("SUNION few s", node)) == sorted([*words("m{n}").split(), "x"])

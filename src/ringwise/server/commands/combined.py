@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from itertools import islice
+from typing import TypeAlias
 
 from ringwise.core.config import WHOLE_BYTES
 from ringwise.core.data.collections.rows import sorted_in_runs
@@ -18,11 +19,15 @@ from ringwise.core.operations.large_copy import content_of_result
 from ringwise.core.slices import paced
 from ringwise.server.execute.arguments import limit_for
 from ringwise.server.execute.large_copies import place_large
+from ringwise.server.execute.long_replies import PIECE_ELEMENTS, REPLY_BYTES_MAX, array_reply
 from ringwise.server.execute.plan import at_length
 from ringwise.server.execute.view import Plan, View
+from ringwise.wire.replies import Value, bulk
 
 MEMBER_BYTES = 36  # of a record for each member, beside its name, at least
-REPLY_BYTES_MAX = 64 * 1024 * 1024
+KEPT_BYTES_MAX = 2 * 1024 * 1024  # of a reply that is computed only once
+
+Result: TypeAlias = Callable[[], Combination]  # each call begins anew
 
 
 def count(result: Combination, limit: int) -> int:
@@ -30,26 +35,34 @@ def count(result: Combination, limit: int) -> int:
     return sum(islice((1 for _, score in paced(result.candidates) if score is not None), limit or None))
 
 
-def listed(result: Combination) -> Iterator[ScoredMember]:
-    """The members for a reply, in no order. Raises Later and OverLimit."""
-    text = f"the result has more than {REPLY_BYTES_MAX} bytes; store it under a key, and read that in parts"
-    return _members(result, REPLY_BYTES_MAX, lambda: OverLimit(text))
+def as_set(view: View, result: Result) -> Value:
+    """A long reply is counted first, and computed again while it is sent. Raises Later."""
+    found, first, first_bytes = (name for name, score in paced(result().candidates) if score is not None), [], 0
+    for name in found:
+        first.append(name)
+        if (first_bytes := first_bytes + len(name) + MEMBER_BYTES) > KEPT_BYTES_MAX:
+            break
+    size = len(first) + sum(1 for _ in found)
+    if size == len(first) <= PIECE_ELEMENTS:
+        return set(first)
+    again = (name for name, score in result().candidates if score is not None)
+    members = map(bulk, first if size == len(first) else again)
+    return array_reply(b"%b%d\r\n" % (b"~" if view.protocol == 3 else b"*", size), size, members)
 
 
-def by_score(result: Combination) -> list[ScoredMember]:
-    """The same in their order."""
-    return list(paced(sorted_in_runs(listed(result))))
+def by_score(result: Result) -> list[ScoredMember]:
+    """For a reply. It is sorted in memory. Raises Later and OverLimit."""
+    text = f"the result has more than {REPLY_BYTES_MAX} bytes; store it under a key, and read that"
+    return list(paced(sorted_in_runs(_members(result(), REPLY_BYTES_MAX, lambda: OverLimit(text)))))
 
 
-def store(
-    view: View, target: bytes, role: str, sources: Sequence[bytes], result: Callable[[], Combination]
-) -> Plan[int]:
+def store(view: View, target: bytes, role: str, sources: Sequence[bytes], result: Result) -> Plan[int]:
     """Replaces what is under the key by a collection with this content type, and returns the number of its members."""
     whole = yield from at_length(view, result)
     size = yield from place_large(view, target, sources, whole.size, partial(content_of_result, role, whole))
     if size is not None:
         return size
-    limit = max(view.node.config.collection_limit(in_pages=False), WHOLE_BYTES)
+    limit = _bytes_max(view)
 
     def as_arguments() -> list[bytes]:
         members = _members(result(), limit, lambda: CopyTooLarge(limit))
@@ -63,6 +76,11 @@ def store(
     replaces, expiry_ms, flags = True, 0, 0
     yield from view.send(target, place, replaces, bytes_max, expiry_ms, flags, role.encode(), *values)
     return len(names)
+
+
+def _bytes_max(view: View) -> int:
+    """Of the arguments of a step."""
+    return max(view.node.config.collection_limit(in_pages=False), WHOLE_BYTES)
 
 
 def _members(result: Combination, bytes_max: int, refusal: Callable[[], OverLimit]) -> Iterator[ScoredMember]:

@@ -5,16 +5,16 @@ Commands on several sets read each by itself, at the level of the command; those
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from functools import partial
 from typing import Annotated, TypeAlias
 
 from ringwise.core.data.merging import versions
 from ringwise.core.data.record import size_of
-from ringwise.core.data.types.combinations import Combination, Combine, intersection, set_in
+from ringwise.core.data.types.combinations import Combine, intersection, set_in
 from ringwise.core.data.types.or_set import MEMBER
 from ringwise.core.operations import sets
 from ringwise.server.commands import combined
+from ringwise.server.commands.operands import operands_of
 from ringwise.server.commands.pages import Cursor, PageOptions, page_reply
 from ringwise.server.commands.random_members import by_chance
 from ringwise.server.execute.long_replies import array_reply
@@ -82,19 +82,17 @@ def sscan(view: View, key: bytes, cursor: Cursor, options: Late[PageOptions]) ->
 # -- several sets
 
 
-def _combined(view: View, how: Combine, keys: Sequence[bytes]) -> Combination:
-    return how(view.each(set_in, keys), max)
-
-
-@read
+@read(fetches=True)
 def combine(view: View, *keys: bytes, how: Combine) -> Plan[Value]:
-    return at_length(view, lambda: {name for _, name in combined.listed(_combined(view, how, keys))})
+    operands = yield from operands_of(view, how, set_in, keys)
+    return (yield from at_length(view, lambda: combined.as_set(view, partial(how, operands, max))))
 
 
 @plan(stores=True)
 def store(view: View, target: Key, *keys: bytes, how: Combine) -> Plan[Value]:
-    yield from view.fetch(keys)
-    return (yield from combined.store(view, target, MEMBER, keys, partial(_combined, view, how, keys)))
+    yield from view.fetch_outlines(keys)
+    operands = yield from operands_of(view, how, set_in, keys)
+    return (yield from combined.store(view, target, MEMBER, keys, partial(how, operands, max)))
 
 
 class CountOptions(Options):
@@ -104,9 +102,10 @@ class CountOptions(Options):
 _Keys: TypeAlias = Annotated[list[bytes], Counted(KEY_COUNT, "ERR Number of keys can't be greater than number of args")]
 
 
-@read
+@read(fetches=True)
 def sintercard(view: View, keys: _Keys, options: CountOptions) -> Plan[Value]:
-    return at_length(view, lambda: combined.count(_combined(view, intersection, keys), options.limit))
+    operands = yield from operands_of(view, intersection, set_in, keys)
+    return (yield from at_length(view, lambda: combined.count(intersection(operands, max), options.limit)))
 
 
 @query

@@ -11,7 +11,6 @@ from typing import Annotated, Any, TypeAlias
 
 from ringwise.core.data.types.combinations import (
     Aggregate,
-    Combination,
     Combine,
     add,
     any_set_in,
@@ -20,15 +19,17 @@ from ringwise.core.data.types.combinations import (
 )
 from ringwise.core.data.types.or_map import SORTED
 from ringwise.server.commands import combined
+from ringwise.server.commands.operands import operands_of
 from ringwise.server.commands.sets import CountOptions
-from ringwise.server.commands.sorted_sets import WithScores, in_order, score_in
+from ringwise.server.commands.sorted_sets import WithScores, score_in, scored_replies
 from ringwise.server.errors import CommandError
 from ringwise.server.execute.arguments import integer_of
+from ringwise.server.execute.long_replies import array_reply
 from ringwise.server.execute.parser import EACH_KEY, Counted, Key, Late, Options, choice
 from ringwise.server.execute.plan import at_length
 from ringwise.server.execute.shapes import plan, read
 from ringwise.server.execute.view import Plan, View
-from ringwise.wire.replies import Value
+from ringwise.wire.replies import Value, bulk
 
 
 def _key_count(view: View, text: bytes) -> int:
@@ -50,26 +51,29 @@ class _Weighing(Options):
 class _CombineOptions(_Weighing, WithScores): ...
 
 
-def _combined(view: View, how: Combine, keys: Sequence[bytes], options: Late[Any]) -> Combination:
-    operands = view.each(any_set_in, keys)
+def _result(view: View, how: Combine, keys: Sequence[bytes], options: Late[Any]) -> Plan[combined.Result]:
+    operands = yield from operands_of(view, how, any_set_in, keys)
     if not isinstance(given := options.get(), _Weighing):
-        return how(operands, add)
+        return partial(how, operands, add)
     if given.weights:
         operands = [each._replace(weight=weight) for each, weight in zip(operands, given.weights, strict=True)]
-    return how(operands, given.aggregate or add)
+    return partial(how, operands, given.aggregate or add)
 
 
 def _reply(view: View, how: Combine, keys: Sequence[bytes], options: Late[Any]) -> Plan[Value]:
-    members = yield from at_length(view, lambda: combined.by_score(_combined(view, how, keys, options)))
-    return in_order(view, members, scores=options.get().withscores)
+    result = yield from _result(view, how, keys, options)
+    members, scores = (yield from at_length(view, partial(combined.by_score, result))), options.get().withscores
+    header = b"*%d\r\n" % (len(members) * (2 if scores and view.protocol == 2 else 1))
+    elements = scored_replies(members, view.protocol) if scores else (bulk(name) for _, name in members)
+    return array_reply(header, len(members), elements)
 
 
 def _store(view: View, target: bytes, how: Combine, keys: Sequence[bytes], options: Late[Any]) -> Plan[Value]:
-    yield from view.fetch(keys)
-    return (yield from combined.store(view, target, SORTED.entry, keys, partial(_combined, view, how, keys, options)))
+    yield from view.fetch_outlines(keys)
+    return (yield from combined.store(view, target, SORTED.entry, keys, (yield from _result(view, how, keys, options))))
 
 
-@read
+@read(fetches=True)
 def combine(view: View, keys: _Keys, options: Late[_CombineOptions], *, how: Combine) -> Plan[Value]:
     return _reply(view, how, keys, options)
 
@@ -79,7 +83,7 @@ def store(view: View, target: Key, keys: _Keys, options: Late[_Weighing], *, how
     return _store(view, target, how, keys, options)
 
 
-@read
+@read(fetches=True)
 def zdiff(view: View, keys: _Keys, options: Late[WithScores]) -> Plan[Value]:
     return _reply(view, difference, keys, options)
 
@@ -89,6 +93,7 @@ def zdiffstore(view: View, target: Key, keys: _Keys, no_options: Late[Options]) 
     return _store(view, target, difference, keys, no_options)
 
 
-@read
+@read(fetches=True)
 def zintercard(view: View, keys: _Keys, options: Late[CountOptions]) -> Plan[Value]:
-    return at_length(view, lambda: combined.count(_combined(view, intersection, keys, options), options.get().limit))
+    result = yield from _result(view, intersection, keys, options)
+    return (yield from at_length(view, lambda: combined.count(result(), options.get().limit)))

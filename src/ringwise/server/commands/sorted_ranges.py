@@ -5,23 +5,29 @@ As in Redis, errors in a range come before those of the key.
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Annotated, TypeAlias
 
+from msgspec import msgpack
 from msgspec.structs import replace
 
+from ringwise.core.data.merging.outline import is_outline
 from ringwise.core.data.record import size_of
 from ringwise.core.data.types.combinations import Combination
 from ringwise.core.data.types.or_map import SORTED
 from ringwise.core.data.types.sorted_ranges import LEX, RANK, SCORE, Range, rank_of, ranked
 from ringwise.core.operations import maps
+from ringwise.core.slices import paced
 from ringwise.server.commands import combined
 from ringwise.server.commands.sorted_sets import WithScores, in_order, scored_replies
 from ringwise.server.errors import SYNTAX, CommandError
+from ringwise.server.execute import large_copies
 from ringwise.server.execute.long_replies import array_reply
 from ringwise.server.execute.parser import ENDS_ARITY, ONCE, Key, OneOf, Options, choice, integer
+from ringwise.server.execute.queries import query, run_query
 from ringwise.server.execute.shapes import plan, read, step
 from ringwise.server.execute.view import Plan, View
-from ringwise.wire.replies import NULL_ARRAY, Double, Value, bulk
+from ringwise.wire.replies import NULL_ARRAY, Double, Encoded, Value, bulk
 
 
 class _Limit(Options):
@@ -54,15 +60,33 @@ def zrange_by(
 
 @plan(stores=True)
 def zrangestore(view: View, target: Key, source: Key, start: bytes, stop: bytes, options: _Order) -> Plan[Value]:
-    yield from view.fetch([source])
     range_ = _checked(Range(options.by, start, stop, options.rev, *options.limit))
-
-    def result() -> Combination:
-        all_ = ranked(view.scores(source))
-        most, candidates = range_.candidates(all_)
-        return Combination(candidates, most and size_of(view.read(source)) * most // len(all_), is_by_hash=False)
-
+    yield from view.fetch_outlines([source])
+    result: combined.Result = partial(_range_of, view, source, range_)
+    if is_outline(view.read(source)):
+        members = msgpack.decode((yield from run_query(view, short_range, source, msgpack.encode(range_))))
+        if members is None:
+            yield from view.fetch([source])
+        else:
+            result = partial(Combination, members, 0, is_by_hash=False)
     return (yield from combined.store(view, target, SORTED.entry, [source], result))
+
+
+def _range_of(view: View, key: bytes, range_: Range) -> Combination:
+    most, candidates = range_.candidates(all_ := ranked(view.scores(key)))
+    return Combination(candidates, most and size_of(view.read(key)) * most // len(all_), is_by_hash=False)
+
+
+@query
+def short_range(view: View, key: Key, range_: bytes) -> Encoded:
+    """Its members and their scores in msgpack; nil if they are too many for the arguments of a step."""
+    members, size = [], 0
+    for member, score in paced(_range_of(view, key, msgpack.decode(range_, type=Range)).candidates):
+        if score is not None:
+            members.append((member, score))
+            if (size := size + len(member) + combined.MEMBER_BYTES) > large_copies.FROM_BYTES:
+                return Encoded(msgpack.encode(None))
+    return Encoded(msgpack.encode(members))
 
 
 def _in_range(view: View, key: bytes, range_: Range, scores: bool) -> Value:

@@ -17,7 +17,8 @@ from typing import Any, NamedTuple, overload
 
 from ringwise.core.data.collections.page_faults import PageUnreadable, without_waiting
 from ringwise.core.data.merging import versions
-from ringwise.core.data.record import EXCERPT, FORM_AT, GENERAL, PLAIN, head_of, size_of
+from ringwise.core.data.merging.outline import is_outline, whole_size_of
+from ringwise.core.data.record import EXCERPT, FORM_AT, GENERAL, PLAIN, head_of
 from ringwise.core.errors import NotHere
 from ringwise.core.events.kinds import KEY_MISS
 from ringwise.core.operations.table import COMMANDS, DELETE
@@ -30,7 +31,7 @@ from ringwise.server.execute.arguments import can_be
 from ringwise.server.execute.blocking import Blocked, Wait
 from ringwise.server.execute.call import Call
 from ringwise.server.execute.function import Function, When, never
-from ringwise.server.execute.gather import Gather, Outlines
+from ringwise.server.execute.gather import Gather, Outlines, OwnOrOutlines
 from ringwise.server.execute.group_call import as_one_step, keys_of_step, run_group
 from ringwise.server.execute.group_read import read_as_step, reads_here
 from ringwise.server.execute.key_step import ARGUMENTS_MAX, BYTES_MAX, KeyStep
@@ -55,10 +56,15 @@ class ReadFunction(Function):
     """A long one may return a plan that only pauses. Its reply is still of one moment."""
 
     outlines: bool = False  # it needs no members of collections (core/data/merging/outline.py)
+    fetches: bool = False  # it may get the outline of a collection that this node lacks, and fetches what it needs
+
+    def __post_init__(self) -> None:
+        super().__post_init__()
+        self._kind = Outlines if self.outlines else OwnOrOutlines if self.fetches else Gather
 
     def __call__(self, call: Call) -> None:
         view = PlanView.of(call)
-        view.run(_read(self, view, self.parse(view), Outlines if self.outlines else Gather))
+        view.run(_read(self, view, self.parse(view), self._kind))
 
     def reads_first(self, values: Sequence[Any]) -> bool:
         return True
@@ -272,8 +278,10 @@ class PlanFunction(Function):
 
     def _store_in_source(self, view: PlanView, key: bytes, others: list[bytes], values: Sequence[Any]) -> Plan[Value]:
         """SUNIONSTORE k k other is a step on `k`, or it would lose the changes between its read and its write."""
-        yield from view.fetch(others)
-        if sum(map(size_of, view.records.values())) > BYTES_MAX or len(view.arguments) > ARGUMENTS_MAX:
+        yield from view.fetch_outlines(others)
+        if sum(map(whole_size_of, found := view.records.values())) <= BYTES_MAX and any(map(is_outline, found)):
+            yield from view.fetch(others)
+        if sum(map(whole_size_of, view.records.values())) > BYTES_MAX or len(view.arguments) > ARGUMENTS_MAX:
             return (yield from finished(self.body(view, *values)))
         return Encoded((yield view.step(key, KeyStep(COMMANDS, view.arguments, view, self, values))))
 

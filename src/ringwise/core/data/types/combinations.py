@@ -38,6 +38,7 @@ class Operand(NamedTuple):
     scores: Mapping[bytes, float] | None  # None for a set, whose members count as 1
     size: int  # of its record
     weight: float = 1.0
+    is_excerpt: bool = False  # it has only the members that a smaller operand has
 
     def score(self, member: bytes) -> float | None:
         return self.scores.get(member) if self.scores is not None else 1.0 if member in self.members else None
@@ -90,7 +91,7 @@ def union(operands: Sequence[Operand], aggregate: Aggregate) -> Combination:
 
 def intersection(operands: Sequence[Operand], aggregate: Aggregate) -> Combination:
     """Infinity times 0 is 0 in the smallest operand, and in the others it makes the sum 0, as in Redis."""
-    least, *others = sorted(operands, key=lambda each: len(each.members))
+    least, *others = sorted(operands, key=lambda each: (each.is_excerpt, len(each.members)))
 
     def total_of(name: bytes, first: float) -> float | None:
         total = _weighed(first, least.weight)
