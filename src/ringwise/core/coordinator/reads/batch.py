@@ -30,6 +30,7 @@ class ReadRequest(BatchRequest["ReadBatch"]):
     """The reads of a batch that one node is asked for."""
 
     is_fallback: bool = False  # the peer is no owner of these keys (R2)
+    to_fetch: frozenset[int] = frozenset()  # positions whose answers count only after a fetch (V4)
 
     def answer(self, link: Link, message: Answer) -> None:
         if isinstance(message, ReadReply) and self in self.batch.pending:

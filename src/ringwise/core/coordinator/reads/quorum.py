@@ -212,14 +212,14 @@ class ReadQuorum(NodeProtocol):
                 [(asked[at], record) for at, record in message.differing],
                 [(asked[at], reason) for at, reason in message.refused],
             )
-        if message.differing:
+        if message.differing or request.to_fetch:
             parts = [each for each in message.differing if each[1][FORM_AT : FORM_AT + 1] in _PARTS]
             if parts:
                 message.differing[:] = [(at, _expanded(batch, at, each)) for at, each in message.differing]
             to_fetch = {
                 position for position, record in parts and message.differing if _is_to_fetch(batch, position, record)
             }
-            if to_fetch:
+            if to_fetch or request.to_fetch:
                 self._fetch_collections(request, link, message, to_fetch)
                 return
         self._receive_records(request, link, message)
@@ -284,11 +284,14 @@ class ReadQuorum(NodeProtocol):
 
     def _fetch_collections(self, request: ReadRequest, link: Link, message: ReadReply, positions: set[int]) -> None:
         """V4: this node first fetches what it lacks of these collections; all other records count now."""
-        self._peers.answered(link.peer, request.id)  # the pages may take long, and the peer is not late
-        others = [position for position in message.positions or request.positions if position not in positions]
+        request.to_fetch |= positions
+        answered = message.positions or (() if message.refused else request.positions)
+        others = [position for position in answered if position not in positions]
         if others or message.refused:
             differing = [pair for pair in message.differing if pair[0] not in positions]
             self._receive_records(request, link, ReadReply(message.id, others, differing, message.refused))
+        if request.to_fetch.issuperset(request.unanswered):  # else the peer still loads some keys (B4)
+            self._peers.answered(link.peer, request.id)  # the pages may take long, and the peer is not late
         batch = request.batch
         for position, reply in message.differing:
             if position in positions and self._waits_for(batch, position, reply):
