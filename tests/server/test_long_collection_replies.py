@@ -77,6 +77,7 @@ def test_it_comes_in_pieces_and_is_the_same_in_transactions(kind):
         for second in ("LLEN {k}l", "DEL {k}none", "DEL other"):
             assert cluster.client(node)(f"MULTI; LRANGE {{k}}l 0 -1; {second}; EXEC")[0] == NAMES
         assert cluster.client(node)("EVAL return#redis.call('hgetall',KEYS[1]) 1 {k}h") == 300
+        assert set(cluster.client(node)("ZRANDMEMBER {k}z -1001 WITHSCORES")[1::2]) == {"1"}
         assert json.loads(cluster.client(node)("RW.GET {k}l")[1][0][1]) == NAMES
     assert not any(node.kept_replies.kept for node in cluster.nodes)
 
@@ -116,6 +117,8 @@ def test_a_reply_that_has_to_be_whole_is_refused_before_it_is_read(monkeypatch):
         for line in (
             "RW.GET {k}l",
             "RW.XDUMP {k}x",
+            "SRANDMEMBER {k}s 140",
+            "XINFO STREAM {k}x FULL COUNT 0",
             "MULTI; SMEMBERS {k}s; DEL {k}s; EXEC",
             "MULTI; HVALS {k}h; HLEN {k}h; EXEC",
             "MULTI; ZRANGE {k}z 0 -1; GET other; EXEC",
@@ -125,6 +128,7 @@ def test_a_reply_that_has_to_be_whole_is_refused_before_it_is_read(monkeypatch):
             assert " 200000 " in str(cluster.ask(line, node)) and len(leaves) < 10, line
         assert " 200000 " in cluster.ask("MULTI; LRANGE {k}l 1 -1; GET other; EXEC", node)[0]
         assert cluster.ask("MULTI; LRANGE {k}l 0 79; GET other; EXEC", node)[0] == NAMES[:80]
+        assert 0 < len(cluster.ask("SSCAN {k}s 0 COUNT 999", node)[1]) < 10
         assert len(cluster.ask("SMEMBERS {k}s", node)) == 150
 
 

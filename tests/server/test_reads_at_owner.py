@@ -1,11 +1,14 @@
 """A node that lacks a large collection lets an owner read it (V4)."""
 
 import pytest
+from tests.core.nodes import Heard
 from tests.server.racing import Grouped, encoded, parsed
 
+from ringwise.core.consistency import QUORUM
 from ringwise.core.data.collections import reconciliation
 from ringwise.core.data.collections.deltas import Revisions
 from ringwise.core.data.collections.head import collection_in
+from ringwise.core.data.types.or_list import elements
 from ringwise.core.replica.catch_up import CatchUp
 from ringwise.core.replica.transfer import Transfer
 
@@ -87,3 +90,30 @@ def test_an_owner_that_copies_for_long_still_serves_the_key(kind, place, monkeyp
     for node in (behind, other, owners[place - 1]):
         assert pipeline(cluster, node, line) == [100, 101, "a", 1, 101, "a", "OK", "QUEUED", "QUEUED", [101, "b"]]
     assert any(map(behind.catch_up.is_copying, behind.store.records))
+
+
+def test_a_cold_key_is_answered_behind_the_stub_of_another():
+    cluster, owners, other = with_list("plain")
+    cluster.ask("RW.AT all SET {k}cold v")
+    for each in owners:
+        each.store.cold.add(other.bucket.row_key(b"{k}cold"))
+        each.after(20, each.store.loaded)
+    assert pipeline(cluster, other, "LLEN k; GET {k}cold") == [50, "v"]
+    assert not other.peers.has_pending(other.peers.last_id)
+
+
+@pytest.mark.parametrize("kind", ["plain", "linearizable"])
+def test_a_reader_of_all_members_has_no_deadline_and_holds_up_nobody(kind, monkeypatch):
+    cluster, _, other = with_list(kind)
+    monkeypatch.setattr(reconciliation, "FROM_BYTES", 1_000)
+    resume, held = Transfer.resume, []
+    monkeypatch.setattr(Transfer, "resume", lambda *given: held.append(given))
+    other.get(b"k", QUORUM, heard := Heard(), 0)
+    cluster.until(lambda: held)
+    assert cluster.ask("LSET k 0 new", other) == "OK"
+    for _ in range(15):
+        cluster.pass_time(100)
+    monkeypatch.setattr(Transfer, "resume", resume)
+    resume(*held[0])
+    cluster.until(lambda: heard.outcomes)
+    assert list(elements(heard.outcomes[0][1], cluster.wall_ms))[1:] == [each.encode() for each in ELEMENTS[1:]]

@@ -185,7 +185,7 @@ class Node:
         self.set_dialing = forming.set_dialing
         handshake = Handshake(member, started_ms, topology, paxos, forming, clock, self.now)
         self.hello, self.check_hello = handshake.hello, handshake.check_hello
-        self.forwarding = forwarding = Forwarding(shared)
+        self.forwarding = forwarding = Forwarding(shared, self.catch_up.exact)
         self.registers = registers = Registers(shared, forming, forwarding, self.acceptor)
         self.late_writes = shared.late_writes
         self._late_handover = LateHandover(shared, registers)

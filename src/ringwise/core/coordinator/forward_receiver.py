@@ -66,13 +66,17 @@ class _Outcomes(Sink):
     size: int = 0  # of these, in bytes
     _sloppy: set[int] = field(default_factory=set)
     _promises: dict[int, bytes] = field(default_factory=dict)
+    _whole: dict[int, bytes] | None = None  # the row keys of reads that need all members
 
-    def about(self, index: int, operation: ForwardedUpdate) -> None:
+    def about(self, index: int, operation: ForwardedUpdate, bucket: Bucket) -> None:
         """Notes the members that an operation is about. Of a large collection, its client needs only these, or else its
         outline."""
         names = names_in(operation.operation, operation.arguments)
-        if names is not None or operation.kind == WITH_MEMBERS or operation.operation == "move_out":
+        if names is not None or operation.operation == "move_out":
             self._names[index] = names
+        elif operation.kind == WITH_MEMBERS:
+            self._whole = self._whole or {}
+            self._whole[index] = bucket.row_key(operation.key)
 
     def _as_sent(self, index: int, record: bytes) -> bytes:
         if index not in self._names:
@@ -105,7 +109,9 @@ class _Outcomes(Sink):
 
     def updated(self, index: int, before: bytes, after: bytes) -> None:
         try:
-            if type(before) is not bytes or type(after) is not bytes:
+            if self._whole and index in self._whole:
+                before, after = b"", encoded(self._receiver.offered.state_to_send(self._whole[index], after))
+            elif type(before) is not bytes or type(after) is not bytes:
                 before, after = self._as_sent(index, before), self._as_sent(index, after)
         except PageUnreadable as fault:
             self.failed(index, as_unknown(fault.failure))
@@ -148,7 +154,7 @@ class ForwardReceiver(NodeProtocol):
         self._age_max = stamp_at(self._config.update_lag_ms // 2)  # of the stamp of a write
         self._commands = commands
         self._reads, self._writes = reads, writes
-        self._routes = routes
+        self._routes, self.offered = routes, shared.offered
         self.replies: list[_Outcomes] = []  # for the end of the turn
         self._senders: dict[bytes, _Sender] = {}
         self._paused_until_ms = 0.0
@@ -214,7 +220,7 @@ class ForwardReceiver(NodeProtocol):
             elif operation.operation == QUERY:
                 self._read(operation, level, outcomes, position, bucket)
             else:
-                outcomes.about(position, operation)
+                outcomes.about(position, operation, bucket)
                 name, arguments = operation.operation, operation.arguments
                 step = self._commands(arguments) if name == COMMANDS else LabelledStep(name, arguments, operation.kind)
                 if level.linearizable:

@@ -22,12 +22,14 @@ from msgspec import structs
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.ring import GROUPED, OWN_NUMBERS, slot_in, tag_of
 from ringwise.core.consistency import LINEARIZABLE, LOCAL, Level, level_named
+from ringwise.core.data.collections.collection_sync import is_stub
 from ringwise.core.errors import (
     Busy,
     ClockSkewed,
     Failure,
     Overloaded,
     QuorumNotReached,
+    ReadNotAnswered,
     Relayed,
     TooLate,
     UnknownOutcome,
@@ -41,6 +43,7 @@ from ringwise.core.peers import messages
 from ringwise.core.peers.link import Link, Request
 from ringwise.core.peers.messages import Answer, Forward, ForwardedUpdate, ForwardedWrite, ForwardReply, NodeId, encode
 from ringwise.core.peers.topology_sync import sync_topology
+from ringwise.core.replica.exact_states import ExactStates
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 from ringwise.core.sink import Sink
 
@@ -159,8 +162,9 @@ class _InOrder(Sink):
 class Forwarding(NodeProtocol):
     """Forwards the operations of clients."""
 
-    def __init__(self, shared: SharedState) -> None:
+    def __init__(self, shared: SharedState, exact: ExactStates) -> None:
         super().__init__(shared)
+        self._exact = exact
         self.open: dict[tuple[NodeId, Tried], ForwardBatch] = {}
         self._full: list[ForwardBatch] = []  # batches of this turn that fill a frame
         self._sent: dict[int, ForwardBatch] = {}  # unanswered, by id
@@ -389,6 +393,8 @@ class Forwarding(NodeProtocol):
                 sink.stored(index, outcome.after)
             elif outcome.reply:
                 sink.replied(index, outcome.reply)
+            elif not (outcome.code or outcome.before) and is_stub(outcome.after):
+                self._fetch_state(link.peer, operation, outcome.after, sink, index)
             elif not outcome.code:
                 sink.updated(index, outcome.before, outcome.after)
             elif outcome.code in OWNER_TROUBLE and not outcome.after and self._pass_on(batch, position):
@@ -401,6 +407,21 @@ class Forwarding(NodeProtocol):
                 sink.failed(index, Relayed(outcome.code, outcome.text, unknown=bool(outcome.after)))
         if not batch.unanswered:
             self._end(batch)
+
+    def _fetch_state(self, peer: NodeId, read: Operation, stub: bytes, sink: Sink, index: int) -> None:
+        """R7: the reader of a linearizable key needs all members of a very large collection."""
+
+        def fetched(state: bytes | None) -> None:
+            if state is None:
+                sink.failed(index, ReadNotAnswered(needed=1, acknowledged=0))
+            else:
+                sink.updated(index, state, state)
+
+        if (bucket := self._buckets.get(read.bucket)) is None:
+            fetched(None)
+        else:
+            sink.reads_at_length(index)
+            self._exact.fetch(peer, bucket.slot_of(read.key), bucket.row_key(read.key), stub, fetched)
 
     def _may_wait_longer(self, batch: ForwardBatch, operation: Operation, code: str) -> bool:
         """An owner refuses a DEL after one request timeout, because another owner may have got it by then. But it has more

@@ -10,12 +10,13 @@ from ringwise.core.data.record import size_of
 from ringwise.core.data.types.or_map import LazyMapping
 from ringwise.core.operations import maps
 from ringwise.core.operations.conditional import hash_set_new
+from ringwise.core.slices import paced_if_many
 from ringwise.server.commands.pages import Cursor, PageOptions, page_reply
-from ringwise.server.commands.random_members import by_chance, members_reply
+from ringwise.server.commands.random_members import by_chance
 from ringwise.server.errors import CommandError, wrong_arity
 from ringwise.server.execute.arguments import decimal, limit_for
 from ringwise.server.execute.function import always
-from ringwise.server.execute.long_replies import array_reply
+from ringwise.server.execute.long_replies import array_reply, within_limit
 from ringwise.server.execute.parser import Data, Key, Late, Member, MemberPairs, NewMember, choice
 from ringwise.server.execute.shapes import Members, read, step
 from ringwise.server.execute.view import View
@@ -69,7 +70,7 @@ def hget(view: View, key: Key, field: Member) -> Value:
 
 @read
 def hmget(view: View, key: Key, *names: Member) -> Value:
-    return members_reply(list(map(view.fields(key).get, names)))
+    return list[Value](within_limit(map(view.fields(key).get, paced_if_many(names))))
 
 
 @read
@@ -118,7 +119,7 @@ def hstrlen(view: View, key: Key, field: Member) -> Value:
 @read
 def hscan(view: View, key: Key, cursor: Cursor, options: Late[PageOptions]) -> Value:
     fields = view.fields(key)
-    return page_reply(fields, cursor, options, lambda name: [name, fields[name]])
+    return page_reply(view.read(key), fields, cursor, options, lambda name: [name, fields[name]])
 
 
 @read

@@ -12,14 +12,19 @@ from collections.abc import Callable, Collection, Sequence
 from typing import Annotated, TypeAlias
 
 from ringwise.core.data.collections.selection import by_hash, has_absent_names
+from ringwise.core.data.record import size_of
 from ringwise.core.errors import OverLimit
 from ringwise.core.glob import PATTERN_BYTES_MAX, Matches, matcher
+from ringwise.core.slices import paced
 from ringwise.server.errors import SYNTAX, CommandError
 from ringwise.server.execute.arguments import integer_of
+from ringwise.server.execute.long_replies import most_members
 from ringwise.server.execute.parser import Late, Options
 from ringwise.wire.replies import Value
 
 SCAN_COUNT = 10
+PAUSED_FROM = 2_000  # members of a page (B6)
+PAGE_SHARE = 32  # if a collection does not fit into one reply, a page has at most this part of that limit
 ABSENT_MAX = 200  # names that a page passes over; then it ends, even if it is empty
 CURSORS = 2**53
 _CURSOR_MAX = 2**64 - 1  # that a command may have, as in Redis
@@ -59,13 +64,19 @@ class ScanOptions(PageOptions):
 
 
 def page_reply(
-    names: Collection[bytes], cursor: int, options: Late[PageOptions], parts: Callable[[bytes], Sequence[Value]]
+    record: bytes,
+    names: Collection[bytes],
+    cursor: int,
+    options: Late[PageOptions],
+    parts: Callable[[bytes], Sequence[Value]],
 ) -> Value:
     """The next cursor, and for each name of the page its parts."""
     if not names:
         return [b"0", []]
-    following, page = page_of(names, cursor, options.get().count, options.get().match)
-    return [following, [part for name in page for part in parts(name)]]
+    count, most = options.get().count, most_members(size_of(record), len(names))
+    count = count if most is None else min(count, most // PAGE_SHARE + 1)
+    following, page = page_of(names, cursor, count, options.get().match)
+    return [following, [part for name in (paced(page) if count > PAUSED_FROM else page) for part in parts(name)]]
 
 
 def page_of(names: Collection[bytes], cursor: int, count: int, matches: Matches | None) -> tuple[bytes, list[bytes]]:
@@ -73,7 +84,8 @@ def page_of(names: Collection[bytes], cursor: int, count: int, matches: Matches 
     page: list[bytes] = []
     last = following = absent = 0
     may_be_absent = has_absent_names(names)
-    for hashed, name in by_hash(names, (cursor & ~1) << _CUT_BITS) if cursor < CURSORS else ():
+    found = by_hash(names, (cursor & ~1) << _CUT_BITS) if cursor < CURSORS else ()
+    for hashed, name in paced(found) if count > PAUSED_FROM else found:
         place = hashed >> _CUT_BITS | 1  # no cursor is 0
         if (
             len(page) >= count or absent >= max(count, ABSENT_MAX)

@@ -76,7 +76,7 @@ def srandmember(view: View, key: bytes, count: int | None = None) -> Value:
 
 @read
 def sscan(view: View, key: bytes, cursor: Cursor, options: Late[PageOptions]) -> Value:
-    return page_reply(view.members(key), cursor, options, lambda member: [member])
+    return page_reply(view.read(key), view.members(key), cursor, options, lambda member: [member])
 
 
 # -- several sets

@@ -124,7 +124,7 @@ def zcard(view: View, key: Key) -> Value:
 @read
 def zscan(view: View, key: Key, cursor: Cursor, options: Late[PageOptions]) -> Value:
     scores = view.scores(key)
-    return page_reply(scores, cursor, options, lambda member: [member, Double(scores[member]).text])
+    return page_reply(view.read(key), scores, cursor, options, lambda member: [member, Double(scores[member]).text])
 
 
 @read

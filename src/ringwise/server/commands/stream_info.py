@@ -9,28 +9,29 @@ from typing import Annotated, NamedTuple
 from ringwise.core.data.collections.rows import value_of
 from ringwise.core.data.record import Sibling
 from ringwise.core.data.types import stream_rows as rows
-from ringwise.core.data.types.or_stream import Stream, page
-from ringwise.core.data.types.stream_rows import UNKNOWN, Group, Id, Pending, section_of, text_of
+from ringwise.core.data.types.or_stream import Stream
+from ringwise.core.data.types.stream_rows import GREATEST_ID, LEAST_ID, UNKNOWN, Group, Id, Pending, section_of, text_of
 from ringwise.core.operations.stream_groups import Counts
 from ringwise.core.operations.streams import BLOCK
 from ringwise.core.slices import paced
 from ringwise.server.commands.stream_parts import (
     array_of,
     end_in,
-    entries_reply,
     entry_reply,
     existing,
     group_of,
     long_read,
+    range_reply,
     start_in,
     with_group,
     wrong_options,
 )
 from ringwise.server.errors import SYNTAX, CommandError
 from ringwise.server.execute.arguments import integer_of
+from ringwise.server.execute.long_replies import joined
 from ringwise.server.execute.parser import Key, Late, Rest
 from ringwise.server.execute.view import View
-from ringwise.wire.replies import NULL_ARRAY, Value
+from ringwise.wire.replies import NULL_ARRAY, Encoded, Pieces, Value
 
 FULL_COUNT_DEFAULT = 10
 GROUPS_AT_ONCE = 50  # a few milliseconds
@@ -147,7 +148,8 @@ def stream_info(view: View, _name: bytes, key: Key, full: Late[Annotated[int | N
         oldest, newest = [entry_reply(view, row.value) if row else None for row in ends]
         return {**described, "groups": stream.count(rows.GROUPS), "first-entry": oldest, "last-entry": newest}
     in_full = (_group_in_full(view, stream, each, count) for each in paced(stream.groups(), GROUPS_AT_ONCE))
-    entries = entries_reply(view, map(value_of, page(stream.between_ids(), count)))
+    entries = range_reply(view, key, *stream.counted(LEAST_ID, GREATEST_ID, count))
+    entries = Encoded(joined(entries)) if isinstance(entries, Pieces) else entries
     return {**described, "entries": entries, "groups": array_of(view, in_full)}
 
 

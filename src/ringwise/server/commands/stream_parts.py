@@ -28,7 +28,7 @@ from ringwise.core.slices import paced
 from ringwise.server.errors import CommandError
 from ringwise.server.execute.arguments import integer_of
 from ringwise.server.execute.function import Function
-from ringwise.server.execute.long_replies import array_reply
+from ringwise.server.execute.long_replies import array_reply, within_limit
 from ringwise.server.execute.parser import Convert
 from ringwise.server.execute.plan import at_length
 from ringwise.server.execute.shapes import read
@@ -139,12 +139,8 @@ def entry_reply(view: View, value: bytes) -> Encoded:
 
 def array_of(view: View, values: Iterable[Value]) -> Encoded:
     """It pauses if it is long."""
-    pieces = [encode(each, view.protocol) for each in paced(values)]
+    pieces = within_limit(encode(each, view.protocol) for each in paced(values))
     return Encoded(b"*%d\r\n%b" % (len(pieces), b"".join(pieces)))
-
-
-def entries_reply(view: View, values: Iterable[bytes]) -> Encoded:
-    return array_of(view, map(partial(entry_reply, view), values))
 
 
 def range_reply(view: View, key: bytes, count: int, entries: Iterable[Sibling]) -> Encoded | Pieces:

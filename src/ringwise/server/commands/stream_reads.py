@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
+from functools import partial
 from math import inf
 from typing import Annotated, Any, TypeAlias
 
@@ -13,10 +14,10 @@ from ringwise.core.data.types.stream_rows import BEYOND, COUNT_MAX, ENTRY_ID, GR
 from ringwise.core.errors import Failure, OverLimit, UnknownOutcome
 from ringwise.core.operations.stream_groups import NEW, group_read
 from ringwise.core.peers.kept_replies import is_ticket
-from ringwise.core.slices import pause
+from ringwise.core.slices import paced, pause
 from ringwise.server.commands.stream_parts import (
     Count,
-    entries_reply,
+    entry_reply,
     id_in,
     no_group,
     range_reply,
@@ -25,9 +26,9 @@ from ringwise.server.commands.stream_parts import (
 from ringwise.server.errors import SYNTAX, CommandError
 from ringwise.server.execute.arguments import check_key, check_value, integer_of
 from ringwise.server.execute.blocking import Wait
-from ringwise.server.execute.long_replies import REPLY_BYTES_MAX, LongReply, concatenated
+from ringwise.server.execute.long_replies import REPLY_BYTES_MAX, LongReply, array_reply, concatenated
 from ringwise.server.execute.parser import Options, Rest
-from ringwise.server.execute.plan import ANSWERED, PlanView, at_length
+from ringwise.server.execute.plan import ANSWERED, PlanView
 from ringwise.server.execute.queries import query, run_query
 from ringwise.server.execute.shapes import PlanFunction
 from ringwise.server.execute.view import Plan, View
@@ -164,7 +165,13 @@ def _read_in_group(view: View, options: _GroupOptions, reading: _Streams) -> Pla
             raise
         ids = [NEW] * len(keys)  # an empty history would be a wrong answer
     found = [each for each, id_ in zip(found, ids, strict=True) if each[1] or id_ != NEW]
-    return (yield from at_length(view, lambda: _reply(view, [(key, entries_reply(view, each)) for key, each in found])))
+    return _reply(view, [(key, _delivered(view, each)) for key, each in found])
+
+
+def _delivered(view: View, values: list[bytes]) -> Encoded | Pieces:
+    """In a step, the entries are pending by now, so no limit may refuse the reply alone."""
+    header, entries = b"*%d\r\n" % len(values), map(partial(entry_reply, view), values)
+    return Encoded(header + b"".join(paced(entries))) if view.is_atomic else array_reply(header, len(values), entries)
 
 
 def _deliver(view: View, options: _GroupOptions, key: bytes, after: Id, values: list[bytes]) -> Plan[None]:

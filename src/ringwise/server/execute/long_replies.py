@@ -13,15 +13,18 @@ from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
 from functools import partial
 from itertools import chain, islice
+from typing import TypeVar
 
 from ringwise.core.data.collections.page_faults import PageUnreadable
-from ringwise.core.errors import Failure, OverLimit
+from ringwise.core.errors import Failure, OverLimit, UnknownOutcome
 from ringwise.core.operations.table import MISTAKES, failure_of
 from ringwise.core.peers.kept_replies import Source, Then, is_ticket, ticket_in
 from ringwise.core.slices import paced
 from ringwise.server.execute.call import Call
 from ringwise.server.node_interface import Node
 from ringwise.wire.replies import PIECE_BYTES, Encoded, Pieces, error
+
+S = TypeVar("S", bytes, bytes | None)
 
 # Of a reply that has to be whole. It is as much as four of the largest values, and more than any collection of release 0.4.0.
 REPLY_BYTES_MAX = 64 * 1024 * 1024
@@ -78,11 +81,22 @@ def concatenated(parts: Sequence[bytes | Pieces]) -> Encoded | Pieces:
 def joined(reply: Pieces) -> bytes:
     """For a step. It pauses (B6), and raises OverLimit."""
     check_reply_size(reply.stored_bytes)
-    parts, size = [], 0
-    for piece in paced(reply.left, 2):
-        check_reply_size(size := size + len(piece))
-        parts.append(piece)
-    return b"".join(parts)
+    return b"".join(within_limit(paced(reply.left, 2)))
+
+
+def within_limit(strings: Iterable[S], uncounted_bytes: int = 0) -> list[S]:
+    """Raises OverLimit as soon as they are too much for a whole reply."""
+    found, size = [], -uncounted_bytes
+    for each in strings:
+        found.append(each)
+        if each and (size := size + len(each)) > REPLY_BYTES_MAX:
+            raise too_long()
+    return found
+
+
+def most_members(size: int, count: int) -> int | None:
+    """How many members of a collection of so many bytes and members fit into a whole reply, on average; None: all."""
+    return None if size <= REPLY_BYTES_MAX else max(1, count * REPLY_BYTES_MAX // size)
 
 
 def ticket_for(node: Node, reply: Pieces) -> bytes:
@@ -163,7 +177,8 @@ class LongReply:
     def _collect(self, piece: bytes | Failure) -> None:
         """The commands of a MULTI run side by side, so they share the limit."""
         if isinstance(piece, Failure):
-            self._end(error(piece.reply()))
+            has_written = "write" in self._call.command.flags
+            self._end(error((UnknownOutcome(1, 1, str(piece)) if has_written else piece).reply()))
         elif not piece:
             self._end(b"".join(self._collected))
         elif self._client.collected_bytes + len(piece) > REPLY_BYTES_MAX:

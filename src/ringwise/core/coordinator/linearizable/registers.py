@@ -183,6 +183,9 @@ class _Forwarded(Sink):
     _rkey: bytes
     _epoch: int  # when the operation was sent
 
+    def reads_at_length(self, index: int) -> None:
+        self._sink.reads_at_length(index)
+
     def promised(self, index: int, ballot: bytes) -> None:
         self._proposer.take_over(self._slot, self._rkey, ballot, self._epoch)
 
@@ -200,6 +203,9 @@ class _Found(_Shown):
     """The sink of a read."""
 
     __slots__ = ()
+
+    def reads_at_length(self, index: int) -> None:
+        self._sink.reads_at_length(index)
 
     def need(self) -> int:
         return self._sink.need()

@@ -167,7 +167,6 @@ class IndexedCollection(Indexed):
     )
     is_placed: bool = False  # a step has just made it of a body that its owners have staged (V11)
     unconfirmed: IndexedCollection | None = None  # this state without `confirmation`
-    outline: bytes = b""  # of a state that was loaded from the disk (core/data/merging/outline.py)
 
     @property
     def vector(self) -> Mapping[bytes, int]:

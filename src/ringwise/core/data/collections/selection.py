@@ -18,6 +18,7 @@ from ringwise.core.slices import paced
 
 T = TypeVar("T")
 
+LISTED_MAX = 10_000  # more members are listed only if the reply has most of them
 PROBES_SHARE = 8  # to list all members costs as much as to probe for this part of them
 
 
@@ -49,7 +50,7 @@ def by_chance(members: Collection[bytes], count: int, rng: Random) -> list[bytes
     if index is not None and index.size - first == size:  # all expire, so the index passes over those that have
         ranks = range(first, index.size)
         return [next(index.names_from(rank)) for rank in paced(_some_of(ranks, count, rng))]
-    if rows is None or abs(count) * PROBES_SHARE >= size:
+    if rows is None or abs(count) * (PROBES_SHARE if size <= LISTED_MAX else 1.5) >= size:
         names = filter(members.__contains__, paced(rows)) if first and rows else members
         return _some_of(sorted(names), count, rng)
     tried = iter(lambda: rows.at(rng.randrange(rows.size))[0], None)
