@@ -39,6 +39,7 @@ from ringwise.core.operations.strings import delete
 from ringwise.core.slices import paced
 
 COPIED_AT_ONCE = 5_000  # members: a few milliseconds
+_decode_expiries = msgspec.msgpack.Decoder(list[tuple[bytes, int]]).decode
 _INCREMENTS = CONTRIBUTION, HASH.contribution, SORTED.contribution
 
 
@@ -69,7 +70,7 @@ def _copied_fields(record: bytes, wall_ms: int) -> list[bytes]:
 
 def _place_fields(draft: Draft, bytes_max: int, values: Sequence[bytes]) -> None:
     """With expiries."""
-    new = [(maps.FIELD_EXPIRY, maps.expiry_value(*each)) for each in paced(msgspec.msgpack.decode(values[-1]), AT_ONCE)]
+    new = [(maps.FIELD_EXPIRY, maps.expiry_value(*each)) for each in paced(_decode_expiries(values[-1]), AT_ONCE)]
     store_all(draft, HASH, bytes_max, *values[:-1])
     if len(new) > AT_ONCE:
         in_parts(draft, new, lambda part: draft.write_each(part, ()))

@@ -33,7 +33,7 @@ class _Outcome(Sink):
     rkey: bytes
 
     def replied(self, index: int, reply: bytes) -> None:
-        self.fields.end(self.rkey, has_more=msgpack.decode(reply))
+        self.fields.end(self.rkey, has_more=reply == msgpack.encode(True))
 
     def failed(self, index: int, error: Failure) -> None:
         self.fields.end(self.rkey, has_more=False)

@@ -66,11 +66,13 @@ def _wanted(_view: View, words: list[bytes]) -> _Wanted | None:
 def xpending(view: View, key: Key, name: bytes, wanted: Annotated[_Wanted | None, Rest(_wanted)]) -> Value:
     stream, section = with_group(view, key, name)[0], section_of(rows.PENDING, name)
     if wanted:
-        pending = map(Pending.of, map(value_of, stream.pending(name, wanted.low, wanted.high, wanted.consumer)))
+        values: Iterator[bytes] = map(value_of, stream.pending(name, wanted.low, wanted.high, wanted.consumer))
+        if wanted.idle_ms > 0:  # as in Redis, this looks at the entries that it leaves out
+            too_recent = max(0, view.now_ms - wanted.idle_ms + 1).to_bytes(8)
+            values = (each for each in values if each[rows.DELIVERED] < too_recent)
         found: Iterator[list[Value]] = (
-            [text_of(each.id), each.consumer, idle_ms, each.deliveries]
-            for each in pending
-            if (idle_ms := max(0, view.now_ms - each.delivered_ms)) >= wanted.idle_ms
+            [text_of(each.id), each.consumer, max(0, view.now_ms - each.delivered_ms), each.deliveries]
+            for each in map(Pending.of, values)
         )
         return array_of(view, islice(found, wanted.most))
     if not (counts := stream.pending_counts(name)):

@@ -154,10 +154,18 @@ class Stream(Elements):
         if consumer is not None and (index := self._by_consumer()) is not None:
             start = rows.start_by_consumer(group, consumer)
             runs = index.runs(index.count_before(start + low), index.count_before(start + high + BEYOND))
-            ids = (key[len(start) :] for keys, _ in runs for key in keys)
-            return filter(None, (self.row(section + id_) for id_ in paced(ids, LOOKUPS_AT_ONCE)))
+            ids = ([key[len(start) :] for key in keys] for keys, _ in runs)
+            return paced(chain.from_iterable(self._pending_with(section, each) for each in ids), LOOKUPS_AT_ONCE)
         found, at = paced(self.rows(section + low, section + high)), rows.CONSUMER_AT
         return found if consumer is None else (each for each in found if each.value[at:] == consumer)
+
+    def _pending_with(self, section: bytes, ids: list[Id]) -> Iterator[Sibling]:
+        """For ascending ids. Neighbours need no search of their own."""
+        following: Iterator[Sibling] = iter(())
+        for id_ in ids:
+            if (row := next(following, None)) is None or not row.value.startswith(section + id_):
+                row = next(following := self._rows.entries(self.rank(section + id_), self.size))
+            yield row
 
     def pending_counts(self, group: bytes) -> Counter[bytes]:
         """How many entries are pending for each consumer that has any."""

@@ -43,6 +43,7 @@ BEYOND = b"\xff" * 26  # behind a beginning: sorts after all values that have it
 NAME = slice(0, 29)  # of a value, with its length
 ENTRY_ID, GROUP_HASH, PENDING_ID, PAYLOAD = slice(5, 21), slice(5, 13), slice(13, 29), slice(30, None)
 CONSUMER_AT = PAYLOAD.start + 16  # in the value of a pending entry
+DELIVERED = slice(PAYLOAD.start, PAYLOAD.start + 8)  # there, too: its time, which sorts as the number does
 HEAD_NAME = HEAD + bytes(24)
 
 _id, _head, _pending = Struct(">QQ"), Struct(">16sq16s8s"), Struct(">qq")
