@@ -24,7 +24,7 @@ from ringwise.core.data.keys import BUCKET_BYTES, is_memory_row, key_of, positio
 from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.data.merging.field_times import expiries_around
 from ringwise.core.data.merging.lifetime import NEVER, lifetime
-from ringwise.core.errors import Failure, RecordDamaged
+from ringwise.core.errors import Failure, OverLimit, RecordDamaged
 from ringwise.core.handoff.hints import BUCKET as HINTS
 from ringwise.core.hybrid_clock import HybridClock
 from ringwise.core.node import Node
@@ -276,7 +276,7 @@ class DictStore:
         def run() -> None:
             try:
                 result: T | BaseException = job()
-            except (OSError, RecordDamaged, ChangeRefused) as error:
+            except (OSError, RecordDamaged, ChangeRefused, OverLimit) as error:
                 result = error
             then(result)
 

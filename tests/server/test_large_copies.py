@@ -1,10 +1,13 @@
 """Copies that the owners of their target stage (V11). A few hundred members stand for millions."""
 
 import random
+import re
 
 import pytest
+from tests.server.fake import Connection
 from tests.server.racing import Grouped, says
 
+from ringwise.core.config import NodeConfig
 from ringwise.core.coordinator import copying
 from ringwise.core.coordinator.updates.group_hold import GroupHold
 from ringwise.core.data.collections import building, collection_sync, tree
@@ -201,14 +204,16 @@ def test_a_busy_source_hands_its_changes_over(monkeypatch):
     assert finish() == "OK" and cluster.ask("ZRANGE b 0 -1 WITHSCORES") == expected and cluster.ask("EXISTS a") == 0
 
 
-@pytest.mark.parametrize(("pushed", "reply", "left"), [(3, "OK", 3), (30, "too much was written", COUNT + 30)])
+@pytest.mark.parametrize(
+    ("pushed", "reply", "left"), [(3, "OK", 3), (30, "-UNKNOWN.*too much was written", COUNT + 30)]
+)
 def test_later_elements_stay_at_the_source(monkeypatch, pushed, reply, left):
     monkeypatch.setattr(large_copy, "LATER_BYTES_MAX", 2_000)
     cluster = Copies("plain", 3)
     cluster.ask(f"RPUSH a {words('m{n}')}")
     finish = cluster.begin_copy("RENAME a b")
     cluster.ask(f"RPUSH a {words('x', range(pushed))}")
-    assert reply in finish() and (cluster.ask("LLEN a"), cluster.ask("LLEN b")) == (left, COUNT)
+    assert re.match(reply, finish()) and (cluster.ask("LLEN a"), cluster.ask("LLEN b")) == (left, COUNT)
 
 
 @pytest.mark.parametrize("lost", [1, 2])
@@ -290,3 +295,37 @@ def test_a_long_union_is_computed_while_it_is_sent(monkeypatch):
     cluster.ask(f"SADD s {words('m{n}')};SADD few m1 x")
     for node in cluster.nodes:
         assert sorted(cluster.ask("SUNION few s", node)) == sorted([*words("m{n}").split(), "x"])
+
+
+def test_fields_keep_their_expiries():
+    cluster = Copies("plain", 3)
+    cluster.ask(f"HSET a {words('m{n} 1')};HEXPIREAT a 4000000000 FIELDS 60 {words('m{n}', range(60))}")
+    finish = cluster.begin_copy("RENAME a b")
+    cluster.ask("HINCRBY a m1 1;HEXPIREAT a 5000000000 FIELDS 1 m70")
+    assert finish() == "OK" and cluster.ask("HGET b m1") == "2"
+    assert cluster.ask("HEXPIRETIME b FIELDS 4 m0 m1 m70 m71") == [4000000000, 4000000000, 5000000000, -1]
+    cluster.check("b")
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_a_given_limit_holds_for_the_result(monkeypatch, kind):
+    cluster = Copies(kind, 3)
+    cluster.ask(f"{BOARD};ZADD $b 1 old")
+    monkeypatch.setattr(NodeConfig, "collection_limit", lambda *_given, **_named: 3_000)
+    assert "--collection-bytes-max" in cluster.ask("ZUNIONSTORE $b 1 $a") and cluster.ask("ZCARD $b") == 1
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_a_rename_has_its_events_once_and_holds_no_other_back(kind):
+    cluster = Copies(kind, 3)
+    cluster.ask(f"{BOARD};CONFIG SET notify-keyspace-events EA")
+    cluster.until(lambda: all(node.events.letters for node in cluster.nodes))
+    listener = Connection(cluster.nodes[0])
+    listener.run("PSUBSCRIBE", "__keyevent*")
+    cluster.until(lambda: listener.output)
+    finish = cluster.begin_copy("RENAME $a $b")
+    cluster.ask("ZINCRBY $a 1 m0")
+    cluster.until(lambda: b"zincr" in listener.output)
+    assert finish() == "OK" and cluster.ask("SET $a 1;DEL $b") == 1
+    cluster.until(lambda: b":set" in listener.output and b":del" in listener.output)
+    assert sorted(re.findall(rb"__:(\w+)", listener.output)) == b"del rename_from rename_to set zincr".split()

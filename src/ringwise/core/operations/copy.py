@@ -16,6 +16,7 @@ import msgspec
 
 from ringwise.core.data import record as records
 from ringwise.core.data.causal_context import Context, DotSet
+from ringwise.core.data.collections.collection_sync import RECORD_BYTES_MAX
 from ringwise.core.data.collections.indexed_collection import as_indexed
 from ringwise.core.data.collections.rows import T, sorted_in_runs
 from ringwise.core.data.collections.sifting import Seen, all_versions, sift
@@ -29,6 +30,7 @@ from ringwise.core.data.types.hyperloglog import ESTIMATE
 from ringwise.core.data.types.or_list import elements
 from ringwise.core.data.types.or_map import HASH, LIST, SORTED, STREAM
 from ringwise.core.data.types.or_stream import stream_in
+from ringwise.core.errors import OverLimit
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.lists import list_store
 from ringwise.core.operations.long_change import AT_ONCE, in_parts
@@ -40,6 +42,7 @@ from ringwise.core.slices import paced
 
 COPIED_AT_ONCE = 5_000  # members: a few milliseconds
 _decode_expiries = msgspec.msgpack.Decoder(list[tuple[bytes, int]]).decode
+SOURCE_STAYS = "too much was written to the source during its copy, so it stays; pause its writers"
 _INCREMENTS = CONTRIBUTION, HASH.contribution, SORTED.contribution
 
 
@@ -130,6 +133,8 @@ def forget(draft: Draft, context: bytes) -> None:
 
 def move_out(draft: Draft, context: bytes) -> None:
     """As `forget`. But after later increments it deletes everything, and the caller copies the record that it has found."""
+    if records.size_of(draft.record) > RECORD_BYTES_MAX:
+        raise OverLimit(SOURCE_STAYS)
     forget(draft, read_context(draft.record) if has_later_increments(draft.record, context) else context)
 
 

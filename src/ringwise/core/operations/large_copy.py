@@ -38,7 +38,7 @@ from ringwise.core.data.types.or_set import MARK, MEMBER, deleted_below, mark_va
 from ringwise.core.data.types.or_stream import Stream, stream_in
 from ringwise.core.errors import Busy, OverLimit
 from ringwise.core.operations import maps
-from ringwise.core.operations.copy import forget, has_later_increments, later_versions, read_context
+from ringwise.core.operations.copy import SOURCE_STAYS, forget, has_later_increments, later_versions, read_context
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.streams import copied_group
 from ringwise.core.operations.strings import delete
@@ -170,7 +170,7 @@ def leave(draft: Draft, role: bytes, context: bytes) -> list[Member]:
     if (state := as_indexed(record)) is not None:
         count, each_bytes = state.totals.count, state.totals.size // state.totals.count + VERSION_BYTES
         if min(versions.unseen_dots(seen, record), count) * each_bytes > LATER_BYTES_MAX:
-            raise OverLimit("too much was written to the source during its copy, so it stays; pause its writers")
+            raise OverLimit(SOURCE_STAYS)
     is_same_type = kind is not None and versions.allows_type(kind.entry, record, draft.wall_ms)
     if kind is None or not (is_same_type and has_later_increments(record, context)):
         forget(draft, context)

@@ -2,7 +2,7 @@
 
 In one group, that is one step (R12). Otherwise, writes to the source between the two steps are not in the copy. RENAME then
 deletes what it has read, and nothing else; only after increments does it take everything, and write the target again. The RENAMEs
-of one source exclude each other, so only one of them finds it.
+of one source exclude each other, so only one of them finds it. A large collection is staged first (V11).
 """
 
 from __future__ import annotations
@@ -11,12 +11,12 @@ from functools import partial
 from typing import Annotated
 
 from ringwise.core.config import WHOLE_BYTES
+from ringwise.core.data.collections.collection_sync import RECORD_BYTES_MAX
 from ringwise.core.data.merging import versions
 from ringwise.core.data.record import size_of
 from ringwise.core.errors import CopyTooLarge
 from ringwise.core.operations.copy import copied_values, has_later_increments, move_out, place, read_context
 from ringwise.core.operations.large_copy import content_of
-from ringwise.core.operations.maps import RECORD_BYTES_MAX
 from ringwise.server.commands.buckets import numbered_bucket
 from ringwise.server.errors import CommandError
 from ringwise.server.execute.function import always
@@ -88,23 +88,24 @@ def _move(view: View, source: bytes, target: bytes, bucket: Node | None, replace
 
 
 def _place_large(view: View, source: bytes, target: bytes, bucket: Node | None, replaces: bool) -> Plan[int | None]:
+    """As `place_large`. Raises CopyTooLarge if the source can go in neither way."""
     if (shown := view.visible(source)) is None or versions.is_plain(shown):
         return None
-    size, content = size_of(view.read(source)), partial(content_of, shown.content_type, view.read(source), view.wall_ms)
-    return (
-        yield from place_large(
-            view, target, [source], size, content, to=bucket, replaces=replaces, expiry_ms=shown.expiry_ms
-        )
+    record, at_once = view.read(source), max(view.node.config.collection_limit(in_pages=False), WHOLE_BYTES)
+    content = partial(content_of, shown.content_type, record, view.wall_ms)
+    size = yield from place_large(
+        view, target, [source], size_of(record), content, to=bucket, replaces=replaces, expiry_ms=shown.expiry_ms
     )
+    # Increments may add half of the limit, and the copy has only their sums.
+    if size is None and size_of(record) > min(at_once * 3 // 2, RECORD_BYTES_MAX):
+        raise CopyTooLarge(at_once)
+    return size
 
 
 def _place(view: View, record: bytes, target: bytes, bucket: Node | None, replaces: bool) -> Plan[bool]:
     """Returns whether the target has got what the record shows."""
     if (version := versions.visible_version(record, view.wall_ms)) is None:
         return False
-    at_once = view.node.config.collection_limit(in_pages=False)
-    if size_of(record) > min(max(at_once, WHOLE_BYTES) * 3 // 2, RECORD_BYTES_MAX) and not versions.is_plain(version):
-        raise CopyTooLarge(at_once)
     values = yield from at_length(view, partial(copied_values, record, version, view.wall_ms))
     limit = view.node.config.collection_limit((bucket or view).bucket.has_pages)
     head = replaces, limit, version.expiry_ms, version.flags, version.content_type.encode()
