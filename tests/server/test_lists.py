@@ -20,6 +20,7 @@ from ringwise.core.errors import QuorumNotReached, WrongType, as_unknown
 from ringwise.core.operations import lists as list_operations
 from ringwise.core.operations import long_change
 from ringwise.server.commands import lists
+from ringwise.server.execute import long_replies
 
 
 @pytest.fixture
@@ -121,7 +122,9 @@ def test_a_removal_in_parts_leaves_what_is_pushed_meanwhile(line):
 
 
 @pytest.mark.usefixtures("small_parts")
-def test_a_long_range_is_of_one_moment_and_lets_others_in():
+def test_a_long_range_is_of_one_moment_and_lets_others_in(monkeypatch):
+    monkeypatch.setattr(lists, "PIECE_BYTES", 0)
+    monkeypatch.setattr(long_replies, "PIECE_ELEMENTS", 3)
     cluster = Racing()
     reader, turns = numbered(cluster, cluster.nodes[0]), []
     later = reader.session.in_next_turn

@@ -29,6 +29,7 @@ MORE_LINES = {
     "evalsha_ro": ["SCRIPT LOAD return%201; EVALSHA_RO e0e1f9fabfc9d4800c877a703b823ac0578ff8db 1 k"],
     "fcall_ro": [f"{CASES['fcall'][0][0]}; FCALL_RO swap 1 k 1"],
     "get": ["Get k"],  # the session serves the usual spellings itself
+    **{name: [f"{name} k FIELDS 1 f"] for name in ("httl", "hpttl", "hexpiretime", "hpexpiretime")},
     "rw.del": ["RW.DEL k"],
     "rw.put": ["RW.PUT k v"],
     "unlink": ["UNLINK k a"],

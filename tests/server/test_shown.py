@@ -36,13 +36,13 @@ WRITES = (
 def looked(monkeypatch: pytest.MonkeyPatch) -> list[bytes]:
     """The ranges that were looked up."""
     found: list[bytes] = []
-    of = ranges.Range.of
+    of = ranges.Range.counted
 
     def look(wanted: ranges.Range, all_: Any) -> Any:
         found.append(wanted.start)
         return of(wanted, all_)
 
-    monkeypatch.setattr(ranges.Range, "of", look)
+    monkeypatch.setattr(ranges.Range, "counted", look)
     return found
 
 

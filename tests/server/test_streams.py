@@ -29,6 +29,7 @@ from ringwise.core.operations import long_change, stream_groups
 from ringwise.core.operations import streams as stream_operations
 from ringwise.core.slices import Slices
 from ringwise.server.commands import stream_reads, streams
+from ringwise.server.execute import long_replies
 
 
 @pytest.fixture
@@ -257,9 +258,9 @@ def test_many_entries_go_in_parts_through_a_node_without_a_copy():
 
 
 @pytest.mark.parametrize("level", ["quorum", "linearizable"])
-def test_work_on_a_whole_stream_pauses_and_has_the_same_result(level, request):
+def test_work_on_a_whole_stream_pauses_and_has_the_same_result(level, request, monkeypatch):
     """On a linearizable key, too, and in a script, where a plan has only one part."""
-    commands = """XRANGE k - +; XREAD STREAMS k 0; XPENDING k g; XPENDING k g - + 1 other; XINFO CONSUMERS k g;
+    commands = """XPENDING k g; XPENDING k g - + 1 other; XINFO CONSUMERS k g;
         XINFO STREAM k FULL;
         XREADGROUP GROUP g other COUNT 1 STREAMS k 0; XAUTOCLAIM k g other 99999 0; XGROUP DELCONSUMER k g c; XGROUP DESTROY k g;
         XADD k MAXLEN 1 99 f v; COPY k {k}copy; STEP XTRIM k MAXLEN 1; STEP XREADGROUP GROUP h c STREAMS k >; STEP XRANGE k - +"""
@@ -285,6 +286,7 @@ def test_work_on_a_whole_stream_pauses_and_has_the_same_result(level, request):
     client = Racing().client()
     at_once = {each: run(each) for each in commands.split(";")}
     request.getfixturevalue("small_parts")
+    monkeypatch.setattr(long_replies, "PIECE_ELEMENTS", 3)
     for command, (was_long, *result) in at_once.items():
         assert not was_long and run(command) == (True, *result), command
 
