@@ -221,3 +221,21 @@ def test_the_folders_of_tests_mirror_the_packages() -> None:
     assert folders - packages <= {"cluster", "bench", "checks", "harness", "scripts"}
     assert {folder.split("/")[0] for folder in folders} >= {package.split("/")[0] for package in packages}
     assert folders >= {f"core/{package}" for package in CORE}
+
+
+def files_with(pattern, folder=""):
+    return {
+        str(file.relative_to(SOURCE))
+        for file in (SOURCE / folder).rglob("*.py")
+        if re.search(pattern, file.read_text())
+    }
+
+
+@pytest.mark.parametrize("room", ["server", "admin", "cli"])
+def test_commands_know_no_form_of_a_record(room):
+    assert not files_with(r"\b(FORM_AT|IndexedCollection|LargeRegister|as_indexed|collection_in)\b", room)
+
+
+def test_only_collections_and_storage_know_the_bytes_of_pages():
+    files = files_with(r"\b(encode_page|decode_page|as_lists|from_lists)\b")
+    assert files and all(name.startswith(("core/data/collections/", "storage/")) for name in files), files

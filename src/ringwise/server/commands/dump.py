@@ -10,7 +10,7 @@ from typing import Annotated, TypeAlias
 
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.config import WHOLE_BYTES_MAX
-from ringwise.core.data.collections.indexed_collection import as_indexed
+from ringwise.core.data.collections.large import is_large_collection, is_only_large_collection
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.register import decode
 from ringwise.core.data.record import Sibling, size_of
@@ -96,12 +96,11 @@ def _dumped(
     visible = versions.visible_version(record, wall_ms)
     if visible is not None:
         reply.append(_visible(visible, record, wall_ms, cursor, whole_bytes_max))
-        indexed = as_indexed(record)
-        if not cursor and (indexed is None or not indexed.is_pure):
+        if not cursor and not is_only_large_collection(record):
             shown = outlined_versions(bucket, record, wall_ms)
             if any(map(is_of_large_collection, shown[1:])):
                 shown = shown_versions(bucket, record, wall_ms)
-            is_first = indexed is not None and not visible.actor  # an indexed collection is shown without a dot
+            is_first = is_large_collection(record) and not visible.actor  # an indexed collection is shown without a dot
             reply += [_string(each) for each in shown[is_first:] if each.dot != visible.dot]
     return reply
 
@@ -115,7 +114,7 @@ def _visible(version: Sibling, record: bytes, wall_ms: int, cursor: bytes | None
         return ["hyperloglog", version.value, version.expiry_ms, "", 0]
     if versions.is_plain(version):
         return _string(version)
-    kind, is_small = type_of(version), as_indexed(record) is None
+    kind, is_small = type_of(version), not is_large_collection(record)
     if cursor is None:
         is_whole = is_small or size_of(record) <= whole_bytes_max
         return [

@@ -11,7 +11,7 @@ from msgspec import Struct, msgpack
 from xxhash import xxh3_128_digest
 
 from ringwise.core.cluster.formats import Format
-from ringwise.core.data.collections.indexed_collection import IndexedCollection
+from ringwise.core.data.collections.large import is_large_collection
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.versions import Write
 from ringwise.core.data.record import size_of
@@ -178,7 +178,7 @@ class GroupView(View):
         else:  # a large collection or string shares the rest with the state before
             given = sum([len(each) for each in arguments if isinstance(each, bytes)])
             self.pending_bytes += (
-                given if isinstance(record, IndexedCollection) else max(given, size_of(record) - size_of(before))
+                given if is_large_collection(record) else max(given, size_of(record) - size_of(before))
             )
 
     def write(self, key: bytes, write: Write) -> Plan[bytes]:

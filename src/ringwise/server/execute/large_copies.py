@@ -10,8 +10,7 @@ from msgspec import msgpack
 
 from ringwise.core.cluster.formats import Format
 from ringwise.core.data.collections.building import Content
-from ringwise.core.data.collections.comparison import differing_keys
-from ringwise.core.data.collections.indexed_collection import as_indexed
+from ringwise.core.data.collections.large import changed_members
 from ringwise.core.data.merging.versions import context_of, unseen_dots
 from ringwise.core.data.record import CHECKSUM
 from ringwise.core.data.types.or_map import HASH, KINDS, SORTED
@@ -86,12 +85,10 @@ def end_move(view: PlanView, source: bytes, role: str, target: bytes, to: Node) 
     copied = view.read(source)
     for _ in range(ROUNDS_MAX if role in (HASH.entry, SORTED.entry) else 0):
         yield from view.fetch([source])
-        before, after, shown = as_indexed(copied), as_indexed(view.read(source)), view.visible(source)
-        if not (before and after and shown and before.content_type == after.content_type == shown.content_type):
+        after, shown = view.read(source), view.visible(source)
+        names = changed_members(copied, after, shown.content_type) if shown else None
+        if names is None or unseen_dots(context_of(copied), after) <= CHANGES_AT_END:
             break
-        if not after.progress.includes(before.progress) or unseen_dots(context_of(before), after) <= CHANGES_AT_END:
-            break
-        names = (key[after.rows.hash_bytes :] for key in differing_keys(before.rows, after.rows))
         yield from _put(view, to, target, role, members_in(KINDS[role], after, view.wall_ms, names))
         copied = after
     if members := (yield from view.ask(source, leave, role.encode(), read_context(copied))):

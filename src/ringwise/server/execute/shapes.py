@@ -16,9 +16,8 @@ from functools import partial
 from typing import Any, NamedTuple, overload
 
 from ringwise.core.data.collections.page_faults import PageUnreadable, without_waiting
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.hits import is_hit
 from ringwise.core.data.merging.outline import is_outline, whole_size_of
-from ringwise.core.data.record import EXCERPT, FORM_AT, GENERAL, PLAIN, head_of
 from ringwise.core.errors import NotHere
 from ringwise.core.events.kinds import KEY_MISS
 from ringwise.core.operations.table import COMMANDS, DELETE
@@ -104,7 +103,7 @@ def _read(function: Function, view: PlanView, values: Sequence[Any], kind: type[
     for number, key in enumerate(keys if call.command.only_reads else (), 1):
         if not number % READS_AT_ONCE:
             yield from view.pause()
-        if _is_hit(view.read(key), encoded, view.wall_ms):
+        if is_hit(view.read(key), encoded, _OF_ABSENT_KEYS, view.wall_ms):
             clients.hits += 1
         else:
             _count_miss(view, key)
@@ -133,15 +132,6 @@ def _send(call: Call, reply: bytes | Pieces) -> Value:
     else:
         call.reply(reply)
     return ANSWERED
-
-
-def _is_hit(record: bytes, reply: bytes | Pieces, wall_ms: int) -> bool:
-    """To find out whether a collection has a member would cost as much as the command, so mostly the reply tells."""
-    if record and (
-        record[FORM_AT] in (PLAIN, EXCERPT) or (record[FORM_AT] != GENERAL and reply not in _OF_ABSENT_KEYS)
-    ):
-        return True
-    return versions.visible_version(head_of(record), wall_ms) is not None
 
 
 # -- steps
