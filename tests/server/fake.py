@@ -196,7 +196,7 @@ class FakeNode:
         self.sloppy = False  # a stand-in counts for whatever is asked
         self.bootstrap: Any = NoFilling()
         self.restore: Any = None
-        self.store = SimpleNamespace(backlog=Backlog())
+        self.store = SimpleNamespace(backlog=Backlog(), find=lambda _slot, _rkey: None)
         self.tombstones: Any = NoReaping()
         self.delay = delay
         self.waiting: list[Callable[[], None]] = []

@@ -16,7 +16,7 @@ from ringwise.core.data.types.or_list import EDITED, ENTRY, Elements, element_of
 from ringwise.core.data.types.or_map import LIST, entry_of, unpack_field
 from ringwise.core.errors import CollectionTooLarge, Refused, WrongType
 from ringwise.core.operations.draft import Draft
-from ringwise.core.operations.long_change import AT_ONCE, in_parts
+from ringwise.core.operations.long_change import AT_ONCE, check_removal, in_parts
 from ringwise.core.operations.maps import replace_all
 
 ELEMENT_BYTES = 64  # of the record for each element, beside its own
@@ -156,9 +156,19 @@ def list_trim(draft: Draft, start: int, stop: int, most: int = 0) -> list[tuple[
     if most and first + size - end > most:
         entry, stamp = _elements(draft).entry, versions.max_stamp(draft.record)
         return [(left, (position_of(entry(low)), position_of(entry(high - 1)), stamp)) for left, low, high in sides]
+    if first + size - end > AT_ONCE:
+        check_removal(ends.size * (end - first) // size, first + size - end)  # a small rest travels whole
     for left, low, high in sides:
-        list_pop(draft, left, high - low)
+        if high - low > AT_ONCE:
+            in_parts(draft, range(high - low), partial(_trim_end, draft, left))
+        else:
+            list_pop(draft, left, high - low)
     return []
+
+
+def _trim_end(draft: Draft, left: bool, part: Sequence[int]) -> None:
+    list_pop(draft, left, len(part))
+    draft.whole()
 
 
 def list_set(draft: Draft, bytes_max: int, index: int, element: bytes) -> None:
@@ -192,7 +202,10 @@ def list_remove(
     elements, stamp = _elements(draft), stamp or versions.max_stamp(draft.record)
     start, end, most = elements.index_of(low), elements.index_of(high + b"\0"), most or len(elements) + 1
     if equal:
-        found = [each for _, each in islice(elements.find(equal[0], start, end, not left), most)]
+        found = []
+        for _, each in islice(elements.find(equal[0], start, end, not left), most):
+            found.append(each)
+            check_removal(size_of(draft.written), len(found))
     elif left:
         found = list(elements.entries(start, min(end, start + most)))
     else:

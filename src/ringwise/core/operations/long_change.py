@@ -5,13 +5,25 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import TypeVar
 
-from ringwise.core.errors import Failure
+from ringwise.core.errors import Failure, OverLimit
 from ringwise.core.operations.draft import Draft
 from ringwise.core.slices import pause
 
 T = TypeVar("T")
 
 AT_ONCE = 2_000  # members or elements: a few milliseconds. It is even, so that pairs stay together
+WHOLE_BYTES_MAX = 62 * 1024 * 1024  # of a collection from which one step may remove any number of members
+REMOVED_MAX = 100_000  # from a larger list or stream. The delta names each one
+SCATTERED_SHARE = 10  # a range of a sorted set may have this part of that, since each member changes another page
+TOO_MANY = "one step cannot remove so many members from such a large collection"
+
+
+def check_removal(size_bytes: int, count: int, *, is_scattered: bool = False) -> None:
+    """Raises OverLimit if the changes would not fit into memory."""
+    if size_bytes > WHOLE_BYTES_MAX and count > (limit := REMOVED_MAX // (SCATTERED_SHARE if is_scattered else 1)):
+        raise OverLimit(
+            f"{TOO_MANY}, the limit is {limit}; trim it by a command of its own, outside a MULTI or a script"
+        )
 
 
 def in_parts(

@@ -29,10 +29,10 @@ from ringwise.core.data.types.or_map import (
     sum_of_scores,
 )
 from ringwise.core.data.types.or_set import MARK, mark_value
-from ringwise.core.data.types.sorted_ranges import Range, Ranked, ranked
+from ringwise.core.data.types.sorted_ranges import LEX, Range, Ranked, rank_of, ranked
 from ringwise.core.errors import FieldNotANumber, ScoreNotANumber, WrongType
 from ringwise.core.operations.draft import GT, LT, NX, XX, Draft
-from ringwise.core.operations.long_change import AT_ONCE, in_parts
+from ringwise.core.operations.long_change import AT_ONCE, check_removal, in_parts
 from ringwise.core.operations.row_writes import NewRows, RowWrites, write_rows
 
 RECORD_BYTES_MAX = 62 * 1024 * 1024  # it has to fit into a frame
@@ -201,7 +201,28 @@ def score_take(draft: Draft, count: int, highest: bool) -> Ranked:
 
 def score_remove_range(draft: Draft, by: bytes, start: bytes, stop: bytes) -> int:
     fields = fields_of(SORTED, draft)
-    return _remove(draft, fields, [member for _, member in Range(by, start, stop).of(ranked(fields.scores()))])
+    range_, members = Range(by, start, stop), ranked(fields.scores())
+    if len(members) > AT_ONCE:
+        check_removal(size_of(draft.written), len(range_.ranks_in(members)), is_scattered=True)
+    return _remove(draft, fields, [member for _, member in range_.of(members)])
+
+
+def score_remove_part(
+    draft: Draft, by: bytes, start: bytes, stop: bytes, most: int, *rest: bytes
+) -> tuple[int, list[bytes]]:
+    """The same for up to `most` members. Returns how many, and the `rest` with which it goes on, if there is any: the score and
+    the name of its first member, and of its last one. So ranks count as they were at the first part."""
+    fields = fields_of(SORTED, draft)
+    range_, members = Range(by, start, stop), ranked(fields.scores())
+    if rest:
+        first, behind = (score_from(rest[0]), rest[1]), (score_from(rest[2]), rest[3] + b"\0")
+        ranks = range(rank_of(members, first), rank_of(members, behind))
+    else:
+        ranks = range_.ranks_in(members)
+    part, left = members[ranks.start : ranks.start + len(ranks[:most])], ranks[most:]
+    ends = [members[left[0]], members[left[-1]]] if left else []
+    count = _remove(draft, fields, [member for _, member in (range_.of(part) if by == LEX else part)])
+    return count, [each for score, member in ends for each in (score_bytes(score), member)]
 
 
 def _remove(draft: Draft, fields: Fields, names: Sequence[bytes]) -> int:

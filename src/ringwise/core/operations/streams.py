@@ -16,7 +16,7 @@ from ringwise.core.data.types.or_stream import ROW, Stream
 from ringwise.core.data.types.stream_rows import BEYOND, ENTRIES, ENTRY_ID, GREATEST_ID, PART_MAX, Head, Id, make_id
 from ringwise.core.errors import CollectionTooLarge, Refused, WrongType
 from ringwise.core.operations.draft import Draft
-from ringwise.core.operations.long_change import AT_ONCE, in_parts
+from ringwise.core.operations.long_change import AT_ONCE, check_removal, in_parts
 from ringwise.core.operations.maps import replace_all
 from ringwise.core.slices import pause
 
@@ -100,9 +100,13 @@ class _Ends:
             count = trim.limit
         return count if count == length else max(0, count - (self.added - self.number + count) % trim.block)
 
-    def oldest(self, count: int) -> Sequence[Sibling]:
+    def check_trim(self, count: int) -> None:
+        """Raises OverLimit. A small rest travels whole."""
+        check_removal(self.size * (self.number - count) // (self.number or 1), count)
+
+    def oldest(self, count: int, skipped: int = 0) -> Sequence[Sibling]:
         """Of the stored entries that are left."""
-        first = self.start + len(self.trimmed)
+        first = self.start + len(self.trimmed) + skipped
         return self.stored.entries(first, first + count) if (count := min(count, self.number - len(self.new))) else ()
 
     def remove(self, count: int, oldest: Sequence[Sibling]) -> None:
@@ -132,10 +136,15 @@ def stream_add(
     size = ends.size + len(value) + ROW_BYTES
     if count := ends.excess(trim, (value,)) if trim else 0:
         if count > AT_ONCE:
+            ends.check_trim(count)
             pause()
-        oldest = ends.oldest(count)
-        gone = [each.value for each in oldest] + [*ends.new, value][: count - len(oldest)]
-        size -= sum(map(len, gone)) + ROW_BYTES * count
+        stored = min(count, ends.number - len(ends.new))
+        for at in range(0, stored or 1, AT_ONCE):  # the last part is all of a few
+            oldest = ends.oldest(min(AT_ONCE, stored - at), at)
+            size -= sum([len(each.value) for each in oldest])
+            if at:
+                pause()
+        size -= sum(map(len, [*ends.new, value][: count - stored])) + ROW_BYTES * count
     if size > bytes_max and size > ends.size:
         if trim and trim.block > 1:  # the block for which it waits would never fill
             return stream_add(draft, bytes_max, creates, ms, sequence, payload, trim._replace(block=1))
@@ -165,6 +174,7 @@ def stream_trim(draft: Draft, most: int, length: int, below: bytes, block: int, 
     if not (count := ends.excess(Trim(length, below, block, limit))):
         return 0, b""
     rest = ends.stored.entry(ends.start + count - 1).value[ENTRY_ID.start : rows.NAME.stop] + BEYOND
+    ends.check_trim(min(count, most))
     _remove_oldest(draft, min(count, most))
     return min(count, most), rest if count > most else b""
 

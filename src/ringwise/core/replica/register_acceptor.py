@@ -130,10 +130,13 @@ class RegisterAcceptor(NodeProtocol):
     def _keep(self, slot: int, rkey: bytes, old: bytes, register: Register) -> None:
         base, record = old[: messages.DIGEST_BYTES], register.encode()
         self._shared.late_writes.keep_replaced(rkey, record, old)
-        delta = type(old) is not bytes and self._shared.offered.is_large(rkey, old) and change(old, record)
-        self._journal.store(
-            slot, rkey, base, record, chunk=encode_chunk([slot], [rkey], [base], [delta]) if delta else b""
-        )
+        chunk = b""
+        if type(old) is not bytes and self._shared.offered.is_large(rkey, old):  # the log gets no pages
+            if register.accepted == NO_BALLOT:  # a replay merges the promise with the state
+                chunk = encode_chunk([slot], [rkey], [base + b"\1"], [register._replace(state=b"").encode()])
+            elif delta := change(old, record):
+                chunk = encode_chunk([slot], [rkey], [base], [delta])
+        self._journal.store(slot, rkey, base, record, chunk=chunk)
 
     def note_merged(self, rkey: bytes) -> None:
         """A hint or a repair has brought a state. Readers are told of it when it is on the disk."""

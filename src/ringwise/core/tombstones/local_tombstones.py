@@ -13,14 +13,17 @@ from __future__ import annotations
 
 from binascii import crc_hqx
 from collections import deque
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
+from itertools import compress, count, starmap
+from operator import itemgetter
 from typing import TypeAlias, TypeVar
 
 from ringwise.core.cluster.ring import HASHTAG, OWN_NUMBERS, SLOTS, slot_of_row
 from ringwise.core.coordinator.linearizable.registers import Registers
+from ringwise.core.data.collections.head import has_pages
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import BUCKET_BYTES, BUCKET_NUMBER_BYTES, KEY_AT, key_of
 from ringwise.core.data.merging import versions
@@ -45,7 +48,7 @@ from ringwise.core.replica.store_interface import DueCallback, DueQuestion
 from ringwise.core.sink import NULL_SINK
 from ringwise.core.tombstones.quiescence import QuiescenceBarrier
 
-MEMBERS_AT_ONCE = 1_000  # of one collection, in one round
+MEMBERS_AT_ONCE = 64  # of collections in pages, in one turn
 QUESTIONS_MAX = 1_000  # that wait for the disk, with a few hundred records each
 
 
@@ -119,8 +122,11 @@ class LocalTombstones(NodeProtocol):
         `with_expired_fields` gets the row key of each living hash among them that has some."""
         has_remains, is_dead, since_ms = self._judge(or_members=True), self._judge(), self._dead_since_ms
         hashes: dict[bytes, bool] = {}  # by digest: whether there is more to collect. A worker may add to it
+        paged: list[bytes] = []
 
         def accepts(record: bytes) -> bool:
+            if type(record) is not bytes and has_pages(record):
+                paged.append(record)
             state = versions.expiring_hash(record) if record[FORM_AT] >= ROWS else None
             if state is None or state.totals.first_expiry_ms > since_ms or is_dead(record):
                 return has_remains(record)
@@ -131,7 +137,12 @@ class LocalTombstones(NodeProtocol):
             for rkey, digest in page if hashes else ():
                 if digest in hashes:
                     with_expired_fields(rkey)
-            then([each for each in page if hashes.get(each[1], True)] if hashes else page, looked, next_ms)
+            page = [each for each in page if hashes.get(each[1], True)] if hashes else page
+            if paged:  # B4: for `dead_in`
+                members = ((each, name) for each in paged for name in versions.removed_members(each, since_ms))
+                self._after_reading(members, partial(then, page, looked, next_ms))
+            else:
+                then(page, looked, next_ms)
 
         self._store.due(
             DueQuestion(since_ms, limit, wanted, accepts, self._config.collect_interval_ms, is_held_up), found
@@ -143,12 +154,40 @@ class LocalTombstones(NodeProtocol):
             is_alive = record and record[FORM_AT] >= ROWS and not self._judge()(record)
             try:
                 if record and is_alive and (names := versions.removed_members(record, self._dead_since_ms)):
-                    for name in names[:MEMBERS_AT_ONCE]:
+                    for name in names:
                         yield slot, (rkey, versions.digest_of_member(record, name), name)
                 else:
                     yield slot, (rkey, digest, None)
             except PageUnreadable:
                 continue  # it stays due
+
+    def _after_reading(self, members: Iterable[tuple[bytes, bytes]], then: Callable[[], None]) -> None:
+        """B4: a worker reads the pages of these (record, name). `then` meets a damaged one by itself."""
+        self._loader.read_pages(
+            lambda: list(starmap(versions.digest_of_member, members)), lambda _: then(), is_long=True
+        )
+
+    def _in_parts(
+        self,
+        records: Sequence[DeadRecord],
+        work: Callable[[range, Callable[[], None]], None],
+        then: Callable[[], None],
+        start: int = 0,
+    ) -> None:
+        """Calls `work` with some positions and with what follows it, each time when their pages are in the cache."""
+        end, members = len(records), []
+        for at in compress(count(start), map(itemgetter(2), records[start:])):
+            rkey, _, name = records[at]
+            if has_pages(record := self._store.find(slot_of_row(rkey), rkey) or b""):
+                members.append((record, name or b""))
+            if len(members) == MEMBERS_AT_ONCE:
+                end = at + 1
+                break
+        following = partial(self._in_parts, records, work, then, end) if end < len(records) else then
+        if members:
+            self._after_reading(members, partial(work, range(start, end), following))
+        else:
+            work(range(start, end), following)
 
     def _find(self, named: Sequence[T]) -> Iterator[tuple[T, int, bytes | None]]:
         """Each with its slot, and with its record if that is in memory. HOT: `slot_of_row` is written out for most keys."""
@@ -169,7 +208,13 @@ class LocalTombstones(NodeProtocol):
         if floor and self._observe(floor):
             self._clock.floor = max(self._clock.floor, floor)
         lookup = Lookup(records, lambda lookup: self._unsynced.append((lookup, then)), confirmed=bool(floor))
-        self._look_up(lookup, range(len(records)))
+
+        def look_up(positions: range, following: Callable[[], None]) -> None:
+            lookup.parts += 1
+            self._look_up(lookup, positions)
+            following()
+
+        self._in_parts(records, look_up, lookup.finish_part)
 
     def _look_up(self, lookup: Lookup, positions: Sequence[int]) -> None:
         """HOT"""
@@ -216,7 +261,9 @@ class LocalTombstones(NodeProtocol):
         """Drops the records that are still the same, and calls `then` in the turn in which the last one is dropped."""
         if self._observe(stamp):
             self._clock.floor = max(self._clock.floor, stamp)
-            self._drop(records, stamp, then)
+            self._in_parts(
+                records, lambda at, following: self._drop(records[at.start : at.stop], stamp, following), then
+            )
         else:  # V7: the clocks were set back during the round. The next one finds the records again
             then()
 

@@ -19,13 +19,14 @@ from ringwise.core.data.types.sorted_ranges import LEX, RANK, SCORE, Range, rank
 from ringwise.core.operations import maps
 from ringwise.core.slices import paced
 from ringwise.server.commands import combined
+from ringwise.server.commands.range_removal import RangeRemoval
 from ringwise.server.commands.sorted_sets import WithScores, in_order, scored_replies
 from ringwise.server.errors import SYNTAX, CommandError
 from ringwise.server.execute import large_copies
 from ringwise.server.execute.long_replies import array_reply
 from ringwise.server.execute.parser import ENDS_ARITY, ONCE, Key, OneOf, Options, choice, integer
 from ringwise.server.execute.queries import query, run_query
-from ringwise.server.execute.shapes import plan, read, step
+from ringwise.server.execute.shapes import plan, read
 from ringwise.server.execute.view import Plan, View
 from ringwise.wire.replies import NULL_ARRAY, Double, Encoded, Value, bulk
 
@@ -131,7 +132,7 @@ def zcount(view: View, key: Key, start: bytes, stop: bytes, *, by: bytes) -> Val
     return range_.count_in(ranked(view.scores(key)))
 
 
-@step
+@RangeRemoval
 def zremrange(view: View, key: Key, start: bytes, stop: bytes, *, by: bytes) -> Value:
     Range(by, start, stop).check()
     return view.apply(key, maps.score_remove_range, by, start, stop)

@@ -21,9 +21,14 @@ from ringwise.core.data.merging.versions import has_seen_all
 from ringwise.core.operations.table import MERGE_LATE, Step
 from ringwise.core.replica.late_writes import written_row
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
-from ringwise.core.sink import Then
+from ringwise.core.sink import OUTLINE, Then
 
 UNDER_WAY_MAX = 64  # keys: a millisecond or two of the event loop
+
+
+class _ContextReader(Then):
+    def need(self) -> int:
+        return OUTLINE
 
 
 class LateHandover(NodeProtocol):
@@ -70,7 +75,7 @@ class LateHandover(NodeProtocol):
             self._merge(key, state, b"")
         else:
             self._bytes += records.size_of(state)
-            sink = Then(partial(self._merge, key, state), lambda _: self._end(key, state, is_done=False))
+            sink = _ContextReader(partial(self._merge, key, state), lambda _: self._end(key, state, is_done=False))
             self._registers.read(key_of(rkey), sink, 0, bucket, ordered=False)
 
     def _bucket_of(self, rkey: bytes) -> Bucket | None:

@@ -22,6 +22,7 @@ from ringwise.core.coordinator.updates.held_keys import HeldKeys
 from ringwise.core.coordinator.updates.hold import GRANT, HELD, PROMISE, WRITING, HeldKey, Hold, Holds, Waiting
 from ringwise.core.coordinator.updates.used_key import Afters, Sharing, UsedKey
 from ringwise.core.data.collections import collection_sync
+from ringwise.core.data.collections.differences import bridge
 from ringwise.core.data.collections.indexed_collection import IndexedCollection
 from ringwise.core.data.collections.page_faults import COLD_RUNS_MAX, PageCold, PageUnreadable, without_waiting
 from ringwise.core.data.keys import BUCKET_BYTES
@@ -533,6 +534,7 @@ class GroupHold(Drafts):
                 if type(after) is bytes:
                     rows.append((held.slot, held.rkey, held.record[:CHECKSUM_BYTES], after))
                 else:
+                    bridge(held.record, after)
                     rows.append((held.slot, held.rkey, *collection_sync.as_sent(held.base_of(after), after)))
                     is_alike = is_alike and rows[-1][2] != OFFERED  # an owner without the copy would store the rest
                 proposed[held.rkey], is_alike = after, is_alike and held.is_alike and held.key != name
@@ -698,7 +700,7 @@ class GroupHold(Drafts):
 def _to_store(held: UsedKey, local: bytes, after: bytes) -> bytes:
     """`local`: the record that this node has by now. Raises PageUnreadable."""
     state = after if _is_same(local, held.local or b"") else versions.merge(local, after)
-    return collection_sync.ready_to_send(local[:CHECKSUM_BYTES], state)
+    return collection_sync.ready_to_send(local[:CHECKSUM_BYTES], state, local)
 
 
 def _is_same(record: bytes | None, other: bytes) -> bool:
@@ -715,6 +717,9 @@ def size_of_change(before: bytes, after: bytes) -> int:
     if after is before:
         return 0
     changes = type(after) is not bytes and collection_sync.changes_since(before[:CHECKSUM_BYTES], after)
+    if changes is None:
+        bridge(before, after)
+        changes = collection_sync.changes_since(before[:CHECKSUM_BYTES], after)
     if changes:
         return sum(map(len, changes))
     return 0 if type(after) is IndexedCollection and after.is_placed else size_of(after)

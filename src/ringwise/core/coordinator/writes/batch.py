@@ -199,13 +199,15 @@ class WriteBatches(NodeProtocol):
             batch.has_collections |= isinstance(record, (IndexedCollection, LargeString))
             if isinstance(record, IndexedCollection):
                 state = local_record if record[CHECKSUM] == base else record.unconfirmed or record
-                if (record.is_placed or record.encoded_size > RECORD_BYTES_MAX) and goes_as_stub(base, record):
+                if (record.is_placed or record.encoded_size > RECORD_BYTES_MAX) and goes_as_stub(
+                    base, record, local_record
+                ):
                     if batch.local:  # the log needs its head, which the chunk lacks
                         self._journal.store(slot, rkey, base, state)
                     batch.rows.append((slot, rkey, base, record, sink, index))
                     return state
             if not (batch.in_pages and state is local_record):
-                record = collection_sync.ready_to_send(base, record)
+                record = collection_sync.ready_to_send(base, record, local_record)
         if batch.local:
             self._journal.stage(slot, rkey, base, state)
         # An owner merges the record of a linearizable key, since it has promises of its own (V10).

@@ -24,6 +24,7 @@ from ringwise.core.data.collections import deltas
 from ringwise.core.data.collections.collection_changes import with_delta
 from ringwise.core.data.collections.collection_excerpts import excerpt, is_excerpt
 from ringwise.core.data.collections.deltas import Revision
+from ringwise.core.data.collections.differences import bridge
 from ringwise.core.data.collections.head import collection_in
 from ringwise.core.data.collections.indexed_collection import IndexedCollection, as_indexed, copy_of
 from ringwise.core.data.collections.page_faults import PageUnreadable
@@ -214,8 +215,9 @@ def placement_in(stub: bytes) -> tuple[Sequence[Sibling], Progress]:
     return content.others, Progress.of(content, content.missing)
 
 
-def goes_as_stub(base: bytes, state: IndexedCollection) -> bool:
+def goes_as_stub(base: bytes, state: IndexedCollection, before: bytes = b"") -> bool:
     """Whether a write has only the stub of its state: the owners have staged that, or it would not fit into a frame."""
+    bridge(before, state)
     return (state.is_placed or state.encoded_size > RECORD_BYTES_MAX) and changes_since(base, state) is None
 
 
@@ -276,12 +278,13 @@ def select_members(record: bytes, names: Collection[bytes]) -> bytes:
     return records.encode(state.with_siblings(sorted(state.versions_of(names), key=records.order)))
 
 
-def ready_to_send(base: bytes, record: bytes) -> bytes:
+def ready_to_send(base: bytes, record: bytes, before: bytes = b"") -> bytes:
     """The record, so that `as_sent` needs no page of it: the end of a turn is too late to raise PageUnreadable. HOT"""
     if type(record) is not IndexedCollection:
         return record.encoded() if type(record) is records.LargeRegister else record
     if (last := record.revisions.last) is not None and last.base == base:
         return record
+    bridge(before, record)
     sent_base, sent = as_sent(base, record)
     if sent_base != base or record.whole:
         return record

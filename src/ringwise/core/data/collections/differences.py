@@ -8,9 +8,33 @@ from ringwise.core import slices
 from ringwise.core.data import record as records
 from ringwise.core.data.causal_context import Progress
 from ringwise.core.data.collections.comparison import differing_keys
+from ringwise.core.data.collections.deltas import Revision, Revisions, encode_delta
 from ringwise.core.data.collections.indexed_collection import IndexedCollection, as_indexed, name_of
+from ringwise.core.data.collections.reconciliation import is_worth_ranges
 from ringwise.core.data.collections.sifting import Seen, all_versions, sift
-from ringwise.core.data.record import Delta, Dot, Sibling, is_row
+from ringwise.core.data.record import CHECKSUM, Delta, Dot, Sibling, is_row
+
+BRIDGED_MAX = 20_000  # versions, which an owner applies in one turn. With more, it is better off with a whole state,
+WHOLE_BYTES_MAX = 32 * 1024 * 1024  # unless that is larger than this
+
+
+def bridge(before: bytes, after: bytes) -> None:
+    """Gives a large state one revision that leads to it from an earlier one, if its own do not reach back so far."""
+    if type(before) is not IndexedCollection or type(after) is not IndexedCollection or not is_worth_ranges(after):
+        return
+    if before == after or after.is_placed or after.revisions.after(before[CHECKSUM]) is not None:
+        return
+    is_continued = after.content_type == before.content_type and before.totals.stamp >= after.totals.oldest_stamp
+    if not (is_continued and after.partial == before.partial and after.progress.includes(before.progress)):
+        return
+    written = sum(after.vector.values()) - sum(before.vector.values())
+    changed = 2 * written + before.totals.count - after.totals.count  # those that came, and those that went
+    if changed <= min(BRIDGED_MAX, after.totals.count) or after.encoded_size > WHOLE_BYTES_MAX:
+        delta = difference(after, before)
+        revision = Revision(
+            before[CHECKSUM], before.progress, tuple(delta.changes()), encode_delta(delta), before.totals
+        )
+        after.revisions = Revisions().and_then(revision, after.totals.size)
 
 
 def difference(state: IndexedCollection, record: bytes) -> Delta:

@@ -120,6 +120,10 @@ class Range(msgspec.Struct, frozen=True):
             return len(all_), self._between_bytes(all_)
         return len(range(*span)), ((member, score) for score, member in _each(all_, *span))
 
+    def ranks_in(self, all_: Ranked) -> range:
+        """Those among which its members are."""
+        return range(*((self._ranks(len(all_)) if self.by == RANK else self._span(all_)) or (0, len(all_))))
+
     def _span(self, all_: Ranked) -> tuple[int, int] | None:
         """The ranks of a range by score or by bytes; None if its members need not be neighbours."""
         if self.by == SCORE:

@@ -1,0 +1,50 @@
+"""ZREMRANGEBYSCORE and its kin are one step. If that is refused as too large, they go in parts, as LTRIM does."""
+
+from __future__ import annotations
+
+from ringwise.core.data.record import size_of
+from ringwise.core.operations import long_change, maps
+from ringwise.core.operations.table import COMMANDS
+from ringwise.server.execute.arguments import can_be
+from ringwise.server.execute.call import Call
+from ringwise.server.execute.key_step import KeyStep
+from ringwise.server.execute.plan import PlanView, after_writes
+from ringwise.server.execute.shapes import StepFunction
+from ringwise.server.execute.view import NO_RECORDS, Plan, View
+from ringwise.wire.replies import Encoded, Value
+
+REMOVED_AT_ONCE = 250  # each may read a page
+
+
+class RangeRemoval(StepFunction):
+    def __call__(self, call: Call) -> None:
+        if call.is_queued or not _may_be_large(call):
+            super().__call__(call)
+        else:
+            view = PlanView.of(call)
+            view.run(self._in_one_step_or_many(view))
+
+    def _in_one_step_or_many(self, view: PlanView) -> Plan[Value]:
+        name, key, start, stop = line = view.arguments
+        sent = View(view.node, line, view.protocol, view.bucket, view.wall_ms, view.now_ms, NO_RECORDS)
+        reply = yield view.step(key, KeyStep(COMMANDS, line, sent, self, self.parse(sent)))
+        if long_change.TOO_MANY.encode() not in reply:
+            return Encoded(reply)
+        by, total = name.upper().removeprefix(b"ZREMRANGEBY"), 0
+        rest: list[bytes] = []
+        while True:
+            with after_writes(total, "members were removed"):
+                count, rest = yield from view.ask(key, maps.score_remove_part, by, start, stop, REMOVED_AT_ONCE, *rest)
+            total += count
+            if not rest:
+                return total
+
+
+def _may_be_large(call: Call) -> bool:
+    """Later commands on the key wait for a plan, so there is none if this node's copy shows that it is needless."""
+    node, key = call.node, call.arguments[1]
+    if not can_be(call, key):
+        return False
+    slot = node.bucket.slot_of(key)
+    record = node.store.find(slot, node.bucket.row_key(key)) if node.topology.stores(node.id, slot) else None
+    return record is None or 2 * size_of(record) > long_change.WHOLE_BYTES_MAX
