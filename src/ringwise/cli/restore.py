@@ -78,7 +78,7 @@ def _restore(backup: Backup, node: NodeClient, as_json: bool) -> None:
         if before.n != rules.n:
             click.echo(f"bucket {rules.label}: N is {copies_text(rules.n)}, and was {copies_text(before.n)}", err=True)
     try:
-        takes_parts = document_at(node).allows(Format.COLLECTION_PAGES)
+        takes_parts = document_at(node).allows(Format.RESTORE_IN_PARTS)
         records = _load(backup, name, document, clients_of(document, node), takes_parts)
     except (CallError, StorageError, PageUnreadable, OSError) as error:
         raise click.ClickException(f"{error}. {AGAIN}") from error

@@ -1,14 +1,18 @@
 """A restored cluster has each step on a group as a whole or not at all (S8, R12)."""
 
 import pytest
+from msgspec import structs
 from tests.core.replacing import FAST
 from tests.core.transcript import Scene
 from tests.server.racing import Grouped, Racing
 
 from ringwise.core.cluster.ring import slot_of_row
 from ringwise.core.coordinator.updates.step_pause import StepPause
+from ringwise.core.data.collections.collection_sync import stub
+from ringwise.core.data.collections.indexed_collection import as_indexed
 from ringwise.core.data.keys import storage_key
 from ringwise.core.data.record import encoded
+from ringwise.core.peers.chunks import decode_chunk, encode_rows
 from ringwise.sim.backups import MediumSnapshot
 from ringwise.sim.engine import Medium
 from ringwise.storage.backups.backup import Backup
@@ -136,3 +140,20 @@ def test_the_total_of_a_bank_is_right_whenever_links_break_and_snapshots_are_mad
         node.step_pause.end()
     assert len(cluster.finish(clients)) > 4
     assert sum(map(int, restored(snapshots, f"MGET {ACCOUNTS}"))) == 0
+
+
+def test_a_restore_leaves_out_a_pending_step_that_names_a_staged_copy():
+    """Else a RENAME would lose its source, and have no target."""
+    scene = Scene(3, FAST)
+    scene.command("a>", "SADD {k}large " + " ".join(f"member{at}" for at in range(500)))
+    scene.command("a>", "MSET {k}a 1 {k}b 0")
+    scene.command("drop", "c>*", "AcceptStep")
+    scene.command("c>", "MSET {k}a 0 {k}b 1")
+    node, snapshots = scene.node("c"), [*map(snapshot_of, scene.nodes)]
+    assert restored(snapshots, "MGET {k}a {k}b") == ["0", "1"]
+    steps = snapshots[scene.nodes.index(node)].steps
+    ((lane, step),) = [each for each in steps.items() if each[1].changes]
+    chunk, large = decode_chunk(step.changes), as_indexed(node.store.records[node.bucket.row_key(b"{k}large")])
+    rows = zip(chunk.slots, chunk.rkeys, chunk.bases, [chunk.records[0], stub(large)], strict=True)
+    steps[lane] = structs.replace(step, changes=encode_rows(list(rows)))
+    assert restored(snapshots, "MGET {k}a {k}b") == ["1", "0"]

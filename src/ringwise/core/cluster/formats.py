@@ -21,6 +21,7 @@ class Format(IntEnum):
     SILENT_PEERS = 13  # 0.5.0: a node tells the members of an owner that does not answer (R6)
     FIELD_EXPIRY = 13  # 0.5.0: a field of a hash can have an expiry of its own (V7)
     COLLECTION_PAGES = 13  # 0.5.0: engines keep a large collection as a head and pages (S10)
+    RESTORE_IN_PARTS = 13  # 0.5.0: a restore sends a large collection in parts (S8)
     READS_AT_OWNER = 13  # 0.5.0: a node that lacks a large collection gets its outline, or replies in pieces (V4)
     LARGE_REGISTERS = 13  # 0.5.0: very large linearizable keys have exact stubs, and a founding ballot (R7, V10)
     RANGE_RECONCILIATION = 13  # 0.5.0: owners find the differences of a large collection by ranges (V4)
