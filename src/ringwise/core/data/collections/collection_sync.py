@@ -28,6 +28,7 @@ from ringwise.core.data.collections.differences import bridge
 from ringwise.core.data.collections.head import collection_in
 from ringwise.core.data.collections.indexed_collection import IndexedCollection, as_indexed, copy_of
 from ringwise.core.data.collections.page_faults import PageUnreadable
+from ringwise.core.data.collections.pages import Snapshot
 from ringwise.core.data.collections.reconciliation import is_worth_ranges
 from ringwise.core.data.collections.rows import ListRows
 from ringwise.core.data.record import CHECKSUM, CHECKSUM_BYTES, FORM_AT, STUB, UNKNOWN, Dot, Record, Sibling
@@ -40,6 +41,7 @@ SENT_WHOLE_MAX = 32 * 1024  # bytes: to encode or merge a larger state would sto
 _ACCEPTED = slice(records.ACCEPTED_AT, records.ACCEPTED_AT + records.BALLOT_BYTES)
 LAST_DELTA_MAX = 256 * 1024  # bytes, in an exact stub
 RECORD_BYTES_MAX = 62 * 1024 * 1024  # of one that is sent whole: it has to fit into a frame
+REVISIONS_SENT_MAX = 256  # of a collection on the disk: the reader may have to read three pages for each
 
 
 class AboutAll(msgspec.Struct, array_like=True, frozen=True, tag=0):
@@ -121,6 +123,8 @@ def _changes_for(state: IndexedCollection, reader: Progress) -> bytes | None:
         revisions = ()
     if revisions is None or (not revisions and _contradicts(state, reader)):
         return encoded_or_stub(state)
+    if len(revisions) > REVISIONS_SENT_MAX and type(state.rows.snapshot) is not Snapshot:
+        return stub(state)
     return deltas.combine_encoded([revision.delta for revision in revisions]) if revisions else None
 
 
