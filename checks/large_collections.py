@@ -1,9 +1,10 @@
 """A leaderboard of 5 million players, a list of 1 GB and a stream of 1 GB, on nodes with 48 MB of memtable and cache (S10).
 
-    python -m checks.large_collections [--share 1] [--types leaderboard,list,stream] [--phases kill,repair,join,backup,restore]
+    python -m checks.large_collections [--share 1] [--types leaderboard,list,stream] [--phases kill,copy,repair,…]
 
     load      three nodes get the collections
     kill      an owner gets `kill -9` right after the last write, and starts again
+    copy      each collection is renamed, and gets its name back: the leaderboard by a `ZUNIONSTORE`
     repair    an owner misses 100 changes of the leaderboard, half of them removals. The others keep no hints, and restart, so
               that they remember no revisions. All bytes on the loopback count, so the machine has to be quiet
     join      a fourth node copies all collections
@@ -44,7 +45,7 @@ from ringwise.core.cluster.ring import slot_of
 
 OPTIONS = "--memtable-mb=16", "--cache-mb=32", "--membership=lan"
 WITHOUT_HINTS = "env", "RINGWISE_SERVE_HINTS_MAX=0"
-PHASES = "kill", "repair", "join", "backup", "restore"
+PHASES = "kill", "copy", "repair", "join", "backup", "restore"
 LIMITS = {"peak_mb": 300, "command_mb": 300, "start_s": 10, "slowest_ms": 250, "traffic_mb": 5}
 PLAYERS, INCREMENTS, MISSED = 5_000_000, 5_000, 100
 BYTES, JOB_BYTES, EVENT_BYTES = 10**9, 1_000, 4_000
@@ -234,6 +235,19 @@ class Run:
             node.start()
             figures["start_s"] = round(servers.until(node.takes_writes, f"{node.name} starts", PHASE_S_MAX), 1)
             self.verify("kill")
+
+    def copy(self) -> None:
+        with redis.Redis("127.0.0.1", self.nodes[1].port, socket_timeout=PHASE_S_MAX) as client:
+            for each in self.collections:
+                with self.measured(f"rename {each.key}"):
+                    client.rename(each.key, "renamed")
+                with self.measured(f"copy {each.key}"):
+                    if isinstance(each, Leaderboard):
+                        client.zunionstore(each.key, ["renamed"])
+                    else:
+                        client.copy("renamed", each.key, replace=True)
+                client.delete("renamed")
+        self.verify("copy")
 
     def repair(self) -> None:
         board = next((each for each in self.collections if isinstance(each, Leaderboard)), None)

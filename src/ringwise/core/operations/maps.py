@@ -10,6 +10,7 @@ from functools import cache, partial
 from math import inf, isnan
 from typing import cast
 
+from ringwise.core.data.collections.collection_sync import RECORD_BYTES_MAX
 from ringwise.core.data.collections.indexed_collection import IndexedCollection
 from ringwise.core.data.merging import versions
 from ringwise.core.data.record import Sibling, size_of
@@ -35,7 +36,6 @@ from ringwise.core.operations.draft import GT, LT, NX, XX, Draft
 from ringwise.core.operations.long_change import AT_ONCE, check_removal, in_parts
 from ringwise.core.operations.row_writes import NewRows, RowWrites, write_rows
 
-RECORD_BYTES_MAX = 62 * 1024 * 1024  # it has to fit into a frame
 COUNTS_CHANGED = 16  # ZADD with CH
 _NO_ROWS: NewRows = {}
 
