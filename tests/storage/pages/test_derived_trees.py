@@ -27,6 +27,7 @@ class Commands(PagedStore):
     def __init__(self):
         super().__init__("model", None)
         self._node = FakeNode()
+        self._node.bucket.has_pages = True
 
     def on(self, draft, lines):
         """The reply to the last one."""
