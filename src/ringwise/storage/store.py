@@ -55,7 +55,7 @@ from ringwise.storage.summaries.summaries import SETTLE_RUN, UNSETTLED_MAX
 T = TypeVar("T")
 
 REPLAY_FACTOR = 3  # the log has at most so many times the memtable's size before a flush
-REVISIONS_SHARE = 0.25  # of the memtable's size, for the revisions that all collections of a flush keep
+REVISIONS_SHARE = 0.1  # of the memtable's size, for the revisions that all collections of a flush keep
 REPLAY_RECORDS_MAX = 2_000_000  # and so many records: a start after a crash replays them in some seconds
 MEMTABLE_ROWS_MAX = 250_000  # after a crash, their summaries catch up in two seconds (summaries/catch_up.py)
 STOP_RECORDS_MAX = 50_000  # with more in the log, a clean stop flushes them, so that the next start is fast
