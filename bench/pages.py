@@ -1,25 +1,42 @@
 """What a command on a collection costs when the data are on disk, beside strings and beside Kvrocks.
 
-    python -m bench.pages [--sizes 50,1000,100000] [--members 100000] [--memtable-mb 4] [--cache-mb 8] [--only ringwise,kvrocks]
+    python -m bench.pages [--sizes 50,1000,100000] [--members 100000] [--memtable-mb 4] [--cache-mb 4] [--only ringwise,kvrocks]
 
-Each system has three nodes. For each size, each type gets `--members` members, in collections of that size. Then 50
-connections ask one node for random members. The table has the processor time of all nodes for a request: the mean, with the
-flushes and compactions that follow, and the worst of several windows.
+Each system has three nodes. For each size, each type gets `--members` members, in collections of that size, and there are as many
+strings. Then 50 connections ask one node for random members. The table has the processor time of all nodes for a request: the
+mean, and the worst of several windows. Writes begin with empty memtables, and their last window ends with a flush and the
+compactions that follow it. The program fails if a command costs Ringwise more `GET`s or `SET`s than its limit.
 """
 
 from __future__ import annotations
 
+import os
+import shutil
+import sys
+import sysconfig
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from hashlib import shake_128
 from random import Random
+from typing import NamedTuple
 
 from harness import generator, servers
 from harness.generator import command
 from harness.kvrocks import kvrocks
 from harness.servers import BenchmarkError, System
 from harness.trials import Parser, Trial, numbers
+from xxhash import xxh3_64_digest
+
+from ringwise.core.cluster.ring import slot_of
+from ringwise.runtime.settings import MEBIBYTE, block_cache_mb
 
 VALUE_BYTES, LOADED_AT_ONCE, WINDOWS = 100, 250, 3
 SCORES = 1_000_000
+STRINGS_FACTOR = 4  # strings get more requests, because all ratios depend on them
+# Of names and values: a string, a field, a member, a member with its score, an element, and an entry with its ID.
+BYTES_OF_ALL_TYPES = 5 * VALUE_BYTES + 3 * len(generator.key_of(0)) + 8 + 17
+# Debian's is optimised. It can use the installed packages if it has the same version.
+PYTHON = shutil.which("python{}.{}".format(*sys.version_info), path=os.defpath) or sys.executable
 
 rng = Random(1)
 
@@ -28,37 +45,49 @@ def value() -> bytes:
     return rng.randbytes(VALUE_BYTES // 2).hex().encode()
 
 
+def long_name(member: bytes) -> bytes:
+    return shake_128(member).hexdigest(VALUE_BYTES // 2).encode()
+
+
 def score() -> bytes:
     return b"%d" % rng.randrange(SCORES)
 
 
-# By name: the command on strings to compare with, and the words for a key and a member.
-LOADS: dict[str, tuple[str, Callable[[bytes, bytes], tuple[bytes, ...]]]] = {
-    "GET": ("GET", lambda _key, member: (b"GET", member)),
-    "SET": ("SET", lambda _key, member: (b"SET", member, value())),
-    "HGET": ("GET", lambda key, member: (b"HGET", b"h" + key, member)),
-    "SISMEMBER": ("GET", lambda key, member: (b"SISMEMBER", b"s" + key, member.ljust(VALUE_BYTES))),
-    "ZSCORE": ("GET", lambda key, member: (b"ZSCORE", b"z" + key, member)),
-    "top ten": ("GET", lambda key, _member: (b"ZREVRANGE", b"z" + key, b"0", b"9", b"WITHSCORES")),
-    "ZREVRANK": ("GET", lambda key, member: (b"ZREVRANK", b"z" + key, member)),
-    "HSET": ("SET", lambda key, member: (b"HSET", b"h" + key, member, value())),
-    "ZINCRBY": ("SET", lambda key, member: (b"ZINCRBY", b"z" + key, score(), member)),
-    "LPUSH": ("SET", lambda key, _member: (b"LPUSH", b"l" + key, value())),
-    "XADD": ("SET", lambda key, _member: (b"XADD", b"x" + key, b"*", b"f", value())),
+class Load(NamedTuple):
+    unit: str  # the command on strings to compare with
+    limit: float  # in these
+    words: Callable[[bytes, bytes], tuple[bytes, ...]]  # for a key and a member
+
+
+LOADS = {
+    "GET": Load("GET", 1, lambda _key, member: (b"GET", member)),
+    "HGET": Load("GET", 2.5, lambda key, member: (b"HGET", b"h" + key, member)),
+    "SISMEMBER": Load("GET", 2.5, lambda key, member: (b"SISMEMBER", b"s" + key, long_name(member))),
+    "ZSCORE": Load("GET", 2.5, lambda key, member: (b"ZSCORE", b"z" + key, member)),
+    "top ten": Load("GET", 4, lambda key, _member: (b"ZREVRANGE", b"z" + key, b"0", b"9", b"WITHSCORES")),
+    "ZREVRANK": Load("GET", 4, lambda key, member: (b"ZREVRANK", b"z" + key, member)),
+    "SET": Load("SET", 1, lambda _key, member: (b"SET", member, value())),
+    "HSET": Load("SET", 3, lambda key, member: (b"HSET", b"h" + key, member, value())),
+    "ZINCRBY": Load("SET", 5, lambda key, member: (b"ZINCRBY", b"z" + key, score(), member)),
+    "LPUSH": Load("SET", 3, lambda key, _member: (b"LPUSH", b"l" + key, value())),
+    "XADD": Load("SET", 3, lambda key, _member: (b"XADD", b"x" + key, b"*", b"f", value())),
 }
 
 
 def filling(size: int, members: int) -> Iterator[bytes]:
+    """Members come in the order of their pages, so each page is written about once."""
+    names = sorted(map(generator.key_of, range(size)), key=xxh3_64_digest)
+    long_names = sorted(map(long_name, names), key=xxh3_64_digest)
+    add_all = b"for _, v in ipairs(ARGV) do redis.call('xadd', KEYS[1], '*', 'f', v) end return 1"
     for number in range(members // size):
-        key = b"%d:%d" % (size, number)
+        key, scores = b"%d:%d" % (size, number), iter(sorted((score() for _ in names), key=int))
         for first in range(0, size, LOADED_AT_ONCE):
-            names = [generator.key_of(each) for each in range(first, min(size, first + LOADED_AT_ONCE))]
-            yield command(b"HSET", b"h" + key, *(word for name in names for word in (name, value())))
-            yield command(b"SADD", b"s" + key, *(name.ljust(VALUE_BYTES) for name in names))
-            yield command(b"ZADD", b"z" + key, *(word for name in names for word in (score(), name)))
-            yield command(b"RPUSH", b"l" + key, *(value() for _ in names))
-            add_all = b"for _, v in ipairs(ARGV) do redis.call('xadd', KEYS[1], '*', 'f', v) end return 1"
-            yield command(b"EVAL", add_all, b"1", b"x" + key, *(value() for _ in names))
+            some = names[part := slice(first, first + LOADED_AT_ONCE)]
+            yield command(b"HSET", b"h" + key, *(word for name in some for word in (name, value())))
+            yield command(b"SADD", b"s" + key, *long_names[part])
+            yield command(b"ZADD", b"z" + key, *(word for name in some for word in (next(scores), name)))
+            yield command(b"RPUSH", b"l" + key, *(value() for _ in some))
+            yield command(b"EVAL", add_all, b"1", b"x" + key, *(value() for _ in some))
 
 
 def send(system: System, commands: list[bytes], connections: int = 50) -> None:
@@ -66,53 +95,105 @@ def send(system: System, commands: list[bytes], connections: int = 50) -> None:
         raise BenchmarkError(f"{system.title}: {sent.failures} requests have failed: {sent.first_failure}")
 
 
+def flush(system: System) -> None:
+    """Returns when the compactions have ended, too."""
+    name = "FLUSHMEMTABLE" if system.key == "kvrocks" else "SAVE"
+    with ThreadPoolExecutor() as pool:
+        for reply in pool.map(lambda port: servers.ask(port, name, timeout_seconds=60), system.ports):
+            if reply != "OK":
+                raise BenchmarkError(f"{system.title}: {name}: {reply}")
+    system.settle()
+
+
+def fill(system: System, sizes: list[int], members: int) -> None:
+    strings = sorted(map(generator.key_of, range(len(sizes) * members)), key=slot_of)
+    parts = (strings[at : at + LOADED_AT_ONCE] for at in range(0, len(strings), LOADED_AT_ONCE))
+    send(system, [command(b"MSET", *(word for key in part for word in (key, value()))) for part in parts], 2)
+    for size in sizes:
+        send(system, list(filling(size, members)), connections=5)
+    flush(system)
+
+
 def microseconds(system: System, name: str, size: int, members: int, requests: int) -> tuple[float, float]:
     """The mean, and the worst window."""
     if system.key == "kvrocks" and name == "ZREVRANK":  # it walks over the members
-        requests = max(50, min(requests, 100 * requests // size))
-    words, windows, began = LOADS[name][1], [], system.cpu_seconds()
-    for _ in range(WINDOWS):
+        requests = max(10, min(requests, 500 * requests // size))
+    load = LOADS[name]
+
+    def window() -> list[bytes]:
         drawn = (divmod(rng.randrange(members // size * size), size) for _ in range(requests))
-        commands = [command(*words(b"%d:%d" % (size, key), generator.key_of(member))) for key, member in drawn]
+        return [command(*load.words(b"%d:%d" % (size, key), generator.key_of(member))) for key, member in drawn]
+
+    windows, seconds = [window() for _ in range(WINDOWS)], []
+    for commands in windows:
         before = system.cpu_seconds()
         send(system, commands)
-        windows.append(system.cpu_seconds() - before)
-    system.settle()
-    return (system.cpu_seconds() - began) * 1e6 / (WINDOWS * requests), max(windows) * 1e6 / requests
+        if load.unit == "SET" and commands is windows[-1]:
+            flush(system)
+        seconds.append(system.cpu_seconds() - before)
+    return sum(seconds) * 1e6 / (WINDOWS * requests), max(seconds) * 1e6 / requests
 
 
 def report(trial: Trial, system: System, sizes: list[int], members: int, requests: int) -> None:
-    strings = len(sizes) * members
-    generator.preload(system.ports[0], strings, VALUE_BYTES)
-    for size in sizes:
-        send(system, list(filling(size, members)), connections=2)
-    system.settle()
-    plain = {name: microseconds(system, name, strings, strings, 4 * requests) for name in ("GET", "SET")}
-    rows = [[name, *[f"{mean:.0f} ({worst:.0f})"] * len(sizes)] for name, (mean, worst) in plain.items()]
-    for name, (unit, _) in list(LOADS.items())[len(plain) :]:
-        found = [microseconds(system, name, size, members, requests) for size in sizes]
-        rows.append(
-            [name, *(f"{mean:.0f} ({worst:.0f}) = {mean / plain[unit][0]:.1f} {unit}" for mean, worst in found)]
-        )
+    strings, units, rows = len(sizes) * members, {}, []
+    microseconds(system, "GET", strings, strings, requests)  # a warm-up
+    for name, (unit, limit, _) in LOADS.items():
+        if name == unit:
+            units[unit], worst = microseconds(system, name, strings, strings, STRINGS_FACTOR * requests)
+            rows.append([name, *[f"{units[unit]:,.0f} ({worst:,.0f})"] * len(sizes)])
+            continue
+        rows.append([name])
+        for size in sizes:
+            mean, worst = microseconds(system, name, size, members, requests)
+            if not units[unit]:
+                raise BenchmarkError(f"{system.title}: too few --requests to measure")
+            ratio = mean / units[unit]
+            rows[-1].append(f"{mean:,.0f} ({worst:,.0f}) = {ratio:.1f} {unit}")
+            failure = f"{name} at {size:,} members costs {ratio:.2f} {unit}s, more than {limit}"
+            trial.expect(ratio <= limit or system.key == "kvrocks", failure)
     trial.table(f"{system.title}: µs (worst window)", ["members", *(f"{size:,}" for size in sizes)], rows)
     memory, disk = max(servers.rss_bytes([pid]) for pid in system.pids), servers.disk_bytes(trial.directory)
     trial.note(f"A node has up to {memory / 1e6:.0f} MB of memory, and {disk / servers.NODES / 1e6:.0f} MB on disk.")
 
 
+def ringwise(trial: Trial, memtable_mb: int, cache_mb: int, python: str) -> System:
+    options = f"--memtable-mb={memtable_mb}", f"--cache-mb={cache_mb}", "--membership=lan"
+    behind = "env", f"PYTHONPATH={os.pathsep.join(path for path in sys.path if not _is_standard(path))}", python
+    nodes = servers.serve(trial, trial.directory, *options, behind=behind)
+    return servers.running("ringwise", "Ringwise", [node.port for node in nodes])
+
+
+def _is_standard(path: str) -> bool:
+    return path.startswith(sysconfig.get_path("stdlib")) and not path.endswith("-packages")
+
+
 def measure(
-    trial: Trial, sizes: list[int], members: int, memtable_mb: int, cache_mb: int, requests: int, only: list[str]
+    trial: Trial,
+    sizes: list[int],
+    members: int,
+    memtable_mb: int,
+    cache_mb: int,
+    requests: int,
+    python: str,
+    only: list[str],
 ) -> None:
-    if members < max(sizes):
-        raise BenchmarkError(f"--members is {members}, less than the largest of --sizes")
+    if not 0 < min(sizes) <= max(sizes) <= members or requests < 1:
+        raise BenchmarkError("--sizes have to be from 1 to --members, and --requests at least 1")
+    caches_mb = cache_mb + block_cache_mb(cache_mb)
+    data_mb = len(sizes) * members * BYTES_OF_ALL_TYPES / MEBIBYTE
+    trial.note(
+        f"Names and values take {data_mb:.0f} MiB, or {data_mb / (memtable_mb + caches_mb):.1f} times a node's memtable "
+        f"({memtable_mb} MiB) and caches ({caches_mb} MiB). Ringwise runs on {python}."
+    )
     for name in only:
         with trial.part(name) as part:
             if name == "kvrocks":
-                system = kvrocks(part, part.directory, memtable_mb, cache_mb)
+                system = kvrocks(part, part.directory, memtable_mb, caches_mb)
             else:
-                options = f"--memtable-mb={memtable_mb}", f"--cache-mb={cache_mb}", "--membership=lan"
-                nodes = servers.serve(part, part.directory, *options)
-                system = servers.running(name, "Ringwise", [node.port for node in nodes])
+                system = ringwise(part, memtable_mb, cache_mb, python)
+            fill(system, sizes, members)
             report(part, system, sizes, members, requests)
+            trial.markdown += part.markdown
 
 
 if __name__ == "__main__":
@@ -120,7 +201,8 @@ if __name__ == "__main__":
     parser.add_argument("--sizes", type=numbers, default=[50, 1_000, 100_000], help="members of a collection")
     parser.add_argument("--members", type=int, default=100_000, help="of each type and size, in all collections")
     parser.add_argument("--memtable-mb", type=int, default=4)
-    parser.add_argument("--cache-mb", type=int, default=8)
-    parser.add_argument("--requests", type=int, default=3_000, help="of one window")
+    parser.add_argument("--cache-mb", type=int, default=4)
+    parser.add_argument("--requests", type=int, default=2_000, help="of one window")
+    parser.add_argument("--python", default=PYTHON, help="for the nodes of Ringwise")
     parser.add_some_of("--only", ("ringwise", "kvrocks"))
     parser.run(measure)

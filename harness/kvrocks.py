@@ -24,7 +24,7 @@ def kvrocks(stack: ExitStack, directory: Path, memtable_mb: int, cache_mb: int) 
         (place := directory / str(port)).mkdir(parents=True)
         lines = ["bind 127.0.0.1", f"port {port}", f"dir {place}", "workers 2"]
         lines += [f"rocksdb.write_buffer_size {memtable_mb}", f"rocksdb.block_cache_size {cache_mb}"]
-        lines += [f"slaveof 127.0.0.1 {first}"] * (port != first)
+        lines += [f"slaveof 127.0.0.1 {first}", "slave-read-only no"] * (port != first)  # or it refuses to flush
         (place / "conf").write_text("\n".join(lines) + "\n")
         process = Process([str(ROOT / "build/kvrocks/bin/kvrocks"), "-c", str(place / "conf")], place / "output")
         stack.callback(process.stop)
