@@ -13,7 +13,6 @@ from ringwise.core.data.collections.collection_changes import (
     after_delta,
     covering,
 )
-from ringwise.core.data.collections.expiry_index import ExpiryIndex
 from ringwise.core.data.collections.indexed_collection import (
     CONTRIBUTIONS,
     IndexedCollection,
@@ -37,18 +36,30 @@ def excerpt(state: IndexedCollection, names: Collection[bytes]) -> bytes:
     if len(versions) == len(state.others) and state.rows:
         name, row = state.any_row()
         names, versions = [*names, name], [*versions, *row]
-    if state.expiries is not None and (name := _lasting_field(state, state.expiries)) not in names:
-        names, versions = [*names, name], [*versions, *state.rows[name]]
+    if _has_absent_fields(state) and (lasting := _lasting_field(state)) is not None and lasting not in names:
+        names, versions = [*names, lasting], [*versions, *state.rows[lasting]]
     versions.sort(key=records.order)
     return _encode_excerpt(list(names), state.with_siblings(versions))
 
 
-def _lasting_field(state: IndexedCollection, expiries: ExpiryIndex) -> bytes:
-    """One that shows the type when others have expired: one without an expiry, if that is soon found, or else the last."""
-    for name, row in () if state.has_only_expiring_fields else islice(state.rows.items(), SEARCHED_MAX):
-        if (field := Field(HASH, row, 0)).exists and not field.expiry_ms:
+def shows_type(state: IndexedCollection) -> bool:
+    """Whether a reader that has only an excerpt sees the key for as long as it exists."""
+    return not _has_absent_fields(state) or _lasting_field(state) is not None
+
+
+def _has_absent_fields(state: IndexedCollection) -> bool:
+    """Now or later, beside some that exist."""
+    return state.expiries is not None or 0 < state.removed.size < state.rows.size
+
+
+def _lasting_field(state: IndexedCollection) -> bytes | None:
+    """One that no other outlives, if that is soon found."""
+    if state.expiries is not None and state.has_only_expiring_fields:
+        return next(state.expiries.names_from(state.expiries.size - 1))
+    for name, row in islice(state.rows.items(), SEARCHED_MAX):
+        if (field := Field(state.kind or HASH, row, 0)).exists and not field.expiry_ms:
             return name
-    return next(expiries.names_from(expiries.size - 1))
+    return None
 
 
 def _encode_excerpt(names: list[bytes], state: Record) -> bytes:

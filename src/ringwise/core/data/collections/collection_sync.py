@@ -22,7 +22,7 @@ from ringwise.core.data import record as records
 from ringwise.core.data.causal_context import Progress
 from ringwise.core.data.collections import deltas
 from ringwise.core.data.collections.collection_changes import with_delta
-from ringwise.core.data.collections.collection_excerpts import excerpt, is_excerpt
+from ringwise.core.data.collections.collection_excerpts import excerpt, is_excerpt, shows_type
 from ringwise.core.data.collections.deltas import Revision
 from ringwise.core.data.collections.differences import bridge
 from ringwise.core.data.collections.head import collection_in
@@ -102,7 +102,7 @@ def answer(record: bytes, question: bytes) -> bytes | None:
         content = _question_decoder.decode(memoryview(question)[CHECKSUM_BYTES:])
         if isinstance(content, AboutAll):
             return _changes_for(record, Progress.of(content, content.missing))
-        if content.content_type in ("", record.content_type):
+        if content.content_type == record.content_type or (not content.content_type and shows_type(record)):
             is_same = content.content_type and _digest(record.versions_of(content.names)) == content.digest
             return None if is_same else excerpt(record, content.names)
     return encoded_or_stub(record)
