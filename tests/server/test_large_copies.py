@@ -247,6 +247,18 @@ def test_a_rename_in_a_group_that_is_cut_short_is_finished_or_dropped(monkeypatc
     )
 
 
+def test_a_rename_whose_copy_is_lost_keeps_its_source_if_the_target_has_become_linearizable(monkeypatch):
+    cluster = Copies("tagged", 3)
+    cluster.ask(BOARD)
+    with monkeypatch.context() as patch:
+        patch.setattr(GroupHold, "chosen", lambda hold, _at: hold.not_agreed(UnknownOutcome(2, 1)))
+        assert cluster.ask("RENAME $a $b", cluster.nodes[0]).startswith("-UNKNOWN")
+    for node in cluster.nodes:
+        node.copying.local._copies.clear()
+    assert cluster.ask("RW.AT linearizable ZADD $b 1 new") == 1
+    assert cluster.ask("ZADD $a 1 new;ZCARD $a") == COUNT + 1
+
+
 def test_a_transaction_refuses_a_large_copy_whole():
     cluster = Copies("tagged", 3)
     cluster.ask(BOARD)

@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from functools import partial
 
 from ringwise.core.cluster.bucket_catalog import Bucket
+from ringwise.core.cluster.ring import slot_of_row
 from ringwise.core.data.collections import collection_sync
 from ringwise.core.data.collections.building import body_of, empty_trees, placed, with_part
 from ringwise.core.data.collections.indexed_collection import IndexedCollection
@@ -130,12 +131,16 @@ class StagedCopies(NodeProtocol):
         states = (placed(body, *collection_sync.placement_in(stub)) for body in self._bodies(rkey))
         return next((each for each in states if each[CHECKSUM] == stub[CHECKSUM]), None)
 
+    def has_result(self, rkey: bytes, stub: bytes) -> bool:
+        """Whether the record in memory, ordinary or linearizable, has all of the state that a stub stands for."""
+        return collection_sync.has_all(register.decode(self._store.find(slot_of_row(rkey), rkey) or b"").state, stub)
+
     def _find(self, message: FindStaged, reply: Reply) -> None:
         slot, rkey, stub = message.slot, message.rkey, message.stub
-        if (record := self._store.find(slot, rkey)) is None:
+        if self._store.find(slot, rkey) is None:
             self._loader.load(slot, rkey, partial(self._find, message, reply), lambda _error: reply(messages.DAMAGED))
         else:
-            has_it = self.resolve(rkey, stub) or collection_sync.has_all(register.decode(record).state, stub)
+            has_it = self.resolve(rkey, stub) or self.has_result(rkey, stub)
             reply(0 if has_it or self._is_proposed(rkey) else messages.LACKING)
 
     def tick(self) -> None:

@@ -82,7 +82,9 @@ def merge_pending(drafts: Drafts, changes: bytes, staged: StagedCopies) -> Unmer
         try:
             draft = drafts.open(key_of(rkey), False)
         except NeedsMore:
-            if state := as_late_write(change):
+            if is_stub(change) and not staged.has_result(rkey, change):
+                unmerged.lacking[rkey] = change
+            elif state := as_late_write(change):
                 unmerged.late[rkey] = state
         else:
             draft.record = with_change(draft.record, change)
