@@ -1,4 +1,5 @@
-"""The head: what an engine stores under the key of a large collection (S10). It is never logged or sent.
+"""The head: what an engine stores under the key of a large collection (S10).
+The log has it only for a staged state.
 
     checksum 8 | 0c | xxh3_64_digest(checksum + msgpack) | msgpack `Head`
 

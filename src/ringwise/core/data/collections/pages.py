@@ -4,8 +4,8 @@
     branch      msgpack [1, separators, children, counts, height]
     reference   number u48 | XOR of the hashes of all entries below u64
 
-A child is a page in memory, or the reference to a stored one. A stored page is never changed, and its number is never used
-again: a change makes a copy in memory, which the next flush stores under a new number (copy-on-write).
+A child is a page in memory, or the reference to a stored one. A stored page is never changed:
+a change makes a copy in memory, which the next flush stores under a new number (copy-on-write).
 """
 
 from __future__ import annotations
