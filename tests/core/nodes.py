@@ -45,6 +45,8 @@ T = TypeVar("T")
 class DictStore:
     """A store whose keys can be made cold."""
 
+    writes_pages = False
+
     def __init__(self) -> None:
         self.records: dict[bytes, bytes] = {}
         self.cold: set[bytes] = set()

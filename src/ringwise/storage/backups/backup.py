@@ -291,6 +291,8 @@ class Backup:
 
         A large collection can be read until the iteration ends. Raises StorageError, PageUnreadable and OSError.
         """
+        for each in self.snapshots.values():
+            each.late_writes()  # it may open the engine, and LMDB lets a process have one open only once
         with ExitStack() as stack:
             passes = {
                 node: each.rows_in(Verification(stack.enter_context(closing(each.open())), reads_pages=False))
