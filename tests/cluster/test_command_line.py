@@ -154,10 +154,11 @@ def test_a_partition_in_one_direction_loses_what_travels_in_it_alone(shell: Shel
     shell.run("put", "before", "v", "--level", "all")
     told = shell.run("dev", "partition", "3", "--direction", "in").stdout
     assert b"n3 is cut off from the others (nothing sent to it arrives), and answers clients" in told
+    with cluster.client(3) as client:  # at once: when n3 takes the others for down, it only keeps hints for them
+        client.execute_command("RW.AT", "one", "SET", "said", "v")
     assert shell.run("put", "unheard", "v").returncode == 0
     assert copy("unheard", 3) == ("answered", "current")  # as far as n3 knows, which hears of no other copy
     assert copy("unheard", 1)[0] in ("silent", "down")
-    assert shell.run("put", "said", "v", "--level", "one", node=3).returncode == 0
     until(lambda: shell.run("get", "said", "--level", "one").stdout == b"v", "n1 to be told of a write of n3")
     assert b"n3 is joined" in shell.run("dev", "heal", "3").stdout
 

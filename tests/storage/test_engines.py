@@ -246,7 +246,7 @@ def test_s6_a_flush_that_fails_at_any_step_loses_nothing(tmp_path: Path, step: s
         for value in (b"the first flush makes the B-tree", b"second"):
             new = machine.put(b"k", value)
             with pytest.MonkeyPatch.context() as patch:
-                patch.setattr(f"ringwise.storage.{step}", fail)
+                patch.setattr(f"ringwise.storage.engines.{step}", fail)
                 assert isinstance(machine.flush(), FlushFailed)
             if crashes:
                 machine.crash()

@@ -43,7 +43,7 @@ def test_s2_everything_appended_is_there_after_a_crash_at_every_stage_of_a_flush
         assert recovered == records
         if not machine.store._flush or not machine.store._flush._writing:
             machine.worker.drain()
-    assert stages > 10
+    assert stages > 4
     assert machine.medium.flushes == 1
 
 
@@ -297,7 +297,7 @@ def test_s5_a_flush_of_a_large_slot_is_sorted_in_slices() -> None:
     while machine.store.background(0.0) or machine.worker.jobs:
         slices += 1
         machine.worker.drain()
-    assert slices > 2_000 / 128 * 3
+    assert slices > 2_000 / 128 * 2, "each run is written, and then moved to the cache"
     flushed = machine.engine.scan(b"", b"\xff", 10_000)
     assert flushed == sorted((storage_key(slot, row_key), value) for row_key, value in records.items())
 

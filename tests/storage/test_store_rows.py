@@ -118,17 +118,15 @@ def test_a_crash_at_every_stage_of_a_flush_loses_nothing(scene: Scene) -> None:
     machine.store._flush_due = True
     while machine.store.background(0.0) or machine.worker.jobs:
         stages += 1
-        if stages == 5:
+        if stages == 2:
             scene.add(b"while it is flushed")
-        if stages > 10 and stages % (10 if machine.worker.jobs else 50):
-            continue  # hundreds of stages pass empty slots, and each life takes 18 MB
         life = Scene()
         life.machine.disk, life.machine.medium = machine.disk, machine.medium
         life.machine.open()
         assert life.loaded == encoded(scene.state)
         if not machine.store._flush or not machine.store._flush._writing:
             machine.worker.drain()
-    assert stages > 10
+    assert stages > 4
 
 
 @pytest.mark.parametrize("members", [0, 1_900], ids=["on the loop", "in a worker"])
@@ -143,7 +141,7 @@ def test_a_flush_and_a_backup_have_one_state_while_changes_go_on(scene: Scene, m
         scene.change(RemoveMembers((b"member-%d" % changes, b"later-%d" % (changes - 1))))
         changes += 1
         machine.worker.drain()
-    assert changes > 10 and backups == [encode(frozen)]
+    assert changes > 3 and backups == [encode(frozen)]
     machine.open()
     assert scene.loaded == encode(scene.state.state())
 

@@ -371,6 +371,7 @@ class Store(Records, StoreLog):
         if not flush.is_complete:
             return False
         self._flush = self._frozen = None
+        self._report_overload()
         self.is_in_haste &= bool(self._taken_slots)
         self._walks.forget_indexes()
         return self._memtable_bytes >= self._memtable_bytes_max

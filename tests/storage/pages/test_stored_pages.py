@@ -1,5 +1,6 @@
 """S10: collections in pages, through flushes, crashes and a tiny cache, against the same changes of whole records."""
 
+import gc
 from copy import copy
 from random import Random
 
@@ -69,6 +70,15 @@ def test_pages_have_what_a_whole_record_has_and_none_is_left_behind(paged, kind,
         assert paged.stored_pages() == paged.used_pages()
 
 
+@pytest.fixture
+def no_garbage_collector():
+    """A node seldom runs it, so a reference cycle keeps pages in memory and on the disk."""
+    gc.disable()
+    yield
+    gc.enable()
+
+
+@pytest.mark.usefixtures("no_garbage_collector")
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize(("paged", "seed"), [("model", 1), ("model", 2), ("lsm", 3), ("btree", 4)], indirect=["paged"])
 def test_staged_forks_are_published_or_dropped_while_the_record_changes(paged, kind, seed):

@@ -190,19 +190,18 @@ class Tree:
     def after(self, flushed: Flushed) -> Self:
         """The same entries in the next snapshot. Pages that the flush has written leave memory. If it has stored a state from
         which this one does not descend, the pages that only this one needs are read."""
+        return self.with_root(self._page_after(self.root, flushed), flushed.snapshot)
 
-        def moved(child: Child) -> Child:
-            if isinstance(child, bytes):
-                return in_memory(self.snapshot.load(child)) if child in flushed.freed else child
-            token, reference = child.written
-            return reference if token is flushed.token else in_memory(child)
+    def _child_after(self, child: Child, flushed: Flushed) -> Child:
+        if isinstance(child, bytes):
+            return self._page_after(self.snapshot.load(child), flushed) if child in flushed.freed else child
+        token, reference = child.written
+        return reference if token is flushed.token else self._page_after(child, flushed)
 
-        def in_memory(page: Page) -> Page:
-            if isinstance(page, Leaf):
-                return page
-            return Branch(page.keys, list(map(moved, page.children)), page.counts, page.height)
-
-        return self.with_root(in_memory(self.root), flushed.snapshot)
+    def _page_after(self, page: Page, flushed: Flushed) -> Page:
+        if isinstance(page, Leaf):
+            return page
+        return Branch(page.keys, [self._child_after(each, flushed) for each in page.children], page.counts, page.height)
 
 
 class _Change:
