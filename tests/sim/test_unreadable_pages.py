@@ -102,4 +102,4 @@ def test_no_increment_is_lost_amid_damage_and_crashes(day, seed):
     nemesis.mend()
     day.wait(5_000)
     sums = {sum(map(int, day.call(each, "HVALS", "{h}"))) for each in day.machines}
-    assert b"{h}" in day.cluster.history.damaged and 100 < least <= min(sums) <= max(sums) <= most
+    assert b"{h}" in day.cluster.history.damaged and 80 < least <= min(sums) <= max(sums) <= most

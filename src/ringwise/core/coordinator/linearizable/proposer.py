@@ -17,7 +17,7 @@ An operation takes effect once. If an accept fails, nobody knows yet whether its
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 from functools import partial
 from math import inf
 
@@ -395,11 +395,11 @@ class RegisterProposer(NodeProtocol):
             except Unstaged as unstaged:
                 copies.append(unstaged)
 
-        def propose() -> None:
+        def propose(run_again: Callable[[], None]) -> None:
             if key.state is ENDED:
                 return
             if copies and not results:  # V11
-                copies.pop().stage(LINEARIZABLE, partial(self._long_steps.run, key.slot, work, propose))
+                copies.pop().stage(LINEARIZABLE, run_again)
                 return
             if copies:  # the operations before it would make another state in each run, so they go first
                 key.waiting[:0] = [each for each in due[len(results) :] if each in ran and each in key.operations()]
@@ -415,7 +415,11 @@ class RegisterProposer(NodeProtocol):
             self.retry(key, at_once=True)
         else:
             key.enter(RUNNING)
-            self._long_steps.run(key.slot, work, propose)
+            self._run_in_slices(key.slot, work, propose)
+
+    def _run_in_slices(self, slot: int, work: Callable[[], None], then: Callable[[Callable[[], None]], None]) -> None:
+        """`then` gets the means to run both again. If it named itself, that cycle would keep large states in memory."""
+        self._long_steps.run(slot, work, partial(then, partial(self._run_in_slices, slot, work, then)))
 
     def _propose(
         self,
