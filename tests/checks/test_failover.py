@@ -9,7 +9,6 @@ pytestmark = pytest.mark.cluster
 
 
 @pytest.mark.long
-@pytest.mark.timeout(900)  # the first case of a client may have to compile it
 @pytest.mark.parametrize("fault", ["kill", "pause"])
 @pytest.mark.parametrize("client", failover.CLIENTS)
 def test_a_client_goes_on_and_loses_no_write(client, fault):
