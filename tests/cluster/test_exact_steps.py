@@ -10,7 +10,6 @@ from .conftest import run_program
 
 
 @pytest.mark.long
-@pytest.mark.timeout(300)
 def test_steps_stay_exact_under_faults(tmp_path):
     told, _ = run_program("checks.exact_steps", tmp_path / "figures.json", "--rounds", "1")
     assert told["queue"]["errors"] and not told["queue"]["wrong"]

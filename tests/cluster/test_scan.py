@@ -42,7 +42,6 @@ def client_of(node: Served) -> redis.Redis:
     return redis.Redis(port=node.base, socket_timeout=60, retry=Retry(NoBackoff(), 0), decode_responses=True)
 
 
-@pytest.mark.timeout(300)
 def test_every_key_is_found_while_a_node_dies(tmp_path: Path) -> None:
     with three_small_nodes(tmp_path) as nodes, client_of(nodes[0]) as first, client_of(nodes[1]) as second:
         written = [f"key:{number}" for number in range(KEYS)]

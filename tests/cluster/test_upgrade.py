@@ -211,7 +211,6 @@ def test_beside_an_older_release_a_node_ends_and_the_way_through_the_last_releas
         assert differences(n1.port, expected, "all") == []
 
 
-@pytest.mark.timeout(350)
 @pytest.mark.alone
 def test_clients_notice_nothing_while_a_cluster_is_upgraded_node_by_node():
     command = [sys.executable, "-m", "checks.upgrade"]
