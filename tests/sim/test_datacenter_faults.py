@@ -6,7 +6,7 @@ from collections.abc import Callable
 from dataclasses import replace
 
 import pytest
-from tests.sim.planted import Fault, Patch, expect_caught
+from tests.sim.planted import Fault, Patch, expect_caught, planting_test
 
 from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.coordinator.forwarding import Forwarding
@@ -56,7 +56,7 @@ def relay_acknowledges_for_the_others(patch: Patch) -> None:
 def local_write_is_forwarded_to_any_data_centre(patch: Patch) -> None:
     patch.setattr(
         Forwarding,
-        "_owners_up",
+        "owners_up",
         lambda self, _, slot, tried: [
             each for each in self._peers.up(self._topology.serving[slot]) if each not in tried
         ],
@@ -87,3 +87,6 @@ def test_a_deliberate_fault_is_caught(
 def test_without_a_fault_nothing_is_found(scenario: Scenario | None) -> None:
     report = run(1, scenario, datacenters=True)
     assert not report.violations, report
+
+
+test_a_fault_can_be_planted = planting_test(FAULTS)

@@ -444,7 +444,7 @@ def increment_sent_to_a_second_owner(patch: Patch) -> None:
         if self._sent.pop(batch.id, None) is not None:
             for i in sorted(batch.unanswered):
                 operation = batch.operations[i]
-                self._add(operation, slot_of(operation.key), batch.sinks[i], batch.indexes[i], (peer,))
+                self.add(operation, slot_of(operation.key), batch.sinks[i], batch.indexes[i], (peer,))
 
     patch.setattr(Forwarding, "lost", lost)
 
