@@ -14,6 +14,7 @@ from ringwise.core.replica.eviction import Eviction
 from ringwise.core.replica.late_writes import LateWrites
 from ringwise.server.execute.one_step import OneStep
 from ringwise.sim import __main__ as command
+from ringwise.sim import mixed, mixed_workload
 from ringwise.sim.mixed import MixedSimulation, run_mixed
 from ringwise.storage.backups import backup
 
@@ -63,7 +64,6 @@ def a_restore_takes_one_copy(patch):
 @pytest.mark.parametrize(
     ("fault", "feature", "check"),
     [
-        (late_writes_are_dropped, "nodes", "last"),
         (a_del_that_finds_nothing_writes_nothing, "data centres", "last"),
         (a_cache_that_missed_writes_keeps_its_keys, "memory, 3 hints", "last: memory"),
         (a_key_is_released_before_its_update, "nodes", "serial"),
@@ -75,6 +75,20 @@ def a_restore_takes_one_copy(patch):
     ],
 )
 def test_random_seeds_find_a_planted_fault(fault, feature, check, monkeypatch):
+    expect_found(fault, feature, check, monkeypatch)
+
+
+@pytest.mark.long
+def test_random_seeds_find_dropped_late_writes(monkeypatch):
+    """It takes a write on the small side of a partition, to a key that has become linearizable on the other one."""
+    monkeypatch.setattr(mixed, "FAULTS", ("partition",))
+    monkeypatch.setattr(mixed, "KEYS", 300)
+    monkeypatch.setattr(mixed_workload, "LINEARIZABLE_SHARE", 0.35)
+    monkeypatch.setattr(mixed_workload, "TYPES", mixed_workload.TYPES | {"string": 1, "hash": 5, "set": 10})
+    expect_found(late_writes_are_dropped, "7 nodes,", "last", monkeypatch)
+
+
+def expect_found(fault, feature, check, monkeypatch):
     seeds = (seed for seed in range(1, 300) if feature in MixedSimulation(seed).report().scenario)
     with monkeypatch.context() as patch:
         fault(patch)
