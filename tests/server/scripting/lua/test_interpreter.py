@@ -239,7 +239,7 @@ SLOW = [
     "while string.rep('', 2^31 - 1) do end",
     "local t = {} for i = 1, 60 do t = {t, t} end return t",
     "local t = {} for i = 1, 60 do t = {t, t} end return cjson.encode(t)",
-    "local s = ('\"'):rep(3e6) return cjson.encode(s)",
+    "local s = ('\"'):rep(3e6) while true do cjson.encode(s) end",
     "local s = '[' .. ('[],'):rep(1e6) .. '1]' while true do cjson.decode(s) end",
     "local s = '[' .. ('1.5,'):rep(29e4) .. '1]' while true do cjson.decode(s) end",
     "local s = '\"' .. ('a\\\\n'):rep(1e6) .. '\"' while true do cjson.decode(s) end",
