@@ -2,6 +2,7 @@
 
 import random
 import re
+from functools import partial
 
 import pytest
 from tests.server.fake import Connection
@@ -16,10 +17,10 @@ from ringwise.core.data.collections.indexed_collection import index_state
 from ringwise.core.data.collections.pages import hash_of
 from ringwise.core.data.record import order
 from ringwise.core.errors import UnknownOutcome
-from ringwise.core.operations import large_copy
 from ringwise.server.commands import combined, operands
 from ringwise.server.commands import copy as copy_commands
-from ringwise.server.execute import large_copies, long_replies
+from ringwise.server.execute import large_copies, long_replies, moves
+from ringwise.server.execute.plan import PlanView
 from ringwise.sim.small_trees import small_trees
 
 COUNT = 120
@@ -59,7 +60,7 @@ def small_parts(monkeypatch):
         patch.setattr(large_copies, "FROM_BYTES", 1_000)
         patch.setattr(copy_commands, "RECORD_BYTES_MAX", 1_000)
         patch.setattr(combined, "_bytes_max", lambda _view: 1_000)
-        yield
+        yield patch
 
 
 class Copies(Grouped):
@@ -194,26 +195,105 @@ def test_the_old_target_serves_during_a_copy_that_outlasts_all_deadlines(kind):
     assert rival is None or cluster.finish([rival])[0].reply == "-ERR no such key"
 
 
-def test_a_busy_source_hands_its_changes_over(monkeypatch):
-    monkeypatch.setattr(large_copies, "CHANGES_AT_END", 5)
-    monkeypatch.setattr(large_copy, "LATER_BYTES_MAX", 2_000)
-    cluster = Copies("plain")
-    cluster.ask(BOARD)
+BUSY = {  # what clients do to each type, and what of that only takes away
+    "set": (words("SADD $ n{n};") + words("SREM $ m{n};", range(50)), "SREM $ m60 m61"),
+    "hash": (words("HINCRBY $ m{n} 2;", range(80, 160)) + "HDEL $ m1 m3;", "HDEL $ m60"),
+    "zset": (words("ZINCRBY $ 1 m{n};", range(80, 160)) + "ZREM $ m1;", "ZPOPMIN $ 2"),
+    "list": (words("RPUSH $ n{n};LPOP $;", range(150)) + "LSET $ 3 y;LINSERT $ AFTER n99 z;", "LPOP $ 2;RPOP $"),
+    "stream": (
+        words("XADD $ 2-{n} f v;XREADGROUP GROUP g d COUNT 2 STREAMS $ >;", range(20)) + "XTRIM $ MAXLEN 130;",
+        "XREADGROUP GROUP g c COUNT 2 STREAMS $ >;XACK $ g 1-1 1-2",
+    ),
+}
+
+
+def before_step(cluster, monkeypatch, name, line):
+    """Renames a to b. Another client sends a line just before the first step with this name."""
+    held, step = [], PlanView.step
+
+    def held_step(view, key, each, *rest):
+        begin = step(view, key, each, *rest)
+        return begin if held or each.name != name else lambda *sink: held.append(partial(begin, *sink))
+
+    with monkeypatch.context() as patch:
+        patch.setattr(PlanView, "step", held_step)
+        node = next(each for each in cluster.nodes if each not in cluster.owners_of("b"))
+        client = cluster.client(node).start(says("RENAME a b"))
+        cluster.until(lambda: held)
+        cluster.ask(line)
+        cluster.due[node.id].append(held[0])
+        return cluster.finish([client])[-1].reply
+
+
+@pytest.mark.parametrize("level", ["quorum", "linearizable"])
+@pytest.mark.parametrize("name", TYPES)
+def test_the_changes_of_a_busy_source_follow_to_the_target(name, level):
+    cluster, (make, read, _) = Copies("plain"), TYPES[name]
+    cluster.ask(f"RW.AT {level} {make}")
     finish = cluster.begin_copy("RENAME a b")
-    expected = cluster.ask(words("ZINCRBY a 1 m{n};", range(80, 160)) + "ZREM a m1;ZRANGE a 0 -1 WITHSCORES")
-    assert finish() == "OK" and cluster.ask("ZRANGE b 0 -1 WITHSCORES") == expected and cluster.ask("EXISTS a") == 0
+    expected = cluster.ask(f"{''.join(BUSY[name])};EXPIREAT $ 4000000000;{read}".replace("$", "a"))
+    assert finish() == "OK" and cluster.ask(read.replace("$", "b")) == expected
+    assert (cluster.ask("EXISTS a"), cluster.ask("EXPIRETIME b")) == (0, 4000000000)
+    cluster.check("b")
+
+
+@pytest.mark.parametrize("last_step", ["leave", "move_out"])
+@pytest.mark.parametrize("name", TYPES)
+def test_what_is_taken_from_the_source_in_the_last_moment_does_not_come_back(monkeypatch, small_parts, name, last_step):
+    if last_step == "move_out":
+        small_parts.setattr(large_copies, "FROM_BYTES", 10**6)
+        small_parts.setattr(copy_commands, "RECORD_BYTES_MAX", 10**6)
+    cluster, (make, read, _), removal = Copies("plain"), TYPES[name], BUSY[name][1]
+    expected = cluster.ask(f"{make};COPY a c;" + f"{removal};{read}".replace("$", "c"))
+    assert before_step(cluster, monkeypatch, last_step, removal.replace("$", "a")) == "OK"
+    assert cluster.ask(read.replace("$", "b")) == expected
+
+
+@pytest.mark.parametrize("line", ["DEL a", f"LPOP a {COUNT}"])
+def test_a_source_that_goes_during_its_copy_leaves_the_target_alone(line):
+    cluster = Copies("plain", 3)
+    cluster.ask(f"RPUSH a {words('m{n}')};SET b old")
+    finish = cluster.begin_copy("RENAME a b")
+    cluster.ask(line)
+    assert finish() == "-ERR no such key" and cluster.ask("GET b") == "old"
 
 
 @pytest.mark.parametrize(
-    ("pushed", "reply", "left"), [(3, "OK", 3), (30, "-UNKNOWN.*too much was written", COUNT + 30)]
+    ("line", "lengths"),
+    [
+        ("RPUSH a x y", [2, COUNT]),
+        ("DEL a", [0, COUNT]),
+        (f"LPOP a {COUNT}", [0, 0]),
+        ("RPUSH a x;" * 200 + "PING", [0, COUNT + 200]),
+    ],
+    ids=["pushes", "deleted", "emptied", "another round"],
 )
-def test_later_elements_stay_at_the_source(monkeypatch, pushed, reply, left):
-    monkeypatch.setattr(large_copy, "LATER_BYTES_MAX", 2_000)
-    cluster = Copies("plain", 3)
+def test_a_list_changes_in_the_last_moment(monkeypatch, line, lengths):
+    cluster = Copies("plain")
     cluster.ask(f"RPUSH a {words('m{n}')}")
-    finish = cluster.begin_copy("RENAME a b")
-    cluster.ask(f"RPUSH a {words('x', range(pushed))}")
-    assert re.match(reply, finish()) and (cluster.ask("LLEN a"), cluster.ask("LLEN b")) == (left, COUNT)
+    assert before_step(cluster, monkeypatch, "leave", line) == "OK"
+    assert [cluster.ask("LLEN a"), cluster.ask("LLEN b")] == lengths
+
+
+def test_a_source_that_is_too_busy_stays(monkeypatch):
+    monkeypatch.setattr(moves, "ROUNDS_MAX", 1)
+    cluster = Copies("plain")
+    cluster.ask(f"RPUSH a {words('m{n}')}")
+    reply = before_step(cluster, monkeypatch, "leave", "RPUSH a x;" * 200 + "PING")
+    assert re.match("-UNKNOWN.*too much was written", reply) and cluster.ask("LLEN a") == COUNT + 200
+
+
+@pytest.mark.parametrize(
+    ("name", "line", "read"),
+    [
+        ("hash", "HINCRBY a m0 1;HINCRBY b m0 2;HDEL a m1;HSET b m1 7", "HMGET b m0 m1"),
+        ("zset", "ZINCRBY a 1 m0;ZINCRBY b 2 m0;ZREM a m1;ZADD b 7 m1", "ZMSCORE b m0 m1"),
+    ],
+)
+def test_writes_to_the_target_survive_the_changes_that_follow(monkeypatch, name, line, read):
+    cluster = Copies("plain")
+    cluster.ask(TYPES[name][0])
+    assert before_step(cluster, monkeypatch, "leave", line) == "OK" and cluster.ask(read) == ["3", "7"]
 
 
 @pytest.mark.parametrize("lost", [1, 2])

@@ -32,7 +32,7 @@ from ringwise.core.data.types.or_map import HASH, LIST, SORTED, STREAM
 from ringwise.core.data.types.or_stream import stream_in
 from ringwise.core.errors import OverLimit
 from ringwise.core.operations.draft import Draft
-from ringwise.core.operations.lists import list_store
+from ringwise.core.operations.lists import list_store, list_store_entries
 from ringwise.core.operations.long_change import AT_ONCE, in_parts
 from ringwise.core.operations.maps import store_all
 from ringwise.core.operations.sets import set_store
@@ -41,6 +41,7 @@ from ringwise.core.operations.strings import delete
 from ringwise.core.slices import paced
 
 COPIED_AT_ONCE = 5_000  # members: a few milliseconds
+WITH_POSITIONS = 2  # the `flags` of `place` for a list whose values are whole entries (late_changes.py)
 _decode_expiries = msgspec.msgpack.Decoder(list[tuple[bytes, int]]).decode
 SOURCE_STAYS = "too much was written to the source during its copy, so it stays; pause its writers"
 _INCREMENTS = CONTRIBUTION, HASH.contribution, SORTED.contribution
@@ -60,6 +61,12 @@ def copied_values(record: bytes, version: Sibling, wall_ms: int) -> list[bytes]:
         scores = _in_order((versions.scores(record, wall_ms) or {}).items())
         return [part for name, score in scores for part in (name, maps.score_bytes(score))]
     return [versions.hyperloglog_value(record, wall_ms) or b"" if version.content_type == ESTIMATE else version.value]
+
+
+def copied_entries(record: bytes, wall_ms: int) -> list[bytes]:
+    """The same for a list, WITH_POSITIONS."""
+    all_ = elements(record, wall_ms)
+    return [each.value for each in paced(all_.each_entry(), COPIED_AT_ONCE)] if all_ else []
 
 
 def _copied_fields(record: bytes, wall_ms: int) -> list[bytes]:
@@ -98,7 +105,7 @@ def place(
     elif role == sets.MEMBER:
         set_store(draft, bytes_max, *values)
     elif role == LIST.entry:
-        list_store(draft, bytes_max, values)
+        (list_store_entries if flags == WITH_POSITIONS else list_store)(draft, bytes_max, values)
     elif role == STREAM.entry:
         stream_store(draft, bytes_max, values)
     elif role == HASH.entry and len(values) % 2:

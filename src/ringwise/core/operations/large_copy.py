@@ -2,53 +2,38 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from functools import partial
-from typing import TypeAlias
-
-from msgspec import msgpack
 
 from ringwise.core.consistency import Level
-from ringwise.core.data.causal_context import Context, Progress
+from ringwise.core.data.causal_context import Progress
 from ringwise.core.data.collections import indexed_collection
 from ringwise.core.data.collections.building import Content, NewVersion, placed
 from ringwise.core.data.collections.head import gets_head, is_inline
-from ringwise.core.data.collections.indexed_collection import as_indexed, name_of
+from ringwise.core.data.collections.indexed_collection import as_indexed
 from ringwise.core.data.collections.rows import Rows
-from ringwise.core.data.collections.sifting import VERSION_BYTES
 from ringwise.core.data.collections.tree import Tree
 from ringwise.core.data.merging import versions
-from ringwise.core.data.record import is_row
 from ringwise.core.data.types import stream_rows
 from ringwise.core.data.types.combinations import Combination, any_set_in
-from ringwise.core.data.types.or_list import Elements, elements, pushed, tag_of
+from ringwise.core.data.types.or_list import EDITED, elements
 from ringwise.core.data.types.or_map import (
-    FIELD_EXPIRY,
     HASH,
-    KINDS,
     LIST,
     SORTED,
     STREAM,
-    Kind,
     entry_of,
-    expiry_value,
     score_bytes,
 )
 from ringwise.core.data.types.or_set import MARK, MEMBER, deleted_below, mark_value
 from ringwise.core.data.types.or_stream import Stream, stream_in
-from ringwise.core.errors import Busy, OverLimit
-from ringwise.core.operations import maps
-from ringwise.core.operations.copy import SOURCE_STAYS, forget, has_later_increments, later_versions, read_context
+from ringwise.core.errors import Busy
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.streams import copied_group
 from ringwise.core.operations.strings import delete
-from ringwise.core.slices import Later, Work, paced, pause
+from ringwise.core.slices import Later, Work, pause
 
-LATER_BYTES_MAX = 48 * 1024 * 1024  # of memory, for what was written to the source of a RENAME while it was copied
 NOT_STAGED = "the owners of the target have changed during the copy, nothing was done; try again"
-
-Member: TypeAlias = tuple[bytes, bytes | None, int]  # its name, its value or score (None: it is absent), and its expiry
-_decode_members = msgpack.Decoder(list[Member]).decode
 
 
 class Unstaged(Later):
@@ -76,7 +61,7 @@ def content_of(role: str, record: bytes, wall_ms: int) -> Content:
         fields = versions.fields_in(HASH, record, wall_ms)
         return Content(role, lambda _actor, _stamp: fields.copied(), isinstance(fields.by_name, Rows))
     if role == LIST.entry and (all_ := elements(record, wall_ms)) is not None:
-        return Content(role, partial(_of_list, all_))
+        return Content(role, lambda _actor, _stamp: ((role, each.value) for each in all_.each_entry()), flags=EDITED)
     if role == STREAM.entry and (stream := stream_in(record, wall_ms)) is not None:
         return Content(role, partial(_of_stream, stream))
     operand = any_set_in(record, wall_ms)
@@ -84,12 +69,6 @@ def content_of(role: str, record: bytes, wall_ms: int) -> Content:
     content = content_of_result(role, Combination(operand.by_hash(), operand.size))
     index = versions.fields_in(SORTED, record, wall_ms).in_order if role == SORTED.entry else None
     return content._replace(derived=index) if isinstance(index, Tree) else content
-
-
-def _of_list(all_: Elements, actor: bytes, stamp: int) -> Iterator[NewVersion]:
-    tag = tag_of(actor, stamp)
-    for place, element in enumerate(all_.each_between(0, all_.size), stamp):
-        yield from pushed(None, False, place, tag, (element,))
 
 
 def _of_stream(stream: Stream, actor: bytes, _stamp: int) -> Iterator[NewVersion]:
@@ -136,46 +115,3 @@ def place_staged(draft: Draft, actor: bytes, replaces: bool, expiry_ms: int) -> 
     is_small = is_inline(state) or not gets_head(state)
     draft.record = indexed_collection.encode(state.state(), missing) if is_small else state
     return True
-
-
-def put_members(draft: Draft, bytes_max: int, role: bytes, packed: bytes) -> None:
-    """RENAME: brings the target what has happened to some members of the source since they were copied."""
-    members, kind = _decode_members(packed), KINDS[role.decode()]
-    if not draft.exists():  # it has expired or was deleted since
-        return
-    if pairs := [part for name, payload, _ in members if payload is not None for part in (name, payload)]:
-        maps.hash_set(draft, bytes_max, *pairs) if kind is HASH else maps.score_set(draft, bytes_max, 0, *pairs)
-    if expiries := [(FIELD_EXPIRY, expiry_value(name, expiry_ms)) for name, _, expiry_ms in members if expiry_ms]:
-        draft.write_each(expiries, ())
-    remove = maps.hash_remove if kind is HASH else maps.score_remove
-    remove(draft, *[name for name, payload, _ in members if payload is None])
-
-
-# -- at the source of a RENAME
-
-
-def members_in(kind: Kind, record: bytes, wall_ms: int, names: Iterable[bytes]) -> Iterator[Member]:
-    """For `put_members`."""
-    fields = versions.fields_in(kind, record, wall_ms)
-    for name in names:
-        if (field := fields.of(name)).exists:
-            yield name, field.value if kind is HASH else score_bytes(field.score), field.expiry_ms
-        else:
-            yield name, None, 0
-
-
-def leave(draft: Draft, role: bytes, context: bytes) -> list[Member]:
-    """As `copy.move_out`, but it returns only the members that were written since the context was read."""
-    record, seen, kind = draft.record, msgpack.decode(context, type=Context), KINDS.get(role.decode())
-    if (state := as_indexed(record)) is not None:
-        count, each_bytes = state.totals.count, state.totals.size // state.totals.count + VERSION_BYTES
-        if min(versions.unseen_dots(seen, record), count) * each_bytes > LATER_BYTES_MAX:
-            raise OverLimit(SOURCE_STAYS)
-    is_same_type = kind is not None and versions.allows_type(kind.entry, record, draft.wall_ms)
-    if kind is None or not (is_same_type and has_later_increments(record, context)):
-        forget(draft, context)
-        return []
-    names = dict.fromkeys(map(name_of, filter(is_row, paced(later_versions(record, seen)))))
-    members = list(members_in(kind, record, draft.wall_ms, paced(names)))
-    forget(draft, read_context(record))
-    return members

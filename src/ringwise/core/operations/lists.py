@@ -230,6 +230,19 @@ def list_store(draft: Draft, bytes_max: int, elements: Sequence[bytes]) -> None:
     replace_all(draft, LIST, bytes_max, pushed(None, False, stamp, tag_of(draft.dots.prefix, stamp), elements))
 
 
+def list_store_entries(draft: Draft, bytes_max: int, entries: Sequence[bytes]) -> None:
+    """The same for the entries of another list, which keep their positions."""
+    if len(entries) > AT_ONCE:
+        in_parts(draft, entries, partial(list_merge, draft, bytes_max), partial(list_store_entries, draft, bytes_max))
+    else:
+        replace_all(draft, LIST, bytes_max, [(ENTRY, each) for each in entries], EDITED)
+
+
+def list_merge(draft: Draft, bytes_max: int, entries: Sequence[bytes], removed: Sequence[Sibling] = ()) -> None:
+    """Puts entries of the list that this one was copied from."""
+    _write(draft, _elements(draft), [(ENTRY, each) for each in entries], removed, bytes_max, EDITED)
+
+
 # -- LMOVE: it finds an element, puts it into the other list, and only then drops it
 
 

@@ -253,9 +253,9 @@ def store_all(draft: Draft, kind: Kind, bytes_max: int, *pairs: bytes) -> None:
     replace_all(draft, kind, bytes_max, [(kind.entry, maps.entry_of(*each)) for each in payloads.items()])
 
 
-def replace_all(draft: Draft, kind: Kind, bytes_max: int, entries: list[tuple[str, bytes]]) -> None:
+def replace_all(draft: Draft, kind: Kind, bytes_max: int, entries: list[tuple[str, bytes]], flags: int = 0) -> None:
     """Replaces everything that is known by this collection. A mark with the greatest stamp is the cut, so that no late
     contribution is added to it."""
     record = draft.record
     marks = [(MARK, mark_value(versions.living_versions(record), versions.max_stamp(record)))] if record else []
-    draft.write_each(marks + entries, None, bytes_max, kind.noun)
+    draft.write_each(marks + entries, None, bytes_max, kind.noun, flags)

@@ -246,6 +246,21 @@ def stream_load(draft: Draft, bytes_max: int, values: Sequence[bytes]) -> None:
     _put_groups(draft, bytes_max, values)
 
 
+def stream_merge(draft: Draft, bytes_max: int, values: Sequence[bytes], removed: Sequence[Sibling]) -> None:
+    """Puts rows of the stream that this one was copied from. Groups also deliver entries that come below the last id."""
+    stream = stream_of(draft)
+    head, new = stream.head(), [each for each in values if not each.startswith((rows.GROUPS, rows.HEAD))]
+    for value in values:
+        if value.startswith(ENTRIES):
+            epoch = head.epoch if value[ENTRY_ID] > head.last else tag_of(draft.dots.prefix, draft.clock.issue())
+            head = Head(max(head.last, value[ENTRY_ID]), min(head.added + 1, rows.COUNT_MAX), head.deleted, epoch)
+        elif value.startswith(rows.HEAD):
+            last, added, deleted, _ = Head.of(value)
+            head = Head(max(head.last, last), max(head.added, added), max(head.deleted, deleted), head.epoch)
+    write(draft, stream, [*new, head.value()], list(dict.fromkeys([*removed, stream.head_row()])), bytes_max)
+    _put_groups(draft, bytes_max, values)
+
+
 def _put_groups(draft: Draft, bytes_max: int, values: Iterable[bytes]) -> None:
     """They come in a write of their own, because their cursors need the dots of the entries."""
     if groups := {value[rows.NAME]: rows.group_in(value) for value in values if value.startswith(rows.GROUPS)}:

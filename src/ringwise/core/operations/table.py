@@ -22,6 +22,7 @@ from ringwise.core.operations import (
     hyperloglogs,
     large_copy,
     late,
+    late_changes,
     lists,
     maps,
     repeated,
@@ -54,7 +55,7 @@ def name_of(operation: Callable[..., object]) -> str:
 _REPLYING: Sequence[Callable[..., object]] = (
     *(lists.list_push, lists.list_pop, lists.list_trim, lists.list_set, lists.list_insert, lists.list_remove),
     *(lists.list_peek, lists.list_put, lists.list_drop, maps.score_take, maps.score_remove_part),
-    *(large_copy.is_absent, large_copy.place_staged, large_copy.put_members, large_copy.leave),
+    *(large_copy.is_absent, large_copy.place_staged, late_changes.put_changes, late_changes.leave),
     *(streams.stream_trim, stream_groups.group_read, field_expiry.drop_expired),
 )
 REPLYING = {

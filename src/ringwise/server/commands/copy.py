@@ -1,8 +1,9 @@
 """COPY, RENAME and MOVE: a read of one key, then a write of another (core/operations/copy.py).
 
 In one group, that is one step (R12). Otherwise, writes to the source between the two steps are not in the copy. RENAME then
-deletes what it has read, and nothing else; only after increments does it take everything, and write the target again. The RENAMEs
-of one source exclude each other, so only one of them finds it. A large collection is staged first (V11).
+deletes what it has read, and nothing else; only after increments does it take everything, and write the target again. Removals
+follow to the target. The RENAMEs of one source exclude each other, so only one of them finds it. A large collection is staged
+first (V11).
 """
 
 from __future__ import annotations
@@ -10,17 +11,28 @@ from __future__ import annotations
 from functools import partial
 from typing import Annotated
 
+from ringwise.core.cluster.formats import Format
 from ringwise.core.config import WHOLE_BYTES
 from ringwise.core.data.collections.collection_sync import RECORD_BYTES_MAX
 from ringwise.core.data.merging import versions
 from ringwise.core.data.record import size_of
+from ringwise.core.data.types.or_map import LIST
 from ringwise.core.errors import CopyTooLarge
-from ringwise.core.operations.copy import copied_values, has_later_increments, move_out, place, read_context
+from ringwise.core.operations.copy import (
+    WITH_POSITIONS,
+    copied_entries,
+    copied_values,
+    has_later_increments,
+    move_out,
+    place,
+    read_context,
+)
 from ringwise.core.operations.large_copy import content_of
 from ringwise.server.commands.buckets import numbered_bucket
 from ringwise.server.errors import CommandError
 from ringwise.server.execute.function import always
-from ringwise.server.execute.large_copies import end_move, place_large
+from ringwise.server.execute.large_copies import place_large
+from ringwise.server.execute.moves import Move
 from ringwise.server.execute.parser import Key, Options
 from ringwise.server.execute.plan import PlanView, after_writes, at_length
 from ringwise.server.execute.shapes import plan
@@ -55,9 +67,9 @@ def rename(view: View, source: Key, target: Key, *, replaces: bool = True) -> Pl
     """In between, both keys exist."""
     yield from view.exclude(source, lasts=True)
     yield from view.fetch([source])
-    if view.visible(source) is None:
-        raise CommandError("ERR no such key")
     is_moved = source != target and (yield from _move(view, source, target, None, replaces))
+    if not is_moved and view.visible(source) is None:
+        raise CommandError("ERR no such key")
     return DONE if replaces else int(is_moved)
 
 
@@ -72,29 +84,48 @@ def move(view: View, key: Key, bucket: Annotated[Node, numbered_bucket]) -> Plan
 
 
 def _move(view: View, source: bytes, target: bytes, bucket: Node | None, replaces: bool) -> Plan[bool]:
-    record = view.read(source)
-    shown, size = view.visible(source), (yield from _place_large(view, source, target, bucket, replaces))
-    is_moved = (yield from _place(view, record, target, bucket, replaces)) if size is None else size > 0
-    if is_moved and view.is_atomic:
+    record, to = view.read(source), bucket or view.node
+    if (shown := view.visible(source)) is None:
+        return False
+    size = yield from _place_large(view, source, target, bucket, replaces, moves=True)
+    may_follow = not (view.is_atomic or versions.is_plain(shown)) and to.topology.allows(Format.STAGED_COPIES)
+    if not ((yield from _place(view, record, target, bucket, replaces, may_follow)) if size is None else size):
+        return False
+    if not isinstance(view, PlanView):
         yield from view.delete([source])
-    elif size and shown and isinstance(view, PlanView):
+        return True
+    move = Move(view, shown.content_type, source, target, to, (view.visible(source) or shown).expiry_ms)
+    if size:
         with after_writes(1, "of 2 keys were written"):
-            yield from end_move(view, source, shown.content_type, target, bucket or view.node)
-    elif is_moved:
-        record, _ = yield from view.send(source, move_out, context := read_context(record))
-        if has_later_increments(record, context):
-            yield from _place(view, record, target, bucket, True)
-    return is_moved
+            yield from move.end_large(record)
+        return True
+    last, _ = yield from view.send(source, move_out, context := read_context(record))
+    if has_later_increments(last, context) and (yield from _place(view, last, target, bucket, True)):
+        return True
+    if may_follow and not versions.has_seen_all(record, last):
+        with after_writes(1, "of 2 keys were written"):
+            yield from move.end(record, last)
+    return True
 
 
-def _place_large(view: View, source: bytes, target: bytes, bucket: Node | None, replaces: bool) -> Plan[int | None]:
+def _place_large(
+    view: View, source: bytes, target: bytes, bucket: Node | None, replaces: bool, *, moves: bool = False
+) -> Plan[int | None]:
     """As `place_large`. Raises CopyTooLarge if the source can go in neither way."""
     if (shown := view.visible(source)) is None or versions.is_plain(shown):
         return None
     record, at_once = view.read(source), max(view.node.config.collection_limit(in_pages=False), WHOLE_BYTES)
     content = partial(content_of, shown.content_type, record, view.wall_ms)
     size = yield from place_large(
-        view, target, [source], size_of(record), content, to=bucket, replaces=replaces, expiry_ms=shown.expiry_ms
+        view,
+        target,
+        [source],
+        size_of(record),
+        content,
+        to=bucket,
+        replaces=replaces,
+        expiry_ms=shown.expiry_ms,
+        moves=moves,
     )
     # Increments may add half of the limit, and the copy has only their sums.
     if size is None and size_of(record) > min(at_once * 3 // 2, RECORD_BYTES_MAX):
@@ -102,12 +133,17 @@ def _place_large(view: View, source: bytes, target: bytes, bucket: Node | None, 
     return size
 
 
-def _place(view: View, record: bytes, target: bytes, bucket: Node | None, replaces: bool) -> Plan[bool]:
+def _place(
+    view: View, record: bytes, target: bytes, bucket: Node | None, replaces: bool, keeps_positions: bool = False
+) -> Plan[bool]:
     """Returns whether the target has got what the record shows."""
     if (version := versions.visible_version(record, view.wall_ms)) is None:
         return False
-    values = yield from at_length(view, partial(copied_values, record, version, view.wall_ms))
+    flags, copied = version.flags, partial(copied_values, record, version)
+    if keeps_positions and version.content_type == LIST.entry:
+        flags, copied = WITH_POSITIONS, partial(copied_entries, record)
+    values = yield from at_length(view, partial(copied, view.wall_ms))
     limit = view.node.config.collection_limit((bucket or view).bucket.has_pages)
-    head = replaces, limit, version.expiry_ms, version.flags, version.content_type.encode()
+    head = replaces, limit, version.expiry_ms, flags, version.content_type.encode()
     before, after = yield from view.send(target, place, *head, *values, to=bucket, agreed=not replaces)
     return replaces or before != after

@@ -45,6 +45,7 @@ class Content(NamedTuple):
     versions: Callable[[bytes, int], Iterable[NewVersion | None]]
     is_in_order: bool = True  # of the rows
     derived: Tree | None = None  # of the source, if the copy has the same
+    flags: int = 0  # of each version
 
 
 class Part(Struct, array_like=True, frozen=True):
@@ -63,7 +64,7 @@ def build(content: Content, actor: bytes, stamp: int, bytes_max: int) -> Buildin
     """It yields every few milliseconds. Raises CollectionTooLarge and PageUnreadable."""
     role, totals, rows, derived = content.role, Totals(), _Sorter(), _Sorter()
     derivation = DERIVATIONS.get(role) if content.derived is None else None
-    for some in _rows_of(content.versions(actor, stamp), actor, stamp):
+    for some in _rows_of(content, actor, stamp):
         totals = totals.after([*chain.from_iterable(some.values())], ())
         if totals.size > bytes_max:
             raise CollectionTooLarge(totals.size, bytes_max, KINDS[role].noun if role in KINDS else "set")
@@ -79,15 +80,15 @@ def build(content: Content, actor: bytes, stamp: int, bytes_max: int) -> Buildin
     yield Part(totals=totals)
 
 
-def _rows_of(versions: Iterable[NewVersion | None], actor: bytes, stamp: int) -> Iterator[dict[bytes, Row]]:
+def _rows_of(content: Content, actor: bytes, stamp: int) -> Iterator[dict[bytes, Row]]:
     some: dict[bytes, Row] = {}
     counter = size = 0
-    for each in versions:
+    for each in content.versions(actor, stamp):
         if each is None:
             name = None
         else:
             counter += 1
-            name = name_of(version := Sibling(actor, counter, stamp, 0, 0, each[0], False, each[1]))
+            name = name_of(version := Sibling(actor, counter, stamp, 0, content.flags, each[0], False, each[1]))
         if size >= PART_BYTES and name not in some:
             yield some
             some, size = {}, 0

@@ -4,8 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from ringwise.core.data.causal_context import Context, Progress
 from ringwise.core.data.collections.comparison import differing_keys
-from ringwise.core.data.collections.indexed_collection import as_indexed
+from ringwise.core.data.collections.deltas import combine_encoded
+from ringwise.core.data.collections.head import is_inline
+from ringwise.core.data.collections.indexed_collection import IN_ORDER, as_indexed, name_of
+from ringwise.core.data.collections.pages import Snapshot
+from ringwise.core.data.collections.rows import ListRows, Row, Rows
+from ringwise.core.data.record import encoded, unpack
 
 
 def is_large_collection(record: bytes) -> bool:
@@ -17,10 +23,29 @@ def is_only_large_collection(record: bytes) -> bool:
     return (state := as_indexed(record)) is not None and state.is_pure
 
 
-def changed_members(earlier: bytes, later: bytes, content_type: str) -> Iterator[bytes] | None:
-    """Their names; None unless both are large collections of this type, and one has led to the other."""
-    before, after = as_indexed(earlier), as_indexed(later)
-    if not (before and after and before.content_type == after.content_type == content_type):
-        return None
-    names = (key[after.rows.hash_bytes :] for key in differing_keys(before.rows, after.rows))
-    return names if after.progress.includes(before.progress) else None
+def changed_members(earlier: bytes, later: bytes, content_type: str) -> Iterator[bytes]:
+    """The names of those whose versions differ. It reads no page that both records share."""
+    before, after = _rows_of(earlier, content_type), _rows_of(later, content_type)
+    return (key[after.hash_bytes :] for key in differing_keys(before, after))
+
+
+def _rows_of(record: bytes, content_type: str) -> Rows:
+    state = as_indexed(record)
+    if state is not None and state.content_type == content_type:
+        return state.rows
+    rows: dict[bytes, Row] = {}
+    for each in unpack(record).siblings if state is None else state.others:
+        if each.content_type.startswith(content_type):
+            rows[name_of(each)] = (*rows.get(name_of(each), ()), each)
+    return (ListRows if content_type in IN_ORDER else Rows).of(rows, Snapshot())
+
+
+def changes_unseen_by(context: Context, record: bytes) -> bytes | None:
+    """What a state with this context has to merge to include the record; None if its revisions do not reach back so far."""
+    state, seen = as_indexed(record), Progress.of(context)
+    if state is None or is_inline(state):
+        return encoded(record)
+    if seen.includes(state.progress):
+        return b""
+    missed = state.revisions.missed_by(seen)
+    return None if missed is None else combine_encoded([each.delta for each in missed])

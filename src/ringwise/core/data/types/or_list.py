@@ -26,8 +26,8 @@ from ringwise.core.data.types.or_map import LIST, Fields, Kind, entry_of
 from ringwise.core.data.types.or_set import MARK
 
 ENTRY = LIST.entry
-# The flags of an entry that LSET or LINSERT has written. Any other has a position of the usual length, which it shares with no
-# other such entry. So the values of those sort as their positions do.
+# The flags of an entry that LSET, LINSERT or a copy has written. Any other has a position of the usual length, which it
+# shares with no other such entry. So the values of those sort as their positions do.
 EDITED = 1
 
 _PATH_BYTES, _TAG_BYTES = 9, 8
@@ -101,6 +101,9 @@ class Elements:
     def entries(self, start: int, end: int) -> Sequence[Sibling]:
         """HOT at the ends."""
         return [self._rows.entry(start)] if start + 1 == end <= self.size else [*self._rows.entries(start, end)]
+
+    def each_entry(self) -> Iterator[Sibling]:
+        return self._rows.entries(0, self.size)
 
     def entry(self, at: int) -> Sibling:
         return self._rows.entry(at)

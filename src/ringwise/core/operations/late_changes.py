@@ -1,0 +1,196 @@
+"""RENAME between unrelated keys (V11): what has happened to the source since it was copied follows to the target.
+
+    two states of the source ─▶ `changes_between` ─▶ `put_changes` at the target
+
+The target serves meanwhile. A member that a client has written there is newer, and stays. Increments at both keys add up.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import NamedTuple, TypeAlias
+
+from msgspec import msgpack
+
+from ringwise.core.data.causal_context import Context
+from ringwise.core.data.collections.large import changed_members, changes_unseen_by
+from ringwise.core.data.collections.rows import position_of
+from ringwise.core.data.merging import versions
+from ringwise.core.data.record import Sibling
+from ringwise.core.data.types import stream_rows
+from ringwise.core.data.types.counter import add, amount_text, decimal_of
+from ringwise.core.data.types.or_list import Elements, elements
+from ringwise.core.data.types.or_map import (
+    FIELD_EXPIRY,
+    HASH,
+    KINDS,
+    LIST,
+    STREAM,
+    Field,
+    Kind,
+    expiry_value,
+    score_bytes,
+    score_from,
+)
+from ringwise.core.data.types.or_set import MEMBER
+from ringwise.core.data.types.or_stream import Stream, stream_in
+from ringwise.core.errors import NotANumber, ScoreNotANumber
+from ringwise.core.operations import lists, maps, sets, streams
+from ringwise.core.operations.copy import forget, has_later_increments, read_context
+from ringwise.core.operations.draft import Draft
+
+
+class Shown(NamedTuple):
+    """What a member has."""
+
+    value: bytes  # of a field; a score; all of a row of a list or a stream
+    expiry_ms: int = 0
+
+
+class Change(NamedTuple):
+    name: bytes
+    before: Shown | None  # None: it is absent
+    after: Shown | None
+
+    @property
+    def size(self) -> int:
+        return len(self.name) + sum(len(each.value) for each in (self.before, self.after) if each)
+
+
+_Lookup: TypeAlias = Callable[[bytes], Shown | None]
+_decode_changes = msgpack.Decoder(list[Change]).decode
+
+
+def is_replaced(role: str, record: bytes, wall_ms: int) -> bool:
+    """Whether the collection has ended as a whole: by a DEL, or by a value of another type."""
+    if (shown := versions.visible_version(record, wall_ms)) is not None:
+        return shown.content_type != role
+    return any(each.tombstone for each in versions.living_versions(record))
+
+
+def _lookup(role: str, record: bytes, wall_ms: int) -> _Lookup:
+    """It gives the same for a collection and for its copy."""
+    if role == MEMBER:
+        members = versions.members_in(record, wall_ms).by_name
+        return lambda name: Shown(b"") if name in members else None
+    if role in (LIST.entry, STREAM.entry):
+        return partial(_shown_by_row, _rows_in(role, record, wall_ms))
+    fields = versions.fields_in(KINDS[role], record, wall_ms)
+    return lambda name: _shown_by_field(fields.kind, fields.of(name))
+
+
+def _shown_by_field(kind: Kind, field: Field) -> Shown | None:
+    return Shown(field.value if kind is HASH else score_bytes(field.score), field.expiry_ms) if field.exists else None
+
+
+def _shown_by_row(rows: Elements, name: bytes) -> Shown | None:
+    if (row := _row_at(rows, name)) is None:
+        return None
+    if isinstance(rows, Stream) and row.value.startswith(stream_rows.GROUPS):
+        return Shown(streams.copied_group(rows, rows.group_of(row)))
+    return Shown(row.value)
+
+
+def _rows_in(role: str, record: bytes, wall_ms: int) -> Elements:
+    rows = elements(record, wall_ms) if role == LIST.entry else stream_in(record, wall_ms)
+    assert rows is not None, "it is not replaced"
+    return rows
+
+
+def _row_at(rows: Elements, name: bytes) -> Sibling | None:
+    at = rows.index_of(name)
+    return row if at < rows.size and position_of(row := rows.entry(at)) == name else None
+
+
+# -- at the source
+
+
+def changes_between(role: str, earlier: bytes, later: bytes, wall_ms: int) -> Iterator[Change]:
+    """For a worker."""
+    if is_replaced(role, earlier, wall_ms) or is_replaced(role, later, wall_ms):
+        return
+    before, after = _lookup(role, earlier, wall_ms), _lookup(role, later, wall_ms)
+    for name in changed_members(earlier, later, role):
+        if (change := Change(name, before(name), after(name))).before != change.after:
+            yield change
+
+
+def takes_away(role: str, change: Change) -> bool:
+    """Whether it is a removal, or tells what the groups of a stream have delivered."""
+    return change.after is None or (role == STREAM.entry and change.after.value < stream_rows.ENTRIES)
+
+
+def leave(draft: Draft, role: bytes, context: bytes) -> tuple[bytes, bool] | None:
+    """As `copy.move_out`. Returns a record with the changes that the context has not seen, and whether these have gone, too.
+    None, with nothing done, if they are too many."""
+    record = draft.record
+    if is_replaced(role.decode(), record, draft.wall_ms):
+        forget(draft, context)
+        return b"", False
+    if (changes := changes_unseen_by(msgpack.decode(context, type=Context), record)) is None:
+        return None
+    takes_all = bool(changes) and has_later_increments(record, context)
+    forget(draft, read_context(record) if takes_all else context)
+    return changes, takes_all
+
+
+# -- at the target
+
+
+def put_changes(draft: Draft, bytes_max: int, content_type: bytes, expiry_ms: int, packed: bytes) -> None:
+    """`expiry_ms`: of the key, which loses it if it is empty for a moment."""
+    role, changes = content_type.decode(), _decode_changes(packed)
+    if is_replaced(role, draft.record, draft.wall_ms) or 0 < expiry_ms <= draft.wall_ms:
+        return
+    present, was_empty = _lookup(role, draft.record, draft.wall_ms), not draft.exists()
+    due: dict[bytes, Shown | None] = {}
+    for change in changes:
+        is_head = role == STREAM.entry and stream_rows.NAME_LENGTH + change.name == stream_rows.HEAD_NAME
+        if is_head or present(change.name) == change.before:
+            due[change.name] = change.after
+        elif role not in (MEMBER, LIST.entry, STREAM.entry):
+            _add_difference(draft, bytes_max, KINDS[role], change)
+    written = {name: shown for name, shown in due.items() if shown}
+    removed = [name for name in due if name not in written]
+    if role == MEMBER:
+        sets.set_add(draft, bytes_max, *written)
+        sets.set_remove(draft, *removed)
+    elif role in (LIST.entry, STREAM.entry):
+        _put_rows(draft, bytes_max, role, [each.value for each in written.values()], list(due))
+    else:
+        _put_fields(draft, bytes_max, KINDS[role], written, removed)
+    if was_empty and expiry_ms and draft.exists():
+        draft.expire(expiry_ms)
+
+
+def _put_fields(draft: Draft, bytes_max: int, kind: Kind, written: dict[bytes, Shown], removed: list[bytes]) -> None:
+    if pairs := [part for name, shown in written.items() for part in (name, shown.value)]:
+        maps.hash_set(draft, bytes_max, *pairs) if kind is HASH else maps.score_set(draft, bytes_max, 0, *pairs)
+    if expiries := [(FIELD_EXPIRY, expiry_value(name, at_ms)) for name, (_, at_ms) in written.items() if at_ms]:
+        draft.write_each(expiries, ())
+    (maps.hash_remove if kind is HASH else maps.score_remove)(draft, *removed)
+
+
+def _put_rows(draft: Draft, bytes_max: int, role: str, values: Sequence[bytes], names: Sequence[bytes]) -> None:
+    rows = _rows_in(role, draft.record, draft.wall_ms)
+    old = [row for name in names if (row := _row_at(rows, name))]
+    if isinstance(rows, Stream):
+        streams.stream_merge(draft, bytes_max, values, old)
+    elif names:
+        lists.list_merge(draft, bytes_max, values, old)
+
+
+def _add_difference(draft: Draft, bytes_max: int, kind: Kind, change: Change) -> None:
+    """If the member was incremented at the target, and the source had numbers."""
+    name, before, after = change
+    if after is None or not maps.fields_of(kind, draft).of(name).counted:
+        return
+    with suppress(NotANumber, ScoreNotANumber):  # then it was a value, and that of the target is newer
+        if kind is HASH:
+            amount = add(decimal_of(after.value), decimal_of(before.value).copy_negate() if before else 0)
+            maps.hash_increment(draft, bytes_max, name, amount_text(amount), is_decimal=True)
+        else:
+            difference = score_from(after.value) - (score_from(before.value) if before else 0.0)
+            maps.score_increment(draft, bytes_max, 0, name, score_bytes(difference))

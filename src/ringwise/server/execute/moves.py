@@ -1,0 +1,86 @@
+"""Ends a RENAME or a MOVE between unrelated keys, once the target has the copy (V11; core/operations/late_changes.py)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from functools import partial
+from itertools import islice
+from typing import NamedTuple, TypeVar, cast
+
+from msgspec import msgpack
+
+from ringwise.core.data.merging import versions
+from ringwise.core.errors import OverLimit
+from ringwise.core.operations.copy import SOURCE_STAYS, read_context
+from ringwise.core.operations.late_changes import (
+    Change,
+    changes_between,
+    is_replaced,
+    leave,
+    put_changes,
+    takes_away,
+)
+from ringwise.core.operations.table import Step, name_of
+from ringwise.server.execute.plan import PlanView, wait
+from ringwise.server.execute.view import Plan
+from ringwise.server.node_interface import Node
+
+T = TypeVar("T")
+
+ROUNDS_MAX = 16
+CHANGES_AT_ONCE = 100  # a few milliseconds
+
+
+class Move(NamedTuple):
+    """Of a collection."""
+
+    view: PlanView
+    role: str
+    source: bytes
+    target: bytes
+    to: Node
+    expiry_ms: int
+
+    def end_large(self, copied: bytes) -> Plan[None]:
+        """The changes follow in rounds, until so few have come meanwhile that the step which deletes the source can tell them."""
+        view = self.view
+        for _ in range(ROUNDS_MAX):
+            if not is_replaced(self.role, later := view.read(self.source), view.wall_ms):
+                yield from self._put(changes_between(self.role, copied, later, view.wall_ms))
+                copied = later
+            if left := (yield from view.ask(self.source, leave, self.role.encode(), read_context(copied))):
+                break
+            yield from view.fetch([self.source])
+        else:
+            raise OverLimit(SOURCE_STAYS)
+        unseen, has_all_gone = left
+        if unseen:
+            yield from self.end(copied, unseen, has_all_gone)
+
+    def end(self, copied: bytes, unseen: bytes, has_all_gone: bool = False) -> Plan[None]:
+        """`unseen`: a record with the last changes that the deletion of the source has found."""
+        last = yield from self._in_worker(partial(versions.merge, copied, unseen))
+        changes = changes_between(self.role, copied, last, self.view.wall_ms)
+        yield from self._put(changes if has_all_gone else filter(partial(takes_away, self.role), changes))
+
+    def _put(self, changes: Iterator[Change]) -> Plan[None]:
+        """These steps have no key events."""
+        to = self.to
+
+        def next_changes() -> list[Change]:
+            some, size = [], 0
+            for change in islice(changes, CHANGES_AT_ONCE):
+                some.append(change)
+                if (size := size + change.size) > to.config.frame_bytes_max:
+                    break
+            return some
+
+        head = to.config.collection_limit(to.bucket.has_pages), self.role.encode(), self.expiry_ms
+        while some := (yield from self._in_worker(next_changes)):
+            step = Step(name_of(put_changes), (*head, msgpack.encode(some)))
+            yield partial(to.run, self.target, step, self.view.call.level)
+
+    def _in_worker(self, job: Callable[[], T]) -> Plan[T]:
+        if isinstance(result := (yield from wait(partial(self.to.compute, job))), BaseException):
+            raise result
+        return cast("T", result)
