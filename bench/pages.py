@@ -1,11 +1,12 @@
 """What a command on a collection costs when the data are on disk, beside strings and beside Kvrocks.
 
-    python -m bench.pages [--sizes 50,1000,100000] [--members 100000] [--memtable-mb 4] [--cache-mb 4] [--only ringwise,kvrocks]
+    python -m bench.pages [--sizes 50,1000,100000] [--members 200000] [--memtable-mb 16] [--cache-mb 4] [--only ringwise,kvrocks]
 
 Each system has three nodes. For each size, each type gets `--members` members, in collections of that size, and there are as many
 strings. Then 50 connections ask one node for random members. The table has the processor time of all nodes for a request: the
-mean, and the worst of several windows. Writes begin with empty memtables, and their last window ends with a flush and the
-compactions that follow it. The program fails if a command costs Ringwise more `GET`s or `SET`s than its limit.
+mean, and the worst of several windows. Each window of a read is paired with one of `GET`, because the speed of a machine drifts.
+Writes begin with empty memtables, and their last window ends with a flush and the compactions that follow it. The program fails
+if a command costs Ringwise more `GET`s or `SET`s than its limit.
 """
 
 from __future__ import annotations
@@ -14,11 +15,15 @@ import os
 import shutil
 import sys
 import sysconfig
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from functools import partial
 from hashlib import shake_128
+from pathlib import Path
 from random import Random
-from typing import NamedTuple
+from statistics import fmean
+from typing import Any, NamedTuple
 
 from harness import generator, servers
 from harness.generator import command
@@ -32,7 +37,7 @@ from ringwise.runtime.settings import MEBIBYTE, block_cache_mb
 
 VALUE_BYTES, LOADED_AT_ONCE, WINDOWS = 100, 250, 3
 SCORES = 1_000_000
-STRINGS_FACTOR = 4  # strings get more requests, because all ratios depend on them
+SETS_FACTOR = 12  # it takes so many more `SET`s to fill as many memtables
 # Of names and values: a string, a field, a member, a member with its score, an element, and an entry with its ID.
 BYTES_OF_ALL_TYPES = 5 * VALUE_BYTES + 3 * len(generator.key_of(0)) + 8 + 17
 # Debian's is optimised. It can use the installed packages if it has the same version.
@@ -114,41 +119,55 @@ def fill(system: System, sizes: list[int], members: int) -> None:
     flush(system)
 
 
-def microseconds(system: System, name: str, size: int, members: int, requests: int) -> tuple[float, float]:
-    """The mean, and the worst window."""
+def window(system: System, name: str, size: int, members: int, requests: int, flushes: bool = False) -> float:
+    """Microseconds for a request."""
     if system.key == "kvrocks" and name == "ZREVRANK":  # it walks over the members
         requests = max(10, min(requests, 500 * requests // size))
-    load = LOADS[name]
+    drawn = (divmod(rng.randrange(members // size * size), size) for _ in range(requests))
+    commands = [command(*LOADS[name].words(b"%d:%d" % (size, key), generator.key_of(member))) for key, member in drawn]
+    before = system.cpu_seconds()
+    send(system, commands)
+    if flushes:
+        flush(system)
+    return (system.cpu_seconds() - before) * 1e6 / requests
 
-    def window() -> list[bytes]:
-        drawn = (divmod(rng.randrange(members // size * size), size) for _ in range(requests))
-        return [command(*load.words(b"%d:%d" % (size, key), generator.key_of(member))) for key, member in drawn]
 
-    windows, seconds = [window() for _ in range(WINDOWS)], []
-    for commands in windows:
-        before = system.cpu_seconds()
-        send(system, commands)
-        if load.unit == "SET" and commands is windows[-1]:
-            flush(system)
-        seconds.append(system.cpu_seconds() - before)
-    return sum(seconds) * 1e6 / (WINDOWS * requests), max(seconds) * 1e6 / requests
+def read_tables(directory: Path) -> None:
+    """Into the page cache, from which a system may drop what was idle."""
+    for path in directory.rglob("*.sst"):
+        with suppress(FileNotFoundError):  # it was compacted
+            path.read_bytes()
 
 
 def report(trial: Trial, system: System, sizes: list[int], members: int, requests: int) -> None:
-    strings, units, rows = len(sizes) * members, {}, []
-    microseconds(system, "GET", strings, strings, requests)  # a warm-up
+    strings, rows = len(sizes) * members, []
+    get = partial(window, system, "GET", strings, strings, requests)
+
+    def writes(*load: Any) -> Sequence[float]:
+        return [window(system, *load, flushes=at == WINDOWS - 1) for at in range(WINDOWS)]
+
+    get()  # a warm-up
     for name, (unit, limit, _) in LOADS.items():
+        read_tables(trial.directory)
         if name == unit:
-            units[unit], worst = microseconds(system, name, strings, strings, STRINGS_FACTOR * requests)
-            rows.append([name, *[f"{units[unit]:,.0f} ({worst:,.0f})"] * len(sizes)])
+            units = (
+                writes(name, strings, strings, SETS_FACTOR * requests)
+                if name == "SET"
+                else [get() for _ in range(WINDOWS)]
+            )
+            rows.append([name, *[f"{fmean(units):,.0f} ({max(units):,.0f})"] * len(sizes)])
             continue
         rows.append([name])
         for size in sizes:
-            mean, worst = microseconds(system, name, size, members, requests)
-            if not units[unit]:
+            if unit == "SET":
+                times = writes(name, size, members, requests)
+            else:
+                pairs = [(get(), window(system, name, size, members, requests)) for _ in range(WINDOWS)]
+                units, times = zip(*pairs, strict=True)
+            if not all(units):
                 raise BenchmarkError(f"{system.title}: too few --requests to measure")
-            ratio = mean / units[unit]
-            rows[-1].append(f"{mean:,.0f} ({worst:,.0f}) = {ratio:.1f} {unit}")
+            ratio = fmean(times) / fmean(units)
+            rows[-1].append(f"{fmean(times):,.0f} ({max(times):,.0f}) = {ratio:.1f} {unit}")
             failure = f"{name} at {size:,} members costs {ratio:.2f} {unit}s, more than {limit}"
             trial.expect(ratio <= limit or system.key == "kvrocks", failure)
     trial.table(f"{system.title}: µs (worst window)", ["members", *(f"{size:,}" for size in sizes)], rows)
@@ -199,10 +218,10 @@ def measure(
 if __name__ == "__main__":
     parser = Parser(__doc__)
     parser.add_argument("--sizes", type=numbers, default=[50, 1_000, 100_000], help="members of a collection")
-    parser.add_argument("--members", type=int, default=100_000, help="of each type and size, in all collections")
-    parser.add_argument("--memtable-mb", type=int, default=4)
+    parser.add_argument("--members", type=int, default=200_000, help="of each type and size, in all collections")
+    parser.add_argument("--memtable-mb", type=int, default=16)
     parser.add_argument("--cache-mb", type=int, default=4)
-    parser.add_argument("--requests", type=int, default=2_000, help="of one window")
+    parser.add_argument("--requests", type=int, default=4_000, help="of one window")
     parser.add_argument("--python", default=PYTHON, help="for the nodes of Ringwise")
     parser.add_some_of("--only", ("ringwise", "kvrocks"))
     parser.run(measure)

@@ -17,7 +17,7 @@ from ringwise.core.cluster.ring import slot_of_row
 from ringwise.core.data.collections.indexed_collection import as_indexed
 from ringwise.core.data.keys import BUCKET_BYTES, slots_of_range
 from ringwise.core.data.merging import versions
-from ringwise.core.data.record import FORM_AT, GENERAL, PLAIN, ROWS, is_intact
+from ringwise.core.data.record import is_intact, is_ordinary_state
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import DIGEST_BYTES, Answer, DigestsReply, GetDigests, NodeId
 from ringwise.core.repair.comparison import Comparer, Comparison, DifferingKey
@@ -27,7 +27,7 @@ from ringwise.core.replica.shared_state import SharedState
 
 def _needs_no_log(record: bytes) -> bool:
     """The votes of a linearizable key have to be in the log (R7). Of an indexed collection it gets changes, which need a base."""
-    return bool(record) and record[FORM_AT] in (PLAIN, GENERAL, ROWS) and as_indexed(record) is None
+    return is_ordinary_state(record) and as_indexed(record) is None
 
 
 class Copier(Comparer, Protocol):
