@@ -262,7 +262,8 @@ class Changes:
             with client_of(port) as client:
                 result.lost += Ledger(dict(keys[number :: len(ports)])).lost(client, patience_s=READABLE_S).values()
                 result.lost += Ledger(counters=counters).lost(client).values()
-        self._trial.expect(not result.errors, f"{result.title}: {result.errors}: {'; '.join(result.error_texts[:5])}")
+        texts = [text for text in result.error_texts if any(text.split(": ")[1] in each for each in result.errors)]
+        self._trial.expect(not result.errors, f"{result.title}: {result.errors}: {'; '.join(texts[:5])}")
         self._trial.expect_none(result.lost, f"writes are lost after {result.title}")
         self._trial.expect_none(result.wrong_reads, f"reads were wrong during {result.title}")
 

@@ -2,7 +2,9 @@
 
 import pytest
 from tests.core.nodes import Cluster, Heard
+from tests.server.racing import Racing, says
 
+from ringwise.core.cluster.ring import slot_of
 from ringwise.core.consistency import LINEARIZABLE, QUORUM
 from ringwise.core.turn_clock import DELAY_MS_USUAL, SLOWNESS_MAX, TurnClock
 
@@ -61,6 +63,18 @@ def test_an_update_ends_although_each_round_trip_takes_longer_than_a_request_tim
         pass_without_frames(cluster, 700, delay_ms=690)
         cluster.deliver()
     assert len(heard.outcomes) == 12 and not failures(heard)
+
+
+def test_a_del_waits_for_slow_owners_although_the_node_that_forwards_it_runs_on_time():
+    cluster = Racing(5)
+    first, *others = (cluster.by_id[each] for each in cluster.nodes[0].topology.serving[slot_of(b"k")])
+    client = cluster.client(next(each for each in cluster.nodes if each not in (first, *others)))
+    assert client("SET k v") == "OK"
+    first.now.slowness, cluster.frozen, end_ms = SLOWNESS_MAX, {each.id for each in others}, cluster.now_ms + 2_000
+    client.start(says("DEL k"))
+    cluster.until(lambda: cluster.now_ms >= end_ms)
+    cluster.frozen = set()
+    assert cluster.finish([client])[-1].reply == 1
 
 
 def test_slowness_has_a_limit_and_fades():

@@ -51,6 +51,7 @@ Operation: TypeAlias = ForwardedWrite | ForwardedUpdate
 Tried: TypeAlias = tuple[NodeId, ...]  # the owners that have had an operation before, in that order
 
 SILENT_TIMEOUTS = 1.25  # request timeouts. The owner has a deadline of its own, which comes first
+RETRY_TIMEOUTS = 4  # for which a DEL is sent again: its owners may be slow although this node is not
 ROUNDS_MAX = 16  # in which a batch is sent, so that its clients get an answer from an owner that is always late
 OWNER_TROUBLE = frozenset((WritesStopped.code, TooLate.code, ClockSkewed.code))  # another owner may take the operation
 
@@ -425,7 +426,7 @@ class Forwarding(NodeProtocol):
 
     def _may_wait_longer(self, batch: ForwardBatch, operation: Operation, code: str) -> bool:
         """An owner refuses a DEL after one request timeout, because another owner may have got it by then. But it has more
-        time behind a long step (B6), and on a slow node (B3) unless a later write of its key is under way (B1)."""
+        time behind a long step (B6), and on slow nodes (B3) unless a later write of its key is under way (B1)."""
         now_ms = self._now.now_ms
         if code == Busy.code and self._is_busy(operation, now_ms - SILENT_TIMEOUTS * self._timeout_ms):
             return True
@@ -434,7 +435,7 @@ class Forwarding(NodeProtocol):
         has_waited = now_ms - batch.started_ms >= self._config.request_timeout_ms
         is_alone = self._unfinished.get(operation.key if operation.bucket < _FIRST_GROUPED else b"") == WRITE
         age_ms = max(now_ms - batch.started_ms, wall_of(self._clock.last - operation.stamp))
-        return has_waited and is_alone and age_ms < self._timeout_ms
+        return has_waited and is_alone and age_ms < RETRY_TIMEOUTS * self._timeout_ms
 
     def _receive_refusal(self, batch: ForwardBatch, link: Link, message: ForwardReply) -> None:
         if message.refused == messages.BEHIND:  # it gets the topology, and then the batch again
