@@ -17,7 +17,7 @@ DECODES = re.compile(r"(msgpack|json)\.(Decoder|decode|loads)\(|unpack_from|hire
 NOT_FUZZED = {
     "core/data/merging/dots.py": "reads records that were checked before",
     "core/operations/copy.py": "has one typed decoder, for an argument that a node has made",
-    "core/operations/late_changes.py": "has typed decoders, for arguments that a node has made",
+    "core/operations/source_changes.py": "has typed decoders, for arguments that a node has made",
     "server/commands/sorted_ranges.py": "reads a query and a reply that a node has made",
     "server/execute/large_copies.py": "reads the replies that steps have packed",
     "core/operations/string_parts.py": "reads records that were checked before",

@@ -19,7 +19,7 @@ from ringwise.core.data.record import order
 from ringwise.core.errors import UnknownOutcome
 from ringwise.server.commands import combined, operands
 from ringwise.server.commands import copy as copy_commands
-from ringwise.server.execute import large_copies, long_replies, moves
+from ringwise.server.execute import large_copies, long_replies, renaming
 from ringwise.server.execute.plan import PlanView
 from ringwise.sim.small_trees import small_trees
 
@@ -276,7 +276,7 @@ def test_a_list_changes_in_the_last_moment(monkeypatch, line, lengths):
 
 
 def test_a_source_that_is_too_busy_stays(monkeypatch):
-    monkeypatch.setattr(moves, "ROUNDS_MAX", 1)
+    monkeypatch.setattr(renaming, "ROUNDS_MAX", 1)
     cluster = Copies("plain")
     cluster.ask(f"RPUSH a {words('m{n}')}")
     reply = before_step(cluster, monkeypatch, "leave", "RPUSH a x;" * 200 + "PING")

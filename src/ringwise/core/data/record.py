@@ -233,11 +233,6 @@ def memory_size_of(record: bytes) -> int:
     return record.memory_size if isinstance(record, Indexed) else len(record)
 
 
-def is_simple(record: bytes) -> bool:
-    """Whether it has only values and tombstones, or nothing: no members, no ballots and no pages."""
-    return not record or record[FORM_AT] < ROWS
-
-
 def is_ordinary_state(record: bytes) -> bool:
     """Whether it is a whole state with values or members, and not a change, a part, or the record of a linearizable key."""
     return bool(record) and PLAIN <= record[FORM_AT] <= ROWS

@@ -41,7 +41,7 @@ from ringwise.core.operations.strings import delete
 from ringwise.core.slices import paced
 
 COPIED_AT_ONCE = 5_000  # members: a few milliseconds
-WITH_POSITIONS = 2  # the `flags` of `place` for a list whose values are whole entries (late_changes.py)
+WITH_POSITIONS = 2  # the `flags` of `place` for a list whose values are whole entries (source_changes.py)
 _decode_expiries = msgspec.msgpack.Decoder(list[tuple[bytes, int]]).decode
 SOURCE_STAYS = "too much was written to the source during its copy, so it stays; pause its writers"
 _INCREMENTS = CONTRIBUTION, HASH.contribution, SORTED.contribution

@@ -22,11 +22,11 @@ from ringwise.core.operations import (
     hyperloglogs,
     large_copy,
     late,
-    late_changes,
     lists,
     maps,
     repeated,
     sets,
+    source_changes,
     stream_groups,
     streams,
     string_parts,
@@ -55,7 +55,7 @@ def name_of(operation: Callable[..., object]) -> str:
 _REPLYING: Sequence[Callable[..., object]] = (
     *(lists.list_push, lists.list_pop, lists.list_trim, lists.list_set, lists.list_insert, lists.list_remove),
     *(lists.list_peek, lists.list_put, lists.list_drop, maps.score_take, maps.score_remove_part),
-    *(large_copy.is_absent, large_copy.place_staged, late_changes.put_changes, late_changes.leave),
+    *(large_copy.is_absent, large_copy.place_staged, source_changes.put_changes, source_changes.leave),
     *(streams.stream_trim, stream_groups.group_read, field_expiry.drop_expired),
 )
 REPLYING = {

@@ -28,7 +28,7 @@ from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import BUCKET_BYTES, BUCKET_NUMBER_BYTES, KEY_AT, key_of
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.register import has_base, has_promise_after, is_register, without_state
-from ringwise.core.data.record import is_simple
+from ringwise.core.data.record import FORM_AT, REGISTER, ROWS
 from ringwise.core.errors import Failure
 from ringwise.core.operations.table import DROP_REMOVED, Step
 from ringwise.core.peers import messages
@@ -97,7 +97,7 @@ class LocalTombstones(NodeProtocol):
 
         def is_dead(record: bytes) -> bool:
             """HOT"""
-            if is_simple(record):
+            if not record or record[FORM_AT] < ROWS:
                 return versions.is_dead(record, since_ms)
             try:
                 if versions.is_dead(
@@ -127,7 +127,7 @@ class LocalTombstones(NodeProtocol):
         def accepts(record: bytes) -> bool:
             if type(record) is not bytes and has_pages(record):
                 paged.append(record)
-            state = None if is_simple(record) else versions.expiring_hash(record)
+            state = versions.expiring_hash(record) if record[FORM_AT] >= ROWS else None
             if state is None or state.totals.first_expiry_ms > since_ms or is_dead(record):
                 return has_remains(record)
             hashes[record[:DIGEST_BYTES]] = has_remains(record)
@@ -151,7 +151,7 @@ class LocalTombstones(NodeProtocol):
     def dead_in(self, page: Sequence[tuple[bytes, bytes]]) -> Iterator[tuple[int, DeadRecord]]:
         """What can be collected of the records that were due, with its slot: a record, or the rests of its members."""
         for (rkey, digest), slot, record in self._find(page):
-            is_alive = record and not is_simple(record) and not self._judge()(record)
+            is_alive = record and record[FORM_AT] >= ROWS and not self._judge()(record)
             try:
                 if record and is_alive and (names := versions.removed_members(record, self._dead_since_ms)):
                     for name in names:
@@ -234,7 +234,7 @@ class LocalTombstones(NodeProtocol):
                         lookup.same.append(position)
             elif not (local := record[:DIGEST_BYTES]):
                 lookup.absent.append(position)
-            elif is_register(record) and has_base(record):
+            elif record[FORM_AT] == REGISTER and has_base(record):
                 # V10: once some owners had dropped a fast state, it would not count, and the value in its base would be back.
                 if self._topology.owners[slot][0] == self._peers.me and is_dead(record):
                     self._registers.settle(rkey)
@@ -288,7 +288,7 @@ class LocalTombstones(NodeProtocol):
                 except PageUnreadable:
                     continue  # as if this node had missed the drop
             elif record[:DIGEST_BYTES] == digest:
-                if not is_register(record):
+                if record[FORM_AT] != REGISTER:
                     self._dots.retire(record)
                     gone.append((slot, rkey, record))
                 elif not (has_base(record) or has_promise_after(record, stamp)):  # V10: a proposer may go on from it

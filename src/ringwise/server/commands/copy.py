@@ -32,9 +32,9 @@ from ringwise.server.commands.buckets import numbered_bucket
 from ringwise.server.errors import CommandError
 from ringwise.server.execute.function import always
 from ringwise.server.execute.large_copies import place_large
-from ringwise.server.execute.moves import Move
 from ringwise.server.execute.parser import Key, Options
 from ringwise.server.execute.plan import PlanView, after_writes, at_length
+from ringwise.server.execute.renaming import Renaming
 from ringwise.server.execute.shapes import plan
 from ringwise.server.execute.view import DONE, Plan, View
 from ringwise.server.node_interface import Node
@@ -94,17 +94,17 @@ def _move(view: View, source: bytes, target: bytes, bucket: Node | None, replace
     if not isinstance(view, PlanView):
         yield from view.delete([source])
         return True
-    move = Move(view, shown.content_type, source, target, to, (view.visible(source) or shown).expiry_ms)
+    renaming = Renaming(view, shown.content_type, source, target, to, (view.visible(source) or shown).expiry_ms)
     if size:
         with after_writes(1, "of 2 keys were written"):
-            yield from move.end_large(record)
+            yield from renaming.end_large(record)
         return True
     last, _ = yield from view.send(source, move_out, context := read_context(record))
     if has_later_increments(last, context) and (yield from _place(view, last, target, bucket, True)):
         return True
     if may_follow and not versions.has_seen_all(record, last):
         with after_writes(1, "of 2 keys were written"):
-            yield from move.end(record, last)
+            yield from renaming.end(record, last)
     return True
 
 

@@ -16,7 +16,7 @@ from typing import NamedTuple, TypeAlias
 from ringwise.core.cluster.ring import slot_of_row
 from ringwise.core.data.keys import BUCKET_BYTES, storage_key
 from ringwise.core.data.merging.lifetime import NEVER, lifetime
-from ringwise.core.data.record import CHECKSUM_BYTES, is_simple
+from ringwise.core.data.record import CHECKSUM_BYTES, FORM_AT, ROWS
 from ringwise.core.replica.store_interface import DueCallback, DueQuestion
 from ringwise.storage.engine import Engine, Worker, read_each
 from ringwise.storage.memtable.cold_reads import checked
@@ -63,7 +63,7 @@ class DueRecords:
         for slot, rkey, record in zip(slots, rkeys, self._peek(slots, rkeys), strict=True):
             if record is None:
                 cold.append((slot, rkey))
-            elif not is_simple(record):  # a collection may take a hundred times as long as a value
+            elif record and record[FORM_AT] >= ROWS:  # a collection may take a hundred times as long as a value
                 collections.append((slot, rkey, record))
             elif record:
                 verdicts.append(self._judge(question, slot, rkey, record))

@@ -1,4 +1,4 @@
-"""Ends a RENAME or a MOVE between unrelated keys, once the target has the copy (V11; core/operations/late_changes.py)."""
+"""Ends a RENAME or a MOVE between unrelated keys, once the target has the copy (V11; core/operations/source_changes.py)."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from msgspec import msgpack
 from ringwise.core.data.merging import versions
 from ringwise.core.errors import OverLimit
 from ringwise.core.operations.copy import SOURCE_STAYS, read_context
-from ringwise.core.operations.late_changes import (
+from ringwise.core.operations.source_changes import (
     Change,
     changes_between,
     is_replaced,
@@ -31,8 +31,8 @@ ROUNDS_MAX = 16
 CHANGES_AT_ONCE = 100  # a few milliseconds
 
 
-class Move(NamedTuple):
-    """Of a collection."""
+class Renaming(NamedTuple):
+    """Applies the later changes of a source collection to its copy."""
 
     view: PlanView
     role: str

@@ -71,7 +71,7 @@ def is_replaced(role: str, record: bytes, wall_ms: int) -> bool:
 
 
 def _lookup(role: str, record: bytes, wall_ms: int) -> _Lookup:
-    """It gives the same for a collection and for its copy."""
+    """Returns a function that finds a member by its name. Its results are equal for a collection and its copy."""
     if role == MEMBER:
         members = versions.members_in(record, wall_ms).by_name
         return lambda name: Shown(b"") if name in members else None
@@ -108,7 +108,7 @@ def _row_at(rows: Elements, name: bytes) -> Sibling | None:
 
 
 def changes_between(role: str, earlier: bytes, later: bytes, wall_ms: int) -> Iterator[Change]:
-    """For a worker."""
+    """Yields the members that differ between two states. It reads pages, so a worker runs it."""
     if is_replaced(role, earlier, wall_ms) or is_replaced(role, later, wall_ms):
         return
     before, after = _lookup(role, earlier, wall_ms), _lookup(role, later, wall_ms)
@@ -183,7 +183,7 @@ def _put_rows(draft: Draft, bytes_max: int, role: str, values: Sequence[bytes], 
 
 
 def _add_difference(draft: Draft, bytes_max: int, kind: Kind, change: Change) -> None:
-    """If the member was incremented at the target, and the source had numbers."""
+    """Adds the change of a number at the source to a member that was incremented at the target."""
     name, before, after = change
     if after is None or not maps.fields_of(kind, draft).of(name).counted:
         return
