@@ -255,7 +255,8 @@ def test_a_flush_that_finds_no_room(alone: Node, disk: FileSystem, engine: str) 
     alone.ask("RW.BUCKET", "CREATE", engine, "ENGINE", engine)
     for key, value in VALUES.items():
         alone.write(key, value, engine)
-    filler = disk.fill(leave_bytes=18 * MEBIBYTE)  # the log takes more than half of it before the flush begins
+    (alone.data / "reserve.tmp").unlink()  # if the log fails first, this would make room for the flush
+    filler = disk.fill(leave_bytes=17 * MEBIBYTE)  # the log takes more than half of it before the flush begins
     assert "No space left" in alone.write_until("flush_failed", engine)
     alone.check_values(engine)
     filler.unlink()
