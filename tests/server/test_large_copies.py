@@ -275,6 +275,38 @@ def test_a_list_changes_in_the_last_moment(monkeypatch, line, lengths):
     assert [cluster.ask("LLEN a"), cluster.ask("LLEN b")] == lengths
 
 
+def test_an_old_state_of_the_source_takes_nothing_from_the_target():
+    cluster = Copies("plain", 3)
+    cluster.ask(f"RW.AT all RPUSH a {words('m{n}')}")
+    node, rkey = cluster.nodes[0], cluster.nodes[0].bucket.row_key(b"a")
+    old = node.store.records[rkey]
+    cluster.ask("RW.AT all RPUSH a x y")
+    finish = cluster.begin_copy("RW.AT one RENAME a b", node)
+    node.store.records[rkey] = old
+    assert finish() == "OK" and cluster.ask("RW.AT all LLEN b") == COUNT + 2
+
+
+def test_a_source_that_was_emptied_and_collected_leaves_only_its_new_elements():
+    cluster = Copies("plain", 3)
+    cluster.ask(f"RPUSH a {words('m{n}')}")
+    finish = cluster.begin_copy("RENAME a b")
+    cluster.ask(f"RW.AT all LPOP a {COUNT}")
+    for node in cluster.nodes:
+        node.dots.retire(node.store.records.pop(node.bucket.row_key(b"a")))
+    cluster.ask("RPUSH a x")
+    assert finish() == "OK" and cluster.ask("LRANGE b 0 -1") == ["x"]
+
+
+def test_the_changes_of_a_source_at_its_limit_fit_into_the_target(monkeypatch):
+    cluster = Copies("plain", 3)
+    cluster.ask(f"RW.AT all SADD a {words('m{n}')}")
+    limit = cluster.states("a")[0].encoded_size + 500
+    monkeypatch.setattr(NodeConfig, "collection_limit", lambda *_given, **_named: limit)
+    finish = cluster.begin_copy("RENAME a b")
+    assert cluster.ask(f"SREM a {words('m{n}', range(50))};SADD a {words('n{n}', range(50))}") == 50
+    assert finish() == "OK" and cluster.ask("SCARD b") == COUNT
+
+
 def test_a_source_that_is_too_busy_stays(monkeypatch):
     monkeypatch.setattr(renaming, "ROUNDS_MAX", 1)
     cluster = Copies("plain")

@@ -45,7 +45,7 @@ class Renaming(NamedTuple):
         """The changes follow in rounds, until so few have come meanwhile that the step which deletes the source can tell them."""
         view = self.view
         for _ in range(ROUNDS_MAX):
-            if not is_replaced(self.role, later := view.read(self.source), view.wall_ms):
+            if self._follows(later := view.read(self.source), copied):
                 yield from self._put(changes_between(self.role, copied, later, view.wall_ms))
                 copied = later
             if left := (yield from view.ask(self.source, leave, self.role.encode(), read_context(copied))):
@@ -56,6 +56,17 @@ class Renaming(NamedTuple):
         unseen, has_all_gone = left
         if unseen:
             yield from self.end(copied, unseen, has_all_gone)
+
+    def _follows(self, later: bytes, copied: bytes) -> bool:
+        """Whether the members that a later read lacks were removed. It may be that of an owner which has missed them."""
+        view = self.view
+        if is_replaced(self.role, later, view.wall_ms):
+            return False
+        if versions.has_seen_all(later, copied):
+            return True
+        # If several owners know none of its writers, it was emptied, and its record was collected (V8).
+        before, now = (dict(versions.context_of(each).vector).keys() for each in (copied, later))
+        return before.isdisjoint(now) and view.call.level.r != 1 and not view.sloppy
 
     def end(self, copied: bytes, unseen: bytes, has_all_gone: bool = False) -> Plan[None]:
         """`unseen`: a record with the last changes that the deletion of the source has found."""
@@ -75,7 +86,8 @@ class Renaming(NamedTuple):
                     break
             return some
 
-        head = to.config.collection_limit(to.bucket.has_pages), self.role.encode(), self.expiry_ms
+        # Both states are within the limit, but additions may come before removals.
+        head = 2 * to.config.collection_limit(to.bucket.has_pages), self.role.encode(), self.expiry_ms
         while some := (yield from self._in_worker(next_changes)):
             step = Step(name_of(put_changes), (*head, msgpack.encode(some)))
             yield partial(to.run, self.target, step, self.view.call.level)
