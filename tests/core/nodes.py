@@ -14,6 +14,7 @@ from typing import TypeVar
 
 import msgspec
 
+from ringwise.core.budget import Budget
 from ringwise.core.cluster.document import Changes, Document, Member
 from ringwise.core.cluster.document_changes import ChangeRefused, first_document, form, join
 from ringwise.core.cluster.paxos_messages import Join
@@ -56,6 +57,7 @@ class DictStore:
         self.sync_mode = "periodic"
         self.position = 0
         self.written = 0
+        self.budget = Budget()
         self.synced = 0
         self.failed = False
         self.failure = ""
@@ -99,6 +101,12 @@ class DictStore:
 
     def peek_many(self, slots, rkeys):
         return list(map(self.find, slots, rkeys))
+
+    def remains(self, rkeys):
+        return [None] * len(rkeys)
+
+    def read_remains(self, rkeys, until_ms, then):
+        then()
 
     def remove_many(self, slots, rkeys, present):
         for slot, rkey, record in zip(slots, rkeys, present, strict=True):

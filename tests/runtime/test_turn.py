@@ -7,8 +7,9 @@ import pytest
 import uvloop
 from tests.runtime.helpers import until
 
+from ringwise.core.budget import SHARE, Budget
 from ringwise.runtime.histogram import Histogram
-from ringwise.runtime.turn import SLICE_MS_MAX, SLICE_MS_MIN, Turn, slice_ms
+from ringwise.runtime.turn import SLICE_MS_MAX, SLICE_MS_MIN, Turn, extra_share, slice_ms
 from ringwise.runtime.worker import ThreadWorker
 
 
@@ -17,6 +18,7 @@ class FakeNode:
         self.calls: list[str] = []
         self.broken: set[str] = set()
         self.slices = 0
+        self.budget = Budget()
 
     def _note(self, call: str) -> None:
         self.calls.append(call)
@@ -76,7 +78,7 @@ def test_a_turn_that_no_client_begins_knows_its_microseconds(monkeypatch):
 
 
 def test_slices_have_no_pauses_while_the_store_is_in_haste(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("ringwise.runtime.turn.CALM_PAUSE_S", 3_600.0)
+    monkeypatch.setattr("ringwise.runtime.turn.pause_s", lambda *_: 3_600.0)
 
     async def scenario() -> None:
         node = FakeNode()
@@ -145,11 +147,10 @@ def test_ticks_and_slices_run_inside_turns_until_stopped() -> None:
 
 
 def test_a_slice_is_in_proportion_to_the_turns_around_it_and_to_the_pressure() -> None:
-    assert slice_ms(0.1, 0.0) == SLICE_MS_MIN
-    assert slice_ms(6.0, 0.0) == SLICE_MS_MIN, "there is time"
-    assert slice_ms(50.0, 0.0) == 6.0
-    assert slice_ms(6.0, 0.3) == 3.0
-    assert slice_ms(6.0, 1.5) == 9.0
+    assert slice_ms(6.0, SHARE + extra_share(0.0)) == SLICE_MS_MIN, "there is time"
+    assert slice_ms(50.0, SHARE) == 6.0
+    assert slice_ms(5.0, extra_share(0.3)) == 2.0
+    assert slice_ms(6.0, extra_share(1.5)) == 9.0
     assert slice_ms(60.0, 2.0) == SLICE_MS_MAX
 
 

@@ -39,6 +39,7 @@ from ringwise.storage.engines.engines import Engines
 from ringwise.storage.errors import DataLost, StorageError
 from ringwise.storage.identity import TOPOLOGY_FILE
 from ringwise.storage.integrity.verification import Verification, open_to_read
+from ringwise.storage.reclaim import slots_of_a_job
 from ringwise.storage.store import Store
 
 T = TypeVar("T")
@@ -49,8 +50,6 @@ POLL_S = 0.02
 # In the data directory: the snapshot that is being copied elsewhere. It keeps replaced SSTables on the disk, so it does not stay.
 OUTGOING = "outgoing"
 OUTGOING_S = 600.0  # without a request for it
-# A clean stop waits for a step. Smaller steps would rewrite the SSTables at their borders again and again.
-COMPACTION_STEP_BYTES = 256 * 1024 * 1024
 PAGE_PAUSE_S = 0.004  # while a backup is verified: at most 64,000 records a second, a quarter of a core
 
 
@@ -337,13 +336,17 @@ class NodeJobs:
         job.result = {"records": verification.records, "root": f"{verification.root:016x}"}
 
     async def _compact(self, job: Job) -> None:
-        before = await self._run(lambda: self._engine.table_bytes, after_flush=True)
-        await self._run(lambda: None, after_flush=True)  # S10: it deletes the pages that the first flush has freed
-        slots = max(1, ALL_SLOTS // (1 + before // COMPACTION_STEP_BYTES))
+        """Its sizes include the commit log."""
+        before = self._engine.table_bytes + self._store.log_bytes
+        for _ in range(2):  # S10: the second flush deletes the pages that the first one has freed
+            self._enter_turn()
+            self._store.end_segment()
+            await self._run(lambda: None, after_flush=True)
+        slots = slots_of_a_job(before)
         for first in range(0, ALL_SLOTS, slots):
             job.slot = first
             await self._run(partial(self._engine.reclaim, first, min(ALL_SLOTS, first + slots)))
-        job.result = {"bytes_before": before, "bytes": self._engine.table_bytes}
+        job.result = {"bytes_before": before, "bytes": self._engine.table_bytes + self._store.log_bytes}
 
     async def _read_all(self, job: Job, verification: Verification, pause_s: float) -> None:
         pages = verification.pages()

@@ -37,36 +37,31 @@ _clock = partial(time.clock_gettime, getattr(time, "CLOCK_BOOTTIME", time.CLOCK_
 
 TICK_S = 0.010
 WORK_MS = 1.0  # a tick that takes longer has found work, so the node does not rest
-SLICE_PAUSE_S = 0.002
 SLICE_MS_MIN = 1.0
 SLICE_MS_MAX = 10.0  # requests that arrive meanwhile wait for so long
 MEASUREMENTS_MAX = 64  # at once, because unanswered commands must not make each turn slower
-SHARE_MIN = 0.5
 # If records are large, a slice can take as long as such a turn. So it waits for this time, and no request waits for both.
 LONG_TURN_MS = 40.0
-# Below this pressure there is time: slices are short, and the pauses let waiting requests finish.
-CALM_PRESSURE = 0.15
-CALM_SHARE = 0.12
-CALM_PAUSE_S = 0.008
+CALM_PRESSURE = 0.15  # below it there is time: slices are short, and the pauses let waiting requests finish
+EXTRA_SHARE_MIN = 0.4
 
 
-def slice_ms(since_ms: float, pressure: float) -> float:
-    """How long the next slice may take, if requests had the event loop for `since_ms`.
+def extra_share(pressure: float) -> float:
+    """Of a flush, beside its part of the budget (S5). It grows while writers are faster, so that none is refused."""
+    return 0.0 if pressure < CALM_PRESSURE else max(EXTRA_SHARE_MIN, pressure)
 
-    A slice is in proportion to that time, because a busy loop runs its timers only once a turn. Background work gets a ninth of
-    the loop at first, and a third if that is too little. If writers are still faster, its share grows with the pressure, up to
-    two thirds, so that the node need not refuse writes.
-    """
-    share = CALM_SHARE if pressure < CALM_PRESSURE else max(SHARE_MIN, pressure)
+
+def slice_ms(since_ms: float, share: float) -> float:
+    """How long the next slice may take, if requests had the event loop for `since_ms`. Timers run only once a turn."""
     return min(SLICE_MS_MAX, max(SLICE_MS_MIN, since_ms * share))
 
 
-def pause_s(overrun_ms: float, pressure: float) -> float:
+def pause_s(overrun_ms: float, share: float) -> float:
     """How long requests have the event loop after a slice that took so much longer than it should.
 
     A large record cannot be divided. Without a longer pause, a large frame would need a whole flush to pass its link.
     """
-    return max(CALM_PAUSE_S if pressure < CALM_PRESSURE else SLICE_PAUSE_S, overrun_ms / 1000 / max(1.0, pressure))
+    return max(SLICE_MS_MIN / min(0.5, share), overrun_ms / max(1.0, share)) / 1000
 
 
 class Turn:
@@ -88,6 +83,7 @@ class Turn:
         self._loop = loop
         self._node = node
         self._background = background
+        self._account = background.budget.account(elapsed_ms)
         self._after_turn = after_turn
         self._fail = fail
         self._rest = rest
@@ -209,14 +205,15 @@ class Turn:
         self._slice_timer = None
         try:
             self.enter()
-            began_s, pressure = time.monotonic(), self._background.pressure
-            budget_ms = slice_ms((began_s - self._slice_ended_s) * 1000.0, pressure)
+            began_s, self._account.extra = time.monotonic(), extra_share(self._background.pressure)
+            budget_ms = slice_ms((began_s - self._slice_ended_s) * 1000.0, self._account.share)
             more = self._background.background(budget_ms)
             self._slice_ended_s = time.monotonic()
         except BaseException as error:
             self._fail(error)
             return
         if more and not self._stopped:
-            overrun_ms = (self._slice_ended_s - began_s) * 1000.0 - budget_ms
-            delay_s = 0.0 if self._background.is_in_haste else pause_s(overrun_ms, pressure)
+            took_ms = (self._slice_ended_s - began_s) * 1000.0
+            self._account.spend(took_ms + self._account.balance_ms)  # the pause pays for it, so nothing is carried over
+            delay_s = 0.0 if self._background.is_in_haste else pause_s(took_ms - budget_ms, self._account.share)
             self._slice_timer = self._loop.call_later(delay_s, self._run_slice)

@@ -186,7 +186,7 @@ class Witness:
         """An owner dropped a record. If it was dead, its dots count as covered from now on (V8); if not, the checks miss it."""
         if self._collection and is_dead(old, wall_ms) and not rkey.startswith(HINTS.prefix):
             versions = self.keys[key_of(rkey)]
-            for actor, counter in record.decode(old).vector:
+            for actor, counter in record.unpack(old).vector:  # it may lack its values
                 versions.collected[actor] = max(counter, versions.collected.get(actor, 0))
             versions.collections.append((self._now_ms(), dict(versions.collected)))
 

@@ -2,8 +2,8 @@
 
     removed rows are a quarter of the disk use ─▶ a flush, which frees the log ─▶ the engine rewrites the remaining rows
 
-The quarter is one of the bytes, or of the rows: a deleted key is removed as a tombstone, which does not show how large its value
-was. A node that is written all the time does this again and again, so its disk use stays level.
+The quarter is one of the bytes that records have lost, when they were deleted or became much shorter, or else of the rows, since
+short ones take more than their bytes. A node that is written all the time does this again and again, so its disk use stays level.
 
 What large collections have lost counts, too. Their pages take two flushes: one frees them, and the next one deletes them (S10).
 """
@@ -21,7 +21,12 @@ LOOK_MS = 15_000.0  # between two looks at the disk use
 SHARE = 0.25
 DISK_BYTES_MIN = 1024 * 1024  # less is not worth a flush
 REWRITTEN_BYTES_PER_S = 2 * 1024 * 1024  # on average: a percent of a core
-SLOTS_OF_A_JOB = 256  # a clean stop waits for the end of a job
+# A clean stop waits for the end of a job. Smaller ones would rewrite the SSTables at their borders again and again.
+JOB_BYTES = 256 * 1024 * 1024
+
+
+def slots_of_a_job(table_bytes: int) -> int:
+    return max(1, ALL_SLOTS // (1 + table_bytes // JOB_BYTES))
 
 
 class SpaceReclaimer:
@@ -65,7 +70,8 @@ class SpaceReclaimer:
     def submit(self) -> None:
         """Give the next job to the worker, if there is one."""
         if not self._working and self._next_slot < ALL_SLOTS:
-            first, self._next_slot = self._next_slot, self._next_slot + SLOTS_OF_A_JOB
+            first = self._next_slot
+            self._next_slot = min(ALL_SLOTS, first + slots_of_a_job(self._engine.table_bytes))
             self._working = True
             self._worker.submit(partial(self._engine.reclaim, first, self._next_slot), self._done)
 

@@ -20,6 +20,7 @@ from operator import countOf
 from threading import get_ident
 from typing import TypeVar
 
+from ringwise.core.budget import Budget
 from ringwise.core.data.collections.head import after_flush
 from ringwise.core.data.collections.page_faults import PageCold, PageUnreadable, without_waiting
 from ringwise.core.data.collections.tree import Tree
@@ -70,6 +71,7 @@ DEATH_BYTES = 150  # of memory, for an entry of the index of deaths
 LENT_CACHE_SHARE = 0.75  # at most, for summaries, filters and indexes
 PAGES_SHARE = 0.5  # of the cache. Pages also get what records leave free, and records what pages do
 MARKS_SHARE = 0.25  # of the cache, at most, for the marks of expired keys
+REMAINS_SHARE = 0.75  # of the cache, at most, for dead records that are being collected
 SUMMARY_BYTES = 12 * MEBIBYTE  # those of one large bucket; more come out of the cache
 LARGE_RECORD_BYTES = 64 * 1024
 ENTRY_BYTES = 200  # what CPython spends on an entry of the memtable, beside the bytes of the chunk
@@ -107,6 +109,7 @@ class Store(Records, StoreLog):
         should not all flush at the same moment."""
         config = config or StoreConfig()
         StoreLog.__init__(self, disk, config.sync_mode, clock_ms, conditions)
+        self.budget = Budget()
         self._segment_bytes = config.segment_bytes
 
         Records.__init__(self, engine, worker, clock_ms, config.cache_bytes, config.cold_queue_max)
@@ -151,12 +154,17 @@ class Store(Records, StoreLog):
         self._count_memtable()
 
         self._summaries.expired.count_max = int(config.cache_bytes * MARKS_SHARE) // MARK_BYTES
+        self._summaries.remains.bytes_max = int(config.cache_bytes * REMAINS_SHARE)
         head = rows.load(engine, self._summaries)
         self._summaries.deaths.now_ms = wall_of(self.stamp)
         self._catch_up = ReplayedRows(self._summaries, engine, worker, self.tables, replay.unfinished)
         self._give_up_pressure = max(GIVE_UP_PRESSURE, self.pressure + GIVE_UP_GROWTH)
-        self._scrub = Scrub(self._summaries, self._listings, head, config.scrub_interval_ms, clock_ms)
-        self._page_scrub = PageScrub(engine, worker, self._free_list, self._scrub.pages_due, clock_ms)
+        self._scrub = Scrub(
+            self._summaries, self._listings, head, config.scrub_interval_ms, self.budget.account(clock_ms), clock_ms
+        )
+        self._page_scrub = PageScrub(
+            engine, worker, self._free_list, self._scrub.pages_due, self.budget.account(clock_ms)
+        )
         self._collections = LostCollections(engine.pages, self._summaries, self._reads, self._peek, self._forget)
         for slot, rkey in map(split_storage_key, sorted(self._lost)):  # in the replay
             if rkey not in self.tables[slot]:
@@ -547,13 +555,14 @@ class Store(Records, StoreLog):
 
     def _resize_caches(self) -> None:
         pages, both = self._engine.pages.cache, self._record_bytes_max
+        both -= min(self._summaries.remains.size_bytes, int(both * REMAINS_SHARE))
         pages.resize(max(int(both * PAGES_SHARE), both - self._cache.bytes))
         self._cache.resize(both - min(pages.bytes, int(both * PAGES_SHARE)))
 
     def _reclaim(self) -> None:
-        removed = self._removed, self._removed_bytes + self._summaries.shrunk_bytes
+        removed = self._removed, self._summaries.shrunk_bytes
         if not self.failed and self._reclaimer.is_due(*removed, self._log.size_bytes, self.tables):
-            self._log.end_segment()
+            self.end_segment()
             self.checkpoint(lambda: None, partial(self._delete_pages, partial(self._reclaimer.begin, *removed)))
         self._reclaimer.submit()
 

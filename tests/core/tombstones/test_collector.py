@@ -35,7 +35,6 @@ from ringwise.core.errors import Failure
 from ringwise.core.node import Node
 from ringwise.core.peers import messages
 from ringwise.core.peers.messages import encode
-from ringwise.core.tombstones import collector as tombstones
 from ringwise.core.tombstones.collector import Phase
 from ringwise.core.topology_requests import LostMember
 
@@ -481,7 +480,7 @@ def expired(cluster, count):
 
 @pytest.mark.parametrize(("writes_per_s", "least", "most"), [(0, 100, 1_100), (2_000, 3_000, 3_000)])
 def test_writes_pay_for_the_collection(writes_per_s, least, most, monkeypatch):
-    monkeypatch.setattr(tombstones, "KEYS_PER_S", 100)
+    monkeypatch.setattr("ringwise.core.budget.SHARE", 0.005)
     cluster = cluster_of()
     collector = expired(cluster, 3_000)
     for _ in range(120):

@@ -30,6 +30,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import replace
 from itertools import compress
 
+from ringwise.core.budget import URGENT, cost_ms
 from ringwise.core.cluster.ring import ALL_SLOTS, POSITIONS_END
 from ringwise.core.data.keys import POSITION_BITS, slots_of_range
 from ringwise.core.data.merging.register import is_register
@@ -47,7 +48,8 @@ from ringwise.core.replica.merkle_tree import GROUP_SLOTS, LEAF_BITS, LEAF_SHIFT
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 
 SLOTS_AT_ONCE = 16  # of 64 leaves: an answer of 9 KB
-STEPS_PER_TICK = 8  # questions; each costs both nodes about a tenth of a millisecond
+STEPS_PER_TICK = 8  # questions
+QUESTION_MS = 1.0  # what one costs both nodes, beside its keys
 GAP_KEYS = 8  # between two leaves that differ: to list so many more is cheaper than another question
 ANSWER_DEADLINES = 5  # request timeouts that a question may take: a listing may wait for the disk
 
@@ -60,6 +62,7 @@ class PeerRepair(NodeProtocol):
         self.link = link
         self._responder = repair.responder
         self._tally = repair.tally
+        self._account, self._before = repair.account, (self._store.written, repair.tally.exchanged)
         self._slot = repair.slot
         self._is_requested = repair.is_requested
         self._leave_out = repair.leave_out
@@ -125,8 +128,17 @@ class PeerRepair(NodeProtocol):
             self.exchange.send_next(self.link)
         elif not self._started:
             self._start()
-        elif not self.exchange.full:  # else the first keys are due soon
+        elif not self.exchange.full and self._pays():  # if it is full, the first keys are due soon
             self._compare_next()
+
+    def _pays(self) -> bool:
+        """For one more question (S5). Under writes, trees always differ, and mostly for no lasting reason."""
+        written, exchanged = self._before
+        is_urgent = self._is_requested or self._store.written == written or self._tally.exchanged > exchanged
+        self._account.extra = URGENT if is_urgent else 0.0
+        if may_work := self._account.may_work:
+            self._account.spend(QUESTION_MS)
+        return may_work
 
     def _start(self) -> None:
         self._folds += 1
@@ -194,7 +206,8 @@ class PeerRepair(NodeProtocol):
         leaves_between = self._store.tree.leaves_of(leaf >> LEAF_BITS)[last % LEAVES + 1 : leaf % LEAVES]
         return sum(map(bool, leaves_between)) <= GAP_KEYS
 
-    def keys_compared(self, differing: list[DifferingKey], _listed: int, rest: tuple[int, int] | None) -> None:
+    def keys_compared(self, differing: list[DifferingKey], listed: int, rest: tuple[int, int] | None) -> None:
+        self._account.spend(cost_ms(listed))
         if unlisted := self._comparison.unlisted_slots:
             self._leave_out(self.link.peer, Reason.UNREADABLE, unlisted)
         for key in differing:
@@ -235,6 +248,7 @@ class AntiEntropy(NodeProtocol):
         self.eviction = eviction
         self.settle_register = settle_register
         self.tally = RepairTally()
+        self.account = self._store.budget.account(lambda: self._now.now_ms)
         self.responder = HashResponder(shared, self.tally, holds_up)
         self._due_ms: float | None = None  # the next round
         self.slot: int | None = None  # the only one that this round compares

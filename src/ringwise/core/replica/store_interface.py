@@ -8,6 +8,9 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import NamedTuple, Protocol, TypeAlias, TypeVar
 
+from msgspec import Struct
+
+from ringwise.core.budget import Budget
 from ringwise.core.cluster.document import BucketRules
 from ringwise.core.data.collections.tree import Tree
 from ringwise.core.data.merging.field_times import Expired
@@ -35,9 +38,19 @@ class DueQuestion(NamedTuple):
     until_ms: int  # they are due by then
     limit: int  # about so many are looked at
     wanted: bytes  # a byte for each slot: 1 if its records may be accepted
-    accepts: Callable[[bytes], bool]  # a worker may call it
+    accepts: Callable[[bytes], bool]  # it has to accept dead records, and need not get them. A worker may call it
     pause_ms: int  # a record that stays is due again after so long, at the earliest
     is_held_up: bool = False  # nothing can be collected at present
+
+
+class Remains(Struct, gc=False):
+    """What collection needs of a dead record (V8)."""
+
+    slot: int
+    record: bytes  # with its checksum and its dots, but perhaps without its values
+    counted: int  # its packed counts
+    dead_ms: int  # it was dead by this time of the wall clock
+    has_expired: bool  # False: it was deleted
 
 
 class Backlog(NamedTuple):
@@ -62,6 +75,7 @@ class Store(Protocol):
     """This node's records, by slot and row key."""
 
     sync_mode: str  # "periodic", "batch" or "off" (S3)
+    budget: Budget  # of all background work of the node (S5)
     writes_pages: bool  # flushes store large collections as pages, which the release before cannot read (S10)
 
     @property
@@ -235,6 +249,12 @@ class Store(Protocol):
 
     def due(self, question: DueQuestion, then: DueCallback) -> None:
         """Finds records in the index of deaths (S9). They may have been replaced meanwhile. Ask one question at a time."""
+
+    def remains(self, rkeys: Sequence[bytes]) -> list[Remains | None]:
+        """Of the present records, as far as they were lately found dead. Their `record` is enough for `remove_many`."""
+
+    def read_remains(self, rkeys: Sequence[bytes], until_ms: int, then: Callable[[], None]) -> None:
+        """Reads records for `remains`, past the cache. Calls `then` now or in a later turn."""
 
     def watch_expiries(self, is_wanted: bool) -> None:
         """Turns `find_expired` on or off (R13)."""

@@ -15,12 +15,12 @@ space, and `status` names the member.
 A key that is written meanwhile is no longer the same, and stays. If a lost frame leaves the record on one owner, repair brings it
 back to the others, and it is collected again.
 
-Writes pay for the collection: each one allows one more record, and makes the next page and the next frames larger. An idle node
-collects KEYS_PER_S. So the collection keeps up with keys that expire as fast as they are written, and a million that expire at
-one moment do not crowd out the clients.
+It works within the budget (S5), to which writes add: each one pays for its own collection, and makes the next page and the next
+frames larger. So the collection keeps up with keys that expire as fast as they are written, and a million that expire at one
+moment do not crowd out the clients.
 
-Every owner goes through its index, because it may be the first owner later. It meets a dead record twice: when that is due, and
-when it is gone. So the work follows the dead keys, and not the living ones.
+Every owner goes through its index, because it may be the first owner later. It reads a dead record once, when that is due
+(storage/summaries/remains.py). So the work follows the dead keys, and not the living ones.
 
 Each record is checked by itself, because the Merkle trees of a slot that is written all the time are never equal. The stamp needs
 no disk: a frame from before it can only come on a connection from before a restart.
@@ -34,6 +34,7 @@ from enum import Enum
 from functools import partial
 from operator import and_
 
+from ringwise.core.budget import cost_ms
 from ringwise.core.data.keys import extra_room_of
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import (
@@ -62,9 +63,9 @@ WAITING_PAGE_MS = 250.0  # between two pages while nothing can be collected: a p
 CALM_MS = 100.0  # until it asks again, if nothing is due
 FORGET_INTERVALS = 40  # without a dead record: then none waits (storage/summaries/due_records.py)
 PAGES_AT_ONCE = 2  # in a tick
-KEYS_PER_S = 2_500  # some percent of a core on each owner
-SAVED_S = 4  # an idle node saves up for so long
-ROUND_KEYS = 100_000  # a round takes some seconds however small it is, because it waits for the disks twice
+KEYS_PER_WRITE = 1.5  # that all owners together may collect, so that a backlog shrinks
+# A round takes some seconds however small it is, because it waits for the disks twice. Writes make room for more keys.
+ROUND_KEYS_MIN, ROUND_KEYS_MAX = 5_000, 100_000
 ROUND_WAIT_MS = 1_000.0  # for more records, after the first
 DROPS_IN_FLIGHT = 2  # frames to one owner; checks have no such limit, because their answers wait for a sync
 PHASE_MS = 500.0  # the frames of a phase are spread over so long, and a few over less
@@ -88,11 +89,11 @@ class Candidates:
         self.epoch = epoch
         self.records: set[DeadRecord] = set()  # to which no owner has objected
         self.by_owner: dict[NodeId, list[DeadRecord]] = {}  # also the others
-        self.room = 0  # that they take, in usual keys
+        self.room: float = ROUND_KEYS_MIN  # that is left, in usual keys
 
     def add(self, record: DeadRecord, owners: Iterable[NodeId]) -> None:
         self.records.add(record)
-        self.room += 1 + extra_room_of(record[0])
+        self.room -= 1 + extra_room_of(record[0])
         for owner in owners:
             self.by_owner.setdefault(owner, []).append(record)
 
@@ -126,8 +127,8 @@ class TombstoneCollector(NodeProtocol):
         self._given_up = 0  # the records of the last round, if it has failed or could not begin
         self._expired_keys = 0  # of the store, after the last page
         self._pages_left = 0  # in this tick
-        self._allowed = 0.0  # records that it may still find
-        self._allowed_at = 0.0, 0  # the time, and the writes of the store
+        self._account = self._store.budget.account(lambda: self._now.now_ms)
+        self._written = 0  # by the store, at the last tick
         self._portion = PAGE_NAMES  # names in a page or a frame, in this tick
         self._next = Candidates(0)  # for the next round
         self._first_ms = 0.0  # when the first of them was found
@@ -176,7 +177,7 @@ class TombstoneCollector(NodeProtocol):
         self._find()
         if self._phase is Phase.IDLE:
             found = len(self._next.records)
-            enough = found >= ROUND_KEYS or now_ms >= self._first_ms + ROUND_WAIT_MS
+            enough = self._next.room <= 0 or now_ms >= self._first_ms + ROUND_WAIT_MS
             if found and enough and now_ms >= self._not_before_ms and not self.suspended:
                 self._begin()
         elif self._candidates.epoch != topology.epoch or self._is_late() or self._store.failed:
@@ -188,17 +189,18 @@ class TombstoneCollector(NodeProtocol):
     # -- finding dead records
 
     def _allow(self) -> None:
-        then_ms, written = self._allowed_at
-        self._allowed_at = self._now.now_ms, self._store.written
-        writes = max(0, self._store.written - written)
-        more = (self._now.now_ms - then_ms) * KEYS_PER_S / 1000 + writes
-        self._allowed = min(SAVED_S * KEYS_PER_S, self._allowed + more)
+        writes, self._written = max(0, self._store.written - self._written), self._store.written
+        if writes:
+            keys, found = writes * KEYS_PER_WRITE / max(1, len(self._topology.owners[0])), self._next
+            self._account.grant(cost_ms(keys), cost_ms(ROUND_KEYS_MIN))
+            if found.records:
+                found.room = min(found.room + keys, ROUND_KEYS_MAX - len(found.records))
         self._portion = min(PAGE_NAMES_MAX, PAGE_NAMES + NAMES_PER_WRITE * writes)
         self._pages_left = PAGES_AT_ONCE
 
     def _find(self) -> None:
         """Asks for the next page, if it is time."""
-        is_full = self._next.room >= ROUND_KEYS or self._allowed <= 0 or self._fields.is_full
+        is_full = self._next.room <= 0 or not self._account.may_work or self._fields.is_full
         if (
             self.suspended
             or self._is_finding
@@ -236,7 +238,7 @@ class TombstoneCollector(NodeProtocol):
             self._first_ms = now_ms
         if now_ms > self._found_ms + FORGET_INTERVALS * self._config.collect_interval_ms + WAITING_PAGE_MS + 1000:
             self.waits_for, self._given_up = [], 0
-        self._allowed -= max(len(found.records) - before, looked / LOOKS_PER_KEY)
+        self._account.spend(cost_ms(max(len(found.records) - before, looked / LOOKS_PER_KEY)))
         late_ms = self._now.wall_ms - self._config.collect_after_ms - next_ms
         self.behind_ms = max(0, late_ms)
         expired_before, self._expired_keys = self._expired_keys, self._store.expired_keys
@@ -280,7 +282,7 @@ class TombstoneCollector(NodeProtocol):
     def _take_frame(self, owner: NodeId) -> list[DeadRecord]:
         """The next records for an owner, if they are due."""
         sent, records = self._to_send[owner], self._candidates.by_owner[owner]
-        if sent > max(KEYS_PER_S, len(records)) * (self._now.now_ms - self._phase_ms) / PHASE_MS:
+        if sent > max(ROUND_KEYS_MIN // 2, len(records)) * (self._now.now_ms - self._phase_ms) / PHASE_MS:
             return []
         if self._phase is Phase.DROP and sum(asked == owner for asked, _ in self._asked) >= DROPS_IN_FLIGHT:
             return []

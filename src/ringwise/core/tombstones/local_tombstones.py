@@ -18,7 +18,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import compress, count, starmap
-from operator import itemgetter
+from operator import itemgetter, not_
 from typing import TypeAlias, TypeVar
 
 from ringwise.core.cluster.ring import HASHTAG, OWN_NUMBERS, SLOTS, slot_of_row
@@ -28,7 +28,7 @@ from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import BUCKET_BYTES, BUCKET_NUMBER_BYTES, KEY_AT, key_of
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.register import has_base, has_promise_after, is_register, without_state
-from ringwise.core.data.record import FORM_AT, REGISTER, ROWS
+from ringwise.core.data.record import CHECKSUM, FORM_AT, REGISTER, ROWS
 from ringwise.core.errors import Failure
 from ringwise.core.operations.table import DROP_REMOVED, Step
 from ringwise.core.peers import messages
@@ -44,7 +44,7 @@ from ringwise.core.peers.messages import (
     encode,
 )
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
-from ringwise.core.replica.store_interface import DueCallback, DueQuestion
+from ringwise.core.replica.store_interface import DueCallback, DueQuestion, Remains
 from ringwise.core.sink import NULL_SINK
 from ringwise.core.tombstones.quiescence import QuiescenceBarrier
 
@@ -211,10 +211,34 @@ class LocalTombstones(NodeProtocol):
 
         def look_up(positions: range, following: Callable[[], None]) -> None:
             lookup.parts += 1
-            self._look_up(lookup, positions)
+            known = self._remains_of(records[positions.start : positions.stop])
+            lookup.same += compress(positions, known)
+            self._look_up(lookup, list(compress(positions, map(not_, known))))
             following()
 
-        self._in_parts(records, look_up, lookup.finish_part)
+        self._with_remains(records, partial(self._in_parts, records, look_up, lookup.finish_part))
+
+    def _with_remains(self, records: Sequence[DeadRecord], then: Callable[[], None]) -> None:
+        """Has the store read those that it has not come to yet, or has forgotten."""
+        rkeys = [rkey for rkey, _, member in records if member is None]
+        if unknown := list(compress(rkeys, map(not_, self._store.remains(rkeys)))):
+            self._store.read_remains(unknown, self._dead_since_ms, then)
+        else:
+            then()
+
+    def _remains_of(self, records: Sequence[DeadRecord]) -> list[Remains | None]:
+        """For each record that is the same here, and dead by this node's clock. The others have to be looked up. HOT"""
+        live, since_ms, known = self._live, self._dead_since_ms, self._store.remains([each[0] for each in records])
+        return [
+            remains
+            if remains
+            and remains.record[CHECKSUM] == digest
+            and member is None
+            and remains.dead_ms <= since_ms
+            and rkey[:BUCKET_BYTES] in live
+            else None
+            for (rkey, digest, member), remains in zip(records, known, strict=True)
+        ]
 
     def _look_up(self, lookup: Lookup, positions: Sequence[int]) -> None:
         """HOT"""
@@ -276,7 +300,7 @@ class LocalTombstones(NodeProtocol):
         cold: list[DeadRecord] = []
         members: dict[bytes, list[bytes]] = {}
         live, gone = self._live, []
-        for (rkey, digest, member), slot, record in self._find(records):
+        for (rkey, digest, member), slot, record in self._find(self._drop_remains(records)):
             if rkey[:BUCKET_BYTES] not in live:
                 continue
             if record is None:
@@ -318,6 +342,16 @@ class LocalTombstones(NodeProtocol):
             self._look_up(loaded, range(len(cold)))
         else:
             then()
+
+    def _drop_remains(self, records: Sequence[DeadRecord]) -> list[DeadRecord]:
+        """Drops those that need no read, and returns the others. HOT"""
+        known, owners, me = self._remains_of(records), self._topology.owners, self._peers.me
+        found = {each[0]: remains for each, remains in zip(records, known, strict=True) if remains}
+        for remains in found.values():
+            self._dots.retire(remains.record)
+            self.expired += remains.has_expired and owners[remains.slot][0] == me
+        self._journal.remove([(remains.slot, rkey, remains.record) for rkey, remains in found.items()])
+        return list(compress(records, map(not_, known)))
 
     def _drop_from_register(self, slot: int, rkey: bytes, record: bytes, names: list[bytes]) -> None:
         """V10: the owners have to agree on this change. If they do not, the members are due again later."""

@@ -52,6 +52,11 @@ class StoreLog:
         """Size of the commit log's files."""
         return self._log.size_bytes
 
+    def end_segment(self) -> None:
+        """So that the next flush frees all of the log."""
+        if not self.failed:
+            self._log.end_segment()
+
     def _sync_if_due(self) -> None:
         if self.failed:
             self._resume()

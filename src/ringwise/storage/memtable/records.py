@@ -27,7 +27,7 @@ from ringwise.core.data.collections.page_faults import PageCold, PageUnreadable,
 from ringwise.core.data.collections.pages import Snapshot
 from ringwise.core.data.keys import BUCKET_BYTES, key_of, may_have_pages, storage_key
 from ringwise.core.data.merging.register import is_register
-from ringwise.core.data.record import CHECKSUM, CHECKSUM_BYTES, Indexed, memory_size_of, size_of
+from ringwise.core.data.record import CHECKSUM, CHECKSUM_BYTES, Indexed, memory_size_of
 from ringwise.core.handoff.hints import BUCKET as HINTS
 from ringwise.core.replica.lost_range import LostRange
 from ringwise.core.replica.merkle_tree import MerkleTree
@@ -35,6 +35,7 @@ from ringwise.core.replica.store_interface import (
     DigestsCallback,
     ExpiredCallback,
     NamesCallback,
+    Remains,
 )
 from ringwise.storage.engine import Engine, Worker
 from ringwise.storage.engines.memory import MemoryEngine
@@ -84,14 +85,15 @@ class Records:
 
         self._collection_bytes = 0  # memory of changed collections, beside what was appended of them
         # Since the start. Hints do not count, which are small, and mostly in no SSTable yet.
-        self._removed = self._removed_bytes = 0
+        self._removed = 0
         self._reads = ColdReads(engine, worker, self._cache, self._peek, cold_queue_max, self._convert)
         self._walks = Walks(engine, worker, self.layers, self._has_older)
         self.memory = MemoryEngine(worker, self._walks, self._reads, self._cache, self._peek)
         self._memory_buckets = self.memory.buckets
         self._summaries = summaries = Summaries(DeathIndex(engine, worker), self.layers, clock_ms)
         self._listings = Listings(summaries, engine, worker, self.layers, self._walks.rows, lambda: self._reads.flushes)
-        self.due = DueRecords(summaries, engine, worker, self.peek_many, lambda: self._reads.flushes).find
+        due = DueRecords(summaries, engine, worker, self.peek_many, lambda: self._reads.flushes)
+        self.due, self.read_remains = due.find, due.read_remains
         self.load, self.digests = self._reads.load, self._listings.digests
         self.fold, self.settle, self.counts = summaries.fold, summaries.settle, summaries.counts
         self.set_memory_buckets = self.memory.set_buckets
@@ -128,7 +130,6 @@ class Records:
             self._collection_bytes += memory_size_of(record) - memory_size_of(table.get(rkey, b""))
         elif not record and not rkey.startswith(HINTS.prefix):
             self._removed += 1
-            self._removed_bytes += len(rkey) + size_of(before)
         table[rkey] = record
         if self._memory_buckets and (bucket := self._memory_buckets.get(rkey[:BUCKET_BYTES])):
             bucket.put(slot, rkey, record)
@@ -145,6 +146,10 @@ class Records:
                 records[at] = self._find_older(slots[at], rkeys[at])
         return records
 
+    def remains(self, rkeys: Sequence[bytes]) -> list[Remains | None]:
+        self._summaries.settle_rows(())
+        return list(map(self._summaries.remains.by_row.get, rkeys))
+
     def remove_many(self, slots: Sequence[int], rkeys: Sequence[bytes], present: Sequence[bytes]) -> None:
         """`put` of no record in the place of each `present` one. The rows are of one incarnation. HOT"""
         tables, nothing = self.tables, [b""] * len(rkeys)
@@ -152,7 +157,7 @@ class Records:
             tables[slot][rkey] = b""
         self._note_written(slots, rkeys, present, nothing)
         self._removed += len(rkeys)
-        self._removed_bytes += sum(map(len, rkeys)) + sum(map(size_of, present))
+        self._summaries.settle_rows(())  # while it has the remains, whose records may lack their values
         self.memory.put_many(slots, rkeys, nothing)
 
     def replace_many(

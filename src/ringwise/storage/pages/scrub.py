@@ -8,9 +8,10 @@ after they were read. Only such a state can give a head to pages that have none.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Generator, Iterator
 from contextlib import suppress
 
+from ringwise.core.budget import Account, cost_ms
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.collections.pages import NUMBER_BYTES
 from ringwise.core.data.keys import POSITION_BITS, behind_pages, first_storage_key, pages_of
@@ -20,7 +21,7 @@ from ringwise.storage.errors import ReadFailed
 from ringwise.storage.pages.free_list import FreedPages, FreeList
 from ringwise.storage.pages.page_set import PageSet
 from ringwise.storage.pages.reader import snapshot_in
-from ringwise.storage.summaries.scrub import BYTES_PER_S, PAGE_BYTES
+from ringwise.storage.summaries.scrub import PAGE_BYTES
 
 ROWS_AT_ONCE = 64
 ROW_BYTES = 1024  # what a row or a seek costs, beside its bytes
@@ -36,19 +37,18 @@ class PageScrub:
         worker: Worker,
         free_list: FreeList,
         due: set[tuple[int, bytes]],
-        clock_ms: Callable[[], float],
+        account: Account,
     ) -> None:
         """`due`: the (slot, bucket) to read, which the scrub of records adds to."""
         self._engine, self._worker, self._free_list, self._due = engine, worker, free_list, due
-        self._clock_ms = clock_ms
+        self._account = account
         self._reads: Iterator[int] | None = None
         self._unnamed: list[FreedPages] = []
         self._is_working = False
-        self._next_ms = 0.0
 
     def step(self) -> None:
         """Gives the next reads to a worker, if it is time."""
-        if self._is_working or not (self._reads or self._due) or self._clock_ms() < self._next_ms:
+        if self._is_working or not (self._reads or self._due) or not self._account.may_work:
             return
         if self._reads is None:
             self._reads = self._read_slots(sorted(self._due))
@@ -67,7 +67,8 @@ class PageScrub:
     def _done(self, size: int | BaseException) -> None:
         if isinstance(size, BaseException):
             raise size  # a bug: `_read_slots` raises nothing
-        self._is_working, self._next_ms = False, self._clock_ms() + 1000 * size / BYTES_PER_S
+        self._is_working = False
+        self._account.spend(cost_ms(0, size))
         self._free_list.freed += self._unnamed
         self._unnamed = []
 

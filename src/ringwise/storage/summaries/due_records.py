@@ -11,34 +11,40 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import NamedTuple, TypeAlias
+from typing import TypeAlias
 
-from ringwise.core.cluster.ring import slot_of_row
+from msgspec import Struct
+
+from ringwise.core.cluster.ring import ALL_SLOTS, slot_of_row
 from ringwise.core.data.keys import BUCKET_BYTES, storage_key
 from ringwise.core.data.merging.lifetime import NEVER, lifetime
 from ringwise.core.data.record import CHECKSUM_BYTES, FORM_AT, ROWS
-from ringwise.core.replica.store_interface import DueCallback, DueQuestion
+from ringwise.core.replica.store_interface import DueCallback, DueQuestion, Remains
 from ringwise.storage.engine import Engine, Worker, read_each
 from ringwise.storage.memtable.cold_reads import checked
+from ringwise.storage.summaries.remains import remains_of
 from ringwise.storage.summaries.summaries import Summaries
 
+READ_KEYS = 256  # in one call of the engine, after which the worker waits for the interpreter lock
 PAUSES_MAX = 30  # times the usual one
+_NO_SLOTS = bytes(ALL_SLOTS)
 OVERDUE_PAUSES = 3  # then an expired key is marked, whatever holds up its collection
 
 Peek: TypeAlias = Callable[[Sequence[int], Sequence[bytes]], list[bytes | None]]
 
 
-class Verdict(NamedTuple):
+class Verdict(Struct, gc=False):
     slot: int
     rkey: bytes
     due_ms: int
     checksum: bytes
     is_accepted: bool = False
     needs_mark: bool = False
+    remains: Remains | None = None
 
 
 class DueRecords:
-    """Answers one question at a time."""
+    """Of one store."""
 
     def __init__(
         self, summaries: Summaries, engine: Engine, worker: Worker, peek: Peek, flushes: Callable[[], int]
@@ -50,24 +56,47 @@ class DueRecords:
         self._flushes = flushes
 
     def find(self, question: DueQuestion, then: DueCallback) -> None:
+        """One question at a time."""
         self._summaries.deaths.take(question.until_ms, question.limit, partial(self._look_up, question, then))
 
+    def read_remains(self, rkeys: Sequence[bytes], until_ms: int, then: Callable[[], None]) -> None:
+        self._summaries.settle_rows(rkeys)
+        self._judge_all(DueQuestion(until_ms, len(rkeys), _NO_SLOTS, bool, 0), rkeys, lambda _: then())
+
     def _look_up(self, question: DueQuestion, then: DueCallback, taken: list[bytes]) -> None:
-        summaries = self._summaries
-        rkeys = [rkey for rkey in dict.fromkeys(taken) if rkey[:BUCKET_BYTES] in summaries.buckets]
-        summaries.settle_rows(rkeys)  # or the index would compare the next change with a state before this one
-        slots = list(map(slot_of_row, rkeys))
+        summaries, known = self._summaries, self._summaries.remains
+        summaries.settle_rows(taken)  # or the index would compare the next change with a state before this one
+        gone = known.take([rkey for rkey in taken if known.by_row.get(rkey, True) is None])
+        rkeys = [rkey for rkey in dict.fromkeys(taken) if rkey not in gone and rkey[:BUCKET_BYTES] in summaries.buckets]
+        self._judge_all(question, rkeys, partial(self._answer, question, then, len(taken), self._flushes()))
+
+    def _judge_all(self, question: DueQuestion, rkeys: Sequence[bytes], then: Callable[[list[Verdict]], None]) -> None:
+        """Of settled rows. It keeps the remains of the dead ones."""
+        slots, known = list(map(slot_of_row, rkeys)), self._summaries.remains
         verdicts: list[Verdict] = []
         cold: list[tuple[int, bytes]] = []
         collections: list[tuple[int, bytes, bytes]] = []
         for slot, rkey, record in zip(slots, rkeys, self._peek(slots, rkeys), strict=True):
-            if record is None:
+            remains = known.by_row.get(rkey)
+            if (record := remains.record if remains else record) is None:
                 cold.append((slot, rkey))
             elif record and record[FORM_AT] >= ROWS:  # a collection may take a hundred times as long as a value
                 collections.append((slot, rkey, record))
             elif record:
                 verdicts.append(self._judge(question, slot, rkey, record))
-        done = partial(self._answer, question, then, len(taken), self._flushes(), verdicts)
+        # Of a key whose pages are lost, the engine may have an older record (S10).
+        unwritten = set() if self._engine.pages.lost else {rkey for rkey in rkeys if not known.by_row.get(rkey)}
+        known.reading.append(unwritten)
+
+        def done(read: list[Verdict] | BaseException) -> None:
+            if isinstance(read, BaseException):
+                raise read  # a bug: `_read` raises nothing
+            verdicts.extend(read)
+            self._summaries.settle_rows(())
+            known.reading = [each for each in known.reading if each is not unwritten]
+            known.add([(each.rkey, each.remains) for each in verdicts if each.remains and each.rkey in unwritten])
+            then(verdicts)
+
         if cold or collections:
             self._worker.submit(partial(self._read, question, cold, collections), done)
         else:
@@ -76,7 +105,7 @@ class DueRecords:
     def _read(
         self, question: DueQuestion, rows: list[tuple[int, bytes]], found: list[tuple[int, bytes, bytes]]
     ) -> list[Verdict]:
-        records = map(checked, read_each(self._engine, [storage_key(*row) for row in rows]))
+        records = map(checked, read_each(self._engine, [storage_key(*row) for row in rows], READ_KEYS))
         verdicts = [self._judge(question, *row, record) for row, record in zip(rows, records, strict=True)]
         return verdicts + [self._judge(question, *each) for each in found]
 
@@ -87,9 +116,10 @@ class DueRecords:
         due_ms, has_expired = life.due_ms, 0 < life.ends_ms <= until_ms
         is_due = due_ms <= until_ms and question.wanted[slot] and rkey[:BUCKET_BYTES] in self._summaries.live
         stays = question.is_held_up or life.lingers or life.ends_ms < until_ms - OVERDUE_PAUSES * question.pause_ms
-        is_accepted = bool(is_due) and question.accepts(record)
+        remains = remains_of(slot, record, life, until_ms) if due_ms <= until_ms else None
+        is_accepted = bool(is_due) and (remains is not None or question.accepts(record))
         next_ms = due_ms if has_expired else life.look_ms
-        return Verdict(slot, rkey, next_ms, record[:CHECKSUM_BYTES], is_accepted, has_expired and stays)
+        return Verdict(slot, rkey, next_ms, record[:CHECKSUM_BYTES], is_accepted, has_expired and stays, remains)
 
     def _mark(self, verdicts: list[Verdict], is_flushed: bool) -> list[tuple[bytes, int]]:
         """Marks the records that are still the same. Returns (row key, due time) of those that a flush may have changed."""
@@ -108,17 +138,8 @@ class DueRecords:
         return again
 
     def _answer(
-        self,
-        question: DueQuestion,
-        then: DueCallback,
-        looked: int,
-        flushes: int,
-        verdicts: list[Verdict],
-        read: list[Verdict] | BaseException,
+        self, question: DueQuestion, then: DueCallback, looked: int, flushes: int, verdicts: list[Verdict]
     ) -> None:
-        if isinstance(read, BaseException):
-            raise read  # a bug: `_read` raises nothing
-        verdicts += read
         now_ms, pause_ms, deaths = question.until_ms, question.pause_ms, self._summaries.deaths
 
         def next_look_ms(due_ms: int) -> int:

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from ringwise.core.budget import URGENT, Account, cost_ms
 from ringwise.core.cluster.ring import ALL_SLOTS
 from ringwise.core.data.collections import head as heads
 from ringwise.core.data.keys import BUCKET_BYTES, POSITION_BITS
@@ -27,11 +28,6 @@ from ringwise.storage.summaries.summaries import Summaries
 PAGE_KEYS = 256  # a millisecond of the event loop
 PAGE_BYTES = 512 * 1024  # about, by the page before. Other listings wait behind it
 PAGE_SLOTS = 512
-PAUSES = 10  # times as long as a page of a pass took, at least: collections take long to decode
-PAUSE_MS_MAX = 10_000.0  # the node may have stood still during the page, and unknown slots wait for the pause, too
-KEYS_PER_S = 2_000  # a few percent of a core; 100 million keys take 14 hours
-BYTES_PER_S = 8 * 1024 * 1024  # a terabyte takes 36 hours
-HASTE = 12  # so many times faster for unknown slots
 UNREADABLE_AGAIN_MS = 60_000.0  # for an unknown slot that could not be read
 SET_BACK_MS = 60_000  # of the wall clock: the index of deaths may have entries in the future, so a pass begins
 WORTH_A_FLUSH = 10_000  # records of unknown slots: their summaries should not be made again after a restart
@@ -41,7 +37,13 @@ class Scrub:
     """The scrub of one store."""
 
     def __init__(
-        self, summaries: Summaries, listings: Listings, head: Head, interval_ms: int, clock_ms: Callable[[], float]
+        self,
+        summaries: Summaries,
+        listings: Listings,
+        head: Head,
+        interval_ms: int,
+        account: Account,
+        clock_ms: Callable[[], float],
     ) -> None:
         self._wall_ms = 0  # the passes wait until it is known
         self.damaged: list[tuple[int, bytes]] = []  # (slot, row key); the row key is empty if it could not be read
@@ -53,7 +55,7 @@ class Scrub:
         self._slot = head.scrub_slot % ALL_SLOTS  # the next one of the pass; 0: none is under way
         self._ended_ms = head.scrubbed_ms
         self._is_wanted = False  # a pass, before its time
-        self._due_ms = 0.0  # the next page
+        self._account = account
         self._page_keys = 1
         self._unreadable_upto = 0  # unknown slots before this one wait
         self._again_ms = 0.0  # until then
@@ -85,16 +87,17 @@ class Scrub:
     def step(self) -> None:
         """Asks for the next page, if it is time."""
         summaries, now_ms = self._summaries, self._clock_ms()
-        if now_ms < self._due_ms or self._listings.is_busy or not summaries.live:
+        if self._listings.is_busy or not summaries.live:
             return
         if now_ms >= self._again_ms:
             self._unreadable_upto = 0
         unknown, (slot, done) = summaries.unknown, divmod(summaries.scrubbed_upto, 1 << POSITION_BITS)
+        first_unknown = unknown.find(1, self._unreadable_upto)
+        self._account.extra = URGENT if first_unknown >= 0 else 0.0
+        if not ((done or first_unknown >= 0 or self._is_pass_due()) and self._account.may_work):
+            return
         if not done:
-            slot = unknown.find(1, self._unreadable_upto)
-            if slot < 0 and not self._is_pass_due():
-                return
-            slot = self._slot if slot < 0 else slot
+            slot = self._slot if first_unknown < 0 else first_unknown
             summaries.scrubbed, summaries.scrubbed_upto = {}, slot << POSITION_BITS
         end = min(ALL_SLOTS, slot + PAGE_SLOTS)
         if (other := unknown.find(1 - unknown[slot], slot, end)) >= 0:
@@ -138,11 +141,8 @@ class Scrub:
         self._pass_on(first, last)
         self._unflushed += len(entries) * is_unknown
         size_bytes = counts.unpack(sum(entry.counts for entry in entries)).size_bytes
-        pause_ms = 1000 * max(len(entries) / KEYS_PER_S, size_bytes / BYTES_PER_S)
-        took_ms = self._clock_ms() - asked_ms
-        self._due_ms = asked_ms + (
-            pause_ms / HASTE if is_unknown else max(pause_ms, min(PAUSES * took_ms, PAUSE_MS_MAX))
-        )
+        took_ms = 0.0 if is_unknown else self._clock_ms() - asked_ms  # collections take long to decode
+        self._account.spend(max(took_ms, cost_ms(len(entries), size_bytes)))
         fitting = PAGE_BYTES * len(entries) // size_bytes if size_bytes else PAGE_KEYS
         self._page_keys = max(1, min(PAGE_KEYS, fitting, 4 * self._page_keys))
 
@@ -168,7 +168,7 @@ class Scrub:
         """The slot cannot be listed."""
         summaries = self._summaries
         self.damaged.append((slot, b""))
-        self._due_ms = self._clock_ms() + 1000 * PAGE_KEYS / KEYS_PER_S / HASTE
+        self._account.spend(cost_ms(PAGE_KEYS))
         summaries.scrubbed, summaries.scrubbed_upto = {}, 0
         if summaries.unknown[slot]:
             self._unreadable_upto, self._again_ms = slot + 1, self._clock_ms() + UNREADABLE_AGAIN_MS

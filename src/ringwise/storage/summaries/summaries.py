@@ -32,8 +32,8 @@ from xxhash import xxh3_64_intdigest
 from ringwise.core.cluster.ring import ALL_SLOTS
 from ringwise.core.data.collections.head import has_pages
 from ringwise.core.data.keys import BUCKET_BYTES, HINTS, KEY_AT, POSITION_BITS, is_memory_row, key_of, position_of
-from ringwise.core.data.merging.lifetime import Lifetime, lifetime
-from ringwise.core.data.record import CHECKSUM, FORM_AT, PLAIN
+from ringwise.core.data.merging.lifetime import NEVER, Lifetime, lifetime
+from ringwise.core.data.record import CHECKSUM, FORM_AT, PLAIN, size_of
 from ringwise.core.replica import counts
 from ringwise.core.replica.counts import PLAIN_KEY, SIZE_AT, Counts
 from ringwise.core.replica.merkle_tree import HASH_SHIFT, MerkleTree
@@ -41,6 +41,7 @@ from ringwise.storage.memtable.purge import VoidRows
 from ringwise.storage.summaries.bucket import BucketSummary, SlotSummary
 from ringwise.storage.summaries.deaths import DeathIndex
 from ringwise.storage.summaries.expired import MARK_BYTES, ExpiredKeys
+from ringwise.storage.summaries.remains import KnownRemains
 
 UNSETTLED_MAX = 16_384  # two MiB, and a tenth of a second of work, in slices, before a flush
 SETTLED_PER_S = 3_000  # a few percent of a core, for usual records
@@ -68,10 +69,11 @@ class Summaries:
         self.deaths = deaths
         self.note_expiry: Callable[[bytes, int, Lifetime], None] | None = None  # while key events are on (expiries.py)
         self.expired = ExpiredKeys()
+        self.remains = KnownRemains()
         self.void = VoidRows()
         # The slot of each row in the memtable whose record has pages, or replaces one that had (storage/pages/flush.py).
         self.paged: dict[bytes, int] = {}
-        self.shrunk_bytes = 0  # that such records have lost since the start
+        self.shrunk_bytes = 0  # that records have lost since the start, by a change or their removal
         self.live: frozenset[bytes] = frozenset()
         self.unknown = bytearray(ALL_SLOTS)  # by slot: its summary has to be made anew from its records
         self.mended = 0  # summaries that were found wrong; more than 0 means that changes of records were missed
@@ -90,9 +92,8 @@ class Summaries:
         # The scrub makes one slot anew at a time. By bucket, these are the summaries of its rows before a position.
         self.scrubbed: dict[bytes, SlotSummary] = {}
         self.scrubbed_upto = 0
-        self._unsettled: OrderedDict[bytes, tuple[int, int, int]] = (
-            OrderedDict()
-        )  # slot, counts, due time; as they were
+        # Slot, counts and due time as they were, and the greater size before and after the first write.
+        self._unsettled: OrderedDict[bytes, tuple[int, int, int, int]] = OrderedDict()
         self._is_void: Callable[[bytes], bool] = lambda _: False
         self._layers = layers  # the tables of memory, newest first
         self._clock_ms = clock_ms
@@ -222,6 +223,8 @@ class Summaries:
         columns = self._journal
         unsettled, hashed, all_roots = self._unsettled, xxh3_64_intdigest, self.tree.roots
         scrubbed_slot, prefix, bucket = self.scrubbed_upto >> POSITION_BITS, HINTS.prefix, None
+        known, gone = self.remains, []
+        struck = known.strike_out(self.written_rkeys[:limit]) if known.by_row or known.reading else None
         for _, slot, rkey, before, record in zip(range(limit), *columns, strict=False):
             if rkey[_PREFIX] != prefix:
                 prefix = rkey[:BUCKET_BYTES]
@@ -243,15 +246,29 @@ class Summaries:
             if rkey in unsettled:
                 pass
             elif not record or record[FORM_AT] != PLAIN or (before and before[FORM_AT] != PLAIN):
-                life = lifetime(before)
-                unsettled[rkey] = slot, counts.pack(before, life), life.due_ms
-                if type(before) is not bytes and has_pages(before):
-                    self.paged[rkey] = slot
+                if not before:
+                    unsettled[rkey] = slot, 0, NEVER, len(record)
+                elif struck and not record and (remains := struck.get(rkey)) and remains.record is before:
+                    change = -remains.counted
+                    bucket.count(slot, change)
+                    self.shrunk_bytes += remains.counted >> SIZE_AT
+                    gone.append((rkey, None))
+                    if self.expired.count:
+                        self.expired.mark(slot, rkey, False)
+                else:
+                    life = lifetime(before)
+                    unsettled[rkey] = slot, counts.pack(before, life), life.due_ms, max(size_of(before), len(record))
+                    if type(before) is not bytes and has_pages(before):
+                        self.paged[rkey] = slot
             elif len(record) != len(before):
                 change = (len(record) - len(before) << SIZE_AT) + (0 if before else PLAIN_KEY)
                 bucket.count(slot, change)
+                if len(before) > 2 * len(record):
+                    self.shrunk_bytes += len(before) - len(record)
             if slot == scrubbed_slot:
                 self._add_scrubbed(slot, rkey, SlotSummary(leaves, terms, change))
+        if gone:
+            known.add(each for each in gone if each[0] not in unsettled)
         if self.folded is not None:
             self.folded.update(self.written_rkeys[:limit])
         for column in columns:
@@ -275,9 +292,9 @@ class Summaries:
             if (before := self._unsettled.pop(rkey, None)) is not None:
                 self._settle(rkey, before)
 
-    def _settle(self, rkey: bytes, before: tuple[int, int, int]) -> int:
+    def _settle(self, rkey: bytes, before: tuple[int, int, int, int]) -> int:
         """Returns the length of the record."""
-        slot, counted, due_ms = before
+        slot, counted, due_ms, size = before
         if (bucket := self.bucket_of(rkey[:BUCKET_BYTES])) is None:
             return 0
         record = self._layers()[0][slot][rkey]
@@ -285,8 +302,8 @@ class Summaries:
             self.paged[rkey] = slot
         life = lifetime(record)
         change = counts.pack(record, life) - counted
-        if self.paged and record and rkey in self.paged:  # the store counts removed records
-            self.shrunk_bytes += max(0, counts.unpack(counted).size_bytes - counts.unpack(counted + change).size_bytes)
+        if size > 2 * (left := counted + change >> SIZE_AT) or rkey in self.paged:
+            self.shrunk_bytes += max(0, size - left)
         bucket.count(slot, change)
         if life.due_ms < due_ms or life.lingers:
             self.deaths.add(rkey, life.look_ms)

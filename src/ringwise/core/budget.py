@@ -1,0 +1,73 @@
+"""The budget of a node's background work: flushes, tombstone collection, anti-entropy and the scrub (S5).
+
+Each job has an account, which is a token bucket of milliseconds. It works while its balance is not negative, and pays afterwards.
+The jobs in debt divide one share of the time, so together they take no more from the clients than one of them would.
+
+Work that writes cause must not fall behind for ever, so it gets more: writes `grant` time to the collection, and a filling
+memtable gives the flush an `extra` share. So does work that somebody waits for.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+SHARE = 0.12  # of the time
+URGENT = 1.5  # as an extra share: next to no pauses
+SAVED_MS_MAX = 20.0  # so a job that has rested begins without a burst
+DEBT_MS_MAX = 1_200.0  # the node may have stood still during a job
+# Threads and peers do much of the work, so most jobs pay by these estimates.
+KEY_MS, MEBIBYTE_MS = 0.05, 15.0
+
+
+class Budget:
+    """Of one node."""
+
+    def __init__(self) -> None:
+        self._accounts: list[Account] = []
+
+    def account(self, clock_ms: Callable[[], float]) -> Account:
+        self._accounts.append(Account(self._accounts, clock_ms))
+        return self._accounts[-1]
+
+
+class Account:
+    """Of one job."""
+
+    def __init__(self, all_accounts: list[Account], clock_ms: Callable[[], float]) -> None:
+        self.extra = 0.0
+        self._all, self._clock_ms = all_accounts, clock_ms
+        self._balance_ms, self._updated_ms, self._share = 0.0, clock_ms(), SHARE
+
+    @property
+    def balance_ms(self) -> float:
+        earned_ms = max(0.0, self._clock_ms() - self._updated_ms) * (self._share + self.extra)
+        return min(self._balance_ms + earned_ms, max(self._balance_ms, SAVED_MS_MAX))
+
+    @property
+    def may_work(self) -> bool:
+        return self.balance_ms >= 0
+
+    @property
+    def share(self) -> float:
+        """Of the time, since the last payment of any job."""
+        return self._share + self.extra
+
+    def spend(self, took_ms: float) -> None:
+        for each in self._all:
+            each._update()
+        self._balance_ms = max(-DEBT_MS_MAX, self._balance_ms - took_ms)
+        debtors = sum(each._balance_ms < 0 for each in self._all)
+        for each in self._all:
+            each._share = SHARE / (debtors + (each._balance_ms >= 0))
+
+    def grant(self, time_ms: float, saved_ms_max: float) -> None:
+        self._update()
+        self._balance_ms = max(self._balance_ms, min(self._balance_ms + time_ms, saved_ms_max))
+
+    def _update(self) -> None:
+        self._balance_ms, self._updated_ms = self.balance_ms, self._clock_ms()
+
+
+def cost_ms(keys: float, size_bytes: int = 0) -> float:
+    """Of reading so many records."""
+    return max(keys * KEY_MS, size_bytes * MEBIBYTE_MS / (1024 * 1024))
