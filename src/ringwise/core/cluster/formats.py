@@ -18,6 +18,8 @@ class Format(IntEnum):
     BACKUP_STAGES = 13  # 0.5.0: the members pause their steps for a backup whose command does not do that (S8)
     JOINT_MOVES = 13  # 0.5.0: one document has the next steps of several new owners (T4)
     STAGED_COPIES = 13  # 0.5.0: the owners of its target stage a large copy, and its step only names it (V11)
+    SHARED_STEPS = 13  # 0.5.0: the updates of a pipeline travel as one step (B5)
+    QUIET_STREAMS = 13  # 0.5.0: an XREAD joins quiet lines without a read (R14)
     SILENT_PEERS = 13  # 0.5.0: a node tells the members of an owner that does not answer (R6)
     FIELD_EXPIRY = 13  # 0.5.0: a field of a hash can have an expiry of its own (V7)
     COLLECTION_PAGES = 13  # 0.5.0: engines keep a large collection as a head and pages (S10)

@@ -73,9 +73,9 @@ def _noted(client: Client, line: Request) -> Request:
     return line
 
 
-def _with_text(client: Client, line: Request) -> Request:
+def _with_text(node: Node, line: Request) -> Request:
     """The node that runs a script gets its text. Raises a Failure."""
-    text = client.node.scripts.get(line[1].lower())
+    text = node.scripts.get(line[1].lower())
     if text is None:
         raise CommandError(NO_SCRIPT)
     return [line[0], text, *line[2:]]
@@ -94,7 +94,14 @@ def _compile(node: Node, text: bytes) -> None:
         interpreter().check(text, False, node.slices.check, node.config.script_ms_max)
 
 
-eval_, evalsha = ScriptFunction(_eval, resolve=_noted), ScriptFunction(_eval, resolve=_with_text, by_digest=True)
+def _if_noted(node: Node, line: Request) -> Request | None:
+    return None if node.scripts.get(digest_of(line[1])) is None else line
+
+
+eval_ = ScriptFunction(_eval, resolve=_noted, if_known=_if_noted)
+evalsha = ScriptFunction(
+    _eval, resolve=lambda client, line: _with_text(client.node, line), if_known=_with_text, by_digest=True
+)
 
 
 def _fcall(view: GroupView, code: bytes, key_count: int, *rest: bytes, read_only: bool = False) -> Value:
@@ -102,11 +109,11 @@ def _fcall(view: GroupView, code: bytes, key_count: int, *rest: bytes, read_only
     return run_script(view, code, key_count, arguments, set(flags.split()), read_only, name)
 
 
-def _with_code(client: Client, line: Request) -> Request:
+def _with_code(node: Node, line: Request) -> Request:
     """With the code of the library in place of the name, and the name and the flags at the end. The case of the name matters
     only between functions that differ in nothing else."""
     found, wanted = [], line[1].lower()
-    for library in document_of(client.node).libraries:
+    for library in document_of(node).libraries:
         for name, _, flags in library.functions:
             if name.lower() == wanted:
                 found.append([line[0], library.code, *line[2:], name, b" ".join(flags)])
@@ -117,7 +124,7 @@ def _with_code(client: Client, line: Request) -> Request:
     return found[0]
 
 
-fcall = ScriptFunction(_fcall, resolve=_with_code)
+fcall = ScriptFunction(_fcall, resolve=lambda client, line: _with_code(client.node, line), if_known=_with_code)
 
 
 @planned

@@ -47,9 +47,9 @@ class Order:
             for key in command.keys_of(line):
                 self.reading[key] = batch
             return True
-        return not (self.reading and self._follows_read(command, line))
+        return not (self.reading and self.follows_read(command, line))
 
-    def _follows_read(self, command: Row, line: Request) -> bool:
+    def follows_read(self, command: Row, line: Request) -> bool:
         """MULTI and scripts may be about any key."""
         keys = self.reading if command.is_script or command.name == "multi" else command.keys_of(line)
         return any(batch.replies for batch in map(self.reading.get, keys) if batch is not None)

@@ -22,11 +22,12 @@ from ringwise.core.errors import Failure
 from ringwise.core.peers.kept_replies import Source
 from ringwise.server.connection.clients import Client, Clients
 from ringwise.server.connection.command_queue import CommandQueue
-from ringwise.server.connection.order import runs_alone
+from ringwise.server.connection.order import ALL_KEYS, runs_alone
 from ringwise.server.connection.reply_batch import Pushes, ReplyBatch, Unheard
 from ringwise.server.errors import printable
 from ringwise.server.execute.call import Command, CommandTable
 from ringwise.server.execute.group_read import read_as_step, reads_here
+from ringwise.server.execute.shared_step import SharedStep, shared_step
 from ringwise.server.execute.transaction import QUEUED, queue_up
 from ringwise.server.node_interface import Node
 from ringwise.wire.replies import OK, error
@@ -110,6 +111,7 @@ class Session(Client):
         "_parser",
         "_reading",
         "_table",
+        "_unshared",
         "_updating",
         "_value_max",
         "_window",
@@ -171,6 +173,7 @@ class Session(Client):
         self._backlog: deque[Request] = deque()
         self._client_is_slow = False  # it does not read its replies
         self._is_reading = True
+        self._unshared = 0  # so many commands run one by one, because their shared step was refused
         self._resumes = False  # in a coming turn
         # A round lasts until a command is answered that has left the backlog in it.
         self._round_began_ms, self._round_commands = 0.0, 0
@@ -487,8 +490,16 @@ class Session(Client):
             requests, batch, index
         ):
             return self._put_back(requests, batch, index)
+        has_next = index + 1 < len(requests)
+        if self._unshared:
+            self._unshared -= 1
+        elif has_next and not self._updating and (step := shared_step(self, table, requests, index)):
+            self._put_back(requests, batch, index)
+            self._updating.add(ALL_KEYS)
+            step.begin(partial(self._end_shared, step, batch.began_ms))
+            return False
         table.run(self, line, self.level, batch, index, self.order)
-        if index + 1 < len(requests) and (
+        if has_next and (
             self._updating
             or self.closing
             or self.unanswered
@@ -497,6 +508,24 @@ class Session(Client):
         ):
             return self._put_back(requests, batch, index + 1)
         return True
+
+    def _end_shared(self, step: SharedStep, began_ms: float, replies: list[bytes] | None) -> None:
+        """Its commands have stayed at the head of the backlog."""
+        self._updating.discard(ALL_KEYS)
+        if self.closing:
+            return
+        if replies is None:
+            self._unshared = step.count
+        else:
+            batch = ReplyBatch(self, step.count, [self._backlog.popleft() for _ in replies])
+            batch.began_ms = began_ms
+            self._batches.append(batch)
+            self._open += step.count
+            self._round_commands += step.count
+            self.clients.commands_total += step.count
+            for index, reply in enumerate(replies):
+                batch.fill(index, reply)
+        self._resume_later()
 
     def _admits(self, requests: list[Request], batch: ReplyBatch, index: int) -> bool:
         command, line = self._table.innermost(requests[index])

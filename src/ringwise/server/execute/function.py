@@ -50,6 +50,11 @@ class Function:
         level = self.needs_level(view, values[0], level) if self.needs_level else level
         return view.bucket.conditional(level) if self.conditional_if(*values) else level
 
+    def as_shared(self, view: View) -> Request | None:
+        """Its line for a step that it shares with its pipeline, if alone it is one step at the level of its client, too
+        (shared_step.py). Raises a Failure."""
+        return None
+
     # -- what a transaction has to know
 
     def is_long(self, line: Request) -> bool:

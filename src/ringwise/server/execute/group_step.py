@@ -18,7 +18,7 @@ from ringwise.core.data.record import size_of
 from ringwise.core.errors import ConditionNotChecked, Failure, OverLimit, Refused, ScriptNeedsMajority
 from ringwise.core.events.publisher import Announcement
 from ringwise.core.operations.draft import Draft
-from ringwise.core.operations.group import Drafts, NeedsMore, WideStep
+from ringwise.core.operations.group import Drafts, NeedsMore, NoStep, WideStep
 from ringwise.core.operations.table import COMMANDS, Arguments, Step
 from ringwise.core.slices import pause
 from ringwise.server.commands.key_events import announce, announce_misses
@@ -38,6 +38,7 @@ P = ParamSpec("P")
 T = TypeVar("T")
 
 REPLIES_BYTES_MAX = 32 * 1024 * 1024  # they go to another node in one frame
+PIPELINE_BYTES_MAX = 2 * 1024 * 1024  # of replies that could also be made in several turns
 ABSENT = b"-"  # begins the fingerprint of a key without a record
 # Which nodes that of the client has excluded from publishing (R13): none, those of its data centre, or all.
 NO_EXCLUSION, AMONG_LOCAL, AMONG_ALL = range(3)
@@ -62,6 +63,7 @@ class Task(Struct, array_like=True, gc=False):
     publishes: bool = False  # the node of the client has messages of its own to send with it
     scripts_may_write: bool = True  # False: no majority of the owners has answered (scripting/majority.py)
     only_reads: bool = False  # as in `Step`
+    is_pipeline: bool = False  # the lines only share the step, and run one by one if it is refused (shared_step.py)
 
 
 class Result(NamedTuple):
@@ -235,6 +237,8 @@ class GroupStep(WideStep):
             room = REPLY_BYTES_MAX
             if task.is_optional and len(task.lines) == 1 and not task.publishes:
                 view.keep = self._keep
+        elif task.is_pipeline:
+            room = PIPELINE_BYTES_MAX
         needed = AMONG_ALL if drafts.in_register else AMONG_LOCAL
         with slices:
             for line in task.lines if fingerprints == task.watched or not any(task.watched.values()) else ():
@@ -293,6 +297,8 @@ class GroupStep(WideStep):
 
     def _ask_for_agreement(self, drafts: Drafts, mark: int) -> None:
         """Only one key can be agreed on. Conditions on several are ordered, unless a single command can do without a step."""
+        if self.task.is_pipeline:
+            raise NoStep("each condition has to be agreed by itself")
         used = drafts.used(mark)
         if self.is_several or used.keys() != {self.key}:
             if self.task.is_optional and len(self.task.lines) == 1:

@@ -172,6 +172,13 @@ class StepFunction(Function):
             level = self.level_for(view, call.level, values) if self.chooses_level else call.level
             call.begin_step(line[1], KeyStep(COMMANDS, line, view, self, values), level, call)
 
+    def as_shared(self, view: View) -> Request | None:
+        if (self.read_if or self.chooses_level) and (
+            self.reads_first(values := self.parse(view)) or self.conditional_if(*values)
+        ):
+            return None
+        return view.arguments if self.is_ordinary else None
+
     def reads_first(self, values: Sequence[Any]) -> bool:
         return self.read_if is not None and self.read_if(*values)
 
@@ -274,6 +281,10 @@ class PlanFunction(Function):
         if sum(map(whole_size_of, view.records.values())) > BYTES_MAX or len(view.arguments) > ARGUMENTS_MAX:
             return (yield from finished(self.body(view, *values)))
         return Encoded((yield view.step(key, KeyStep(COMMANDS, view.arguments, view, self, values))))
+
+    def as_shared(self, view: View) -> Request | None:
+        is_step = self.is_ordinary and self.waits_for is None and self.step_if(*(values := self.parse(view)))
+        return view.arguments if is_step and not self.conditional_if(*values) else None
 
     def reads_first(self, values: Sequence[Any]) -> bool:
         return (self.reads or self.stores) and not self.step_if(*values)

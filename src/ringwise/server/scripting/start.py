@@ -28,7 +28,8 @@ from ringwise.server.execute.group_step import (
     result_of,
 )
 from ringwise.server.execute.plan import ANSWERED, PlanView, wait
-from ringwise.server.execute.view import Plan
+from ringwise.server.execute.view import Plan, View
+from ringwise.server.node_interface import Node
 from ringwise.server.scripting.lua.interpreter import PASSED_BYTES_MAX
 from ringwise.server.scripting.majority import level_to_write, run_scripts
 from ringwise.wire.replies import Value
@@ -40,6 +41,9 @@ DIGEST_BYTES = 40
 @dataclass(eq=False)
 class ScriptFunction(Function):
     by_digest: bool = False  # other members may have the text
+    if_known: Callable[[Node, Request], Request | None] = lambda _node, _line: (
+        None
+    )  # as `resolve`, but it compiles nothing
 
     def __call__(self, call: Call) -> None:
         """The usual script is known here, names one key without a hash tag, and publishes nothing. It needs no plan. HOT"""
@@ -54,6 +58,10 @@ class ScriptFunction(Function):
                 return
         view = PlanView.of(call)
         view.run(self._run(view, call))
+
+    def as_shared(self, view: View) -> Request | None:
+        line = self.if_known(view.node, view.arguments)
+        return None if line is None or view.node.scripts.has_published(line[1]) else line
 
     def _run(self, view: PlanView, call: Call) -> Plan[Value]:
         """HOT"""

@@ -1,0 +1,117 @@
+"""Updates or scripts that follow each other in a pipeline, on one key or group, are one step (B5).
+
+Each would have to wait for the one before. Together they take one reservation and one write, and one message if they are
+forwarded, so none can overtake another. If the step is refused, nothing of it is done, and they run one by one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+
+from ringwise.core.cluster.formats import Format
+from ringwise.core.coordinator.updates.hold import HOLD_BYTES_MAX, HOLD_PARTS_MAX
+from ringwise.core.errors import Failure
+from ringwise.core.sink import Sink
+from ringwise.server.connection.clients import Client
+from ringwise.server.errors import is_refusal
+from ringwise.server.execute.call import Command, CommandTable
+from ringwise.server.execute.function import Function
+from ringwise.server.execute.group_step import NO_EXCLUSION, PACKED, GroupStep, Task, result_of
+from ringwise.server.execute.view import view_of
+from ringwise.server.scripting.majority import level_to_write
+from ringwise.wire.replies import error
+from ringwise.wire.resp import Request
+
+COMMANDS_MAX, SCRIPTS_MAX = 64, 16  # a few milliseconds
+
+
+class SharedStep(Sink):
+    """Of the first `count` of some requests. No update of their connection is under way."""
+
+    def __init__(self, client: Client, table: CommandTable, requests: Sequence[Request]) -> None:
+        self._client, self._table = client, table
+        self._commands: list[Command] = []
+        self._lines: list[Request] = []
+        self._keys: dict[bytes, None] = {}
+        self._parts = self._bytes = 0
+        for line in requests:
+            if not self._add(line):
+                break
+        self.count = len(self._lines)
+
+    def _add(self, line: Request) -> bool:
+        """HOT"""
+        client, command = self._client, self._table.find(line[0])
+        if (
+            command is None
+            or command.only_reads
+            or not isinstance(command.handler, Function)
+            or not command.accepts(len(line))
+        ):
+            return False
+        if self._commands and (
+            command.is_script != self._commands[0].is_script or (command.is_script and len(self._lines) == SCRIPTS_MAX)
+        ):
+            return False
+        self._parts += len(line)
+        if self._parts > HOLD_PARTS_MAX or (client.order.reading and client.order.follows_read(command, line)):
+            return False
+        keys = command.keys_of(line)
+        if not keys or not all(key in self._keys or self._fits(key, next(iter(self._keys), keys[0])) for key in keys):
+            return False
+        try:
+            shared = command.handler.as_shared(view_of(client.node, line, client.protocol))
+        except Failure:  # which it will reply with
+            return False
+        self._bytes += sum(map(len, shared or ()))
+        if shared is None or self._bytes > HOLD_BYTES_MAX:
+            return False
+        self._commands.append(command)
+        self._lines.append(shared)
+        self._keys.update(dict.fromkeys(keys))
+        return True
+
+    def _fits(self, key: bytes, first: bytes) -> bool:
+        node = self._client.node
+        is_beside = not self._client.level.linearizable and node.bucket.group_of(key) == node.bucket.group_of(first)
+        return 0 < len(key) <= node.config.key_bytes_max and (key == first or is_beside)
+
+    def begin(self, done: Callable[[list[bytes] | None], None]) -> None:
+        """`done` gets the replies, or None if the step was refused."""
+        client, node, key = self._client, self._client.node, next(iter(self._keys))
+        level = level_to_write(node, key, client.level) if self._commands[0].is_script else client.level
+        for each in self._keys:
+            client.note_write(node, each, level)
+        task = Task(key, len(self._keys) > 1, client.protocol, node.now.wall_ms, self._lines, {}, False, NO_EXCLUSION)
+        task.is_pipeline, self._done = True, done
+        node.run(key, GroupStep.of(node, self._table, task), level, self, 0)
+
+    def replied(self, index: int, reply: bytes) -> None:
+        self._end(result_of(reply).replies if reply[0] == PACKED else None)
+
+    def failed(self, index: int, failure: Failure) -> None:
+        self._end(None if is_refusal(failure) else [error(failure.reply())] * self.count)
+
+    def _end(self, replies: list[bytes] | None) -> None:
+        for command in self._commands if replies else ():
+            self._client.clients.calls[command.name] += 1
+        try:
+            self._done(replies)
+        except Exception as mistake:  # amid a peer's frame, it would cost the link
+            self._client.crash(mistake)
+
+
+def shared_step(client: Client, table: CommandTable, requests: list[Request], start: int) -> SharedStep | None:
+    """If the command behind that at `start` would have to wait for it. HOT"""
+    node, first, second = client.node, requests[start], requests[start + 1]
+    if len(first) < 2 or len(second) < 2 or not (first[1] == second[1] or table.is_script(first)):
+        return None
+    if (
+        node.bucket.merge
+        or node.bucket.rules.cache_ms
+        or client.topics
+        or not node.topology.allows(Format.SHARED_STEPS)
+    ):
+        return None
+    step = SharedStep(client, table, requests[start : start + COMMANDS_MAX])
+    return step if step.count > 1 else None
