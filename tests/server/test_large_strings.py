@@ -290,3 +290,14 @@ def test_the_merge_of_both_forms_is_that_of_the_states():
             merged = versions.merge(a, b)
             assert records.encoded(merged) == records.encoded(versions.merge(b, a))
             assert records.decode(merged) == versions.merge_states(records.decode(a), records.decode(b))
+
+
+@pytest.mark.parametrize("option", ["", "EX 500"])
+def test_the_first_expiry_of_a_long_value_does_not_send_it(monkeypatch, option):
+    cluster, value = Racing(), "v" * MEGABYTE
+    client = cluster.client()
+    client(f"RW.AT all SET k {value} {option}")
+    logged, sent, _ = Meter(cluster, monkeypatch).of(lambda: client("EXPIREAT k 4000000000"))
+    assert logged + sent < 5_000 and client("EXPIRETIME k") == 4000000000
+    assert {records.encoded(replayed(node)) for node in cluster.nodes} == {records.encoded(stored(cluster.nodes[0]))}
+    assert client("GETEX k PERSIST") == value and client("TTL k") == -1

@@ -5,7 +5,8 @@ from __future__ import annotations
 from math import inf
 
 from ringwise.core.data.merging.versions import has_no_expiry
-from ringwise.core.data.strings.large_string import as_large, with_head
+from ringwise.core.data.record import LONG_BYTES
+from ringwise.core.data.strings.large_string import to_keep_value, with_head
 from ringwise.core.data.types.counter import has_expired
 from ringwise.core.operations.draft import GT, LT, NX, XX, Draft
 from ringwise.core.operations.strings import DELETE_KEY
@@ -16,17 +17,20 @@ PLAIN = 16  # a condition of GETEX: the value must be plain
 def expire(draft: Draft, expiry_ms: int, conditions: int = 0) -> tuple[bool, bytes | None]:
     """0: never. An expiry in the past deletes the key. Returns whether it was set, and for PLAIN the value."""
     record = draft.whole()
-    if record and has_no_expiry(record) and not conditions and expiry_ms > draft.now_ms:  # the usual case
+    if (
+        0 < len(record) < LONG_BYTES and has_no_expiry(record) and not conditions and expiry_ms > draft.now_ms
+    ):  # the usual case
         draft.expire(expiry_ms)
         return True, None
-    if (large := as_large(record)) is None:
+    if (large := to_keep_value(record)) is None:
         return _expire(draft, expiry_ms, conditions)
-    draft.record = large.head  # so that the value is neither copied nor sent
+    head, pages = large
+    draft.record = head  # so that the value is neither copied nor sent
     try:
         is_set, value = _expire(draft, expiry_ms, conditions)
     finally:
-        draft.record = with_head(large, draft.record)
-    return is_set, large.pages[:] if value is not None and conditions & PLAIN else value
+        draft.record = record if draft.record == head else with_head(record, draft.record, pages)
+    return is_set, pages[:] if value is not None and conditions & PLAIN else value
 
 
 def _expire(draft: Draft, expiry_ms: int, conditions: int) -> tuple[bool, bytes | None]:

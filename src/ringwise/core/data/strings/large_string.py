@@ -20,7 +20,7 @@ from msgspec import structs
 from ringwise.core.data import record as records
 from ringwise.core.data.record import CHECKSUM_BYTES, FORM_AT, GENERAL, PAGED, PLAIN, Indexed, Record, head_of
 from ringwise.core.data.strings.pages import Edit, Pages
-from ringwise.core.data.types.counter import is_value
+from ringwise.core.data.types.counter import EXPIRY, is_value
 
 PAGED_FROM_BYTES = 1024  # a shorter string costs little more to send than a patch
 REVISION_BYTES = 200  # of memory, beside the bytes of its edits
@@ -91,13 +91,24 @@ def revised(last: Revision | None, changes: Iterable[tuple[bytes, list[Edit]]], 
     return last
 
 
-def with_head(record: LargeString, head: bytes) -> bytes:
+def to_keep_value(record: bytes) -> tuple[bytes, Pages] | None:
+    """Head and value of a string that is too long to send for a change of its head; None for any other record."""
+    if (large := as_large(record)) is not None:
+        return large.head, large.pages
+    if len(record) < records.LONG_BYTES or record[FORM_AT] not in (PLAIN, GENERAL):
+        return None
+    values = [each for each in records.unpack(record).siblings if each.content_type != EXPIRY]
+    if len(values) != 1 or values[0].content_type[:1] == "\0":
+        return None
+    return records.encode(_without_values(record)), Pages.of(values[0].value)
+
+
+def with_head(record: bytes, head: bytes, pages: Pages) -> bytes:
     """The record after a change that was made on its head alone: an expiry, or a deletion."""
-    if head == record.head:
-        return record
     if any(each.tombstone for each in records.unpack(head).siblings):
         return head
-    return create(head, record.pages, revised(record.last, [(record[:CHECKSUM_BYTES], [])], record.pages.size))
+    last = record.last if isinstance(record, LargeString) else None
+    return create(head, pages, revised(last, [(record[:CHECKSUM_BYTES], [])], pages.size))
 
 
 def merge(
