@@ -644,6 +644,7 @@ class Awaiting(_Message, frozen=True, tag=60):
 
     lines: list[Line]
     digest: int = 0  # of all of them; it asks whether the receiver has the same
+    question: int = 0  # if it has, this also asks for the streams that do not end where their lines wait
 
 
 class Wake(_Message, frozen=True, tag=61):
@@ -651,6 +652,8 @@ class Wake(_Message, frozen=True, tag=61):
 
     lines: list[Line]
     digest: int = 0  # of an Awaiting, if the sender has the same lines
+    question: int = 0  # of that Awaiting
+    moved: list[bytes] = []  # the row keys that answer it
 
 
 class Silent(_Message, frozen=True, tag=120):

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from math import inf
 from typing import Annotated, Any, TypeAlias
 
 from ringwise.core.data.types.or_map import STREAM
-from ringwise.core.data.types.or_stream import wanted_after, wanted_by
+from ringwise.core.data.types.or_stream import id_wanted, wanted_after, wanted_by
 from ringwise.core.data.types.stream_rows import BEYOND, COUNT_MAX, ENTRY_ID, GREATEST_ID, Id
 from ringwise.core.errors import Failure, OverLimit, UnknownOutcome
 from ringwise.core.operations.stream_groups import NEW, group_read
@@ -198,7 +199,20 @@ def _wait(options: _ReadOptions, reading: Reading) -> Wait | None:
             return [wanted_by(options.group[0])] * len(reading.keys)
         return list(map(wanted_after, reading.ids))
 
-    return None if options.block is None else Wait(reading.keys, STREAM, options.block, wanted=wanted)
+    def set_ends(roles: list[str]) -> None:
+        reading.ids = list(map(id_wanted, roles))
+
+    if options.block is None:
+        return None
+    wait = Wait(reading.keys, STREAM, options.block, wanted=wanted)
+    if isinstance(options, _GroupOptions):  # its try tells the group that the consumer lives
+        return wait
+    if set(reading.words) == {b"$"}:
+        wait.set_ends = set_ends
+    else:
+        with suppress(CommandError):  # its try reads a `$` among them, or replies with the error
+            reading.ids, wait.is_known = list(map(id_in, reading.words)), True
+    return wait
 
 
 def _is_long(options: _ReadOptions) -> bool:

@@ -16,6 +16,7 @@ from math import inf
 from msgspec import Struct
 
 from ringwise.core.cluster.bucket_catalog import Bucket
+from ringwise.core.cluster.formats import Format
 from ringwise.core.coordinator.updates.waiters import QUIET_MS
 from ringwise.core.data.types.or_map import Kind
 from ringwise.core.data.types.sorted_ranges import score_of
@@ -44,6 +45,8 @@ class Wait(Struct):
     timeout_ms: float
     undo: Callable[[bytes], Request] | None = None  # the command that puts back what a reply has
     wanted: Callable[[], Sequence[str]] | None = None  # of each stream; it is known after the first try
+    is_known: bool = False  # and before, too
+    set_ends: Callable[[list[str]], None] | None = None  # it waits behind `$` in all streams. This gets what it wants
 
 
 def timeout_in(text: bytes) -> float:
@@ -115,16 +118,35 @@ class Blocked(ReplyBatch):
         call.hold_back_others()
         self.client.blocked = self
         waiters = call.node.waiters
-        if wait.wanted is not None:
-            self.wake()
-        elif wait.timeout_ms >= QUIET_MS and call.level.sloppy and waiters.add_if_quiet(self):
+        self._asks_for_ends = False
+        if wait.timeout_ms >= QUIET_MS and call.level.sloppy and self._joins_quiet_lines():
             self._wait()
+        elif wait.wanted is not None:
+            self.wake()
         elif waiters.is_late(self):
             self._gave_way = True
             waiters.add(self)
             self._wait()
         else:
             self.wake()
+
+    def _joins_quiet_lines(self) -> bool:
+        wait, node = self._wait_for, self._call.node
+        if wait.wanted is not None and not node.topology.allows(Format.QUIET_STREAMS):
+            return False
+        if wait.set_ends is not None:
+            self._asks_for_ends = node.waiters.add_at_ends(self, partial(self._take_ends, wait.set_ends))
+            return self._asks_for_ends
+        return (wait.wanted is None or wait.is_known) and node.waiters.add_if_quiet(self)
+
+    def _take_ends(self, set_ends: Callable[[list[str]], None], roles: list[str] | None) -> None:
+        if not (self._asks_for_ends and self.is_waiting):
+            return
+        if roles is None:
+            self.wake()
+        else:
+            self._asks_for_ends = False
+            set_ends(roles)
 
     @property
     def bucket(self) -> Bucket:
@@ -135,6 +157,9 @@ class Blocked(ReplyBatch):
         return [wait.kind.entry] * len(self.keys) if wait.wanted is None else wait.wanted()
 
     def wake(self) -> None:
+        if self._asks_for_ends:  # its try finds them, and they may be those of other lines
+            self._asks_for_ends = self.is_waiting = False
+            self._call.node.waiters.remove(self)
         self._is_woken = self.is_trying
         if self.client.closing:
             self.end()

@@ -17,6 +17,7 @@ from xxhash import xxh3_64_intdigest
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.lifetime import NEVER, lifetime
 from ringwise.core.data.merging.register import is_register
 from ringwise.core.data.record import state_in_register
 from ringwise.core.data.types import or_stream
@@ -58,6 +59,9 @@ class AwaitedKeys(NodeProtocol):
         self._journal.watched = self.heard
         self.changed = self._journal.changed  # of these keys, in this turn
         self._unsettled: dict[bytes, None] = {}  # not absent at the last look, so their Wake may have been lost
+        self._moves_ms: dict[
+            bytes, int
+        ] = {}  # from when a stream does not end at the id for which all its readers wait
         self._digests: dict[NodeId, int] = {}  # of the lines of each node
         self._agreed_ms: dict[NodeId, float] = {self._peers.me: inf}
 
@@ -65,7 +69,13 @@ class AwaitedKeys(NodeProtocol):
         self.note(link.peer, message.lines)
         if message.digest and message.digest == self._digests.get(link.peer):
             self._agreed_ms[link.peer] = self._now.now_ms
-            self._peers.post_over_any_link(link.peer, Wake([], message.digest))
+            moved = self.moved() if message.question else []
+            if len(moved) <= LINES_MAX:
+                self._peers.post_over_any_link(link.peer, Wake([], message.digest, message.question, moved))
+
+    def moved(self) -> list[bytes]:
+        """The keys at which `$` may mean another id than that of their lines."""
+        return [*self.changed, *(rkey for rkey, at_ms in self._moves_ms.items() if at_ms <= self._now.wall_ms)]
 
     def note(self, node: NodeId, lines: list[Line]) -> None:
         for line in lines:
@@ -83,6 +93,7 @@ class AwaitedKeys(NodeProtocol):
                 self._digests[node] = digest
             if not heard:
                 del self.heard[line.rkey]
+                self._moves_ms.pop(line.rkey, None)
 
     def is_spoken_for(self, slot: int, rkey: bytes, role: str) -> bool:
         """Whether the key has members here, and all of them are for commands that wait."""
@@ -113,7 +124,7 @@ class AwaitedKeys(NodeProtocol):
 
     def _to_wake(self, rkey: bytes) -> list[tuple[NodeId, Line]]:
         slot = next(iter(self.heard[rkey].values())).line.slot
-        record = self._store.find(slot, rkey)
+        record, self._moves_ms[rkey] = self._store.find(slot, rkey), 0
         if record is None:  # if it cannot be loaded, the other owners wake, and this one tries again in a second
             self._unsettled[rkey] = None
             self._loader.load(slot, rkey, partial(self.changed.setdefault, rkey), lambda _error: None)
@@ -122,23 +133,33 @@ class AwaitedKeys(NodeProtocol):
         of_streams = [each for each in lines if each[1].role not in KINDS]
         others = [each for each in lines if each[1].role in KINDS]
         try:
-            return self._for_entries(rkey, state, of_streams) + self._for_members(rkey, record, others)
+            self._note_end(rkey, state)
+            return self._for_entries(rkey, record, of_streams) + self._for_members(rkey, record, others)
         except PageUnreadable:
             self._unsettled[rkey] = None
             return []
 
-    def _for_entries(self, rkey: bytes, state: bytes, lines: list[tuple[NodeId, Line]]) -> list[tuple[NodeId, Line]]:
+    def _note_end(self, rkey: bytes, state: bytes) -> None:
+        roles = {role for _, role in self.heard[rkey] if or_stream.is_for_all(role)}
+        stream = or_stream.stream_in(state, self._now.wall_ms) if roles else None
+        if not roles or (stream is not None and roles == {or_stream.wanted_after(stream.head().last)}):
+            del self._moves_ms[rkey]
+            if roles and self._now.wall_ms < (ends_ms := lifetime(state).ends_ms) < NEVER:
+                self._moves_ms[rkey] = ends_ms
+
+    def _for_entries(self, rkey: bytes, record: bytes, lines: list[tuple[NodeId, Line]]) -> list[tuple[NodeId, Line]]:
         """All readers of a stream, and the first consumer of each group. An expiry ends the wait of a consumer, too."""
-        roles = {
-            role for role in {line.role for _, line in lines} if or_stream.has_wanted(state, self._now.wall_ms, role)
-        }
-        if roles or (lines and versions.registers(state)):
+        state, wall_ms, wanted = _state_in(record), self._now.wall_ms, {line.role for _, line in lines}
+        roles = {role for role in wanted if or_stream.has_wanted(state, wall_ms, role)}
+        stirs = bool(lines) and (is_register(record) or or_stream.stream_in(state, wall_ms) is None)
+        if roles or stirs or (any(map(or_stream.is_for_group, wanted)) and versions.registers(state)):
             self._unsettled[rkey] = None
+        stirred = [(node, line._replace(ticket=STIRRED)) for node, line in lines if stirs and line.role not in roles]
         woken = {}
         for node, line in sorted(lines, key=lambda each: each[1].ticket, reverse=True):
             if line.role in roles:
                 woken[line.role, or_stream.is_for_all(line.role) and node] = node, line
-        return list(woken.values())
+        return [*woken.values(), *stirred]
 
     def _for_members(self, rkey: bytes, record: bytes, lines: list[tuple[NodeId, Line]]) -> list[tuple[NodeId, Line]]:
         if not lines:

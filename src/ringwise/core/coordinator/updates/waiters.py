@@ -10,12 +10,15 @@ which makes up for lost messages and restarts.
 A line is *quiet* when a command has waited in it for a while, and nobody has woken it. The next commands join it without a try,
 and the owners are not told who comes and goes. They have a ticket that is too early, so they wake this node, which then tells
 them the present one.
+
+A reader of streams may wait behind `$`, their last ids. It joins their quiet lines, too, and asks each owner one question:
+whether the streams still end where these lines wait. That is as good as a read of them all.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Protocol, TypeAlias
 
@@ -68,6 +71,16 @@ class _Place(Struct):
     since_ms: float
 
 
+class _Question(Struct):
+    """For a waiter behind `$`."""
+
+    lines: list[_Line]
+    then: Callable[[bool], None]
+    until_ms: float
+    owners: set[tuple[NodeId, ...]]  # of each line
+    agreed: set[NodeId] = set()
+
+
 class Waiters(NodeProtocol):
     """The waiters of this node."""
 
@@ -80,6 +93,8 @@ class Waiters(NodeProtocol):
         self._digests: dict[NodeId, int] = {}  # of what each other owner was told
         self._asked: dict[NodeId, int] = {}  # the digests that they have yet to agree to
         self._agreed: set[NodeId] = {self._peers.me}
+        self._quiet_readers: dict[bytes, _Line] = {}  # by row key: a quiet line for all entries of its stream
+        self._questions: dict[int, _Question] = {}
         self._epoch = 0
         self._review_ms = 0.0
         self._owned = AwaitedKeys(shared, self._wake)
@@ -99,6 +114,31 @@ class Waiters(NodeProtocol):
             lines.append(line)
         self._enter(waiter, lines, 0)
         return True
+
+    def add_at_ends(self, waiter: Waiter, then: Callable[[list[str] | None], None]) -> bool:
+        """The same behind `$`. In a later turn, `then` gets its roles, or None if it has to try after all."""
+        heads, readers = waiter.bucket.heads, self._quiet_readers
+        lines = [line for key in waiter.keys if (line := readers.get(heads[len(key)] + key))]
+        if len(set(lines)) < len(waiter.keys) or self._topology.spans_datacenters:
+            return False
+
+        def answered(is_right: bool) -> None:
+            then([line.wanted[2] for line in lines] if is_right else None)
+
+        self._enter(waiter, lines, 0)
+        number, owners = self._clock.issue(), {tuple(line.owners) for line in lines}
+        self._questions[number] = _Question(lines, answered, self._now.now_ms + self._hedge_ms(()), owners)
+        for owner in sorted({each for some in owners for each in some} - {self._peers.me}):
+            self._peers.post_over_any_link(owner, Awaiting([], self._digests.get(owner, 0), number))
+        return True
+
+    def _take_answer(self, owner: NodeId, number: int, moved: list[bytes]) -> None:
+        question, rkeys = self._questions[number], {*moved, *self._owned.moved()}
+        question.agreed |= {owner, self._peers.me}
+        if rkeys and any(line.wanted[1] in rkeys for line in question.lines):
+            self._questions.pop(number).then(False)
+        elif all(len(question.agreed.intersection(some)) > len(some) // 2 for some in question.owners):
+            self._questions.pop(number).then(True)
 
     def _open(self, wanted: Wanted) -> _Line:
         is_live = wanted[1][:BUCKET_BYTES] in self._live
@@ -121,6 +161,8 @@ class Waiters(NodeProtocol):
             del line.waiters[waiter]
             if not line.is_quiet and line.woken_ms < place.since_ms <= now_ms - QUIET_MS and line not in self.untold:
                 line.is_quiet = self._is_watched(line)
+                if line.is_quiet and is_for_all(line.wanted[2]):
+                    self._quiet_readers[line.wanted[1]] = line
             if not line.is_quiet:
                 self.untold[line] = None
             elif not line.waiters:
@@ -140,6 +182,8 @@ class Waiters(NodeProtocol):
         if message.digest and self._asked.get(link.peer) == message.digest:
             del self._asked[link.peer]
             self._agreed.add(link.peer)
+        if message.question in self._questions:
+            self._take_answer(link.peer, message.question, message.moved)
         self._wake(message.lines)
 
     def _wake(self, woken: list[Line]) -> None:
@@ -161,6 +205,8 @@ class Waiters(NodeProtocol):
         line.woken_ms = self._now.now_ms
         if line.is_quiet:
             line.is_quiet = False
+            if self._quiet_readers.get(line.wanted[1]) is line:
+                del self._quiet_readers[line.wanted[1]]
             self._vacant.pop(line, None)
             self.untold[line] = None
 
@@ -203,6 +249,9 @@ class Waiters(NodeProtocol):
             self._owned.wake()
 
     def tick(self) -> None:
+        for number, question in list(self._questions.items()):
+            if question.until_ms <= self._now.now_ms or self._epoch != self._topology.epoch:
+                self._questions.pop(number).then(False)
         if self._epoch != self._topology.epoch:
             self._epoch = self._topology.epoch
             self._line_up_anew()
@@ -221,6 +270,7 @@ class Waiters(NodeProtocol):
             line.waiters.clear()
             self.untold[line] = None
         self._vacant.clear()
+        self._quiet_readers.clear()
         self._tell()
         for waiter, place in places.items():
             self.add(waiter, place.ticket)
@@ -231,4 +281,4 @@ class Waiters(NodeProtocol):
 def _wanted_by(waiter: Waiter) -> list[Wanted]:
     bucket = waiter.bucket
     pairs = dict.fromkeys(zip(waiter.keys, waiter.roles(), strict=True))
-    return [(bucket.slot_of(key), bucket.row_key(key), role) for key, role in pairs]
+    return [(bucket.slot_of(key), bucket.heads[len(key)] + key, role) for key, role in pairs]

@@ -243,6 +243,11 @@ def wanted_after(id_: Id) -> str:
     return _AFTER + id_.hex()
 
 
+def id_wanted(wanted: str) -> Id:
+    """The reverse of `wanted_after`."""
+    return bytes.fromhex(wanted[len(_AFTER) :])
+
+
 def wanted_by(group: bytes) -> str:
     return _FOR_GROUP + rows.group_name(group).hex()
 
