@@ -243,7 +243,7 @@ class DictStore:
         accepted = [(rkey, record[:8]) for rkey, record in wanted if question.accepts(record)]
         then(accepted, len(page), until_ms if len(page) == question.limit else NEVER)
 
-    def watch_expiries(self, _is_wanted):
+    def watch_expiries(self, _buckets):
         self.watched_second = 0
 
     def find_expired(self, until_ms, then):

@@ -49,7 +49,7 @@ def test_random_writes_flushes_and_collection(seed):
     for _ in range(100):
         write()
     machine.flush_memtable()
-    machine.store.watch_expiries(True)
+    machine.store.watch_expiries(frozenset([bytes(2)]))
     for tick in range(400):
         if tick < 200:
             write()
@@ -69,7 +69,7 @@ def test_after_a_restart_with_more_keys_than_a_page():
     machine.write(b"logged")
     machine.flush_memtable()
     machine.open()
-    machine.store.watch_expiries(True)
+    machine.store.watch_expiries(frozenset([bytes(2)]))
     for _ in range(30):
         machine.tick()
     assert len(machine.found) == 600
@@ -80,7 +80,7 @@ def test_a_key_of_a_memory_bucket_that_lives_longer_than_the_index_looks_ahead()
     bucket = machine.buckets[1] = BucketIncarnation(1, first_incarnation(MEMORY))
     machine.store.set_live_buckets(machine.live, [bucket.prefix], [])
     machine.store.set_memory_buckets({bucket.prefix: rules}, [bucket.prefix])
-    machine.store.watch_expiries(True)
+    machine.store.watch_expiries(frozenset([bytes(2)]))
     machine.tick()
     machine.write(b"k", number=1, write=Write(b"v", expiry_ms=NOW_MS + 700_000))
     while not machine.found:

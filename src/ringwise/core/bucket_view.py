@@ -89,7 +89,7 @@ class BucketView:
             self.recent.forget(key)
         if rules.ttl_s and not expiry_ms:
             expiry_ms = self.now.wall_ms + 1000 * rules.ttl_s
-        if self.events.letters:
+        if self.bucket.has_events:
             self._routes.write(key, Write(value, "", 0, expiry_ms), level, sink, index, self.bucket)
         else:
             self._put(key, value, level, sink, index, expiry_ms, self.bucket)

@@ -43,6 +43,7 @@ from ringwise.core.coordinator.writes.write import Put, WriteCoordinator
 from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.data.merging.versions import Write
 from ringwise.core.data.record import alarms
+from ringwise.core.events.audience import Audience
 from ringwise.core.events.expiry_reads import ExpiryReads
 from ringwise.core.events.publisher import KeyEvents
 from ringwise.core.events.routes import EventRoutes
@@ -202,8 +203,11 @@ class Node:
         self.reserving = self.updates.reserving
         self.exclusions = Exclusions(self.id, self.reserving)
         self.pubsub = Broker(peers, topology, self.now, config, started_ms)
+        self._audience = Audience(shared, self.pubsub, forwarding, self.updates, self._choose_routes)
         self.events = KeyEvents(shared, self.pubsub, ExpiryReads(shared, reads, self.updates, reservations), started_ms)
-        self._event_routes = EventRoutes(shared, self.events, forwarding, self.writes, self.updates, registers)
+        self._event_routes = EventRoutes(
+            shared, self.events, self._audience, forwarding, self.writes, self.updates, registers
+        )
         self.routes = self._event_routes.routes
         steps = partial(commands, self)
         self.forward_receiver = ForwardReceiver(shared, reads, self.writes, self.routes, steps)
@@ -459,6 +463,7 @@ class Node:
         self.surplus_copies.tick()
         self.tombstones.tick()
         self.loader.repair_scrubbed(self.now.wall_ms)
+        self._audience.tick()
         if self.events.letters:
             self.events.tick()
         self.pubsub.tick()
@@ -554,9 +559,9 @@ class Node:
         self.store.writes_pages = topology.allows(Format.COLLECTION_PAGES)
         change = TopologyChange(ended, topology.changed_max != self._changed)
         self._changed = topology.changed_max
+        self._audience.apply_topology(change)
+        self._choose_routes()
         for protocol in (
-            self.events,
-            self._event_routes,
             self.writes,
             self.hints,
             self.reads,
@@ -566,14 +571,19 @@ class Node:
             self.reserving,
         ):
             protocol.apply_topology(change)
-        self._serve_home()
         self.restore.update_condition()
         self._forming.resume()
+
+    def _choose_routes(self) -> None:
+        """Rules have changed, or the buckets that have key events."""
+        self.events.apply_setting()
+        self._event_routes.choose()
+        self._serve_home()
 
     def _serve_home(self) -> None:
         """Binds the operations on the default bucket. They need no view unless the bucket has special rules."""
         home = self.bucket
-        is_plain = not (home.rules.ttl_s or home.rules.cache_ms or self.events.letters)
+        is_plain = not (home.rules.ttl_s or home.rules.cache_ms or home.has_events)
         self.put = self.writes.put if is_plain else self.view(home).put
         self.run = self.updates.run if is_plain else self.view(home).run
         self.get = self.view(home).get if home.merge or home.rules.cache_ms else self.reads.get

@@ -71,6 +71,8 @@ class Bucket:
         if self.grouped:
             self.slot_of = lambda _key, slot=self.slots.start: slot
         self.dropped = False
+        # R13: somebody may hear its key events, so the first live owner of a key coordinates all its changes.
+        self.has_events, self.events_since_ms = False, 0
         self.has_pages = False  # its large collections are stored in pages (S10)
         self.staged: dict[
             bytes, IndexedCollection

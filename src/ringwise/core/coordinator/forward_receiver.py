@@ -213,7 +213,7 @@ class ForwardReceiver(NodeProtocol):
                 if stamp < self._clock.last - self._age_max:  # R11: an update that misses it has to be earlier
                     stamp = 0
                 is_plain = write.context is None and not (write.tombstone or write.flags or write.content_type)
-                if is_plain and stamp <= self._clock.last and not self._shared.has_key_events:
+                if is_plain and stamp <= self._clock.last and not bucket.has_events:
                     self._writes.put(key, write.value, level, outcomes, position, write.expiry_ms, bucket, stamp)
                 else:
                     self._routes.write_here(key, write, level, outcomes, position, bucket, stamp=stamp, blind=blind)

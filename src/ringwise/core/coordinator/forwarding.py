@@ -222,6 +222,14 @@ class Forwarding(NodeProtocol):
         """Whether operations on a key are under way, or wait for these."""
         return (b"" if bucket.grouped else key) in self._unfinished
 
+    def has_own_keys(self, bucket: Bucket) -> bool:
+        """Whether changes of keys that this node owns are on their way to another owner, or may wait for that."""
+        operations = (
+            each for batch in (*self._sent.values(), *self.open.values(), *self._full) for each in batch.operations
+        )
+        keys = *self._waiting, *(each.key for each in operations if each.bucket == bucket.number)
+        return any(self._peers.me in self._topology.serving[bucket.slot_of(key)] for key in keys)
+
     def recent_coordinator(self, slot: int, need: int) -> NodeId | None:
         """The owner that has just changed the slot for this node, if a read of `need` owners could miss that (R13)."""
         for was_one in (True, False) if need == 1 else (True,):

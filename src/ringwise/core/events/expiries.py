@@ -52,11 +52,15 @@ def bucket_of(shared: SharedState, rkey: bytes) -> Bucket | None:
 class ExpiryEvents(NodeProtocol):
     """Exists while expiries are published. `restarted_ms`: when this node started, if that was so before; else 0."""
 
-    def __init__(self, shared: SharedState, reads: ExpiryReads, publish: Publish, restarted_ms: int) -> None:
+    def __init__(
+        self, shared: SharedState, reads: ExpiryReads, publish: Publish, restarted_ms: int, away_ms: dict[NodeId, int]
+    ) -> None:
         super().__init__(shared)
         self.known = KnownExpiries()
         # When each member was last seen to be down, by the wall clock.
-        self.away_ms: dict[NodeId, int] = {self._peers.me: restarted_ms} if restarted_ms else {}
+        self.away_ms = away_ms
+        if restarted_ms:
+            away_ms[self._peers.me] = restarted_ms
         self._reads, self._publish, self._restarted_ms = reads, publish, restarted_ms
         # By the owner that has to publish them, each with the monotonic time since when.
         self._kept: defaultdict[NodeId, OrderedDict[Expiry, float]] = defaultdict(OrderedDict)
@@ -100,7 +104,9 @@ class ExpiryEvents(NodeProtocol):
             self._kept[me if may_never_have_it else first][expiry] = self._now.now_ms
 
     def _is_news(self, expiry: Expiry) -> bool:
-        return self.known.add(expiry.rkey, expiry.ends_ms, expiry.what is not Expired.KEY)
+        bucket = bucket_of(self._shared, expiry.rkey)
+        is_heard = bucket is not None and bucket.has_events and expiry.ends_ms >= bucket.events_since_ms
+        return is_heard and self.known.add(expiry.rkey, expiry.ends_ms, expiry.what is not Expired.KEY)
 
     def _has_doubt(self, bucket: Bucket, expiry: Expiry) -> bool:
         return self._was_away(self._peers.me) or self._reads.may_be_in_step(bucket, key_of(expiry.rkey))

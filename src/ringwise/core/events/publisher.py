@@ -15,7 +15,7 @@ from collections.abc import Callable, Container, Iterable
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.first_live_owner import is_first
 from ringwise.core.cluster.ring import slot_of_row
-from ringwise.core.data.keys import key_of
+from ringwise.core.data.keys import BUCKET_NUMBER_BYTES, key_of
 from ringwise.core.data.merging.field_times import Expired, expiries_around
 from ringwise.core.data.merging.lifetime import NEVER
 from ringwise.core.data.merging.versions import expiring_hash
@@ -26,7 +26,7 @@ from ringwise.core.events.kinds import DEL, EVICTED, EXPIRED, FIELDS_EXPIRED, KE
 from ringwise.core.events.setting import BY_EVENT, BY_KEY, published_by
 from ringwise.core.peers.messages import KeyEvent, NodeId
 from ringwise.core.pubsub.broker import Broker
-from ringwise.core.replica.shared_state import NodeProtocol, SharedState, TopologyChange
+from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 from ringwise.core.sink import NULL_SINK, Sink
 
 MOVE_TIMEOUTS = 0.5  # so long `move_to` waits: the deletion may fail, or another node may publish it
@@ -121,29 +121,30 @@ class KeyEvents(NodeProtocol):
 
     def __init__(self, shared: SharedState, broker: Broker, reads: ExpiryReads, started_ms: int) -> None:
         super().__init__(shared)
-        self.letters: frozenset[str] = frozenset()  # of the setting
+        self.letters: frozenset[str] = frozenset()  # of the setting, while any bucket has events
         self.tells_misses = False
         self._publish, self._reads = broker.publish, reads
         self._queue: dict[Announcement, None] = {}
         self._is_due = False  # something in the queue may be ready
         self._has_waiting_move = self._is_leaving = False
         self.expiries: ExpiryEvents | None = None  # while they are published
-        self._apply_setting(started_ms)
+        self._away_ms: dict[NodeId, int] = {}  # as in `expiries`; it outlasts a time without subscribers
+        self.apply_setting(started_ms)
 
-    def apply_topology(self, change: TopologyChange) -> None:
-        self._apply_setting(0)
-
-    def _apply_setting(self, restarted_ms: int) -> None:
-        letters = published_by(self._topology.document)
+    def apply_setting(self, restarted_ms: int = 0) -> None:
+        heard = frozenset(each.number.to_bytes(BUCKET_NUMBER_BYTES) for each in self._buckets if each.has_events)
+        letters = published_by(self._topology.document if heard else None)
+        self._store.watch_expiries(heard if letters & _EXPIRY_LETTERS else frozenset())
         if letters != self.letters:
             self.end_turn()
             self.letters, self.tells_misses = letters, KEY_MISS[0] in letters
             self._shared.has_key_events = bool(letters)
-            self._store.watch_expiries(bool(letters & _EXPIRY_LETTERS))
             if not letters & _EXPIRY_LETTERS:
                 self.expiries = None
             elif self.expiries is None:
-                self.expiries = ExpiryEvents(self._shared, self._reads, self._tell_expiry, restarted_ms)
+                self.expiries = ExpiryEvents(self._shared, self._reads, self._tell_expiry, restarted_ms, self._away_ms)
+                if not restarted_ms:
+                    self.expiries.known.begin(self._now.certain_ms)
         if not letters:
             self._queue.clear()
 
@@ -183,6 +184,8 @@ class KeyEvents(NodeProtocol):
 
     def tell(self, bucket: Bucket, key: bytes, event: Event) -> None:
         """An event that needs no acknowledgement."""
+        if not bucket.has_events:
+            return
         announcement = Announcement(self, bucket, NULL_SINK)
         announcement.add(key, [event])
         self.acknowledge(announcement)

@@ -20,12 +20,13 @@ from ringwise.core.coordinator.updates.updates import Updates
 from ringwise.core.coordinator.writes.write import WriteCoordinator
 from ringwise.core.data.merging.register import is_register
 from ringwise.core.data.merging.versions import Write
+from ringwise.core.events.audience import Audience
 from ringwise.core.events.kinds import KINDS, OF_OPERATIONS, Look
 from ringwise.core.events.publisher import Announcement, KeyEvents
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.table import COMMANDS, Step, step_of
 from ringwise.core.peers.messages import ForwardedWrite, NodeId
-from ringwise.core.replica.shared_state import NodeProtocol, SharedState, TopologyChange
+from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 from ringwise.core.sink import Sink
 
 
@@ -49,24 +50,25 @@ class _AnnouncedOperation(Step, kw_only=True):
 
 
 class EventRoutes(NodeProtocol):
-    """Sets the node's `routes` for each topology document."""
+    """Sets the node's `routes`."""
 
     def __init__(
         self,
         shared: SharedState,
         events: KeyEvents,
+        audience: Audience,
         forwarding: Forwarding,
         writes: WriteCoordinator,
         updates: Updates,
         registers: Registers,
     ) -> None:
         super().__init__(shared)
-        self._events, self._forwarding = events, forwarding
+        self._events, self._audience, self._forwarding = events, audience, forwarding
         self._writes, self._updates, self._registers = writes, updates, registers
         self.routes = Routes()
-        self.apply_topology(TopologyChange(frozenset(), False))
+        self.choose()
 
-    def apply_topology(self, change: TopologyChange) -> None:
+    def choose(self) -> None:
         routes = self.routes
         if self._events.letters:
             routes.write, routes.write_here = self._write, self._write_here
@@ -78,15 +80,22 @@ class EventRoutes(NodeProtocol):
 
     # -- at the node of the client
 
-    def _is_for_another(self, slot: int, level: Level) -> bool:
+    def _is_for_another(self, key: bytes, level: Level, bucket: Bucket) -> bool:
         """Whether forwarding chooses an owner that comes before this node. Registers find their first owner themselves."""
-        topology = self._topology
+        if bucket in self._audience.ending and not self._forwarding.is_busy(key, bucket):
+            return False
+        topology, slot = self._topology, bucket.slot_of(key)
+        if self._loader.has_pending(self._audience.last_load) and self._loader.is_loading(bucket.row_key(key)):
+            return False  # B1: it must not overtake a change from before the events
         owners = topology.local[slot] if topology.spans_datacenters else topology.serving[slot]
         return not level.linearizable and next(filter(self._peers.is_up, owners), None) not in (None, self._peers.me)
 
     def _write(self, key: bytes, write: Write, level: Level, sink: Sink, index: int, bucket: Bucket) -> None:
+        if not bucket.has_events:
+            self._writes.write(key, write, level, sink, index, bucket)
+            return
         slot, blind = bucket.slot_of(key), write.context is None and not write.tombstone
-        if not self._is_for_another(slot, level):
+        if not self._is_for_another(key, level, bucket):
             self._write_here(key, write, level, sink, index, bucket, blind=blind)
             return
         again = partial(self._write, key, write, level, sink, index, bucket)
@@ -97,7 +106,9 @@ class EventRoutes(NodeProtocol):
             self._forwarding.send(forwarded, slot, sink, index)
 
     def _run(self, key: bytes, step: Step, level: Level, sink: Sink, index: int, bucket: Bucket) -> None:
-        if self._is_for_another(bucket.slot_of(key), level):
+        if not bucket.has_events:
+            self._updates.run(key, step, level, sink, index, bucket)
+        elif self._is_for_another(key, level, bucket):
             self._forwarding.send_step(key, step, level, sink, index, bucket)
         else:
             self._run_here(key, step, level, sink, index, bucket)
@@ -116,6 +127,9 @@ class EventRoutes(NodeProtocol):
         stamp: int = 0,
         blind: bool = False,
     ) -> None:
+        if not bucket.has_events:
+            self._writes.write(key, write, level, sink, index, bucket, stamp=stamp, blind=blind)
+            return
         slot, rkey = bucket.slot_of(key), bucket.row_key(key)
         is_owner = self._peers.me in self._topology.serving[slot]
         record = self._store.find(slot, rkey) if is_owner else b""
@@ -138,11 +152,15 @@ class EventRoutes(NodeProtocol):
             self._writes.write(key, write, level, sink, index, bucket, stamp=stamp, blind=blind)
 
     def _run_here(self, key: bytes, step: Step, level: Level, sink: Sink, index: int, bucket: Bucket) -> None:
-        announcement = Announcement(self._events, bucket, sink)
-        self._updates.run(key, _announced(key, step, announcement), level, announcement, index, bucket)
+        if bucket.has_events:
+            step = _announced(key, step, sink := Announcement(self._events, bucket, sink))
+        self._updates.run(key, step, level, sink, index, bucket)
 
-    def _propose_here(self, key: bytes, step: Step, sink: Sink, index: int, bucket: Bucket, _origin: NodeId) -> None:
+    def _propose_here(self, key: bytes, step: Step, sink: Sink, index: int, bucket: Bucket, origin: NodeId) -> None:
         """Without the origin, the key is not handed over to it."""
+        if not bucket.has_events:
+            self._registers.run(key, step, sink, index, bucket, origin)
+            return
         announcement = Announcement(self._events, bucket, sink)
         self._registers.run(key, _announced(key, step, announcement), announcement, index, bucket)
 

@@ -3,7 +3,7 @@
 Invariants
 * A change of subscriptions is confirmed when every peer has acknowledged it, but for those that are dead or silent.
 * A message is queued for each peer that has a subscriber of it, or whose subscriptions are not known just now.
-* Until a client subscribes or publishes somewhere, there are no feeds, and nothing is sent.
+* Until a client subscribes or publishes somewhere, or key events are on, there are no feeds, and nothing is sent.
 """
 
 from __future__ import annotations
@@ -42,6 +42,7 @@ class Broker:
         self.subscriptions = Subscriptions()
         self.due: dict[Feed, None] = {}  # feeds that may have something to send at the end of this turn
         self._peers, self._topology, self._now, self._config = peers, topology, now, config
+        self.is_held = False  # it confirms and sends nothing for a moment (core/events/audience.py)
         self._run = started_ms or 1
         self._subscribers: dict[bytes, dict[Subscriber, float]] = {}  # by topic, each with the time since when
         self._own: dict[bytes, int] = {}  # their numbers
@@ -70,13 +71,17 @@ class Broker:
         """On this node."""
         return topic in self._subscribers
 
+    def may_hear(self, label: str) -> bool:
+        """Whether a subscriber on any node may want the key events of this bucket."""
+        return bool(self._unknown) or self.subscriptions.may_hear(label)
+
     def _announce(self, topic: bytes) -> None:
         count = self._own[topic] = len(self._subscribers[topic])
         if not count:
             del self._own[topic], self._subscribers[topic]
         self.subscriptions.set(topic, self._peers.me, count)
         self._version += 1
-        self._update_feeds()
+        self.meet_members()
         for feed in self._feeds.values():
             feed.change(topic, count)
             self.due[feed] = None
@@ -90,14 +95,16 @@ class Broker:
 
     def _is_acknowledged(self, version: int) -> bool:
         dead = self._peers.dead
-        return all(feed.version >= version or feed.is_silent or feed.peer in dead for feed in self._feeds.values())
+        return not self.is_held and all(
+            feed.version >= version or feed.is_silent or feed.peer in dead for feed in self._feeds.values()
+        )
 
     # -- publishers
 
     def publish(self, channel: bytes, message: bytes, sharded: bool = False, event: KeyEvent | None = None) -> int:
         """Sends a message to its subscribers on all nodes. Returns how many are known."""
         if self._epoch != self._topology.epoch:
-            self._update_feeds()
+            self.meet_members()
         counts, feeds, receivers = self.subscriptions.counts, self._unknown.copy(), 0
         published, own_topics = Published(channel, message, sharded, self._now.now_ms, event), []
         for topic in self.subscriptions.matching(channel, sharded):
@@ -212,7 +219,7 @@ class Broker:
     def tick(self) -> None:
         if not self._feeds and not self._epoch:
             return
-        self._update_feeds()
+        self.meet_members()
         self._expiries.tick(self._now.now_ms)
         timeout_ms = self._config.request_timeout_ms * self._now.slowness
         for peer, feed in self._feeds.items():
@@ -224,6 +231,8 @@ class Broker:
         self._release()
 
     def end_turn(self) -> None:
+        if self.is_held:
+            return
         due, self.due = self.due, {}
         for feed in due:
             feed.make_batches(self._version)
@@ -240,8 +249,9 @@ class Broker:
             self.due[feed] = None
             if feed.is_known:
                 self._unknown.pop(feed, None)
-            else:
+            elif feed not in self._unknown:
                 self._unknown[feed] = None
+                self.subscriptions.on_listener()
 
     def _release(self) -> None:
         """Answers the clients that need not wait any longer."""
@@ -267,7 +277,8 @@ class Broker:
             self._note([self._feeds[peer]])
         return self._feeds[peer]
 
-    def _update_feeds(self) -> None:
+    def meet_members(self) -> None:
+        """Gives each one a feed."""
         topology = self._topology
         if self._epoch == topology.epoch:
             return

@@ -5,21 +5,51 @@ A topic is what a client subscribes to: one byte for its kind, then the name of 
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+import re
+from collections import Counter
+from collections.abc import Callable, Iterator, Mapping
 
 from ringwise.core.glob import Matches, matcher
 from ringwise.core.peers.messages import NodeId
 
 CHANNEL, PATTERN, SHARD_CHANNEL = b"c", b"p", b"s"
 
+_EVENT_CHANNELS = b"__keyspace@", b"__keyevent@"  # the label of a bucket and `__:` follow
+
+
+def _start_of_events(topic: bytes) -> bytes | None:
+    """How the channels of the key events begin that a topic may match, up to their bucket; None if it matches none."""
+    is_pattern = topic.startswith(PATTERN)
+    start = re.split(rb"[*?[\\]", topic[1:], maxsplit=1)[0] if is_pattern else topic[1:]
+    if start.startswith(_EVENT_CHANNELS) or (is_pattern and any(each.startswith(start) for each in _EVENT_CHANNELS)):
+        return b"".join(start.partition(b"__:")[:2])
+    return None
+
 
 class Subscriptions:
     def __init__(self) -> None:
         self.counts: dict[bytes, dict[NodeId, int]] = {}  # by topic; no count is 0
         self._patterns: dict[bytes, Matches] = {}
+        self._listeners: Counter[bytes] = Counter()  # topics, by `_start_of_events`
+        self.on_listener: Callable[[], None] = lambda: None  # more key events may be heard now
+
+    def may_hear(self, label: str) -> bool:
+        """Whether a topic may match a key event of this bucket."""
+        channels = [b"%b%b__:" % (each, label.encode()) for each in _EVENT_CHANNELS] if self._listeners else []
+        return any(channel[:end] in self._listeners for channel in channels for end in range(len(channel) + 1))
+
+    def _count_listener(self, topic: bytes, change: int) -> None:
+        if (start := _start_of_events(topic)) is not None:
+            self._listeners[start] += change
+            if not self._listeners[start]:
+                del self._listeners[start]
+            elif self._listeners[start] == change:
+                self.on_listener()
 
     def set(self, topic: bytes, node: NodeId, count: int) -> None:
         if count:
+            if topic not in self.counts:
+                self._count_listener(topic, 1)
             self.counts.setdefault(topic, {})[node] = count
             if topic.startswith(PATTERN) and topic not in self._patterns:
                 self._patterns[topic] = matcher(topic[1:])
@@ -27,6 +57,7 @@ class Subscriptions:
             nodes.pop(node, None)
             if not nodes:
                 del self.counts[topic]
+                self._count_listener(topic, -1)
                 self._patterns.pop(topic, None)
 
     def forget(self, node: NodeId) -> None:

@@ -73,16 +73,19 @@ class RecordLoader:
         self.damaged = 0  # records and lost ranges, in this run
         self._loss = 0  # the number of the last loss of a range
         self.last_load = 0  # its number
-        self._loading: dict[int, None] = {}  # numbers of the loads under way, the oldest first
+        self._loading: dict[int, bytes] = {}  # row keys of the loads under way by number, the oldest first
 
     def has_pending(self, upto: int) -> bool:
         """Whether a load with a number up to this one is still under way."""
         return bool(self._loading) and next(iter(self._loading)) <= upto
 
+    def is_loading(self, rkey: bytes) -> bool:
+        return rkey in self._loading.values()
+
     def load(self, slot: int, rkey: bytes, again: Callable[[], None], refuse: Callable[[Failure], None]) -> None:
         """Calls `again` when the record is in memory, or `refuse`. Calls for one key are answered in their order."""
         number = self.last_load = self.last_load + 1
-        self._loading[number] = None
+        self._loading[number] = rkey
 
         def succeed() -> None:
             del self._loading[number]
@@ -111,7 +114,7 @@ class RecordLoader:
     def read_pages(self, job: Job, then: Then, *, is_long: bool = False) -> None:
         """After a PageCold: a worker runs a job that reads the pages. `then` gets its fault, if it has one."""
         number = self.last_load = self.last_load + 1
-        self._loading[number] = None
+        self._loading[number] = b""
 
         def done(fault: PageUnreadable | None) -> None:
             del self._loading[number]

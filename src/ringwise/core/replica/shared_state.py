@@ -56,7 +56,7 @@ class SharedState:
         self.late_writes = LateWrites(self.store, self.journal, self.dots, self.offered.is_large)
         self.long_steps = LongSteps(self.slices, self.peers, self.topology, self.config)
         self.requests = 0  # grows while this node serves clients, or their coordinators
-        self.has_key_events = False  # R13: then the first live owner of a key coordinates all its changes
+        self.has_key_events = False  # in any bucket (R13)
         # Meanwhile: (row key, record) of the keys that this node has evicted, or found expired as their proposer.
         self.vanished: list[tuple[bytes, bytes]] = []
         self.keeps_records = False  # S8: a backup waits for this node's snapshot, so no record is deleted

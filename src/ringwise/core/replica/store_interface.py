@@ -256,8 +256,8 @@ class Store(Protocol):
     def read_remains(self, rkeys: Sequence[bytes], until_ms: int, then: Callable[[], None]) -> None:
         """Reads records for `remains`, past the cache. Calls `then` now or in a later turn."""
 
-    def watch_expiries(self, is_wanted: bool) -> None:
-        """Turns `find_expired` on or off (R13)."""
+    def watch_expiries(self, buckets: frozenset[bytes]) -> None:
+        """Turns `find_expired` on for the buckets with these numbers, and off for all others (R13)."""
 
     def find_expired(self, until_ms: int, then: ExpiredCallback) -> None:
         """Call it in each tick. `then` gets each key about a second after its expiry at most, perhaps more than once."""

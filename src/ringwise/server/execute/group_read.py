@@ -23,7 +23,7 @@ def reads_here(node: Node, level: Level) -> bool:
     """Whether `read_as_step` can be used. While key events are on, steps go to the first owner (R13)."""
     bucket = node.bucket
     is_owner = bucket.grouped and node.id in node.topology.serving[bucket.slots[0]]
-    return is_owner and not (level.linearizable or node.events.letters)
+    return is_owner and not (level.linearizable or bucket.has_events)
 
 
 def read_as_step(node: Node, key: bytes, level: Level, sink: Sink, index: int, may_repeat: bool = True) -> None:

@@ -262,13 +262,15 @@ class Records:
     def expired_keys(self) -> int:
         return self._summaries.expired.count
 
-    def watch_expiries(self, is_wanted: bool) -> None:
+    def watch_expiries(self, buckets: frozenset[bytes]) -> None:
         summaries = self._summaries
-        if not is_wanted:
+        if not buckets:
             self._expiries, summaries.note_expiry, summaries.deaths.kept_from = None, None, NO_SECOND
-        elif self._expiries is None:
+            return
+        if self._expiries is None:
             self._expiries = Expiries(summaries, self._engine, self._worker, self.peek_many)
             summaries.note_expiry = self._expiries.note
+        self._expiries.watch(buckets)
 
     def find_expired(self, until_ms: int, then: ExpiredCallback) -> None:
         assert self._expiries is not None

@@ -17,7 +17,7 @@ from typing import TypeVar
 
 from ringwise.core.cluster.ring import slot_of_row
 from ringwise.core.data.collections.page_faults import PageUnreadable
-from ringwise.core.data.keys import BUCKET_BYTES, storage_key
+from ringwise.core.data.keys import BUCKET_BYTES, BUCKET_NUMBER_BYTES, storage_key
 from ringwise.core.data.merging import field_times
 from ringwise.core.data.merging.lifetime import NEVER, Lifetime
 from ringwise.core.data.record import UNDECODABLE
@@ -47,10 +47,18 @@ class Expiries:
         self._next_row: bytes | None = None  # of its entries in the engine
         self._late: dict[bytes, None] = {}  # keys whose expiry had passed when their write was settled
         self._is_reading = False
-        self._deaths.kept_from = 0
+        self._buckets: frozenset[bytes] = frozenset()  # their numbers
+        self._reads_past = True  # next time
+
+    def watch(self, buckets: frozenset[bytes]) -> None:
+        if buckets - self._buckets:
+            self._deaths.kept_from, self._reads_past = 0, True
+        self._buckets = buckets
 
     def note(self, rkey: bytes, due_before_ms: int, life: Lifetime) -> None:
         """A write is settled."""
+        if rkey[:BUCKET_NUMBER_BYTES] not in self._buckets:
+            return
         if life.fields_ms <= life.ends_ms and life.fields_ms < NEVER:
             self._look_again(rkey, life.fields_ms)
         elif 0 < life.ends_ms < NEVER and not 1000 * self._second + SURELY_AHEAD_MS < due_before_ms <= life.ends_ms:
@@ -69,6 +77,7 @@ class Expiries:
             return
         if not self._due and self._next_row is None and until_ms // 1000 != self._second:
             first, self._second = min(self._second + 1, until_ms // 1000), until_ms // 1000  # the clock may be set back
+            first, self._reads_past = 0 if self._reads_past else first, False
             self._deaths.kept_from = first
             in_memory, self._next_row = self._deaths.between(first, self._second)
             self._due, self._late = [*reversed(in_memory), *self._late], {}
@@ -76,6 +85,7 @@ class Expiries:
             self._submit(partial(self._deaths.read, self._next_row, self._second, 8 * PAGE_KEYS), self._add_page)
         elif self._due:
             rkeys = [rkey for rkey in self._due[-PAGE_KEYS:] if rkey[:BUCKET_BYTES] in self._summaries.live]
+            rkeys = [rkey for rkey in rkeys if rkey[:BUCKET_NUMBER_BYTES] in self._buckets]
             del self._due[-PAGE_KEYS:]
             rows = zip(rkeys, self._peek(list(map(slot_of_row, rkeys)), rkeys), strict=True)
             if cold := [rkey for rkey, record in rows if record is None]:

@@ -72,7 +72,7 @@ class Registers(NodeProtocol):
         if is_first(topology.serving[slot], self._peers.me, self._peers.is_up):
             self.run(key, step, sink, index, bucket)
             return
-        if self._has_key(slot, bucket.row_key(key)):
+        if not bucket.has_events and self._has_key(slot, bucket.row_key(key)):
             again = partial(self._send, key, step, sink, index, bucket)
             in_order = self._forwarding.read(key, bucket, sink, again) if ordered else sink
             if in_order is not None:
@@ -83,7 +83,7 @@ class Registers(NodeProtocol):
 
     def _has_key(self, slot: int, rkey: bytes) -> bool:
         """Whether this node may be the last proposer of the key, or has got it from that one."""
-        if self._peers.me not in self._topology.serving[slot] or self._shared.has_key_events:
+        if self._peers.me not in self._topology.serving[slot]:
             return False
         return node_in(registers.ballots_in(self._store.find(slot, rkey) or b"")) == self._peers.me
 

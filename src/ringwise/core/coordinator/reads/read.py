@@ -66,10 +66,6 @@ class ReadCoordinator(NodeProtocol):
         self.open: dict[Hashable, ReadBatch] = {}  # by bucket, group of owners and level
         self.open_keys: set[bytes] = set()  # their row keys
 
-    @property
-    def owners_forward(self) -> bool:
-        return self._shared.has_key_events
-
     def get(
         self,
         key: bytes,
@@ -103,14 +99,14 @@ class ReadCoordinator(NodeProtocol):
             except Failure as error:
                 sink.failed(index, error)
                 return
-        if not batch.owned or self._shared.has_key_events:  # then an owner forwards writes, too (R13)
+        if not batch.owned or bucket.has_events:  # then an owner forwards writes, too (R13)
             if ordered:
                 again = partial(self.get, key, level, sink, index, bucket, about, ordered, raw)
                 in_order = self._forwarding.read(key, bucket, sink, again)
                 if in_order is None:
                     return
                 sink, ordered = in_order, False
-            if self._shared.has_key_events and not (raw or level.repair):
+            if bucket.has_events and not (raw or level.repair):
                 batch = self._with_coordinator(batch, slot, level, bucket)
         record: bytes | None
         if batch.owned or batch.is_fallback:

@@ -121,7 +121,7 @@ class RecentReads:
         return self._store.find(slot, self._bucket.row_key(key)) if self._writes_here(slot) else None
 
     def _writes_here(self, slot: int) -> bool:
-        return self._me in self._topology.serving[slot] and not self._reads.owners_forward
+        return self._me in self._topology.serving[slot] and not self._bucket.has_events
 
 
 @dataclass(eq=False, slots=True)

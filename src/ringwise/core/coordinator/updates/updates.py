@@ -133,6 +133,11 @@ class Updates(NodeProtocol):
             else:
                 self._join(hold, waiting, is_wide)
 
+    def has_step_from(self, until_ms: float) -> bool:
+        """Whether one that had arrived by then is unanswered."""
+        firsts = (each for hold in self._holds.values() for each in (hold.running or hold.waiting)[:1])
+        return any(each.arrived_ms <= until_ms for each in firsts)
+
     def _join(self, hold: Hold, waiting: Waiting, is_wide: bool) -> None:
         hold.is_wide |= is_wide
         hold.waiting.append(waiting)

@@ -1,0 +1,96 @@
+"""Decides which buckets have key events: those whose events somebody may hear (R13). The others pay nothing for the setting.
+
+    a subscription that may match, or a peer whose subscriptions are unknown ─▶ at once, the bucket has events
+    none for a while ─▶ it is *ending*: only a key with forwarded changes goes to its first owner ─▶ none is left: no events
+
+Changes that began without events must not take effect after a subscription was confirmed. So the broker waits for them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+
+from ringwise.core.cluster.bucket_catalog import Bucket
+from ringwise.core.coordinator.forwarding import Forwarding
+from ringwise.core.coordinator.updates.updates import Updates
+from ringwise.core.events.setting import published_by
+from ringwise.core.pubsub.broker import Broker
+from ringwise.core.replica.shared_state import NodeProtocol, SharedState, TopologyChange
+from ringwise.core.tombstones.quiescence import GENERATIONS
+
+LINGER_MS = 10_000.0  # subscribers that reconnect, or come and go, do not switch it each time
+REVIEW_MS = 250.0
+
+
+class Audience(NodeProtocol):
+    """Sets `has_events` of the buckets, and calls `changed` afterwards."""
+
+    def __init__(
+        self, shared: SharedState, broker: Broker, forwarding: Forwarding, updates: Updates, changed: Callable[[], None]
+    ) -> None:
+        super().__init__(shared)
+        self.ending: set[Bucket] = set()
+        self.last_load = 0  # that began before a bucket got events
+        self._broker, self._forwarding, self._updates, self._changed = broker, forwarding, updates, changed
+        self._is_set = bool(published_by(self._topology.document))
+        self._unheard_ms: dict[Bucket, float] = {}  # since when
+        self._review_ms = 0.0
+        self._earlier_changes: Iterator[bool] = iter(())
+        for bucket in self._buckets:  # a node that starts knows no subscription yet
+            bucket.has_events = self._is_set
+        broker.subscriptions.on_listener = self._add_heard
+
+    def apply_topology(self, change: TopologyChange) -> None:
+        self._is_set = bool(published_by(self._topology.document))
+        if self._is_set:
+            self._broker.meet_members()
+            self._add_heard()
+        else:
+            self._end([bucket for bucket in self._buckets if bucket.has_events])
+
+    def _add_heard(self) -> None:
+        silent = [each for each in self._buckets if not each.has_events or each in self.ending] if self._is_set else []
+        if not (heard := [bucket for bucket in silent if self._broker.may_hear(bucket.label)]):
+            return
+        for bucket in heard:
+            bucket.has_events, bucket.events_since_ms = True, self._now.certain_ms
+            self._unheard_ms.pop(bucket, None)
+        self.ending.difference_update(heard)
+        self.last_load, self._earlier_changes = self._loader.last_load, self._wait_for_changes()
+        self._broker.is_held = next(self._earlier_changes, False)
+        self._changed()
+
+    def _wait_for_changes(self) -> Iterator[bool]:
+        """Yields until those under way have ended, or for so long that peers would soon take this node for silent."""
+        since_ms = self._now.now_ms
+        for _ in range(GENERATIONS):
+            request, load = self._peers.last_id, self._loader.last_load
+            while self._now.now_ms < since_ms + self._timeout_ms / 2 and (
+                self._peers.has_pending(request)
+                or self._loader.has_pending(load)
+                or self._updates.has_step_from(since_ms)
+            ):
+                yield True
+
+    def tick(self) -> None:
+        if self._broker.is_held:
+            self._broker.is_held = next(self._earlier_changes, False)
+        if self._is_set and self._now.now_ms >= self._review_ms:
+            self._review_ms = self._now.now_ms + REVIEW_MS
+            self._review()
+
+    def _review(self) -> None:
+        self._broker.meet_members()
+        now_ms, before = self._now.now_ms, self._unheard_ms
+        unheard = [each for each in self._buckets if each.has_events and not self._broker.may_hear(each.label)]
+        self._unheard_ms = since_ms = {bucket: before.get(bucket, now_ms) for bucket in unheard}
+        self.ending = {bucket for bucket in unheard if now_ms >= since_ms[bucket] + LINGER_MS}
+        # For a request timeout, a weak read still asks the owner that has coordinated a change.
+        due = [bucket for bucket in unheard if now_ms >= since_ms[bucket] + LINGER_MS + self._timeout_ms]
+        self._end([bucket for bucket in due if not self._forwarding.has_own_keys(bucket)])
+
+    def _end(self, buckets: list[Bucket]) -> None:
+        for bucket in buckets:
+            bucket.has_events = False
+        if buckets:
+            self._changed()
