@@ -7,6 +7,8 @@ from collections.abc import Callable
 
 from harness import ports
 
+from ringwise.core.budget import Budget
+
 PATIENCE_S = 30.0  # of a busy machine
 
 
@@ -16,6 +18,7 @@ class IdleNode:
     pressure = 0.0
     has_large_records = False
     is_in_haste = False
+    budget = property(lambda _: Budget())
 
     def advance(self, past_ms): ...
     def begin(self, wall_ms: int, now_ms: float, past_ms: float = 0.0) -> None: ...

@@ -9,6 +9,7 @@ import uvloop
 from tests.runtime.helpers import until
 from tests.server.racing import Racing, says
 
+from ringwise.core.budget import Budget
 from ringwise.runtime import turn as turns
 from ringwise.runtime.rest import AWAKE_MS, REST_MS, Rest
 from ringwise.runtime.turn import Turn, elapsed_ms
@@ -67,7 +68,7 @@ def test_the_ticks_of_a_resting_node_come_again_when_it_has_work(cause, monkeypa
         ticks, failures, far_ms = [], [], elapsed_ms() + 3_600_000
         rest = SimpleNamespace(after_tick=lambda: far_ms, after_input=lambda: far_ms)
         node = SimpleNamespace(begin=lambda *_: None, end_turn=lambda: None, tick=ticks.append)
-        store = SimpleNamespace(pressure=0.0, has_large_records=False, background=lambda _: False)
+        store = SimpleNamespace(budget=Budget(), pressure=0.0, has_large_records=False, background=lambda _: False)
         turn = Turn(asyncio.get_running_loop(), node, store, lambda: None, failures.append, rest)
         turn.start()
         await until(lambda: ticks)
