@@ -80,7 +80,7 @@ def test_a_key_of_a_memory_bucket_that_lives_longer_than_the_index_looks_ahead()
     bucket = machine.buckets[1] = BucketIncarnation(1, first_incarnation(MEMORY))
     machine.store.set_live_buckets(machine.live, [bucket.prefix], [])
     machine.store.set_memory_buckets({bucket.prefix: rules}, [bucket.prefix])
-    machine.store.watch_expiries(frozenset([bytes(2)]))
+    machine.store.watch_expiries(frozenset([bucket.prefix[:2]]))
     machine.tick()
     machine.write(b"k", number=1, write=Write(b"v", expiry_ms=NOW_MS + 700_000))
     while not machine.found:

@@ -362,6 +362,7 @@ class Store(Records, StoreLog):
                 return True
             if not self._is_flush_due():
                 return self._summaries.unsettled > UNSETTLED_MAX and not self._settle_until(deadline_ms, UNSETTLED_MAX)
+            self._flush_due = True  # to find that out again would take each slice half a millisecond
             if not self._catch_up.is_done and self.pressure < self._give_up_pressure:
                 return False
             if not self._settle_until(deadline_ms, 0):

@@ -35,7 +35,7 @@ from ringwise.core.errors import Failure
 from ringwise.core.node import Node
 from ringwise.core.peers import messages
 from ringwise.core.peers.messages import encode
-from ringwise.core.tombstones.collector import Phase
+from ringwise.core.tombstones.collector import PAGE_NAMES_MIN, Phase
 from ringwise.core.topology_requests import LostMember
 
 MEGABYTE = 1 << 20
@@ -478,9 +478,8 @@ def expired(cluster, count):
     return node.tombstones
 
 
-@pytest.mark.parametrize(("writes_per_s", "least", "most"), [(0, 100, 1_100), (2_000, 3_000, 3_000)])
-def test_writes_pay_for_the_collection(writes_per_s, least, most, monkeypatch):
-    monkeypatch.setattr("ringwise.core.budget.SHARE", 0.005)
+@pytest.mark.parametrize(("writes_per_s", "least", "most"), [(20, 100, 1_100), (4_000, 3_000, 3_000)])
+def test_writes_pay_for_the_collection(writes_per_s, least, most):
     cluster = cluster_of()
     collector = expired(cluster, 3_000)
     for _ in range(120):
@@ -489,6 +488,14 @@ def test_writes_pay_for_the_collection(writes_per_s, least, most, monkeypatch):
             store.sync()
         cluster.pass_time(50)
     assert least <= collector.collected <= most
+
+
+def test_removals_do_not_count_as_writes():
+    cluster = cluster_of()
+    for change in 5_000, -1_000, 1_000:
+        cluster.stores[0].written += change
+        cluster.pass_time(10)
+    assert cluster.nodes[0].tombstones._portion == PAGE_NAMES_MIN
 
 
 def test_records_that_were_found_under_another_epoch_are_not_collected():

@@ -34,7 +34,7 @@ from enum import Enum
 from functools import partial
 from operator import and_
 
-from ringwise.core.budget import cost_ms
+from ringwise.core.budget import URGENT, cost_ms
 from ringwise.core.data.keys import extra_room_of
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import (
@@ -54,16 +54,15 @@ from ringwise.core.tombstones.local_tombstones import DeadRecord, LocalTombstone
 from ringwise.core.tombstones.quiescence import QuiescenceBarrier
 
 PAGE_NAMES = 256  # of a page, and of a frame to an owner: a millisecond or two of the event loop
-PAGE_NAMES_MAX = 2_048
-NAMES_PER_WRITE = 3  # more in both, for each write since the last tick: a round has four phases, and waits between them
-LOOKS_PER_KEY = (
-    8  # entries of the index for each record that may be collected: two for each of three owners, and stale ones
-)
+PAGE_NAMES_MIN, PAGE_NAMES_MAX = 32, 2_048  # while clients are served
+NAMES_PER_WRITE = 2  # more in both, for each write since the last tick: a round has four phases, and waits between them
+SAVED_KEYS = 1_000
+KEY_READS = 5  # the collection of a record costs each owner as much as so many reads
+IDLE_MS = 500.0  # a node that has served no client for so long makes next to no pauses
 WAITING_PAGE_MS = 250.0  # between two pages while nothing can be collected: a percent of a core
 CALM_MS = 100.0  # until it asks again, if nothing is due
 FORGET_INTERVALS = 40  # without a dead record: then none waits (storage/summaries/due_records.py)
 PAGES_AT_ONCE = 2  # in a tick
-KEYS_PER_WRITE = 1.5  # that all owners together may collect, so that a backlog shrinks
 # A round takes some seconds however small it is, because it waits for the disks twice. Writes make room for more keys.
 ROUND_KEYS_MIN, ROUND_KEYS_MAX = 5_000, 100_000
 ROUND_WAIT_MS = 1_000.0  # for more records, after the first
@@ -89,7 +88,7 @@ class Candidates:
         self.epoch = epoch
         self.records: set[DeadRecord] = set()  # to which no owner has objected
         self.by_owner: dict[NodeId, list[DeadRecord]] = {}  # also the others
-        self.room: float = ROUND_KEYS_MIN  # that is left, in usual keys
+        self.room = ROUND_KEYS_MIN  # that is left, in usual keys
 
     def add(self, record: DeadRecord, owners: Iterable[NodeId]) -> None:
         self.records.add(record)
@@ -126,9 +125,10 @@ class TombstoneCollector(NodeProtocol):
         self._found_ms = 0.0  # the last dead record
         self._given_up = 0  # the records of the last round, if it has failed or could not begin
         self._expired_keys = 0  # of the store, after the last page
-        self._pages_left = 0  # in this tick
+        self._looks_left = 0  # entries of the index, in this tick
         self._account = self._store.budget.account(lambda: self._now.now_ms)
-        self._written = 0  # by the store, at the last tick
+        self._written = self._requests = 0  # of the store and the node, at the last tick
+        self._served_ms = 0.0  # when a client last was
         self._portion = PAGE_NAMES  # names in a page or a frame, in this tick
         self._next = Candidates(0)  # for the next round
         self._first_ms = 0.0  # when the first of them was found
@@ -189,14 +189,18 @@ class TombstoneCollector(NodeProtocol):
     # -- finding dead records
 
     def _allow(self) -> None:
-        writes, self._written = max(0, self._store.written - self._written), self._store.written
+        # Until the removals of a turn are logged, the count of the store is too low by these.
+        self._written += (writes := max(0, self._store.written - self._written))
+        if writes or self._requests != self._shared.requests:
+            self._served_ms, self._requests = self._now.now_ms, self._shared.requests
+        is_idle = self._now.now_ms > self._served_ms + IDLE_MS
+        self._account.extra = URGENT if is_idle else 0.0
         if writes:
-            keys, found = writes * KEYS_PER_WRITE / max(1, len(self._topology.owners[0])), self._next
-            self._account.grant(cost_ms(keys), cost_ms(ROUND_KEYS_MIN))
-            if found.records:
-                found.room = min(found.room + keys, ROUND_KEYS_MAX - len(found.records))
-        self._portion = min(PAGE_NAMES_MAX, PAGE_NAMES + NAMES_PER_WRITE * writes)
-        self._pages_left = PAGES_AT_ONCE
+            self._account.grant(cost_ms(KEY_READS * writes), cost_ms(KEY_READS * (SAVED_KEYS + 10 * writes)))
+            if (found := self._next).records:
+                found.room = min(found.room + writes, ROUND_KEYS_MAX - len(found.records))
+        self._portion = PAGE_NAMES if is_idle else min(PAGE_NAMES_MAX, PAGE_NAMES_MIN + NAMES_PER_WRITE * writes)
+        self._looks_left = PAGES_AT_ONCE * self._portion
 
     def _find(self) -> None:
         """Asks for the next page, if it is time."""
@@ -206,11 +210,10 @@ class TombstoneCollector(NodeProtocol):
             or self._is_finding
             or is_full
             or self._now.now_ms < self._next_page_ms
-            or not self._pages_left
+            or self._looks_left <= 0
         ):
             return
         self._is_finding = True
-        self._pages_left -= 1
         limit = PAGE_NAMES if self.waits_for else self._portion
         is_held_up = bool(self.waits_for or self._away())
         then = partial(self._add_page, self._topology.epoch)
@@ -228,6 +231,7 @@ class TombstoneCollector(NodeProtocol):
 
     def _add_page(self, epoch: int, page: list[tuple[bytes, bytes]], looked: int, next_ms: int) -> None:
         self._is_finding = False
+        self._looks_left -= max(looked, self._portion)
         now_ms, found, before = self._now.now_ms, self._next, len(self._next.records)
         owners, in_round = self._topology.owners, self._candidates.records
         for slot, record in self._local.dead_in(page if epoch == found.epoch == self._topology.epoch else ()):
@@ -238,7 +242,8 @@ class TombstoneCollector(NodeProtocol):
             self._first_ms = now_ms
         if now_ms > self._found_ms + FORGET_INTERVALS * self._config.collect_interval_ms + WAITING_PAGE_MS + 1000:
             self.waits_for, self._given_up = [], 0
-        self._account.spend(cost_ms(max(len(found.records) - before, looked / LOOKS_PER_KEY)))
+        # For each record that it finds, the other owners find one that it has to drop. Stale entries are cheap.
+        self._account.spend(cost_ms(KEY_READS * len(owners[0]) * (len(found.records) - before) or looked / 2))
         late_ms = self._now.wall_ms - self._config.collect_after_ms - next_ms
         self.behind_ms = max(0, late_ms)
         expired_before, self._expired_keys = self._expired_keys, self._store.expired_keys

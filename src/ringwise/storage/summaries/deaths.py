@@ -162,7 +162,8 @@ class DeathIndex:
         """In a worker: about `limit` entries of the engine, up to the second `last`."""
         rkeys: list[bytes] = []
         keys: list[bytes] = []
-        while page := self._engine.summaries(start, _key_of(_SECOND_MAX) + b"\xff" * 9, ROWS_AT_ONCE):
+        rows = min(ROWS_AT_ONCE, limit // ROW_KEYS + 3)
+        while page := self._engine.summaries(start, _key_of(_SECOND_MAX) + b"\xff" * 9, rows):
             for key, value in page:
                 if _second_in(key) > last or len(rkeys) >= limit:
                     return rkeys, keys, key
