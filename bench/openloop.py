@@ -218,18 +218,21 @@ def best_rate(
         best, rate = max(best, served), rate * 2
 
 
+def reads_and_writes(keys: int, value_bytes: int) -> list[bytes]:
+    rng, value = random.Random(1), b"x" * value_bytes
+    return [
+        generator.command(b"GET", generator.key_of(rng.randrange(keys)))
+        if rng.random() < READ_SHARE
+        else generator.command(b"SET", generator.key_of(rng.randrange(keys)), value)
+        for _ in range(PREPARED)
+    ]
+
+
 class Bench:
     """Probes one system at one rate after another, and says what it finds."""
 
-    def __init__(self, system: System, keys: int, value_bytes: int, say: report.Say) -> None:
-        rng = random.Random(1)
-        value = b"x" * value_bytes
-        self.requests = [
-            generator.command(b"GET", generator.key_of(rng.randrange(keys)))
-            if rng.random() < READ_SHARE
-            else generator.command(b"SET", generator.key_of(rng.randrange(keys)), value)
-            for _ in range(PREPARED)
-        ]
+    def __init__(self, system: System, requests: list[bytes], say: report.Say) -> None:
+        self.requests = requests
         self.system = system
         self.say = say
         self.probes: list[Probe] = []
@@ -258,6 +261,8 @@ class Bench:
             + (f", {probe.failures} failures: {probe.first_failure}" if probe.failures else "")
         )
         self.probes.append(probe)
+        at = load.sent % len(self.requests)  # or the next probe would find its keys in the caches
+        self.requests = self.requests[at:] + self.requests[:at]
         return probe
 
     def _seems_to_hold(self, rate: float, limit_ms: float) -> bool:
@@ -267,23 +272,31 @@ class Bench:
             looks.append(self.probe(rate, PROBE_SECONDS))
         return any(probe.holds(limit_ms) for probe in looks)
 
-    def highest(self, limit_ms: float, seconds: float) -> Probe | None:
-        """The highest rate that held `limit_ms` for `seconds`; None when not even the first did."""
-        good, rate = 0.0, float(FIRST_RATE)
+    def highest(
+        self,
+        limit_ms: float,
+        seconds: float,
+        first_rate: int = FIRST_RATE,
+        least_rate: int = FIRST_RATE,
+        step: float = PRECISION,
+    ) -> Probe | None:
+        """The highest rate that held `limit_ms` for `seconds`; None when not even the least did."""
+        good, rate = 0.0, float(first_rate)
         while rate <= RATE_MAX and self._seems_to_hold(rate, limit_ms):
             good, rate = rate, rate * 2
         bad = rate
-        while good and bad / good > PRECISION:
+        while good and bad / good > step:
             rate = float(round((good * bad) ** 0.5, -2))
             if self._seems_to_hold(rate, limit_ms):
                 good = rate
             else:
                 bad = rate
-        while good >= FIRST_RATE:
+        good = good or first_rate / 2
+        while good >= least_rate:
             long = self.probe(good, seconds)
             if long.holds(limit_ms):
                 return long
-            good = float(round(good / PRECISION, -2))
+            good = float(round(good / step, -1))
         return None
 
 
@@ -310,7 +323,7 @@ def search(
     system = servers.running("running", "running servers", ports) if ports else DevCluster(trial).system
     report.say(f"{system.title}: ports {system.ports}, processes {system.pids}; writing every key once")
     generator.preload(system.ports[0], keys, value_bytes)
-    bench = Bench(system, keys, value_bytes, report.say)
+    bench = Bench(system, reads_and_writes(keys, value_bytes), report.say)
     trial.figures["probes"] = bench.probes
     if rate:
         bench.probe(rate, seconds)

@@ -175,10 +175,10 @@ def report(trial: Trial, system: System, sizes: list[int], members: int, request
     trial.note(f"A node has up to {memory / 1e6:.0f} MB of memory, and {disk / servers.NODES / 1e6:.0f} MB on disk.")
 
 
-def ringwise(trial: Trial, memtable_mb: int, cache_mb: int, python: str) -> System:
+def ringwise(trial: Trial, memtable_mb: int, cache_mb: int, python: str, count: int = servers.NODES) -> System:
     options = f"--memtable-mb={memtable_mb}", f"--cache-mb={cache_mb}", "--membership=lan"
     behind = "env", f"PYTHONPATH={os.pathsep.join(path for path in sys.path if not _is_standard(path))}", python
-    nodes = servers.serve(trial, trial.directory, *options, behind=behind)
+    nodes = servers.serve(trial, trial.directory, *options, behind=behind, count=count)
     return servers.running("ringwise", "Ringwise", [node.port for node in nodes])
 
 

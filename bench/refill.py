@@ -22,7 +22,7 @@ from harness.dev_cluster import DevCluster
 from harness.latency import Histogram
 from harness.trials import Parser, Trial
 
-from bench.openloop import Bench, Load, drive
+from bench.openloop import Bench, Load, drive, reads_and_writes
 
 CHUNK_S = 2.0
 BEFORE_S = 10.0
@@ -75,7 +75,7 @@ def run(trial: Trial, keys: int, share: float, capacity: float | None, before_s:
     cluster = DevCluster(trial)
     system, (*staying, victim) = cluster.system, cluster.system.ports
     generator.preload(staying[0], keys, 100)
-    bench = Bench(system, keys, 100, report.say)
+    bench = Bench(system, reads_and_writes(keys, 100), report.say)
     if capacity is None:
         best = bench.highest(CAPACITY_LIMIT_MS, 10.0)
         if best is None:

@@ -14,7 +14,7 @@ import asyncio
 import gc
 import random
 import socket
-from collections.abc import Container, Iterator, Mapping, Sequence
+from collections.abc import Callable, Container, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from time import perf_counter
@@ -210,6 +210,35 @@ def measure_all(ports: Sequence[int], kind: Kind, commands: Sequence[bytes], con
     """These commands, each with what the kind has behind it, as fast as the connections get their answers."""
     prepared = iter([each + kind.suffix for each in commands])
     return _measured(*uvloop.run(_drive([(port, prepared) for port in ports], len(commands), kind, connections)))
+
+
+def in_windows(
+    port: int, commands: Iterator[bytes], seconds: float, count: int, look: Callable[[float, float], None]
+) -> None:
+    """Fifty connections send endless commands. After each window, `look` gets its rate, and its slowest reply in ms."""
+
+    async def drive() -> None:
+        loop, run = asyncio.get_running_loop(), _Run(-1, ANY)
+        lanes = [
+            (await loop.create_connection(partial(_Lane, run, commands), sock=_connected(port, 0)))[1]
+            for _ in range(50)
+        ]
+        try:
+            for lane in lanes:
+                lane.send_next()
+            for _ in range(count):
+                answered, began = run.answered, perf_counter()
+                await asyncio.wait({run.done}, timeout=seconds)
+                if run.failures or run.done.done():
+                    raise RuntimeError(run.first_failure or run.done.exception())
+                rate = (run.answered - answered) / (perf_counter() - began)
+                await asyncio.to_thread(look, rate, run.histogram.take_slowest_ms())  # the load goes on
+        finally:
+            run.done.cancel()
+            for lane in lanes:
+                lane.transport.abort()
+
+    uvloop.run(drive())
 
 
 def measure_routed(commands: Mapping[int, Sequence[bytes]], connections: int) -> Measured:

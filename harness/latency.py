@@ -25,6 +25,15 @@ class Histogram:
     def total(self) -> int:
         return sum(self.counts)
 
+    def take_slowest_ms(self) -> float:
+        """Empties the histogram. It is quick enough for a pause of the load."""
+        step = BUCKETS_PER_SECOND // 10
+        zeros, parts = bytes(self.counts.itemsize * step), reversed(range(0, len(self.counts), step))
+        last = next((at for at in parts if not zeros.startswith(self.counts[at : at + step].tobytes())), 0)
+        used = last + max((at for at, count in enumerate(self.counts[last : last + step], 1) if count), default=0)
+        self.counts[:used] = array("Q", bytes(self.counts.itemsize * used))
+        return used * 1000 / BUCKETS_PER_SECOND
+
     def percentile_ms(self, percent: float) -> float:
         """The upper edge of the bucket that holds the percentile: never flattering."""
         rank = self.total() * percent / 100
