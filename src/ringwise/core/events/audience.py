@@ -56,8 +56,10 @@ class Audience(NodeProtocol):
             bucket.has_events, bucket.events_since_ms = True, self._now.certain_ms
             self._unheard_ms.pop(bucket, None)
         self.ending.difference_update(heard)
-        self.last_load, self._earlier_changes = self._loader.last_load, self._wait_for_changes()
-        self._broker.is_held = next(self._earlier_changes, False)
+        self.last_load = self._loader.last_load
+        if any(self._broker.subscriptions.may_hear(bucket.label) for bucket in heard):
+            self._earlier_changes = self._wait_for_changes()
+            self._broker.is_held = next(self._earlier_changes, False)
         self._changed()
 
     def _wait_for_changes(self) -> Iterator[bool]:
