@@ -48,7 +48,7 @@ class World:
 
     def distance(self, pairs: int, seconds: float) -> Figures:
         generator.preload(self._eu[0], KEYS, 100)
-        bench = openloop.Bench(servers.running("eu", "eu", self._eu), KEYS, 100, report.say)
+        bench = openloop.Bench(servers.running("eu", "eu", self._eu), openloop.reads_and_writes(KEYS, 100), report.say)
         p99_ms: dict[int, list[float]] = {0: [], LATENCY_MS: []}
         for _, latency_ms in alternating(pairs, list(p99_ms)):
             self._wan(latency_ms=latency_ms)
