@@ -245,7 +245,7 @@ class Run:
             victim.stop()
             self.command("recover", "--data-dir", victim.data, "--yes")
             victim.start()
-        elif victim.ended() is not None:
+        elif victim.ended() is not None and complaint == complaint_of(victim):  # else it has ended since
             raise servers.BenchmarkError(f"the node has ended without a remedy: {complaint}")
 
     def start_n2(self) -> None:
