@@ -12,6 +12,7 @@ import signal
 import subprocess
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -95,6 +96,9 @@ class Node:
 
     def has(self, condition: str) -> bool:
         return f"condition_{condition}" in self.info()
+
+    def has_ended(self, job: bytes) -> bool:
+        return not self.ask("RW.JOB", job)[b"running"]
 
     def write_until(self, condition: str, bucket: str = "lsm") -> str:
         """Returns the text of the condition."""
@@ -468,8 +472,10 @@ def test_flushall_frees_a_nearly_full_disk_without_a_restart(tmp_path, is_flushe
         node.wait_for_reserve()
         for number in range(1, 121):
             node.write(f"key:{number}", LARGE, "0")
-            if is_flushed and not number % 30:
-                node.ask("SAVE")
+            if is_flushed and number == 110:  # a compaction frees the log first, which must not make room for the rest
+                until(partial(node.has_ended, node.ask("RW.COMPACT")), "the first compaction")
+        if is_flushed:
+            node.ask("SAVE")
         disk.sync()
         disk.fill(leave_bytes=2 * MEBIBYTE)
         if is_flushed:
@@ -478,8 +484,7 @@ def test_flushall_frees_a_nearly_full_disk_without_a_restart(tmp_path, is_flushe
         else:
             node.write_until("log_failed", "0")
         until(lambda: not node.refusal_of("FLUSHALL"), "FLUSHALL")
-        room = (100 if is_flushed else 50) * MEBIBYTE
-        until(lambda: shutil.disk_usage(disk.path).free > room, "the space to come back", 30)
+        until(lambda: shutil.disk_usage(disk.path).free > 50 * MEBIBYTE, "the space to come back", 30)
         node.write("afterwards", LARGE, "0")
         node.end()
         node.start(1)
