@@ -17,7 +17,7 @@ from ringwise.core.data.collections.indexed_collection import index_state
 from ringwise.core.data.collections.pages import hash_of
 from ringwise.core.data.record import order
 from ringwise.core.errors import UnknownOutcome
-from ringwise.server.commands import combined, operands
+from ringwise.server.commands import combined
 from ringwise.server.commands import copy as copy_commands
 from ringwise.server.execute import large_copies, long_replies, renaming
 from ringwise.server.execute.plan import PlanView
@@ -396,7 +396,6 @@ def test_a_small_operand_is_looked_up_in_a_large_one(monkeypatch):
     cluster.check("s")
     walked, runs = [], tree.Tree.runs
     monkeypatch.setattr(tree.Tree, "runs", lambda *each: walked.append(each[2] - each[1]) or runs(*each))
-    monkeypatch.setattr(operands, "NAMES_AT_ONCE", 2)
     for node in cluster.nodes:
         for line, reply in {
             "SINTERCARD 2 s few": 2,
@@ -410,6 +409,20 @@ def test_a_small_operand_is_looked_up_in_a_large_one(monkeypatch):
             assert cluster.ask(line, node) == reply, line
         assert cluster.ask("SINTER few a", node).startswith("-WRONGTYPE")
     assert max(walked) < COUNT // 10
+
+
+def test_a_large_operand_is_of_one_moment():
+    """It always has one of two members, which lie far apart in the small operand."""
+    cluster, few = Copies("plain"), [f"x{number}" for number in range(600)]
+    cluster.ask(f"SADD few {' '.join(few)};SADD s {words('m{n}', range(3_000))}")
+    cluster.check("s")
+    first, *_, last = cluster.states("few")[0].rows
+    pair = first.decode(), last.decode()
+    cluster.ask(f"SADD s {pair[0]}")
+    swaps = [f"MULTI;SREM s {old};SADD s {new};EXEC" for old, new in (pair, pair[::-1])]
+    stranger = next(node for node in cluster.nodes if node not in cluster.owners_of("s"))
+    history = cluster.race([says(*swaps * 30), says(*["SINTER few s"] * 12)], [cluster.owners_of("s")[0], stranger])
+    assert {tuple(each.reply) for each in history if each.line.startswith("SINTER")} == {pair[:1], pair[1:]}
 
 
 def test_a_long_union_is_computed_while_it_is_sent(monkeypatch):

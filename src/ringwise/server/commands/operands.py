@@ -1,6 +1,7 @@
 """Gets the operands of a command on several sets or sorted sets to the node of its client (V4).
 
-An intersection or a difference walks one operand. Of a far larger one without a copy here, it asks only for those members.
+An intersection or a difference walks one operand. Of a far larger one without a copy here, it asks an owner for those members, in
+one query. So each operand is of one moment.
 """
 
 from __future__ import annotations
@@ -8,17 +9,22 @@ from __future__ import annotations
 from collections.abc import Sequence
 from functools import partial
 
+from msgspec import msgpack
+
 from ringwise.core.data.merging.outline import is_outline, whole_size_of
-from ringwise.core.data.types.combinations import Combine, Operand, difference, union
+from ringwise.core.data.types.combinations import Combine, Operand, any_set_in, difference, set_in, union
 from ringwise.core.sink import MEMBERS
 from ringwise.core.slices import paced
 from ringwise.server.execute.plan import PlanView, at_length
+from ringwise.server.execute.queries import query, run_query
 from ringwise.server.execute.reply_cache import Decoder
 from ringwise.server.execute.view import Plan, View
+from ringwise.wire.replies import Encoded
 
-WALKED_BYTES_MAX = 4 * 1024 * 1024  # the answers about its members stay in memory
+WALKED_BYTES_MAX = 4 * 1024 * 1024  # its members travel in one frame
 LARGER_BY = 4  # to ask for a member costs as much as to fetch so many
-NAMES_AT_ONCE = 500
+
+_NAMES, _SCORES = msgpack.Decoder(list[bytes]), msgpack.Decoder(dict[bytes, float])
 
 
 def operands_of(view: View, how: Combine, decoder: Decoder[Operand], keys: Sequence[bytes]) -> Plan[list[Operand]]:
@@ -33,19 +39,19 @@ def operands_of(view: View, how: Combine, decoder: Decoder[Operand], keys: Seque
     asked = [key for key in lacking if may_ask and sizes[key] > LARGER_BY * sizes[walked]]
     yield from at_length(view, partial(view.each, decoder, keys))  # a wrong type is found before anything is fetched
     yield from view.fetch([key for key in lacking if key not in asked])
-    view.records = records = {**outlines, **view.records}
+    view.records = {**outlines, **view.records}
     operands = dict(zip(keys, (yield from at_length(view, partial(view.each, decoder, keys))), strict=True))
     names = yield from at_length(view, lambda: list(paced(operands[walked].members if asked else ())))
     for key in asked:
-        scores: dict[bytes, float] = {}
-        for at in range(0, len(names), NAMES_AT_ONCE):
-            yield from view.fetch([key], some := names[at : at + NAMES_AT_ONCE])
-            scores |= yield from at_length(view, partial(_scores_of, view, decoder, key, some))
+        reply = yield from run_query(view, scores_of, key, b"%d" % (decoder is set_in), msgpack.encode(names))
+        scores = _SCORES.decode(reply)
         operands[key] = Operand(scores, scores, sizes[key], is_excerpt=True)
-    view.records = records
     return [operands[key] for key in keys]
 
 
-def _scores_of(view: View, decoder: Decoder[Operand], key: bytes, names: Sequence[bytes]) -> dict[bytes, float]:
-    operand = view.decode(decoder, view.read(key))
-    return {name: score for name in names if (score := operand.score(name)) is not None}
+@query
+def scores_of(view: View, key: bytes, is_set: bytes, names: bytes) -> Encoded:
+    """Of those members that one state of the key has, in msgpack. Raises WrongType."""
+    operand = view.decode(set_in if int(is_set) else any_set_in, view.read(key))
+    found = ((name, operand.score(name)) for name in paced(_NAMES.decode(names)))
+    return Encoded(msgpack.encode({name: score for name, score in found if score is not None}))
