@@ -222,7 +222,7 @@ class Node:
         self.surplus_copies = SurplusCopies(shared, self.hints)
         self.given_up = GivenUpSlots(shared, self.hints, registers.settle)
         background: list[Background] = [self.writes.quorum, self.repair, self.hints, self.merging, self.catch_up]
-        background += [self.surplus_copies, held, settling]
+        background += [self.surplus_copies, held, settling, self.reads.quorum.repair]
         self._barrier = QuiescenceBarrier(shared, background)
         self.rebalancing = Rebalancing(shared, paxos, self.bootstrap, self.given_up, self._barrier.ask)
         self._tombstones = LocalTombstones(shared, self._barrier, registers)

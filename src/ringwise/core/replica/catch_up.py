@@ -19,7 +19,7 @@ from functools import partial
 
 from ringwise.core.data.collections import collection_sync, deltas, reconciliation
 from ringwise.core.data.collections import indexed_collection as rows
-from ringwise.core.data.collections.page_faults import PageUnreadable
+from ringwise.core.data.collections.page_faults import PageCold, PageUnreadable, without_waiting
 from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.register import NO_BALLOT, decode, is_register
@@ -262,7 +262,6 @@ class CatchUp(NodeProtocol):
             self._merge(question, record)
 
     def _merge(self, question: MissingChanges, record: bytes) -> None:
-        """Merges a delta at once. A worker merges what takes a look at every member."""
         local = question.local
         if not record:
             self.end(question, local)
@@ -271,17 +270,8 @@ class CatchUp(NodeProtocol):
         elif is_register(record) and not question.callbacks and (register := decode(record)).accepted == NO_BALLOT:
             # R11: only an ordinary write needs this. With the peer's promise, this node would refuse the holder's write.
             self._merge(question, register.state)
-        elif (
-            deltas.is_delta(record)
-            or isinstance(record, LargeString)
-            or max(size_of(local), size_of(record)) <= collection_sync.SENT_WHOLE_MAX
-        ):
-            try:
-                state = versions.merge(local, record)
-            except PageUnreadable:
-                self.end(question, None)
-            else:
-                self._merged(question, record, state)
+        elif (state := _merged_at_once(local, record)) is not None:
+            self._merged(question, record, state)
         else:
             self._store.compute(partial(versions.merge, local, record), partial(self._merged, question, record))
 
@@ -358,3 +348,16 @@ class CatchUp(NodeProtocol):
             self._begin_transfers()
         self.exact.tick()
         self._responder.tick()
+
+
+def _merged_at_once(local: bytes, record: bytes) -> bytes | PageUnreadable | None:
+    """None if a worker has to merge them, because that takes a look at every member, or waits for the disk (B4)."""
+    is_small = max(size_of(local), size_of(record)) <= collection_sync.SENT_WHOLE_MAX
+    if not (is_small or deltas.is_delta(record) or isinstance(record, LargeString)):
+        return None
+    try:
+        return without_waiting(versions.merge, local, record)
+    except PageCold:
+        return None
+    except PageUnreadable as fault:
+        return fault

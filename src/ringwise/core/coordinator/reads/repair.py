@@ -8,8 +8,9 @@ So reads at `strong` and `all` never go back to an older value.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass
-from functools import reduce
+from functools import partial, reduce
 from typing import NamedTuple
 
 from ringwise.core.coordinator.linearizable.registers import Registers
@@ -17,7 +18,7 @@ from ringwise.core.coordinator.reads.batch import Names, ReadBatch
 from ringwise.core.data.collections import deltas
 from ringwise.core.data.collections.collection_excerpts import is_excerpt
 from ringwise.core.data.collections.indexed_collection import as_indexed
-from ringwise.core.data.collections.page_faults import PageUnreadable
+from ringwise.core.data.collections.page_faults import PageCold, PageUnreadable, without_waiting
 from ringwise.core.data.keys import key_of
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.register import NO_BALLOT, Register, decode, is_fast, is_register, votes_needed
@@ -59,6 +60,12 @@ class ReadRepair(NodeProtocol):
         # Large strings and collections that this node has fetched without owning them. The next read asks only for changes.
         self.remote_collections: dict[bytes, Indexed] = {}
         self._next_repair_ms: dict[bytes, float] = {}  # by row key, for large collections
+        self._merging = 0  # reads, in a worker
+
+    @property
+    def is_quiescent(self) -> bool:
+        """V8: it has no record that it has still to send to the owners."""
+        return not self._merging
 
     def answer(self, batch: ReadBatch, position: int) -> None:
         """Merges the records, answers the reader, and prepares the repair."""
@@ -67,19 +74,42 @@ class ReadRepair(NodeProtocol):
         if agree and batch.is_healthy and others[0] and others[0][FORM_AT] < ROWS:  # as most reads without a copy here
             batch.sinks[position].found(batch.indexes[position], others[0])
             return
-        slot, rkey, record = batch.slots[position], batch.rkeys[position], batch.records[position]
-        sink, index = batch.sinks[position], batch.indexes[position]
+        record = batch.records[position]
         if batch.without_copy and others and not batch.owned:
             agree = len(others) == _copies_read(batch, position) == others.count(others[0])
         if not (batch.owned or batch.is_fallback or _confirms(batch, position, others)):
             record = b""
         merge = versions.copy_merge if batch.level is None else versions.merge  # S4: the record of this node was lost
         try:
-            for other in others:
-                record = merge(record, other)
+            record = without_waiting(reduce, merge, others, record)
+        except PageCold:
+            others = others.copy()  # later answers do not count
+            self._merge_in_worker(batch, position, partial(reduce, merge, others, record), others)
         except PageUnreadable as fault:
-            sink.failed(index, fault.failure)
-            return
+            batch.sinks[position].failed(batch.indexes[position], fault.failure)
+        else:
+            self._answer_with(batch, position, record, others, agree)
+
+    def _merge_in_worker(
+        self, batch: ReadBatch, position: int, merge: Callable[[], bytes], others: list[bytes]
+    ) -> None:
+        """B4: each change that this node has missed may need pages from the disk."""
+        results: list[bytes] = []
+
+        def merged(fault: PageUnreadable | None) -> None:
+            self._merging -= 1
+            if fault is None:
+                self._answer_with(batch, position, results[0], others, agree=False)
+            else:
+                batch.sinks[position].failed(batch.indexes[position], fault.failure)
+
+        self._merging += 1
+        self._loader.read_pages(lambda: results.append(merge()), merged)
+
+    def _answer_with(self, batch: ReadBatch, position: int, record: bytes, others: list[bytes], agree: bool) -> None:
+        """`record`: the merged one. `agree`: this node has no copy, and the owners have sent equal ones."""
+        slot, rkey = batch.slots[position], batch.rkeys[position]
+        sink, index = batch.sinks[position], batch.indexes[position]
         if batch.level is None:
             record = _without_failed_state(record, others, len(batch.replicas.owners))
         if is_register(record) and not (batch.level is None or position in batch.raw):  # V10
