@@ -1,4 +1,4 @@
-"""A large RENAME (V11) on simulated disks, while nodes lose power."""
+"""A large RENAME (V11) on simulated disks, while nodes lose power, while slots move, and in two data centres."""
 
 import random
 from collections import deque
@@ -6,6 +6,7 @@ from functools import partial
 
 import pytest
 from tests.server.racing import encoded, parsed
+from tests.sim.day import Day
 
 from ringwise.core.data.collections import building, collection_sync
 from ringwise.core.replica import staged_copies
@@ -96,3 +97,53 @@ def test_the_target_is_whole_or_untouched(seed):
     if renaming.replies != ["OK"]:
         allowed += [[MEMBERS, ["old"]], *[[MEMBERS, MEMBERS]] * (kind != "tagged")]
     assert last in allowed and found in (None, last) and not simulation.violations
+
+
+def rename_to_and_fro(day, names, level, is_enough):
+    """Returns the name that the sorted set has at the end. No node fails, so each RENAME is done or refused."""
+    source, target = names
+    day.call(day.machines[0], "ZADD", source, *[word for pair in enumerate(MEMBERS) for word in pair])
+    done = 0
+    while not (done and is_enough()):
+        reply = day.call(day.rng.choice(day.machines[::2]), "RW.AT", level, "RENAME", source, target)
+        assert reply == b"OK" or str(reply).startswith("TRYAGAIN"), reply
+        if reply == b"OK":
+            source, target, done = target, source, done + 1
+        day.wait(day.rng.choice((1, 30, 200)))
+    return source
+
+
+def expect_at_each_owner(day, names, last):
+    def shows(machine, name):
+        expected = [each.encode() for each in MEMBERS] if name == last else []
+        return day.call(machine, "RW.AT", "one", "ZRANGE", name, 0, -1) == expected
+
+    for machine in day.cluster.members:
+        for _ in range(100):
+            if all(shows(machine, name) for name in names):
+                break
+            day.wait(100)
+        else:
+            pytest.fail(f"{machine.name} has other members")
+
+
+NAMES = pytest.mark.parametrize("names", ["ab", ("{k}a", "{k}b")], ids=["plain", "tagged"])
+
+
+@NAMES
+@pytest.mark.parametrize("seed", [1, *(pytest.param(each, marks=pytest.mark.long) for each in range(2, 5))])
+def test_it_is_renamed_while_its_owners_change(seed, names):
+    day = Day(seed=seed, spares=1, memtable_bytes=20_000, cache_bytes=5_000, hints=True)
+    first, second, _, new = day.machines
+    new.join(first.name)
+    day.until(lambda: len(first.node.topology.members) == 4)
+    day.ask(first, lambda then: first.node.set_weight(second.name, 0.0, then))
+    last = rename_to_and_fro(day, names, "quorum", lambda: len(first.node.topology.members) == 3)
+    second.spare = True
+    expect_at_each_owner(day, names, last)
+
+
+@NAMES
+def test_the_other_data_centre_catches_up_with_a_local_rename(names):
+    day = Day(nodes=6, datacenters=2, memtable_bytes=20_000, cache_bytes=5_000, hints=True)
+    expect_at_each_owner(day, names, rename_to_and_fro(day, names, "local_quorum", lambda: True))
