@@ -4,7 +4,8 @@ import re
 
 import pytest
 from tests.server.fake import Connection
-from tests.server.racing import Racing, says
+from tests.server.key_events import rest
+from tests.server.racing import Racing, encoded, parsed, says
 
 from ringwise.core.events import audience
 from ringwise.core.pubsub.subscriptions import Subscriptions
@@ -87,3 +88,34 @@ def test_pipelines_keep_their_order_while_events_begin_and_end(cluster):
     cluster.until(lambda: not with_events(cluster))
     has_ended = True
     assert len(cluster.finish(writers)) > 10
+
+
+AFTER_SET = "SET {k}b 5;INCR {k}a;INCR {k}a;INCR {k}b"  # the increments are one step on the group
+
+
+def test_a_step_on_a_group_follows_a_forwarded_set_while_events_end(cluster):
+    first, _, node = cluster.owners
+    listen(cluster, "__keyevent@0__:*").session.closed()
+    cluster.until(lambda: not node.pubsub.may_hear("0"))
+    cluster.frozen.add(first.id)
+    cluster.client(node).start(says("SET {k}b 1"))
+    cluster.until(lambda: node.bucket in node._audience.ending)
+    client = cluster.client(node).start(says(AFTER_SET))
+    rest(cluster, 100)
+    cluster.frozen.clear()
+    assert cluster.finish([client])[-1].reply == 6
+
+
+def test_it_follows_a_set_that_waits_for_the_disk_while_events_begin(cluster):
+    node = cluster.owners[2]
+    node.store.cold.add(node.bucket.row_key(b"{k}b"))
+    first, rest_of_pipeline = AFTER_SET.split(";", 1)
+    connection = Connection(node)
+    connection._later = due = cluster.due.setdefault(node.id, [])
+    due.append(lambda: connection.session.receive(encoded(first)))
+    due.append(lambda: Connection(node).run("PSUBSCRIBE", "__keyevent@0__:*"))
+    due.append(lambda: connection.session.receive(encoded(rest_of_pipeline)))
+    rest(cluster, 100)
+    due.append(node.store.loaded)
+    cluster.until(lambda: not connection.session.busy())
+    assert parsed(connection.output) == ["OK", 1, 2, 6]

@@ -222,6 +222,10 @@ class Forwarding(NodeProtocol):
         """Whether operations on a key are under way, or wait for these."""
         return (b"" if bucket.grouped else key) in self._unfinished
 
+    def is_group_busy(self, key: bytes, bucket: Bucket) -> bool:
+        """The same for all keys of its group."""
+        return bucket.group_of(key) in map(tag_of, self._unfinished)
+
     def has_own_keys(self, bucket: Bucket) -> bool:
         """Whether changes of keys that this node owns are on their way to another owner, or may wait for that."""
         operations = (

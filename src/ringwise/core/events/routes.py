@@ -18,12 +18,14 @@ from ringwise.core.coordinator.linearizable.registers import Registers
 from ringwise.core.coordinator.routes import Routes
 from ringwise.core.coordinator.updates.updates import Updates
 from ringwise.core.coordinator.writes.write import WriteCoordinator
+from ringwise.core.data.keys import key_of
 from ringwise.core.data.merging.register import is_register
 from ringwise.core.data.merging.versions import Write
 from ringwise.core.events.audience import Audience
 from ringwise.core.events.kinds import KINDS, OF_OPERATIONS, Look
 from ringwise.core.events.publisher import Announcement, KeyEvents
 from ringwise.core.operations.draft import Draft
+from ringwise.core.operations.group import WideStep
 from ringwise.core.operations.table import COMMANDS, Step, step_of
 from ringwise.core.peers.messages import ForwardedWrite, NodeId
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
@@ -80,12 +82,15 @@ class EventRoutes(NodeProtocol):
 
     # -- at the node of the client
 
-    def _is_for_another(self, key: bytes, level: Level, bucket: Bucket) -> bool:
-        """Whether forwarding chooses an owner that comes before this node. Registers find their first owner themselves."""
-        if bucket in self._audience.ending and not self._forwarding.is_busy(key, bucket):
-            return False
-        topology, slot = self._topology, bucket.slot_of(key)
-        if self._loader.has_pending(self._audience.last_load) and self._loader.is_loading(bucket.row_key(key)):
+    def _is_for_another(self, key: bytes, level: Level, bucket: Bucket, is_wide: bool = False) -> bool:
+        """Whether forwarding chooses an owner that comes before this node. Registers find their first owner themselves.
+        `is_wide`: the step may use any key of the group."""
+        if bucket in self._audience.ending:
+            is_busy = self._forwarding.is_group_busy if is_wide else self._forwarding.is_busy
+            if not is_busy(key, bucket):
+                return False
+        topology, slot, last = self._topology, bucket.slot_of(key), self._audience.last_load
+        if self._loader.has_pending(last) and bucket.row_key(key) in self._loader.rows(last):
             return False  # B1: it must not overtake a change from before the events
         owners = topology.local[slot] if topology.spans_datacenters else topology.serving[slot]
         return not level.linearizable and next(filter(self._peers.is_up, owners), None) not in (None, self._peers.me)
@@ -108,10 +113,20 @@ class EventRoutes(NodeProtocol):
     def _run(self, key: bytes, step: Step, level: Level, sink: Sink, index: int, bucket: Bucket) -> None:
         if not bucket.has_events:
             self._updates.run(key, step, level, sink, index, bucket)
-        elif self._is_for_another(key, level, bucket):
+        elif (is_wide := isinstance(step, WideStep)) and (rkey := self._earlier_load_in_group(key, bucket)):
+            again = partial(self._run, key, step, level, sink, index, bucket)
+            self._loader.load(bucket.slot_of(key), rkey, again, partial(sink.failed, index))
+        elif self._is_for_another(key, level, bucket, is_wide):
             self._forwarding.send_step(key, step, level, sink, index, bucket)
         else:
             self._run_here(key, step, level, sink, index, bucket)
+
+    def _earlier_load_in_group(self, key: bytes, bucket: Bucket) -> bytes:
+        """B1: the row key of a record for which a change from before the events may wait; b"" if there is none."""
+        if not self._loader.has_pending(last := self._audience.last_load):
+            return b""
+        rkeys = (each for each in self._loader.rows(last) if each.startswith(bucket.prefix))
+        return next((each for each in rkeys if bucket.group_of(key_of(each)) == bucket.group_of(key)), b"")
 
     # -- at the coordinator
 

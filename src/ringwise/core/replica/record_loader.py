@@ -12,7 +12,8 @@ incarnation (V2).
 from __future__ import annotations
 
 import random
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from itertools import takewhile
 from typing import TypeAlias
 
 from ringwise.core.config import NodeConfig
@@ -79,8 +80,9 @@ class RecordLoader:
         """Whether a load with a number up to this one is still under way."""
         return bool(self._loading) and next(iter(self._loading)) <= upto
 
-    def is_loading(self, rkey: bytes) -> bool:
-        return rkey in self._loading.values()
+    def rows(self, upto: int) -> Iterator[bytes]:
+        """The row keys of these loads."""
+        return map(self._loading.__getitem__, takewhile(upto.__ge__, self._loading))
 
     def load(self, slot: int, rkey: bytes, again: Callable[[], None], refuse: Callable[[Failure], None]) -> None:
         """Calls `again` when the record is in memory, or `refuse`. Calls for one key are answered in their order."""
