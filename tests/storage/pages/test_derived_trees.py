@@ -140,7 +140,7 @@ def test_fields_that_expire(loaded):
         (4000, "HPTTL k FIELDS 2 f0 f2100", [-2, 100], 4),
         (4000, "HPEXPIREAT k 9000 FIELDS 1 f3000", [1], 6),
         (8000, "HRANDFIELD k -2", ["f3000", "f3000"], 2),
-        (8000, "HSCAN k 0 MATCH f1*", None, 14),
+        (8000, "HSCAN k 0 MATCH f1*", None, 20),
         (8000, "HGETALL k", ["f3000", "1"], 4),
         (9000, "EXISTS k", 0, 0),
         (9000, "HLEN k", 0, 0),

@@ -51,6 +51,17 @@ def test_a_change_brings_neither_flushed_pages_nor_old_revisions_into_the_next_m
     assert 0 < key.store.memtable_bytes < 40_000 and len(key.find().revisions) == 2
 
 
+@pytest.mark.parametrize("at_once", [1, 1000])
+@pytest.mark.parametrize(("value_bytes", "fewest", "most"), [(1, 12, 32), (100, 8, 16), (1000, 3, 7)])
+def test_a_write_rewrites_few_neighbours_and_long_values_still_share_leaves(key, at_once, value_bytes, fewest, most):
+    for first in range(0, 1000, at_once):
+        set_fields(key, range(first, first + at_once), b"v" * value_bytes)
+    key.flush()
+    key.crash()
+    counts = [len(keys) for keys, _ in key.find().rows.runs(0, 1000)]
+    assert sum(counts) == 1000 and fewest <= 1000 / len(counts) <= max(counts) <= most
+
+
 def test_a_small_sorted_set_is_stored_with_its_order(key):
     key.apply(maps.score_set, 0, 0, *(word for at in range(40) for word in (b"%d" % at, score_bytes(-at))))
     key.flush()

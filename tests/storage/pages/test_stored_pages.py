@@ -114,7 +114,7 @@ def test_staged_forks_are_published_or_dropped_while_the_record_changes(paged, k
 
 
 def test_a_staged_state_takes_no_memory_and_little_of_the_log(paged):
-    fill(paged)
+    fill(paged, 6_000)  # more leaves than fit below a root
     whole = encoded(paged.find())
     paged.apply(strings.delete)
     state = paged.staged(indexed_if_large(whole))

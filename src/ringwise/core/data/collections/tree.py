@@ -37,7 +37,11 @@ from ringwise.core.data.collections.pages import (
 
 # The simulator and the tests change these two.
 LEAF_BYTES_MAX = 8 * 1024  # of memory: about a block on the disk. A larger entry has a leaf of its own
-CHILDREN_MAX = 64
+CHILDREN_MAX = 128
+
+# A write to one entry rewrites its whole leaf, in a flush and in each compaction.
+# So a leaf with more entries than these has only half of LEAF_BYTES_MAX.
+FEW_ENTRIES = 16
 
 Run: TypeAlias = tuple[list[bytes], list[bytes]]  # the keys and the values of some neighbours
 _Pages: TypeAlias = tuple[list[bytes], Sequence[Page]]  # neighbours, behind the separators between them
@@ -164,7 +168,7 @@ class Tree:
         known, page = page.hash, Leaf(keys, values, page.memory_bytes + growth)
         if known is not None:
             page.hash = known ^ _hash_of_change(key, old, value)
-        if page.memory_bytes > LEAF_BYTES_MAX or not keys:
+        if page.memory_bytes > (LEAF_BYTES_MAX // 2 if len(keys) > FEW_ENTRIES else LEAF_BYTES_MAX) or not keys:
             if path is None or not keys or len((page := _with_split(path[0], path[1], page)).children) > CHILDREN_MAX:
                 return self.with_entries({key: value}), old
             path = path[2]
@@ -268,17 +272,18 @@ def _with_split(parent: Branch, at: int, leaf: Leaf) -> Branch:
 def _split_leaf(leaf: Leaf) -> _Pages:
     """Into leaves of about equal size; into none if it is empty."""
     keys, values = leaf.keys, leaf.values
-    if leaf.memory_bytes <= LEAF_BYTES_MAX:
+    if leaf.memory_bytes <= (LEAF_BYTES_MAX // 2 if len(keys) > FEW_ENTRIES else LEAF_BYTES_MAX):
         return [], [leaf] if keys else []
-    if (half := len(keys) // 2) and leaf.memory_bytes < 2 * LEAF_BYTES_MAX:  # as after one insertion
+    bytes_max = min(LEAF_BYTES_MAX, max(LEAF_BYTES_MAX // 2, FEW_ENTRIES * leaf.memory_bytes // len(keys)))
+    if (half := len(keys) // 2) and leaf.memory_bytes < 2 * bytes_max:  # as after one insertion
         lower = leaf_of(keys[:half], values[:half])
         upper = Leaf(keys[half:], values[half:], leaf.memory_bytes - lower.memory_bytes)
-        if max(lower.memory_bytes, upper.memory_bytes) <= LEAF_BYTES_MAX:
+        if max(lower.memory_bytes, upper.memory_bytes) <= bytes_max:
             return [_separator(keys[half - 1], keys[half])], [lower, upper]
-    share = leaf.memory_bytes / (leaf.memory_bytes // LEAF_BYTES_MAX + 1)
+    share = leaf.memory_bytes / (leaf.memory_bytes // bytes_max + 1)
     starts, used = [0], 0
     for at, size in enumerate(map(add, map(len, keys), map(len, values))):
-        if used and (used >= share or used + size + ENTRY_BYTES > LEAF_BYTES_MAX):
+        if used and (used >= share or used + size + ENTRY_BYTES > bytes_max):
             starts.append(at)
             used = 0
         used += size + ENTRY_BYTES
