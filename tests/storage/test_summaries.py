@@ -663,3 +663,28 @@ def test_a_call_that_settles_ends_in_time_although_few_records_are_large(monkeyp
 
     monkeypatch.setattr(summaries, "lifetime", slowly)
     assert [kept.settle(100) for _ in range(3)] == [False, False, True]
+
+
+def test_the_copy_for_a_flush_keeps_its_leaves_while_writes_go_on() -> None:
+    machine = Machine(LARGE)
+    slot = slot_of(KEYS[0])
+    machine.write(KEYS[0])
+    machine.check()
+    bucket = machine.store.tree.buckets[machine.bucket.prefix]
+    frozen, before = bucket.freeze(), bucket.leaves_of(slot)
+    machine.write(KEYS[0])
+    machine.check()
+    assert frozen.leaves_of(slot) == before != bucket.leaves_of(slot)
+    assert bucket.changed == {slot}
+
+
+def test_a_slot_whose_leaves_were_corrected_to_zero_shares_no_later_write() -> None:
+    machine = Machine(LARGE)
+    slot = slot_of(KEYS[0])
+    machine.write(KEYS[0])
+    machine.check()
+    bucket = machine.store.tree.buckets[machine.bucket.prefix]
+    bucket.add(slot, SlotSummary().minus(bucket.of(slot)))
+    machine.write(KEYS[0])
+    machine.store.settle(1)
+    assert any(bucket.leaves_of(slot)) and not any(bucket.leaves_of(slot + 1))

@@ -39,7 +39,7 @@ from array import array
 from functools import reduce
 from itertools import compress
 from operator import xor
-from struct import Struct
+from sys import byteorder
 
 from xxhash import xxh3_64_intdigest
 
@@ -65,7 +65,12 @@ def leaf_of(slot: int, key: bytes) -> int:
     return slot << LEAF_BITS | xxh3_64_intdigest(key) >> HASH_SHIFT
 
 
-_unpack_leaves = Struct(f"<{LEAVES}Q").unpack
+NO_LEAVES = array("Q", [0]) * LEAVES
+_LOWEST_FIRST = slice(None, None, 1 if byteorder == "little" else -1)
+
+
+def _unpack_leaves(number: int) -> array[int]:
+    return array("Q", number.to_bytes(8 * LEAVES, byteorder))[_LOWEST_FIRST] if number else NO_LEAVES
 
 
 def _no_roots() -> array[int]:
@@ -76,11 +81,18 @@ class BucketTree:
     """The part of the trees that comes from one bucket."""
 
     def __init__(self) -> None:
-        self.leaves: dict[int, int] = {}  # by slot: its leaves as one number, the first one in the lowest 64 bits
+        self.leaves: dict[int, array[int]] = {}  # by slot. Trees may share an array
         self.roots = _no_roots()
 
     def leaves_of(self, slot: int) -> tuple[int, ...]:
-        return _unpack_leaves(self.leaves.get(slot, 0).to_bytes(8 * LEAVES, "little"))
+        return tuple(self.leaves.get(slot, NO_LEAVES))
+
+    def packed_leaves(self, slot: int) -> int:
+        """Those of a slot as one number, the first one in the lowest 64 bits."""
+        return int.from_bytes(self.leaves[slot][_LOWEST_FIRST], byteorder) if slot in self.leaves else 0
+
+    def set_leaves(self, slot: int, packed: int) -> None:
+        self.leaves[slot] = _unpack_leaves(packed)
 
     def clear(self) -> None:
         self.leaves, self.roots = {}, _no_roots()
@@ -101,7 +113,7 @@ class MerkleTree:
     def add(self, prefix: bytes, leaf: int, terms: int) -> None:
         """Adds terms to a leaf of a bucket, or removes them."""
         bucket, slot = self.buckets.get(prefix) or self.buckets.setdefault(prefix, BucketTree()), leaf >> LEAF_BITS
-        bucket.leaves[slot] = bucket.leaves.get(slot, 0) ^ terms << 64 * (leaf % LEAVES)
+        bucket.set_leaves(slot, bucket.packed_leaves(slot) ^ terms << 64 * (leaf % LEAVES))
         bucket.roots[slot] ^= terms
         self.roots[slot] ^= terms
 
@@ -145,5 +157,5 @@ class MerkleTree:
         return [self.roots[slot] if shared[slot] and self.ready[slot] else None for slot in slots]
 
     def leaves_of(self, slot: int) -> list[int]:
-        leaves = reduce(xor, [bucket.leaves.get(slot, 0) for bucket in self.buckets.values()], 0)
-        return list(_unpack_leaves(leaves.to_bytes(8 * LEAVES, "little")))
+        parts = [bucket.packed_leaves(slot) for bucket in self.buckets.values() if slot in bucket.leaves]
+        return list(_unpack_leaves(reduce(xor, parts, 0)))

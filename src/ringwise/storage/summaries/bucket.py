@@ -4,14 +4,15 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from ringwise.core.cluster.ring import ALL_SLOTS
 from ringwise.core.data.keys import is_memory_row, key_of
-from ringwise.core.replica.merkle_tree import BucketTree, leaf_of
+from ringwise.core.replica.merkle_tree import NO_LEAVES, BucketTree, leaf_of
 
 
 class SlotSummary(NamedTuple):
     """Of some rows of one bucket in one slot, or the difference between two such summaries."""
 
-    leaves: int = 0  # as in `BucketTree`
+    leaves: int = 0  # as in `BucketTree.packed_leaves`
     root: int = 0
     counts: int = 0  # packed (core/replica/counts.py)
 
@@ -29,19 +30,29 @@ class SlotSummary(NamedTuple):
 
 
 class BucketSummary(BucketTree):
-    """Its values are numbers, which never change. So a flush takes its copy of them in a fraction of a millisecond."""
+    """A flush takes its copy in a fraction of a millisecond, because the leaves of a slot are copied on write."""
 
     def __init__(self) -> None:
         super().__init__()
         self.counts: dict[int, int] = {}  # by slot
         self.total = 0  # their sum
         self.changed: set[int] = set()  # slots, since the last flush began
+        self.is_writable = bytearray(ALL_SLOTS)  # by slot: it is in `changed`, and nothing else has its leaves
+
+    def make_writable(self, slot: int) -> None:
+        self.leaves[slot] = self.leaves.get(slot, NO_LEAVES)[:]
+        self.is_writable[slot] = 1
+        self.changed.add(slot)
+
+    def set_leaves(self, slot: int, packed: int) -> None:
+        super().set_leaves(slot, packed)
+        self.is_writable[slot] = 0
 
     def of(self, slot: int) -> SlotSummary:
-        return SlotSummary(self.leaves.get(slot, 0), self.roots[slot], self.counts.get(slot, 0))
+        return SlotSummary(self.packed_leaves(slot), self.roots[slot], self.counts.get(slot, 0))
 
     def add(self, slot: int, change: SlotSummary) -> None:
-        self.leaves[slot] = self.leaves.get(slot, 0) ^ change.leaves
+        self.set_leaves(slot, self.packed_leaves(slot) ^ change.leaves)
         self.roots[slot] ^= change.root
         self.count(slot, change.counts)
         self.changed.add(slot)
@@ -53,12 +64,12 @@ class BucketSummary(BucketTree):
     def clear(self) -> None:
         """The next flush removes its rows."""
         self.changed.update(self.counts, self.leaves)
-        self.counts, self.total = {}, 0
+        self.counts, self.total, self.is_writable = {}, 0, bytearray(ALL_SLOTS)
         super().clear()
 
     def freeze(self) -> BucketSummary:
         """A copy for a flush, which takes over the changed slots."""
         frozen = BucketSummary()
         frozen.leaves, frozen.roots, frozen.counts = self.leaves.copy(), self.roots[:], self.counts.copy()
-        frozen.changed, self.changed = self.changed, set()
+        frozen.changed, self.changed, self.is_writable = self.changed, set(), bytearray(ALL_SLOTS)
         return frozen

@@ -76,7 +76,7 @@ def _check(summaries: Summaries) -> int:
 
 
 def _row(prefix: bytes, bucket: BucketSummary, slot: int) -> tuple[bytes, bytes]:
-    key, leaves, counts = _SLOT_KEYS + prefix + slot.to_bytes(2), bucket.leaves.get(slot, 0), bucket.counts.get(slot, 0)
+    key, leaves, counts = _SLOT_KEYS + prefix + slot.to_bytes(2), bucket.packed_leaves(slot), bucket.counts.get(slot, 0)
     if not (leaves or counts):
         return key, b""
     head = bucket.roots[slot].to_bytes(_COUNTS_AT) + counts.to_bytes(PACKED_BYTES, signed=True)
@@ -107,7 +107,7 @@ def _load_slots(engine: Engine, summaries: Summaries) -> None:
         prefix, slot = key[len(_SLOT_KEYS) :][:BUCKET_BYTES], int.from_bytes(key[-2:])
         bucket = summaries.buckets.get(prefix) or summaries.buckets.setdefault(prefix, BucketSummary())
         bucket.roots[slot] = int.from_bytes(value[:_COUNTS_AT])
-        bucket.leaves[slot] = int.from_bytes(value[_LEAVES_AT:][: 8 * LEAVES])
+        bucket.set_leaves(slot, int.from_bytes(value[_LEAVES_AT:][: 8 * LEAVES]))
         bucket.count(slot, int.from_bytes(value[_COUNTS_AT:_LEAVES_AT], signed=True))
 
 

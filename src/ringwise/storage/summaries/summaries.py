@@ -231,18 +231,20 @@ class Summaries:
                 bucket, is_hashed, is_live = self.bucket_of(prefix), not is_memory_row(prefix), prefix in self.live
             if bucket is None:
                 continue
-            bucket.changed.add(slot)
-            leaves = terms = change = 0
+            leaf = terms = change = 0
             if is_hashed:
                 terms = hashed(rkey + record[CHECKSUM]) if record else 0
                 if before:
                     terms ^= hashed(rkey + before[CHECKSUM])
-                key = rkey[KEY_AT : KEY_AT + (rkey[BUCKET_BYTES] << 8 | rkey[BUCKET_BYTES + 1])]
-                leaves = terms << 64 * (hashed(key) >> HASH_SHIFT)
-                bucket.leaves[slot] = bucket.leaves.get(slot, 0) ^ leaves
+                leaf = hashed(rkey[KEY_AT : KEY_AT + (rkey[BUCKET_BYTES] << 8 | rkey[BUCKET_BYTES + 1])]) >> HASH_SHIFT
+                if not bucket.is_writable[slot]:
+                    bucket.make_writable(slot)
+                bucket.leaves[slot][leaf] ^= terms
                 bucket.roots[slot] ^= terms
                 if is_live:
                     all_roots[slot] ^= terms
+            else:
+                bucket.changed.add(slot)
             if rkey in unsettled:
                 pass
             elif not record or record[FORM_AT] != PLAIN or (before and before[FORM_AT] != PLAIN):
@@ -266,7 +268,7 @@ class Summaries:
                 if len(before) > 2 * len(record):
                     self.shrunk_bytes += len(before) - len(record)
             if slot == scrubbed_slot:
-                self._add_scrubbed(slot, rkey, SlotSummary(leaves, terms, change))
+                self._add_scrubbed(slot, rkey, SlotSummary(terms << 64 * leaf, terms, change))
         if gone:
             known.add(each for each in gone if each[0] not in unsettled)
         if self.folded is not None:

@@ -22,6 +22,7 @@ NEVER = 1 << 64  # behind every expiry
 LINGER_MS = 10_000
 
 _COUNTER_ROLES = frozenset(["", CONTRIBUTION, EXPIRY])
+_new = tuple.__new__  # the constructor of a named tuple is a function in Python
 
 
 class Lifetime(NamedTuple):
@@ -76,7 +77,7 @@ def lifetime(record: bytes) -> Lifetime:
         return _by_trial(record)
     if len(siblings) == 1 and not (only := siblings[0]).content_type:  # as a SET with an expiry or a DEL leaves it
         ends_ms = 0 if only.tombstone else only.expiry_ms or NEVER
-        return Lifetime(ends_ms, ends_ms or wall_of(only.stamp))
+        return _new(Lifetime, (ends_ms, ends_ms or wall_of(only.stamp), False, NEVER))
     role = siblings[0].content_type if siblings else ""
     for each in siblings:
         if each.content_type != role or each.expiry_ms or (role == CONTRIBUTION and each.value[:1] != b"\0"):
