@@ -281,10 +281,12 @@ def _visible_of(siblings: list[Sibling], wall_ms: int) -> Sibling | None:
 
 def _collections_of(siblings: list[Sibling], wall_ms: int) -> list[Sibling]:
     """Each collection of the key as one version."""
+    roles = {each.content_type for each in siblings}
+    kinds = [kind for kind in maps.KINDS.values() if kind.entry in roles or kind.contribution in roles]
     collections = [
-        sets.as_version(siblings, wall_ms),
-        hyperloglog.as_version(siblings, wall_ms),
-        *(maps.as_version(kind, siblings, wall_ms) for kind in maps.KINDS.values()),
+        sets.as_version(siblings, wall_ms) if sets.MEMBER in roles else None,
+        hyperloglog.as_version(siblings, wall_ms) if hyperloglog.ESTIMATE in roles else None,
+        *[maps.as_version(kind, siblings, wall_ms) for kind in kinds],
     ]
     return [each for each in collections if each is not None]
 

@@ -563,8 +563,6 @@ def as_text(kind: Kind, version: Sibling) -> bytes:
 
 def as_version(kind: Kind, siblings: Sequence[Sibling], wall_ms: int) -> Sibling | None:
     """The collection as one version, without its fields; None if it has none."""
-    if not any(each.content_type in (kind.entry, kind.contribution) for each in siblings):
-        return None
     newest = Fields(kind, siblings, wall_ms).newest()
     if newest is None:
         return None

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Sequence
+from functools import lru_cache
 from importlib import resources
 from time import thread_time
 from typing import Any, TypeAlias
@@ -37,6 +38,7 @@ PASSED_BYTES_MAX = 17 * 1024 * 1024
 COPIES = 6
 REPLY_DEPTH_MAX = 128  # clients decode replies by recursion
 _KEPT_BYTES_MAX = 8 * 1024 * 1024  # between scripts: compiled ones, and garbage
+_HASHED_ONCE_BYTES_MAX = 128 * 1024  # of a text whose digest is remembered; the scripts of job queues have up to 50 KB
 _SLICE = 64  # of arguments: Python must not push more strings than that without a look at the clock
 
 STOPPED = "the script was stopped at a limit and has changed nothing"
@@ -45,6 +47,8 @@ _LIMITS = {
     b"memory": f"it needs more than {MEMORY_BYTES_MAX // 2**20} MiB of memory, or {COPIES} times what it has read",
     b"depth": f"its reply is nested more than {REPLY_DEPTH_MAX} deep",
 }
+
+_remembered_digest = lru_cache(maxsize=16)(digest_of)
 
 
 class ScriptLimit(OverLimit):
@@ -95,7 +99,8 @@ class Interpreter:
         if (size := len(text) + sum(map(len, arguments))) > self._passed_bytes:
             self._make_room(size)
         if text != self._text:
-            self._text, self._digest = text, digest_of(text)
+            self._text = text
+            self._digest = _remembered_digest(text) if len(text) <= _HASHED_ONCE_BYTES_MAX else digest_of(text)
         self._arguments, self._call, self._check, self._raised = arguments, call, check, None
         time_ms_max = time_ms_max or TIME_MS_MAX
         self._began_s, self._time_ms_max = thread_time(), time_ms_max
