@@ -6,7 +6,8 @@ valgrind's callgrind counts the instructions of a whole process. Calls of `getpp
 operations: callgrind writes a count at each. Hash seed, clocks and random numbers are fixed, so two runs differ by less than 1%.
 
 The cluster has three nodes, unless the row says 12. There, n1 owns the keys, unless the row says otherwise. Keys
-"on disk" are in an SSTable that the page cache has, and in no cache of records.
+"on disk" are in an SSTable that the page cache has, and in no cache of records. A store updates its summaries (S9) by the
+clock, so only the rows "+ summary" count that work. There, each write replaces a record that the summaries already have.
 
 `bench/cost.toml` has the figures to compare with, and the Python that they hold for. A commit that makes an operation more than
 3% dearer writes them anew (`--write`) and says what was bought with it. The table also compares with the figures that
@@ -180,7 +181,8 @@ def _fail(error: BaseException) -> None:
 class Cluster:
     """Some machines, and clients that are connected to the first."""
 
-    def __init__(self, directory: Path, size: int = 3, on_disk: bool = False) -> None:
+    def __init__(self, directory: Path, size: int = 3, on_disk: bool = False, summarizes: bool = False) -> None:
+        self._summarizes = summarizes
         document: Document | None = None
         members = [Member(f"n{i}", bytes([i]) * 6, f"127.0.0.{i}", 9000, 7000, 8000) for i in range(1, size + 1)]
         for member in members:
@@ -232,6 +234,8 @@ class Cluster:
         if number % SLICE_TURNS == 0:
             for machine in self.machines:
                 machine.slice()
+                if self._summarizes:
+                    machine.store.settle(KEYS)
         first = self.machines[0]
         first.turn.enter_clients()  # once for all sockets that are ready, as in runtime/server.py
         for session, request in zip(self.sessions, requests, strict=True):
@@ -256,6 +260,7 @@ class Case(NamedTuple):
     nodes: int = 3
     owned: bool = True
     on_disk: bool = False  # what `before` has written
+    summarizes: bool = False
 
 
 def cases(only: Collection[str] = ()) -> dict[str, Case]:
@@ -320,6 +325,8 @@ def cases(only: Collection[str] = ()) -> dict[str, Case]:
         "INCR, 12 nodes": Case("counter", command("INCR"), nodes=LARGE),
         "SET, forwarded": Case("key", put, nodes=LARGE, owned=False),
         "GET, no copy": Case("key", get, nodes=LARGE, owned=False),
+        "SET + summary": Case("key", put, before=put, summarizes=True),
+        "SET EX + summary": Case("ttl", put_expiring, before=put_expiring, summarizes=True),
         # Last, because the threads of RocksDB would count in later rows.
         "GET, on disk": Case("read", get, before=put, on_disk=True),
         "SET, on disk": Case("written", put, before=put, on_disk=True),
@@ -353,9 +360,9 @@ def run_inside(only: Collection[str], mark: Callable[[], object] = os.getppid) -
     """Under callgrind: every case, with a call of `getppid` before and after what is to be counted."""
     stop_clocks()
     with tempfile.TemporaryDirectory() as directory:
-        clusters: dict[tuple[int, bool], Cluster] = {}
+        clusters: dict[tuple[int, bool, bool], Cluster] = {}
         for case in cases(only).values():
-            kind = case.nodes, case.on_disk
+            kind = case.nodes, case.on_disk, case.summarizes
             if kind not in clusters:
                 clusters[kind] = Cluster(Path(directory) / str(len(clusters)), *kind)
                 tune_garbage_collector()

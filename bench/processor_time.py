@@ -78,6 +78,9 @@ ROWS = {
     "limiter": Row("a rate limiter", lambda key, _: ("EVALSHA", hashlib.sha1(LIMITER).hexdigest(), 1, key, 600, 1)),
     "set": Row("SET", lambda key, _: ("SET", key, VALUE), 5_000),
     "get": Row("GET", lambda key, _: ("GET", key), 5_000, fill="SET"),
+    "set_many": Row("SET, 20,000 keys", lambda key, _: ("SET", key, VALUE), 20_000, fill="SET"),
+    "get_many": Row("GET, 20,000 keys", lambda key, _: ("GET", key), 20_000, fill="SET"),
+    "set_ex": Row("SET … EX, 20,000 keys", lambda key, _: ("SET", key, VALUE, "EX", 600), 20_000),
     "hset_small": hashes("HSET, 5 fields", 500, 5),
 }
 # The members of these rows are the bytes of a string.
