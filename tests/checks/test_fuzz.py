@@ -19,6 +19,7 @@ NOT_FUZZED = {
     "core/operations/copy.py": "has one typed decoder, for an argument that a node has made",
     "core/operations/source_changes.py": "has typed decoders, for arguments that a node has made",
     "server/commands/sorted_ranges.py": "reads a query and a reply that a node has made",
+    "server/commands/operands.py": "reads a query and a reply that a node has made",
     "server/execute/large_copies.py": "reads the replies that steps have packed",
     "core/operations/string_parts.py": "reads records that were checked before",
     "server/commands/functions.py": "reads a reply that the interpreter has made",
