@@ -68,10 +68,12 @@ def amid_pages(layout: Layout) -> Block:
 
 
 def in_btree_page(data: Path) -> tuple[Path, int]:
-    """In the first page of the hash."""
+    """In a page of the hash that the file has only once. LMDB's free pages keep old copies, which nothing reads."""
     with lmdb.open(str(data / "btree"), readonly=True, lock=False) as tree, tree.begin() as transaction:
-        entry = next(value for key, value in transaction.cursor() if is_page(key))
-    return (file := data / "btree/data.mdb"), file.read_bytes().index(entry) + len(entry) // 2
+        entries = [value for key, value in transaction.cursor() if is_page(key)]
+    content = (file := data / "btree/data.mdb").read_bytes()
+    entry = next(each for each in entries[len(entries) // 2 :] if content.count(each) == 1)
+    return file, content.index(entry) + len(entry) // 2
 
 
 def in_manifest(data: Path) -> tuple[Path, int]:
