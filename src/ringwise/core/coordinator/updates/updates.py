@@ -240,7 +240,7 @@ class Updates(NodeProtocol):
         if hold.has_lapsed or (self._topology.epoch != hold.epoch and self._keys.is_stale(hold)):
             self.begin_again(hold)
             return
-        if local is None and (local := self._ordinary_record(hold, found)) is None:
+        if local is None and (local := self._ordinary_record(hold, found, runs)) is None:
             return
         try:
             record = versions.merge(local, found) if found else local
@@ -305,10 +305,12 @@ class Updates(NodeProtocol):
             each.outcome = b""
         self._loader.recover(fault, partial(self.begin_again, hold), partial(hold.failed, 0))
 
-    def _ordinary_record(self, hold: Hold, found: bytes) -> bytes | None:
-        """That of this node; None if the hold goes on in another way."""
+    def _ordinary_record(self, hold: Hold, found: bytes, runs: int) -> bytes | None:
+        """That of this node; None if the hold goes on in another way. The runs go on counting, because in a small cache the
+        record and its pages may evict each other for ever."""
         if (local := self._store.find(hold.slot, hold.rkey)) is None:
-            self._loader.load(hold.slot, hold.rkey, partial(self.apply, hold, found), partial(hold.failed, 0))
+            again = partial(self.apply, hold, found, None, runs)
+            self._loader.load(hold.slot, hold.rkey, again, partial(hold.failed, 0))
         elif is_register(local) or is_register(found):
             self.begin_again(hold, in_register=True)
             return None

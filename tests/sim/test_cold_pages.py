@@ -1,7 +1,7 @@
-"""B4: an owner has missed many changes of a collection whose pages are on a slow disk."""
+"""B4: the pages of a collection are on a slow disk."""
 
 import pytest
-from tests.sim.day import Day
+from tests.sim.day import Caller, Day
 
 from ringwise.sim.small_ring import small_ring
 from ringwise.sim.small_trees import small_trees
@@ -47,3 +47,24 @@ def test_a_worker_reads_the_pages_that_a_repair_changes(by, monkeypatch):
         place = late.node.bucket.slot_of(b"h"), late.node.bucket.row_key(b"h")
         day.until(lambda: late.node.store.find(*place) == first.node.store.find(*place))
         assert reader.reads >= ADDED and not waited_for
+
+
+def test_a_step_ends_although_its_record_is_evicted_during_each_read_of_a_page(monkeypatch):
+    """As by other clients, in a small cache. Mixed seed 5 found it."""
+    with small_ring(), small_trees(20):
+        day = Day(cache_bytes=1)
+        first, store = day.machines[0], day.machines[0].node.store
+        day.call(first, "RW.AT", "all", "HSET", "h", *[word for n in range(50) for word in (n, "old")])
+        assert day.ask(first, lambda then: store.checkpoint(lambda: None, then)) is None
+        read_pages = first.node.loader.read_pages
+
+        def read_and_evict(job, then, **options):
+            read_pages(job, lambda fault: store._cache.trim() or then(fault), **options)
+
+        monkeypatch.setattr(PageReader, "row_now", lambda *_: None)
+        monkeypatch.setattr(store._engine, "get_now", lambda _key: None)
+        monkeypatch.setattr(first.node.loader, "read_pages", read_and_evict)
+        day.wait(500)
+        store._cache.trim()
+        caller = Caller(first, "HDEL", "h", *range(0, 50, 10))
+        assert day.scheduler.run_until(lambda: caller.replies, 3_000) and caller.replies == [5]
