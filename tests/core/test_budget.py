@@ -2,7 +2,7 @@
 
 import pytest
 
-from ringwise.core.budget import SAVED_MS_MAX, SHARE, Budget
+from ringwise.core.budget import LOAD_MAX, SAVED_MS_MAX, SHARE, Budget
 
 TIME_MS = 20_000
 
@@ -33,3 +33,12 @@ def test_a_job_that_gets_more_starves_no_other(more):
 
 def test_a_job_that_has_rested_has_no_burst():
     assert worked([1], from_ms=TIME_MS - 1)[0] * TIME_MS <= SAVED_MS_MAX + 2
+
+
+@pytest.mark.parametrize(("load", "spare"), [(0.0, 1.0), (LOAD_MAX / 4, 0.75), (LOAD_MAX, 0.0), (1.0, 0.0)])
+def test_the_spare_time_follows_the_load_within_a_second(load, spare):
+    budget = Budget()
+    budget.note_load(0 if load else 1_000, 1_000)
+    for _ in range(100):
+        budget.note_load(10 * load, 10)
+    assert budget.spare == pytest.approx(spare, abs=0.01)

@@ -66,6 +66,19 @@ def test_inputs_that_are_ready_together_are_one_turn() -> None:
     uvloop.run(scenario())
 
 
+def test_the_budget_learns_whether_the_event_loop_has_spare_time():
+    async def scenario():
+        node = FakeNode()
+        turn = Turn(asyncio.get_running_loop(), node, node, _nothing, _raise)
+        turn.start()
+        await until(lambda: node.budget.spare > 0.5)
+        node.end_turn = lambda: time.sleep(0.03)
+        await until(lambda: node.budget.spare == 0)
+        turn.stop()
+
+    uvloop.run(scenario())
+
+
 def test_a_turn_that_no_client_begins_knows_its_microseconds(monkeypatch):
     async def scenario():
         node, told = FakeNode(), []

@@ -4,7 +4,7 @@ Each job has an account, which is a token bucket of milliseconds. It works while
 The jobs in debt divide one share of the time, so together they take no more from the clients than one of them would.
 
 Work that writes cause must not fall behind for ever, so it gets more: writes `grant` time to the collection, and a filling
-memtable gives the flush an `extra` share. So does work that somebody waits for.
+memtable gives the flush an `extra` share. So does work that somebody waits for, and the collection on a node with `spare` time.
 """
 
 from __future__ import annotations
@@ -17,6 +17,8 @@ SAVED_MS_MAX = 20.0  # so a job that has rested begins without a burst
 DEBT_MS_MAX = 1_200.0  # the node may have stood still during a job
 # Threads and peers do much of the work, so most jobs pay by these estimates.
 KEY_MS, MEBIBYTE_MS = 0.05, 15.0
+LOAD_MAX = 0.5  # an event loop that is busy for more of the time has none to spare: requests would begin to queue
+LOAD_HALF_LIFE_MS = 100.0
 
 
 class Budget:
@@ -24,6 +26,18 @@ class Budget:
 
     def __init__(self) -> None:
         self._accounts: list[Account] = []
+        self._load = LOAD_MAX
+
+    def note_load(self, busy_ms: float, passed_ms: float) -> None:
+        """The event loop was busy for so long since the last call, also with background work."""
+        if passed_ms > 0:
+            load = min(1.0, busy_ms / passed_ms)
+            self._load = load + (self._load - load) * 0.5 ** (passed_ms / LOAD_HALF_LIFE_MS)
+
+    @property
+    def spare(self) -> float:
+        """1 for an idle node, and 0 for a busy one. A job that uses it makes it smaller, so the load stays below LOAD_MAX."""
+        return max(0.0, 1 - self._load / LOAD_MAX)
 
     def account(self, clock_ms: Callable[[], float]) -> Account:
         self._accounts.append(Account(self._accounts, clock_ms))

@@ -98,6 +98,7 @@ class Turn:
         self.began_ms = 0.0  # monotonic time at the start of the last turn
         self._wall_ns = 0  # the same by the wall clock
         self._tick_due_ms = 0.0
+        self._load_noted = elapsed_ms(), 0.0  # when, and the sum of `durations` then
         self._measurements: list[tuple[Sequence[object | None], float, Durations, int]] = []
 
     def enter(self) -> None:
@@ -183,6 +184,7 @@ class Turn:
         self.lags.add(delay_ms / 1000)
         try:
             self.enter()
+            self._note_load()
             self._node.tick(delay_ms)
             if self._slice_timer is None:
                 self._run_slice()
@@ -191,6 +193,10 @@ class Turn:
         if not self._stopped:
             has_worked = self._slice_timer is not None or elapsed_ms() - self._tick_due_ms - delay_ms > WORK_MS
             self.start(0.0 if has_worked or self._rest is None else self._rest.after_tick())
+
+    def _note_load(self) -> None:
+        (then_ms, busy_s), self._load_noted = self._load_noted, (self.began_ms, self.durations.sum_s)
+        self._background.budget.note_load((self.durations.sum_s - busy_s) * 1000, self.began_ms - then_ms)
 
     def _run_slice(self) -> None:
         self._slice_timer = None

@@ -490,6 +490,19 @@ def test_writes_pay_for_the_collection(writes_per_s, least, most):
     assert least <= collector.collected <= most
 
 
+@pytest.mark.parametrize(("load", "least", "most"), [(0.1, 3_000, 3_000), (0.9, 100, 1_100)])
+def test_a_node_that_serves_reads_collects_in_the_time_that_they_leave(load, least, most):
+    cluster = cluster_of()
+    collector = expired(cluster, 3_000)
+    for _ in range(600):
+        cluster.nodes[0]._shared.requests += 1
+        cluster.stores[0].budget.note_load(10 * load, 10)
+        for store in cluster.stores:
+            store.sync()
+        cluster.pass_time(10)
+    assert least <= collector.collected <= most
+
+
 def test_removals_do_not_count_as_writes():
     cluster = cluster_of()
     for change in 5_000, -1_000, 1_000:

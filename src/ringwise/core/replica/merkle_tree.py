@@ -91,6 +91,13 @@ class BucketTree:
         """Those of a slot as one number, the first one in the lowest 64 bits."""
         return int.from_bytes(self.leaves[slot][_LOWEST_FIRST], byteorder) if slot in self.leaves else 0
 
+    def encoded_leaves(self, slot: int) -> bytes:
+        """That number, big-endian and without zeros in front. HOT: a flush of small records has about one slot for each."""
+        leaves = self.leaves.get(slot, NO_LEAVES)[::-1]
+        if byteorder == "little":
+            leaves.byteswap()
+        return leaves.tobytes().lstrip(b"\0")
+
     def set_leaves(self, slot: int, packed: int) -> None:
         self.leaves[slot] = _unpack_leaves(packed)
 

@@ -17,7 +17,7 @@ back to the others, and it is collected again.
 
 It works within the budget (S5), to which writes add: each one pays for its own collection, and makes the next page and the next
 frames larger. So the collection keeps up with keys that expire as fast as they are written, and a million that expire at one
-moment do not crowd out the clients.
+moment take only the time that the clients leave.
 
 Every owner goes through its index, because it may be the first owner later. It reads a dead record once, when that is due
 (storage/summaries/remains.py). So the work follows the dead keys, and not the living ones.
@@ -194,7 +194,7 @@ class TombstoneCollector(NodeProtocol):
         if writes or self._requests != self._shared.requests:
             self._served_ms, self._requests = self._now.now_ms, self._shared.requests
         is_idle = self._now.now_ms > self._served_ms + IDLE_MS
-        self._account.extra = URGENT if is_idle else 0.0
+        self._account.extra = URGENT if is_idle else URGENT * self._store.budget.spare
         if writes:
             self._account.grant(cost_ms(KEY_READS * writes), cost_ms(KEY_READS * (SAVED_KEYS + 10 * writes)))
             if (found := self._next).records:

@@ -76,11 +76,11 @@ def _check(summaries: Summaries) -> int:
 
 
 def _row(prefix: bytes, bucket: BucketSummary, slot: int) -> tuple[bytes, bytes]:
-    key, leaves, counts = _SLOT_KEYS + prefix + slot.to_bytes(2), bucket.packed_leaves(slot), bucket.counts.get(slot, 0)
+    key = _SLOT_KEYS + prefix + slot.to_bytes(2)
+    leaves, counts = bucket.encoded_leaves(slot), bucket.counts.get(slot, 0)
     if not (leaves or counts):
         return key, b""
-    head = bucket.roots[slot].to_bytes(_COUNTS_AT) + counts.to_bytes(PACKED_BYTES, signed=True)
-    return key, head + leaves.to_bytes((leaves.bit_length() + 7) // 8)
+    return key, bucket.roots[slot].to_bytes(_COUNTS_AT) + counts.to_bytes(PACKED_BYTES, signed=True) + leaves
 
 
 def load(engine: Engine, summaries: Summaries) -> Head:
