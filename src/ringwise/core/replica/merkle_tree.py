@@ -147,14 +147,17 @@ class MerkleTree:
     # -- hashes over the slots for which `shared` has a 1
 
     def all_ready(self, shared: bytes) -> bool:
-        return all(compress(self.ready, shared))
+        return 0 not in self.ready or all(compress(self.ready, shared))
 
     def root(self, shared: bytes) -> int:
-        return reduce(xor, filter(None, compress(self.roots, shared)), 0)
+        return reduce(xor, self.groups(shared), 0)
 
     def groups(self, shared: bytes) -> list[int]:
-        starts = range(0, len(shared), GROUP_SLOTS)
-        roots = self.roots
+        roots, end = self.roots, len(shared)
+        if 0 not in shared:  # the same slot of all groups as one number: a quarter of the time
+            together = reduce(xor, [int.from_bytes(roots[first:end:GROUP_SLOTS]) for first in range(GROUP_SLOTS)])
+            return array("Q", together.to_bytes(8 * end // GROUP_SLOTS)).tolist()
+        starts = range(0, end, GROUP_SLOTS)
         return [reduce(xor, compress(roots[i : i + GROUP_SLOTS], shared[i : i + GROUP_SLOTS]), 0) for i in starts]
 
     def slots(self, group: int, shared: bytes) -> list[int | None]:
