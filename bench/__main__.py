@@ -1,5 +1,5 @@
-"""`python -m bench`: the table beside Redis."""
+"""`python -m bench`: the table beside Kvrocks and Redis."""
 
-from bench.compare import main
+from bench.capacity import main
 
 main()

@@ -4,7 +4,7 @@
 
 Each use gets three new nodes, with a memtable of 16 MiB and caches of 12 MiB; Redis has all data in memory. The load is an open
 loop (openloop.py), so a latency counts from when its request was due. It goes to all nodes of Ringwise, and to the primary of the
-others. Short probes find a rate, which is then lowered until it holds for the whole time.
+others. After a warm-up, short probes find a rate, which is then lowered until it holds for the whole time.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from bench import openloop, pages
 from ringwise.runtime.settings import block_cache_mb
 
 MEMTABLE_MB, CACHE_MB, LIMIT_MS = 16, 4, 10.0
-RATE_MIN, STEP = 100, 1.4
+RATE_MIN, STEP, WARM_UP_S = 100, 1.4, 10.0
 FILLED_AT_ONCE, PLAYERS, QUEUES = 200, 1_000, 10
 
 rng = Random(1)
@@ -92,7 +92,9 @@ def highest(system: System, use: Use, seconds: float) -> str:
     is_ours = system.key == "ringwise"
     requests = [use.request(rng.randrange(use.items)) for _ in range(openloop.PREPARED)]
     bench = openloop.Bench(system if is_ours else replace(system, ports=system.ports[:1]), requests, report.say)
-    found = bench.highest(LIMIT_MS, seconds, first_rate=500 if is_ours else 8_000, least_rate=RATE_MIN, step=STEP)
+    first_rate = 500 if is_ours else 8_000
+    bench.probe(first_rate, WARM_UP_S)
+    found = bench.highest(LIMIT_MS, seconds, first_rate=first_rate, least_rate=RATE_MIN, step=STEP)
     return f"{found.offered:,.0f} ({found.p99_ms:.1f})" if found else f"below {RATE_MIN}"
 
 
@@ -106,9 +108,13 @@ def measure(trial: Trial, seconds: float, uses: list[str], only: list[str]) -> N
     trial.table(f"Requests a second for {seconds:.0f} s (p99 in ms)", ["use", *map(str.capitalize, only)], rows)
 
 
-if __name__ == "__main__":
+def main() -> None:
     parser = Parser(__doc__)
     parser.add_argument("--seconds", type=float, default=60.0, help="how long a rate must hold")
     parser.add_some_of("--uses", USES)
     parser.add_some_of("--only", SYSTEMS)
     parser.run(measure)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,14 +1,12 @@
-"""Open-loop load: the highest rate at which the 99th percentile holds, two reads to one write over all nodes.
+"""Open-loop load, and the search for the highest rate at which the 99th percentile holds.
 
 A closed loop waits for answers and so never asks for more than the server gives: when the server stalls, so does the
 clock. Here every request has an intended time, fixed by the offered rate alone, and its latency counts from that time,
 late sending by this process included (coordinated omission: Tene, "How NOT to Measure Latency"). What is due is sent
 at the latest a millisecond later, request i on connection i mod L, behind whatever is unanswered there.
 
-The search doubles the rate until it fails, narrows the gap to 5%, each time for a few seconds; then the rate found has
-to hold for the whole time (60 s), or else the next lower one.
-
-    python -m bench.openloop [--seconds 60] [--ports P,P,P] [--json FILE] [--markdown FILE]
+The search doubles the rate until it fails, narrows the gap, each time for a few seconds; then the rate found has
+to hold for the whole time, or else the next lower one.
 """
 
 import asyncio
@@ -24,13 +22,9 @@ from typing import Protocol, cast
 import hiredis
 import uvloop
 from harness import generator, report, servers
-from harness.dev_cluster import DevCluster
 from harness.latency import BUCKETS, BUCKETS_PER_SECOND, Histogram
 from harness.servers import System
-from harness.trials import Parser, Trial, numbers
 
-LIMITS_MS = (10.0, 5.0)
-TARGET_RATE = 150_000  # requests a second: the aim for a cluster of many machines
 IDLE_RATE = 500
 FIRST_RATE = 4_000
 RATE_MAX = 500_000
@@ -298,53 +292,3 @@ class Bench:
                 return long
             good = float(round(good / step, -1))
         return None
-
-
-HEADINGS = ("", "rate/s", "÷ 150,000/s", "p50 ms", "p99 ms", "p99.9 ms", "sent late p99 ms", "CPU cores", "for s")
-
-
-def rows(idle: Probe, found: dict[float, Probe | None]) -> list[list[str]]:
-    named: list[tuple[str, Probe | None]] = [("idle", idle)]
-    named += [(f"highest with p99 < {limit:.0f} ms", probe) for limit, probe in found.items()]
-    made = []
-    for title, probe in named:
-        if probe is None:
-            made.append([title, f"below {FIRST_RATE:,}", *[""] * (len(HEADINGS) - 2)])
-        else:
-            figures = (probe.p50_ms, probe.p99_ms, probe.p999_ms, probe.sent_late_p99_ms, probe.cpu_cores)
-            share = f"{probe.offered / TARGET_RATE:.2f}"
-            made.append([title, f"{probe.offered:,.0f}", share, *(f"{x:.2f}" for x in figures), f"{probe.seconds:.0f}"])
-    return made
-
-
-def search(
-    trial: Trial, seconds: float, ports: list[int] | None, keys: int, value_bytes: int, rate: float | None
-) -> None:
-    system = servers.running("running", "running servers", ports) if ports else DevCluster(trial).system
-    report.say(f"{system.title}: ports {system.ports}, processes {system.pids}; writing every key once")
-    generator.preload(system.ports[0], keys, value_bytes)
-    bench = Bench(system, reads_and_writes(keys, value_bytes), report.say)
-    trial.figures["probes"] = bench.probes
-    if rate:
-        bench.probe(rate, seconds)
-        return
-    idle = bench.probe(IDLE_RATE, PROBE_SECONDS)
-    found: dict[float, Probe | None] = {}
-    best: Probe | None = None
-    for limit in LIMITS_MS:  # the widest first: what held it may hold the next one too
-        if best is None or not best.holds(limit):
-            best = bench.highest(limit, seconds)
-        found[limit] = best
-    title = f"Open loop, 2 reads to 1 write, {system.title}, {len(system.ports)} ports"
-    trial.table(title, HEADINGS, rows(idle, found))
-    trial.figures |= {"idle": idle, "highest_below_ms": {f"{limit:.0f}": probe for limit, probe in found.items()}}
-
-
-if __name__ == "__main__":
-    parser = Parser(__doc__)
-    parser.add_argument("--seconds", type=float, default=60.0, help="how long a rate must hold (default 60)")
-    parser.add_argument("--ports", type=numbers, help="client ports of running servers, e.g. 7379,7380,7381")
-    parser.add_argument("-r", "--keys", type=int, default=1_000_000)
-    parser.add_argument("-d", "--value-bytes", type=int, default=100)
-    parser.add_argument("--rate", type=float, help="offer this rate once instead of searching")
-    parser.run(search)

@@ -22,7 +22,6 @@ CLUSTER_PORT_OFFSET = 3000
 @dataclass(frozen=True)
 class Use:
     title: str
-    text: str  # for the page
     keys: list[bytes]
     fill: Callable[[bytes], bytes]  # the request that makes a key
     request: Callable[[bytes], bytes]
@@ -34,14 +33,14 @@ def uses(keys: int) -> list[Use]:
     def named(prefix: bytes, count: int = keys) -> list[bytes]:
         return [b"%b:%012d" % (prefix, number) for number in range(count)]
 
-    def expiring(title: str, text: str, value: bytes, write_share: float) -> Use:
+    def expiring(title: str, value: bytes, write_share: float) -> Use:
         def write(key: bytes) -> bytes:
             return command(b"SET", key, value, b"EX", b"3600")
 
         def request(key: bytes) -> bytes:
             return write(key) if rng.random() < write_share else command(b"GET", key)
 
-        return Use(title, f"{text}, on {keys:,} keys", named(title.encode()), write, request)
+        return Use(title, named(title.encode()), write, request)
 
     def count(key: bytes) -> bytes:
         return command(b"INCR", key)
@@ -54,15 +53,11 @@ def uses(keys: int) -> list[Use]:
             return command(b"ZREVRANGE", key, b"0", b"9", b"WITHSCORES")
         return command(b"ZINCRBY", key, b"10", b"player:%d" % rng.randrange(PLAYERS))
 
-    boards = named(b"board", 30)
-    board_text = (
-        f"`ZINCRBY` and `ZREVRANGE 0 9 WITHSCORES` in equal parts, on {len(boards)} boards of {PLAYERS:,} players"
-    )
     return [
-        expiring("sessions", "two `GET` to one `SET … EX` of 100 bytes", SESSION, 1 / 3),
-        expiring("cache", "nine `GET` to one `SET … EX` of 1,000 bytes", PAGE, 1 / 10),
-        Use("counters", f"`INCR`, on {keys:,} keys", named(b"counter"), count, count),
-        Use("leaderboard", board_text, boards, fill_board, play),
+        expiring("sessions", SESSION, 1 / 3),
+        expiring("cache", PAGE, 1 / 10),
+        Use("counters", named(b"counter"), count, count),
+        Use("leaderboard", named(b"board", 30), fill_board, play),
     ]
 
 

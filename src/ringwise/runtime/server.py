@@ -1,8 +1,7 @@
 """The client port. In each turn, a connection that has work costs one poll, one read and one write.
 
 Each read and write through a transport of the event loop costs two to three microseconds, which is more than a command. So the
-sockets of clients have a selector of their own, and the loop watches only that: one event stands for all clients that are ready
-(`python -m bench.compare`, unpipelined).
+sockets of clients have a selector of their own, and the loop watches only that: one event stands for all clients that are ready.
 
     loop ─ one event ─▶ selector ─ ready sockets ─▶ recv ─▶ Session.receive …… end of the turn ─▶ Session.flush ─▶ send
 

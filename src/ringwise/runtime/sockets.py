@@ -1,6 +1,6 @@
 """Options of TCP connections, and Unix sockets in their place between nodes on one machine.
 
-Nodes that reach each other over 127.0.0.0/8 use a Unix socket, which costs half the system time of TCP (`make bench`, pipelined).
+Nodes that reach each other over 127.0.0.0/8 use a Unix socket, which costs half the system time of TCP.
 Its name contains the peer address. It is in Linux's abstract name space, which belongs to the network name space. So nodes in
 different network name spaces do not find each other there, and use TCP.
 """
