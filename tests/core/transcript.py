@@ -14,6 +14,7 @@ means both ways between these nodes and all others.
     cut PATH, congest PATH        links break in both directions, or have a full buffer
     heal [PATH]                   ends drop, cut and congest
     crash a, start a [FIELD=…]    a node ends, and starts again on its disk
+    pause a, resume a             a node stands still, and what is sent to it waits
     disk a STATE                  slow (it does not sync), overloaded, failed, unlistable or ok
     move abd                      plans these owners for the slot of k
     tick MS                       time passes
@@ -41,6 +42,7 @@ from ringwise.core.data.merging.versions import value_of
 FOLDER = Path(__file__).with_name("transcripts")
 INDENT = "    "
 TICK_MS = 10
+KINDS = {"Sets": "Write", "AcceptSteps": "AcceptStep"}  # other forms of the same message
 DISKS = {
     "ok": {"sync_mode": "off", "overloaded": False, "failed": False, "fail_walks": False},
     "slow": {"sync_mode": "batch"},
@@ -107,12 +109,21 @@ class Scene(Moves):
     def command(self, name, *words):
         """Runs it, and then all nodes until they are quiet. Returns the output."""
         if name.endswith(">"):
-            self._client(name[0], " ".join(words), lambda reply: self.output.append(f"{name[0]}< {shown(reply)}"))
+            self.send(name[0], " ".join(words))
         else:
             getattr(self, f"do_{name}")(*words)
         self.run()
         output, self.output = self.output, []
         return output
+
+    def send(self, name, line):
+        self._client(name, line, lambda reply: self.output.append(f"{name}< {shown(reply)}"))
+
+    def hop(self):
+        """Each node has a turn, and its messages arrive."""
+        for node in self.nodes:
+            self.step(node)
+        self.deliver()
 
     def node(self, name):
         return self.by_id[self.ids[name]]
@@ -168,7 +179,7 @@ class Scene(Moves):
         return moved
 
     def _receive(self, sender, receiver, way_back, message):
-        kind, kinds = type(message).__name__.replace("Sets", "Write"), self.dropped.get((sender, receiver))
+        kind, kinds = KINDS.get(name := type(message).__name__, name), self.dropped.get((sender, receiver))
         is_dropped = kinds is not None and (not kinds or kind in kinds)
         if kind in self.traced:
             self.output.append(f"{self.names[sender]}>{self.names[receiver]} {kind}" + " dropped" * is_dropped)
@@ -191,6 +202,15 @@ class Scene(Moves):
             self.connect(other, node)
         self.nodes.append(node)
         self.stores.append(node.store)
+
+    def do_pause(self, name):
+        self.nodes.remove(self.node(name))
+        self.do_hold(f"*>{name}")
+
+    def do_resume(self, name):
+        self.nodes.append(self.node(name))
+        self.begin(self.node(name))
+        self.do_deliver(f"*>{name}")
 
     def do_disk(self, name, state):
         store = self.node(name).store

@@ -189,12 +189,12 @@ def _release_before_the_write(self, turn, *records, apply=Updates.apply):
 
 def _own_first(self, number, _level):
     other = min(self._topology.sets[number].owners, key=lambda each: (each == self._me, each))
-    return [self._me, other], True, True
+    return [self._me, other], True, True, False
 
 
 PLANTED = {
     "an owner grants a key that is held": (Reservations, "reserve", lambda *_: True),
-    "a minority is enough": (Reserving, "_choose", lambda self, *_: ([self._me], False, True)),
+    "a minority is enough": (Reserving, "_choose", lambda self, *_: ([self._me], False, True, False)),
     "owners are asked in any order": (Reserving, "_choose", _own_first),
     "checksums always agree": (Reservations, "checksum", lambda *_: b"the same"),
     "the release comes before the write": (Updates, "apply", _release_before_the_write),

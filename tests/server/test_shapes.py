@@ -151,3 +151,12 @@ def test_s7_a_cache_never_has_a_part_of_a_long_command(add, count, nodes):
         counts = set()
         cluster.finish([writer.start(says(f"{add} {key} {MANY}")), reader.start(watch(key, counts))])
         assert counts <= {0, 3000}
+
+
+def test_the_table_says_which_commands_decide():
+    always_or_by_arguments = """
+        set setnx msetnx delex delifeq hsetnx hsetex rw.cas rw.put rw.del
+        getdel hgetdel spop zpopmin zpopmax zmpop bzpopmin bzpopmax bzmpop
+        lpop rpop lmpop blpop brpop blmpop lmove blmove rpoplpush brpoplpush xreadgroup xclaim xautoclaim
+    """
+    assert {name for name, row in ROWS.items() if row.handler.may_decide} == set(always_or_by_arguments.split())

@@ -287,6 +287,7 @@ class Node:
             messages.Wanted: lambda _link, message: self.updates.wanted(message.name),
             messages.PrepareStep: step_acceptor.receive,
             messages.AcceptStep: step_acceptor.receive,
+            messages.AcceptSteps: step_acceptor.receive_several,
             messages.Settled: step_acceptor.receive_settled,
             messages.Granted: self.reserving.receive,
             messages.Awaiting: self.waiters.receive,

@@ -46,12 +46,13 @@ LIST = Game("LRANGE 0 -1", ("RPUSH {n} {n}b", "LPUSH {n}", "LPOP", "RPOP", "BLPO
 STREAM = Game(
     "XRANGE - +", ("XADD * n {n}", "XREADGROUP GROUP g c{n} COUNT 1 STREAMS @ >"), "XGROUP CREATE @ g 0 MKSTREAM"
 )
-# A late write of one key merges (R11). For these commands, that is the same as if they ran late, or not at all.
-FENCED = (
+# A late update that does not decide merges (R11). For these commands, that is the same as if they ran late, or not at all.
+UNDER_FAULTS = (
     Game("GET", (*_SWAPS, "EVAL getset 1 @ {n}00", "SET {n}05", "GET")),
     Game("GET", ("APPEND {n},", "EVAL extend 2 @ @ {n},", "GET"), "SET first,"),
     Game("GET", ("INCR", "INCR", "GET")),
-    Game("LRANGE 0 -1", ("RPOP",), "RPUSH a b c d e f g h i"),
+    Game("LRANGE 0 -1", ("RPOP", "LPOP", "BLPOP 0.5"), "RPUSH a b c d e f g h i"),
+    Game("GET", ("EVAL extend 2 @ @ {n},", "EVAL getset 1 @ {n}00", _SWAPS[2], "GETDEL", "GET"), "SET first,"),
 )
 ACCOUNTS = Game(
     "MGET @a @b @c",
@@ -141,7 +142,7 @@ class Races:
         if not (machines := self._staying()):
             return
         races = [self._group() for _ in range(STRUCK_RACES - 1)]
-        races.append((self._key(rng.choice(self._buckets)), rng.choice(FENCED)))
+        races.append((self._key(rng.choice(self._buckets)), rng.choice(UNDER_FAULTS)))
         owners = [each for each in machines if _owns(each, races[0][0])] or machines
         victim, *others = rng.sample(owners, min(victims, len(owners)))
         datacenter = victim.datacenter if rng.random() < 0.5 else ""

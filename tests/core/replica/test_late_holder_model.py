@@ -106,6 +106,7 @@ def explore_key(count, quorums, fault=""):
 
 PREPARING, READING, ACCEPTING, STORING, ENDED = range(5)
 WRITER, READER, NAME_UPDATE, LOOKER = range(4)
+FENCED_SCRIPT = 4  # as an update of the key with the name, but it does not merge with other steps
 
 
 class GroupOwner(NamedTuple):
@@ -137,6 +138,7 @@ class GroupHolder(NamedTuple):
     newest: tuple = (0, False, None)  # of the votes: ballot, whether it is settled, and its step
     told: frozenset = NOTHING  # the records in the votes
     earlier: frozenset = NOTHING  # of a looker: the holders that had proposed their step when it began
+    is_short: bool = False  # its promise comes with its grant
 
     def going_on(self, phase, step=None):
         return GroupHolder(self.quorum, self.kind, phase, self.has_doubt and phase <= ACCEPTING, step)
@@ -184,6 +186,30 @@ def prepare_moves(number, me, owners, fault):
             yield me._replace(kind=WRITER).going_on(ACCEPTING, pending), owners
         else:
             yield me.going_on(PREPARING)._replace(found=accepted), owners
+
+
+def short_moves(number, me, owners, fault):
+    """Of three owners. If it gets no promise, or withdraws it, it goes on as another holder here."""
+    ballot, (home, granter) = number + 1, me.quorum
+    own, other = owners[home], owners[granter]
+    if not me.done:
+        yield me._replace(done=frozenset({home}), known=own.accepted if own.pending is None else 0), owners
+    elif len(me.done) == 1:
+        if other.promised < ballot and (not other.is_open or fault == "a grant promises beside an open step"):
+            after = me._replace(done=me.done | {granter}, told=frozenset({other.record}))
+            yield after, put(owners, granter, other._replace(promised=ballot, is_open=True, grant=number))
+    elif me.told:
+        if other.promised == ballot and other.accepted < ballot:
+            other = other.settled(ballot) if fault == "a withdrawn ballot is settled" else other._replace(is_open=False)
+            yield me._replace(told=NOTHING), put(owners, granter, other)
+        is_calm = own.promised < ballot and (not own.is_open or fault == "the holder's own step is open")
+        if is_calm and me.told == {own.record} and (own.accepted <= me.known or fault == "early checksums"):
+            step, own = step_on(number, own.record), own._replace(grant=number)
+            if me.kind == READER:
+                yield me.going_on(ENDED, step), put(owners, home, own.settled(ballot))
+            else:
+                own = own._replace(promised=ballot, accepted=ballot, pending=step, is_open=True)
+                yield me.going_on(ACCEPTING, step)._replace(done=frozenset({home})), put(owners, home, own)
 
 
 def write_moves(number, me, owners, fault):
@@ -269,10 +295,11 @@ def explore_group(count, holders, fault=""):
             return ()
         if me.kind == LOOKER:
             return look_moves(me, owners, holders, fault)
-        looking = [each.quorum[0] for each in holders if each.kind == LOOKER and each.done]
+        looking = [each.quorum[0] for each in holders if (each.kind == LOOKER or each.is_short) and each.done]
         settling = partial(settling_moves, looking=() if fault == "a looker forgets" else looking)
         by_phase = prepare_moves, prepare_moves, write_moves, write_moves, settling
-        kind = name_moves if me.kind == NAME_UPDATE else by_phase[me.phase]
+        is_fenced = me.kind in (NAME_UPDATE, FENCED_SCRIPT)
+        kind = name_moves if is_fenced else short_moves if me.is_short else by_phase[me.phase]
         return kind(number, me, owners, fault)
 
     def check(holders, owners):
@@ -403,6 +430,22 @@ WITH_A_LOOK = [(0, 1), GroupHolder((2, 1), LOOKER)]
 WITH_A_LOOK_OF_FIVE = [(4, 3, 2), GroupHolder((0, 1, 2), LOOKER)]
 CUT_SHORT_AND_A_LOOK = [GroupHolder((0, 1), phase=ACCEPTING, step=(0, NOTHING)), (1, 2), GroupHolder((2, 0), LOOKER)]
 WITH_THE_NAME = [(0, 1), GroupHolder((2, 1), NAME_UPDATE)]
+TWO_SCRIPTS_FENCED = [GroupHolder((0, 1), FENCED_SCRIPT), GroupHolder((2, 1), FENCED_SCRIPT)]
+A_SCRIPT_FENCED = [GroupHolder((0, 1), FENCED_SCRIPT), GroupHolder((2, 1), NAME_UPDATE)]
+
+
+def short(home, granter, kind=WRITER):
+    return GroupHolder((home, granter), kind, is_short=True)
+
+
+SHORT_AFTER_ANOTHER = [(2, 0), short(0, 1)]
+SHORT_AT_THE_SAME_GRANTER = [short(0, 1), short(2, 1)]
+SHORT_BEFORE_ANOTHER = [short(0, 1), (2, 1)]
+SHORT_AND_THE_NAME = [short(0, 1), GroupHolder((2, 0), NAME_UPDATE)]
+SHORT_AND_A_READER = [short(0, 1), short(1, 2, READER)]
+SHORT_AND_A_LOOK = [short(0, 1), GroupHolder((2, 1), LOOKER)]
+CUT_SHORT_AND_A_SHORT_READER = [GroupHolder((2, 0), phase=ACCEPTING), short(0, 1, READER), (1, 2)]
+SHORT_BETWEEN_OTHERS = [(2, 0), short(0, 1), (1, 2)]
 
 
 @pytest.mark.parametrize(
@@ -417,6 +460,30 @@ WITH_THE_NAME = [(0, 1), GroupHolder((2, 1), NAME_UPDATE)]
 )
 def test_no_two_steps_rest_on_the_same_state(model, holders):
     assert model(3, holders) > 300
+
+
+@pytest.mark.parametrize(
+    "holders",
+    [
+        SHORT_AFTER_ANOTHER,
+        SHORT_AT_THE_SAME_GRANTER,
+        SHORT_BEFORE_ANOTHER,
+        SHORT_AND_THE_NAME,
+        SHORT_AND_A_READER,
+        SHORT_AND_A_LOOK,
+        CUT_SHORT_AND_A_SHORT_READER,
+        pytest.param(SHORT_BETWEEN_OTHERS, marks=pytest.mark.long),
+        pytest.param([short(0, 1), short(1, 2), short(2, 0)], marks=pytest.mark.long),
+    ],
+)
+def test_nor_if_a_promise_comes_with_a_grant(holders):
+    assert explore_group(3, holders) > 100
+
+
+@pytest.mark.parametrize("holders", [TWO_SCRIPTS_FENCED, A_SCRIPT_FENCED])
+def test_a_fence_is_not_enough_for_a_step_that_decides(holders):
+    with pytest.raises(Violation, match=BOTH_STAY):
+        explore_group(3, holders)
 
 
 def test_nor_in_the_two_lanes_of_a_data_centre():
@@ -458,6 +525,11 @@ def test_the_same_with_more_holders_or_owners(model, count, quorums):
         pytest.param(explore_group, "a looker forgets", 5, WITH_A_LOOK_OF_FIVE, APPEARS, marks=pytest.mark.long),
         (explore_group, "a grant hides an open step", 3, WITH_THE_NAME, BOTH_STAY),
         (explore_group, "a promise beside a grant", 3, WITH_THE_NAME, BOTH_STAY),
+        (explore_group, "a grant promises beside an open step", 3, SHORT_AT_THE_SAME_GRANTER, BOTH_STAY),
+        (explore_group, "the holder's own step is open", 3, CUT_SHORT_AND_A_SHORT_READER, APPEARS),
+        (explore_group, "early checksums", 3, SHORT_AFTER_ANOTHER, BOTH_STAY),
+        (explore_group, "a looker forgets", 3, SHORT_AFTER_ANOTHER, BOTH_STAY),
+        (explore_group, "a withdrawn ballot is settled", 3, SHORT_BETWEEN_OTHERS, BOTH_STAY),
         (explore_lanes, "the other lane is ignored", 5, IN_BOTH_LANES, BOTH_STAY),
         (explore_lanes, "the other lane is dropped", 5, IN_BOTH_LANES, BOTH_STAY),
         (explore_lanes, "one lane", 5, WITH_A_DISTANT_HOLDER, BOTH_STAY),

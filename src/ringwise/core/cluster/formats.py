@@ -27,6 +27,7 @@ class Format(IntEnum):
     READS_AT_OWNER = 13  # 0.5.0: a node that lacks a large collection gets its outline, or replies in pieces (V4)
     LARGE_REGISTERS = 13  # 0.5.0: very large linearizable keys have exact stubs, and a founding ballot (R7, V10)
     RANGE_RECONCILIATION = 13  # 0.5.0: owners find the differences of a large collection by ranges (V4)
+    PROMISING_GRANTS = 13  # 0.5.0: a grant brings a promise, and the accepts of a turn share a frame (R12)
 
 
 FORMAT = max(Format).value  # the newest that this version can read

@@ -78,6 +78,15 @@ _ALL: Sequence[Callable[..., object]] = (
     *(maps.score_set, maps.score_increment, maps.score_remove, maps.score_pop, maps.score_remove_range),
     *_REPLYING,
 )
+# They take something away for one client, or rest on a condition.
+_DECIDING = {
+    name_of(each)
+    for each in (
+        *(lists.list_pop, lists.list_drop, sets.set_pop, maps.score_pop, maps.score_take, stream_groups.group_read),
+        *(strings.take, strings.put_if_current, strings.delete_if_current),
+        *(conditional.set_if, conditional.delete_if, conditional.hash_set_new),
+    )
+}
 OPERATIONS = {name_of(each): each for each in _ALL}
 _NAMES_AT = {  # the arguments that are members or fields
     **dict.fromkeys(("set_remove", "hash_remove", "score_remove"), slice(None)),
@@ -107,6 +116,11 @@ class Step(Struct, eq=False):
     kind: ClassVar[str] = (
         ""  # of its change, if the operation alone does not tell its key events (core/events/kinds.py)
     )
+
+    @property
+    def decides(self) -> bool:
+        """Whether its write rests on what it has read, so that it must not merge with another one. Then it is agreed (R12)."""
+        return self.name in _DECIDING
 
     def arguments(self) -> Arguments:
         """For another node."""

@@ -533,6 +533,9 @@ class Reserve(_Request, frozen=True, tag=30):
     slots: dict[bytes, int]
     released: dict[bytes, bytes]  # the checksum of what the sender has written, or b""
     stamp: int = 0  # the sender's greatest, so that the next holder's time is later
+    ballot: bytes = b""  # to be promised with some of the grants (R12)
+    compared: dict[bytes, bytes] = {}  # for each of these: the row key of the record that its steps will use
+    withdrawn: dict[bytes, bytes] = {}  # ballots that were asked for in this way, and under which nothing is proposed
 
 
 class Granted(_Message, frozen=True, tag=31):
@@ -543,6 +546,7 @@ class Granted(_Message, frozen=True, tag=31):
     refused: int = 0  # why it does not wait for some
     stamp: int = 0  # the owner's greatest
     term: int = 0  # changes whenever one of its grants ends early, also by a restart
+    promised: dict[bytes, bytes] = {}  # for each grant that brings a promise: the checksum of the compared record
 
 
 class Vouch(_Message, frozen=True, tag=90):
@@ -602,6 +606,16 @@ class AcceptStep(_AboutStep, frozen=True, tag=94):
     changes: bytes
     is_chosen: bool = False  # if the receiver accepts them. Then it also takes them as a Write with this id
     must_tell: bool = False  # the receiver may forget this ballot only when all owners have heard of it
+
+
+class AcceptSteps(_Request, frozen=True, tag=97):
+    """One change for each of some groups. The receiver accepts all or none. They are chosen then, so it also takes them as a
+    Write with this id."""
+
+    stamp: int
+    names: list[bytes]
+    ballots: list[bytes]
+    chunk: bytes
 
 
 class StepVote(Answer, frozen=True, tag=95):

@@ -4,7 +4,8 @@
                                 └ no ─▶ queued, until the holder releases it, its link breaks, or a request timeout has passed
 
 Reservations are in memory only. If one ends early, two updates may run at once, and at most one succeeds (updates/fence.py).
-Releases and grants carry the sender's stamp, so the clock of each holder is past that of the one before.
+A grant may bring the promise of a ballot, which saves the holder its prepare (R12). Releases and grants carry the sender's
+stamp, so the clock of each holder is past that of the one before.
 
 Invariant: a queue has at most one entry for each node, because a node takes one turn at a time on a key.
 """
@@ -15,6 +16,8 @@ from collections.abc import Callable, Container, Sequence
 from dataclasses import dataclass
 from itertools import takewhile
 from typing import Protocol
+
+from msgspec import structs
 
 from ringwise.core.cluster.ring import group_row, slot_of_row
 from ringwise.core.data.keys import BUCKET_BYTES
@@ -28,6 +31,16 @@ from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 IN_REGISTER = b"R"  # in the place of a checksum: this owner would refuse an ordinary write (V10)
 EVICTED = b"E"  # the same: it has no record, and another owner has missed the last one (S7)
 IN_GROUP = b"G"  # the same: a step on the group with the name of the key may be open (R12)
+_NO_PROMISE = frozenset({IN_REGISTER, EVICTED, IN_GROUP, UNKNOWN})
+
+
+class Votes(Protocol):
+    """On the steps of groups (step_acceptor.py)."""
+
+    def new_ballot(self) -> bytes: ...
+    def promise_with_grant(self, name: bytes, slot: int, ballot: bytes) -> bool: ...
+    def withdraw(self, name: bytes, ballot: bytes) -> None: ...
+    def after_log(self, then: Callable[[], None]) -> None: ...
 
 
 class Asker(Protocol):
@@ -51,6 +64,8 @@ class _Remote:
     peer: NodeId
     id: int
     epoch: int
+    ballot: bytes
+    compared: dict[bytes, bytes]  # as in `Reserve`
 
     def granted(self, slot: int, rkey: bytes) -> None:
         self.reservations.tell(self, slot, rkey)
@@ -61,6 +76,8 @@ class _Remote:
 
 class Reservations(NodeProtocol):
     """The keys that are reserved at this owner."""
+
+    votes: Votes
 
     def __init__(self, shared: SharedState, started_ms: int, eviction: Eviction) -> None:
         super().__init__(shared)
@@ -184,11 +201,14 @@ class Reservations(NodeProtocol):
         if message.stamp > self._clock.last:
             self._clock.follow(message.stamp, self._now.wall_ms)
         peer, upto = link.peer, message.id - 1
+        for rkey, ballot in message.withdrawn.items():
+            self.votes.withdraw(rkey, ballot)
         for rkey, written in message.released.items():
             self.release(peer, upto, rkey, written)
         if not message.slots:
             return
-        asker, topology = _Remote(self, link, peer, message.id, message.epoch), self._topology
+        asker = _Remote(self, link, peer, message.id, message.epoch, message.ballot, message.compared)
+        topology = self._topology
         checksums: dict[bytes, bytes] = {}
         refused = messages.BEHIND if message.epoch > topology.epoch else 0
         is_older = message.epoch < topology.epoch
@@ -200,7 +220,24 @@ class Reservations(NodeProtocol):
                     self.tell(asker, slot, rkey)
                 else:
                     checksums[rkey] = checksum
-        self._peers.post(link, encode(Granted(message.id, checksums, refused, self._clock.last, self.term)))
+        self._grant(asker, Granted(message.id, checksums, refused, self._clock.last, self.term, {}))
+
+    def _grant(self, asker: _Remote, grants: Granted) -> None:
+        """Adds the promises that were asked for, as far as nothing is unusual. HOT"""
+        for name in filter(asker.compared.__contains__, grants.checksums) if asker.compared and grants.term else ():
+            slot = self._holders[name][1]
+            record = None if grants.checksums[name] in _NO_PROMISE else self._store.find(slot, asker.compared[name])
+            is_ordinary = record is not None and not (record and record[FORM_AT] == REGISTER)
+            if is_ordinary and self.votes.promise_with_grant(name, slot, asker.ballot):
+                grants.promised[name] = (record or b"")[CHECKSUM]
+
+        def logged() -> None:
+            self._peers.post(asker.link, encode(structs.replace(grants, promised={}) if self._store.failed else grants))
+
+        if grants.promised:
+            self.votes.after_log(logged)
+        else:
+            logged()
 
     def tell(self, asker: _Remote, slot: int, rkey: bytes) -> None:
         """Tells another node that it holds the key, as soon as the record is in memory (B4)."""
@@ -208,7 +245,7 @@ class Reservations(NodeProtocol):
         term = self.term if holder is not None and holder[0] is asker else 0
 
         def post(checksum: bytes) -> None:
-            self._peers.post(asker.link, encode(Granted(asker.id, {rkey: checksum}, 0, self._clock.last, term)))
+            self._grant(asker, Granted(asker.id, {rkey: checksum}, 0, self._clock.last, term, {}))
 
         if (checksum := self.checksum(rkey, self._store.find(slot, rkey))) is None:
             self._loader.load(slot, rkey, lambda: self.tell(asker, slot, rkey), lambda _error: post(UNKNOWN))

@@ -11,6 +11,7 @@ Invariants
 * A promise is in memory only. The log has a *ceiling* above all of them, and after a start the node takes no lower ballot.
 * Before a holder may propose changes, the row of the group says that a step is open. So it is still open after a start. The
   holder's own node needs no such row, because it logs the changes before anybody else gets them.
+* A grant brings a promise only while no step is open. So a holder that proposes nothing can withdraw it without a trace.
 * A group that this node does not remember has promised the *floor*, which is above the ballots of all forgotten groups.
 """
 
@@ -31,9 +32,19 @@ from ringwise.core.data.keys import BUCKET_BYTES, HINTS, POSITION_BITS
 from ringwise.core.data.merging.register import NO_BALLOT, ballot_of, node_in, stamp_of
 from ringwise.core.hybrid_clock import stamp_at
 from ringwise.core.peers import messages
-from ringwise.core.peers.chunks import decode_chunk
+from ringwise.core.peers.chunks import Row, decode_chunk, encode_chunk
 from ringwise.core.peers.link import Link
-from ringwise.core.peers.messages import AcceptStep, NodeId, PrepareStep, Settled, StepVote, Wanted, Write, encode
+from ringwise.core.peers.messages import (
+    AcceptStep,
+    AcceptSteps,
+    NodeId,
+    PrepareStep,
+    Settled,
+    StepVote,
+    Wanted,
+    Write,
+    encode,
+)
 from ringwise.core.replica.replica import Replica
 from ringwise.core.replica.reservations import Reservations
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
@@ -107,6 +118,7 @@ class StepAcceptor(NodeProtocol):
         # The names of the groups at which this node looks. It forgets none of them meanwhile.
         self.looking: set[bytes] = set()
         reservations.open_groups = _AllNames()  # until the rows are loaded
+        reservations.votes = self
         self.to_check: deque[GroupVotes] = (
             deque()
         )  # each of them once, unless it is being checked (updates/settling.py)
@@ -173,17 +185,39 @@ class StepAcceptor(NodeProtocol):
             )
         self.tell(vote, lambda told: self._peers.post(link, encode(told)), only_reads)
 
+    def receive_several(self, link: Link, message: AcceptSteps) -> None:
+        """HOT"""
+        if self._early is not None:
+            self.when_loaded(partial(self.receive_several, link, message))
+            return
+        chunk, epoch = decode_chunk(message.chunk), message.epoch
+        rows = zip(chunk.slots, chunk.rkeys, chunk.bases, chunk.records, strict=True)
+        steps = list(zip(message.names, message.ballots, rows, strict=True))
+        vote = self._vote_on_all(link.peer, message, chunk.slots)
+        if not vote.refused:
+            for name, ballot, row in steps:
+                self.accept_row(name, ballot, epoch, row)
+            self._replica.write(link, Write(message.id, epoch, message.stamp, message.chunk))
+        self.tell(vote, lambda told: self._peers.post(link, encode(told)))
+
+    def _vote_on_all(self, holder: NodeId, message: AcceptSteps, slots: list[int]) -> StepVote:
+        if self._store.failed or self._store.is_full:
+            return StepVote(message.id, messages.NOT_WRITING)
+        for name, ballot, slot in zip(message.names, message.ballots, slots, strict=True):
+            if refusal := self._refusal(holder, message.epoch, name, slot):
+                return StepVote(message.id, refusal)
+            if ballot < (promised := group.promised if (group := self.groups.get(name)) else self._floor):
+                return StepVote(message.id, messages.OUTBID, promised)
+        return StepVote(message.id)
+
     def _want(self, link: Link, name: bytes) -> None:
         self._peers.post(link, encode(Wanted(name)))
 
     def vote(self, holder: NodeId, message: PrepareStep | AcceptStep) -> StepVote:
         """It counts only after `tell`. HOT"""
         topology, name, ballot = self._topology, message.name, message.ballot
-        if message.epoch > topology.epoch:
-            return StepVote(message.id, messages.BEHIND)
-        is_void = name[:BUCKET_BYTES] not in self._live or holder in topology.former
-        if is_void or topology.changed[message.slot] > message.epoch:
-            return StepVote(message.id, messages.STALE)
+        if refusal := self._refusal(holder, message.epoch, name, message.slot):
+            return StepVote(message.id, refusal)
         if ballot == NO_BALLOT and isinstance(message, PrepareStep):
             return self._look(message)
         group, is_near = self._group(name, message.slot, message.scope), holder not in topology.distant
@@ -202,17 +236,31 @@ class StepAcceptor(NodeProtocol):
         # Of more than three owners, one could compare its records before this step, and another one when it has forgotten it.
         if not (group.must_tell or (isinstance(message, PrepareStep) and message.only_reads)):
             group.must_tell = len(topology.in_scope(topology.owner_set[message.slot], message.scope).owners) > 3
-        group.asked, group.near = ballot, ballot if is_near else group.near
-        if ballot > group.settled:
-            self._open.add(name)
-        self._promise(group, ballot)
+        self._open_step(group, ballot, is_near)
         if isinstance(message, AcceptStep):
-            return self._accept(group, message)
+            if self._store.failed or self._store.is_full:
+                return StepVote(message.id, messages.NOT_WRITING)
+            group.must_tell |= message.must_tell
+            self._accept(group, ballot, message.epoch, message.changes)
+            return StepVote(message.id)
         if not message.only_reads:
             if not (group.is_row_open or holder == self._peers.me):
                 self._log(group)
             group.may_change = True
         return StepVote(message.id, 0, group.accepted, group.changes, self._differing(message), has_doubt, crossing)
+
+    def _refusal(self, holder: NodeId, epoch: int, name: bytes, slot: int) -> int:
+        topology = self._topology
+        if epoch > topology.epoch:
+            return messages.BEHIND
+        is_void = name[:BUCKET_BYTES] not in self._live or holder in topology.former
+        return messages.STALE if is_void or topology.changed[slot] > epoch else 0
+
+    def _open_step(self, group: GroupVotes, ballot: bytes, is_near: bool = True) -> None:
+        group.asked, group.near = ballot, ballot if is_near else group.near
+        if ballot > group.settled:
+            self._open.add(group.name)
+        self._promise(group, ballot)
 
     def _look(self, message: PrepareStep) -> StepVote:
         accepted = NO_BALLOT
@@ -237,19 +285,15 @@ class StepAcceptor(NodeProtocol):
         matters = other.may_change or self.scope_at(other.slot, other.scope) != other.scope
         return other.near if matters and other.near > other.settled else NO_BALLOT
 
-    def _accept(self, group: GroupVotes, message: AcceptStep) -> StepVote:
-        if self._store.failed or self._store.is_full:
-            return StepVote(message.id, messages.NOT_WRITING)
-        group.must_tell |= message.must_tell
-        if not message.changes:
-            self._settle(group, message.ballot)
-        elif message.ballot > group.accepted:
+    def _accept(self, group: GroupVotes, ballot: bytes, epoch: int, changes: bytes) -> None:
+        if not changes:
+            self._settle(group, ballot)
+        elif ballot > group.accepted:
             if not group.changes:
-                group.epoch, group.since_ms = message.epoch, self._now.now_ms
-            group.accepted, group.changes = message.ballot, message.changes
+                group.epoch, group.since_ms = epoch, self._now.now_ms
+            group.accepted, group.changes = ballot, changes
             self.pending[group.lane] = group
         self._log(group)
-        return StepVote(message.id)
 
     def _group(self, name: bytes, slot: int, scope: int) -> GroupVotes:
         group = self.groups.get(name + LOCAL_LANE if scope == LOCAL else name) or self._add(name, slot, scope)
@@ -301,6 +345,38 @@ class StepAcceptor(NodeProtocol):
         for each in due:
             each.then()
         return bool(due)
+
+    # -- votes without a prepare of their own, for up to three owners in one data centre (updates/key_agreement.py)
+
+    def is_calm(self, name: bytes, slot: int, ballot: bytes, settled: bytes | None = None) -> bool:
+        """Whether it could promise the ballot, and would have nothing to tell: no open step, and none that has ended since the
+        ballot `settled`. HOT"""
+        if name in self.reservations.open_groups or name + LOCAL_LANE in self.groups:
+            return False
+        group = self._group(name, slot, EVERYWHERE)
+        return ballot > group.promised and (settled is None or group.accepted <= settled)
+
+    def promise_with_grant(self, name: bytes, slot: int, ballot: bytes) -> bool:
+        """It counts only `after_log`. HOT"""
+        if self._store.failed or self._store.waits_for_sync or not self.is_calm(name, slot, ballot):
+            return False
+        self._open_step(group := self.groups[name], ballot)
+        if not group.is_row_open:
+            self._log(group)
+        group.may_change = True
+        return True
+
+    def withdraw(self, name: bytes, ballot: bytes) -> None:
+        """The holder has proposed nothing under a ballot that came with its grant, and never will."""
+        if (group := self.groups.get(name)) is not None and group.asked == ballot > group.accepted:
+            group.asked = group.near = group.settled
+            self._note_end(name)
+
+    def accept_row(self, name: bytes, ballot: bytes, epoch: int, row: Row) -> None:
+        """The caller has seen that no greater ballot is promised. HOT"""
+        slot, rkey, base, record = row
+        self._open_step(group := self._group(name, slot, EVERYWHERE), ballot)
+        self._accept(group, ballot, epoch, encode_chunk((slot,), (rkey,), (base,), (record,)))
 
     # -- the end of a step
 

@@ -15,6 +15,7 @@ from ringwise.core.operations.field_expiry import KEEP, NO_EXPIRY, NO_FIELD, fie
 from ringwise.core.slices import paced_if_many
 from ringwise.server.errors import CommandError, printable, wrong_arity
 from ringwise.server.execute.arguments import EX, EXAT, PX, PXAT, Unit, check_value, integer_of, limit_for
+from ringwise.server.execute.function import always
 from ringwise.server.execute.long_replies import check_reply_size
 from ringwise.server.execute.parser import Key, Member, MemberPairs
 from ringwise.server.execute.shapes import read, step
@@ -202,7 +203,7 @@ def hgetex(view: View, key: bytes, time: _Time | None, *names: Member) -> Value:
     return [None if reply == NO_FIELD else value for value, reply in zip(values, replies, strict=True)]
 
 
-@step(prepare=_changed_fields)
+@step(prepare=_changed_fields, decides_if=always)
 def hgetdel(view: View, key: bytes, *names: Member) -> Value:
     values = dict(zip(names, _values(view, key, paced_if_many(names)), strict=True))
     view.apply(key, maps.hash_remove, *values)

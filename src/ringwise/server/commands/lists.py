@@ -44,7 +44,7 @@ def push(view: View, key: bytes, limit: int, left: bool, creates: bool, values: 
     return view.apply(key, lists.list_push, limit, left, creates, *values)
 
 
-@step
+@step(decides_if=always)
 def pop(view: View, key: Key, count: Annotated[PopCount, ENDS_ARITY] = None, *, left: bool = True) -> Value:
     popped = view.apply(key, lists.list_pop, left, 1 if count is None else count)
     if count is None:

@@ -16,6 +16,7 @@ from ringwise.core.operations import lists, maps
 from ringwise.server.commands.sets import KEY_COUNT
 from ringwise.server.execute.arguments import check_key, distinct
 from ringwise.server.execute.blocking import Wait, timeout_in
+from ringwise.server.execute.function import always
 from ringwise.server.execute.parser import ONCE, Counted, Key, Late, Options, Rest, choice, integer
 from ringwise.server.execute.plan import after_writes
 from ringwise.server.execute.shapes import PlanFunction
@@ -89,7 +90,7 @@ def _wait_to_pop(pop: Pop) -> Wait:
     return Wait(pop.keys, pop.kind, pop.timeout_ms, partial(_put_back, pop))
 
 
-mpop = PlanFunction(_pop, prepare=_of_many, reads=True, step_if=lambda pop: len({*pop.keys}) == 1)
+mpop = PlanFunction(_pop, prepare=_of_many, reads=True, decides_if=always, step_if=lambda pop: len({*pop.keys}) == 1)
 blocking_mpop, blocking_pop = (
     replace(mpop, prepare=each, waits_for=_wait_to_pop) for each in (_of_many_until, _of_one)
 )
@@ -125,7 +126,7 @@ def _right_to_left(
     return source, target, False, True, timeout_ms
 
 
-move = PlanFunction(_move, reads=True, step_if=lambda source, target, *_: source == target)
+move = PlanFunction(_move, reads=True, decides_if=always, step_if=lambda source, target, *_: source == target)
 blocking_move = replace(
     move, waits_for=lambda source, _target, _from, _to, timeout_ms: Wait([source], LIST, timeout_ms)
 )

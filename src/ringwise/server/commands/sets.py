@@ -17,6 +17,7 @@ from ringwise.server.commands import combined
 from ringwise.server.commands.operands import operands_of
 from ringwise.server.commands.pages import Cursor, PageOptions, page_reply
 from ringwise.server.commands.random_members import by_chance
+from ringwise.server.execute.function import always
 from ringwise.server.execute.long_replies import array_reply
 from ringwise.server.execute.parser import Counted, Key, Late, Member, NewMember, Options, integer
 from ringwise.server.execute.plan import at_length
@@ -39,7 +40,7 @@ def srem(view: View, key: Key, *members: Member) -> Value:
     return view.apply(key, sets.set_remove, *members)
 
 
-@step
+@step(decides_if=always)
 def spop(view: View, key: Key, count: PopCount = None) -> Value:
     members = view.apply(key, sets.set_pop, 1 if count is None else count, seed=view.rng.getrandbits(62))
     return set(members) if count is not None else members[0] if members else None

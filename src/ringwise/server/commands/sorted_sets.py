@@ -19,6 +19,7 @@ from ringwise.server.commands.random_members import by_chance, pairs
 from ringwise.server.commands.sets import PopCount
 from ringwise.server.errors import SYNTAX, CommandError
 from ringwise.server.execute.arguments import limit_for
+from ringwise.server.execute.function import always
 from ringwise.server.execute.parser import AnyOf, Data, Key, Late, Member, MemberPairs, Options, choice
 from ringwise.server.execute.shapes import Members, read, step
 from ringwise.server.execute.view import View
@@ -90,7 +91,7 @@ def zrem(view: View, key: Key, *members: Member) -> Value:
     return view.apply(key, maps.score_remove, *members)
 
 
-@step
+@step(decides_if=always)
 def zpop(view: View, key: Key, count: PopCount = None, *, highest: bool) -> Value:
     members = with_scores(view.apply(key, maps.score_pop, 1 if count is None else count, highest))
     return [part for pair in members for part in pair] if count is None else pairs(view, members)

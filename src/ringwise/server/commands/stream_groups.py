@@ -132,7 +132,7 @@ class _ClaimOptions(Options):
         return f"ERR Unrecognized XCLAIM option '{shown(word)}'"
 
 
-@step
+@step(decides_if=always)
 def xclaim(view: View, key: Key, name: bytes, consumer: Data, idle: bytes, *words: bytes) -> Value:
     """Redis looks for the group first, and the options begin at the first word that is no id."""
     stream, group = with_group(view, key, name)
@@ -149,7 +149,7 @@ class _AutoClaimOptions(Options):
     justid: bool = False
 
 
-@step
+@step(decides_if=always)
 def xautoclaim(
     view: View,
     key: Key,

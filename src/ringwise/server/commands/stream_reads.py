@@ -27,6 +27,7 @@ from ringwise.server.commands.stream_parts import (
 from ringwise.server.errors import SYNTAX, CommandError
 from ringwise.server.execute.arguments import check_key, check_value, integer_of
 from ringwise.server.execute.blocking import Wait
+from ringwise.server.execute.function import always
 from ringwise.server.execute.long_replies import REPLY_BYTES_MAX, LongReply, array_reply, concatenated
 from ringwise.server.execute.parser import Options, Rest
 from ringwise.server.execute.plan import ANSWERED, PlanView
@@ -236,6 +237,7 @@ xread = _OfStreams(
 xreadgroup = _OfStreams(
     _read_in_group,
     reads=True,
+    decides_if=always,
     waits_for=_wait,
     apart_if=lambda _view, options, _reading: _is_long(options),
     step_if=lambda options, reading: len(reading.keys) == 1 and not _is_long(options),

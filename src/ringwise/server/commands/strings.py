@@ -81,7 +81,7 @@ def getset(view: View, key: Key, value: Data) -> Value:
     return view.apply(key, strings.set_, value, returns_old=True)
 
 
-@step
+@step(decides_if=always)
 def getdel(view: View, key: Key) -> Value:
     return view.apply(key, strings.take)
 

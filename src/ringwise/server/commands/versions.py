@@ -94,11 +94,20 @@ def _to_put(view: View, key: Key, value: Data, options: _PutOptions) -> tuple[by
     return key, Write(value, options.type, options.flags, expiry_ms, context=context, if_current=options.ifcurrent)
 
 
+def _is_if_current(_key: bytes, write: Write | None) -> bool:
+    return write is not None and write.if_current
+
+
 def _makes_siblings(_view: View, _key: bytes, write: Write | None) -> bool:
     return write is not None and write.context is not None and not write.if_current
 
 
-@plan(prepare=_to_put, blind_if=lambda _key, write: not write.if_current, apart_if=_makes_siblings)
+@plan(
+    prepare=_to_put,
+    blind_if=lambda _key, write: not write.if_current,
+    decides_if=_is_if_current,
+    apart_if=_makes_siblings,
+)
 def rw_put(view: View, key: bytes, write: Write) -> Plan[Value]:
     return _outcome(view, key, (yield from view.write(key, write)), write.context)
 
@@ -153,7 +162,7 @@ def _to_delete(view: View, key: Key, options: _DeleteOptions) -> tuple[bytes, Wr
     return key, Write(b"", tombstone=True, context=Context.parse(options.context, view.bucket.context_key(key)))
 
 
-@plan(prepare=_to_delete, blind_if=always, apart_if=_makes_siblings)
+@plan(prepare=_to_delete, blind_if=always, decides_if=_is_if_current, apart_if=_makes_siblings)
 def rw_del(view: View, key: bytes, write: Write | None) -> Plan[Value]:
     """Without a context it deletes as DEL does, including siblings that a plain GET hides."""
     if write is None:

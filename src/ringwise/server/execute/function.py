@@ -8,6 +8,7 @@ from functools import partial
 from typing import Any, TypeAlias
 
 from ringwise.core.consistency import Level
+from ringwise.core.errors import Failure
 from ringwise.server.connection.clients import Client
 from ringwise.server.execute.call import Call, CommandTable
 from ringwise.server.execute.parser import Parser
@@ -34,12 +35,15 @@ class Function:
     # Rewrites a command line that depends on the connection or its node, so that it means the same on every node.
     resolve: Callable[[Client, Request], Request] | None = None
     conditional_if: When = never  # its change rests on a condition that has to hold in a partition too (R7)
+    # It takes something away for one client, or rests on a condition. Then it is agreed (R12), and else it merges (R11).
+    decides_if: When = never  # what is conditional always does
     needs_level: Callable[[View, bytes, Level], Level] | None = None  # raises the level for its key, or refuses it
 
     def __post_init__(self) -> None:
         parser = Parser(self.body, self.prepare)
         self.parse, self.members = parser.parse, parser.members
         self.chooses_level = self.conditional_if is not never or self.needs_level is not None
+        self.may_decide = self.conditional_if is not never or self.decides_if is not never
         self.is_ordinary = self.resolve is None and self.needs_level is None  # in a transaction (short_step.py)
 
     def __call__(self, call: Call) -> None:
@@ -49,6 +53,16 @@ class Function:
     def level_for(self, view: View, level: Level, values: Sequence[Any]) -> Level:
         level = self.needs_level(view, values[0], level) if self.needs_level else level
         return view.bucket.conditional(level) if self.conditional_if(*values) else level
+
+    def decides(self, view: View, values: Sequence[Any] | None = None) -> bool:
+        """`values`: the arguments of the view's command, if they are parsed already."""
+        if not self.may_decide or self.decides_if is always:
+            return self.may_decide
+        try:
+            values = values or self.parse(view)
+        except Failure:  # which will be its reply
+            return False
+        return self.conditional_if(*values) or self.decides_if(*values)
 
     def as_shared(self, view: View) -> Request | None:
         """Its line for a step that it shares with its pipeline, if alone it is one step at the level of its client, too

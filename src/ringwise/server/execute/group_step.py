@@ -29,7 +29,7 @@ from ringwise.server.execute.function import Function, function_of
 from ringwise.server.execute.key_step import ARGUMENTS_MAX, KeyStep, reply_to
 from ringwise.server.execute.long_replies import REPLY_BYTES_MAX, joined, ticket_for
 from ringwise.server.execute.queries import ForwardedQuery
-from ringwise.server.execute.view import NO_RECORDS, Plan, View
+from ringwise.server.execute.view import NO_RECORDS, Plan, View, view_of
 from ringwise.server.node_interface import Node
 from ringwise.wire.replies import Pieces, Value
 from ringwise.wire.resp import Request
@@ -39,6 +39,7 @@ T = TypeVar("T")
 
 REPLIES_BYTES_MAX = 32 * 1024 * 1024  # they go to another node in one frame
 PIPELINE_BYTES_MAX = 2 * 1024 * 1024  # of replies that could also be made in several turns
+PARSED_LINES_MAX = 64  # before the step runs
 ABSENT = b"-"  # begins the fingerprint of a key without a record
 # Which nodes that of the client has excluded from publishing (R13): none, those of its data centre, or all.
 NO_EXCLUSION, AMONG_LOCAL, AMONG_ALL = range(3)
@@ -209,6 +210,23 @@ class GroupStep(WideStep):
     @property
     def only_reads(self) -> bool:  # type: ignore[override]
         return self.task.only_reads
+
+    @property
+    def decides(self) -> bool:
+        """Of very many lines, it looks only at the names. HOT"""
+        task, lines = self.task, self.task.lines
+        if task.only_reads or task.watched or task.is_several:
+            return bool(lines) and not task.only_reads
+        is_long = len(lines) > PARSED_LINES_MAX
+        for line in {line[0]: line for line in lines}.values() if is_long else lines:
+            command = self._table.find(line[0])
+            if command is not None and command.is_script and not command.only_reads:
+                return True
+            if command is None or not isinstance(function := command.handler, Function) or not function.may_decide:
+                continue
+            if is_long or function.decides(view_of(self._node, line, task.protocol)):
+                return True
+        return False
 
     def arguments(self) -> Arguments:
         return msgpack.encode(self.task), 0  # two of them, unlike a `KeyStep`

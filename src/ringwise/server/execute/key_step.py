@@ -82,6 +82,7 @@ class KeyStep(Step):
     sent: View  # as the node of the client saw it
     function: Function | None
     values: Sequence[Any] | None  # if this node has parsed the command already
+    decides: bool = False
     announcement: Announcement | None = None  # gets its key events (R13)
 
     def arguments(self) -> Arguments:
@@ -93,7 +94,8 @@ class KeyStep(Step):
     def forwarded(table: CommandTable, node: Node, data: bytes) -> Step:
         protocol, sent_ms, line, others = _FORWARDED.decode(data)
         sent = View(node, line, protocol, node.bucket, sent_ms, sent_ms, others or NO_RECORDS)
-        return KeyStep(COMMANDS, line, sent, function_of(table, line), None)
+        function = function_of(table, line)
+        return KeyStep(COMMANDS, line, sent, function, None, function is not None and function.decides(sent))
 
     def names(self) -> Names:
         try:

@@ -170,7 +170,8 @@ class StepFunction(Function):
                 view.run(self._in_parts(self.splits, view, self.splits.first(view, *values)))
         else:
             level = self.level_for(view, call.level, values) if self.chooses_level else call.level
-            call.begin_step(line[1], KeyStep(COMMANDS, line, view, self, values), level, call)
+            decides = self.may_decide and self.decides(view, values)
+            call.begin_step(line[1], KeyStep(COMMANDS, line, view, self, values, decides), level, call)
 
     def as_shared(self, view: View) -> Request | None:
         if (self.read_if or self.chooses_level) and (
@@ -248,7 +249,7 @@ class PlanFunction(Function):
     def _begin(self, view: PlanView, values: Sequence[Any]) -> None:
         call, command = view.call, view.call.command
         if self.step_if(*values) or (self.long_if(*values) and call.is_queued):
-            step = KeyStep(COMMANDS, call.arguments, view, self, values)
+            step = KeyStep(COMMANDS, call.arguments, view, self, values, self.decides(view, values))
             call.begin_step(command.keys_of(call.arguments)[0], step, self.level_for(view, call.level, values), call)
         elif not (keys := keys_of_step(call)) or self.long_if(*values) or self.apart_if(view, *values):
             view.run(self._apart(view, values))

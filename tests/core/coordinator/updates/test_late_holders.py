@@ -146,7 +146,7 @@ def test_a_blocked_pop_that_was_dropped_does_not_deliver_its_element():
 def test_a_blocked_pop_of_one_key_delivers_later_only_if_no_other_update_has_come(count, meanwhile, reply):
     scene = Scene(3, FAST)
     scene.command("a>", "RPUSH k x" + " y" * count)
-    scene.command("drop", "c>*", "Write")
+    scene.command("drop", "c>*", "AcceptStep")
     scene.command("c>", "BLPOP k 0")
     assert scene.command("cut", "c") == []
     assert scene.command("a>", meanwhile) == ["a< x"]

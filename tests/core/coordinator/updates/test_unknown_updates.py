@@ -34,8 +34,8 @@ def expect_kept(scene, key, read):
 @pytest.mark.parametrize(
     ("update", "key"),
     [
-        open_bug(SCRIPT, "k", "a fenced write is an ordinary record before a majority has vouched for it"),
-        open_bug("APPEND", "k", "the same, and two APPENDs do not merge"),
+        pytest.param(SCRIPT, "k", id="EVAL k"),
+        open_bug("APPEND", "k", "a fenced write is an ordinary record at once, and two APPENDs do not merge"),
         pytest.param(SCRIPT, "{k}a", id="EVAL {k}a"),
         ("APPEND", "{k}a"),
     ],
@@ -54,9 +54,9 @@ def test_no_read_shows_the_write_of_a_holder_that_was_overtaken(update, key):
 @pytest.mark.parametrize(
     ("update", "key"),
     [
-        open_bug(SCRIPT, "k", "a fenced write cannot be dropped, and only its holder raises a SET that it hides"),
-        open_bug("APPEND", "k", "the same"),
-        open_bug(SCRIPT, "{k}a", "a step that only its holder has accepted is finished over the SET"),
+        open_bug("APPEND", "k", "a fenced write cannot be dropped, and only its holder raises a SET that it hides"),
+        open_bug(SCRIPT, "k", "a step that only its holder has accepted is finished over the SET"),
+        open_bug(SCRIPT, "{k}a", "the same"),
     ],
 )
 def test_the_write_of_a_dead_holder_hides_no_set_that_was_read_since(update, key):

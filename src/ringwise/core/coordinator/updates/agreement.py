@@ -23,7 +23,7 @@ from ringwise.core.coordinator.updates.poll import Poll, Polls
 from ringwise.core.data.collections.collection_sync import has_all, is_stub
 from ringwise.core.data.keys import BUCKET_BYTES, key_of
 from ringwise.core.data.merging.register import NO_BALLOT
-from ringwise.core.errors import Failure, QuorumNotReached, UnknownOutcome, WritesStopped
+from ringwise.core.errors import WHOLE_OR_NOT, Failure, QuorumNotReached, UnknownOutcome, WritesStopped
 from ringwise.core.operations.group import Drafts, NeedsMore
 from ringwise.core.peers import messages
 from ringwise.core.peers.chunks import decode_chunk
@@ -93,22 +93,16 @@ def merge_pending(drafts: Drafts, changes: bytes, staged: StagedCopies) -> Unmer
     return unmerged
 
 
-class _Round(Poll):
-    """A prepare or an accept, under one topology."""
+class Voting(Poll):
+    """Counts the votes on a prepare or an accept."""
 
-    question: PrepareStep | AcceptStep
     is_outbid = False
-    stored_at = b""
+    stored_at = b""  # an owner that has stored the changes as ordinary records
 
-    def __init__(self, agreement: Agreement, ballot: bytes) -> None:
-        super().__init__(agreement.polls, hold := agreement.hold)
-        self._agreement, self._topology = agreement, agreement.polls.topology
-        self.head = self.id, self._topology.epoch, hold.slot, agreement.scope, hold.rkey, ballot, hold.keeps
+    def __init__(self, polls: Polls, hold: Hold, acceptor: StepAcceptor) -> None:
+        super().__init__(polls, hold)
+        self._acceptor, self._topology = acceptor, polls.topology
         self.votes: list[StepVote] = []
-
-    def send(self) -> None:
-        self.frame = encode(self.question)
-        self.ask(self._agreement.hold.owners)
 
     def answer(self, link: Link, message: Answer) -> None:
         if not isinstance(message, StepVote):
@@ -127,10 +121,25 @@ class _Round(Poll):
     def count(self, owner: NodeId, vote: StepVote) -> None:
         if vote.refused == messages.OUTBID:
             self.is_outbid = True
-            self._agreement.acceptor.note_ballot(vote.ballot)
+            self._acceptor.note_ballot(vote.ballot)
         elif not vote.refused:
             self.votes.append(vote)
         self.note(owner, not vote.refused)
+
+
+class _Round(Voting):
+    """A prepare or an accept, under one topology."""
+
+    question: PrepareStep | AcceptStep
+
+    def __init__(self, agreement: Agreement, ballot: bytes) -> None:
+        super().__init__(agreement.polls, hold := agreement.hold, agreement.acceptor)
+        self._agreement = agreement
+        self.head = self.id, self._topology.epoch, hold.slot, agreement.scope, hold.rkey, ballot, hold.keeps
+
+    def send(self) -> None:
+        self.frame = encode(self.question)
+        self.ask(self._agreement.hold.owners)
 
     def tick(self, is_slow: bool, is_late: bool) -> None:
         """A slow look gives way to a reservation, which learns to avoid the slow owner."""
@@ -177,7 +186,7 @@ class Agreement:
             acceptor.when_loaded(partial(self.prepare, rkeys, checksums, only_reads))
             return
         if self._ballot == NO_BALLOT and not self.is_look:
-            self._ballot = acceptor.new_ballot()
+            self._ballot = hold.take_ballot() or acceptor.new_ballot()
         poll, settled = _Round(self, self._ballot), acceptor.settled(hold.rkey, self.scope)
         poll.question = PrepareStep(*poll.head, settled, rkeys, checksums, only_reads)
         if not hold.owners and not self.is_majority_up(self.scope):
@@ -239,8 +248,7 @@ class Agreement:
             poll.count(self._me, own)
 
     def _unknown(self, poll: _Round) -> None:
-        detail = "it takes effect as a whole or not at all"
-        self._proposer.not_agreed(UnknownOutcome(poll.replicas.needed(MAJORITY), len(poll.agreed), detail))
+        self._proposer.not_agreed(UnknownOutcome(poll.replicas.needed(MAJORITY), len(poll.agreed), WHOLE_OR_NOT))
 
     def has_moved(self, epoch: int) -> bool:
         return self._shared.topology.changed[self.hold.slot] > epoch or self._is_flushed

@@ -19,7 +19,17 @@ from ringwise.core.consistency import LOCAL, LOCAL_STRONG, STRONG, without_fallb
 from ringwise.core.coordinator.keyspace.scan import Page
 from ringwise.core.coordinator.updates.agreement import Agreement, Promise, merge_pending
 from ringwise.core.coordinator.updates.held_keys import HeldKeys
-from ringwise.core.coordinator.updates.hold import GRANT, HELD, PROMISE, WRITING, HeldKey, Hold, Holds, Waiting
+from ringwise.core.coordinator.updates.hold import (
+    GRANT,
+    HELD,
+    PROMISE,
+    WRITING,
+    HeldKey,
+    Hold,
+    Holds,
+    Undecided,
+    Waiting,
+)
 from ringwise.core.coordinator.updates.used_key import Afters, Sharing, UsedKey
 from ringwise.core.data.collections import collection_sync
 from ringwise.core.data.collections.differences import bridge
@@ -73,7 +83,7 @@ class GroupHold(Drafts):
         self._open = 0  # reads, loads or writes
         self._rounds = self._long_runs = self._cold_runs = 0
         self._has_changes = False
-        self.is_reserved, hold.undecided = bool(hold.owners), None
+        self.is_reserved = bool(hold.owners)
         self._agreement: Agreement | None = None
         self._compared: list[UsedKey] = []  # in the last prepare
         self._pending = b""  # changes of an earlier holder, which run in the place of the steps
@@ -365,12 +375,12 @@ class GroupHold(Drafts):
     # -- the promise
 
     def _needs_promise(self, used: list[UsedKey], has_uncompared: bool, writes: bool, is_read: bool) -> bool:
-        """The key that has the name of the group is only fenced while it is alone (R11), unless an earlier step is open."""
+        """An update of the key that has the name of the group is only fenced (R11), unless it decides, or a step is open."""
         hold, agreement = self._hold, self._agreement
         if agreement is None:
             is_group = self._wants_list or any(hold.bucket.grouped or each.key != hold.key for each in used)
             is_open = IN_GROUP in hold.told or self._held.acceptor.is_open(hold.rkey)
-            return hold.is_exact and (is_group or is_open or hold.only_looks)
+            return hold.is_exact and (is_group or is_open or hold.only_looks or (bool(used) and hold.must_agree()))
         return has_uncompared or (is_read and not (agreement.may_change if writes else self._is_confirmed))
 
     def _prepare(self, compared: list[UsedKey], writes: bool) -> None:
@@ -447,7 +457,10 @@ class GroupHold(Drafts):
             self._begin_again()
         else:
             self._hold.failure, self._has_changes = failure, isinstance(failure, UnknownOutcome)
-            self._hold.undecided = {each.rkey: after for each, after in self._afters if after is not each.record}
+            if self._is_proposed:
+                held, after = next(each for each in self._afters if each[1] is not each[0].record)
+                is_traceable = held.rkey in self._held.writes.batches.proposed
+                self._hold.undecided = Undecided(held.key, held.rkey, held.record, after, is_traceable)
             self._end()
 
     # -- reading
@@ -527,7 +540,7 @@ class GroupHold(Drafts):
 
     def _gather_changes(self, used: list[UsedKey]) -> Work:
         afters, rows, proposed, is_alike = [], [], {}, True
-        proposes, name = self._agreement is not None and not self._pending, self._hold.key
+        proposes = self._agreement is not None and not self._pending
         for held in paced_if_many(used):
             afters.append((held, after := self._held.with_tombstone(self._drafts[held.key])))
             if proposes and after is not held.record:
@@ -537,7 +550,7 @@ class GroupHold(Drafts):
                     bridge(held.record, after)
                     rows.append((held.slot, held.rkey, *collection_sync.as_sent(held.base_of(after), after)))
                     is_alike = is_alike and rows[-1][2] != OFFERED  # an owner without the copy would store the rest
-                proposed[held.rkey], is_alike = after, is_alike and held.is_alike and held.key != name
+                proposed[held.rkey], is_alike = after, is_alike and held.is_alike
         changes = encode_chunk(*zip(*rows, strict=True)) if rows else self._pending
         if len(used) <= PACED_AT_ONCE:
             return partial(self._propose, afters, changes, proposed, is_alike)
@@ -598,7 +611,7 @@ class GroupHold(Drafts):
         try:  # before the first one is stored
             for held, after in afters:
                 if (type(after) is not bytes or held in others) and after is not held.record:
-                    states[held] = _to_store(held, present[held] or b"", after)
+                    states[held] = to_store(held.local or b"", present[held] or b"", after)
         except PageUnreadable as fault:
             self.failed(fault.failure)
             return
@@ -665,7 +678,7 @@ class GroupHold(Drafts):
         self._keys, self._afters, self._agreement = {}, [], None
 
     def _end(self) -> None:
-        hold = self._hold
+        hold, is_agreed = self._hold, self._agreement is not None
         self._let_go()
         if self._pending or self._ends_other_lane:  # the steps have not run
             hold.state, hold.written = HELD, b""
@@ -687,7 +700,7 @@ class GroupHold(Drafts):
                 self._put_off(moved.pop(), self._unstaged)
             for waiting in moved:
                 self._holds.run_anew(waiting, self.bucket, in_register=True)
-        self._holds.fence(hold)
+        (self._holds.end if is_agreed else self._holds.fence)(hold)
 
     def _put_off(self, waiting: Waiting, unstaged: Unstaged) -> None:
         """V11: other steps go on during its first copy. For a further one, it becomes the first of the next reservation."""
@@ -697,9 +710,9 @@ class GroupHold(Drafts):
             self._hold.waiting.insert(0, waiting)
 
 
-def _to_store(held: UsedKey, local: bytes, after: bytes) -> bytes:
-    """`local`: the record that this node has by now. Raises PageUnreadable."""
-    state = after if _is_same(local, held.local or b"") else versions.merge(local, after)
+def to_store(before: bytes, local: bytes, after: bytes) -> bytes:
+    """This node had the record `before` when the steps ran, and has `local` by now. Raises PageUnreadable."""
+    state = after if _is_same(local, before) else versions.merge(local, after)
     return collection_sync.ready_to_send(local[:CHECKSUM_BYTES], state, local)
 
 

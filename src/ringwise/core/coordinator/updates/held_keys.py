@@ -48,7 +48,7 @@ class HeldKeys(NodeProtocol):
         self.roll_calls = RollCalls(shared, writes.floors)
         self.pause = StepPause(shared.long_steps)
         self._lag = stamp_at(self._config.update_lag_ms)
-        self.holding: set[object] = set()  # holds that keep records of other owners
+        self.holding: set[object] = set()  # holds that keep records of other owners, and inquiries
 
     @property
     def is_quiescent(self) -> bool:
@@ -76,7 +76,7 @@ class HeldKeys(NodeProtocol):
         are_enough = len(hold.owners) >= replicas.needed(hold.level.r) and not (
             replicas.moves or self.is_on_too_few(hold)
         )
-        return are_enough and hold.needs != PROMISE and not self.acceptor.is_open(hold.rkey)
+        return are_enough and hold.needs != PROMISE and hold.prepare is None and not self.acceptor.is_open(hold.rkey)
 
     def share_used(self, hold: Hold) -> float:
         """Of the time for which its reservation lasts."""

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from enum import Enum
 from functools import partial
-from typing import Protocol
+from typing import NamedTuple, Protocol
 
 from msgspec import Struct
 
@@ -47,7 +47,32 @@ class Waiting(Struct, eq=False):
     index: int
     arrived_ms: float
     call: Roll | None  # that began after it arrived
+    decides: bool  # as its step says
     outcome: Outcome | Failure = b""  # of its last run
+
+    def answer(self) -> None:
+        """With its outcome. HOT"""
+        outcome = self.outcome
+        if isinstance(outcome, bytes):
+            self.sink.replied(self.index, outcome)
+        elif isinstance(outcome, tuple):
+            self.sink.updated(self.index, outcome[0], outcome[1])
+        else:
+            self.sink.failed(self.index, outcome)
+
+    def refuse(self, failure: Failure) -> None:
+        """Its read or its write has failed. A step that was refused stays so."""
+        self.sink.failed(self.index, self.outcome if isinstance(self.outcome, Failure) else failure)
+
+
+class Undecided(NamedTuple):
+    """One change of steps that were proposed (R12), and may still be finished or dropped."""
+
+    key: bytes
+    rkey: bytes
+    before: bytes
+    after: bytes
+    is_traceable: bool  # False: a plain SET has covered its dots, whether it takes effect or not
 
 
 class Holds(Protocol):
@@ -56,6 +81,8 @@ class Holds(Protocol):
     reserving: Reserving
     roll_calls: RollCalls
 
+    def run(self, key: bytes, step: Step, level: Level, sink: Sink, index: int, bucket: Bucket) -> None: ...
+    def is_late(self, slot: int, waiting: Waiting) -> bool: ...
     def begin(self, hold: Hold) -> None: ...
     def begin_again(self, hold: Hold) -> None: ...
     def read(self, hold: Hold) -> None: ...
@@ -101,12 +128,12 @@ class Hold(Claim, HeldKey):
     is_remnant: bool  # after a second read: a later write than its record may have been evicted (S7)
     stored_ms: float  # since when it is FENCING or KEPT
     needs: int  # for steps that only read: NOTHING at first, a GRANT after a look has failed, and then a PROMISE
-    undecided: dict[bytes, bytes] | None  # with `failure`: the records of steps that may still be dropped, by row key
+    undecided: Undecided | None  # with `failure`
 
     __slots__ = (
         "_updates", "agree", "all_answered", "bucket", "differs", "failure", "floor", "is_doubted", "is_remnant", "is_wide",
-        "keeps", "key", "needs", "record", "running", "stamp", "state", "stored_ms", "undecided", "vouched", "waiting", "writes",
-        "written",
+        "keeps", "key", "may_decide", "needs", "record", "running", "stamp", "state", "stored_ms", "undecided", "vouched",
+        "waiting", "writes", "written",
     )  # fmt: skip
 
     def __init__(
@@ -122,6 +149,7 @@ class Hold(Claim, HeldKey):
     ) -> None:
         self._updates, self.reserving, self.tries = updates, updates.reserving, 0
         self.is_wide = is_wide  # its steps need more than the key whose name is reserved (R12)
+        self.may_decide = first.decides  # one of its steps does, or did
         self.key, self.slot, self.rkey = key, slot, rkey
         self.bucket, self.peer, self.request, self.undecided = bucket, me, None, None
         self.state, self.waiting, self.needs = RESERVING, [first], NOTHING
@@ -170,6 +198,15 @@ class Hold(Claim, HeldKey):
     def only_looks(self) -> bool:
         """Whether its steps run without a grant, although a majority is up."""
         return bool(self.owners) and not self.asked
+
+    def must_agree(self) -> bool:
+        """Whether a step decides, at a level that has a majority. A lone owner has no other holder beside it."""
+        return self.is_exact and len(self.owners) != 1 and any(each.decides for each in self.running)
+
+    def take_ballot(self) -> bytes:
+        """The one that has come with its grant, or b"". It is not withdrawn any more."""
+        prepare, self.prepare = self.prepare, None
+        return b"" if prepare is None else prepare.ballot
 
     def may_widen(self) -> bool:
         """Whether a step could use other keys of the group."""

@@ -2,7 +2,8 @@
 
 It asks them one after another, in the order of their ids. So no two coordinators wait for each other, and they are served in the
 order in which they come. With three owners, one of the two is this node, so that takes one round trip. The grants have the
-checksums of the owners: if they agree, the steps that were waiting when they were asked for need no other read.
+checksums of the owners: if they agree, the steps that were waiting when they were asked for need no other read. A claim whose
+steps have to be agreed also asks for a promise (key_agreement.py).
 
 Nothing is applied before all are held. So a coordinator can give up an owner that is slow or dead, and begin again.
 tests/core/replica/test_reservation_model.py checks these rules.
@@ -12,10 +13,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
+from msgspec import Struct
+
+from ringwise.core.cluster.formats import Format
 from ringwise.core.consistency import EACH, MAJORITY, Level
 from ringwise.core.peers import messages
 from ringwise.core.peers.link import Link, Request
-from ringwise.core.peers.messages import Answer, Granted, NodeId, Reserve, Vouch, encode
+from ringwise.core.peers.messages import Answer, Granted, NodeId, Reserve, Settled, SettledStep, Vouch, encode
 from ringwise.core.peers.topology_sync import sync_topology
 from ringwise.core.replica.reservations import Reservations
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState, TopologyChange
@@ -24,12 +28,24 @@ KEYS_MAX = 500  # that a frame reserves, and as many that it releases (B3)
 CHOICE_MS = 1_000  # for so long, an owner in another data centre stays the nearest
 
 
+class Prepare(Struct, gc=False):
+    """One that travels with a reservation (R12), until its ballot is used or withdrawn."""
+
+    key: bytes  # that the steps will use
+    rkey: bytes
+    settled: bytes  # the last ballot of its group that this node knew to be so
+    peer: NodeId = b""  # this and the following are set when it is sent
+    ballot: bytes = b""
+    asked_ms: float = 0.0
+    checksum: bytes = b""  # of the key, as the promise has told it
+
+
 class Claim:
     """The reservation of one key by this node. A subclass says what it is for."""
 
     __slots__ = (
-        "asked", "began_ms", "epoch", "grant", "has_lapsed", "is_exact", "level", "owners", "peer", "renewed_ms",
-        "renewed_stamp", "request", "reserving", "rkey", "slot", "told", "tries",
+        "asked", "began_ms", "epoch", "grant", "has_lapsed", "is_exact", "level", "owners", "peer", "prepare",
+        "renewed_ms", "renewed_stamp", "request", "reserving", "rkey", "slot", "told", "tries",
     )  # fmt: skip
 
     reserving: Reserving
@@ -50,6 +66,7 @@ class Claim:
     asked: int  # how many of them
     request: _Request | None  # to the last of these
     told: tuple[bytes | None, ...]  # the checksums of the others; None: the owners have to be read
+    prepare: Prepare | None  # once the claim is held, the other owner has promised its ballot
 
     def granted(self, slot: int, rkey: bytes) -> None:
         self.reserving.go_on(self)
@@ -74,12 +91,15 @@ class Claim:
 class _Request(Request):
     """What one turn asks of one owner."""
 
-    __slots__ = ("id", "peer", "released", "slots", "started_ms")
+    __slots__ = ("id", "peer", "prepares", "released", "settled", "slots", "started_ms", "withdrawn")
 
     def __init__(self, peer: NodeId) -> None:
         self.peer, self.id, self.started_ms = peer, 0, 0.0
         self.slots: dict[bytes, int] = {}
         self.released: dict[bytes, bytes] = {}
+        self.prepares: dict[bytes, Prepare] = {}
+        self.withdrawn: dict[bytes, bytes] = {}
+        self.settled: list[SettledStep] = []
 
     @property
     def rkeys(self) -> list[bytes]:
@@ -102,14 +122,14 @@ class Reserving(NodeProtocol):
         self._answered: dict[NodeId, int] = {}  # the last request that each owner has taken
         self._heard_ms: dict[NodeId, float] = {}  # and when: an owner that works through earlier ones is not silent
         self._slow_ms: dict[NodeId, float] = {}  # when an owner was given up, unless it has answered since
-        self._choices: dict[int, tuple[Sequence[NodeId], bool, bool]] = {}  # by owners and level
+        self._choices: dict[int, tuple[Sequence[NodeId], bool, bool, bool]] = {}  # by owners and level
         self._chosen_by: object = None  # what was known of the owners
         self._checked_ms, self._checked_epoch = -1.0, 0
         self._ticked_ms = 0.0
         self.before_release: dict[bytes, Callable[[], None]] = {}  # by row key
         self.unreserved = 0  # reservations without a majority of the owners
 
-    def reserve(self, claim: Claim, level: Level, only_chooses: bool = False) -> None:
+    def reserve(self, claim: Claim, level: Level, only_chooses: bool = False, prepare: Prepare | None = None) -> None:
         """Calls `claim.held` or `claim.begin`, now or in a later turn. `only_chooses`: the owners, without asking them. HOT"""
         topology, now_ms = self._topology, self._now.now_ms
         if self._checked_ms != now_ms or self._checked_epoch != topology.epoch:
@@ -123,7 +143,8 @@ class Reserving(NodeProtocol):
             unreserved, choice = self.unreserved, self._choose(number, level)
             if unreserved == self.unreserved:
                 self._choices[number << 20 | level.code] = choice
-        claim.owners, is_read, claim.is_exact = choice
+        claim.owners, is_read, claim.is_exact, may_prepare = choice
+        claim.prepare = prepare if may_prepare else None
         claim.has_lapsed, claim.renewed_ms, claim.renewed_stamp = False, now_ms, self._clock.last
         claim.level, claim.told = level, () if is_read else (None,)
         claim.epoch, claim.began_ms, claim.asked = topology.epoch, now_ms, 0
@@ -131,12 +152,13 @@ class Reserving(NodeProtocol):
             self._claims[claim.rkey] = claim
             self.go_on(claim)
 
-    def _choose(self, number: int, level: Level) -> tuple[Sequence[NodeId], bool, bool]:
-        """The owners to reserve at, whether their checksums are a read at this level, and `Claim.is_exact`."""
+    def _choose(self, number: int, level: Level) -> tuple[Sequence[NodeId], bool, bool, bool]:
+        """The owners to reserve at, whether their checksums are a read at this level, `Claim.is_exact`, and whether a prepare
+        may travel with it."""
         replicas = self._topology.in_scope(number, level.read_scope)
         need = replicas.needed(level.r)
         if need < replicas.needed(MAJORITY):
-            return (), False, False
+            return (), False, False, False
         is_exact = level.write_scope in (level.read_scope, EACH)
         is_exact &= replicas.needed(level.w) >= replicas.needed(MAJORITY)
         others = self._nearest(sorted(filter(replicas.has_vote, self._peers.up(replicas.writers))))
@@ -146,12 +168,15 @@ class Reserving(NodeProtocol):
                 chosen.append(owner)
         if not replicas.is_majority(chosen):
             self.unreserved += 1
-            return (), False, is_exact and not level.sloppy
+            return (), False, is_exact and not level.sloppy, False
         for owner in chosen[-2:0:-1]:  # half of a shared vote (T4), or one too many of a data centre (R10)
             if replicas.is_majority(set(chosen) - {owner}):
                 chosen.remove(owner)
         needs_disk = level.repair and self._store.sync_mode == "batch"  # R3
-        return sorted(chosen), len(chosen) >= need and replicas.extra is None and not needs_disk, is_exact
+        is_read = len(chosen) >= need and replicas.extra is None and not needs_disk
+        are_two_enough = len(chosen) == replicas.needed(level.w) == 2 and not (replicas.special or replicas.removed)
+        is_allowed = self._topology.allows(Format.PROMISING_GRANTS) and not self._topology.spans_datacenters
+        return sorted(chosen), is_read, is_exact, is_read and is_exact and are_two_enough and is_allowed
 
     def go_on(self, claim: Claim) -> None:
         """Asks the next owner. HOT"""
@@ -163,6 +188,8 @@ class Reserving(NodeProtocol):
                 if request is None or len(request.slots) >= KEYS_MAX:
                     request = self._new_request(owner)
                 claim.request, request.slots[rkey] = request, claim.slot
+                if claim.prepare is not None:
+                    request.prepares[rkey] = claim.prepare
                 return
             if not self._local.reserve(claim, claim.slot, rkey):
                 claim.request = None
@@ -189,10 +216,24 @@ class Reserving(NodeProtocol):
             request = self.open.get(owner)
             if request is None or len(request.released) >= KEYS_MAX:
                 request = self._new_request(owner)
+            if claim.prepare is not None:
+                prepare, claim.prepare = claim.prepare, None
+                request.prepares.pop(rkey, None)
+                if prepare.ballot:
+                    request.withdrawn[rkey] = prepare.ballot
             if rkey in request.slots:
                 del request.slots[rkey]
             else:
                 request.released[rkey] = written
+
+    def tell_settled(self, step: SettledStep) -> None:
+        """Tells the other owners, just before the releases of this turn. HOT"""
+        for owner in self._topology.serving[step.slot]:
+            if owner != self._me:
+                request = self.open.get(owner)
+                if request is None or len(request.settled) >= KEYS_MAX:
+                    request = self._new_request(owner)
+                request.settled.append(step)
 
     def renew(self, claim: Claim) -> None:
         """The time for which the owners keep a claim begins anew."""
@@ -210,12 +251,22 @@ class Reserving(NodeProtocol):
 
     def _send(self, request: _Request) -> None:
         """A frame that cannot be sent is like one that is lost: `tick` gives the owner up."""
-        request.id, request.started_ms = self._peers.next_id(), self._now.now_ms
-        frame = encode(Reserve(request.id, self._topology.epoch, request.slots, request.released, self._clock.last))
+        peers, link = self._peers, self._peers.links.get(request.peer)
+        if request.settled and link is not None and (request.released or (peers.is_up(link.peer) and link.ready())):
+            peers.post(link, encode(Settled(0, request.settled)))
+        if not (request.slots or request.released or request.withdrawn):
+            return
+        request.id, request.started_ms = peers.next_id(), self._now.now_ms
+        ballot, compared = self._local.votes.new_ballot() if request.prepares else b"", {}
+        for name, prepare in request.prepares.items():
+            prepare.peer, prepare.ballot, prepare.asked_ms = request.peer, ballot, request.started_ms
+            compared[name] = prepare.rkey
+        head = request.id, self._topology.epoch, request.slots, request.released, self._clock.last
+        frame = encode(Reserve(*head, ballot, compared, request.withdrawn))
         if request.slots:
-            self._peers.ask(request.peer, request, frame)
-        elif (link := self._peers.links.get(request.peer)) is not None:
-            self._peers.post(link, frame)
+            peers.ask(request.peer, request, frame)
+        elif link is not None:
+            peers.post(link, frame)
 
     def receive(self, link: Link, message: Granted) -> None:
         """HOT"""
@@ -236,6 +287,11 @@ class Reserving(NodeProtocol):
             if claim is not None and claim.request is not None and claim.request.id == message.id:
                 claim.told += (checksum,)
                 claim.grant = grant
+                if claim.prepare is not None:
+                    if rkey in message.promised:
+                        claim.prepare.checksum = message.promised[rkey]
+                    else:
+                        claim.prepare = None
                 self.go_on(claim)
         if message.refused == messages.BEHIND:  # it has got the topology now
             self._begin_again(

@@ -37,8 +37,12 @@ class StepPause:
             self._waiting += self._long_steps.keep_busy(slot), again
             self.leave(hold)
             return False
-        self._writing.add(hold)
+        self.enter(hold)
         return True
+
+    def enter(self, hold: object) -> None:
+        """For a hold that has seen that there is no pause."""
+        self._writing.add(hold)
 
     def leave(self, hold: object) -> None:
         self._writing.discard(hold)

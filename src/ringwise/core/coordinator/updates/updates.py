@@ -5,8 +5,10 @@
         ─▶ release, and replies
 
 A node has one hold of a key at a time (hold.py). Steps that come meanwhile share the next reservation, so a hot key costs few
-writes. The keys of a group (R12) have one name and one hold; group_hold.py runs their steps. A script on a key without a hash tag
-could use such keys, too, but hardly ever does. So it runs here, until it needs more.
+writes. The keys of a group have one name and one hold.
+
+That is the way of updates that merge. Steps that *decide*, and those on keys with a hash tag, are agreed instead (R12): by
+key_agreement.py if they use one key and nothing is unusual, and otherwise by group_hold.py.
 
 Invariant: a step uses only a read that began after it arrived, because a plain SET reserves nothing.
 """
@@ -21,7 +23,7 @@ from math import inf
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.forming import Forming
 from ringwise.core.cluster.ring import HASHTAG
-from ringwise.core.consistency import LINEARIZABLE, Level
+from ringwise.core.consistency import EVERYWHERE, LINEARIZABLE, Level
 from ringwise.core.coordinator.forwarding import Forwarding
 from ringwise.core.coordinator.linearizable.registers import Registers
 from ringwise.core.coordinator.updates.fence import Fence
@@ -39,7 +41,9 @@ from ringwise.core.coordinator.updates.hold import (
     Hold,
     Waiting,
 )
-from ringwise.core.coordinator.updates.reserving import Reserving
+from ringwise.core.coordinator.updates.inquiry import Inquiry
+from ringwise.core.coordinator.updates.key_agreement import KeyAgreements
+from ringwise.core.coordinator.updates.reserving import Prepare, Reserving
 from ringwise.core.data.collections.indexed_collection import IndexedCollection
 from ringwise.core.data.collections.page_faults import COLD_RUNS_MAX, PageCold, PageUnreadable, without_waiting
 from ringwise.core.data.keys import BUCKET_BYTES
@@ -98,6 +102,7 @@ class Updates(NodeProtocol):
         self._keys, self._writes, self.roll_calls = keys, keys.writes, keys.roll_calls
         self._reservations, self.raise_set = reservations, keys.raise_set
         self.reserving = Reserving(shared, reservations)
+        self._agreements = KeyAgreements(shared, self, keys, self._run_steps)
         self._holds: dict[bytes, Hold] = {}  # by the row key of their name
         self._busy: list[Callable[[], None]] = []  # each ends, in the next tick, that a slot counts as busy (B6)
         self._changes: dict[Hold, tuple[bytes, float]] = {}  # of keys that steps wait for: the checksum, and since when
@@ -123,11 +128,13 @@ class Updates(NodeProtocol):
             sink.failed(index, Overloaded("key", WAITING_MAX))
         else:
             call = self.roll_calls.join(slot, level, bucket) if self.roll_calls.is_on else None
-            waiting = Waiting(key, step, level, sink, index, self._now.now_ms, call)
+            waiting = Waiting(key, step, level, sink, index, self._now.now_ms, call, step.decides)
             if hold is None:
                 hold = self._holds[reserved] = Hold(self, self._me, name, slot, reserved, bucket, waiting, is_wide)
                 if is_wide and step.only_reads:
                     self._try_to_look(hold)
+                elif is_wide or waiting.decides:
+                    self._reserve(hold)
                 else:
                     self.reserving.reserve(hold, level)
             else:
@@ -140,6 +147,7 @@ class Updates(NodeProtocol):
 
     def _join(self, hold: Hold, waiting: Waiting, is_wide: bool) -> None:
         hold.is_wide |= is_wide
+        hold.may_decide |= waiting.decides
         hold.waiting.append(waiting)
         if not hold.running:
             hold.note_arrival()
@@ -156,13 +164,22 @@ class Updates(NodeProtocol):
             if hold.is_wide and hold.needs == NOTHING and hold.waiting[0].step.only_reads:
                 self._try_to_look(hold)
             else:
-                self.reserving.reserve(hold, hold.waiting[0].level)
+                self._reserve(hold)
             return
         del self._holds[hold.rkey]
         for each in hold.waiting:
             self.run_anew(
                 each, hold.bucket, in_register and each.key == hold.key and not isinstance(each.step, WideStep)
             )
+
+    def _reserve(self, hold: Hold) -> None:
+        """With a prepare, if the first step is on one key, and will be agreed. HOT"""
+        first, prepare = hold.waiting[0], None
+        is_agreed = (first.decides or first.key != hold.key) and not (first.step.is_several or first.step.only_reads)
+        if is_agreed and hold.needs == NOTHING and not (hold.bucket.grouped or self._store.waits_for_sync):
+            settled = self._keys.acceptor.settled(hold.rkey, EVERYWHERE)
+            prepare = Prepare(first.key, hold.bucket.row_key(first.key), settled)
+        self.reserving.reserve(hold, first.level, False, prepare)
 
     def _try_to_look(self, hold: Hold) -> None:
         """At the end of the turn, when it is known whether all of its steps only read."""
@@ -211,10 +228,16 @@ class Updates(NodeProtocol):
             hold.is_doubted |= checksum == UNKNOWN or UNKNOWN in told
         if not hold.running:  # they are past their deadline
             self.end(hold)
-        elif agree and checksum not in _NO_RECORD and not hold.is_wide:
+        elif agree and checksum not in _NO_RECORD and not (hold.is_wide or hold.may_decide):
             self.apply(hold, b"", local)
+        elif hold.prepare is not None and self._agreements.run(hold, hold.prepare):
+            return
         elif checksum == IN_GROUP or IN_GROUP in hold.told:
             self._widen(hold, is_read=False)
+        elif hold.must_agree() and IN_REGISTER not in (checksum, *told):
+            self._widen(hold, agree and checksum is not None)
+        elif agree and checksum not in _NO_RECORD and not hold.is_wide:
+            self.apply(hold, b"", local)
         elif hold.is_wide or (hold.may_widen() and not hold.are_grants_alike(checksum)):
             self._widen(hold, agree and checksum is not None)
         elif checksum is None:
@@ -374,16 +397,11 @@ class Updates(NodeProtocol):
         hold.state, hold.tries, keeps = RELEASED, 0, hold.keeps and failure is None
         if not keeps:  # an owner that has acknowledged the write needs its checksum only to end a doubt
             self.reserving.release(hold, b"" if hold.vouched and hold.agree and failure is None else hold.written)
-        for each in running:
-            outcome = each.outcome
-            if failure is not None:
-                self._fail(hold, each, as_unknown(failure) if hold.written else failure)
-            elif isinstance(outcome, bytes):
-                each.sink.replied(each.index, outcome)
-            elif isinstance(outcome, tuple):
-                each.sink.updated(each.index, outcome[0], outcome[1])
-            else:
-                each.sink.failed(each.index, outcome)
+        if failure is None:
+            for each in running:
+                each.answer()
+        else:
+            self._fail(hold, running, as_unknown(failure) if hold.written else failure)
         if keeps:
             self._keep(hold)
         elif hold.waiting:
@@ -430,37 +448,20 @@ class Updates(NodeProtocol):
         """Runs an empty step, which first finishes the changes that are pending in the group of the key."""
         self.run(key, _EmptyStep(READ_LATEST, (), key, is_several=True), level, _NoClient(), 0, bucket)
 
-    def _fail(self, hold: Hold, waiting: Waiting, failure: Failure) -> None:
-        """The read or the write has failed. A step that was refused stays so, and a sink may keep a reply for later (R14)."""
-        sink, index, outcome = waiting.sink, waiting.index, waiting.outcome
-        if type(failure) is NotHere and not sink.is_forwarded():  # V4: this owner is far behind
-            self._forwarding.send_step(waiting.key, waiting.step, waiting.level, sink, index, hold.bucket)
-            return
-        if type(failure) is NotHere:  # whatever it has found in the old record
-            outcome = failure
-        slot, undecided, fenced = hold.slot, hold.undecided or {}, hold.written if hold.is_exact else b""
-
-        def deliver(reply: bytes) -> None:
-            """A later step has finished or dropped what was undecided (R12). Another update may have run beside a write (R11)."""
-            is_alone = not fenced or (self._store.find(slot, hold.rkey) or b"")[CHECKSUM] == fenced
-            records = [(self._store.find(slot, rkey), after) for rkey, after in undecided.items()]
-            if (
-                any(record and versions.has_seen_all(record, after) for record, after in records)
-                if records
-                else is_alone
-            ):
-                sink.replied(index, reply)
-            else:
-                sink.failed(index, failure)
-
-        is_kept = (
-            type(failure) is UnknownOutcome
-            and isinstance(outcome, bytes)
-            and outcome
-            and sink.holds_on(index, partial(deliver, outcome))
-        )
-        if not is_kept:
-            sink.failed(index, outcome if isinstance(outcome, Failure) else failure)
+    def _fail(self, hold: Hold, steps: list[Waiting], failure: Failure) -> None:
+        """The read or the write has failed."""
+        if type(failure) is UnknownOutcome:
+            Inquiry(self._shared, self, self._keys, hold, steps, failure).begin()
+        elif type(failure) is NotHere:  # V4: this owner is far behind, whatever the steps have found in its record
+            for each in steps:
+                if each.sink.is_forwarded():
+                    each.sink.failed(each.index, failure)
+                else:
+                    self._forwarding.send_step(each.key, each.step, each.level, each.sink, each.index, hold.bucket)
+        else:
+            for each in steps:
+                each.refuse(failure)
+        hold.undecided = None
 
     def tick(self) -> None:
         """Refuses the steps that have waited past their deadline."""
@@ -470,7 +471,7 @@ class Updates(NodeProtocol):
         self._wait_for_progress()
         late_ms = self._now.now_ms - DEADLINE_TIMEOUTS * self._config.request_timeout_ms
         for hold in [each for each in self._holds.values() if each.waiting and each.waiting[0].arrived_ms <= late_ms]:
-            is_late = partial(self._is_late, hold.slot)
+            is_late = partial(self.is_late, hold.slot)
             late = list(filter(is_late, hold.waiting))
             hold.waiting[:] = filterfalse(is_late, hold.waiting)
             is_silent = hold.tries and not hold.running
@@ -511,7 +512,7 @@ class Updates(NodeProtocol):
                 if waited_ms > timeout_ms / 2 > now_ms - max(times_ms):
                     self._busy.append(self._long_steps.keep_busy(hold.slot))
 
-    def _is_late(self, slot: int, waiting: Waiting) -> bool:
+    def is_late(self, slot: int, waiting: Waiting) -> bool:
         """A slow node waits longer (B3), and so does a step behind a long one (B6). But a forwarded DEL does not: its sender
         may have given it to another owner (R1)."""
         if waiting.step.name == DELETE.name and waiting.step is not DELETE:

@@ -136,6 +136,7 @@ class WriteCoordinator(NodeProtocol):
             try:
                 if self._proposed and rkey in self._proposed:  # it comes after that step, if the step takes effect
                     old = versions.merge(old, self._proposed[rkey])
+                    del self._proposed[rkey]  # the store has its dots from now on
                 if not stamp or stamp <= versions.max_stamp(old) or stamp <= self.floors.get(slot, 0):
                     stamp = self._clock.issue()
                 record = self._dots.put(old, value, stamp, expiry_ms)

@@ -1,0 +1,238 @@
+"""The short cut of the agreement (R12) for steps on one key, while nothing is in doubt. It takes two round trips.
+
+    the grant brings a promise and a checksum ─▶ the steps run ─▶ this node accepts the change ─▶ so does the other owner,
+        which stores it at once ─▶ this node stores it, and sends it to the third one ─▶ settled, with the release
+
+The ballots, votes and rows are those of agreement.py. So whatever is unusual goes to group_hold.py before anything is proposed,
+and the next holder finishes or drops a step that was cut short. The accepts of a turn share their frames.
+
+Invariant: no step is open at the other owner when it promises, nor at this node when it accepts, and none has ended here in
+between. So two equal checksums are a read. tests/core/replica/test_late_holder_model.py checks these rules.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable, Iterator
+
+from msgspec import Struct
+
+from ringwise.core.cluster.bucket_catalog import Bucket
+from ringwise.core.consistency import EVERYWHERE, MAJORITY, Level, without_fallbacks
+from ringwise.core.coordinator.updates.agreement import Voting
+from ringwise.core.coordinator.updates.group_hold import size_of_change, to_store
+from ringwise.core.coordinator.updates.held_keys import HeldKeys
+from ringwise.core.coordinator.updates.hold import WRITING, HeldKey, Hold, Holds, Undecided
+from ringwise.core.coordinator.updates.reserving import Prepare
+from ringwise.core.coordinator.updates.settling import FORGET_SHARE
+from ringwise.core.data.collections.collection_sync import as_sent
+from ringwise.core.data.collections.page_faults import PageCold, PageUnreadable, without_waiting
+from ringwise.core.data.merging.register import is_register
+from ringwise.core.data.record import CHECKSUM
+from ringwise.core.data.strings.large_string import LargeString
+from ringwise.core.errors import WHOLE_OR_NOT, Failure, UnknownOutcome
+from ringwise.core.operations.draft import Draft
+from ringwise.core.peers.chunks import OFFERED, Row, encode_chunk
+from ringwise.core.peers.messages import AcceptSteps, NodeId, SettledStep, encode
+from ringwise.core.replica.shared_state import NodeProtocol, SharedState
+
+CHANGE_BYTES_MAX = 32 * 1024
+FRAME_STEPS_MAX = 250
+
+
+class KeyAgreements(NodeProtocol):
+    """Of the holds on this node. `run_steps` returns the record after the steps, or None if their key is not enough."""
+
+    def __init__(
+        self, shared: SharedState, holds: Holds, keys: HeldKeys, run_steps: Callable[[Hold, Draft], bytes | None]
+    ) -> None:
+        super().__init__(shared)
+        self.holds, self.keys, self.store, self.dots = holds, keys, self._store, self._dots
+        self._run_steps, self._acceptor = run_steps, keys.acceptor
+        # Those that this node has accepted in this turn: by granting owner, set of owners, bucket and epoch.
+        self._unsent: defaultdict[tuple[NodeId, int, int, int], list[_Proposal]] = defaultdict(list)
+
+    def run(self, hold: Hold, prepare: Prepare) -> bool:
+        """Returns False if the steps need group_hold.py. Then nothing has happened. HOT"""
+        record = self._store.find(hold.slot, prepare.rkey)
+        if record is None or record[CHECKSUM] != prepare.checksum or not self._is_usual(hold, prepare, record):
+            return False
+        level = without_fallbacks(hold.level) if hold.level.sloppy else hold.level
+        proposal = _Proposal(self, hold, prepare.ballot, prepare.key, hold.slot, prepare.rkey, hold.bucket, level)
+        try:
+            draft = self.keys.draft_of(proposal, record, False, hold)
+            after = (
+                self._run_steps(hold, draft) if type(record) is bytes else without_waiting(self._run_steps, hold, draft)
+            )
+            if after is record:
+                hold.prepare = None
+                proposal.settle()
+                return True
+            row = None if after is None else _as_row(proposal, after)
+        except (PageCold, PageUnreadable):
+            return False
+        if after is None or row is None:
+            return False
+        if self.keys.writes.batch_for(hold.slot, prepare.rkey, level, False, hold.read, hold, 0, hold.bucket):
+            self._accept(proposal, after, row, prepare.peer)  # afterwards it is too late to refuse
+        return True
+
+    def _is_usual(self, hold: Hold, prepare: Prepare, record: bytes) -> bool:
+        """HOT"""
+        keys, store = self.keys, self._store
+        if None in hold.told or hold.is_doubted or hold.has_lapsed or keys.pause.is_on or store.waits_for_sync:
+            return False
+        for each in hold.running:
+            if each.key != prepare.key or each.step.is_several:
+                return False
+        if type(record) is LargeString or (not record and hold.bucket.rules.evicts) or store.failed:
+            return False
+        if self._now.now_ms - prepare.asked_ms >= self._config.request_timeout_ms * FORGET_SHARE:
+            return False  # a step may have ended here since, and be forgotten
+        if self._topology.epoch != hold.epoch and keys.is_stale(hold):
+            return False
+        return self._acceptor.is_calm(hold.rkey, hold.slot, prepare.ballot, prepare.settled)
+
+    def _accept(self, proposal: _Proposal, after: bytes, row: Row, granter: NodeId) -> None:
+        """HOT"""
+        hold, topology = proposal.hold, self._topology
+        hold.prepare, hold.state, proposal.after, proposal.row = None, WRITING, after, row
+        self.keys.pause.enter(proposal)
+        self.keys.writes.batches.proposed[proposal.rkey] = after
+        self._acceptor.accept_row(hold.rkey, proposal.ballot, topology.epoch, row)
+        if not self._unsent:
+            self._acceptor.after_log(self._send)
+        self._unsent[granter, topology.owner_set[hold.slot], hold.bucket.code, topology.epoch].append(proposal)
+
+    def _send(self) -> None:
+        """When the log has this node's votes."""
+        if self._journal.entries and not self._store.failed:
+            self._acceptor.after_log(self._send)
+            return
+        unsent, self._unsent = self._unsent, defaultdict(list)
+        for (_, _, _, epoch), proposals in unsent.items():
+            for part in _in_frames(proposals, self._config.frame_bytes_max):
+                _Accept(self.keys, part).send(epoch, self._clock.last, is_logged=not self._store.failed)
+
+
+def _as_row(proposal: _Proposal, after: bytes) -> Row | None:
+    """The change as other owners get it; None if it is large. Raises PageCold and PageUnreadable. HOT"""
+    base, sent = proposal.record[CHECKSUM], after
+    if type(after) is not bytes:
+        if type(after) is LargeString or without_waiting(size_of_change, proposal.record, after) > CHANGE_BYTES_MAX:
+            return None
+        base, sent = without_waiting(as_sent, base, after)
+    return None if base == OFFERED or len(sent) > CHANGE_BYTES_MAX else (proposal.slot, proposal.rkey, base, sent)
+
+
+def _in_frames(proposals: list[_Proposal], bytes_max: int) -> Iterator[list[_Proposal]]:
+    start = size = 0
+    for at, proposal in enumerate(proposals):
+        size += len(proposal.row[3])
+        if at > start and (size > bytes_max or at - start == FRAME_STEPS_MAX):
+            yield proposals[start:at]
+            start, size = at, len(proposal.row[3])
+    yield proposals[start:]
+
+
+class _Proposal(Struct, HeldKey, eq=False):
+    """The change of one hold, and the sink of its write."""
+
+    _agreements: KeyAgreements
+    hold: Hold
+    ballot: bytes
+    key: bytes
+    slot: int
+    rkey: bytes
+    bucket: Bucket
+    level: Level
+    record: bytes = b""
+    after: bytes = b""
+    row: Row = (0, b"", b"", b"")
+    is_chosen: bool = False
+    floor: int = 0
+    differs: bool = False
+    all_answered: bool | None = None
+
+    def chosen(self, stored_at: NodeId) -> None:
+        """Stores it as an ordinary record. A plain SET may have changed this node's own meanwhile. HOT"""
+        keys, after, self.is_chosen = self._agreements.keys, self.after, True
+        batches, present = keys.writes.batches, self._agreements.store.find(self.slot, self.rkey)
+        if present is None or (present is not self.record and is_register(present)) or keys.is_stale(self.hold):
+            self.give_up()
+            return
+        if (batch := keys.batch_for(self, self.give_up)) is None:
+            return
+        try:
+            state = after if present is self.record and type(after) is bytes else to_store(self.record, present, after)
+            batch = batches.open_apart(batch, stored_at) if stored_at else batch
+            batches.add(batch, self.slot, self.rkey, present, state, self, 0)
+        except PageUnreadable:
+            self.give_up()
+            return
+        batches.proposed.pop(self.rkey, None)
+        if not stored_at and self.rkey == self.hold.rkey:
+            self.hold.written = after[CHECKSUM]
+        if present is not self.record and (overlapping := keys.acceptor.reservations.overlapping_set(self.rkey)):
+            keys.raise_set(self, overlapping, after)
+
+    def hides(self, record: bytes, written: bytes) -> None:
+        self._agreements.keys.raise_set(self, record, written)
+
+    def stored(self, index: int, record: bytes) -> None:
+        self._agreements.keys.pause.leave(self)
+        self.settle()
+
+    def failed(self, index: int, error: Failure) -> None:
+        self.give_up()
+
+    def settle(self) -> None:
+        """HOT"""
+        agreements, hold = self._agreements, self.hold
+        step = SettledStep(hold.rkey, self.slot, EVERYWHERE, self.ballot)
+        agreements.keys.acceptor.settle(*step)
+        hold.reserving.tell_settled(step)
+        agreements.holds.end(hold)
+
+    def give_up(self, needed: int = 2, acknowledged: int = 1) -> None:
+        """The change stays pending. Whether it takes effect is asked afterwards (inquiry.py)."""
+        agreements, hold = self._agreements, self.hold
+        proposed = agreements.keys.writes.batches.proposed.pop(self.rkey, None)
+        agreements.dots.retire(self.after)  # V2: another holder may still store these dots
+        agreements.keys.pause.leave(self)
+        hold.failure = UnknownOutcome(needed, acknowledged, WHOLE_OR_NOT)
+        hold.undecided = Undecided(self.key, self.rkey, self.record, self.after, self.is_chosen or proposed is not None)
+        agreements.holds.end(hold)
+
+
+class _Accept(Voting):
+    """Asks the granting owner to accept some changes. If it is slow or refuses, the third one is asked."""
+
+    def __init__(self, keys: HeldKeys, proposals: list[_Proposal]) -> None:
+        super().__init__(keys.polls, proposals[0].hold, keys.acceptor)
+        self._keys, self._proposals, self._granters = keys, proposals, proposals[0].hold.owners
+
+    def send(self, epoch: int, stamp: int, is_logged: bool) -> None:
+        if not is_logged:
+            self.close()
+            self.end(is_won=False)
+            return
+        names, ballots = [each.hold.rkey for each in self._proposals], [each.ballot for each in self._proposals]
+        chunk = encode_chunk(*zip(*[each.row for each in self._proposals], strict=True))
+        self.frame = encode(AcceptSteps(self.id, epoch, stamp, names, ballots, chunk))
+        self.ask(self._granters)
+        self.note(self._peers.me, True)
+
+    def tick(self, is_slow: bool, is_late: bool) -> None:
+        """T4: an owner that has a newer topology does not answer."""
+        super().tick(
+            is_slow, is_late or (self.is_open and any(self._keys.is_stale(each.hold) for each in self._proposals))
+        )
+
+    def end(self, is_won: bool) -> None:
+        stored_at = self.stored_at if self.stored_at in self._granters else b""  # the other one has compared nothing
+        for each in self._proposals:
+            if is_won:
+                each.chosen(stored_at)
+            else:
+                each.give_up(self.replicas.needed(MAJORITY), len(self.agreed))
