@@ -25,7 +25,6 @@ from harness import generator, report, servers
 from harness.latency import BUCKETS, BUCKETS_PER_SECOND, Histogram
 from harness.servers import System
 
-IDLE_RATE = 500
 FIRST_RATE = 4_000
 RATE_MAX = 500_000
 PRECISION = 1.05
@@ -36,6 +35,7 @@ LANES_PER_NODE = 8
 PREPARED = 299_993  # requests built beforehand, sent in a circle; prime, so that each lane comes round to all
 READ_SHARE = 2 / 3
 TICK_SECONDS = 0.001
+CHECK_SECONDS = 10.0  # so that one stall does not fail several rates in a row
 SEND_BUFFER_BYTES = 64 * 1024
 
 
@@ -68,10 +68,14 @@ class Load:
     """The schedule and the tally, shared by all lanes.
 
     It ends if it falls behind, unless it `persists`. Then it drops the requests of a connection that takes no more bytes.
+    With a `limit_ms`, it also ends early if its p99 cannot be below that any more.
     """
 
-    def __init__(self, requests: Requests, rate: float, seconds: float, *, persists: bool = False) -> None:
+    def __init__(
+        self, requests: Requests, rate: float, seconds: float, *, persists: bool = False, limit_ms: float = 0.0
+    ) -> None:
         self.requests = requests
+        self.limit_ms = limit_ms
         self.persists = persists
         self.behind_max = max(rate * BEHIND_SECONDS_MAX, 1000)  # unanswered requests
         self.dropped = 0
@@ -107,18 +111,26 @@ class Load:
             lane.transport.write(b"".join([requests[number % count] for number in numbers]))
 
     async def run(self) -> bool:
-        """True when all was sent and answered."""
-        tick = 0 if self.rate <= IDLE_RATE else TICK_SECONDS  # at idle a timer's millisecond would be all that is seen
-        self.started = perf_counter()
+        """True when all was sent and answered. It sleeps between ticks, because the servers need the processors."""
+        self.started = checked = perf_counter()
         while self.sent < self.total:
             self.send_due()
             if self.broken or (self.sent - self.answered > self.behind_max and not self.persists):
                 return False
-            await asyncio.sleep(tick)
+            if self.limit_ms and perf_counter() - checked > CHECK_SECONDS:
+                checked = perf_counter()
+                if self._has_missed_its_limit():
+                    return False
+            await asyncio.sleep(TICK_SECONDS)
         deadline = perf_counter() + DRAIN_SECONDS_MAX
         while self.answered < self.total and not (self.broken or self.persists) and perf_counter() < deadline:
-            await asyncio.sleep(tick)
+            await asyncio.sleep(TICK_SECONDS)
         return self.answered == self.total
+
+    def _has_missed_its_limit(self) -> bool:
+        """Whether over 1% of all its requests have taken longer, however fast the rest would be."""
+        in_time = sum(self.latencies.counts[: int(self.limit_ms * BUCKETS_PER_SECOND / 1000) + 1])
+        return self.answered - in_time > self.total / 100
 
 
 class _Lane(asyncio.Protocol):
@@ -231,9 +243,9 @@ class Bench:
         self.say = say
         self.probes: list[Probe] = []
 
-    def probe(self, rate: float, seconds: float) -> Probe:
+    def probe(self, rate: float, seconds: float, limit_ms: float = 0.0) -> Probe:
         self.system.settle()
-        load = Load(self.requests, rate, seconds)
+        load = Load(self.requests, rate, seconds, limit_ms=limit_ms)
         cpu_before = self.system.cpu_seconds()
         finished, took = uvloop.run(drive(load, self.system.ports))
         probe = Probe(
@@ -251,7 +263,7 @@ class Bench:
         )
         self.say(
             f"{rate:,.0f}/s for {seconds:.0f} s: p50 {probe.p50_ms:.2f}, p99 {probe.p99_ms:.2f} ms"
-            + (", fell behind" if probe.lost else "")
+            + (f", given up after {took:.0f} s" if probe.lost else "")
             + (f", {probe.failures} failures: {probe.first_failure}" if probe.failures else "")
         )
         self.probes.append(probe)
@@ -287,7 +299,7 @@ class Bench:
                 bad = rate
         good = good or first_rate / 2
         while good >= least_rate:
-            long = self.probe(good, seconds)
+            long = self.probe(good, seconds, limit_ms)
             if long.holds(limit_ms):
                 return long
             good = float(round(good / step, -1))
