@@ -26,7 +26,7 @@ help:
 	@echo "make test     lint, strict types and the tests of every feature (fifteen minutes on two cores)"
 	@echo "make test-slow  each test that make test leaves out; of many slow cases, a share that rotates with the commit"
 	@echo "make long     all tests, with the slow ones and more examples: after a change of a protocol (over an hour)"
-	@echo "make bench    the highest rates with a p99 below 10 ms, beside Kvrocks and Redis; needs micromamba (about 40 minutes)"
+	@echo "make bench    the highest rates with a p99 below 10 ms, beside Kvrocks and Redis; needs micromamba (about an hour)"
 	@echo "make sim SEEDS=200   the simulator"
 	@echo "make big      three nodes with 1 and 10 million keys, far more than their memory; needs root (hours)"
 	@echo "make cost     instructions of each operation, beside those of before (eight minutes)"
