@@ -212,6 +212,7 @@ def test_beside_an_older_release_a_node_ends_and_the_way_through_the_last_releas
 
 
 @pytest.mark.alone
+@pytest.mark.timeout(1200)
 def test_clients_notice_nothing_while_a_cluster_is_upgraded_node_by_node():
     command = [sys.executable, "-m", "checks.upgrade"]
     with subprocess.Popen(command, cwd=ROOT, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as check:
