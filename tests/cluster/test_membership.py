@@ -63,9 +63,8 @@ def test_a_killed_node_is_called_dead_by_all_and_alive_in_a_new_incarnation(clus
     assert min(told(cluster, each, victim)[1] for each in (1, 2)) > before
     assert flags(cluster, 1, victim) == "master"
     log = (cluster.directory / "data" / "n1.log").read_text()
-    assert (
-        log.index("member_suspect member=n3") < log.index("member_dead member=n3") < log.index("member_alive member=n3")
-    )
+    # On a busy machine, a node that starts may be suspected and cleared, before the kill and after it.
+    assert re.search("member_suspect member=n3.*member_dead member=n3.*member_alive member=n3", log, re.DOTALL), log
 
 
 def test_a_stopped_node_has_left_at_once(cluster: Cluster) -> None:
