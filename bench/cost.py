@@ -149,7 +149,7 @@ class Machine:
             0,
             commands=forwarded_commands,
         )
-        self.loop = Loop()
+        self.loop, self._synced_log = Loop(), self.node._shared.synced_log
         self.turn = Turn(self.loop, self.node, self.store, lambda: None, _fail)  # type: ignore[arg-type]
         self.inbox: list[tuple[Link, bytes]] = []
 
@@ -159,6 +159,9 @@ class Machine:
         for link, data in inbox:
             link.receive(data)
         self.loop.run()
+        while self._synced_log.has_work:
+            self.turn.enter()  # as the end of a sync does
+            self.loop.run()
         self.node.liveness.datagrams.clear()
         return bool(inbox)
 
@@ -284,6 +287,9 @@ def cases(only: Collection[str] = ()) -> dict[str, Case]:
     def limit(name: str, script: bytes) -> Callable[[str, random.Random], bytes]:
         return lambda key, _: encoded(name, script, 1, key, 600, 1)
 
+    def transfer(key: str, _: random.Random) -> bytes:
+        return encoded("MULTI") + encoded("DECR", f"{{{key}}}n") + encoded("INCR", f"{{{key}}}m") + encoded("EXEC")
+
     def set_bit(name: str, size: int) -> Case:
         """Each client has a string of its own."""
 
@@ -317,6 +323,10 @@ def cases(only: Collection[str] = ()) -> dict[str, Case]:
         "LPOP": Case("queue", command("LPOP"), before=command("RPUSH", *[value] * 6)),
         "script": Case("limit", limit("EVALSHA", digest_of(LIMITER)), before=limit("EVAL", LIMITER)),
         "INCR, hash tag": Case("tagged", lambda key, _: encoded("INCR", f"{{{key}}}n")),
+        "SET NX": Case(
+            "taken", lambda _, chance: encoded("SET", f"taken:{chance.getrandbits(64)}", value, "NX", "EX", 600)
+        ),
+        "MULTI, hash tag": Case("tagged", transfer),
         "MGET, hash tag": Case("tagged", lambda key, _: encoded("MGET", f"{{{key}}}n", f"{{{key}}}m")),
         "SETBIT": set_bit("bits", 100),
         "SETBIT, 1 MB": set_bit("bitmap", 1_000_000),

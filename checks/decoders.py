@@ -49,7 +49,6 @@ from ringwise.core.data.collections import (
 )
 from ringwise.core.data.collections.collection_supplement import merge_supplement, supplement
 from ringwise.core.data.collections.head import Generation, encode_head
-from ringwise.core.data.collections.indexed_collection import as_indexed
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.collections.pages import NUMBER_BYTES, as_lists
 from ringwise.core.data.keys import ENGINE_SHIFT, ENGINES, BucketIncarnation, pages_of, split_storage_key, storage_key
@@ -643,11 +642,13 @@ def collection_question() -> Decoder:
 @covers("core/data/collections/collection_sync.py")
 def collection_stub() -> Decoder:
     def decode(data: bytes) -> object:
-        state = collection_sync.resolved(data, _collection())
-        return state, collection_sync.summary(data), collection_sync.has_all(STATES[2], data)
+        return (
+            collection_sync.summary(data),
+            collection_sync.has_all(STATES[2], data),
+            collection_sync.placement_in(data),
+        )
 
-    later = _present(as_indexed(versions.merge(_collection(), DELTA)))
-    return Decoder([collection_sync.stub(_collection()), collection_sync.exact_stub(later, later)], decode, IN_MESSAGE)
+    return Decoder([collection_sync.stub(_collection())], decode, IN_MESSAGE)
 
 
 @covers("core/data/merging/register_changes.py")

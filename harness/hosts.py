@@ -54,11 +54,17 @@ class Cluster:
 
     @contextmanager
     def paused(self, node: int) -> Iterator[None]:
-        self._processes[node].popen.send_signal(signal.SIGSTOP)
+        self.pause(node)
         try:
             yield
         finally:
-            self._processes[node].popen.send_signal(signal.SIGCONT)
+            self.resume(node)
+
+    def pause(self, node: int) -> None:
+        self._processes[node].popen.send_signal(signal.SIGSTOP)
+
+    def resume(self, node: int) -> None:
+        self._processes[node].popen.send_signal(signal.SIGCONT)
 
     def kill(self, *nodes: int) -> None:
         for node in nodes:

@@ -18,10 +18,11 @@ import subprocess
 import threading
 import time
 from collections import deque
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 from contextlib import ExitStack
 from itertools import permutations
 from pathlib import Path
+from socket import IPPROTO_TCP
 
 from harness.servers import BenchmarkError
 
@@ -62,7 +63,7 @@ class Network:
         _ip([f"rule del {rule}" for rule in self._rules])
         self._rules = []
 
-    def move_away(self, host: int, delay_ms: float) -> None:
+    def move_away(self, host: int, delay_ms: float) -> Detour:
         """From now on, each packet between this host and another one takes so much longer. For one host only.
 
         The packets pass through a TUN device and a thread, because many kernels lack netem.
@@ -74,9 +75,11 @@ class Network:
             raise BenchmarkError(f"cannot create a TUN device: {error}") from error
         for name in ("all", "away"):
             Path("/proc/sys/net/ipv4/conf", name, "rp_filter").write_text("0")
-        threading.Thread(target=_delay, args=(device, delay_ms / 1000), daemon=True).start()
+        detour = Detour(delay_ms / 1000)
+        threading.Thread(target=detour.carry, args=(device,), daemon=True).start()
         ways = [f"iif host{each}" + f" to {address_of(host)}" * (each != host) for each in self._holders]
         _ip(["link set away up", "route add default dev away table 1", *(f"rule add {way} table 1" for way in ways)])
+        return detour
 
     def _add(self, stack: ExitStack, host: int) -> None:
         command = ["unshare", "--net", "sh", "-c", "echo; exec cat"]
@@ -92,14 +95,43 @@ class Network:
         _ip([*setup, f"route add default via {router}"], self.inside(host))
 
 
-def _delay(device: int, delay_s: float) -> None:
-    packets: deque[tuple[float, bytes]] = deque()
-    while True:
-        if select.select([device], [], [], max(0, packets[0][0] - time.monotonic()) if packets else None)[0]:
-            packet = os.read(device, 65536)
-            packets.append((time.monotonic() + delay_s, packet))
-        while packets and packets[0][0] <= time.monotonic():
-            os.write(device, packets.popleft()[1])
+class Detour:
+    """The way of all packets between one host and the others."""
+
+    def __init__(self, delay_s: float) -> None:
+        self._delay_s = delay_s
+        self._stall: tuple[int, float, Callable[[], object]] | None = None
+
+    def stall(self, passing: int, seconds: float, then: Callable[[], object]) -> None:
+        """So many more TCP packets with data pass. At the next one, it calls `then`, and all packets wait so long."""
+        self._stall = passing, seconds, then
+
+    def call_off(self) -> None:
+        self._stall = None
+
+    def carry(self, device: int) -> None:
+        packets: deque[tuple[float, bytes]] = deque()
+        while True:
+            if select.select([device], [], [], max(0, packets[0][0] - time.monotonic()) if packets else None)[0]:
+                packet = os.read(device, 65536)
+                packets.append((time.monotonic() + self._delay_s + self._stall_s(packet), packet))
+            while packets and packets[0][0] <= time.monotonic():
+                os.write(device, packets.popleft()[1])
+
+    def _stall_s(self, packet: bytes) -> float:
+        if (stall := self._stall) is None or not _has_tcp_data(packet):
+            return 0.0
+        passing, seconds, then = stall
+        self._stall = (passing - 1, seconds, then) if passing else None
+        if passing:
+            return 0.0
+        then()
+        return seconds
+
+
+def _has_tcp_data(packet: bytes) -> bool:
+    tcp_at = (packet[0] & 15) * 4
+    return packet[0] >> 4 == 4 and packet[9] == IPPROTO_TCP and len(packet) > tcp_at + (packet[tcp_at + 12] >> 4) * 4
 
 
 def _ip(commands: list[str], behind: Sequence[str] = ()) -> None:

@@ -15,6 +15,9 @@ from harness import ports
 from hypothesis import settings
 from tests.rotation import due_cases
 
+from ringwise.core.cluster.document import Document
+from ringwise.core.cluster.formats import FORMAT_BEFORE
+from ringwise.core.cluster.topology import Topology
 from ringwise.core.data.record import alarms
 
 # Without cached bytecode, each of the many hundred processes that tests start would compile Ringwise again.
@@ -104,6 +107,13 @@ def reserved_ports() -> Iterator[None]:
     """A test gives its ports back. Fixtures of a wider scope are set up before this one, and keep theirs."""
     with ports.scope():
         yield
+
+
+@pytest.fixture
+def beside_0_4(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Nodes in this process use only what release 0.4.0 knows, as they do during an upgrade."""
+    for each in (Topology, Document):
+        monkeypatch.setattr(each, "allows", lambda _self, feature: feature <= FORMAT_BEFORE)
 
 
 @pytest.fixture(autouse=True)

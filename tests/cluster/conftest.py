@@ -53,6 +53,14 @@ def run_program(name: str, figures: Path, *options: str) -> tuple[Any, str]:
     return json.loads(figures.read_text()), done.stdout
 
 
+def behind_a_false_clock(offset: Path) -> list[str]:
+    """The words before a command whose wall clock differs by what this file says, such as `+2s`."""
+    library = next(Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1"), None)
+    assert library, "run scripts/debian-packages libfaketime"
+    words = ["env", f"LD_PRELOAD={library}", f"FAKETIME_TIMESTAMP_FILE={offset}", "FAKETIME_CACHE_DURATION=1"]
+    return [*words, "FAKETIME_DONT_FAKE_MONOTONIC=1", "NO_FAKE_STAT=1", "FAKETIME_FORCE_MONOTONIC_FIX=0"]
+
+
 class Cluster:
     """`ringwise dev` in a directory."""
 

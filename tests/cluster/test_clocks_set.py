@@ -11,15 +11,13 @@ import pytest
 import redis
 from harness import servers
 
+from .conftest import behind_a_false_clock
+
 
 @pytest.mark.long
 def test_the_cluster_recovers_without_restarts_and_stays_well_after_them(tmp_path):
-    library = next(Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1"), None)
-    assert library, "run scripts/debian-packages libfaketime"
     clock = tmp_path / "clock"
     clock.write_text("+1d\n")
-    faked = ["env", f"LD_PRELOAD={library}", f"FAKETIME_TIMESTAMP_FILE={clock}", "FAKETIME_CACHE_DURATION=1"]
-    faked += ["FAKETIME_DONT_FAKE_MONOTONIC=1", "NO_FAKE_STAT=1", "FAKETIME_FORCE_MONOTONIC_FIX=0"]
     with ExitStack() as stack:
         nodes = servers.serve(stack, tmp_path)
         clients = [stack.enter_context(redis.Redis("127.0.0.1", node.port)) for node in nodes]
@@ -34,7 +32,7 @@ def test_the_cluster_recovers_without_restarts_and_stays_well_after_them(tmp_pat
                 node.start(behind)
                 servers.until(node.answers, f"{node.name} answers")
 
-        restart(nodes[:2], faked)
+        restart(nodes[:2], behind_a_false_clock(clock))
         servers.until(lambda: "86400 s behind that of n1, n2" in " ".join(status().stdout.split()), "status names n3")
         assert status().returncode == 3
         for number in range(30):

@@ -428,7 +428,9 @@ class Cluster:
         topology = Topology()
         topology.me = member.id
         topology.install(document)
-        return self._node(member, topology, store)
+        node = self._node(member, topology, store)
+        node.paxos._document = document.encode()  # as if it had been loaded
+        return node
 
     def new_slices(self) -> Slices:
         return Slices()

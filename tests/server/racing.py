@@ -19,7 +19,7 @@ from tests.core.rebalancing.moves import Moves
 from tests.server.fake import Connection, request
 
 from ringwise.core.consistency import QUORUM
-from ringwise.core.data.merging.register import is_register
+from ringwise.core.data.merging.linearizable import is_linearizable
 
 TICK_MS = 10
 PATIENCE_MS = 30_000
@@ -121,7 +121,7 @@ class Racing(Moves):
     def is_linearizable(self, key):
         bucket = self.nodes[0].bucket
         place = bucket.slot_of(key.encode()), bucket.row_key(key.encode())
-        return any(is_register(node.store.find(*place) or b"") for node in self.nodes)
+        return any(is_linearizable(node.store.find(*place) or b"") for node in self.nodes)
 
     def join(self):
         """A new member, which is about to get its slots."""

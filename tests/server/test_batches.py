@@ -149,6 +149,7 @@ def test_a_group_that_a_command_without_keys_divides_is_counted(bucket, lines, c
     assert f"transactions_in_parts:{count}\r" in client("INFO ringwise")
 
 
+@pytest.mark.usefixtures("beside_0_4")
 def test_a_group_with_a_linearizable_key_is_counted_and_logged():
     client, warnings = Racing(5).client(), []
     client.session.clients.warn_of_parts = lambda **fields: warnings.append(fields)
@@ -179,6 +180,7 @@ def test_commands_on_one_linearizable_key_that_are_no_step_are_not_divided_again
 
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize("first", ["", "GET {k}lock; "])
+@pytest.mark.usefixtures("beside_0_4")
 def test_a_lock_is_released_after_the_writes_before_it(seed, first):
     cluster = Racing(5, seed)
     cluster.client()("SET {k}lock mine NX")

@@ -10,7 +10,7 @@ from tests.server.racing import Racing
 from ringwise.core.cluster import bucket_rules
 from ringwise.core.cluster.bucket_catalog import BucketCatalog
 from ringwise.core.data.keys import ENGINES
-from ringwise.core.data.merging.register import is_register
+from ringwise.core.data.merging.linearizable import is_linearizable
 
 RULES = ["ENGINE btree", "N 1", "N 5 ENGINE btree CONDITIONS ordered"]
 
@@ -76,7 +76,7 @@ def test_one_of_several_ordered_conditions_wins_without_a_register():
     for client in clients:
         client.session.receive(request("SETNX", "k", "v"))
     assert sorted(replies(cluster, clients)) == [b":0\r\n"] * 4 + [b":1\r\n"]
-    assert not any(is_register(record) for store in cluster.stores for record in store.records.values())
+    assert not any(is_linearizable(record) for store in cluster.stores for record in store.records.values())
 
 
 def test_sessions_survive_the_loss_of_one_of_two_data_centres():

@@ -69,7 +69,7 @@ def test_the_same_replies_and_events_on_five_nodes(redis_8, theirs, kind):
             *messages, _ = parsed(subscriber.send_until(encoded("PING"), b"pong\r\n$0\r\n\r\n"))
             expected = [f"{channel.partition(':')[2]} {text}" for *_, channel, text in messages]
             assert sorted(listener.events(), key=key_in) == sorted(expected, key=key_in), line
-    assert cluster.is_linearizable(KEYS[0]) == (kind == "linearizable")
+    assert any(map(cluster.is_linearizable, KEYS)) == (kind == "linearizable")
 
 
 def key_in(event):

@@ -175,7 +175,8 @@ def test_the_changes_of_a_step_are_one_frame(monkeypatch):
     assert set(sizes) == {6}
 
 
-def test_a_refusal_names_the_grouped_bucket_only_where_that_helps(cluster):
+@pytest.mark.usefixtures("beside_0_4")
+def test_beside_0_4_a_refusal_names_the_grouped_bucket_only_where_that_helps(cluster):
     cluster.ask("RW.AT linearizable SET {k}a 1")
     reply = cluster.ask("MSETNX {k}a 1 {k}b 2")
     assert reply.startswith("-CROSSSLOT") and ("--grouped" in reply) == (cluster.kind != "grouped")
@@ -201,7 +202,8 @@ def test_a_cache_has_groups_too(kind):
     assert totals(Grouped(kind, rules="ENGINE memory")) == {200}
 
 
-def test_a_lock_keeps_its_register():
+@pytest.mark.usefixtures("beside_0_4")
+def test_beside_0_4_a_lock_keeps_its_register():
     cluster = Grouped("tagged")
     assert cluster.ask("SETNX {k}a 1; MULTI; SETNX {k}a 2; INCR {k}b; EXEC") == [0, 1]
     assert cluster.ask("INCR {k}a") == 2
@@ -276,9 +278,8 @@ def test_no_command_leaves_its_connection_waiting():
         ("WATCH k; WATCH j", "across_keys"),
         ("WATCH k; MULTI; SELECT 1; EXEC", "one_step"),
         ("WATCH k; SELECT 1; WATCH k", "one_step"),
-        ("RW.CONSISTENCY linearizable; WATCH {k}a {k}b", "one_step"),
     ],
-    ids=["keys", "watched keys", "buckets", "watched buckets", "linearizable"],
+    ids=["keys", "watched keys", "buckets", "watched buckets"],
 )
 def test_after_watch_a_grouped_bucket_is_advised_only_for_keys_of_different_groups(lines, reason):
     reply = Grouped("tagged", 3).client()(lines)

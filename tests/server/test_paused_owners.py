@@ -50,7 +50,7 @@ def test_only_one_command_waits_for_a_silent_owner(first, line):
         wait(cluster, 100)
     served = [each.ended for each in client.history if not str(each.reply).startswith("-")]
     assert max(later - earlier for earlier, later in pairwise([*served, end_ms])) < 2_000
-    assert sum(each.ended - each.began > 500 for each in client.history) == 1
+    assert sum(each.ended - each.began > 500 for each in client.history) == (line != "GET k")
     cluster.frozen.clear()
     wait(cluster, 50)
     assert node.is_up(owner.id)

@@ -115,7 +115,7 @@ def test_time_grows_also_if_the_steps_write_nothing(kind):
 
 def test_time_grows_when_another_node_becomes_the_proposer():
     cluster, key = prepared("linearizable", 3)
-    line = "RW.AT linearizable " + script("redis.call('ttl', KEYS[1]) return redis.call('time')", key)
+    line = "RW.AT linearizable " + script("redis.call('incr', KEYS[1]) return redis.call('time')", key)
     first, second, _ = cluster.owners
     cluster.begin = lambda node: node.begin(cluster.wall_ms + 5_000 * (node is first), cluster.now_ms)
     before = microseconds(cluster.client(first)(line))

@@ -11,7 +11,7 @@ from ringwise.core.data.collections.indexed_collection import IndexedCollection,
 from ringwise.core.data.collections.pages import hash_of
 from ringwise.core.data.keys import key_of
 from ringwise.core.data.merging import versions
-from ringwise.core.data.merging.register import is_register
+from ringwise.core.data.merging.linearizable import is_linearizable
 from ringwise.core.data.record import encoded
 from ringwise.core.replica import restore, restored_parts
 from ringwise.sim import backups
@@ -101,7 +101,7 @@ def test_copies_that_differ_are_joined_and_restored_without_being_read_whole(day
                 assert encoded(record) == encoded(reduce(versions.copy_merge, copies[key]))
                 anew = collection_in(indexed_if_large(encoded(record)))
                 assert all(hash_of(a.root) == hash_of(b.root) for a, b in zip(state.trees, anew.trees, strict=False))
-                found.append((key_of(rkey).decode(), is_register(record), len(state.trees)))
+                found.append((key_of(rkey).decode(), is_linearizable(record), len(state.trees)))
     trees = {"set": 2, "hash": 3, "zset": 3, "list": 2, "stream": 3, "register": 2}
     assert sorted(found) == sorted(3 * [(key, key == "register", count) for key, count in trees.items()])
 

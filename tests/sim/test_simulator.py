@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from ringwise.core.coordinator.linearizable import handover as linearizable_handover
+from ringwise.core.coordinator.release_0_4 import handover as linearizable_handover
 from ringwise.core.data.collections import indexed_collection
 from ringwise.sim import __main__ as command
 from ringwise.sim import quorum_pairs

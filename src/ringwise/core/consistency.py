@@ -11,8 +11,7 @@
 These count the owners of all data centres together. `local_one`, `local_quorum` and `local_strong` count only those in the data
 centre of the coordinator, and `each_quorum` needs a majority in every one (R10).
 
-At `linearizable`, all operations on the key take effect one after another, by another protocol
-(core/coordinator/linearizable/registers.py).
+At `linearizable`, all operations on the key take effect one after another (core/coordinator/linearizable/keys.py).
 
 `one`, `quorum`, `local_one` and `local_quorum` are sloppy: if an owner cannot be reached, a fallback node counts
 (core/handoff/fallbacks.py). All others count owners only.
@@ -60,11 +59,12 @@ class Level(msgspec.Struct, frozen=True):
     linearizable: bool = False  # R and W do not matter
     read_scope: int = EVERYWHERE
     write_scope: int = EVERYWHERE
+    synced: bool = False  # that of the reads and steps on linearizable keys: owners answer with what is on their disks
     code: int = 0  # a small number for each level, by which the hot path groups operations
 
     def __post_init__(self) -> None:
         r, w = _count_code(self.r, self.read_scope), _count_code(self.w, self.write_scope)
-        code = self.linearizable << 18 | self.sloppy << 17 | r << 9 | w << 1 | self.repair
+        code = self.synced << 18 | (self.sloppy or self.linearizable) << 17 | r << 9 | w << 1 | self.repair
         msgspec.structs.force_setattr(self, "code", code)
 
     @classmethod
@@ -112,7 +112,16 @@ class Level(msgspec.Struct, frozen=True):
 @lru_cache(maxsize=256)
 def without_fallbacks(level: Level) -> Level:
     """For the writes of this node only, because it keeps its name."""
-    return Level(level.r, level.w, level.repair, level.name, False, False, level.read_scope, level.write_scope)
+    return msgspec.structs.replace(level, sloppy=False, code=level.code & ~(level.sloppy << 17))
+
+
+@lru_cache(maxsize=256)
+def with_sync(level: Level, n: int) -> Level:
+    """For a step that has this level, and uses a linearizable key beside others."""
+    both = covering((STRONG, level), n, True)
+    if level.synced or (both.r == both.w == MAJORITY and both.read_scope == both.write_scope == EVERYWHERE):
+        return SYNCED
+    return Level(both.r, both.w, True, both.name, False, False, both.read_scope, both.write_scope, True)
 
 
 @lru_cache(maxsize=256)
@@ -150,7 +159,11 @@ ONE = Level(r=1, w=1, repair=False, name="one", sloppy=True)
 QUORUM = Level(r=MAJORITY, w=MAJORITY, repair=False, name="quorum", sloppy=True)
 ALL = Level(r=ALL_OWNERS, w=ALL_OWNERS, repair=True, name="all")
 STRONG = Level(r=MAJORITY, w=MAJORITY, repair=True, name="strong")
-LINEARIZABLE = Level(r=MAJORITY, w=MAJORITY, repair=True, name="linearizable", linearizable=True)
+LINEARIZABLE = Level(r=MAJORITY, w=MAJORITY, repair=True, name="linearizable", linearizable=True, synced=True)
+# What a node makes of it, and of any level on a linearizable key. They mark no key, and keep the name for other nodes.
+SYNCED, SYNCED_IN_EACH = (
+    Level(MAJORITY, MAJORITY, True, LINEARIZABLE.name, False, False, scope, scope, True) for scope in (EVERYWHERE, EACH)
+)
 LOCAL_ONE, LOCAL_QUORUM, LOCAL_STRONG = (
     Level(level.r, level.w, level.repair, f"local_{level.name}", level.sloppy, read_scope=LOCAL, write_scope=LOCAL)
     for level in (ONE, QUORUM, STRONG)

@@ -28,11 +28,12 @@ from ringwise.core.coordinator.forward_receiver import ForwardReceiver
 from ringwise.core.coordinator.forwarding import Forwarding
 from ringwise.core.coordinator.keyspace.key_counts import KeyCounter
 from ringwise.core.coordinator.keyspace.scan import ScanCoordinator
+from ringwise.core.coordinator.linearizable.keys import LinearizableKeys
 from ringwise.core.coordinator.linearizable.late_handover import LateHandover
-from ringwise.core.coordinator.linearizable.registers import Registers
 from ringwise.core.coordinator.merge_functions import MergeFunctions, Merger, NoMerger
 from ringwise.core.coordinator.reads.explain import Explanations
 from ringwise.core.coordinator.reads.read import Get, ReadCoordinator
+from ringwise.core.coordinator.release_0_4.registers import Registers
 from ringwise.core.coordinator.updates.exclusion import Exclusions
 from ringwise.core.coordinator.updates.held_keys import HeldKeys
 from ringwise.core.coordinator.updates.settling import Settling
@@ -78,7 +79,6 @@ from ringwise.core.repair.bootstrap import Bootstrap
 from ringwise.core.repair.refill import Refill
 from ringwise.core.replica.catch_up import CatchUp
 from ringwise.core.replica.eviction import Eviction
-from ringwise.core.replica.register_acceptor import RegisterAcceptor
 from ringwise.core.replica.replica import Replica
 from ringwise.core.replica.reservations import Reservations
 from ringwise.core.replica.restore import RestoreReceiver
@@ -176,28 +176,32 @@ class Node:
         self.copying = Copying(shared, staged)
         self.catch_up = CatchUp(shared, staged)
         self.reservations = reservations = Reservations(shared, started_ms, self.eviction)
-        self.acceptor = RegisterAcceptor(shared, reservations, self.catch_up.exact)
-        self.replica = Replica(shared, self.catch_up, self.hints, self.acceptor, self.eviction)
+        self._forming = forming = Forming(paxos, topology, config, self.now)
+        self.forwarding = forwarding = Forwarding(shared)
+        self.registers = registers = Registers(shared, forming, forwarding, reservations)
+        self.replica = Replica(shared, self.catch_up, self.hints, reservations, self.eviction, registers.note_merged)
         self.step_acceptor = step_acceptor = StepAcceptor(shared, reservations, self.replica)
         self.restore = RestoreReceiver(shared)
         self._relay = Relay(shared, self.replica)
 
-        self._forming = forming = Forming(paxos, topology, config, self.now)
         self.set_dialing = forming.set_dialing
         handshake = Handshake(member, started_ms, topology, paxos, forming, clock, self.now)
         self.hello, self.check_hello = handshake.hello, handshake.check_hello
-        self.forwarding = forwarding = Forwarding(shared, self.catch_up.exact)
-        self.registers = registers = Registers(shared, forming, forwarding, self.acceptor)
+        self.linearizable = linearizable = LinearizableKeys(shared, registers)
         self.late_writes = shared.late_writes
-        self._late_handover = LateHandover(shared, registers)
-        self.reads = reads = ReadCoordinator(shared, forming, forwarding, registers, self.fallbacks, self.catch_up)
-        self.writes = WriteCoordinator(shared, forming, forwarding, registers, reads, self.hints, self.fallbacks)
+        self._late_handover = LateHandover(shared, linearizable)
+        self.reads = reads = ReadCoordinator(shared, forming, forwarding, linearizable, self.fallbacks, self.catch_up)
+        self.writes = WriteCoordinator(
+            shared, forming, forwarding, linearizable, reservations, reads, self.hints, self.fallbacks
+        )
         self.relays = self.writes.quorum.relays
         self.waiters = Waiters(shared)
         self.scans = ScanCoordinator(shared, reads)
         held = HeldKeys(shared, reads, self.writes, self.scans, self.eviction, step_acceptor, self.copying)
         self._roll_calls = held.roll_calls
-        self.updates = Updates(shared, forming, forwarding, registers, held, reservations)
+        self.updates = Updates(shared, forming, forwarding, linearizable, held, reservations)
+        linearizable.get, linearizable.run = reads.get, self.updates.run
+        registers.run_step = self.updates.run
         self._settling = settling = Settling(shared, step_acceptor, reservations, held.pause, self.updates.finish)
         self.step_pause = held.pause
         self.reserving = self.updates.reserving
@@ -206,7 +210,7 @@ class Node:
         self._audience = Audience(shared, self.pubsub, forwarding, self.updates, self._choose_routes)
         self.events = KeyEvents(shared, self.pubsub, ExpiryReads(shared, reads, self.updates, reservations), started_ms)
         self._event_routes = EventRoutes(
-            shared, self.events, self._audience, forwarding, self.writes, self.updates, registers
+            shared, self.events, self._audience, forwarding, self.writes, self.updates, linearizable, registers.run
         )
         self.routes = self._event_routes.routes
         steps = partial(commands, self)
@@ -216,16 +220,16 @@ class Node:
         self.key_counts = KeyCounter(shared)
         self._explanations = Explanations(shared, self.hints, self.fallbacks)
 
-        self.repair = AntiEntropy(shared, self.catch_up, self.eviction, settling.holds_up, registers.settle)
+        self.repair = AntiEntropy(shared, self.catch_up, self.eviction, settling.holds_up, linearizable.settle)
         self.bootstrap = Bootstrap(shared, self.repair.responder, self.catch_up)
         self._refill = Refill(shared, self.repair.responder, step_acceptor)
         self.surplus_copies = SurplusCopies(shared, self.hints)
-        self.given_up = GivenUpSlots(shared, self.hints, registers.settle)
+        self.given_up = GivenUpSlots(shared, self.hints, linearizable.settle)
         background: list[Background] = [self.writes.quorum, self.repair, self.hints, self.merging, self.catch_up]
         background += [self.surplus_copies, held, settling, self.reads.quorum.repair]
         self._barrier = QuiescenceBarrier(shared, background)
         self.rebalancing = Rebalancing(shared, paxos, self.bootstrap, self.given_up, self._barrier.ask)
-        self._tombstones = LocalTombstones(shared, self._barrier, registers)
+        self._tombstones = LocalTombstones(shared, self._barrier, linearizable)
         expired_fields = ExpiredFields(shared, self.updates)
         self.tombstones = TombstoneCollector(shared, self._tombstones, expired_fields, self._barrier, chance)
 
@@ -248,7 +252,6 @@ class Node:
             self.forward_receiver,
             self.hints,
             registers,
-            self.acceptor,
             step_acceptor,
             self.reserving,
             self._roll_calls,
@@ -278,6 +281,7 @@ class Node:
         self._receivers: dict[type, Callable[[Link, Any], None]] = {
             messages.Write: self.replica.write,
             messages.Sets: self.replica.write,
+            messages.SyncedWrite: self.replica.write,
             messages.RelayWrite: self._relay.receive,
             messages.Read: self.replica.read,
             messages.Reserve: reservations.receive,
@@ -297,9 +301,7 @@ class Node:
             messages.StagePart: staged.receive,
             messages.FindStaged: staged.receive,
             messages.Fetch: self.catch_up.serve,
-            messages.AskRegisters: self.acceptor.answer,
-            messages.AcceptStates: self.acceptor.accept_from,
-            messages.CompareStates: self.acceptor.compare,
+            **registers.receivers,
             messages.Forward: self.forward_receiver.receive,
             messages.GetPiece: self.kept_replies.serve,
             messages.Scan: self.scans.name_keys,
@@ -448,6 +450,7 @@ class Node:
         self._settling.tick()
         self.waiters.tick()
         self.registers.tick()
+        self.linearizable.tick()
         self.hints.tick()
         self._late_handover.tick()
         self.catch_up.tick()

@@ -4,7 +4,7 @@
                                         └─▶ this node's own acknowledgements, and its answers to peers
                                              └─▶ one write for each link, then one for each client with replies (node.py)
 
-In sync mode `batch`, the acknowledgements wait until this append is synced (S3).
+In sync mode `batch`, the acknowledgements wait until this append is synced (S3). Those of linearizable keys always do (R7).
 """
 
 from __future__ import annotations
@@ -14,9 +14,8 @@ from typing import NamedTuple, TypeAlias
 
 from ringwise.core.coordinator.forward_receiver import ForwardReceiver
 from ringwise.core.coordinator.forwarding import Forwarding
-from ringwise.core.coordinator.linearizable.registers import Registers
-from ringwise.core.coordinator.reads.batch import ReadBatch
 from ringwise.core.coordinator.reads.read import ReadCoordinator
+from ringwise.core.coordinator.release_0_4.registers import Registers
 from ringwise.core.coordinator.updates.reserving import Reserving
 from ringwise.core.coordinator.updates.roll_call import RollCalls
 from ringwise.core.coordinator.writes.batch import WriteBatch
@@ -25,7 +24,6 @@ from ringwise.core.handoff.hints import HintedHandoff
 from ringwise.core.peers import messages
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import ReadReply, WriteReply, encode
-from ringwise.core.replica.register_acceptor import RegisterAcceptor
 from ringwise.core.replica.replica import Replica
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 from ringwise.core.replica.step_acceptor import StepAcceptor
@@ -38,7 +36,6 @@ class _Acknowledgements(NamedTuple):
 
     position: int
     writes: list[WriteBatch]  # of this node as a coordinator
-    reads: list[ReadBatch]
     replies: Replies
 
 
@@ -55,7 +52,6 @@ class TurnEnd(NodeProtocol):
         forward_receiver: ForwardReceiver,
         hints: HintedHandoff,
         registers: Registers,
-        acceptor: RegisterAcceptor,
         step_acceptor: StepAcceptor,
         reserving: Reserving,
         roll_calls: RollCalls,
@@ -69,7 +65,7 @@ class TurnEnd(NodeProtocol):
         self._forward_receiver = forward_receiver
         self._hints = hints
         self._registers = registers
-        self._acceptor = acceptor
+        self._synced_log = shared.synced_log
         self._step_acceptor = step_acceptor
         self._reserving = reserving
         self._roll_calls = roll_calls
@@ -86,15 +82,11 @@ class TurnEnd(NodeProtocol):
         writes, reads, replica, store = self._writes, self._reads, self._replica, self._store
         if self._unsynced:
             self._release_synced()
-        registers, acceptor, roll_calls = self._registers, self._acceptor, self._roll_calls
+        registers, roll_calls, synced_log = self._registers, self._roll_calls, self._synced_log
         if roll_calls.open:
             roll_calls.send(roll_calls.open)
-        if acceptor.unsynced:
-            acceptor.tell_synced()
-        if registers.is_open():
-            registers.seal()
-        if acceptor.answers:
-            acceptor.seal()
+        if registers.has_work:
+            registers.before_log()
         if self._loader.to_fetch:
             reads.fetch_lost()
         if replica.late_writes or replica.late_reads:
@@ -116,30 +108,32 @@ class TurnEnd(NodeProtocol):
             self._hints.drop_copies()
         if self._journal.entries or self._journal.first:
             self._journal.commit()
-        if acceptor.votes:
-            acceptor.note_logged()
-        own_writes, own_reads = self._write_quorum.unlogged, self._read_quorum.unsynced
+        if registers.has_work:
+            registers.after_log()
+        own_writes = self._write_quorum.unlogged
         is_answered = False  # an operation may have ended, which may start anything
-        if own_writes or own_reads or replica.replies:
-            replies, replica.replies = replica.replies, []
-            self._write_quorum.unlogged, self._read_quorum.unsynced = [], []
+        if own_writes or replica.replies:
+            replies, replica.replies, self._write_quorum.unlogged = replica.replies, [], []
             if store.failed or (store.waits_for_sync and store.synced < store.position):
-                self._unsynced.append(_Acknowledgements(store.position, own_writes, own_reads, replies))
+                self._unsynced.append(_Acknowledgements(store.position, own_writes, replies))
                 if store.failed:
                     self._refuse_all()
             else:
-                self._acknowledge(own_writes, own_reads, replies)
-            is_answered = bool(own_writes or own_reads)
+                self._acknowledge(own_writes, replies)
+            is_answered = bool(own_writes)
+        if self._write_quorum.unsynced or self._read_quorum.unsynced or replica.synced_replies:
+            self._wait_for_disk()
         if self._step_acceptor.waiting:  # behind the acknowledgements of the writes that came with the votes
             is_answered = self._go_on_with_steps() or is_answered
+        if synced_log.has_work:
+            is_answered = bool(self._journal.entries or writes.open) or synced_log.go_on() or is_answered
         if self._forward_receiver.replies:
             self._forward_receiver.send_replies()
         return bool(
             is_answered
             or writes.open
             or reads.open
-            or (acceptor.unsynced and acceptor.can_tell)
-            or registers.is_open()
+            or (registers.has_work and registers.may_go_on())
             or roll_calls.open
             or repair.merged
             or self._forwarding.open
@@ -150,13 +144,27 @@ class TurnEnd(NodeProtocol):
         """An acknowledgement may just have led to another vote, which the log lacks."""
         return bool(self._journal.entries) or self._step_acceptor.note_logged()
 
-    def _acknowledge(self, writes: list[WriteBatch], reads: list[ReadBatch], replies: Replies) -> None:
+    def _wait_for_disk(self) -> None:
+        writes, reads, replies = self._write_quorum.unsynced, self._read_quorum.unsynced, self._replica.synced_replies
+        self._write_quorum.unsynced, self._read_quorum.unsynced, self._replica.synced_replies = [], [], []
+        if writes or any(isinstance(reply, WriteReply) for _, reply in replies):
+            self._synced_log.note()
+
+        def synced() -> None:
+            if self._store.failed:
+                self._refuse(writes, replies)
+                self._read_quorum.give_up_sync(reads)
+            else:
+                self._acknowledge(writes, replies)
+                self._read_quorum.count_synced(reads)
+
+        self._synced_log.after(synced)
+
+    def _acknowledge(self, writes: list[WriteBatch], replies: Replies) -> None:
         for link, reply in replies:
             self._peers.post(link, encode(reply))
         if writes:
             self._write_quorum.count_logged(writes)
-        if reads:
-            self._read_quorum.count_synced(reads)
 
     def _release_synced(self) -> None:
         while self._unsynced and self._unsynced[0].position <= self._store.synced:
@@ -165,15 +173,16 @@ class TurnEnd(NodeProtocol):
             self._refuse_all()
 
     def _refuse_all(self) -> None:
-        """S3: the log has failed. This node acknowledges nothing that relies on it, and shows no value that should be synced."""
         while self._unsynced:
-            turn = self._unsynced.popleft()
-            self._write_quorum.give_up_log(turn.writes)
-            self._read_quorum.give_up_sync(turn.reads)
-            for link, reply in turn.replies:
-                if isinstance(reply, ReadReply):
-                    self._peers.post(link, encode(ReadReply(reply.id, [], [], [(0, messages.NOT_WRITING)])))
-                    continue
-                refused = [(position, messages.NOT_WRITING) for position in reply.positions] or reply.refused
-                if refused:  # else the sender notices it by its deadline
-                    self._peers.post(link, encode(WriteReply(reply.id, [], [], refused)))
+            self._refuse(*self._unsynced.popleft()[1:])
+
+    def _refuse(self, writes: list[WriteBatch], replies: Replies) -> None:
+        """S3: the log has failed. This node acknowledges nothing that relies on it, and shows no value that should be synced."""
+        self._write_quorum.give_up_log(writes)
+        for link, reply in replies:
+            if isinstance(reply, ReadReply):
+                self._peers.post(link, encode(ReadReply(reply.id, [], [], [(0, messages.NOT_WRITING)])))
+                continue
+            refused = [(position, messages.NOT_WRITING) for position in reply.positions] or reply.refused
+            if refused:  # else the sender notices it by its deadline
+                self._peers.post(link, encode(WriteReply(reply.id, [], [], refused)))

@@ -13,7 +13,7 @@ from unittest.mock import patch
 from msgspec import structs
 
 from ringwise.core.cluster.bucket_rules import EVICTIONS, Settings, create
-from ringwise.core.coordinator.linearizable import handover as linearizable_handover
+from ringwise.core.coordinator.release_0_4 import handover as linearizable_handover
 from ringwise.core.data.collections import indexed_collection
 from ringwise.core.data.keys import BTREE, MEMORY
 from ringwise.core.events.setting import with_key_events

@@ -13,7 +13,7 @@ from functools import partial
 from unittest.mock import patch
 
 from ringwise.core.cluster import bucket_rules
-from ringwise.core.coordinator.linearizable import handover as linearizable_handover
+from ringwise.core.coordinator.release_0_4 import handover as linearizable_handover
 from ringwise.core.data.collections import indexed_collection
 from ringwise.sim.checks.anti_entropy import check_repairs
 from ringwise.sim.checks.bootstrap import check_bootstrap

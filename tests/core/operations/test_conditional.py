@@ -49,6 +49,7 @@ def test_of_two_writes_with_the_same_context_one_succeeds(before: Level, level: 
     assert "after this context was read" in str(heard.outcomes[refused][1])
 
 
+@pytest.mark.usefixtures("beside_0_4")
 def test_a_change_whose_votes_are_lost_is_made_once() -> None:
     """A second run would find that the condition is not met any more."""
     cluster, heard = Cluster(), Heard()

@@ -256,12 +256,12 @@ def test_an_update_that_finds_nothing_spares_a_key_that_has_not_crossed_yet():
 
 
 @pytest.mark.parametrize("is_stale", [False, True])
-def test_a_register_does_not_begin_with_a_copy_that_other_owners_lack(is_stale):
+def test_a_linearizable_key_does_not_begin_with_a_copy_that_other_owners_lack(is_stale):
     cache = Cache(3)
     a, b, c = cache.owners
     cache.set(a, OLD)
     cache.read(a)
-    for _ in range(120):
+    for _ in range(220):
         cache.pass_time(10)
     cache.split(c)
     if is_stale:

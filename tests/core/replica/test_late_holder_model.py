@@ -9,33 +9,12 @@ from itertools import combinations
 from typing import NamedTuple
 
 import pytest
+from tests.core.replica.models import Violation, explore, put
 
 NOTHING = frozenset()
 BOTH_SUCCEED, BOTH_STAY = "two steps succeed on the same state", "two steps on the same state are stored"
 APPEARS = "an earlier step is stored after a reader has missed it"
 FIVE_AS_THREE = "five forget as three do"
-
-
-class Violation(Exception):
-    pass
-
-
-def put(items, at, item):
-    return (*items[:at], item, *items[at + 1 :])
-
-
-def explore(first, moves, check):
-    """Returns the number of states."""
-    seen, left = {first}, [first]
-    while left:
-        check(*(state := left.pop()))
-        holders, owners = state
-        for number, me in enumerate(holders):
-            for holder, others in moves(number, me, owners, holders):
-                if (following := (put(holders, number, holder), others)) not in seen:
-                    seen.add(following)
-                    left.append(following)
-    return len(seen)
 
 
 def reads(me, owners):

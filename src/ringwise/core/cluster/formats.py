@@ -25,7 +25,7 @@ class Format(IntEnum):
     COLLECTION_PAGES = 13  # 0.5.0: engines keep a large collection as a head and pages (S10)
     RESTORE_IN_PARTS = 13  # 0.5.0: a restore sends a large collection in parts (S8)
     READS_AT_OWNER = 13  # 0.5.0: a node that lacks a large collection gets its outline, or replies in pieces (V4)
-    LARGE_REGISTERS = 13  # 0.5.0: very large linearizable keys have exact stubs, and a founding ballot (R7, V10)
+    ONE_AGREEMENT = 13  # 0.5.0: a linearizable key has a mark instead of a register, and agreed steps change it (R7)
     RANGE_RECONCILIATION = 13  # 0.5.0: owners find the differences of a large collection by ranges (V4)
     PROMISING_GRANTS = 13  # 0.5.0: a grant brings a promise, and the accepts of a turn share a frame (R12)
 

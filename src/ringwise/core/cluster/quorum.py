@@ -115,6 +115,10 @@ class Replicas(msgspec.Struct, frozen=True, cache_hash=True):
         votes = self.votes(nodes)
         return votes > len(self.owners) // 2 or votes == len(self.owners) - len(self.removed)
 
+    def may_be_needed(self, node: NodeId) -> bool:
+        """For `is_majority`."""
+        return self.has_vote(node) or (node == self.extra and bool(self.parts))
+
     def has_vote(self, node: NodeId) -> bool:
         """Whether its acknowledgement counts, alone or with that of its partner."""
         return self.partner is not None if node == self.extra else node in self.serving or node == self.partner

@@ -30,7 +30,7 @@ from ringwise.core.data.record import encoded, size_of
 from ringwise.core.errors import Failure, NoSuchBucket, OwnersChanged, TooLate, UnknownOutcome, as_unknown
 from ringwise.core.hybrid_clock import stamp_at
 from ringwise.core.operations.strings import write_arguments
-from ringwise.core.operations.table import COMMANDS, QUERY, WITH_MEMBERS, Arguments, LabelledStep, Step, names_in
+from ringwise.core.operations.table import COMMANDS, QUERY, Arguments, LabelledStep, Step, names_in
 from ringwise.core.peers import messages
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import Forward, ForwardedUpdate, ForwardedWrite, ForwardReply, Outcome, encode
@@ -66,17 +66,13 @@ class _Outcomes(Sink):
     size: int = 0  # of these, in bytes
     _sloppy: set[int] = field(default_factory=set)
     _promises: dict[int, bytes] = field(default_factory=dict)
-    _whole: dict[int, bytes] | None = None  # the row keys of reads that need all members
 
-    def about(self, index: int, operation: ForwardedUpdate, bucket: Bucket) -> None:
+    def about(self, index: int, operation: ForwardedUpdate) -> None:
         """Notes the members that an operation is about. Of a large collection, its client needs only these, or else its
         outline."""
         names = names_in(operation.operation, operation.arguments)
         if names is not None or operation.operation == "move_out":
             self._names[index] = names
-        elif operation.kind == WITH_MEMBERS:
-            self._whole = self._whole or {}
-            self._whole[index] = bucket.row_key(operation.key)
 
     def _as_sent(self, index: int, record: bytes) -> bytes:
         if index not in self._names:
@@ -109,9 +105,7 @@ class _Outcomes(Sink):
 
     def updated(self, index: int, before: bytes, after: bytes) -> None:
         try:
-            if self._whole and index in self._whole:
-                before, after = b"", encoded(self._receiver.offered.state_to_send(self._whole[index], after))
-            elif type(before) is not bytes or type(after) is not bytes:
+            if type(before) is not bytes or type(after) is not bytes:
                 before, after = self._as_sent(index, before), self._as_sent(index, after)
         except PageUnreadable as fault:
             self.failed(index, as_unknown(fault.failure))
@@ -154,7 +148,7 @@ class ForwardReceiver(NodeProtocol):
         self._age_max = stamp_at(self._config.update_lag_ms // 2)  # of the stamp of a write
         self._commands = commands
         self._reads, self._writes = reads, writes
-        self._routes, self.offered = routes, shared.offered
+        self._routes = routes
         self.replies: list[_Outcomes] = []  # for the end of the turn
         self._senders: dict[bytes, _Sender] = {}
         self._paused_until_ms = 0.0
@@ -206,7 +200,7 @@ class ForwardReceiver(NodeProtocol):
                 outcomes.failed(position, OwnersChanged())  # the sender gives it to another owner
             elif is_given_up or (is_late and _may_be_taken_over(operation)):
                 outcomes.failed(position, TooLate())
-            elif operation.again and not level.linearizable:
+            elif operation.again and (isinstance(operation, ForwardedWrite) or not level.linearizable):
                 self._routes.run_here(key, _repetition_of(operation), level, outcomes, position, bucket)
             elif isinstance(operation, ForwardedWrite):
                 write, stamp, blind = operation.write, operation.stamp, operation.blind
@@ -220,10 +214,10 @@ class ForwardReceiver(NodeProtocol):
             elif operation.operation == QUERY:
                 self._read(operation, level, outcomes, position, bucket)
             else:
-                outcomes.about(position, operation, bucket)
+                outcomes.about(position, operation)
                 name, arguments = operation.operation, operation.arguments
                 step = self._commands(arguments) if name == COMMANDS else LabelledStep(name, arguments, operation.kind)
-                if level.linearizable:
+                if level.linearizable and not self._topology.allows(Format.ONE_AGREEMENT):
                     self._routes.propose_here(key, step, outcomes, position, bucket, link.peer)
                 else:
                     self._routes.run_here(key, step, level, outcomes, position, bucket)

@@ -20,16 +20,15 @@ from typing import TypeAlias
 from msgspec import structs
 
 from ringwise.core.cluster.bucket_catalog import Bucket
+from ringwise.core.cluster.formats import Format
 from ringwise.core.cluster.ring import GROUPED, OWN_NUMBERS, slot_in, tag_of
 from ringwise.core.consistency import LINEARIZABLE, LOCAL, Level, level_named
-from ringwise.core.data.collections.collection_sync import is_stub
 from ringwise.core.errors import (
     Busy,
     ClockSkewed,
     Failure,
     Overloaded,
     QuorumNotReached,
-    ReadNotAnswered,
     Relayed,
     TooLate,
     UnknownOutcome,
@@ -38,12 +37,11 @@ from ringwise.core.errors import (
 )
 from ringwise.core.hybrid_clock import wall_of
 from ringwise.core.operations.group import WideStep
-from ringwise.core.operations.table import QUERY, READ_LATEST, Step
+from ringwise.core.operations.table import MARK, QUERY, READ_LATEST, Step
 from ringwise.core.peers import messages
 from ringwise.core.peers.link import Link, Request
 from ringwise.core.peers.messages import Answer, Forward, ForwardedUpdate, ForwardedWrite, ForwardReply, NodeId, encode
 from ringwise.core.peers.topology_sync import sync_topology
-from ringwise.core.replica.exact_states import ExactStates
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 from ringwise.core.sink import Sink
 
@@ -163,9 +161,8 @@ class _InOrder(Sink):
 class Forwarding(NodeProtocol):
     """Forwards the operations of clients."""
 
-    def __init__(self, shared: SharedState, exact: ExactStates) -> None:
+    def __init__(self, shared: SharedState) -> None:
         super().__init__(shared)
-        self._exact = exact
         self.open: dict[tuple[NodeId, Tried], ForwardBatch] = {}
         self._full: list[ForwardBatch] = []  # batches of this turn that fill a frame
         self._sent: dict[int, ForwardBatch] = {}  # unanswered, by id
@@ -192,7 +189,8 @@ class Forwarding(NodeProtocol):
             others = [each for each in self._waiting if tag_of(each) == name]
             self._behind(others, partial(self.send, update, bucket.slot_of(key), sink, index))
         else:
-            self.send(update, bucket.slot_of(key), sink, index, ordered=ordered)
+            # R7: a read may need this step, which would wait for that read for ever.
+            self.send(update, bucket.slot_of(key), sink, index, ordered=ordered and step.name != MARK)
 
     def _behind(self, keys: list[bytes], then: Callable[[], None]) -> None:
         """B1: calls `then` when the operations that wait for these keys have started."""
@@ -277,7 +275,8 @@ class Forwarding(NodeProtocol):
         if topology.spans_datacenters:
             level = level_named(operation.level)
             if LOCAL not in (level.read_scope, level.write_scope):
-                owners = owners if level.linearizable else self._nearest(owners)
+                has_proposer = level.linearizable and not topology.allows(Format.ONE_AGREEMENT)
+                owners = owners if has_proposer else self._nearest(owners)
             elif tried and operation.again:  # R1: only there, a read shows what the first one did
                 datacenter = topology.datacenter_of.get(tried[-1])
                 owners = [owner for owner in owners if topology.datacenter_of[owner] == datacenter]
@@ -406,8 +405,6 @@ class Forwarding(NodeProtocol):
                 sink.stored(index, outcome.after)
             elif outcome.reply:
                 sink.replied(index, outcome.reply)
-            elif not (outcome.code or outcome.before) and is_stub(outcome.after):
-                self._fetch_state(link.peer, operation, outcome.after, sink, index)
             elif not outcome.code:
                 sink.updated(index, outcome.before, outcome.after)
             elif outcome.code in OWNER_TROUBLE and not outcome.after and self._pass_on(batch, position):
@@ -420,21 +417,6 @@ class Forwarding(NodeProtocol):
                 sink.failed(index, Relayed(outcome.code, outcome.text, unknown=bool(outcome.after)))
         if not batch.unanswered:
             self._end(batch)
-
-    def _fetch_state(self, peer: NodeId, read: Operation, stub: bytes, sink: Sink, index: int) -> None:
-        """R7: the reader of a linearizable key needs all members of a very large collection."""
-
-        def fetched(state: bytes | None) -> None:
-            if state is None:
-                sink.failed(index, ReadNotAnswered(needed=1, acknowledged=0))
-            else:
-                sink.updated(index, state, state)
-
-        if (bucket := self._buckets.get(read.bucket)) is None:
-            fetched(None)
-        else:
-            sink.reads_at_length(index)
-            self._exact.fetch(peer, bucket.slot_of(read.key), bucket.row_key(read.key), stub, fetched)
 
     def _may_wait_longer(self, batch: ForwardBatch, operation: Operation, code: str) -> bool:
         """An owner refuses a DEL after one request timeout, because another owner may have got it by then. But it has more

@@ -18,7 +18,7 @@ from ringwise.core.peers.messages import NodeId
 from ringwise.core.sink import Sink
 
 Run: TypeAlias = Callable[[bytes, Step, Level, Sink, int, Bucket], None]  # `Updates.run`
-Propose: TypeAlias = Callable[[bytes, Step, Sink, int, Bucket, NodeId], None]  # `Registers.run`
+Propose: TypeAlias = Callable[[bytes, Step, Sink, int, Bucket, NodeId], None]  # `Registers.run`, for nodes of 0.4.0
 
 
 class WriteIn(Protocol):

@@ -14,12 +14,12 @@ from msgspec import structs
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.consistency import Level
 from ringwise.core.coordinator.forwarding import Forwarding
-from ringwise.core.coordinator.linearizable.registers import Registers
-from ringwise.core.coordinator.routes import Routes
+from ringwise.core.coordinator.linearizable.keys import LinearizableKeys
+from ringwise.core.coordinator.routes import Propose, Routes
 from ringwise.core.coordinator.updates.updates import Updates
 from ringwise.core.coordinator.writes.write import WriteCoordinator
 from ringwise.core.data.keys import key_of
-from ringwise.core.data.merging.register import is_register
+from ringwise.core.data.merging.linearizable import is_linearizable
 from ringwise.core.data.merging.versions import Write
 from ringwise.core.events.audience import Audience
 from ringwise.core.events.kinds import KINDS, OF_OPERATIONS, Look
@@ -62,11 +62,12 @@ class EventRoutes(NodeProtocol):
         forwarding: Forwarding,
         writes: WriteCoordinator,
         updates: Updates,
-        registers: Registers,
+        linearizable: LinearizableKeys,
+        propose: Propose,
     ) -> None:
         super().__init__(shared)
         self._events, self._audience, self._forwarding = events, audience, forwarding
-        self._writes, self._updates, self._registers = writes, updates, registers
+        self._writes, self._updates, self._linearizable, self._propose = writes, updates, linearizable, propose
         self.routes = Routes()
         self.choose()
 
@@ -78,7 +79,7 @@ class EventRoutes(NodeProtocol):
         else:
             routes.write = routes.write_here = self._writes.write
             routes.run = routes.run_here = self._updates.run
-            routes.propose_here = self._registers.run
+            routes.propose_here = self._propose
 
     # -- at the node of the client
 
@@ -93,7 +94,8 @@ class EventRoutes(NodeProtocol):
         if self._loader.has_pending(last) and bucket.row_key(key) in self._loader.rows(last):
             return False  # B1: it must not overtake a change from before the events
         owners = topology.local[slot] if topology.spans_datacenters else topology.serving[slot]
-        return not level.linearizable and next(filter(self._peers.is_up, owners), None) not in (None, self._peers.me)
+        has_proposer = level.linearizable and self._linearizable.registers.is_in_force
+        return not has_proposer and next(filter(self._peers.is_up, owners), None) not in (None, self._peers.me)
 
     def _write(self, key: bytes, write: Write, level: Level, sink: Sink, index: int, bucket: Bucket) -> None:
         if not bucket.has_events:
@@ -152,8 +154,9 @@ class EventRoutes(NodeProtocol):
         if record is None:
             again = partial(self._write_here, key, write, level, sink, index, bucket, stamp=stamp, blind=blind)
             self._loader.load(slot, rkey, again, partial(sink.failed, index))
-        elif level.linearizable or is_register(record):
-            self._registers.update(key, _announced(key, step_of(write), announcement), announcement, index, bucket)
+        elif level.linearizable or is_linearizable(record) or (rkey in self._shared.guarded and not write.derived):
+            step = _announced(key, step_of(write), announcement)
+            self._linearizable.write_as(key, step, level, announcement, index, bucket)
         elif is_owner:
             kind, wall_ms = KINDS["del" if write.tombstone else "set"], self._now.wall_ms
             announcement.begin()
@@ -174,10 +177,10 @@ class EventRoutes(NodeProtocol):
     def _propose_here(self, key: bytes, step: Step, sink: Sink, index: int, bucket: Bucket, origin: NodeId) -> None:
         """Without the origin, the key is not handed over to it."""
         if not bucket.has_events:
-            self._registers.run(key, step, sink, index, bucket, origin)
+            self._propose(key, step, sink, index, bucket, origin)
             return
         announcement = Announcement(self._events, bucket, sink)
-        self._registers.run(key, _announced(key, step, announcement), announcement, index, bucket)
+        self._propose(key, _announced(key, step, announcement), announcement, index, bucket, b"")
 
 
 def _announced(key: bytes, step: Step, announcement: Announcement) -> Step:

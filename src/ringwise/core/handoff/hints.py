@@ -372,7 +372,7 @@ class HintedHandoff(NodeProtocol):
                 self._delete(hints, rkey)
             else:
                 offers.append((slot, rkey, b"", state))
-                size += _size_sent(state, self._shared.offered.is_large(rkey, state))
+                size += _size_sent(state)
                 size += len(rkey) + SLOT_BYTES * (not state and is_whole_slot(rkey))
         hints.queue.extend(others)
         return self._send(hints, owner, offers, size) if offers else bool(others)
@@ -385,7 +385,7 @@ class HintedHandoff(NodeProtocol):
         handover = Handover(self, hints, owner, rkeys, states, sequences, size, id_, self._now.now_ms, missing)
         self._clock.follow(max(versions.max_stamp(state) for _, _, _, state in offers), self._now.wall_ms)
         try:
-            chunk = encode_offers(self._shared.offered.rows_to_send(offers))
+            chunk = encode_offers(offers)
             frame = encode(messages.Write(id_, self._topology.epoch, self._clock.last, chunk))
         except PageUnreadable:
             hints.queue.extend(rkeys)
@@ -415,9 +415,7 @@ class HintedHandoff(NodeProtocol):
         if message.positions or late or not message.refused:
             answered = [*message.positions, *late]
             for position in new_positions(handover.missing, answered):
-                if position in late and not self._stays_here(
-                    handover.rkeys[position], handover.states[position]
-                ):  # V10
+                if position in late:  # V10
                     try:
                         self._late.keep(handover.rkeys[position], handover.states[position])
                     except PageUnreadable:
@@ -430,10 +428,6 @@ class HintedHandoff(NodeProtocol):
         elif not handover.missing:
             self._peers.answered(link.peer, handover.id)
             handover.hints.in_flight -= handover.size
-
-    def _stays_here(self, rkey: bytes, state: bytes) -> bool:
-        """An owner does not copy a very large state. It gets the register, and then keeps what that lacks."""
-        return self._shared.offered.is_large(rkey, state) and self._topology.stores(self._peers.me, slot_of_row(rkey))
 
     def _acknowledged(self, handover: Handover, position: int) -> None:
         hints, rkey = handover.hints, handover.rkeys[position]
@@ -535,7 +529,7 @@ class HintedHandoff(NodeProtocol):
                 self._delete(hints, rkey)
 
 
-def _size_sent(state: bytes, is_offered: bool) -> int:
+def _size_sent(state: bytes) -> int:
     """About the number of bytes that are sent of a state. A large collection is sent as a stub (V4)."""
     size = record.size_of(state)
-    return min(size, SENT_WHOLE_MAX) if isinstance(state, IndexedCollection) or is_offered else size
+    return min(size, SENT_WHOLE_MAX) if isinstance(state, IndexedCollection) else size

@@ -1,7 +1,7 @@
 """Changes with a condition on the present value: SET with NX, XX or IFEQ, DELEX and HSETNX.
 
-Each returns whether its condition was met. If not, it writes nothing. The rule `conditions` of a bucket says whether they run in
-the register of the key (R7), or reserve it as other updates do (R11).
+Each returns whether its condition was met. If not, it writes nothing. The rule `conditions` of a bucket says whether they make
+their key linearizable (R7).
 """
 
 from __future__ import annotations

@@ -39,17 +39,19 @@ class Draft(Struct, eq=False):
 
     _record: bytes
     wall_ms: int  # values have expired up to this time
-    now_ms: int  # a time to live counts from here. In a register, `wall_ms` is that of the slowest clock (R7)
+    now_ms: int  # a time to live counts from here. Of a linearizable key, `wall_ms` is that of the slowest clock (R7)
     dots: DotSource
     clock: HybridClock
     bucket: Bucket
     evicted_stamp: int | None = None  # of an absent key, if an owner that was not asked may have a copy up to it (S7)
-    is_held: bool = False  # an ordinary key, which this node holds (updates.py). False: it is in a register
+    is_held: bool = False  # this node holds the key (updates.py). False: it is in a register of release 0.4.0
     # Of its writes, unless the record has a greater one. A SET that it has not seen is later (R11). 0: that of the clock.
     stamp: int = 0
     late_stamp: int = 0  # the write of an earlier holder may still come, with up to this stamp (R11)
     is_unbounded: bool = False  # a script or transaction has run on it, so the size of the change has to be checked
     sum: Sum | None = None  # that is not in the record yet
+    is_linearizable: bool = False  # its step is (R7)
+    marks: bool = False  # a change of the present step makes the key linearizable (marking.py)
 
     def whole(self) -> bytes:
         """`record`, for hot code: Python enters a method much faster than a property."""

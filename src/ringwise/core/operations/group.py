@@ -17,19 +17,19 @@ Outcome = bytes | tuple[bytes, bytes]  # a reply, or the records before and afte
 
 
 class NeedsMore(BaseException):
-    """Ends a step that needs a key which it does not hold: one of another group, or a linearizable one.
+    """Ends a step that needs more than it holds: a key of another group, or the level `linearizable` (R7).
 
     This and `Later` (core/slices.py) are the only exceptions that steer a step. No command or script catches them.
     """
 
-    def __init__(self, key: bytes, in_register: bool = False) -> None:
-        self.key, self.in_register = key, in_register  # the key is linearizable, or the step would make it so
+    def __init__(self, key: bytes, is_linearizable: bool = False, marks: bool = False) -> None:
+        self.key, self.marks = key, marks  # the step would make the key linearizable
+        self.is_linearizable = is_linearizable or marks  # or it is so
 
     def refusal(self, bucket: Bucket) -> Refused:
-        if self.in_register:
-            return no_step(
-                bucket, "a linearizable key, such as one made by SET NX, cannot share a step with other keys"
-            )
+        if self.is_linearizable:
+            reason = "a linearizable key cannot share a step with other keys until all nodes are upgraded"
+            return no_step(bucket, reason)
         return no_step(bucket, "the keys of a script or of a watched transaction need the same {hashtag}")
 
 
@@ -53,7 +53,7 @@ class Drafts:
 
     is_sloppy = False  # a fallback node has counted for a read (R2)
     is_reserved = True  # False at a level that reads less than a majority, or without one (R11)
-    in_register = False
+    is_linearizable = False  # the step is (R7)
 
     def __init__(self, bucket: Bucket, wall_ms: int, now_ms: int) -> None:
         self.bucket, self.wall_ms, self.now_ms = bucket, wall_ms, now_ms
@@ -96,13 +96,11 @@ class Drafts:
 
 
 class _OneDraft(Drafts):
-    """Gives a step one key and no other, as a register does."""
-
-    in_register = True
+    """Gives a step one key and no other, as a register of release 0.4.0 does."""
 
     def __init__(self, key: bytes, draft: Draft) -> None:
         self.bucket, self.wall_ms, self.now_ms, self._uses = draft.bucket, draft.wall_ms, draft.now_ms, [{}]
-        self._key, self._draft = key, draft
+        self._key, self._draft, self.is_linearizable = key, draft, draft.is_linearizable
 
     def open(self, key: bytes, changes: bool) -> Draft:
         if key != self._key:
@@ -114,7 +112,7 @@ class _Attempt(_OneDraft):
     """Gives a step only its reserved key, which is nearly always enough. It may add to earlier increments or pushes (B5).
     If that has to be undone, all steps of the hold run again, on the group."""
 
-    in_register = _has_added = False
+    _has_added = False
 
     def draft(self, key: bytes, changes: bool = False) -> Draft:
         draft = self.open(key, changes)

@@ -14,6 +14,7 @@ from ringwise.core.data.collections.indexed_collection import as_indexed
 from ringwise.core.data.collections.rows import Rows
 from ringwise.core.data.collections.tree import Tree
 from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.linearizable import MARK_DOT
 from ringwise.core.data.types import stream_rows
 from ringwise.core.data.types.combinations import Combination, any_set_in
 from ringwise.core.data.types.or_list import EDITED, elements
@@ -110,6 +111,7 @@ def place_staged(draft: Draft, actor: bytes, replaces: bool, expiry_ms: int) -> 
         draft.expire(expiry_ms)
     rest, seen = as_indexed(draft.record), versions.seen_dots(draft.record)
     seen.update(versions.seen_dots(body))
+    seen.add([MARK_DOT] * draft.marks)  # afterwards, the other owners could not make the state from the body
     missing = rest.progress.missing if rest else ()
     state = placed(body, versions.living_versions(draft.record), Progress.of(seen, missing))
     is_small = is_inline(state) or not gets_head(state)

@@ -1,6 +1,6 @@
-"""What an ordinary state does to a register that it reaches late (V10).
+"""What an ordinary state does to a linearizable key that it reaches late (V10).
 
-    SET, DEL              takes effect unless the register has a later value, deletion or member. Increments count as earlier
+    SET, DEL              takes effect unless the key has a later value, deletion or member. Increments count as earlier
     EXPIRE, PERSIST       applies only to the value for which it was set
     members, increments   merge as in V9
 
@@ -10,19 +10,18 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from itertools import islice
 
 from msgspec import structs
 
 from ringwise.core.data import record as records
 from ringwise.core.data.causal_context import DotSet
-from ringwise.core.data.collections import deltas, indexed_collection
-from ringwise.core.data.collections.differences import difference
+from ringwise.core.data.collections import indexed_collection
 from ringwise.core.data.collections.ended_members import Ended, without
 from ringwise.core.data.collections.head import is_inline
 from ringwise.core.data.collections.indexed_collection import as_indexed
 from ringwise.core.data.collections.sifting import all_versions
 from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.linearizable import has_mark, is_set_aside
 from ringwise.core.data.record import Sibling
 from ringwise.core.data.types.counter import CONTRIBUTION, EXPIRY, age_key, base_tag, is_value, newest_of, register_of
 from ringwise.core.data.types.or_set import MARK
@@ -31,7 +30,7 @@ from ringwise.core.operations.draft import Draft
 
 
 def with_late(state: bytes, late: bytes) -> bytes:
-    """The state of a register after a late state. A second call with the same one changes nothing."""
+    """The agreed state after a late state. A second call with the same one changes nothing."""
     if versions.has_seen_all(state, late):
         return state
     if any((large := as_indexed(each)) is not None and not is_inline(large) for each in (state, late)):
@@ -45,7 +44,7 @@ def with_late(state: bytes, late: bytes) -> bytes:
 
 def _with_late_in_pages(state: bytes, late: bytes) -> bytes:
     """The same, where one member of each large collection stands for all."""
-    merged = versions.merge(state, late)
+    merged = versions.merge(state, versions.with_mark(late) if has_mark(state) and is_set_aside(late) else late)
     value = newest_of(versions.living_versions(merged))
     if value is not None and (large := as_indexed(merged)) is not None:
         merged = without(large, Ended(value.stamp))
@@ -83,24 +82,10 @@ def _with_one_member(record: bytes, is_newest: bool) -> list[Sibling]:
     return [*large.others, max(all_versions(large) if is_newest else large.any_row()[1], key=age_key)]
 
 
-def late_part(ordinary: bytes, agreed: bytes) -> bytes:
-    """What a large ordinary state has beyond that of a register, as a late state; b"" if it has nothing."""
-    if versions.has_seen_all(agreed, ordinary):
-        return b""
-    large = as_indexed(ordinary)
-    assert large is not None
-    delta, theirs = difference(large, agreed), as_indexed(agreed)
-    if theirs is not None and any(each.content_type == EXPIRY for each in delta.siblings):
-        # A common member tells for which value the expiry was set.
-        common = list(islice(filter(theirs.has_version, all_versions(large)), 1))
-        return deltas.combine([delta, deltas.decode_delta(deltas.repetition(common))])
-    return deltas.encode_delta(delta)
-
-
 def _kept(
     kept: list[Sibling], agreed: list[Sibling], seen: DotSet, is_in_late: Callable[[Sibling], bool]
 ) -> list[Sibling]:
-    """Those of the merged versions that stay. The register had the `agreed` ones, and had `seen` these dots."""
+    """Those of the merged versions that stay. The key had the `agreed` ones, and had `seen` these dots."""
     new = set(versions.unseen(kept, seen))
     value = newest_of(kept)
     if value is not None:

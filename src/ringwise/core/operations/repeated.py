@@ -31,8 +31,8 @@ def delete_again(draft: Draft, stamp: int) -> None:
 
 
 def _ordinary_record(draft: Draft) -> bytes:
-    """Raises UnknownOutcome for a linearizable key: a register gives a write a new stamp, so it cannot be recognised."""
-    if not draft.is_held:
+    """Raises UnknownOutcome for a linearizable key: a step gives a write a new stamp, so it cannot be recognised."""
+    if draft.is_linearizable:
         raise UnknownOutcome(needed=1, acknowledged=0, detail="its coordinator died")
     return draft.record
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from ringwise.core.data.causal_context import Context
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.versions import Write
+from ringwise.core.data.record import head_of
 from ringwise.core.data.types.counter import DELETES_EARLIER, VisibleValue, cut_tag
 from ringwise.core.data.types.or_map import HASH, Fields
 from ringwise.core.errors import ContextOvertaken
@@ -64,9 +65,10 @@ def put(draft: Draft, value: bytes, content_type: bytes, flags: int, expiry_ms: 
 def put_unless_seen(
     draft: Draft, value: bytes, content_type: bytes, flags: int, expiry_ms: int, actor: bytes, counter: int
 ) -> None:
-    """The same for a version that was stored before. If the record has seen its dot, it has taken effect already. Afterwards it
-    has, so the version is no late write (V10)."""
-    if not versions.seen_dots(draft.record).has(actor, counter):
+    """The same for a version that was stored before. If the record has seen its dot, it has taken effect already, unless a
+    greater stamp hides it (V5). Afterwards it has, so the version is no late write (V10)."""
+    version = versions.version_at(head := head_of(draft.record), actor, counter)
+    if not versions.seen_dots(head).has(actor, counter) or version not in (None, versions.newest(head)):
         context = versions.context_with_record(Context([(actor, counter)]), draft.record)
         draft.write(Write(value, content_type.decode("ascii"), flags, expiry_ms, context=context))
 

@@ -24,6 +24,7 @@ from ringwise.core.operations import (
     late,
     lists,
     maps,
+    marking,
     repeated,
     sets,
     source_changes,
@@ -41,8 +42,11 @@ MISTAKES = ArithmeticError, AttributeError, LookupError, TypeError, ValueError  
 READ_LATEST = "read"  # changes nothing
 COMMANDS = "commands"  # no operation, but commands of a client (server/execute/key_step.py)
 QUERY = "query"  # nor is a read for a node that lacks the collection (core/coordinator/reads/at_owner.py)
-WITH_MEMBERS = "members"  # the kind of a READ_LATEST for which an outline is not enough
-MERGE_LATE, DROP_REMOVED = "merge_late", "drop_removed"  # of registers, and not from clients (V10)
+MERGE_LATE, DROP_REMOVED, MARK = (
+    "merge_late",
+    "drop_removed",
+    "mark",
+)  # of linearizable keys, and not from clients (V10)
 
 
 def read(_draft: Draft) -> None: ...
@@ -73,7 +77,7 @@ _ALL: Sequence[Callable[..., object]] = (
     *(strings.delete, strings.delete_if_current, strings.take, counters.increment, counters.increment_once),
     *(conditional.set_if, conditional.delete_if, conditional.hash_set_new),
     *(copy.move_out, sets.set_add, sets.set_remove, sets.set_pop, sets.set_store),
-    bits.change_bits,
+    *(bits.change_bits, marking.mark),
     *(maps.hash_set, maps.hash_increment, maps.hash_remove),
     *(maps.score_set, maps.score_increment, maps.score_remove, maps.score_pop, maps.score_remove_range),
     *_REPLYING,
@@ -110,7 +114,7 @@ class Step(Struct, eq=False):
     name: str
     _arguments: Arguments = ()
 
-    is_several: ClassVar[bool] = False  # it names several keys (group.py), so it cannot run in a register
+    is_several: ClassVar[bool] = False  # it names several keys (group.py)
     # It changes nothing, and does not ask for TIME. So on a group, it may do without a reservation (R12).
     only_reads: ClassVar[bool] = False
     kind: ClassVar[str] = (

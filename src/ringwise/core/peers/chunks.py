@@ -10,7 +10,7 @@ from typing import TypeAlias
 import msgspec
 
 from ringwise.core.data.collections.collection_sync import as_sent, encoded_or_stub, is_stub, stub
-from ringwise.core.data.merging.register import is_register
+from ringwise.core.data.merging.linearizable import is_linearizable
 from ringwise.core.data.record import UNKNOWN, encoded
 
 Row: TypeAlias = tuple[int, bytes, bytes, bytes]  # of a chunk: slot, row key, base, record
@@ -52,9 +52,9 @@ def encode_offers(rows: Sequence[Row]) -> bytes:
     """Like encode_rows(), for peers whose states are unknown: a large record is replaced by a stub, and all have to merge."""
     slots, rkeys, bases, records = zip(*rows, strict=True)
     sent = [encoded_or_stub(record) for record in records]
-    # An owner merges the record of a linearizable key, since it has promises of its own (V10).
+    # An owner merges the record of a linearizable key, since it may have to keep a late write (V10).
     offered_bases = [
-        OFFERED if is_stub(record) else UNKNOWN if is_register(record) else base or UNKNOWN
+        OFFERED if is_stub(record) else UNKNOWN if is_linearizable(record) else base or UNKNOWN
         for base, record in zip(bases, sent, strict=True)
     ]
     return encode_chunk(slots, rkeys, offered_bases, sent)

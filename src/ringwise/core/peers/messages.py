@@ -86,6 +86,10 @@ class Sets(Write, frozen=True, tag=113):
     """Plain SETs that wait for a majority."""
 
 
+class SyncedWrite(Write, frozen=True, tag=114):
+    """A write of linearizable keys, which the receiver acknowledges when it is on the disk (R7)."""
+
+
 class WriteReply(Answer, frozen=True, tag=3):
     """The positions that the replica has merged and logged, and synced if the sync mode says so.
 
@@ -118,7 +122,7 @@ class RelayReply(Answer, frozen=True, tag=29):
 class Read(_Request, frozen=True, tag=4):
     """Asks for states of keys that differ from the asking node's, which sends digests of its own."""
 
-    synced: bool  # answer only with durable states (R3, sync mode `batch`)
+    synced: bool  # answer only with durable states: in sync mode `batch` (R3), and of linearizable keys (R7)
     slots: list[int]
     rkeys: list[bytes]
     digests: list[bytes]
@@ -536,6 +540,7 @@ class Reserve(_Request, frozen=True, tag=30):
     ballot: bytes = b""  # to be promised with some of the grants (R12)
     compared: dict[bytes, bytes] = {}  # for each of these: the row key of the record that its steps will use
     withdrawn: dict[bytes, bytes] = {}  # ballots that were asked for in this way, and under which nothing is proposed
+    synced: list[bytes] = []  # the names in `compared` whose steps are linearizable
 
 
 class Granted(_Message, frozen=True, tag=31):
@@ -597,6 +602,7 @@ class PrepareStep(_AboutStep, frozen=True, tag=93):
     rkeys: list[bytes]
     checksums: list[bytes]
     only_reads: bool  # no changes will follow. An owner whose log has failed may answer, too
+    is_synced: bool = False  # the steps are linearizable (R7)
 
 
 class AcceptStep(_AboutStep, frozen=True, tag=94):
@@ -606,6 +612,7 @@ class AcceptStep(_AboutStep, frozen=True, tag=94):
     changes: bytes
     is_chosen: bool = False  # if the receiver accepts them. Then it also takes them as a Write with this id
     must_tell: bool = False  # the receiver may forget this ballot only when all owners have heard of it
+    is_synced: bool = False  # the vote counts when it is on the disk
 
 
 class AcceptSteps(_Request, frozen=True, tag=97):
@@ -616,6 +623,7 @@ class AcceptSteps(_Request, frozen=True, tag=97):
     names: list[bytes]
     ballots: list[bytes]
     chunk: bytes
+    is_synced: bool = False  # as in AcceptStep
 
 
 class StepVote(Answer, frozen=True, tag=95):

@@ -33,7 +33,7 @@ from itertools import compress
 from ringwise.core.budget import URGENT, cost_ms
 from ringwise.core.cluster.ring import ALL_SLOTS, POSITIONS_END
 from ringwise.core.data.keys import POSITION_BITS, slots_of_range
-from ringwise.core.data.merging.register import is_register
+from ringwise.core.data.merging.linearizable import is_linearizable
 from ringwise.core.peers import messages
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import NodeId
@@ -368,7 +368,7 @@ class AntiEntropy(NodeProtocol):
         lacking = self._lacking[key.local] = (*self._lacking.get(key.local, ()), peer)
         if self._topology.may_be_alone(key.slot, lacking):
             record = self._store.find(key.slot, key.rkey)
-            if record and record[: messages.DIGEST_BYTES] == key.local and not is_register(record):
+            if record and record[: messages.DIGEST_BYTES] == key.local and not is_linearizable(record):
                 self.eviction.evict(key.slot, key.rkey, record)
 
     def end_peer(self, reason: Reason | None) -> None:

@@ -16,6 +16,7 @@ from collections.abc import Callable
 
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import BUCKET_BYTES, extra_room_of, is_memory_row
+from ringwise.core.data.merging.linearizable import has_mark
 from ringwise.core.data.merging.register import decode, is_register
 from ringwise.core.data.record import size_of
 from ringwise.core.peers import messages
@@ -126,7 +127,7 @@ class KeyExchange(RecordFetch):
             rows.append(self._outgoing.popleft())
         self._tally.sent += len(rows)
         self._sent_slots = [slot for slot, *_ in rows]
-        return encode_offers(self._shared.offered.rows_to_send(rows))
+        return encode_offers(rows)
 
     def answer(self, link: Link, message: Answer) -> None:
         if isinstance(message, WriteReply):
@@ -146,7 +147,7 @@ class KeyExchange(RecordFetch):
 
     def merged(self, key: DifferingKey, record: bytes, state: bytes, *, changed: bool) -> None:
         self._tally.received += changed
-        if is_register(record) and decode(state).accepted < decode(record).accepted:
+        if is_register(record) and not has_mark(state) and decode(state).accepted < decode(record).accepted:
             self._settle_register(key.rkey)
             self._not_repaired(key.slot, Reason.STILL_DIFFERS)
         elif state[:DIGEST_BYTES] != record[:DIGEST_BYTES]:

@@ -12,7 +12,7 @@ from collections import deque
 from functools import partial
 from math import inf
 
-from ringwise.core.data.collections.collection_sync import is_stub, register_in
+from ringwise.core.data.collections.collection_sync import is_stub
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.data.merging import versions
@@ -140,10 +140,7 @@ class RecordFetch(NodeProtocol):
             return
         if is_stub(record):
             self.loading += 1
-            if register_in(record):
-                self._catch_up.exact.fetch(self.peer, key.slot, key.rkey, record, partial(self._fetched, key))
-            else:
-                self._catch_up.bring(self.peer, key.slot, key.rkey, partial(self._caught_up, key, record))
+            self._catch_up.bring(self.peer, key.slot, key.rkey, partial(self._caught_up, key, record))
             return
         if not is_intact(record):
             self.not_fetched(key)
@@ -173,12 +170,6 @@ class RecordFetch(NodeProtocol):
             else:
                 self.merged(key, stub, state, changed=state[:DIGEST_BYTES] != key.local)
         self._end_step()
-
-    def _fetched(self, key: DifferingKey, register: bytes | None) -> None:
-        if register is None:
-            self._caught_up(key, b"", None)
-        else:
-            self._loaded(key, register)
 
     def _loaded(self, key: DifferingKey, record: bytes) -> None:
         self.loading -= 1

@@ -30,7 +30,6 @@ from ringwise.core.peers import messages
 from ringwise.core.peers.chunks import encode_chunk
 from ringwise.core.peers.link import Link, Request
 from ringwise.core.peers.messages import Answer, Fetch, FetchReply, NodeId, ReadReply, encode
-from ringwise.core.replica.exact_states import ExactStates
 from ringwise.core.replica.fetch_responder import FetchResponder
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 from ringwise.core.replica.staged_copies import StagedCopies
@@ -68,7 +67,6 @@ class MissingChanges(Request):
     asked: bytes = b""  # what the pages answer
     queued_ms: float = 0.0  # for its transfer
     transfer: Transfer | None = None
-    wanted: bytes = b""  # the checksum of the state to mirror, if nothing is to be merged
     like: bytes = b""  # the result of the transfer of this key that it has waited for
 
     def answer(self, link: Link, message: Answer) -> None:
@@ -89,12 +87,11 @@ class CatchUp(NodeProtocol):
     def __init__(self, shared: SharedState, staged: StagedCopies) -> None:
         super().__init__(shared)
         self.staged = staged
-        self._questions: dict[tuple[NodeId, bytes, bool, bytes], MissingChanges] = {}  # peer, rkey, stored, wanted
+        self._questions: dict[tuple[NodeId, bytes, bool], MissingChanges] = {}  # by peer, row key and `stored`
         self._retries: list[tuple[float, MissingChanges]] = []  # when to ask for a page that was not ready
         self._transfers: list[MissingChanges] = []
         self._queued: list[MissingChanges] = []  # for room among these
         self._responder = FetchResponder(shared)
-        self.exact = ExactStates(shared, staged, self._mirror)
         self.serve = self._responder.serve
 
     @property
@@ -133,14 +130,9 @@ class CatchUp(NodeProtocol):
         """As `bring`, but for a reader: `local` is merged with the peer's changes, and is not stored."""
         self._ask(MissingChanges(self, peer, slot, rkey, local, stored=False), then)
 
-    def _mirror(self, peer: NodeId, slot: int, rkey: bytes, like: bytes, wanted: bytes, then: Callback) -> None:
-        question = MissingChanges(self, peer, slot, rkey, like, stored=False, callbacks=[then], wanted=wanted)
-        self._questions[peer, rkey, False, wanted] = question
-        self._queue(question)
-
     def _ask(self, new: MissingChanges, then: Callback, peer_waits: bool = False) -> None:
         """Joins the same question if it is under way."""
-        question = self._questions.setdefault((new.peer, new.rkey, new.stored, new.wanted), new)
+        question = self._questions.setdefault((new.peer, new.rkey, new.stored), new)
         if question.in_pages and peer_waits:
             then(None)
             return
@@ -210,10 +202,7 @@ class CatchUp(NodeProtocol):
             like = (self._store.find(slot, rkey) if question.stored else question.like) or question.local
             like = self.staged.next_body(rkey, like) or like
             local = None if question.stored else question.local
-            if question.wanted:
-                question.transfer.begin_mirror(like, question.wanted, partial(self._transferred, question))
-            else:
-                question.transfer.begin(like, local, partial(self._transferred, question))
+            question.transfer.begin(like, local, partial(self._transferred, question))
 
     def _has_room(self, question: MissingChanges) -> bool:
         """Those of one key run one after another, so that each can go on from the one before."""
@@ -320,7 +309,7 @@ class CatchUp(NodeProtocol):
 
     def end(self, question: MissingChanges, state: bytes | None) -> None:
         """Answers all that wait for these changes."""
-        key = question.peer, question.rkey, question.stored, question.wanted
+        key = question.peer, question.rkey, question.stored
         if self._questions.get(key) is question:
             del self._questions[key]
             if question.transfer is not None:
@@ -346,7 +335,6 @@ class CatchUp(NodeProtocol):
                 self._ask_for_page(question)
         if self._queued:
             self._begin_transfers()
-        self.exact.tick()
         self._responder.tick()
 
 

@@ -13,6 +13,7 @@ from functools import partial
 
 from ringwise.core.data.keys import POSITION_BITS, is_memory_row
 from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.linearizable import has_mark, is_linearizable
 from ringwise.core.data.merging.register import NO_BALLOT, decode, is_register
 from ringwise.core.data.record import CHECKSUM_BYTES
 from ringwise.core.peers.messages import NodeId
@@ -66,7 +67,7 @@ class Eviction(NodeProtocol):
         if is_register(record):
             register = decode(record)
             record = register.state if register.accepted == NO_BALLOT else b""
-        return bool(record) and versions.max_stamp(record) < self.may_lack_upto(slot)
+        return bool(record) and not has_mark(record) and versions.max_stamp(record) < self.may_lack_upto(slot)
 
     def evict(self, slot: int, rkey: bytes, record: bytes) -> None:
         self._dots.retire(record)  # V2: an older copy may come back from another owner
@@ -95,11 +96,11 @@ class Eviction(NodeProtocol):
             return  # the sender of the hint asks again
         for at, rkey in [(at, rkey) for at, (rkey, _) in enumerate(page) if rkey.startswith(stale.prefix)]:
             record = self._store.find(stale.slot, rkey)
-            if record is None:  # after a start, or a register. The cache need not hold two of them at once
+            if record is None:  # after a start, or a linearizable key. The cache need not hold two of them at once
                 rest = partial(self._evict_page, stale, page[at:], end)
                 self._loader.load(stale.slot, rkey, rest, lambda _error: None)
                 return
-            if record and not is_register(record):
+            if record and not is_linearizable(record):
                 self.evict(stale.slot, rkey, record)
         stale.position = end
         if end >> POSITION_BITS == stale.slot:

@@ -91,11 +91,11 @@ class FetchResponder(NodeProtocol):
             self._reply(link, message, b"", messages.OVERLOADED)
 
     def _named_in(self, message: Fetch) -> bytes:
-        """The state that a comparison is about, if this node still has it. A proposer need not have stored it."""
+        """The state that a comparison is about, if this node still has it."""
         if (about := reconciliation.ranges_in(message.asked)) is None:
             return b""
         key = message.rkey, about.state
-        return self._compared[key][0] if key in self._compared else self._shared.offered.find(*key)
+        return self._compared[key][0] if key in self._compared else b""
 
     def _job_for(self, message: Fetch, local: bytes) -> Callable[[], bytes]:
         """What makes the answer."""

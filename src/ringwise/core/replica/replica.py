@@ -19,14 +19,14 @@ from typing import Any, Protocol
 
 from msgspec import structs
 
-from ringwise.core.cluster.ring import slot_of_row
 from ringwise.core.data.collections import collection_excerpts, collection_sync, deltas
 from ringwise.core.data.collections import indexed_collection as rows
 from ringwise.core.data.collections.page_faults import PageCold, PageUnreadable, without_waiting
 from ringwise.core.data.collections.reconciliation import is_worth_ranges
 from ringwise.core.data.keys import BUCKET_BYTES, is_memory_row, is_whole_slot
 from ringwise.core.data.merging import versions
-from ringwise.core.data.merging.register import NO_BALLOT, decode, is_founding, is_register
+from ringwise.core.data.merging.linearizable import MARK_ACTOR, is_linearizable, refuses
+from ringwise.core.data.merging.register import NO_BALLOT, decode, is_register
 from ringwise.core.data.merging.validation import is_state
 from ringwise.core.data.record import CHECKSUM, UNKNOWN, encoded, size_of
 from ringwise.core.data.strings import patches
@@ -34,12 +34,12 @@ from ringwise.core.errors import Failure, Overloaded
 from ringwise.core.peers import messages
 from ringwise.core.peers.chunks import Chunk, decode_chunk
 from ringwise.core.peers.link import Link
-from ringwise.core.peers.messages import NodeId, Read, ReadReply, Write, WriteReply
+from ringwise.core.peers.messages import NodeId, Read, ReadReply, SyncedWrite, Write, WriteReply
 from ringwise.core.rate_limit import KeyRateLimit
 from ringwise.core.replica.catch_up import BACKLOG_BYTES_MAX, CatchUp
 from ringwise.core.replica.eviction import Eviction
 from ringwise.core.replica.large_writes import LARGE_BYTES, LargeWrites
-from ringwise.core.replica.register_acceptor import RegisterAcceptor
+from ringwise.core.replica.reservations import Reservations
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 
 PATCH_FETCHES = 2  # the first may have been under way before the patch was made
@@ -59,12 +59,19 @@ class Replica(NodeProtocol):
     """Applies the writes and answers the reads of other nodes."""
 
     def __init__(
-        self, shared: SharedState, catch_up: CatchUp, hints: Hints, acceptor: RegisterAcceptor, eviction: Eviction
+        self,
+        shared: SharedState,
+        catch_up: CatchUp,
+        hints: Hints,
+        reservations: Reservations,
+        eviction: Eviction,
+        note_register: Callable[[bytes], None],
     ) -> None:
+        """`note_register` gets the row key of a register that a merge has changed."""
         super().__init__(shared)
         self._eviction = eviction
-        self._acceptor = acceptor
-        self._reservations, self._reserved = acceptor.reservations, acceptor.reservations.names
+        self._note_register, self._guarded = note_register, shared.guarded
+        self._reservations, self._reserved = reservations, reservations.names
         self._catch_up = catch_up
         self._hints = hints
         self._large = LargeWrites(shared)
@@ -73,8 +80,9 @@ class Replica(NodeProtocol):
         self._gap_limit = KeyRateLimit()
         # The node sends these when this turn's chunks are logged, and in sync mode `batch` synced.
         self.replies: list[tuple[Link, WriteReply | ReadReply]] = []
+        self.synced_replies: list[tuple[Link, WriteReply | ReadReply]] = []  # these wait for synced_log.py
         # Replies about keys that were loaded in this turn: one for each request.
-        self.late_writes: dict[tuple[int, int], tuple[Link, WriteReply]] = {}
+        self.late_writes: dict[tuple[int, int], tuple[Link, WriteReply, Write]] = {}
         self.late_reads: dict[tuple[int, int, bool], tuple[Link, ReadReply, bool]] = {}
 
     # -- writes
@@ -97,15 +105,18 @@ class Replica(NodeProtocol):
         if refusal:
             self.replies.append((link, WriteReply(message.id, [], [], [(i, refusal) for i in range(len(slots))])))
             return
+        is_guarded = self._guarded and type(message) is messages.Sets and not self._guarded.keys().isdisjoint(rkeys)
+        is_offer = UNKNOWN in chunk.bases
+        if is_offer and any(map(is_linearizable, chunk.records)):
+            self._shared.synced_log.note()
         if self._reserved and type(message) is messages.Sets and link.peer not in self._topology.distant:
             self._reservations.note_sets(rkeys, chunk.records)
-        is_cache_hint = self._eviction.has_buckets and UNKNOWN in chunk.bases and is_memory_row(rkeys[0])
-        if message.epoch >= self._topology.changed_max and not is_cache_hint:
+        is_cache_hint = is_offer and self._eviction.has_buckets and is_memory_row(rkeys[0])
+        if message.epoch >= self._topology.changed_max and not (is_cache_hint or is_guarded):
             others = self._journal.store_chunk(chunk, message.chunk)
             if not others:
-                self.replies.append(
-                    (link, WriteReply(message.id, [], [], [], self._reservations.term if self._reserved else 0))
-                )
+                reply = WriteReply(message.id, [], [], [], self._reservations.term if self._reserved else 0)
+                (self.synced_replies if type(message) is SyncedWrite else self.replies).append((link, reply))
                 return
         else:
             others = list(range(len(slots)))
@@ -132,7 +143,10 @@ class Replica(NodeProtocol):
         unanswered = {at for at in positions if not self._write_one(link, message, chunk, at, reply)}
         reply.positions.extend(at for at in range(len(chunk.slots)) if unanswered and at not in unanswered)
         if reply.positions or reply.refused or not unanswered:
-            self.replies.append((link, reply))
+            self._replies_to(message).append((link, reply))
+
+    def _replies_to(self, message: Write) -> list[tuple[Link, WriteReply | ReadReply]]:
+        return self.synced_replies if type(message) is SyncedWrite else self.replies
 
     def _write_one(
         self,
@@ -154,7 +168,7 @@ class Replica(NodeProtocol):
             return False
         except PageUnreadable as fault:
             again = partial(self._write_loaded, link, message, chunk, position)
-            self._loader.recover(fault, again, partial(self._refuse_write, link, message.id, position))
+            self._loader.recover(fault, again, partial(self._refuse_write, link, message, position))
             return False
 
     def _write_cold(self, link: Link, message: Write, chunk: Chunk, position: int) -> None:
@@ -176,7 +190,7 @@ class Replica(NodeProtocol):
             tried = record if is_long or deltas.is_delta(record) else b""
             self._loader.read_pages(partial(versions.merge, local, tried), write, is_long=is_long)
         else:
-            self._late_write(link, message.id).refused.append((position, messages.OVERLOADED))
+            self._late_write(link, message).refused.append((position, messages.OVERLOADED))
 
     def _apply(self, link: Link, message: Write, chunk: Chunk, position: int, reply: WriteReply, fetches: int) -> bool:
         slot, rkey, record = chunk.slots[position], chunk.rkeys[position], chunk.records[position]
@@ -185,16 +199,13 @@ class Replica(NodeProtocol):
         elif rkey[:BUCKET_BYTES] not in self._live or self._topology.changed[slot] > message.epoch:
             reply.refused.append((position, messages.STALE))
         elif not record and is_whole_slot(rkey):
-            self._eviction.evict_slot(rkey[:BUCKET_BYTES], slot, partial(self._written, link, message.id, position))
+            self._eviction.evict_slot(rkey[:BUCKET_BYTES], slot, partial(self._written, link, message, position))
         elif (local := self._store.find(slot, rkey)) is None:
             again = partial(self._write_loaded, link, message, chunk, position)
-            self._loader.load(slot, rkey, again, partial(self._refuse_write, link, message.id, position))
-        elif collection_sync.register_in(record):
-            return self._write_register(link, message, chunk, position, local, reply)
-        elif is_register(local) and not is_register(record):
-            if not record and is_memory_row(rkey):
-                self._evict_ordinary(slot, rkey, local)
-            self._refuse_ordinary(link, rkey)
+            self._loader.load(slot, rkey, again, partial(self._refuse_write, link, message, position))
+        elif refuses(local, record) and not _is_stub_with_mark(record):
+            reply.refused.append((position, self._refuse_ordinary(link, message, slot, rkey, local, record)))
+        elif type(message) is messages.Sets and rkey in self._guarded:
             reply.refused.append((position, messages.LINEARIZABLE))
         elif patches.is_patch(record):
             if self._write_patch(slot, rkey, local, record, position, reply):
@@ -210,7 +221,7 @@ class Replica(NodeProtocol):
             if (state := self._catch_up.staged.resolve(rkey, record)) is not None:
                 self._merge(link, slot, rkey, local, state, position, reply)
                 return True
-            self._write_large(link, message.id, position, slot, rkey, local, record)
+            self._write_large(link, message, position, slot, rkey, local, record)
         elif self._catch_up.is_backlogged(rkey, local) and deltas.is_delta(record):
             reply.refused.append((position, messages.LACKING))
         elif local and record and local[:8] == chunk.bases[position] and not is_register(record):
@@ -226,34 +237,6 @@ class Replica(NodeProtocol):
             return True
         return False
 
-    def _write_register(
-        self, link: Link, message: Write, chunk: Chunk, position: int, local: bytes, reply: WriteReply
-    ) -> bool:
-        """V10: the stub of a very large one. If this node has to fetch its state, it refuses for now."""
-        slot, rkey, stub, exact = (
-            chunk.slots[position],
-            chunk.rkeys[position],
-            chunk.records[position],
-            self._catch_up.exact,
-        )
-
-        def fetched(register: bytes | None) -> None:
-            if register is not None:
-                self._write_one(link, message, chunk, position, WriteReply(0, [], [], []))
-
-        mine, accepted = decode(local), decode(collection_sync.register_in(stub)).accepted
-        is_ordinary = accepted == NO_BALLOT or is_founding(accepted)
-        is_outdated = accepted < mine.promised or accepted <= mine.accepted
-        if is_outdated and not is_ordinary:
-            return True
-        if (register := exact.find(slot, rkey, stub)) is not None:
-            self._merge(link, slot, rkey, local, register, position, reply)
-            return True
-        if rkey not in exact.fetching:
-            exact.fetch(link.peer, slot, rkey, stub, fetched)
-        reply.refused.append((position, messages.LACKING))
-        return False
-
     def _write_patch(
         self, slot: int, rkey: bytes, local: bytes, patch: bytes, position: int, reply: WriteReply
     ) -> bool:
@@ -266,6 +249,16 @@ class Replica(NodeProtocol):
             reply.higher.append((position, stamp))
         return True
 
+    def _refuse_ordinary(self, link: Link, message: Write, slot: int, rkey: bytes, local: bytes, record: bytes) -> int:
+        """V10: the sender does not know that the key is linearizable. If it is an owner, it gets the record by a hint."""
+        if type(message) is SyncedWrite and is_register(local):
+            return messages.LACKING  # it is this node that has missed the conversion
+        if not record and is_memory_row(rkey) and is_register(local):
+            self._evict_ordinary(slot, rkey, local)
+        if self._topology.stores(link.peer, slot):
+            self._hints.keep(link.peer, [rkey], False)
+        return messages.LINEARIZABLE
+
     def _evict_ordinary(self, slot: int, rkey: bytes, local: bytes) -> None:
         """S7: this node has missed a write, which the sender has evicted since. It keeps its promise, but not the old value."""
         register = decode(local)
@@ -273,19 +266,15 @@ class Replica(NodeProtocol):
             self._dots.retire(register.state)
             self._journal.store(slot, rkey, local[:8], register._replace(state=b"").encode())
 
-    def _refuse_ordinary(self, link: Link, rkey: bytes) -> None:
-        """V10: the sender does not know that the key is linearizable. If it is an owner, it gets the record by a hint."""
-        if self._topology.stores(link.peer, slot_of_row(rkey)):
-            self._hints.keep(link.peer, [rkey], False)
-
     def _write_large(
-        self, link: Link, request_id: int, position: int, slot: int, rkey: bytes, local: bytes, stub: bytes
+        self, link: Link, message: Write, position: int, slot: int, rkey: bytes, local: bytes, stub: bytes
     ) -> None:
         """The sender has a large collection (V4). The write is acknowledged when this node has all changes in it."""
 
         def caught_up(state: bytes | None) -> None:
-            reply = self._late_write(link, request_id)
-            if is_register(self._store.find(slot, rkey) or b""):  # V10: it has voted meanwhile, without this write
+            reply = self._late_write(link, message)
+            # V10: it may have voted meanwhile, without this write.
+            if is_register(self._store.find(slot, rkey) or b"") and not _is_stub_with_mark(stub):
                 reply.refused.append((position, messages.LINEARIZABLE))
             elif state is not None and collection_sync.has_all(state, stub):
                 reply.positions.append(position)
@@ -323,8 +312,7 @@ class Replica(NodeProtocol):
             type(local) is not bytes and not self._has_waited and (deltas.is_delta(record) or _is_sifted(local, record))
         )
         state = without_waiting(versions.merge, local, record) if may_be_cold else versions.merge(local, record)
-        if is_register(record):
-            self._shared.late_writes.keep_replaced(rkey, state, local, record)
+        self._shared.late_writes.keep_replaced(rkey, state, local, record)
         if state != record and is_memory_row(rkey) and _overwrites(record, local):
             self._dots.retire(local)  # S7: the writer had evicted the key, so its context lacks these versions
             state = record
@@ -332,7 +320,7 @@ class Replica(NodeProtocol):
         if state != local:
             self._journal.store(slot, rkey, local[:8], state)
             if is_register(state):
-                self._acceptor.note_merged(rkey)
+                self._note_register(rkey)
         if stamp:
             reply.higher.append((position, stamp))
             holder, is_replaced = self._reservations.holder_of(rkey), versions.is_replaced(record, state)
@@ -359,8 +347,8 @@ class Replica(NodeProtocol):
         self, link: Link, message: Write, chunk: Chunk, position: int, fetches: int = PATCH_FETCHES
     ) -> None:
         """The old record is in memory now. Meanwhile, the log may have failed, or the slot or the bucket may have changed."""
-        if self._write_one(link, message, chunk, position, self._late_write(link, message.id), fetches):
-            self._written(link, message.id, position)
+        if self._write_one(link, message, chunk, position, self._late_write(link, message), fetches):
+            self._written(link, message, position)
 
     def _refusal(self, message: Write) -> int:
         """The reason why nothing of this frame may be applied, or 0."""
@@ -399,7 +387,7 @@ class Replica(NodeProtocol):
                         difference = (
                             versions.reply_for(record, digest)
                             if type(record) is bytes
-                            else without_waiting(self._offer_or_difference, message.rkeys[position], record, digest)
+                            else without_waiting(_difference, record, digest)
                         )
                     except (PageCold, PageUnreadable):
                         cold.append(position)
@@ -431,13 +419,10 @@ class Replica(NodeProtocol):
         refused = [(position, messages.STALE) for position in stale]
         self._reply_in_frames(link, ReadReply(message.id, positions, differing, refused), message.synced)
 
-    def _offer_or_difference(self, rkey: bytes, record: bytes, digest: bytes) -> bytes | None:
-        return _difference(self._shared.offered.record_to_send(rkey, record), digest)
-
     def _reply(self, link: Link, reply: ReadReply, synced: bool) -> None:
         """Only a reply with `synced` values has to wait for the disk."""
         if synced:
-            self.replies.append((link, reply))
+            self.synced_replies.append((link, reply))
         else:
             self._peers.post(link, messages.encode(reply))
 
@@ -466,7 +451,6 @@ class Replica(NodeProtocol):
             return
         record = self._store.find(slot, rkey)
         assert record is not None
-        record = self._shared.offered.record_to_send(rkey, record)
         differences: list[bytes | None] = []
 
         def compare() -> None:
@@ -494,18 +478,19 @@ class Replica(NodeProtocol):
 
     # -- replies about keys that had to be loaded
 
-    def _late_write(self, link: Link, request_id: int) -> WriteReply:
-        return self.late_writes.setdefault((id(link), request_id), (link, WriteReply(request_id, [], [], [])))[1]
+    def _late_write(self, link: Link, message: Write) -> WriteReply:
+        reply = WriteReply(message.id, [], [], [])
+        return self.late_writes.setdefault((id(link), message.id), (link, reply, message))[1]
 
-    def _written(self, link: Link, request_id: int, position: int) -> None:
-        self._late_write(link, request_id).positions.append(position)
+    def _written(self, link: Link, message: Write, position: int) -> None:
+        self._late_write(link, message).positions.append(position)
 
     def _late_read(self, link: Link, request_id: int, synced: bool) -> ReadReply:
         reply = ReadReply(request_id, [], [], [])
         return self.late_reads.setdefault((id(link), request_id, synced), (link, reply, synced))[1]
 
-    def _refuse_write(self, link: Link, request_id: int, position: int, error: Failure) -> None:
-        self._late_write(link, request_id).refused.append((position, _reason(error)))
+    def _refuse_write(self, link: Link, message: Write, position: int, error: Failure) -> None:
+        self._late_write(link, message).refused.append((position, _reason(error)))
 
     def _refuse_read(self, link: Link, request_id: int, synced: bool, position: int, error: Failure) -> None:
         self._late_read(link, request_id, synced).refused.append((position, _reason(error)))
@@ -513,8 +498,9 @@ class Replica(NodeProtocol):
     def gather_late(self) -> None:
         """Before the end of a turn: adds the replies about keys that were loaded in it."""
         if self.late_writes:
-            # A reply without positions would acknowledge the whole frame.
-            self.replies += [(link, each) for link, each in self.late_writes.values() if each.positions or each.refused]
+            for link, reply, message in self.late_writes.values():
+                if reply.positions or reply.refused:  # a reply without positions would acknowledge the whole frame
+                    self._replies_to(message).append((link, reply))
             self.late_writes = {}
         if self.late_reads:
             for late_read in self.late_reads.values():
@@ -528,6 +514,10 @@ def _difference(record: bytes, digest: bytes) -> bytes | None:
     return difference and encoded(difference)
 
 
+def _is_stub_with_mark(record: bytes) -> bool:
+    return collection_sync.is_stub(record) and MARK_ACTOR in collection_sync.progress_of(record).vector
+
+
 def _is_sifted(local: bytes, record: bytes) -> bool:
     """Whether their merge may have to read all pages of a large collection."""
     return is_worth_ranges(local) and not is_register(local) and is_state(record)
@@ -535,7 +525,7 @@ def _is_sifted(local: bytes, record: bytes) -> bool:
 
 def _overwrites(record: bytes, local: bytes) -> bool:
     """Whether `record` is a whole state, with a SET or DEL that came after everything in `local`."""
-    if deltas.is_delta(record) or is_register(record):
+    if deltas.is_delta(record) or is_linearizable(record):
         return False
     newest = versions.newest(record)
     return newest is not None and newest.stamp > versions.max_stamp(local)

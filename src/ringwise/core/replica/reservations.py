@@ -14,6 +14,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Container, Sequence
 from dataclasses import dataclass
+from functools import partial
 from itertools import takewhile
 from typing import Protocol
 
@@ -21,7 +22,9 @@ from msgspec import structs
 
 from ringwise.core.cluster.ring import group_row, slot_of_row
 from ringwise.core.data.keys import BUCKET_BYTES
-from ringwise.core.data.record import CHECKSUM, FORM_AT, REGISTER, UNKNOWN
+from ringwise.core.data.merging.linearizable import is_linearizable
+from ringwise.core.data.merging.register import is_register
+from ringwise.core.data.record import CHECKSUM, UNKNOWN
 from ringwise.core.peers import messages
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import Granted, NodeId, Reserve, Vouch, Vouched, encode
@@ -31,16 +34,16 @@ from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 IN_REGISTER = b"R"  # in the place of a checksum: this owner would refuse an ordinary write (V10)
 EVICTED = b"E"  # the same: it has no record, and another owner has missed the last one (S7)
 IN_GROUP = b"G"  # the same: a step on the group with the name of the key may be open (R12)
-_NO_PROMISE = frozenset({IN_REGISTER, EVICTED, IN_GROUP, UNKNOWN})
+_NO_PROMISE = frozenset({EVICTED, IN_GROUP, UNKNOWN})
 
 
 class Votes(Protocol):
     """On the steps of groups (step_acceptor.py)."""
 
     def new_ballot(self) -> bytes: ...
-    def promise_with_grant(self, name: bytes, slot: int, ballot: bytes) -> bool: ...
+    def promise_with_grant(self, name: bytes, slot: int, ballot: bytes, guarded: bytes) -> bool: ...
     def withdraw(self, name: bytes, ballot: bytes) -> None: ...
-    def after_log(self, then: Callable[[], None]) -> None: ...
+    def after_log(self, then: Callable[[], None], is_synced: bool = False) -> None: ...
 
 
 class Asker(Protocol):
@@ -65,7 +68,8 @@ class _Remote:
     id: int
     epoch: int
     ballot: bytes
-    compared: dict[bytes, bytes]  # as in `Reserve`
+    compared: dict[bytes, bytes]  # this and the next as in `Reserve`
+    synced: Container[bytes]
 
     def granted(self, slot: int, rkey: bytes) -> None:
         self.reservations.tell(self, slot, rkey)
@@ -142,18 +146,16 @@ class Reservations(NodeProtocol):
 
     def checksum(self, rkey: bytes, record: bytes | None) -> bytes | None:
         """That of this node's record; UNKNOWN if it may lack the last update; None if it is not in memory."""
-        if record and record[FORM_AT] == REGISTER:
+        if record and is_linearizable(record):
             return IN_REGISTER
         if rkey in self.open_groups:
             return IN_GROUP
-        if (
-            not record
-            and record is not None
-            and self._eviction.has_buckets
-            and self._eviction.has_evicted_missed_write(rkey)
-        ):
-            return EVICTED
-        return None if record is None else UNKNOWN if rkey in self._doubted else record[CHECKSUM]
+        if not record:
+            if record is None:
+                return None
+            if self._eviction.has_buckets and self._eviction.has_evicted_missed_write(rkey):
+                return EVICTED
+        return UNKNOWN if rkey in self._doubted else record[CHECKSUM]
 
     def reserve(self, asker: Asker, slot: int, rkey: bytes) -> bool:
         """Returns whether the asker holds the key at once. HOT"""
@@ -207,7 +209,9 @@ class Reservations(NodeProtocol):
             self.release(peer, upto, rkey, written)
         if not message.slots:
             return
-        asker = _Remote(self, link, peer, message.id, message.epoch, message.ballot, message.compared)
+        asker = _Remote(
+            self, link, peer, message.id, message.epoch, message.ballot, message.compared, {*message.synced}
+        )
         topology = self._topology
         checksums: dict[bytes, bytes] = {}
         refused = messages.BEHIND if message.epoch > topology.epoch else 0
@@ -224,20 +228,28 @@ class Reservations(NodeProtocol):
 
     def _grant(self, asker: _Remote, grants: Granted) -> None:
         """Adds the promises that were asked for, as far as nothing is unusual. HOT"""
-        for name in filter(asker.compared.__contains__, grants.checksums) if asker.compared and grants.term else ():
-            slot = self._holders[name][1]
-            record = None if grants.checksums[name] in _NO_PROMISE else self._store.find(slot, asker.compared[name])
-            is_ordinary = record is not None and not (record and record[FORM_AT] == REGISTER)
-            if is_ordinary and self.votes.promise_with_grant(name, slot, asker.ballot):
-                grants.promised[name] = (record or b"")[CHECKSUM]
-
-        def logged() -> None:
-            self._peers.post(asker.link, encode(structs.replace(grants, promised={}) if self._store.failed else grants))
-
+        synced: Granted | None = None  # the other grants do not wait for the disk
+        for name in [*filter(asker.compared.__contains__, grants.checksums)] if asker.compared and grants.term else ():
+            slot, rkey, is_synced = self._holders[name][1], asker.compared[name], name in asker.synced
+            record = None if grants.checksums[name] in _NO_PROMISE else self._store.find(slot, rkey)
+            if record is None or (is_register if is_synced else is_linearizable)(record) or name in self._doubted:
+                continue
+            if not self.votes.promise_with_grant(name, slot, asker.ballot, rkey if is_synced else b""):
+                continue
+            if is_synced:
+                synced = synced or structs.replace(grants, checksums={}, promised={})
+                synced.checksums[name], synced.promised[name] = grants.checksums.pop(name), record[CHECKSUM]
+            else:
+                grants.promised[name] = record[CHECKSUM]
         if grants.promised:
-            self.votes.after_log(logged)
+            self.votes.after_log(partial(self._post, asker.link, grants))
         else:
-            logged()
+            self._peers.post(asker.link, encode(grants))
+        if synced is not None:
+            self.votes.after_log(partial(self._post, asker.link, synced), is_synced=True)
+
+    def _post(self, link: Link, grants: Granted) -> None:
+        self._peers.post(link, encode(structs.replace(grants, promised={}) if self._store.failed else grants))
 
     def tell(self, asker: _Remote, slot: int, rkey: bytes) -> None:
         """Tells another node that it holds the key, as soon as the record is in memory (B4)."""

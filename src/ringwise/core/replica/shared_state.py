@@ -16,12 +16,13 @@ from ringwise.core.errors import StampTooFar
 from ringwise.core.hybrid_clock import HybridClock, wall_of
 from ringwise.core.peers import messages
 from ringwise.core.peers.requests import Peers
+from ringwise.core.replica.guarded_keys import GuardedKeys
 from ringwise.core.replica.journal import Journal
 from ringwise.core.replica.late_writes import LateWrites
 from ringwise.core.replica.long_steps import LongSteps
-from ringwise.core.replica.offered_states import OfferedStates
 from ringwise.core.replica.record_loader import RecordLoader
 from ringwise.core.replica.store_interface import Store
+from ringwise.core.replica.synced_log import SyncedLog
 from ringwise.core.slices import Slices
 from ringwise.core.status_conditions import Conditions
 
@@ -52,12 +53,12 @@ class SharedState:
         self.now = self.peers.now
         self.journal = Journal(self.store)
         self.loader = RecordLoader(self.store, self.dots, self.config, self.conditions, self.rng, self.journal)
-        self.offered = OfferedStates(self.topology, self.now)
-        self.late_writes = LateWrites(self.store, self.journal, self.dots, self.offered.is_large)
+        self.synced_log, self.guarded = SyncedLog(self.store), GuardedKeys()
+        self.late_writes = LateWrites(self.store, self.journal, self.dots, self.synced_log)
         self.long_steps = LongSteps(self.slices, self.peers, self.topology, self.config)
         self.requests = 0  # grows while this node serves clients, or their coordinators
         self.has_key_events = False  # in any bucket (R13)
-        # Meanwhile: (row key, record) of the keys that this node has evicted, or found expired as their proposer.
+        # Meanwhile: (row key, record) of the keys that this node has evicted, or found expired in a linearizable step.
         self.vanished: list[tuple[bytes, bytes]] = []
         self.keeps_records = False  # S8: a backup waits for this node's snapshot, so no record is deleted
 

@@ -151,9 +151,8 @@ class StagedCopies(NodeProtocol):
                 self._drop(actor)
 
     def _is_placed(self, actor: bytes, copy: _Copy) -> bool:
-        """A register may still take another state, and run the step again (R7)."""
         record = self._store.find(copy.slot, copy.rkey) if copy.name in copy.bucket.staged else None
-        return record is not None and not register.is_register(record) and versions.seen_dots(record).has_actor(actor)
+        return record is not None and versions.seen_dots(record).has_actor(actor)
 
     def _drop(self, actor: bytes) -> None:
         copy = self._copies.pop(actor)

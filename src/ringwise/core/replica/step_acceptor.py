@@ -3,11 +3,12 @@
     promised ─▶ accepted: its changes are *pending*, in a row of the log ─▶ *settled*: a majority has them as ordinary records
         ─▶ no owner can have changes pending that were dropped ─▶ forgotten (updates/settling.py)
 
-The rules are those of a register (R7) whose state is the changes of the last step. A step without changes is settled at once.
+The rules are those of CASPaxos, whose state is the changes of the last step. A step without changes is settled at once.
 Steps at local levels are agreed in a *lane* of their own, because a majority in one data centre need not meet one of all owners.
 
 Invariants
-* A vote is told when the log has it, and in sync mode `batch` when the disk has it (S3).
+* A vote is told when the log has it, and in sync mode `batch` when the disk has it (S3). So it is in every mode but `off`
+  for a linearizable step (R7), whose keys are *guarded* while it is open: they take no plain SET.
 * A promise is in memory only. The log has a *ceiling* above all of them, and after a start the node takes no lower ballot.
 * Before a holder may propose changes, the row of the group says that a step is open. So it is still open after a start. The
   holder's own node needs no such row, because it logs the changes before anybody else gets them.
@@ -18,9 +19,10 @@ Invariants
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
+from enum import Enum
 from functools import partial
-from itertools import takewhile
+from itertools import compress, takewhile
 from math import inf
 
 from msgspec import Struct, structs
@@ -29,10 +31,11 @@ from ringwise.core.cluster.ring import slot_of
 from ringwise.core.consistency import EVERYWHERE, LOCAL
 from ringwise.core.data import record as records
 from ringwise.core.data.keys import BUCKET_BYTES, HINTS, POSITION_BITS
+from ringwise.core.data.merging.linearizable import is_linearizable, is_set_aside
 from ringwise.core.data.merging.register import NO_BALLOT, ballot_of, node_in, stamp_of
 from ringwise.core.hybrid_clock import stamp_at
 from ringwise.core.peers import messages
-from ringwise.core.peers.chunks import Row, decode_chunk, encode_chunk
+from ringwise.core.peers.chunks import Chunk, Row, decode_chunk, encode_chunk
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import (
     AcceptStep,
@@ -41,6 +44,7 @@ from ringwise.core.peers.messages import (
     PrepareStep,
     Settled,
     StepVote,
+    SyncedWrite,
     Wanted,
     Write,
     encode,
@@ -53,6 +57,9 @@ from ringwise.core.replica.step_rows import STEPS, StoredStep, decode_row, encod
 CEILING_LEAD = stamp_at(1_000)  # so the ceiling is logged once a second
 NAMES_LOADED, LOAD_TRIES_MAX = 1000, 20
 LOCAL_LANE = b"l"  # behind the row key of the name
+
+Standing = Enum("Standing", "SETTLED PROMISED ACCEPTED")
+SETTLED, PROMISED, ACCEPTED = Standing
 
 
 class GroupVotes(Struct, eq=False, gc=False):
@@ -78,11 +85,17 @@ class GroupVotes(Struct, eq=False, gc=False):
     is_row_old: bool = False  # the row has an earlier ballot, or changes that are settled
     is_row_open: bool = False
     may_change: bool = False  # the holder of an open step may propose changes
+    is_synced: bool = False  # it has had a linearizable step
+    guarded: set[bytes] | None = None  # the row keys that such steps have used, until none is open
 
     @property
     def is_open(self) -> bool:
         """Whether a holder has begun a step, of whose end this owner has not heard."""
         return self.asked > self.settled
+
+    @property
+    def standing(self) -> Standing:
+        return ACCEPTED if self.changes else PROMISED if self.is_open else SETTLED
 
 
 def lane_of(name: bytes, scope: int) -> bytes:
@@ -91,6 +104,12 @@ def lane_of(name: bytes, scope: int) -> bytes:
 
 def other_scope(scope: int) -> int:
     return EVERYWHERE if scope == LOCAL else LOCAL
+
+
+def _marked_in(changes: bytes) -> Iterable[bytes]:
+    """The row keys of those with the mark of a linearizable key."""
+    chunk = decode_chunk(changes) if changes else Chunk([], [], [], [])
+    return compress(chunk.rkeys, map(is_linearizable, chunk.records))
 
 
 class _AllNames:
@@ -178,12 +197,13 @@ class StepAcceptor(NodeProtocol):
                 decode_chunk(message.changes)  # bad bytes close the link now, and do not wait in the log
             vote, only_reads = self.vote(link.peer, message), False
             if message.is_chosen and not vote.refused:
-                self._replica.write(link, Write(message.id, message.epoch, message.stamp, message.changes))
+                kind = SyncedWrite if message.is_synced else Write
+                self._replica.write(link, kind(message.id, message.epoch, message.stamp, message.changes))
         if message.keeps:
             self.reservations.when_wanted(
                 link.peer, message.slot, message.name, partial(self._want, link, message.name)
             )
-        self.tell(vote, lambda told: self._peers.post(link, encode(told)), only_reads)
+        self.tell(vote, lambda told: self._peers.post(link, encode(told)), only_reads, message.is_synced)
 
     def receive_several(self, link: Link, message: AcceptSteps) -> None:
         """HOT"""
@@ -193,22 +213,29 @@ class StepAcceptor(NodeProtocol):
         chunk, epoch = decode_chunk(message.chunk), message.epoch
         rows = zip(chunk.slots, chunk.rkeys, chunk.bases, chunk.records, strict=True)
         steps = list(zip(message.names, message.ballots, rows, strict=True))
-        vote = self._vote_on_all(link.peer, message, chunk.slots)
+        vote = self._vote_on_all(link.peer, message, chunk)
         if not vote.refused:
             for name, ballot, row in steps:
-                self.accept_row(name, ballot, epoch, row)
-            self._replica.write(link, Write(message.id, epoch, message.stamp, message.chunk))
-        self.tell(vote, lambda told: self._peers.post(link, encode(told)))
+                self.accept_row(name, ballot, epoch, row, message.is_synced)
+            kind = SyncedWrite if message.is_synced else Write
+            self._replica.write(link, kind(message.id, epoch, message.stamp, message.chunk))
+        self.tell(vote, lambda told: self._peers.post(link, encode(told)), False, message.is_synced)
 
-    def _vote_on_all(self, holder: NodeId, message: AcceptSteps, slots: list[int]) -> StepVote:
+    def _vote_on_all(self, holder: NodeId, message: AcceptSteps, chunk: Chunk) -> StepVote:
         if self._store.failed or self._store.is_full:
             return StepVote(message.id, messages.NOT_WRITING)
-        for name, ballot, slot in zip(message.names, message.ballots, slots, strict=True):
+        for name, ballot, slot, rkey in zip(message.names, message.ballots, chunk.slots, chunk.rkeys, strict=True):
             if refusal := self._refusal(holder, message.epoch, name, slot):
                 return StepVote(message.id, refusal)
             if ballot < (promised := group.promised if (group := self.groups.get(name)) else self._floor):
                 return StepVote(message.id, messages.OUTBID, promised)
+            if message.is_synced and (group is None or group.asked != ballot) and self._would_hide(slot, [rkey]):
+                return StepVote(message.id, messages.OUTBID, promised)
         return StepVote(message.id)
+
+    def _would_hide(self, slot: int, rkeys: Iterable[bytes]) -> bool:
+        """V10: whether the mark may replace a plain SET that the holder has not compared. It may still reach a majority."""
+        return any((record := self._store.find(slot, rkey)) is None or is_set_aside(record) for rkey in rkeys)
 
     def _want(self, link: Link, name: bytes) -> None:
         self._peers.post(link, encode(Wanted(name)))
@@ -230,6 +257,10 @@ class StepAcceptor(NodeProtocol):
             # R11: the holder of a grant that has told of no open step may update the key with this name, and will not prepare.
             if name in message.rkeys and self.reservations.is_held_by_other(holder, name):
                 return StepVote(message.id, messages.OUTBID, promised)
+        elif (
+            message.is_synced and group.asked != ballot and self._would_hide(message.slot, _marked_in(message.changes))
+        ):
+            return StepVote(message.id, messages.OUTBID, promised)
         if ballot < promised:
             return StepVote(message.id, messages.OUTBID, promised)
         has_doubt = group.is_open and group.asked != ballot
@@ -237,6 +268,8 @@ class StepAcceptor(NodeProtocol):
         if not (group.must_tell or (isinstance(message, PrepareStep) and message.only_reads)):
             group.must_tell = len(topology.in_scope(topology.owner_set[message.slot], message.scope).owners) > 3
         self._open_step(group, ballot, is_near)
+        if message.is_synced:
+            self._guard(group, message.rkeys if isinstance(message, PrepareStep) else _marked_in(message.changes))
         if isinstance(message, AcceptStep):
             if self._store.failed or self._store.is_full:
                 return StepVote(message.id, messages.NOT_WRITING)
@@ -262,6 +295,22 @@ class StepAcceptor(NodeProtocol):
             self._open.add(group.name)
         self._promise(group, ballot)
 
+    def _guard(self, group: GroupVotes, rkeys: Iterable[bytes]) -> None:
+        """HOT"""
+        if not group.is_synced:
+            group.is_synced = True
+            self._shared.synced_log.note()
+        guarded = group.guarded = group.guarded or set()
+        for rkey in rkeys if group.is_open else ():
+            if rkey not in guarded:
+                guarded.add(rkey)
+                self._shared.guarded.add(rkey)
+
+    def _end_guard(self, group: GroupVotes) -> None:
+        if group.guarded:
+            self._shared.guarded.remove(group.guarded)
+            group.guarded = None
+
     def _look(self, message: PrepareStep) -> StepVote:
         accepted = NO_BALLOT
         if (group := self.groups.get(lane_of(message.name, message.scope))) is not None:
@@ -286,6 +335,8 @@ class StepAcceptor(NodeProtocol):
         return other.near if matters and other.near > other.settled else NO_BALLOT
 
     def _accept(self, group: GroupVotes, ballot: bytes, epoch: int, changes: bytes) -> None:
+        if group.is_synced:
+            self._shared.synced_log.note()
         if not changes:
             self._settle(group, ballot)
         elif ballot > group.accepted:
@@ -293,6 +344,8 @@ class StepAcceptor(NodeProtocol):
                 group.epoch, group.since_ms = epoch, self._now.now_ms
             group.accepted, group.changes = ballot, changes
             self.pending[group.lane] = group
+        assert group.settled <= group.accepted <= group.promised, "it accepts only what it has promised"
+        assert bool(group.changes) is (group.accepted > group.settled), "changes are pending until they are settled"
         self._log(group)
 
     def _group(self, name: bytes, slot: int, scope: int) -> GroupVotes:
@@ -317,7 +370,9 @@ class StepAcceptor(NodeProtocol):
             self._ceiling.accepted = ballot_of(stamp_of(ballot) + CEILING_LEAD, self._dots.prefix)
             self._log(self._ceiling)
 
-    def tell(self, vote: StepVote, then: Callable[[StepVote], None], only_reads: bool = False) -> None:
+    def tell(
+        self, vote: StepVote, then: Callable[[StepVote], None], only_reads: bool = False, is_synced: bool = False
+    ) -> None:
         """Calls `then` when the vote counts, or with a refusal if the log has failed."""
 
         def logged() -> None:
@@ -326,11 +381,11 @@ class StepAcceptor(NodeProtocol):
             else:
                 then(structs.replace(vote, is_logged=False) if only_reads else StepVote(vote.id, messages.NOT_WRITING))
 
-        self.waiting.append(_AfterLog(logged))
+        self.after_log(logged, is_synced)
 
-    def after_log(self, then: Callable[[], None]) -> None:
-        """Calls `then` at the end of this turn, or when the log of this turn is synced (S3)."""
-        self.waiting.append(_AfterLog(then))
+    def after_log(self, then: Callable[[], None], is_synced: bool = False) -> None:
+        """Calls `then` at the end of this turn, or when the log of this turn is synced (S3), behind its acknowledgements."""
+        self.waiting.append(_AfterLog(partial(self._shared.synced_log.after, then) if is_synced else then))
 
     def note_logged(self) -> bool:
         """The log has all of this turn. Returns whether anything has gone on."""
@@ -356,11 +411,13 @@ class StepAcceptor(NodeProtocol):
         group = self._group(name, slot, EVERYWHERE)
         return ballot > group.promised and (settled is None or group.accepted <= settled)
 
-    def promise_with_grant(self, name: bytes, slot: int, ballot: bytes) -> bool:
-        """It counts only `after_log`. HOT"""
+    def promise_with_grant(self, name: bytes, slot: int, ballot: bytes, guarded: bytes) -> bool:
+        """It counts only `after_log`. `guarded`: the row key that the steps will use, if they are linearizable. HOT"""
         if self._store.failed or self._store.waits_for_sync or not self.is_calm(name, slot, ballot):
             return False
         self._open_step(group := self.groups[name], ballot)
+        if guarded:
+            self._guard(group, (guarded,))
         if not group.is_row_open:
             self._log(group)
         group.may_change = True
@@ -370,12 +427,15 @@ class StepAcceptor(NodeProtocol):
         """The holder has proposed nothing under a ballot that came with its grant, and never will."""
         if (group := self.groups.get(name)) is not None and group.asked == ballot > group.accepted:
             group.asked = group.near = group.settled
+            self._end_guard(group)
             self._note_end(name)
 
-    def accept_row(self, name: bytes, ballot: bytes, epoch: int, row: Row) -> None:
+    def accept_row(self, name: bytes, ballot: bytes, epoch: int, row: Row, is_synced: bool = False) -> None:
         """The caller has seen that no greater ballot is promised. HOT"""
         slot, rkey, base, record = row
         self._open_step(group := self._group(name, slot, EVERYWHERE), ballot)
+        if is_synced:
+            self._guard(group, (rkey,))
         self._accept(group, ballot, epoch, encode_chunk((slot,), (rkey,), (base,), (record,)))
 
     # -- the end of a step
@@ -404,6 +464,8 @@ class StepAcceptor(NodeProtocol):
             group.settled, group.settled_ms, group.is_known = ballot, self._now.now_ms, False
             self._promise(group, ballot)
             self._note_end(group.name)
+            if group.guarded and not group.is_open:
+                self._end_guard(group)
             group.may_change &= group.is_row_open or group.is_open
             if ballot >= group.accepted:
                 group.accepted, group.changes, group.is_row_old = ballot, b"", bool(group.row)
@@ -424,6 +486,7 @@ class StepAcceptor(NodeProtocol):
         for each in (self.groups, self.logged_ms, self.pending):
             each.pop(group.lane, None)
         self._note_end(group.name)
+        self._end_guard(group)
         self._floor = max(self._floor, group.promised)
         if group.row:
             self._journal.store(self._slot, HINTS.row_key(STEPS + group.lane), group.row, b"")
@@ -439,6 +502,8 @@ class StepAcceptor(NodeProtocol):
             self._journal.store(self._slot, HINTS.row_key(STEPS + lane), group.row, row)
             group.row, group.is_row_old = row[records.CHECKSUM], False
             group.is_row_open = group.may_change = is_open
+            if not lane or (group.is_synced and is_open):
+                self._shared.synced_log.note()
             self.logged_ms.pop(lane, None)
             if group.changes:
                 self.logged_ms[lane] = self._now.now_ms
@@ -494,6 +559,8 @@ class StepAcceptor(NodeProtocol):
             group.promised = self._floor
             if group.is_row_open:  # the ballot may have been any below the ceiling
                 group.asked = group.near = max(group.asked, self._floor)
+            if marked := [*_marked_in(group.changes)]:
+                self._guard(group, marked)
         self._open.update(group.name for group in self.groups.values() if group.is_open)
         self.reservations.open_groups = self._open
         early, self._early = self._early or [], None

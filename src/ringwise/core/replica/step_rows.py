@@ -12,7 +12,9 @@ from ringwise.core.data.collections import deltas
 from ringwise.core.data.collections.collection_sync import is_stub
 from ringwise.core.data.collections.indexed_collection import indexed_if_large
 from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.linearizable import has_mark, is_set_aside
 from ringwise.core.data.strings import patches
+from ringwise.core.operations.late import with_late
 
 STEPS = b"{step}"
 _ACTOR = bytes(records.ACTOR_BYTES)
@@ -49,6 +51,8 @@ def with_change(record: bytes, change: bytes) -> bytes:
         return versions.merge(record, patches.rebuilt(record, change))
     if not record and deltas.is_delta(change):  # S7: the collection was evicted
         return record
+    if has_mark(change) and is_set_aside(record):  # V10: a reader must not miss what the step has not seen
+        return with_late(indexed_if_large(change), record)
     return versions.merge(record, indexed_if_large(change))
 
 

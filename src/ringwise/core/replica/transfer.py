@@ -55,11 +55,6 @@ class Transfer(NodeProtocol):
         self._running = self._transfer(like, local), then
         self.resume(None)
 
-    def begin_mirror(self, like: bytes, wanted: bytes, then: Callable[[Transferred | None], None]) -> None:
-        """Without a join: of the offered state with this checksum, or else of the peer's record."""
-        self._running = self._mirror(Reconciliation(like, wanted)), then
-        self.resume(None)
-
     def cancel(self) -> None:
         self._running = None
 

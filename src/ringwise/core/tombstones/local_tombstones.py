@@ -22,11 +22,12 @@ from operator import itemgetter, not_
 from typing import TypeAlias, TypeVar
 
 from ringwise.core.cluster.ring import HASHTAG, OWN_NUMBERS, SLOTS, slot_of_row
-from ringwise.core.coordinator.linearizable.registers import Registers
+from ringwise.core.coordinator.linearizable.keys import LinearizableKeys
 from ringwise.core.data.collections.head import has_pages
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import BUCKET_BYTES, BUCKET_NUMBER_BYTES, KEY_AT, key_of
 from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.linearizable import ONLY_MARK, is_linearizable
 from ringwise.core.data.merging.register import has_base, has_promise_after, is_register, without_state
 from ringwise.core.data.record import CHECKSUM, FORM_AT, REGISTER, ROWS
 from ringwise.core.errors import Failure
@@ -80,9 +81,9 @@ class Lookup:
 class LocalTombstones(NodeProtocol):
     """Looks up and drops the dead records of this node, for itself and for others."""
 
-    def __init__(self, shared: SharedState, barrier: QuiescenceBarrier, registers: Registers) -> None:
+    def __init__(self, shared: SharedState, barrier: QuiescenceBarrier, linearizable: LinearizableKeys) -> None:
         super().__init__(shared)
-        self._registers = registers
+        self._linearizable = linearizable
         self._barrier = barrier
         self.expired = 0  # records that were dropped here, of slots whose first owner this node is
         self._unsynced: deque[tuple[Lookup, Callable[[list[int]], None]]] = deque()  # in the order of the log
@@ -97,12 +98,11 @@ class LocalTombstones(NodeProtocol):
 
         def is_dead(record: bytes) -> bool:
             """HOT"""
+            at_ms = since_ms - lag_ms if lag_ms and is_linearizable(record) else since_ms  # R7: on the slowest clock
             if not record or record[FORM_AT] < ROWS:
-                return versions.is_dead(record, since_ms)
+                return versions.is_dead(record, at_ms)
             try:
-                if versions.is_dead(
-                    record, since_ms - lag_ms * is_register(record)
-                ):  # R7: a lock ends on the slowest clock
+                if versions.is_dead(record, at_ms):
                     return True
                 return or_members and bool(versions.removed_members(record, since_ms))
             except PageUnreadable:
@@ -261,7 +261,7 @@ class LocalTombstones(NodeProtocol):
             elif record[FORM_AT] == REGISTER and has_base(record):
                 # V10: once some owners had dropped a fast state, it would not count, and the value in its base would be back.
                 if self._topology.owners[slot][0] == self._peers.me and is_dead(record):
-                    self._registers.settle(rkey)
+                    self._linearizable.settle(rkey)
             elif local == digest and (confirmed or is_dead(record)):
                 lookup.same.append(position)
         lookup.finish_part()
@@ -312,9 +312,12 @@ class LocalTombstones(NodeProtocol):
                 except PageUnreadable:
                     continue  # as if this node had missed the drop
             elif record[:DIGEST_BYTES] == digest:
-                if record[FORM_AT] != REGISTER:
+                if record == ONLY_MARK or not is_linearizable(record):
                     self._dots.retire(record)
                     gone.append((slot, rkey, record))
+                elif record[FORM_AT] != REGISTER:  # V10: its tombstone could replace a SET that others have taken
+                    self._dots.retire(record)
+                    self._journal.store(slot, rkey, digest, ONLY_MARK)
                 elif not (has_base(record) or has_promise_after(record, stamp)):  # V10: a proposer may go on from it
                     self._dots.retire(record)
                     self._journal.store(slot, rkey, digest, without_state(record))
@@ -358,7 +361,7 @@ class LocalTombstones(NodeProtocol):
         bucket = self._buckets.get(int.from_bytes(rkey[:BUCKET_NUMBER_BYTES], "big"))
         if bucket is not None and self._topology.owners[slot][0] == self._peers.me:
             arguments = [part for name in names for part in (name, versions.digest_of_member(record, name))]
-            self._registers.run(key_of(rkey), Step(DROP_REMOVED, arguments), NULL_SINK, 0, bucket)
+            self._linearizable.update(key_of(rkey), Step(DROP_REMOVED, arguments), NULL_SINK, 0, bucket)
 
     # -- questions of other nodes
 

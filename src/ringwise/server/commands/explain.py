@@ -20,7 +20,7 @@ from ringwise.core.data import record as records
 from ringwise.core.data.causal_context import Context, DotSet
 from ringwise.core.data.collections.rows import position_of
 from ringwise.core.data.merging import versions
-from ringwise.core.data.merging.register import is_register
+from ringwise.core.data.merging.linearizable import is_linearizable
 from ringwise.core.data.record import Sibling
 from ringwise.core.data.types import hyperloglog, stream_rows
 from ringwise.core.data.types.counter import CONTRIBUTION, EXPIRY, amount_in, is_value
@@ -188,7 +188,7 @@ def _of_fallbacks(explanation: Explanation, topology: Topology, datacenter: str 
 def _reads(owned: list[bytes], fallbacks: list[bytes], need: int, wall_ms: int) -> Value:
     """The possible answers to a plain GET, which depend on the owners that answer first; none if too few answer."""
     answers: dict[bytes | None, None] = {}
-    counted = [] if any(map(is_register, owned)) else [record for record in fallbacks if record or owned]
+    counted = [] if any(map(is_linearizable, owned)) else [record for record in fallbacks if record or owned]
     for more in combinations(counted, max(0, need - len(owned))):
         for chosen in combinations(owned, need - len(more)):
             answers[_shown(_merged((*chosen, *more)), wall_ms)] = None

@@ -13,7 +13,6 @@ from ringwise.server.commands.sets import PopCount
 from ringwise.server.errors import CommandError
 from ringwise.server.execute.arguments import integer_of, limit_for
 from ringwise.server.execute.function import always
-from ringwise.server.execute.key_step import ARGUMENTS_MAX
 from ringwise.server.execute.long_replies import STORED_BYTES_MIN, array_reply, check_reply_size
 from ringwise.server.execute.parser import ENDS_ARITY, Data, Key, Options, choice, integer
 from ringwise.server.execute.plan import after_writes, split
@@ -39,7 +38,7 @@ def _pushed(
     return key, limit_for(view, values, "list"), left, creates, values
 
 
-@step(prepare=_pushed, splits=Members(whole_max=ARGUMENTS_MAX - 2, adds_up=False))
+@step(prepare=_pushed, splits=Members(adds_up=False))
 def push(view: View, key: bytes, limit: int, left: bool, creates: bool, values: tuple[bytes, ...]) -> Value:
     return view.apply(key, lists.list_push, limit, left, creates, *values)
 

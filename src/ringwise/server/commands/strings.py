@@ -118,7 +118,7 @@ def set_all_new(view: View, values: _Values) -> Value:
         ((key, value),) = values.items()
         return int(view.apply(key, conditions.set_if, NX, b"", value)[0])
     if not view.is_atomic:
-        raise no_step(view.bucket, "MSETNX needs keys with the same {hashtag} that are not linearizable")
+        raise no_step(view.bucket, "MSETNX needs keys with the same {hashtag}")
     if view.sloppy and view.bucket.rules.conditions == "agreed":
         raise ConditionNotChecked
     if any(map(view.visible, values)):

@@ -13,6 +13,7 @@ from itertools import chain
 from msgspec import msgpack
 
 from ringwise.core.cluster.bucket_catalog import Bucket
+from ringwise.core.cluster.formats import Format
 from ringwise.core.cluster.ring import HASHTAG
 from ringwise.core.consistency import LOCAL, LOCAL_QUORUM, QUORUM, STRONG, Level
 from ringwise.core.errors import Busy, Failure, QuorumNotReached
@@ -47,12 +48,22 @@ def is_one_group(bucket: Bucket, keys: Collection[bytes]) -> bool:
     return len(keys) < 2 or len({*map(bucket.group_of, keys)}) == 1
 
 
+def needs_register(node: Node, level: Level) -> bool:
+    """Whether each key needs a step of its own at this level, because nodes of 0.4.0 may be members (T6)."""
+    return level.linearizable and not node.topology.allows(Format.ONE_AGREEMENT)
+
+
 def keys_of_step(call: Call) -> list[bytes]:
     """The keys of a command, if it runs as one step on their group; else none."""
     bucket, command, line = call.node.bucket, call.command, call.arguments
     if not (bucket.grouped or (command.keys[1] != 1 and HASHTAG in b"".join(command.keys_of(line)))):
         return []
-    if len(line) > ARGUMENTS_MAX or call.level.linearizable or bucket.merge or command.group == "ringwise":
+    if (
+        len(line) > ARGUMENTS_MAX
+        or needs_register(call.node, call.level)
+        or bucket.merge
+        or command.group == "ringwise"
+    ):
         return []
     keys = keys_of(call)
     is_step = (bucket.grouped or len(keys) > 1) and is_one_group(bucket, keys) and sum(map(len, line)) <= BYTES_MAX

@@ -13,6 +13,7 @@ from xxhash import xxh3_128_digest
 from ringwise.core.cluster.formats import Format
 from ringwise.core.data.collections.large import is_large_collection
 from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.linearizable import ONLY_MARK, is_linearizable
 from ringwise.core.data.merging.versions import Write
 from ringwise.core.data.record import size_of
 from ringwise.core.errors import ConditionNotChecked, Failure, OverLimit, Refused, ScriptNeedsMajority
@@ -138,7 +139,10 @@ class GroupView(View):
         return self.keep(reply) if self.keep else super().long_reply(reply)
 
     def read(self, key: bytes) -> bytes:
-        return self.drafts.draft(key).record if can_be(self, key) else b""
+        record = self.drafts.draft(key).record if can_be(self, key) else b""
+        return (
+            versions.with_agreed_fields(record) if self.drafts.is_linearizable and is_linearizable(record) else record
+        )
 
     def fetch(self, keys: Sequence[bytes]) -> Plan[None]:
         """So one read finds them all, however early the command ends."""
@@ -257,7 +261,7 @@ class GroupStep(WideStep):
                 view.keep = self._keep
         elif task.is_pipeline:
             room = PIPELINE_BYTES_MAX
-        needed = AMONG_ALL if drafts.in_register else AMONG_LOCAL
+        needed = AMONG_ALL if drafts.is_linearizable else AMONG_LOCAL
         with slices:
             for line in task.lines if fingerprints == task.watched or not any(task.watched.values()) else ():
                 if len(line) > ARGUMENTS_MAX:
@@ -284,7 +288,7 @@ class GroupStep(WideStep):
                     raise NeedsMore(b"") if task.is_optional and len(task.lines) == 1 else TooLong()
         if view.script_has_written and not task.scripts_may_write:
             raise ScriptNeedsMajority(drafts.bucket.label)
-        if view.is_conditional and drafts.bucket.rules.conditions == "agreed" and not drafts.in_register:
+        if view.is_conditional and drafts.bucket.rules.conditions == "agreed" and not drafts.is_linearizable:
             self._ask_for_agreement(drafts, mark)
         return replies[0] if later == [[]] and not fingerprints else msgpack.encode((fingerprints, replies, later))
 
@@ -297,10 +301,10 @@ class GroupStep(WideStep):
         return self._ticket
 
     def _name_linearizable(self, view: GroupView, mark: int, needs: NeedsMore) -> bytes:
-        """So that the node of the client can make a step of the other keys."""
+        """Beside nodes of 0.4.0, so that the node of the client can make a step of the other keys."""
         task, linearizable = self.task, {}
         is_transaction = task.is_optional and task.is_several and len(task.lines) > 1
-        if not (needs.in_register and is_transaction):
+        if self._node.topology.allows(Format.ONE_AGREEMENT) or not (needs.is_linearizable and is_transaction):
             raise needs
         view.drafts.undo(mark)
         if self.announcement is not None:
@@ -310,21 +314,21 @@ class GroupStep(WideStep):
             try:
                 view.read(key)
             except NeedsMore as other:
-                linearizable[key] = other.in_register
+                linearizable[key] = other.is_linearizable
         return HAS_LINEARIZABLE + msgpack.encode([*filter(linearizable.get, linearizable)])
 
     def _ask_for_agreement(self, drafts: Drafts, mark: int) -> None:
-        """Only one key can be agreed on. Conditions on several are ordered, unless a single command can do without a step."""
+        """A condition makes its key linearizable, unless it shares a script or a transaction with other keys."""
         if self.task.is_pipeline:
             raise NoStep("each condition has to be agreed by itself")
         used = drafts.used(mark)
         if self.is_several or used.keys() != {self.key}:
             if self.task.is_optional and len(self.task.lines) == 1:
-                raise NeedsMore(b"", in_register=True)
+                raise NeedsMore(b"", marks=True)
             if drafts.is_sloppy:
                 raise ConditionNotChecked
         elif drafts.is_sloppy or not drafts.is_reserved or used[self.key][0] is not used[self.key][1]:
-            raise NeedsMore(self.key, in_register=True)
+            raise NeedsMore(self.key, marks=True)
 
 
 def forwarded(table: CommandTable, node: Node, arguments: Any) -> Step:
@@ -338,6 +342,6 @@ def forwarded(table: CommandTable, node: Node, arguments: Any) -> Step:
 
 def _fingerprint(draft: Draft) -> bytes:
     """It changes with each write of the key, at its expiry, and when its bucket is emptied."""
-    if not draft.record:
+    if draft.record in (b"", ONLY_MARK):
         return ABSENT + draft.bucket.row_key(b"")
     return b"+" + xxh3_128_digest(msgpack.encode((versions.seen_dots(draft.record).lists(), not draft.exists())))

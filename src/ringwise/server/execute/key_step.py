@@ -1,4 +1,4 @@
-"""A command on one key as a step (R11): it runs where its key is reserved, or in its register, and that node makes the reply.
+"""A command on one key as a step (R11): it runs where its key is reserved, and that node makes the reply.
 
 This is the usual case of a step on a group (group_step.py). It has a path of its own, because that is a third cheaper.
 """

@@ -62,8 +62,9 @@ def place_large(
     exists = view.visible(target) is not None  # before any work: it raises NeedsMore for a linearizable key
     if isinstance(view, GroupView) and not replaces:
         view.is_conditional = True
-        if exists or (view.task.is_optional and bucket.rules.conditions == "agreed"):
-            return 0  # in the second case, the step is undone, and the command runs apart
+        is_to_mark = view.task.is_optional and bucket.rules.conditions == "agreed" and not view.drafts.is_linearizable
+        if exists or is_to_mark:
+            return 0  # in the second case, the step is undone, and runs again as a linearizable one
     seen = [(view.read(key)[CHECKSUM], view.visible(key) is None) for key in sources]
     outcome = node.copying.stage_in_step(view.arguments, seen, bucket, target, content())
     if isinstance(outcome, Failure):

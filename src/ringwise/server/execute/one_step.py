@@ -28,6 +28,7 @@ from ringwise.server.execute.group_call import (
     exclude_publishers,
     exclusion_for,
     is_one_group,
+    needs_register,
     run_group,
 )
 from ringwise.server.execute.group_step import ABSENT, Discarded, Result
@@ -147,7 +148,7 @@ class OneStep:
         if not (self.is_whole and (keys or grouped)) or (watch.bucket is not node.bucket if watch else is_plain):
             return False
         needs, level, view = self._needs, self._needs.level, PlanView.of(call)
-        if needs.is_conditional and not (watch and len(keys) > 1):  # only one key can be agreed on
+        if needs.is_conditional and not (watch and len(keys) > 1):  # beside other keys, a condition marks none
             is_like_a_script = len(keys) > 1 and len(lines) > 1
             level = level_to_write(node, keys[0], level) if is_like_a_script else node.bucket.conditional(level)
         needs_merge = node.bucket.merge and needs.reads and not watch  # a merge function runs outside the event loop
@@ -155,7 +156,7 @@ class OneStep:
         is_read = len(self._keys) == 1 and not (self._writes or self._has_script or self._messages or watch or grouped)
         if is_read and all(level.repair >= each.repair for each in self._levels.values()):
             view.run(self._read(view, keys[0], level, needs.names, done))
-        elif needs.is_apart or needs_merge or (len(keys) > 1 and level.linearizable):
+        elif needs.is_apart or needs_merge or (len(keys) > 1 and needs_register(node, level)):
             if not watch:
                 self._report_parts()
             return False

@@ -43,6 +43,7 @@ from ringwise.wire.replies import Encoded, Pieces, Value
 from ringwise.wire.resp import Request
 
 MEMBERS_AT_ONCE = 500  # a few milliseconds of the event loop
+WHOLE_MEMBERS_MAX = 10_000  # of a command that is one step. The other owners apply its change in one turn
 _TICKET = TICKET[0]
 _OF_ABSENT_KEYS = tuple(each + b"\r\n" for each in b"$-1 _ *-1 *0 %0 ~0 :0 :-2 +none".split())  # replies
 
@@ -138,11 +139,11 @@ def _send(call: Call, reply: bytes | Pieces) -> Value:
 
 
 class Members(NamedTuple):
-    """Declares that a command ends with any number of members. With very many, it is several commands with some of them."""
+    """Declares that a command ends with any number of members. With many, its step pauses for other clients (B6). With
+    very many, it is several commands with some of them."""
 
     width: int = 1  # words of each
     first: Callable[..., int] = lambda _view, *_values: 2  # the position of the first one
-    whole_max: int = MEMBERS_AT_ONCE
     adds_up: bool = True  # False: the reply is that of the last part
 
 
@@ -162,12 +163,13 @@ class StepFunction(Function):
         if self.read_if and self.read_if(*values):
             view = PlanView.of(call)
             view.run(_read(self, view, values))
-        elif len(line) > MEMBERS_AT_ONCE and self.splits and self._goes_in_parts(self.splits, call, view, values):
-            view = PlanView.of(call)
-            if view.bucket.rules.evicts:  # S7: after an eviction, the last parts would look like the whole collection
+        elif len(line) > MEMBERS_AT_ONCE and self.splits and not (call.is_queued or keys_of_step(call)):
+            view, first = PlanView.of(call), self.splits.first(view, *values)
+            is_whole = len(line) - first <= WHOLE_MEMBERS_MAX * self.splits.width and sum(map(len, line)) <= BYTES_MAX
+            if is_whole or view.bucket.rules.evicts:  # S7: after an eviction, the last parts would look like the whole
                 view.run(_as_long_step(view))
             else:
-                view.run(self._in_parts(self.splits, view, self.splits.first(view, *values)))
+                view.run(self._in_parts(self.splits, view, first))
         else:
             level = self.level_for(view, call.level, values) if self.chooses_level else call.level
             decides = self.may_decide and self.decides(view, values)
@@ -185,10 +187,6 @@ class StepFunction(Function):
 
     def is_long(self, line: Request) -> bool:
         return self.splits is not None and len(line) > ARGUMENTS_MAX
-
-    def _goes_in_parts(self, members: Members, call: Call, view: View, values: Sequence[Any]) -> bool:
-        count = (len(call.arguments) - members.first(view, *values)) // members.width
-        return count > members.whole_max and not (call.is_queued or keys_of_step(call))
 
     def _in_parts(self, members: Members, view: PlanView, first: int) -> Plan[Value]:
         """A hundred thousand members in one step would hold the event loop for a second. Each part has a deadline of its own, and
@@ -259,7 +257,7 @@ class PlanFunction(Function):
             view.run(self._in_group(view, keys, values))
 
     def _in_group(self, view: PlanView, keys: list[bytes], values: Sequence[Any]) -> Plan[Value]:
-        """The step is refused if a key is linearizable, or would become so."""
+        """Beside nodes of 0.4.0, the step is refused if a key is linearizable, or would become so."""
         if self.excludes and not view.bucket.grouped:
             yield from view.exclude(keys[0], lasts=self.copies)
         if self.copies or self.stores:  # no later command of its connection on the group may pass it

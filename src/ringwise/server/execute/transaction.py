@@ -18,7 +18,7 @@ from ringwise.server.errors import CommandError
 from ringwise.server.execute.arguments import check_key, distinct
 from ringwise.server.execute.batch import Transaction
 from ringwise.server.execute.call import Call, CommandTable, misfit, parts_of_at, subcommand_of
-from ringwise.server.execute.group_call import is_one_group, run_group
+from ringwise.server.execute.group_call import is_one_group, needs_register, run_group
 from ringwise.server.execute.plan import PlanView
 from ringwise.server.execute.view import DONE, Plan
 from ringwise.wire.replies import OK, Value
@@ -31,7 +31,7 @@ EXEC_SWITCHED_OFF = (
     "ERR EXEC without MULTI, which is switched off on this node (rw.multi no): what was sent between the two has run, command by "
     "command; with redis-py, call pipeline(transaction=False)"
 )
-NO_WATCH = "watched keys need the same bucket and the same {hashtag}, and cannot be linearizable"
+NO_WATCH = "watched keys need the same bucket and the same {hashtag}"
 # These run at once also between MULTI and EXEC.
 IMMEDIATE = frozenset(("exec", "discard", "multi", "watch", "quit", "reset"))
 
@@ -90,7 +90,7 @@ def watch(call: Call) -> None:
     client, node = call.client, call.node
     keys = [check_key(call, key) for key in distinct(call.arguments[1:])]
     before = client.watch or Watch(node.bucket, {}, node.now.now_ms)
-    if before.bucket is not node.bucket or (call.level.linearizable and len(keys) > 1):
+    if before.bucket is not node.bucket or (needs_register(node, call.level) and len(keys) > 1):
         raise NoStep(NO_WATCH)
     if not is_one_group(node.bucket, {*keys, *before.fingerprints}):
         raise no_step(node.bucket, NO_WATCH)

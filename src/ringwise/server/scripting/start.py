@@ -17,7 +17,7 @@ from ringwise.server.errors import CommandError
 from ringwise.server.execute.arguments import can_be
 from ringwise.server.execute.call import Call
 from ringwise.server.execute.function import Function
-from ringwise.server.execute.group_call import NOT_ONE, is_one_group, keys_of, run_group
+from ringwise.server.execute.group_call import NOT_ONE, is_one_group, keys_of, needs_register, run_group
 from ringwise.server.execute.group_step import (
     AMONG_LOCAL,
     NEEDS_EXCLUSION,
@@ -76,9 +76,9 @@ class ScriptFunction(Function):
         keys = keys_of(call)
         if len(keys) == 1 or (not keys and bucket.grouped):
             yield from _on_group(view, keys, line)
-        elif keys and not call.level.linearizable and is_one_group(bucket, keys):
+        elif keys and not needs_register(view.node, call.level) and is_one_group(bucket, keys):
             if (yield from _on_group(view, keys, line, has_other_way=True)) is NOT_ONE:
-                # One of them is linearizable. The script can still run if it uses no other.
+                # One of them is in a register of 0.4.0. The script can still run if it uses no other.
                 yield from _on_first_key_used(view, keys, line)
         else:
             yield from _on_first_key_used(view, keys, line)

@@ -33,6 +33,8 @@ from ringwise.core.data.collections.collection_sync import is_stub
 from ringwise.core.data.collections.indexed_collection import indexed_if_large
 from ringwise.core.data.keys import BUCKET_BYTES, HINTS, MEMORY, BucketIncarnation, is_memory_row, key_of, storage_key
 from ringwise.core.data.merging import register, versions
+from ringwise.core.data.merging.conversion import lasting
+from ringwise.core.data.merging.linearizable import has_mark, is_linearizable, is_set_aside, refuses
 from ringwise.core.data.record import CHECKSUM_BYTES, UNDECODABLE, encoded, with_checksum
 from ringwise.core.operations.late import with_late
 from ringwise.core.peers.chunks import decode_chunk
@@ -230,7 +232,7 @@ class Snapshot:
         self._late = sorted(late)
 
     def late_writes(self) -> list[StoredRow]:
-        """The writes that wait for a register (V10), as rows of their keys, in ascending order. Raises StorageError."""
+        """The late writes of linearizable keys (V10), as rows of their keys, in ascending order. Raises StorageError."""
         if self._late is None:
             self.verify(lambda _: None)
         return self._late or []
@@ -315,13 +317,15 @@ class Backup:
             found = [(node, record) for _, _, _, node, record in rows]
             copies = {node: record for node, record in found if node not in (_LATE, _PENDING)}
             late, changes = ([record for node, record in found if node == source] for source in (_LATE, _PENDING))
-            accepted = (register.decode(each).accepted != register.NO_BALLOT for each in copies.values())
+            accepted = (
+                has_mark(each) or register.decode(each).accepted != register.NO_BALLOT for each in copies.values()
+            )
             is_cached = is_memory_row(rkey) and not any(accepted)
             if is_cached and topology.may_be_alone(slot, self.snapshots.keys() - copies.keys()):
                 continue  # S7: the others may have evicted a later write
             merge = partial(merge_copies, copies, topology.sets[topology.owner_set[slot]], self.snapshots)
             record = merge(late) if copies or late else b""
-            if changes and register.is_register(record):
+            if changes and all(refuses(record, change) for change in changes):
                 record = merge([*late, *map(as_late_write, changes)])
             elif changes:
                 record = reduce(with_change, changes, indexed_if_large(record))
@@ -351,23 +355,18 @@ def merge_copies(
 
     `present`: the nodes that have a snapshot.
     """
-    if not any(map(register.is_register, copies.values())):
+    if not any(map(is_linearizable, copies.values())):
         return joined((*copies.values(), *late))
-    # As a proposer after its prepare (R7). `versions.merge` is the rule of an owner, which keeps its promises.
     registers = {node: register.decode(record) for node, record in copies.items()}
+    ordinary = [*(each.ordinary for each in registers.values()), *late]
+    if any(map(has_mark, copies.values())):
+        state = joined([each for each in copies.values() if not (register.is_register(each) or is_set_aside(each))])
+        unmarked = [each for each in ordinary if each and not has_mark(each)]
+        return reduce(with_late, sorted(unmarked, key=versions.max_stamp), state)
     owners = replicas.writers if replicas.gives_up else replicas.owners
     voters = [node for node in owners if node in present and node != replicas.filling]
-
-    def may_last(ballot: bytes) -> bool:
-        if not register.is_fast(ballot):
-            return ballot != register.NO_BALLOT
-        against = sum(node not in registers or registers[node].accepted != ballot for node in voters)
-        return len(owners) - against >= register.votes_needed(ballot, len(owners))
-
-    lasting = [each for each in registers.values() if may_last(each.accepted)]
-    ordinary = [*(each.ordinary for each in registers.values()), *late]
-    if not lasting:
+    votes = [registers[node].accepted if node in registers else register.NO_BALLOT for node in voters]
+    if (agreed := lasting(registers.values(), votes, len(owners))) is None:
         return joined(ordinary)
-    agreed = max(lasting, key=lambda each: (each.accepted, each.promised))
     state = reduce(with_late, sorted(filter(None, ordinary), key=versions.max_stamp), agreed.state)
     return agreed._replace(state=state).encode()

@@ -9,7 +9,8 @@ As in Redis, the victim is the worst of some random entries. `lru` takes the one
 half that was used last, so that new keys get a chance. It ranks the others by their number of uses, on top of the rank of the
 last victim, so that keys which were popular once do not stay for ever (Arlitt et al. 2000, LFU with dynamic aging).
 
-A linearizable key must not be evicted, because its record has votes (R7). It is no entry here, but an ordinary row of the store.
+A linearizable key must not be evicted, or a lock could be taken twice (R7). It is no entry here, but an ordinary row of the
+store.
 """
 
 from __future__ import annotations
@@ -25,9 +26,9 @@ from ringwise.core.cluster.bucket_rules import LFU
 from ringwise.core.cluster.document import BucketRules
 from ringwise.core.cluster.ring import ALL_SLOTS, POSITIONS_END
 from ringwise.core.data.keys import BUCKET_BYTES, POSITION_BITS
-from ringwise.core.data.merging.register import is_register
+from ringwise.core.data.merging.linearizable import has_mark, is_linearizable
 from ringwise.core.data.merging.register_changes import is_change
-from ringwise.core.data.record import Indexed, memory_size_of
+from ringwise.core.data.record import Indexed, encoded, memory_size_of
 from ringwise.core.peers.chunks import decode_chunk, encode_chunk
 from ringwise.storage.engine import Worker
 from ringwise.storage.engines.compression import Compressor, train
@@ -93,7 +94,7 @@ class MemoryBucket:
         """b"" removes the key."""
         shard = self._shards[slot % SHARDS]
         entry = shard.get(rkey)
-        if not record or is_register(record):
+        if not record or is_linearizable(record):
             self.has_other_rows[slot] |= bool(record)
             if entry is not None:
                 self.remove(entry)
@@ -181,9 +182,10 @@ class MemoryEngine:
             return chunk
         columns = decode_chunk(chunk)
         bases, records = list(columns.bases), list(columns.records)
-        for at, (rkey, record) in enumerate(zip(columns.rkeys, columns.records, strict=True)):
-            if record and rkey[:BUCKET_BYTES] in self.unlogged and not (is_register(record) or is_change(record)):
-                bases[at] = records[at] = b""
+        for at, (slot, rkey, record) in enumerate(zip(columns.slots, columns.rkeys, columns.records, strict=True)):
+            if record and rkey[:BUCKET_BYTES] in self.unlogged and not (is_linearizable(record) or is_change(record)):
+                present = self._peek(slot, rkey) or b""  # the log may lack the state that a change was made from
+                bases[at], records[at] = b"", encoded(present) if has_mark(present) else b""
         return encode_chunk(columns.slots, columns.rkeys, bases, records)
 
     def background(self) -> None:

@@ -16,7 +16,7 @@ from ringwise.core.data.collections.head import decode_head, has_pages, is_head
 from ringwise.core.data.collections.indexed_collection import indexed_if_large
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import is_memory_row, is_page, key_of, split_storage_key, storage_key
-from ringwise.core.data.merging.register import is_register
+from ringwise.core.data.merging.linearizable import is_linearizable
 from ringwise.core.data.merging.register_changes import changed, is_change, is_included
 from ringwise.core.data.merging.versions import max_stamp, merge
 from ringwise.core.data.record import (
@@ -117,7 +117,7 @@ class Replay:
                 return
         elif (
             is_memory_row(rkey)
-            and not (is_register(present) or is_register(record))
+            and not (is_linearizable(present) or is_linearizable(record))
             and (not record or (is_delta and not present))
         ):
             state = b""  # S7: the key was evicted, or written without the log

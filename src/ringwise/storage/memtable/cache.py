@@ -11,7 +11,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator
 
 from ringwise.core.data.keys import BUCKET_BYTES, is_memory_row
-from ringwise.core.data.merging.register import is_register
+from ringwise.core.data.merging.linearizable import is_linearizable
 from ringwise.core.data.record import memory_size_of
 
 SHARDS = 256
@@ -90,7 +90,7 @@ class RecordCache:
                 self._remove(shard, rkey)
             if self.pinned and rkey in self.pinned:
                 self.pinned[rkey], is_wanted = None, True
-            if not record or (is_memory_row(rkey) and not is_register(record)):
+            if not record or (is_memory_row(rkey) and not is_linearizable(record)):
                 continue
             is_bytes = type(record) is bytes
             size = len(rkey) + (len(record) if is_bytes else memory_size_of(record)) + ENTRY_BYTES

@@ -13,6 +13,7 @@ from collections.abc import Iterable, Sequence
 from msgspec import structs
 
 from ringwise.core.data.merging.lifetime import Lifetime
+from ringwise.core.data.merging.linearizable import is_linearizable
 from ringwise.core.data.merging.versions import is_dead
 from ringwise.core.data.record import COUNT_AT, FORM_AT, GENERAL, ROWS, Record, pack, unpack_general
 from ringwise.core.replica import counts
@@ -26,6 +27,8 @@ ENTRIES_MAX = 150_000  # Python rebuilds a dictionary in one go
 def remains_of(slot: int, record: bytes, life: Lifetime, until_ms: int) -> Remains | None:
     """None if the record is not dead by then, or is that of a linearizable key or a large collection. HOT"""
     if type(record) is not bytes or record[FORM_AT] not in (GENERAL, ROWS) or not is_dead(record, until_ms):
+        return None
+    if is_linearizable(record):
         return None
     counted = counts.pack(record, life)
     if len(record) > WHOLE_BYTES_MAX and record[FORM_AT] == GENERAL:

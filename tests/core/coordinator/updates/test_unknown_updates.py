@@ -55,8 +55,8 @@ def test_no_read_shows_the_write_of_a_holder_that_was_overtaken(update, key):
     ("update", "key"),
     [
         open_bug("APPEND", "k", "a fenced write cannot be dropped, and only its holder raises a SET that it hides"),
-        open_bug(SCRIPT, "k", "a step that only its holder has accepted is finished over the SET"),
-        open_bug(SCRIPT, "{k}a", "the same"),
+        pytest.param(SCRIPT, "k", id="EVAL k"),
+        pytest.param(SCRIPT, "{k}a", id="EVAL {k}a"),
     ],
 )
 def test_the_write_of_a_dead_holder_hides_no_set_that_was_read_since(update, key):

@@ -100,6 +100,7 @@ def test_a_full_queue_on_the_second_attempt_is_no_refusal():
     assert healed(scene).value == b"b" and heard.outcomes[0][1].code == "UNKNOWN"
 
 
+@pytest.mark.usefixtures("beside_0_4")
 def test_a_set_that_the_register_refuses_is_unknown_because_it_is_handed_over():
     scene, heard = Moves(3), Heard()
     first, _, far = scene.owners

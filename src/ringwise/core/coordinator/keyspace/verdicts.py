@@ -17,7 +17,8 @@ from ringwise.core.data.collections.indexed_collection import INDEX_FROM_BYTES_D
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import POSITION_BITS
 from ringwise.core.data.merging import versions
-from ringwise.core.data.record import CHECKSUM_BYTES, FORM_AT, PLAIN, REGISTER, ROWS, head_of
+from ringwise.core.data.merging.linearizable import is_linearizable
+from ringwise.core.data.record import CHECKSUM_BYTES, FORM_AT, PLAIN, ROWS, head_of
 from ringwise.core.peers.messages import NodeId
 
 _UNJUDGED, _ALIVE, _DEAD = b"?", b"+", b"-"  # a verdict begins with one of them
@@ -27,13 +28,17 @@ ByOwner: TypeAlias = dict[NodeId, dict[bytes, bytes]]  # verdicts, by owner and 
 
 
 def verdict_on(wall_ms: int, record: bytes | None) -> bytes:
-    """A linearizable key has to be read (V10), and so has a large collection that is not decoded."""
+    """A linearizable key that may have expired has to be read (V10), and so has a large collection that is not decoded."""
     if not record:
         return _UNJUDGED if record is None else b""
     form = record[FORM_AT]
     if form == PLAIN:
         return _ALIVE + record[:CHECKSUM_BYTES]
-    if form == REGISTER or (form == ROWS and len(record) >= INDEX_FROM_BYTES_DEFAULT) or versions.is_partial(record):
+    if (
+        is_linearizable(record)
+        or (form == ROWS and len(record) >= INDEX_FROM_BYTES_DEFAULT)
+        or versions.is_partial(record)
+    ):
         return _UNJUDGED
     try:
         return (_DEAD if versions.visible_version(head_of(record), wall_ms) is None else _ALIVE) + record[

@@ -1,1 +1,1 @@
-"""Linearizable keys (R7, V10): a proposer orders their operations, and a majority of the owners votes."""
+"""Linearizable keys (R7, V10): ordinary records with a mark, which only agreed steps change."""

@@ -1,9 +1,9 @@
-"""Hands late writes (core/replica/late_writes.py) over to the registers of their keys (V10).
+"""Hands late writes (core/replica/late_writes.py) over to their linearizable keys (V10).
 
-    linearizable read ─▶ has the register seen the state? ─ yes ─────────────────────────────────▶ the row is deleted
-                                                          └ no ─▶ the agreed operation `merge_late` ─┘
+    linearizable read ─▶ has the key seen the state? ─ yes ──────────────────────────────────────▶ the row is deleted
+                                                     └ no ─▶ the agreed operation `merge_late` ──────┘
 
-Nearly all of these states are those from which a register began, and a read disturbs no proposer. After a failure, the handover
+Most of these states have been seen, and a read disturbs no step. After a failure, the handover
 begins again: to merge a state twice changes nothing.
 """
 
@@ -13,7 +13,7 @@ from functools import partial
 
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.ring import slot_of
-from ringwise.core.coordinator.linearizable.registers import Registers
+from ringwise.core.coordinator.linearizable.keys import LinearizableKeys
 from ringwise.core.data import record as records
 from ringwise.core.data.collections.deltas import is_delta
 from ringwise.core.data.keys import BUCKET_BYTES, BUCKET_NUMBER_BYTES, HINTS, is_memory_row, key_of
@@ -34,9 +34,9 @@ class _ContextReader(Then):
 class LateHandover(NodeProtocol):
     """Hands over the late writes of this node, in the background."""
 
-    def __init__(self, shared: SharedState, registers: Registers) -> None:
+    def __init__(self, shared: SharedState, linearizable: LinearizableKeys) -> None:
         super().__init__(shared)
-        self._registers = registers
+        self._linearizable = linearizable
         self._late = shared.late_writes
         self._bytes = 0  # of the states under way
         self._failed: list[bytes] = []
@@ -70,13 +70,13 @@ class LateHandover(NodeProtocol):
             )
         elif bucket is None or not state:
             self._late.delete(key)
-        elif is_delta(state) and not is_memory_row(rkey):  # no register has begun from it
+        elif is_delta(state) and not is_memory_row(rkey):  # no step has seen it
             self._bytes += records.size_of(state)
             self._merge(key, state, b"")
         else:
             self._bytes += records.size_of(state)
             sink = _ContextReader(partial(self._merge, key, state), lambda _: self._end(key, state, is_done=False))
-            self._registers.read(key_of(rkey), sink, 0, bucket, ordered=False)
+            self._linearizable.read(key_of(rkey), sink, 0, bucket, ordered=False)
 
     def _bucket_of(self, rkey: bytes) -> Bucket | None:
         """None if it was flushed (T5)."""
@@ -85,7 +85,7 @@ class LateHandover(NodeProtocol):
 
     def _merge(self, key: bytes, state: bytes, agreed: bytes) -> None:
         rkey, end = written_row(key), partial(self._end, key, state)
-        # S7: an empty register of a cache may have begun after a later write was evicted. So this one is evicted, too.
+        # S7: an empty key of a cache may have become linearizable after a later write was evicted. So this one is evicted, too.
         if has_seen_all(agreed, state) or (not agreed and is_memory_row(rkey)):
             end(is_done=True)
         elif (bucket := self._bucket_of(rkey)) is None:
@@ -93,7 +93,7 @@ class LateHandover(NodeProtocol):
         else:
             step = Step(MERGE_LATE, (bucket.prefix, records.encoded(state)))
             sink = Then(lambda _: end(is_done=True), lambda _: end(is_done=False))
-            self._registers.update(key_of(rkey), step, sink, 0, bucket, ordered=False)
+            self._linearizable.update(key_of(rkey), step, sink, 0, bucket)
 
     def _end(self, key: bytes, state: bytes, *, is_done: bool) -> None:
         self._bytes -= records.size_of(state)

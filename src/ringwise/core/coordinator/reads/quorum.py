@@ -18,7 +18,7 @@ from operator import itemgetter
 from typing import Any
 
 from ringwise.core.cluster.quorum import Replicas
-from ringwise.core.coordinator.linearizable.registers import Registers
+from ringwise.core.coordinator.linearizable.keys import LinearizableKeys
 from ringwise.core.coordinator.reads.at_owner import ReadsAtOwner
 from ringwise.core.coordinator.reads.batch import ReadBatch, ReadRequest
 from ringwise.core.coordinator.reads.repair import ReadRepair
@@ -27,7 +27,6 @@ from ringwise.core.data.collections.collection_excerpts import is_excerpt, lacks
 from ringwise.core.data.collections.collection_sync import is_stub
 from ringwise.core.data.collections.page_faults import PageCold, PageUnreadable, without_waiting
 from ringwise.core.data.merging import versions
-from ringwise.core.data.merging.register import NO_BALLOT, Register
 from ringwise.core.data.record import EXCERPT, FORM_AT, PATCH, STUB
 from ringwise.core.data.strings import patches
 from ringwise.core.data.strings.large_string import LargeString
@@ -51,13 +50,18 @@ class ReadQuorum(NodeProtocol):
     """The read batches of a node that wait for answers."""
 
     def __init__(
-        self, shared: SharedState, registers: Registers, fallbacks: Fallbacks, catch_up: CatchUp, at_owner: ReadsAtOwner
+        self,
+        shared: SharedState,
+        linearizable: LinearizableKeys,
+        fallbacks: Fallbacks,
+        catch_up: CatchUp,
+        at_owner: ReadsAtOwner,
     ) -> None:
         super().__init__(shared)
         self._at_owner = at_owner
         self._fallbacks = fallbacks
         self._catch_up = catch_up
-        self.repair = ReadRepair(shared, registers)
+        self.repair = ReadRepair(shared, linearizable)
         self.sent: dict[int, ReadBatch] = {}  # unanswered, by id: the oldest first
         # This node's own records count for these when the log is synced (R3). The end of the turn takes them.
         self.unsynced: list[ReadBatch] = []
@@ -74,9 +78,10 @@ class ReadQuorum(NodeProtocol):
             batch.digests = [self._digest(batch, position) for position in tally.positions]
         else:
             batch.digests = list(map(_checksum_of, batch.records))
-        batch.synced = (
-            self._store.sync_mode == "batch" and batch.repair
-        )  # R3: such a read shows only what is on the disk
+        # R3, R7: such a read shows only what is on the disk.
+        batch.synced = batch.level is not None and (
+            batch.level.synced or (batch.repair and self._store.sync_mode == "batch")
+        )
         self.sent[batch.id] = batch
         if batch.owned and batch.synced:
             batch.state = AWAITS_LOG
@@ -97,9 +102,8 @@ class ReadQuorum(NodeProtocol):
         me, missing, shift = self._peers.me, batch.need - batch.owned, self._rotation
         chosen: dict[NodeId, list[int]] = {}
         sets = (batch.sets if batch.is_mixed else batch.sets[:1]) if missing else ()
-        if (
-            batch.raw
-        ):  # R11: the owners at which updates reserve, since only these keep a new register from refusing the write
+        # R11: the owners at which updates reserve, since only these keep a new register from refusing the write.
+        if batch.raw:
             for position, replicas in enumerate(sets):
                 for owner in sorted({*replicas.serving} - {me})[:missing]:
                     chosen.setdefault(owner, []).append(position)
@@ -215,7 +219,9 @@ class ReadQuorum(NodeProtocol):
         if message.differing or request.to_fetch:
             parts = [each for each in message.differing if each[1][FORM_AT : FORM_AT + 1] in _PARTS]
             if parts:
-                message.differing[:] = [(at, _expanded(batch, at, each)) for at, each in message.differing]
+                message.differing[:] = [
+                    (at, patches.expanded(batch.records[at], each)) for at, each in message.differing
+                ]
             to_fetch = {
                 position for position, record in parts and message.differing if _is_to_fetch(batch, position, record)
             }
@@ -435,13 +441,6 @@ def _alike(batch: ReadBatch) -> Iterable[tuple[Replicas, Sequence[NodeId], int, 
         replicas, answers = batch.sets[position], tally.acknowledged(position) + awaited[position] + own
         groups.setdefault((id(replicas), answers, *nodes), (replicas, nodes, answers, []))[3].append(position)
     return groups.values()
-
-
-def _expanded(batch: ReadBatch, position: int, reply: bytes) -> bytes:
-    """V10: of a large register, a client's read needs to know only that it is one."""
-    if batch.level is not None and position not in batch.raw and collection_sync.register_in(reply):
-        return Register(NO_BALLOT, NO_BALLOT, b"").encode()
-    return patches.expanded(batch.records[position], reply)
 
 
 def _is_to_fetch(batch: ReadBatch, position: int, record: bytes) -> bool:

@@ -19,13 +19,14 @@ from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.consistency import MAJORITY, Level
 from ringwise.core.coordinator.batch_groups import HEALTHY, BatchGroups
 from ringwise.core.coordinator.forwarding import Forwarding
-from ringwise.core.coordinator.linearizable.registers import Registers
+from ringwise.core.coordinator.linearizable.keys import LinearizableKeys
 from ringwise.core.coordinator.reads.at_owner import ReadsAtOwner
 from ringwise.core.coordinator.reads.batch import About, ReadBatch
 from ringwise.core.coordinator.reads.quorum import ReadQuorum
 from ringwise.core.data.keys import BUCKET_BYTES, key_of
+from ringwise.core.data.merging.linearizable import is_linearizable
 from ringwise.core.data.merging.versions import is_partial
-from ringwise.core.data.record import FORM_AT, REGISTER
+from ringwise.core.data.record import COUNT_AT, FORM_AT, PLAIN
 from ringwise.core.errors import Failure, NotHere, ReadNotAnswered
 from ringwise.core.handoff.fallbacks import Fallbacks
 from ringwise.core.peers.batch import OPEN
@@ -48,17 +49,18 @@ class ReadCoordinator(NodeProtocol):
         shared: SharedState,
         forming: Forming,
         forwarding: Forwarding,
-        registers: Registers,
+        linearizable: LinearizableKeys,
         fallbacks: Fallbacks,
         catch_up: CatchUp,
     ) -> None:
         super().__init__(shared)
         self._forming = forming
         self._forwarding = forwarding
-        self._registers = registers
+        self._linearizable = linearizable
+        self._writing = linearizable.writing
         self._fallbacks = fallbacks
         self.at_owner = ReadsAtOwner(shared, forwarding)
-        self.quorum = ReadQuorum(shared, registers, fallbacks, catch_up, self.at_owner)
+        self.quorum = ReadQuorum(shared, linearizable, fallbacks, catch_up, self.at_owner)
         self._remote_collections = self.quorum.repair.remote_collections
         self._home = self._buckets.home
         self._owner_set = self._topology.owner_set
@@ -88,7 +90,7 @@ class ReadCoordinator(NodeProtocol):
         batch = self.open.get(bucket.code | self.groups[self._owner_set[slot]] | level.code)
         if batch is None:
             if level.linearizable:
-                self._registers.read(key, sink, index, bucket)
+                self._linearizable.read(key, sink, index, bucket, about, ordered=ordered)
                 return
             if self._forming.holds_reads:
                 again = partial(self.get, key, level, sink, index, bucket, about, ordered, raw)
@@ -115,10 +117,11 @@ class ReadCoordinator(NodeProtocol):
                 again = partial(self.get, key, level, sink, index, bucket, about, ordered, raw)
                 self._loader.load(slot, rkey, again, partial(sink.failed, index))
                 return
-            if record and record[FORM_AT] == REGISTER and not raw:
+            is_marked = record and (record[FORM_AT] != PLAIN or record[COUNT_AT] > 1) and is_linearizable(record)
+            if (is_marked or rkey in self._writing) and not (raw or level.synced):
                 if not batch.owned:
                     sink.found_linearizable(index)
-                self._registers.read(key, sink, index, bucket, ordered=ordered)
+                self._linearizable.read(key, sink, index, bucket, about, ordered=ordered)
                 return
             if not batch.owned:
                 record = b"" if is_partial(record) else record  # V3: changes alone are no copy

@@ -22,7 +22,7 @@ from ringwise.core.cluster.topology import Topology
 from ringwise.core.consistency import Level
 from ringwise.core.coordinator.reads.batch import About
 from ringwise.core.coordinator.reads.read import ReadCoordinator
-from ringwise.core.data.merging.register import is_register
+from ringwise.core.data.merging.linearizable import is_linearizable
 from ringwise.core.data.record import CHECKSUM_BYTES, size_of
 from ringwise.core.errors import Failure
 from ringwise.core.replica.store_interface import Store
@@ -106,7 +106,7 @@ class RecentReads:
         local_record = self._record(key)
         if (
             local_record is None
-            or is_register(local_record)
+            or is_linearizable(local_record)
             or local_record[:CHECKSUM_BYTES] != record[:CHECKSUM_BYTES]
         ):
             return

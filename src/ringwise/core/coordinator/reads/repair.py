@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from functools import partial, reduce
 from typing import NamedTuple
 
-from ringwise.core.coordinator.linearizable.registers import Registers
+from ringwise.core.coordinator.linearizable.keys import LinearizableKeys
 from ringwise.core.coordinator.reads.batch import Names, ReadBatch
 from ringwise.core.data.collections import deltas
 from ringwise.core.data.collections.collection_excerpts import is_excerpt
@@ -21,11 +21,13 @@ from ringwise.core.data.collections.indexed_collection import as_indexed
 from ringwise.core.data.collections.page_faults import PageCold, PageUnreadable, without_waiting
 from ringwise.core.data.keys import key_of
 from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.linearizable import has_mark, is_linearizable
 from ringwise.core.data.merging.register import NO_BALLOT, Register, decode, is_fast, is_register, votes_needed
 from ringwise.core.data.record import FORM_AT, ROWS, Indexed
 from ringwise.core.data.strings.large_string import as_large
 from ringwise.core.errors import Failure, ReadNotAnswered
 from ringwise.core.hybrid_clock import wall_of
+from ringwise.core.operations.marking import as_one_register
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 from ringwise.core.sink import NULL_SINK, NullSink, Sink
 
@@ -48,14 +50,16 @@ class MergedRecord(NamedTuple):
     sink_index: int
     names: Names  # the members of a large collection that the reader asked about
     scope: int  # of the read (R10)
+    sloppy: bool = False
+    synced: bool = False
 
 
 class ReadRepair(NodeProtocol):
     """Answers reads for which the owners have different records."""
 
-    def __init__(self, shared: SharedState, registers: Registers) -> None:
+    def __init__(self, shared: SharedState, linearizable: LinearizableKeys) -> None:
         super().__init__(shared)
-        self._registers = registers
+        self._linearizable = linearizable
         self.merged: list[MergedRecord] = []  # the write coordinator sends them at the end of the turn
         # Large strings and collections that this node has fetched without owning them. The next read asks only for changes.
         self.remote_collections: dict[bytes, Indexed] = {}
@@ -71,10 +75,15 @@ class ReadRepair(NodeProtocol):
         """Merges the records, answers the reader, and prepares the repair."""
         others = batch.differing.get(position, [])
         agree = not batch.owned and len(others) == batch.need == others.count(others[0])
-        if agree and batch.is_healthy and others[0] and others[0][FORM_AT] < ROWS:  # as most reads without a copy here
+        is_synced = batch.level is not None and batch.level.synced
+        is_small = agree and batch.is_healthy and others[0] and others[0][FORM_AT] < ROWS
+        if is_small and (is_synced or not is_linearizable(others[0])):  # as most reads without a copy here
             batch.sinks[position].found(batch.indexes[position], others[0])
             return
         record = batch.records[position]
+        if is_synced and any(map(is_register, answers := (record, *others))) and not any(map(has_mark, answers)):
+            self._answer_with_register(batch, position, others)
+            return
         if batch.without_copy and others and not batch.owned:
             agree = len(others) == _copies_read(batch, position) == others.count(others[0])
         if not (batch.owned or batch.is_fallback or _confirms(batch, position, others)):
@@ -89,6 +98,17 @@ class ReadRepair(NodeProtocol):
             batch.sinks[position].failed(batch.indexes[position], fault.failure)
         else:
             self._answer_with(batch, position, record, others, agree)
+
+    def _answer_with_register(self, batch: ReadBatch, position: int, others: list[bytes]) -> None:
+        """V10: only a step may convert it, so nothing is repaired."""
+        sink, index = batch.sinks[position], batch.indexes[position]
+        answers = [*others, *[batch.records[position]] * (batch.tally.acknowledged(position) - len(others))]
+        try:
+            register = as_one_register(answers, len(batch.sets[position].owners))
+        except PageUnreadable as fault:
+            sink.failed(index, fault.failure)
+        else:
+            sink.found(index, register)
 
     def _merge_in_worker(
         self, batch: ReadBatch, position: int, merge: Callable[[], bytes], others: list[bytes]
@@ -112,29 +132,36 @@ class ReadRepair(NodeProtocol):
         sink, index = batch.sinks[position], batch.indexes[position]
         if batch.level is None:
             record = _without_failed_state(record, others, len(batch.replicas.owners))
-        if is_register(record) and not (batch.level is None or position in batch.raw):  # V10
+        is_synced = batch.level is not None and batch.level.synced
+        # A merge hides the first state of a register, which may still fail.
+        is_marked = is_linearizable(record) or (position in batch.raw and any(map(is_register, others)))
+        if is_marked and not (batch.level is None or is_synced):  # V10
             sink.found_linearizable(index)
-            self._registers.read(key_of(rkey), sink, index, batch.bucket, ordered=False)
-            return
-        if position in batch.raw and any(map(is_register, others)):  # a merge hides a first state that may still fail
-            sink.found_linearizable(index)
+            if position not in batch.raw:
+                about = None if (some := batch.names(position)) is None else lambda: some
+                self._linearizable.read(key_of(rkey), sink, index, batch.bucket, about, ordered=False)
+                return
         if position in batch.raw and batch.owned and batch.bucket and batch.bucket.rules.evicts:
             have = len(others) - others.count(b"")
             lack = len(others) - have if batch.records[position] else _copies_read(batch, position) - have
             is_under_way = (
                 wall_of(versions.max_stamp(record)) >= self._now.wall_ms - 2 * self._config.request_timeout_ms
             )
-            if 2 * lack > len(batch.replicas.owners) and not is_under_way:
+            # S7: a mark would keep an old value for good, so then one owner without it is enough.
+            if (lack if is_synced else 2 * lack > len(batch.replicas.owners)) and not is_under_way:
                 sink.most_owners_lack(index)
         names = batch.names(position)
-        if not batch.owned and names is None:
+        if not (batch.owned or is_marked) and names is None:
             self._keep(rkey, record)
         moves = batch.repair and batch.replicas.partner is not None and record
         if (agree and others[0] == record and not moves) or not (others or record):
             sink.found(index, record)  # the owners agree, and at most this node has no copy
         elif batch.repair:
             answer = _AnswerWhenStored(sink, index, record)
-            self.merged.append(MergedRecord(slot, rkey, record, batch.need, answer, index, names, batch.replicas.scope))
+            scope = batch.replicas.scope
+            self.merged.append(
+                MergedRecord(slot, rkey, record, batch.need, answer, index, names, scope, synced=is_synced)
+            )
         else:
             if position in batch.raw:  # an update asks
                 sink.owners_differ(index)

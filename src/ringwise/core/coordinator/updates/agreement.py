@@ -13,16 +13,22 @@ majority has the same records, and no open step. tests/core/replica/test_late_ho
 from __future__ import annotations
 
 from collections.abc import Container, Sequence
+from enum import Enum
 from functools import partial
 from typing import NamedTuple, Protocol
 
+from ringwise.core.cluster.formats import Format
 from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.consistency import MAJORITY
 from ringwise.core.coordinator.updates.hold import PROMISE, Hold
 from ringwise.core.coordinator.updates.poll import Poll, Polls
 from ringwise.core.data.collections.collection_sync import has_all, is_stub
 from ringwise.core.data.keys import BUCKET_BYTES, key_of
+from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.linearizable import refuses
 from ringwise.core.data.merging.register import NO_BALLOT
+from ringwise.core.data.merging.validation import is_state
+from ringwise.core.data.record import head_of
 from ringwise.core.errors import WHOLE_OR_NOT, Failure, QuorumNotReached, UnknownOutcome, WritesStopped
 from ringwise.core.operations.group import Drafts, NeedsMore
 from ringwise.core.peers import messages
@@ -45,6 +51,9 @@ from ringwise.core.replica.staged_copies import StagedCopies
 from ringwise.core.replica.step_acceptor import StepAcceptor, lane_of, other_scope
 from ringwise.core.replica.step_rows import as_late_write, with_change
 from ringwise.core.slices import paced
+
+Phase = Enum("Phase", "NEW LOOKING PREPARING PROMISED ACCEPTING CHOSEN ENDED")
+NEW, LOOKING, PREPARING, PROMISED, ACCEPTING, CHOSEN, ENDED = Phase  # faster than the attributes
 
 
 class Promise(NamedTuple):
@@ -72,25 +81,35 @@ class Unmerged(NamedTuple):
 
     late: dict[bytes, bytes]  # their keys have become linearizable since (V10)
     lacking: dict[bytes, bytes]  # the stubs of copies that this node has not staged (V11)
+    passed: set[bytes]  # these are in the drafts, but have not seen the value that their key has
 
 
 def merge_pending(drafts: Drafts, changes: bytes, staged: StagedCopies) -> Unmerged:
     """Merges pending changes into the drafts. Raises Later."""
-    chunk, unmerged = decode_chunk(changes), Unmerged({}, {})
+    chunk, unmerged = decode_chunk(changes), Unmerged({}, {}, set())
     for rkey, sent in paced(zip(chunk.rkeys, chunk.records, strict=True)):
         change = (is_stub(sent) and staged.resolve(rkey, sent)) or sent
         try:
             draft = drafts.open(key_of(rkey), False)
         except NeedsMore:
-            if is_stub(change) and not staged.has_result(rkey, change):
-                unmerged.lacking[rkey] = change
-            elif state := as_late_write(change):
-                unmerged.late[rkey] = state
-        else:
+            draft = None
+        if draft is not None and not refuses(draft.record, change):
+            if _has_passed(change, draft.record):
+                unmerged.passed.add(rkey)
             draft.record = with_change(draft.record, change)
             if is_stub(change) and not has_all(draft.record, change):
                 unmerged.lacking[rkey] = change
+        elif is_stub(change) and not staged.has_result(rkey, change):
+            unmerged.lacking[rkey] = change
+        elif state := as_late_write(change):
+            unmerged.late[rkey] = state
     return unmerged
+
+
+def _has_passed(change: bytes, record: bytes) -> bool:
+    if not is_state(change) or (value := versions.newest(head_of(record))) is None:
+        return False
+    return not (versions.seen_dots(change).has(*value.dot) or versions.has_seen_all(record, change))
 
 
 class Voting(Poll):
@@ -161,10 +180,10 @@ class Agreement:
         self, shared: SharedState, polls: Polls, acceptor: StepAcceptor, hold: Hold, scope: int, proposer: Proposer
     ) -> None:
         self.polls, self.acceptor, self.hold, self._shared, self._proposer = polls, acceptor, hold, shared, proposer
-        self._me, self._ballot, self.scope = shared.peers.me, NO_BALLOT, scope
+        self._me, self._ballot, self.scope, self.phase = shared.peers.me, NO_BALLOT, scope, NEW
         self._other_settled = acceptor.settled(hold.rkey, other_scope(scope))
         # An earlier holder may have left changes at another owner. Unless a step is accepted, they can take effect later.
-        self.has_doubt = self.is_look = False
+        self.has_doubt = False
         self.may_accept = False  # a majority has logged its promise
         self.may_change = False  # and that a step is open
         self._is_clear = False  # a majority has promised, and had nothing pending
@@ -173,9 +192,14 @@ class Agreement:
         self._writers: Sequence[NodeId] = ()  # of the slot, when this node accepted the changes
         self._is_sent = False  # an owner may have accepted the changes
 
+    @property
+    def is_look(self) -> bool:
+        return self.phase is LOOKING
+
     def look(self, rkeys: list[bytes], checksums: list[bytes]) -> None:
         """In the place of the first `prepare`. Nothing can follow it."""
-        self.is_look = True
+        assert self.phase is NEW, "a look has no ballot"
+        self.phase = LOOKING
         self.acceptor.looking.add(self.hold.rkey)
         self.prepare(rkeys, checksums, only_reads=True)
 
@@ -185,17 +209,21 @@ class Agreement:
         if not acceptor.is_loaded:
             acceptor.when_loaded(partial(self.prepare, rkeys, checksums, only_reads))
             return
-        if self._ballot == NO_BALLOT and not self.is_look:
-            self._ballot = hold.take_ballot() or acceptor.new_ballot()
+        if self.phase is NEW:
+            self.phase, self._ballot = PREPARING, hold.take_ballot() or acceptor.new_ballot()
+        elif self.phase is not LOOKING:
+            assert self.phase in (PREPARING, PROMISED), "after an accept, a ballot reads nothing"
+            self.phase = PREPARING
         poll, settled = _Round(self, self._ballot), acceptor.settled(hold.rkey, self.scope)
-        poll.question = PrepareStep(*poll.head, settled, rkeys, checksums, only_reads)
+        is_synced = hold.level.synced
+        poll.question = PrepareStep(*poll.head, settled, rkeys, checksums, only_reads, is_synced)
         if not hold.owners and not self.is_majority_up(self.scope):
             poll.close()
             self._proposer.not_agreed(QuorumNotReached(poll.replicas.needed(MAJORITY), 1))
             return
-        own = acceptor.vote(self._me, PrepareStep(*poll.head, settled, rkeys, [], only_reads))
+        own = acceptor.vote(self._me, PrepareStep(*poll.head, settled, rkeys, [], only_reads, is_synced))
         poll.send()
-        acceptor.tell(own, partial(poll.count, self._me), only_reads)
+        acceptor.tell(own, partial(poll.count, self._me), only_reads, is_synced)
 
     def _replicas(self, scope: int) -> Replicas:
         topology = self._shared.topology
@@ -207,9 +235,12 @@ class Agreement:
 
     def accept(self, changes: bytes, may_be_stored: bool = False) -> None:
         """`may_be_stored`: the other owners have the records from which the changes were made."""
-        hold, poll = self.hold, _Round(self, self._ballot)
+        assert self.phase in (PROMISED, ACCEPTING), "only a majority of promises allows an accept"
+        self.phase, hold, poll = ACCEPTING, self.hold, _Round(self, self._ballot)
         is_chosen = may_be_stored and self._is_any_other_enough(poll.replicas)
-        poll.question = AcceptStep(*poll.head, self._shared.clock.last, changes, is_chosen, self.has_doubt)
+        # R7: the step that it finishes or drops may be a linearizable one.
+        is_synced = hold.level.synced or (self.has_doubt and self._shared.topology.allows(Format.ONE_AGREEMENT))
+        poll.question = AcceptStep(*poll.head, self._shared.clock.last, changes, is_chosen, self.has_doubt, is_synced)
         if not self._shared.topology.stores(self._me, hold.slot):
             poll.send()
             poll.note(self._me, None)
@@ -221,7 +252,7 @@ class Agreement:
             self._refused(poll, own)
             return
         self._is_sent |= bool(changes)
-        self.acceptor.tell(own, partial(self._logged, poll))
+        self.acceptor.tell(own, partial(self._logged, poll), False, is_synced)
 
     def _is_any_other_enough(self, replicas: Replicas) -> bool:
         """For a majority with this node."""
@@ -263,9 +294,8 @@ class Agreement:
         writers = topology.sets[topology.owner_set[self.hold.slot]].writers
         if not isinstance(poll.question, AcceptStep) or not self._is_sent or self._is_flushed:
             self._proposer.not_agreed(None)
-        elif self._me in writers or {*writers} <= {
-            *self._writers
-        }:  # no other one knows of all ballots that were forgotten
+        elif self._me in writers or {*writers} <= {*self._writers}:
+            # No other node knows of all ballots that were forgotten.
             self.accept(poll.question.changes)
         else:
             self._unknown(poll)
@@ -276,6 +306,8 @@ class Agreement:
         elif self._is_flushed:
             self._proposer.not_agreed(None)
         elif is_won:
+            assert self.phase is ACCEPTING, "changes are chosen once"
+            self.phase = CHOSEN
             self._proposer.chosen(poll.stored_at if poll.stored_at in self._comparers else b"")
         elif self._is_sent:
             self._unknown(poll)
@@ -321,7 +353,8 @@ class Agreement:
             self._pending_ballot = newest.ballot
             self.prepare(question.rkeys, question.checksums, only_reads=False)
             return
-        self._is_clear, self.may_accept = not newest.changes, is_logged
+        assert self.phase is PREPARING
+        self.phase, self._is_clear, self.may_accept = PROMISED, not newest.changes, is_logged
         self.may_change |= not question.only_reads
         self._comparers = {*poll.agreed} & (self._comparers or {*poll.agreed})
         if self._is_read(poll, question, newest.ballot):
@@ -333,7 +366,9 @@ class Agreement:
 
     def end(self, is_stored: bool) -> None:
         """Tells the owners if nothing is left open. `is_stored`: a majority has all that was accepted, as ordinary records."""
-        if self.is_look:
+        phase, self.phase = self.phase, ENDED
+        assert phase is not ENDED
+        if phase is LOOKING:
             self.acceptor.looking.discard(self.hold.rkey)
             return
         has_ended = (

@@ -15,13 +15,15 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 
-from ringwise.core.consistency import LOCAL, LOCAL_STRONG, STRONG, without_fallbacks
+from ringwise.core.consistency import LOCAL, LOCAL_STRONG, STRONG, SYNCED, without_fallbacks
 from ringwise.core.coordinator.keyspace.scan import Page
+from ringwise.core.coordinator.linearizable.expiry import slowest_ms
 from ringwise.core.coordinator.updates.agreement import Agreement, Promise, merge_pending
 from ringwise.core.coordinator.updates.held_keys import HeldKeys
 from ringwise.core.coordinator.updates.hold import (
     GRANT,
     HELD,
+    NOTHING,
     PROMISE,
     WRITING,
     HeldKey,
@@ -30,6 +32,7 @@ from ringwise.core.coordinator.updates.hold import (
     Undecided,
     Waiting,
 )
+from ringwise.core.coordinator.updates.step_records import exists, is_same_record, size_of_change, to_store
 from ringwise.core.coordinator.updates.used_key import Afters, Sharing, UsedKey
 from ringwise.core.data.collections import collection_sync
 from ringwise.core.data.collections.differences import bridge
@@ -39,13 +42,15 @@ from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.field_times import revives_field
 from ringwise.core.data.merging.lifetime import lifetime
+from ringwise.core.data.merging.linearizable import has_mark, is_linearizable, refuses
 from ringwise.core.data.merging.register import is_register
-from ringwise.core.data.record import CHECKSUM_BYTES, FORM_AT, REGISTER, head_of, size_of
+from ringwise.core.data.record import CHECKSUM_BYTES, size_of
 from ringwise.core.data.strings.large_string import LargeString
 from ringwise.core.errors import Busy, Failure, Flushed, Refused, UnknownOutcome, as_unknown
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.group import Drafts, NeedsMore, Outcome, WideStep
 from ringwise.core.operations.large_copy import Unstaged
+from ringwise.core.operations.marking import mark
 from ringwise.core.operations.table import COMMANDS, MISTAKES, Step, failure_of
 from ringwise.core.peers.chunks import OFFERED, encode_chunk
 from ringwise.core.peers.messages import NodeId
@@ -72,8 +77,8 @@ class GroupHold(Drafts):
     # Python finds only 30 attributes quickly without slots.
     __slots__ = (
         "_afters", "_agreement", "_cold_runs", "_compared", "_ends_other_lane", "_has_changes", "_held", "_hold", "_holds",
-        "_is_name_read", "_is_pinned", "_is_proposed", "_keys", "_late", "_listed", "_long_runs", "_open", "_pending",
-        "_rounds", "_shared", "_unstaged",
+        "_is_name_read", "_is_pinned", "_is_proposed", "_keys", "_late", "_listed", "_long_runs", "_marks", "_open",
+        "_passed", "_pending", "_rounds", "_shared", "_unstaged",
     )  # fmt: skip
 
     def __init__(self, holds: Holds, held: HeldKeys, shared: SharedState, hold: Hold, is_read: bool) -> None:
@@ -83,7 +88,7 @@ class GroupHold(Drafts):
         self._open = 0  # reads, loads or writes
         self._rounds = self._long_runs = self._cold_runs = 0
         self._has_changes = False
-        self.is_reserved = bool(hold.owners)
+        self.is_reserved, self.is_linearizable, self._marks = bool(hold.owners), hold.level.synced, False
         self._agreement: Agreement | None = None
         self._compared: list[UsedKey] = []  # in the last prepare
         self._pending = b""  # changes of an earlier holder, which run in the place of the steps
@@ -106,15 +111,30 @@ class GroupHold(Drafts):
             if self._is_pinned:
                 self._shared.store.pin(held.rkey)
             local = held.local = self._shared.store.find(held.slot, held.rkey)
-            record = versions.merge(local or b"", held.others) if held.others else local or b""
-            if held.has_votes or (record and record[FORM_AT] == REGISTER):
-                raise NeedsMore(key, in_register=True)
-            draft = self._drafts[key] = self._held.draft_of(held, record, held.others != b"", hold)
+            if held.others and self.is_linearizable and is_register(held.others) and not has_mark(local or b""):
+                record = held.others  # what a majority has, this node included
+            else:
+                record = versions.merge(local or b"", held.others) if held.others else local or b""
+            if (held.has_votes or is_linearizable(record)) and not self._may_use_linearizable:
+                raise NeedsMore(key, is_linearizable=True)
+            draft = self._held.draft_of(held, record, held.others != b"", hold)
+            if self.is_linearizable and not self._pending:
+                if held.is_remnant and not is_linearizable(record):
+                    draft.record = self._held.without_remnant(record)
+                self._held.make_linearizable(draft, held.rkey)
+            self._drafts[key] = draft
+        if self._marks:
+            draft.marks = True
         if changes:
             held.is_target = True
         if not held.is_read or held.may_be_evicted:
             self._is_guess = True
         return draft
+
+    @property
+    def _may_use_linearizable(self) -> bool:
+        """Pending changes need no level: they were chosen, or are now."""
+        return (self.is_linearizable or bool(self._pending)) and not self._holds.registers.is_in_force
 
     def keys(self) -> list[bytes]:
         if not self.bucket.grouped:
@@ -168,8 +188,10 @@ class GroupHold(Drafts):
         """A GET does not wait for the steps. So it may have seen a key or a field expire, which they must not bring back."""
         then_ms, now_ms = self.wall_ms, self._shared.now.wall_ms
         for key, draft in () if self.bucket.grouped or self._pending else paced_if_many(self._drafts.items()):
-            if (before := self._keys[key].record) and draft.record is not before and not _exists(before, now_ms):
-                self._is_outdated |= _exists(before, then_ms) and _exists(draft.record, now_ms)
+            if is_linearizable(self._keys[key].record):  # a GET leaves its expiry to a step
+                continue
+            if (before := self._keys[key].record) and draft.record is not before and not exists(before, now_ms):
+                self._is_outdated |= exists(before, then_ms) and exists(draft.record, now_ms)
             elif draft.record is not before:
                 self._is_outdated |= revives_field(before, draft.record, then_ms, now_ms)
         return self._go_on
@@ -212,10 +234,10 @@ class GroupHold(Drafts):
     def _run_steps(self) -> None:
         hold, wall_ms = self._hold, self._shared.now.wall_ms
         assert hold.state is HELD
-        Drafts.__init__(self, hold.bucket, wall_ms, wall_ms)
+        Drafts.__init__(self, hold.bucket, slowest_ms(self._shared.now) if self.is_linearizable else wall_ms, wall_ms)
         self._drafts: dict[bytes, Draft] = {}
         self._is_outdated = self._wants_list = False
-        self._outcomes: list[Outcome | Failure | None] = []  # None: the step goes to the register of its key
+        self._outcomes: list[Outcome | Failure | None] = []  # None: the step runs again later
         self._guesses: list[Waiting] = []  # steps that have used what is not read yet
         self._size = 0
         self._unstaged: Unstaged | None = None  # has ended the last step, whose outcome is None
@@ -224,12 +246,15 @@ class GroupHold(Drafts):
         )
         if self._pending:
             self._is_guess = False
-            self._late, self._lacking = merge_pending(self, self._pending, self._held.copying.local)
+            self._late, self._lacking, self._passed = merge_pending(self, self._pending, self._held.copying.local)
         if self._pending or self._ends_other_lane:
             return
         for waiting in hold.running:
-            self._is_guess = False
-            self._outcomes.append(self._outcome(waiting, waiting.step))
+            self._is_guess, self._marks = False, waiting.asked.linearizable
+            outcome = self._outcome(waiting, waiting.step) if waiting.level.code == hold.level.code else None
+            if waiting.level.code != hold.level.code:  # it needs a linearizable reservation
+                break
+            self._outcomes.append(outcome)
             if self._is_guess:
                 self._guesses.append(waiting)
             if self._size > SHARED_BYTES_MAX or self._unstaged:
@@ -247,11 +272,16 @@ class GroupHold(Drafts):
             if isinstance(step, WideStep):
                 return self._run_wide(step)
             draft = self.open(waiting.key, not step.only_reads)
-            before = b"" if step.name == COMMANDS else draft.whole()
+            before = draft.whole() if self._marks or step.name != COMMANDS else b""
             outcome = step.run(draft) or (before, draft.whole())
+            if self._marks and draft.whole() is not before:
+                mark(draft)
         except NeedsMore as needs:
-            may_move = needs.in_register and needs.key == waiting.key and not step.is_several
-            return None if may_move else needs.refusal(self.bucket)
+            is_own = needs.key == waiting.key and not step.is_several
+            if not needs.is_linearizable or (self._holds.registers.is_in_force and not is_own):
+                return needs.refusal(self.bucket)
+            self._holds.make_linearizable(waiting, self.bucket, needs.marks)
+            return None
         except Unstaged as unstaged:
             self._unstaged = unstaged.with_traceback(None)
             return None
@@ -264,15 +294,18 @@ class GroupHold(Drafts):
         return outcome
 
     def _run_wide(self, step: WideStep) -> Outcome:
-        mark = self.mark()
+        begin = self.mark()
         try:
             reply = step.run_in(self)
-            used = paced_if_many(self.used(mark).values())
-            if (size := sum([size_of_change(*each) for each in used])) > CHANGES_BYTES_MAX:
+            used = self.used(begin)
+            if (size := sum([size_of_change(*each) for each in paced_if_many(used.values())])) > CHANGES_BYTES_MAX:
                 raise Refused(f"a step may change {CHANGES_BYTES_MAX} bytes, and this one would change {size}")
         except (Failure, NeedsMore, *MISTAKES):
-            self.undo(mark)
+            self.undo(begin)
             raise
+        for key, (before, after) in paced_if_many(used.items()) if self._marks else ():
+            if after is not before:
+                mark(self._drafts[key])
         self._size += size
         return reply
 
@@ -302,6 +335,8 @@ class GroupHold(Drafts):
         is_final = is_just_confirmed and is_read and not writes  # whatever SETs have come since
         if hold.failure is not None:
             return self._end
+        if not (hold.running or self._pending or self._ends_other_lane) and hold.waiting:
+            return self._begin_with_waiting
         if self._held.is_stale(hold) or (self.is_sloppy and self._agreement is not None):
             return self._begin_again
         if self._agreement is not None and self._agreement.is_look and not (is_final and is_same):
@@ -332,7 +367,7 @@ class GroupHold(Drafts):
         is_only_read = draft.record is held.record and draft.evicted_stamp is None
         if is_only_read and len(self._drafts) > PACED_AT_ONCE and record is not None and held.local is not None:
             return True
-        return _is_same(record, held.local or b"")
+        return is_same_record(record, held.local or b"")
 
     def _share(self, lone: list[UsedKey]) -> None:
         self._open = 1 + len(lone)
@@ -352,6 +387,12 @@ class GroupHold(Drafts):
         self._let_go()
         hold.needs = max(hold.needs, GRANT if hold.only_looks else PROMISE)
         self._holds.begin_again(hold)
+
+    def _begin_with_waiting(self) -> None:
+        """None of its steps is left to run under this reservation."""
+        self._let_go()
+        self._hold.needs = NOTHING
+        self._holds.begin_again(self._hold)
 
     def _begin_round(self, is_counted: bool) -> bool:
         """False if the steps that still look for their keys were refused, and the others run again."""
@@ -487,11 +528,11 @@ class GroupHold(Drafts):
     def found(self, held: UsedKey, record: bytes, is_second: bool) -> None:
         held.is_read, held.is_alike = True, False
         local = self._shared.store.find(held.slot, held.rkey)
-        self._is_outdated |= not _is_same(local, held.local or b"")  # the run has not used what was read
-        if record and not _is_same(local or b"", record):
+        self._is_outdated |= not is_same_record(local, held.local or b"")  # the run has not used what was read
+        if record and not is_same_record(local or b"", record):
             held.others, self._is_outdated = record, True
             self._held.holding.add(self)
-        self._is_outdated |= is_second or held.has_votes
+        self._is_outdated |= is_second or held.has_votes or held.is_remnant
         self.ended()
 
     def note_fallback(self) -> None:
@@ -584,6 +625,8 @@ class GroupHold(Drafts):
         self._has_changes = self._is_proposed or bool(self._pending)
         self._hold.state = WRITING
         level = without_fallbacks(self._hold.level)
+        if self._pending and any(has_mark(after) for _, after in self._afters):
+            level = SYNCED
         for held, _ in self._afters:  # the step is settled only when owners have it, and a fallback node may be faster
             held.level = level
         for rkey, state in self._late.items():
@@ -604,7 +647,7 @@ class GroupHold(Drafts):
         if cold := [held for held, record in others.items() if record is None]:  # a pin does not keep "absent"
             self._shared.loader.load(hold.slot, cold[0].rkey, again, self.failed)
             return
-        if others and any(map(is_register, filter(None, others.values()))):
+        if others and any(refuses(others.get(held) or b"", after) for held, after in afters):
             self.failed(Busy(NOT_STORED))
             return
         states: dict[UsedKey, bytes] = {}
@@ -612,6 +655,8 @@ class GroupHold(Drafts):
             for held, after in afters:
                 if (type(after) is not bytes or held in others) and after is not held.record:
                     states[held] = to_store(held.local or b"", present[held] or b"", after)
+                if (held.others or held in others or self._pending) and after is not held.record:
+                    self._shared.late_writes.keep_replaced(held.rkey, states.get(held, after), present[held] or b"")
         except PageUnreadable as fault:
             self.failed(fault.failure)
             return
@@ -642,6 +687,9 @@ class GroupHold(Drafts):
         for held, after in afters if others else ():
             if held in others and (overlapping := keys.acceptor.reservations.overlapping_set(held.rkey)):
                 keys.raise_set(held, overlapping, after)
+        for held, after in afters if self._pending and hold.level.read_scope != LOCAL else ():
+            if held.rkey in self._passed:
+                keys.raise_passed_set(held, after)
         if end < len(self._afters):
             self._in_next_tick(partial(self._store, b"", end))
         else:
@@ -689,50 +737,15 @@ class GroupHold(Drafts):
             self._holds.end(hold)
             return
         if hold.failure is None or self._has_changes:
-            ran, moved, hold.running = hold.running, [], []
-            for waiting, outcome in zip(ran, self._outcomes, strict=True):
-                if outcome is None:
-                    moved.append(waiting)
-                else:
-                    waiting.outcome = outcome
-                    hold.running.append(waiting)
+            for waiting, outcome in zip(hold.running, self._outcomes, strict=True):
+                waiting.outcome = outcome or b""
             if self._unstaged:
-                self._put_off(moved.pop(), self._unstaged)
-            for waiting in moved:
-                self._holds.run_anew(waiting, self.bucket, in_register=True)
+                self._put_off(hold.running.pop(), self._unstaged)
         (self._holds.end if is_agreed else self._holds.fence)(hold)
 
     def _put_off(self, waiting: Waiting, unstaged: Unstaged) -> None:
         """V11: other steps go on during its first copy. For a further one, it becomes the first of the next reservation."""
         if unstaged.is_first:
-            unstaged.stage(waiting.level, partial(self._holds.run_anew, waiting, self.bucket, False))
+            unstaged.stage(waiting.level, partial(self._holds.run_anew, waiting, self.bucket))
         else:
             self._hold.waiting.insert(0, waiting)
-
-
-def to_store(before: bytes, local: bytes, after: bytes) -> bytes:
-    """This node had the record `before` when the steps ran, and has `local` by now. Raises PageUnreadable."""
-    state = after if _is_same(local, before) else versions.merge(local, after)
-    return collection_sync.ready_to_send(local[:CHECKSUM_BYTES], state, local)
-
-
-def _is_same(record: bytes | None, other: bytes) -> bool:
-    """A record on disk counts as the same, until it is loaded."""
-    return record is None or record is other or (type(record) is bytes and record == other)
-
-
-def _exists(record: bytes, wall_ms: int) -> bool:
-    return versions.visible_version(head_of(record), wall_ms) is not None
-
-
-def size_of_change(before: bytes, after: bytes) -> int:
-    """About how many bytes go to the other owners."""
-    if after is before:
-        return 0
-    changes = type(after) is not bytes and collection_sync.changes_since(before[:CHECKSUM_BYTES], after)
-    if changes is None:
-        bridge(before, after)
-        changes = collection_sync.changes_since(before[:CHECKSUM_BYTES], after)
-    if changes:
-        return sum(map(len, changes))
-    return 0 if type(after) is IndexedCollection and after.is_placed else size_of(after)

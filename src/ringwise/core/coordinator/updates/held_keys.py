@@ -6,9 +6,10 @@ from collections.abc import Callable, Collection
 
 from msgspec import structs
 
-from ringwise.core.consistency import level_named
+from ringwise.core.consistency import level_named, with_sync
 from ringwise.core.coordinator.copying import Copying
 from ringwise.core.coordinator.keyspace.scan import ScanCoordinator
+from ringwise.core.coordinator.linearizable.expiry import certain_ms
 from ringwise.core.coordinator.reads.read import ReadCoordinator
 from ringwise.core.coordinator.updates.hold import PROMISE, SECOND_READ, HeldKey, Hold
 from ringwise.core.coordinator.updates.poll import Polls
@@ -20,13 +21,19 @@ from ringwise.core.data.causal_context import Context
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.linearizable import is_linearizable
+from ringwise.core.data.merging.register import is_register
+from ringwise.core.data.record import head_of
 from ringwise.core.hybrid_clock import stamp_at
 from ringwise.core.operations.draft import Draft
+from ringwise.core.operations.marking import converted, has_expired, without_expired
 from ringwise.core.operations.strings import DELETE_KEY
 from ringwise.core.replica.eviction import Eviction
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 from ringwise.core.replica.step_acceptor import StepAcceptor
 from ringwise.core.sink import NULL_SINK
+
+PASSED_TIMEOUTS = 4  # request timeouts
 
 
 class HeldKeys(NodeProtocol):
@@ -64,6 +71,7 @@ class HeldKeys(NodeProtocol):
             count = sum(self._peers.is_up(owner) and owner not in self._topology.distant for owner in serving)
             held.all_answered = count == len(serving)  # type: ignore[misc]
             level = level_named(b"r=%d,w=1" % count)
+            level = with_sync(level, len(serving)) if held.level.synced else level
         self._reads.get(held.key, level, held, SECOND_READ * again, held.bucket, held.names, ordered=False, raw=True)
 
     def is_stale(self, hold: Hold) -> bool:
@@ -92,10 +100,25 @@ class HeldKeys(NodeProtocol):
             evicted_stamp = self._eviction.may_lack_upto(held.slot)
             self._clock.follow(evicted_stamp + 2, wall_ms)  # what the steps write is later than the tombstone
         is_evicted = held.all_answered is not None and not record  # S7: then it has to be later than what was evicted
-        stamp = self._stamp(hold, record) if hold.is_exact and not (is_evicted or held.bucket.grouped) else 0
+        stamp = (
+            self._stamp(hold, record)
+            if hold.is_exact and not (is_evicted or held.bucket.grouped or hold.level.synced)
+            else 0
+        )
         held.record, held.floor = record, stamp  # type: ignore[misc]
         late = self._clock.last - self._lag // 2 if hold.is_doubted else 0
         return Draft(record, wall_ms, wall_ms, self._dots, self._clock, held.bucket, evicted_stamp, True, stamp, late)
+
+    def make_linearizable(self, draft: Draft, rkey: bytes) -> None:
+        """R7: prepares a draft for linearizable steps. A register becomes a marked record, and what has expired ends. HOT"""
+        draft.is_linearizable = True
+        if not is_linearizable(record := draft.written):
+            return
+        state = converted(record, self._dots) if is_register(record) else record
+        draft.wall_ms = certain_ms(self._now, state)
+        draft.record = after = without_expired(state, draft.wall_ms, self._dots)
+        if after is not state and self._shared.has_key_events and has_expired(state, draft.wall_ms):
+            self._shared.vanished.append((rkey, state))
 
     def _stamp(self, hold: Hold, record: bytes) -> int:
         """R11: below the plain SETs that are under way, and above the write of a late holder that has read the same. HOT"""
@@ -111,12 +134,26 @@ class HeldKeys(NodeProtocol):
         """R11: the steps have not seen this SET, so it comes after them. But its stamp is below theirs: its node was late, or
         both nodes follow a clock that is ahead, so their stamps are only a few ticks apart. So the SET is written again just
         above the steps, unless a later write has come. `written`: the record that the steps have left."""
-        version, local = versions.newest(record), self._store.find(held.slot, held.rkey)
-        read_stamp, written_stamp = versions.max_stamp(held.record), versions.max_stamp(written)
-        if version is None or not local or version.stamp <= read_stamp:
+        version, read_stamp = versions.newest(record), versions.max_stamp(held.record)
+        if version is None or version.stamp <= read_stamp:
             return
-        # A DEL has the stamp of the clock, and may hide an earlier SET.
-        if written_stamp > max(held.floor, read_stamp) + ROOM:
+        # Each write of the steps adds a tick. A DEL has the stamp of the clock instead, and may hide an earlier SET.
+        ticks = ROOM + versions.unseen_dots(versions.context_of(held.record), written)
+        if versions.max_stamp(written) <= max(held.floor, read_stamp) + ticks:
+            self._write_above(held, record, written)
+
+    def raise_passed_set(self, held: HeldKey, written: bytes) -> None:
+        """R12: the same for a pending change that this node has finished. A read may have shown the SET without it. One that is
+        much older has ended out of sight, on a fallback node."""
+        version = versions.newest(head_of(held.record))
+        if version is None or version.tombstone or is_linearizable(held.record):
+            return
+        if versions.max_stamp(written) - version.stamp < stamp_at(PASSED_TIMEOUTS * self._config.request_timeout_ms):
+            self._write_above(held, held.record, written)
+
+    def _write_above(self, held: HeldKey, record: bytes, written: bytes) -> None:
+        version, local = versions.newest(record), self._store.find(held.slot, held.rkey)
+        if version is None or not local:
             return
         try:
             state, seen = versions.merge(local, record), versions.seen_dots(written)
@@ -124,7 +161,7 @@ class HeldKeys(NodeProtocol):
         except PageUnreadable:  # as without a record here
             return
         has_later = any(each.stamp > version.stamp and not seen.has(*each.dot) for each in versions.values(state))
-        if not has_later and is_hidden and versions.max_stamp(state) <= written_stamp:
+        if not has_later and is_hidden and versions.max_stamp(state) <= versions.max_stamp(written):
             write = versions.repetition_of(version, versions.context_of(state), derived=True)
             self.writes.write(held.key, write, held.level, NULL_SINK, 0, held.bucket)
 
@@ -135,6 +172,7 @@ class HeldKeys(NodeProtocol):
         if draft.evicted_stamp is None or (record and versions.newest(record) is not None):
             return record
         tombstone = self._dots.write(b"", structs.replace(DELETE_KEY, context=Context(stamp=draft.evicted_stamp)), 0)
+        tombstone = versions.with_mark(tombstone) if is_linearizable(record) else tombstone
         return versions.merge(record, tombstone) if record else tombstone
 
     def without_remnant(self, record: bytes) -> bytes:

@@ -17,6 +17,7 @@ from msgspec import Struct
 
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.consistency import Level
+from ringwise.core.coordinator.linearizable.keys import Registers
 from ringwise.core.coordinator.reads.batch import Names
 from ringwise.core.coordinator.updates.reserving import Claim, Reserving
 from ringwise.core.coordinator.updates.roll_call import Roll, RollCalls
@@ -47,7 +48,8 @@ class Waiting(Struct, eq=False):
     index: int
     arrived_ms: float
     call: Roll | None  # that began after it arrived
-    decides: bool  # as its step says
+    decides: bool  # as its step says, or because it is linearizable
+    asked: Level  # by its client, or by a condition. At `linearizable`, it marks the keys that it changes
     outcome: Outcome | Failure = b""  # of its last run
 
     def answer(self) -> None:
@@ -80,6 +82,7 @@ class Holds(Protocol):
 
     reserving: Reserving
     roll_calls: RollCalls
+    registers: Registers
 
     def run(self, key: bytes, step: Step, level: Level, sink: Sink, index: int, bucket: Bucket) -> None: ...
     def is_late(self, slot: int, waiting: Waiting) -> bool: ...
@@ -87,7 +90,8 @@ class Holds(Protocol):
     def begin_again(self, hold: Hold) -> None: ...
     def read(self, hold: Hold) -> None: ...
     def apply(self, hold: Hold, found: bytes) -> None: ...
-    def run_anew(self, waiting: Waiting, bucket: Bucket, in_register: bool) -> None: ...
+    def run_anew(self, waiting: Waiting, bucket: Bucket) -> None: ...
+    def make_linearizable(self, waiting: Waiting, bucket: Bucket, marks: bool = False) -> None: ...
     def release_when_wanted(self, hold: Hold) -> None: ...
     def raise_set(self, held: HeldKey, record: bytes, written: bytes) -> None: ...
     def fence(self, hold: Hold) -> None: ...
@@ -202,6 +206,9 @@ class Hold(Claim, HeldKey):
     def must_agree(self) -> bool:
         """Whether a step decides, at a level that has a majority. A lone owner has no other holder beside it."""
         return self.is_exact and len(self.owners) != 1 and any(each.decides for each in self.running)
+
+    def marks(self) -> bool:
+        return any(each.asked.linearizable for each in self.running)
 
     def take_ballot(self) -> bytes:
         """The one that has come with its grant, or b"". It is not withdrawn any more."""

@@ -38,7 +38,7 @@ class _Question(Step, kw_only=True):
     decides: ClassVar[bool] = True
 
     def run(self, draft: Draft) -> bytes:
-        if not draft.is_held or draft.bucket.row_key(self.key) != self.rkey:  # linearizable by now, or flushed
+        if not draft.is_held or draft.bucket.row_key(self.key) != self.rkey:  # in a register by now, or flushed
             return _UNTOLD
         if _has_seen(draft.record, self.dot):
             return _TAKEN
@@ -88,7 +88,7 @@ class Inquiry(NodeProtocol, Sink):
             elif each.sink.is_forwarded() or self._holds.is_late(self._slot, each):  # R1: its sender may have given up
                 each.sink.failed(each.index, Busy(OVERTAKEN))
             else:
-                self._holds.run_anew(each, self._bucket, False)
+                self._holds.run_anew(each, self._bucket)
 
     def updated(self, index: int, before: bytes, after: bytes) -> None:
         self._give_up()

@@ -14,24 +14,27 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Iterator
+from functools import partial
 
 from msgspec import Struct
 
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.consistency import EVERYWHERE, MAJORITY, Level, without_fallbacks
 from ringwise.core.coordinator.updates.agreement import Voting
-from ringwise.core.coordinator.updates.group_hold import size_of_change, to_store
 from ringwise.core.coordinator.updates.held_keys import HeldKeys
 from ringwise.core.coordinator.updates.hold import WRITING, HeldKey, Hold, Holds, Undecided
 from ringwise.core.coordinator.updates.reserving import Prepare
 from ringwise.core.coordinator.updates.settling import FORGET_SHARE
+from ringwise.core.coordinator.updates.step_records import size_of_change, to_store
 from ringwise.core.data.collections.collection_sync import as_sent
 from ringwise.core.data.collections.page_faults import PageCold, PageUnreadable, without_waiting
+from ringwise.core.data.merging.linearizable import is_linearizable, refuses
 from ringwise.core.data.merging.register import is_register
 from ringwise.core.data.record import CHECKSUM
 from ringwise.core.data.strings.large_string import LargeString
 from ringwise.core.errors import WHOLE_OR_NOT, Failure, UnknownOutcome
 from ringwise.core.operations.draft import Draft
+from ringwise.core.operations.marking import mark
 from ringwise.core.peers.chunks import OFFERED, Row, encode_chunk
 from ringwise.core.peers.messages import AcceptSteps, NodeId, SettledStep, encode
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
@@ -48,9 +51,10 @@ class KeyAgreements(NodeProtocol):
     ) -> None:
         super().__init__(shared)
         self.holds, self.keys, self.store, self.dots = holds, keys, self._store, self._dots
+        self.late_writes = shared.late_writes
         self._run_steps, self._acceptor = run_steps, keys.acceptor
-        # Those that this node has accepted in this turn: by granting owner, set of owners, bucket and epoch.
-        self._unsent: defaultdict[tuple[NodeId, int, int, int], list[_Proposal]] = defaultdict(list)
+        # Those that this node has accepted in this turn: by granting owner, set of owners, bucket, epoch and sync.
+        self._unsent: defaultdict[tuple[NodeId, int, int, int, bool], list[_Proposal]] = defaultdict(list)
 
     def run(self, hold: Hold, prepare: Prepare) -> bool:
         """Returns False if the steps need group_hold.py. Then nothing has happened. HOT"""
@@ -61,12 +65,18 @@ class KeyAgreements(NodeProtocol):
         proposal = _Proposal(self, hold, prepare.ballot, prepare.key, hold.slot, prepare.rkey, hold.bucket, level)
         try:
             draft = self.keys.draft_of(proposal, record, False, hold)
-            after = (
-                self._run_steps(hold, draft) if type(record) is bytes else without_waiting(self._run_steps, hold, draft)
-            )
+            if level.synced:
+                after = without_waiting(self._run_linearizable, hold, draft, prepare.rkey)
+            elif type(record) is bytes:
+                after = self._run_steps(hold, draft)
+            else:
+                after = without_waiting(self._run_steps, hold, draft)
             if after is record:
                 hold.prepare = None
-                proposal.settle()
+                if level.synced:  # the replies rest on this node's record, too
+                    self._acceptor.after_log(proposal.settle, is_synced=True)
+                else:
+                    proposal.settle()
                 return True
             row = None if after is None else _as_row(proposal, after)
         except (PageCold, PageUnreadable):
@@ -77,6 +87,16 @@ class KeyAgreements(NodeProtocol):
             self._accept(proposal, after, row, prepare.peer)  # afterwards it is too late to refuse
         return True
 
+    def _run_linearizable(self, hold: Hold, draft: Draft, rkey: bytes) -> bytes | None:
+        """HOT"""
+        self.keys.make_linearizable(draft, rkey)
+        before, draft.marks = draft.written, hold.marks()
+        after = self._run_steps(hold, draft)
+        if after is not None and after is not before and draft.marks:
+            mark(draft)
+            return draft.written
+        return after
+
     def _is_usual(self, hold: Hold, prepare: Prepare, record: bytes) -> bool:
         """HOT"""
         keys, store = self.keys, self._store
@@ -85,6 +105,8 @@ class KeyAgreements(NodeProtocol):
         for each in hold.running:
             if each.key != prepare.key or each.step.is_several:
                 return False
+        if (is_register if prepare.is_synced else is_linearizable)(record):
+            return False
         if type(record) is LargeString or (not record and hold.bucket.rules.evicts) or store.failed:
             return False
         if self._now.now_ms - prepare.asked_ms >= self._config.request_timeout_ms * FORGET_SHARE:
@@ -99,10 +121,12 @@ class KeyAgreements(NodeProtocol):
         hold.prepare, hold.state, proposal.after, proposal.row = None, WRITING, after, row
         self.keys.pause.enter(proposal)
         self.keys.writes.batches.proposed[proposal.rkey] = after
-        self._acceptor.accept_row(hold.rkey, proposal.ballot, topology.epoch, row)
+        self._acceptor.accept_row(hold.rkey, proposal.ballot, topology.epoch, row, is_synced := hold.level.synced)
         if not self._unsent:
             self._acceptor.after_log(self._send)
-        self._unsent[granter, topology.owner_set[hold.slot], hold.bucket.code, topology.epoch].append(proposal)
+        self._unsent[granter, topology.owner_set[hold.slot], hold.bucket.code, topology.epoch, is_synced].append(
+            proposal
+        )
 
     def _send(self) -> None:
         """When the log has this node's votes."""
@@ -110,9 +134,15 @@ class KeyAgreements(NodeProtocol):
             self._acceptor.after_log(self._send)
             return
         unsent, self._unsent = self._unsent, defaultdict(list)
-        for (_, _, _, epoch), proposals in unsent.items():
-            for part in _in_frames(proposals, self._config.frame_bytes_max):
-                _Accept(self.keys, part).send(epoch, self._clock.last, is_logged=not self._store.failed)
+        for (_, _, _, epoch, is_synced), proposals in unsent.items():
+            if is_synced:
+                self._shared.synced_log.after(partial(self._send_frames, proposals, epoch))
+            else:
+                self._send_frames(proposals, epoch)
+
+    def _send_frames(self, proposals: list[_Proposal], epoch: int) -> None:
+        for part in _in_frames(proposals, self._config.frame_bytes_max):
+            _Accept(self.keys, part).send(epoch, self._clock.last, is_logged=not self._store.failed)
 
 
 def _as_row(proposal: _Proposal, after: bytes) -> Row | None:
@@ -158,13 +188,15 @@ class _Proposal(Struct, HeldKey, eq=False):
         """Stores it as an ordinary record. A plain SET may have changed this node's own meanwhile. HOT"""
         keys, after, self.is_chosen = self._agreements.keys, self.after, True
         batches, present = keys.writes.batches, self._agreements.store.find(self.slot, self.rkey)
-        if present is None or (present is not self.record and is_register(present)) or keys.is_stale(self.hold):
+        if present is None or (present is not self.record and refuses(present, after)) or keys.is_stale(self.hold):
             self.give_up()
             return
         if (batch := keys.batch_for(self, self.give_up)) is None:
             return
         try:
             state = after if present is self.record and type(after) is bytes else to_store(self.record, present, after)
+            if present is not self.record:
+                self._agreements.late_writes.keep_replaced(self.rkey, state, present)
             batch = batches.open_apart(batch, stored_at) if stored_at else batch
             batches.add(batch, self.slot, self.rkey, present, state, self, 0)
         except PageUnreadable:
@@ -219,7 +251,7 @@ class _Accept(Voting):
             return
         names, ballots = [each.hold.rkey for each in self._proposals], [each.ballot for each in self._proposals]
         chunk = encode_chunk(*zip(*[each.row for each in self._proposals], strict=True))
-        self.frame = encode(AcceptSteps(self.id, epoch, stamp, names, ballots, chunk))
+        self.frame = encode(AcceptSteps(self.id, epoch, stamp, names, ballots, chunk, self._proposals[0].level.synced))
         self.ask(self._granters)
         self.note(self._peers.me, True)
 

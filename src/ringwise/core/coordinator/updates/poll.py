@@ -64,7 +64,7 @@ class Poll(Request):
                 self.awaited.add(owner)
 
     def _ask_all(self) -> None:
-        self.ask(filter(self.replicas.has_vote, self.replicas.writers))
+        self.ask(filter(self.replicas.may_be_needed, self.replicas.writers))
 
     def lost(self, peer: NodeId) -> None:
         self.note(peer, None)

@@ -34,6 +34,7 @@ class Prepare(Struct, gc=False):
     key: bytes  # that the steps will use
     rkey: bytes
     settled: bytes  # the last ballot of its group that this node knew to be so
+    is_synced: bool  # they are linearizable
     peer: NodeId = b""  # this and the following are set when it is sent
     ballot: bytes = b""
     asked_ms: float = 0.0
@@ -161,7 +162,7 @@ class Reserving(NodeProtocol):
             return (), False, False, False
         is_exact = level.write_scope in (level.read_scope, EACH)
         is_exact &= replicas.needed(level.w) >= replicas.needed(MAJORITY)
-        others = self._nearest(sorted(filter(replicas.has_vote, self._peers.up(replicas.writers))))
+        others = self._nearest(sorted(filter(replicas.may_be_needed, self._peers.up(replicas.writers))))
         chosen = [self._me]
         for owner in sorted(others, key=lambda each: self._slow_ms.get(each, 0.0)):
             if not replicas.is_majority(chosen):
@@ -257,12 +258,14 @@ class Reserving(NodeProtocol):
         if not (request.slots or request.released or request.withdrawn):
             return
         request.id, request.started_ms = peers.next_id(), self._now.now_ms
-        ballot, compared = self._local.votes.new_ballot() if request.prepares else b"", {}
+        ballot, compared, synced = self._local.votes.new_ballot() if request.prepares else b"", {}, []
         for name, prepare in request.prepares.items():
             prepare.peer, prepare.ballot, prepare.asked_ms = request.peer, ballot, request.started_ms
             compared[name] = prepare.rkey
+            if prepare.is_synced:
+                synced.append(name)
         head = request.id, self._topology.epoch, request.slots, request.released, self._clock.last
-        frame = encode(Reserve(*head, ballot, compared, request.withdrawn))
+        frame = encode(Reserve(*head, ballot, compared, request.withdrawn, synced))
         if request.slots:
             peers.ask(request.peer, request, frame)
         elif link is not None:

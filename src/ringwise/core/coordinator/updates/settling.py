@@ -23,7 +23,7 @@ from ringwise.core.peers.link import Link, Request
 from ringwise.core.peers.messages import Answer, NodeId, Settled, SettledStep, StepVote, encode
 from ringwise.core.replica.reservations import Reservations
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
-from ringwise.core.replica.step_acceptor import GroupVotes, StepAcceptor, lane_of
+from ringwise.core.replica.step_acceptor import SETTLED, GroupVotes, StepAcceptor, lane_of
 
 CHECKED_MAX = 400  # groups in a tick: about a millisecond
 BLOCKED_MAX = 20  # of these that have to wait for an owner
@@ -101,6 +101,7 @@ class Settling(NodeProtocol):
             is_idle = is_over and group.used_ms <= idle_ms
             is_used = acceptor.is_open(name) or name in acceptor.looking
             if is_void or (not is_used and (group.is_known or (is_over and not group.must_tell))):
+                assert is_void or group.standing is SETTLED, "an open step is never forgotten"
                 acceptor.forget(group)
                 continue
             acceptor.to_check.append(group)

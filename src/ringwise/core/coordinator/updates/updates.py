@@ -7,8 +7,8 @@
 A node has one hold of a key at a time (hold.py). Steps that come meanwhile share the next reservation, so a hot key costs few
 writes. The keys of a group have one name and one hold.
 
-That is the way of updates that merge. Steps that *decide*, and those on keys with a hash tag, are agreed instead (R12): by
-key_agreement.py if they use one key and nothing is unusual, and otherwise by group_hold.py.
+That is the way of updates that merge. Steps that *decide*, and those on keys with a hash tag or on linearizable keys, are agreed
+instead (R12): by key_agreement.py if they use one key and nothing is unusual, and otherwise by group_hold.py.
 
 Invariant: a step uses only a read that began after it arrived, because a plain SET reserves nothing.
 """
@@ -23,11 +23,12 @@ from math import inf
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.forming import Forming
 from ringwise.core.cluster.ring import HASHTAG
-from ringwise.core.consistency import EVERYWHERE, LINEARIZABLE, Level
+from ringwise.core.consistency import EVERYWHERE, LINEARIZABLE, STRONG, SYNCED, SYNCED_IN_EACH, Level, with_sync
 from ringwise.core.coordinator.forwarding import Forwarding
-from ringwise.core.coordinator.linearizable.registers import Registers
+from ringwise.core.coordinator.linearizable.keys import LinearizableKeys
+from ringwise.core.coordinator.linearizable.shown import Shown
 from ringwise.core.coordinator.updates.fence import Fence
-from ringwise.core.coordinator.updates.group_hold import CHANGES_BYTES_MAX, GroupHold, size_of_change
+from ringwise.core.coordinator.updates.group_hold import CHANGES_BYTES_MAX, GroupHold
 from ringwise.core.coordinator.updates.held_keys import HeldKeys
 from ringwise.core.coordinator.updates.hold import (
     FENCING,
@@ -44,13 +45,24 @@ from ringwise.core.coordinator.updates.hold import (
 from ringwise.core.coordinator.updates.inquiry import Inquiry
 from ringwise.core.coordinator.updates.key_agreement import KeyAgreements
 from ringwise.core.coordinator.updates.reserving import Prepare, Reserving
+from ringwise.core.coordinator.updates.step_records import size_of_change
 from ringwise.core.data.collections.indexed_collection import IndexedCollection
 from ringwise.core.data.collections.page_faults import COLD_RUNS_MAX, PageCold, PageUnreadable, without_waiting
 from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.data.merging import versions
-from ringwise.core.data.merging.register import is_register
-from ringwise.core.data.record import CHECKSUM, FORM_AT, REGISTER, UNKNOWN
-from ringwise.core.errors import Busy, Failure, NotHere, Overloaded, QuorumNotReached, UnknownOutcome, as_unknown
+from ringwise.core.data.merging.linearizable import is_linearizable
+from ringwise.core.data.record import CHECKSUM, UNKNOWN
+from ringwise.core.errors import (
+    Busy,
+    Failure,
+    NoMajority,
+    NotHere,
+    Overloaded,
+    QuorumNotReached,
+    ReadNotAnswered,
+    UnknownOutcome,
+    as_unknown,
+)
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.group import Drafts, NeedsMore, WideStep
 from ringwise.core.operations.table import COMMANDS, DELETE, MISTAKES, READ_LATEST, Step, failure_of
@@ -71,7 +83,7 @@ _NO_RECORD = frozenset({None, IN_REGISTER, IN_GROUP})  # in the place of a check
 
 
 class _EmptyStep(WideStep):
-    """It opens no key, so it never goes to a register."""
+    """It opens no key."""
 
     def run_in(self, drafts: Drafts) -> bytes:
         return b""
@@ -90,7 +102,7 @@ class Updates(NodeProtocol):
         shared: SharedState,
         forming: Forming,
         forwarding: Forwarding,
-        registers: Registers,
+        linearizable: LinearizableKeys,
         keys: HeldKeys,
         reservations: Reservations,
     ) -> None:
@@ -98,7 +110,7 @@ class Updates(NodeProtocol):
         self._me = self._peers.me
         self._forming = forming
         self._forwarding = forwarding
-        self._registers = registers
+        self._linearizable, self.registers = linearizable, linearizable.registers
         self._keys, self._writes, self.roll_calls = keys, keys.writes, keys.roll_calls
         self._reservations, self.raise_set = reservations, keys.raise_set
         self.reserving = Reserving(shared, reservations)
@@ -119,16 +131,27 @@ class Updates(NodeProtocol):
             name, is_wide = bucket.group_of(key), True
             reserved = bucket.row_key(name)
         hold, is_owner = self._holds.get(reserved), self._me in self._topology.serving[slot]
-        record = self._store.find(slot, rkey) if is_owner and (hold is None or name != key) else None
-        if (level.linearizable or (record and record[FORM_AT] == REGISTER)) and not step.is_several:
-            self._registers.update(key, step, sink, index, bucket)
-        elif not is_owner or bucket.dropped:
+        may_be_marked = is_owner and (hold is None or name != key or hold.level.synced)
+        record = self._store.find(slot, rkey) if may_be_marked else b""
+        if is_synced := is_linearizable(record) if record and not level.synced else level.synced:
+            sink = self._shown(step, sink)
+            if self.registers.is_in_force:
+                if not step.is_several:
+                    self.registers.update(key, step, sink, index, bucket)
+                    return
+                is_synced, level = False, STRONG if level.synced else level
+        if not is_owner or bucket.dropped:
             self._forwarding.send_step(key, step, level, sink, index, bucket)
         elif hold is not None and len(hold.waiting) >= WAITING_MAX:
             sink.failed(index, Overloaded("key", WAITING_MAX))
+        elif record is None and is_synced and self._topology.spans_datacenters:  # its level depends on the mark
+            again = partial(self.run, key, step, level, sink, index, bucket)
+            self._loader.load(slot, rkey, again, partial(sink.failed, index))
         else:
-            call = self.roll_calls.join(slot, level, bucket) if self.roll_calls.is_on else None
-            waiting = Waiting(key, step, level, sink, index, self._now.now_ms, call, step.decides)
+            call = self.roll_calls.join(slot, level, bucket) if self.roll_calls.is_on and not is_synced else None
+            waiting = Waiting(key, step, level, sink, index, self._now.now_ms, call, is_synced or step.decides, level)
+            if is_synced:
+                self.make_linearizable(waiting, bucket)
             if hold is None:
                 hold = self._holds[reserved] = Hold(self, self._me, name, slot, reserved, bucket, waiting, is_wide)
                 if is_wide and step.only_reads:
@@ -139,6 +162,20 @@ class Updates(NodeProtocol):
                     self.reserving.reserve(hold, level)
             else:
                 self._join(hold, waiting, is_wide)
+
+    def _shown(self, step: Step, sink: Sink) -> Sink:
+        return sink if step.name == COMMANDS or isinstance(sink, Shown) else Shown(sink, self._now)
+
+    def make_linearizable(self, waiting: Waiting, bucket: Bucket, marks: bool = False) -> None:
+        """R7: gives a step the level that it needs for a linearizable key. `marks`: or for making its keys so. HOT"""
+        waiting.sink, waiting.call, waiting.decides = self._shown(waiting.step, waiting.sink), None, True
+        slot, asked = bucket.slot_of(waiting.key), waiting.asked
+        waiting.level = with_sync(asked, len(self._topology.owners[slot])) if waiting.step.is_several else SYNCED
+        waiting.asked = LINEARIZABLE if marks else asked
+        if waiting.asked.linearizable and self._topology.spans_datacenters:
+            record = b"" if waiting.step.is_several else self._store.find(slot, bucket.row_key(waiting.key))
+            if self._linearizable.is_first_in_each(bucket, record or b""):
+                waiting.level = SYNCED_IN_EACH
 
     def has_step_from(self, until_ms: float) -> bool:
         """Whether one that had arrived by then is unanswered."""
@@ -154,12 +191,13 @@ class Updates(NodeProtocol):
             if hold.state is KEPT:
                 self._resume(hold)
 
-    def begin(self, hold: Hold, in_register: bool = False) -> None:
-        """Begins the next reservation of a key, or this one again. `in_register`: the key with its name is linearizable."""
+    def begin(self, hold: Hold) -> None:
+        """Begins the next reservation of a key, or this one again."""
         assert hold.state in (RESERVING, RELEASED), "it holds nothing"
         hold.waiting[:0], hold.running = hold.running, []
         is_owner = self._me in self._topology.serving[hold.slot] and hold.rkey[:BUCKET_BYTES] in self._live
-        if hold.waiting and is_owner and not in_register:
+        has_register = hold.waiting and hold.waiting[0].level.synced and self.registers.is_in_force
+        if hold.waiting and is_owner and not (has_register and not hold.waiting[0].step.is_several):
             hold.state = RESERVING
             if hold.is_wide and hold.needs == NOTHING and hold.waiting[0].step.only_reads:
                 self._try_to_look(hold)
@@ -168,9 +206,7 @@ class Updates(NodeProtocol):
             return
         del self._holds[hold.rkey]
         for each in hold.waiting:
-            self.run_anew(
-                each, hold.bucket, in_register and each.key == hold.key and not isinstance(each.step, WideStep)
-            )
+            self.run_anew(each, hold.bucket)
 
     def _reserve(self, hold: Hold) -> None:
         """With a prepare, if the first step is on one key, and will be agreed. HOT"""
@@ -178,7 +214,7 @@ class Updates(NodeProtocol):
         is_agreed = (first.decides or first.key != hold.key) and not (first.step.is_several or first.step.only_reads)
         if is_agreed and hold.needs == NOTHING and not (hold.bucket.grouped or self._store.waits_for_sync):
             settled = self._keys.acceptor.settled(hold.rkey, EVERYWHERE)
-            prepare = Prepare(first.key, hold.bucket.row_key(first.key), settled)
+            prepare = Prepare(first.key, hold.bucket.row_key(first.key), settled, first.level.synced)
         self.reserving.reserve(hold, first.level, False, prepare)
 
     def _try_to_look(self, hold: Hold) -> None:
@@ -199,11 +235,12 @@ class Updates(NodeProtocol):
         else:
             go_on()
 
-    def run_anew(self, waiting: Waiting, bucket: Bucket, in_register: bool) -> None:
+    def run_anew(self, waiting: Waiting, bucket: Bucket) -> None:
+        is_in_register = waiting.level.synced and self.registers.is_in_force
         self.run(
             waiting.key,
             waiting.step,
-            LINEARIZABLE if in_register else waiting.level,
+            LINEARIZABLE if is_in_register else waiting.asked,
             waiting.sink,
             waiting.index,
             bucket,
@@ -215,9 +252,20 @@ class Updates(NodeProtocol):
         hold.state = RELEASED
         self.reserving.release(hold)
 
-    def begin_again(self, hold: Hold, in_register: bool = False) -> None:
+    def begin_again(self, hold: Hold) -> None:
         self._release(hold)
-        self.begin(hold, in_register)
+        self.begin(hold)
+
+    def _begin_linearizable(self, hold: Hold) -> None:
+        """The key with its name has turned out to be linearizable."""
+        for each in (*hold.running, *hold.waiting):
+            if each.key == hold.key and not isinstance(each.step, WideStep):
+                self.make_linearizable(each, hold.bucket)
+        if hold.running[0].level.synced:
+            self.begin_again(hold)
+        else:
+            hold.is_wide = True
+            self._widen(hold, is_read=False)
 
     def read(self, hold: Hold) -> None:
         """The key is reserved: finds its newest record. HOT"""
@@ -232,7 +280,7 @@ class Updates(NodeProtocol):
             self.apply(hold, b"", local)
         elif hold.prepare is not None and self._agreements.run(hold, hold.prepare):
             return
-        elif checksum == IN_GROUP or IN_GROUP in hold.told:
+        elif checksum == IN_GROUP or IN_GROUP in hold.told or hold.level.synced:
             self._widen(hold, is_read=False)
         elif hold.must_agree() and IN_REGISTER not in (checksum, *told):
             self._widen(hold, agree and checksum is not None)
@@ -243,7 +291,7 @@ class Updates(NodeProtocol):
         elif checksum is None:
             self._loader.load(hold.slot, hold.rkey, partial(self.read, hold), partial(hold.failed, 0))
         elif checksum == IN_REGISTER or IN_REGISTER in hold.told:
-            self.begin_again(hold, in_register=True)
+            self._begin_linearizable(hold)
         elif hold.bucket.rules.evicts and {b"", EVICTED} & {checksum, *told} and self._may_ask_all(hold):
             self._ask_all(hold)  # at once, because a read of fewer would spread an old copy
         else:
@@ -334,8 +382,8 @@ class Updates(NodeProtocol):
         if (local := self._store.find(hold.slot, hold.rkey)) is None:
             again = partial(self.apply, hold, found, None, runs)
             self._loader.load(hold.slot, hold.rkey, again, partial(hold.failed, 0))
-        elif is_register(local) or is_register(found):
-            self.begin_again(hold, in_register=True)
+        elif is_linearizable(local) or is_linearizable(found):
+            self._begin_linearizable(hold)
             return None
         return local
 
@@ -450,6 +498,9 @@ class Updates(NodeProtocol):
 
     def _fail(self, hold: Hold, steps: list[Waiting], failure: Failure) -> None:
         """The read or the write has failed."""
+        if hold.level.synced and type(failure) in (QuorumNotReached, ReadNotAnswered):
+            assert isinstance(failure, QuorumNotReached)
+            failure = NoMajority(failure.needed, failure.acknowledged)
         if type(failure) is UnknownOutcome:
             Inquiry(self._shared, self, self._keys, hold, steps, failure).begin()
         elif type(failure) is NotHere:  # V4: this owner is far behind, whatever the steps have found in its record
@@ -457,7 +508,7 @@ class Updates(NodeProtocol):
                 if each.sink.is_forwarded():
                     each.sink.failed(each.index, failure)
                 else:
-                    self._forwarding.send_step(each.key, each.step, each.level, each.sink, each.index, hold.bucket)
+                    self._forwarding.send_step(each.key, each.step, each.asked, each.sink, each.index, hold.bucket)
         else:
             for each in steps:
                 each.refuse(failure)
@@ -476,7 +527,8 @@ class Updates(NodeProtocol):
             hold.waiting[:] = filterfalse(is_late, hold.waiting)
             is_silent = hold.tries and not hold.running
             for each in late:
-                each.sink.failed(each.index, QuorumNotReached(len(hold.owners), 1) if is_silent else Busy(KEY_IS_BUSY))
+                too_few = NoMajority if each.level.synced else QuorumNotReached
+                each.sink.failed(each.index, too_few(len(hold.owners), 1) if is_silent else Busy(KEY_IS_BUSY))
 
     def _tick_held(self) -> None:
         """Renews the reservations that last long, and asks other owners in the place of a slow one."""

@@ -38,6 +38,7 @@ class UsedKey(Struct, HeldKey, eq=False):
     all_answered: bool | None = None
     compared: bytes | None = None  # the checksum that the owners were last asked about
     has_votes: bool = False
+    is_remnant: bool = False  # other owners may have evicted a later write (S7)
     is_alike: bool = True  # no read was needed
     shared: bytes | None = None  # the checksum of a record that was brought to W owners; b"" if that has failed
     is_target: bool = False  # of an operation that may change it
@@ -65,6 +66,9 @@ class UsedKey(Struct, HeldKey, eq=False):
 
     def found_linearizable(self, index: int) -> None:
         self.has_votes = True
+
+    def most_owners_lack(self, index: int) -> None:
+        self.is_remnant = self.level.synced
 
     def found(self, index: int, record: bytes) -> None:
         self._group.found(self, record, index == SECOND_READ)

@@ -84,6 +84,7 @@ class WriteBatch(QuorumBatch[WriteRequest]):
     is_repair: bool = False  # records that were read, and no new writes
     in_pages: bool = False  # large records, of which each owner fetches what it lacks
     has_collections: bool = False  # or large strings, of which only the changes are logged and sent (V3)
+    is_synced: bool = field(init=False, default=False)  # an owner counts when it has the writes on its disk (R7)
     is_again: bool = field(init=False, default=False)  # other nodes may have these writes from an earlier batch
     rows: list[Row] = field(init=False, default_factory=list)  # the columns are made of them when the batch is closed
     sent: tuple[Sequence[bytes], Sequence[bytes]] = field(init=False)  # two more: bases and records as in a chunk
@@ -186,7 +187,7 @@ class WriteBatches(NodeProtocol):
         if batch is None or batch.stored_at != stored_at:
             like.apart = -self._peers.next_id()
             batch = self.open[like.apart] = WriteBatch(like.replicas, like.need, False, like.sloppy, True)
-            batch.is_healthy, batch.stored_at = like.is_healthy, stored_at
+            batch.is_healthy, batch.is_synced, batch.stored_at = like.is_healthy, like.is_synced, stored_at
         return batch
 
     def add(
@@ -210,7 +211,7 @@ class WriteBatches(NodeProtocol):
                 record = collection_sync.ready_to_send(base, record, local_record)
         if batch.local:
             self._journal.stage(slot, rkey, base, state)
-        # An owner merges the record of a linearizable key, since it has promises of its own (V10).
+        # An owner merges a register, since it has promises of its own (V10).
         batch.rows.append(
             (slot, rkey, UNKNOWN if record and record[FORM_AT] == REGISTER else base, record, sink, index)
         )
@@ -243,6 +244,7 @@ class WriteBatches(NodeProtocol):
         scope: int = EVERYWHERE,
         is_stored: bool = False,
         sloppy: bool = False,
+        synced: bool = False,
     ) -> WriteBatch:
         """The open batch for repairs, or for writes that are made again as those of `first` were (V5)."""
         is_repair = not blind if is_repair is None else is_repair
@@ -251,16 +253,17 @@ class WriteBatches(NodeProtocol):
         replicas = self._topology.in_scope(number, scope)
         local = is_stored or self._peers.me in replicas.serving
         if first is not None:
-            local, sloppy = first.local, first.sloppy
+            local, sloppy, synced = first.local, first.sloppy, first.is_synced
             if not first.below_majority:  # N may have grown since
                 need = replicas.needed(MAJORITY) if replicas.parts else max(need, replicas.needed(MAJORITY))
         code = (
             code_of(rkey) | number << GROUP_SHIFT | INTERNAL | blind << 18 | local << 17 | sloppy << 16 | in_pages << 15
         )
-        code |= is_repair << 14 | scope << 12 | need
+        code |= is_repair << 14 | scope << 12 | synced << 11 | need
         batch = self.open.get(code)
         if batch is None:
             batch = self.open[code] = WriteBatch(replicas, need, blind, sloppy, local, is_repair, in_pages)
+            batch.is_synced = synced
         batch.is_again |= first is not None
         return batch
 
@@ -286,7 +289,7 @@ class WriteBatches(NodeProtocol):
                 flags = batch.blind, batch.sloppy, batch.local, batch.is_repair, False, batch.has_collections
                 parts.append(WriteBatch(batch.replicas, batch.need, *flags))
                 parts[-1].is_healthy, parts[-1].is_again = batch.is_healthy, batch.is_again
-                parts[-1].stored_at = batch.stored_at
+                parts[-1].stored_at, parts[-1].is_synced = batch.stored_at, batch.is_synced
             parts[-1].rows.append(row)
         for part in parts:
             part.close()

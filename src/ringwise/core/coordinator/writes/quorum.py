@@ -13,7 +13,7 @@ from collections.abc import Container, Sequence
 from itertools import takewhile
 
 from ringwise.core.cluster.quorum import LOST, Replicas
-from ringwise.core.coordinator.linearizable.registers import Registers
+from ringwise.core.coordinator.linearizable.keys import LinearizableKeys
 from ringwise.core.coordinator.writes.batch import WriteBatch, WriteBatches, WriteRequest
 from ringwise.core.coordinator.writes.relay import RelaySender
 from ringwise.core.coordinator.writes.shadowed import ShadowedWrites
@@ -33,6 +33,7 @@ from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import NodeId, WriteReply, encode
 from ringwise.core.peers.topology_sync import sync_topology
 from ringwise.core.replica.large_writes import LARGE_BYTES
+from ringwise.core.replica.reservations import Reservations
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 from ringwise.wire.frame import Frame
 
@@ -44,7 +45,8 @@ class WriteQuorum(NodeProtocol):
         self,
         shared: SharedState,
         batches: WriteBatches,
-        registers: Registers,
+        linearizable: LinearizableKeys,
+        reservations: Reservations,
         hints: HintedHandoff,
         fallbacks: Fallbacks,
     ) -> None:
@@ -52,12 +54,13 @@ class WriteQuorum(NodeProtocol):
         self._me = self._peers.me
         self._batches = batches
         self._sent = batches.sent
-        self._registers, self._holder_of = registers, registers.reservations.holder_of
+        self._linearizable, self._holder_of = linearizable, reservations.holder_of
         self._hints = hints
         self._fallbacks = fallbacks
         self._shadowed_writes = ShadowedWrites(shared, batches)
         self.relays = RelaySender(shared, self)
         self.unlogged: list[WriteBatch] = []  # the end of the turn takes them, and calls `count_logged` when it is time
+        self.unsynced: list[WriteBatch] = []  # the same, for those that wait for the disk in every mode
         # Requests that an owner has refused because it has a newer topology. It gets the writes again under that topology.
         self._stale: dict[WriteRequest, None] = {}
 
@@ -84,7 +87,7 @@ class WriteQuorum(NodeProtocol):
             batch.state = AWAITS_LOG
             if not batch.in_pages:
                 self._journal.log_staged(batch.chunk)
-            self.unlogged.append(batch)
+            (self.unsynced if batch.is_synced else self.unlogged).append(batch)
         batch.place = self._me
         by_owner = batch.by_owner()
         # A node that was an owner when it made the write is no fallback node at levels that count owners only. It has no vote.
@@ -96,7 +99,7 @@ class WriteQuorum(NodeProtocol):
             batch.tally.add(batch.stored_at, batch.tally.positions)
         if batch.is_repair:  # a local read has found nothing wrong in other data centres
             by_owner = {owner: all_ for owner, all_ in by_owner.items() if owner not in batch.replicas.distant}
-        if self._topology.spans_datacenters and not (is_fallback or batch.in_pages):
+        if self._topology.spans_datacenters and not (is_fallback or batch.in_pages or batch.is_synced):
             self._send_to_relays(batch, by_owner)
         ask, is_shared = self._peers.ask, not (batch.is_mixed or batch.has_collections)
         frame: Frame = b""
@@ -159,7 +162,8 @@ class WriteQuorum(NodeProtocol):
             chunk = self._chunk(request)
         except PageUnreadable:
             chunk = encode_offers([(*row[:2], b"", row[3]) for row in picker(request.positions)(batch.rows)])
-        kind = messages.Sets if batch.blind and batch.need > 1 else messages.Write
+        kind = messages.SyncedWrite if batch.is_synced else messages.Write
+        kind = messages.Sets if batch.blind and batch.need > 1 else kind
         write = kind(request.id, batch.epoch, self._clock.last, chunk, request.stands_for)
         return encode(write) if len(chunk) < LARGE_BYTES else messages.encode_large(write)
 
@@ -332,7 +336,7 @@ class WriteQuorum(NodeProtocol):
         linearizable = [position for position, reason in refused if reason == messages.LINEARIZABLE]
         if linearizable and request in batch.pending:
             request.count_answer(self._peers, linearizable)
-            self._give_to_registers(batch, linearizable)
+            self._make_steps(batch, linearizable)
         is_void = self._me in self._topology.former or batch.prefix not in self._live
         is_stale = messages.STALE in reasons and not is_void
         if is_stale and request in batch.pending and batch.epoch == self._topology.epoch:
@@ -346,15 +350,15 @@ class WriteQuorum(NodeProtocol):
             self._missed(request, None if whole else missed)
         self.fail_hopeless(batch)
 
-    def _give_to_registers(self, batch: WriteBatch, positions: Sequence[int]) -> None:
-        """V10: these keys are linearizable, which this owner did not know. A plain SET begins anew; the outcome of others is
-        unknown, unless enough owners have not known it, either."""
+    def _make_steps(self, batch: WriteBatch, positions: Sequence[int]) -> None:
+        """V10: these keys are linearizable or guarded, which this owner did not know. A plain SET begins anew; the outcome of
+        others is unknown, unless enough owners have not known it, either."""
         for position in positions if batch.blind else ():
             version = versions.newest(batch.records[position])
             if version is not None and batch.tally.close(position):
                 bucket = self._buckets.get(int.from_bytes(batch.rkeys[position][:BUCKET_NUMBER_BYTES], "big"))
                 sink, index = batch.sinks[position], batch.indexes[position]
-                self._registers.write_again(key_of(batch.rkeys[position]), version, sink, index, bucket)
+                self._linearizable.write_again(key_of(batch.rkeys[position]), version, sink, index, bucket)
 
     def _count(self, batch: WriteBatch, owner: NodeId, positions: Sequence[int]) -> None:
         """Counts one more copy, and answers the writes that have enough. HOT"""

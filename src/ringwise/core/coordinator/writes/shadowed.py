@@ -17,7 +17,7 @@ from ringwise.core.coordinator.writes.batch import IssuedWrite, WriteBatch, Writ
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.data.merging import versions
-from ringwise.core.data.merging.register import is_register
+from ringwise.core.data.merging.linearizable import is_linearizable
 from ringwise.core.data.record import Dot, Sibling
 from ringwise.core.errors import Failure, Flushed, UnknownOutcome
 from ringwise.core.hybrid_clock import stamp_above
@@ -65,9 +65,7 @@ class ShadowedWrites(NodeProtocol):
             self._loading += 1
             self._loader.load(slot, rkey, partial(self._loaded, batch, position), partial(self._lost, batch, position))
             return
-        if is_register(
-            local_record
-        ):  # V10: the first write is a late one now, and an ordinary record would lose the votes
+        if is_linearizable(local_record):  # V10: the first write is a late one now
             self._fail(batch, position, Failure("the key has become linearizable"))
             return
         version = versions.newest(record)

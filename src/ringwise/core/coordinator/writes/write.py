@@ -21,7 +21,7 @@ from ringwise.core.cluster.forming import Forming
 from ringwise.core.consistency import EVERYWHERE, Level
 from ringwise.core.coordinator.batch_groups import HEALTHY, NOT_BLIND
 from ringwise.core.coordinator.forwarding import Forwarding
-from ringwise.core.coordinator.linearizable.registers import Registers
+from ringwise.core.coordinator.linearizable.keys import LinearizableKeys
 from ringwise.core.coordinator.reads.batch import Names
 from ringwise.core.coordinator.reads.read import ReadCoordinator
 from ringwise.core.coordinator.writes.batch import WriteBatch, WriteBatches
@@ -32,9 +32,9 @@ from ringwise.core.data.collections.indexed_collection import IndexedCollection
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.data.merging import versions
-from ringwise.core.data.merging.register import is_register
+from ringwise.core.data.merging.linearizable import is_linearizable
 from ringwise.core.data.merging.versions import Write
-from ringwise.core.data.record import CHECKSUM, FORM_AT, REGISTER
+from ringwise.core.data.record import CHECKSUM, COUNT_AT, FORM_AT, PLAIN
 from ringwise.core.errors import (
     ClockSkewed,
     Failure,
@@ -50,6 +50,7 @@ from ringwise.core.handoff.fallbacks import Fallbacks
 from ringwise.core.handoff.hints import HintedHandoff
 from ringwise.core.peers import messages
 from ringwise.core.peers.chunks import OFFERED
+from ringwise.core.replica.reservations import Reservations
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState, TopologyChange
 from ringwise.core.sink import Sink
 
@@ -70,7 +71,8 @@ class WriteCoordinator(NodeProtocol):
         shared: SharedState,
         forming: Forming,
         forwarding: Forwarding,
-        registers: Registers,
+        linearizable: LinearizableKeys,
+        reservations: Reservations,
         reads: ReadCoordinator,
         hints: HintedHandoff,
         fallbacks: Fallbacks,
@@ -79,18 +81,19 @@ class WriteCoordinator(NodeProtocol):
         self._me = self._peers.me
         self._forming = forming
         self._forwarding = forwarding
-        self._registers = registers
+        self._linearizable = linearizable
         self._reads = reads
         self._fallbacks = fallbacks
         self.batches = WriteBatches(shared)
-        self.quorum = WriteQuorum(shared, self.batches, registers, hints, fallbacks)
+        self.quorum = WriteQuorum(shared, self.batches, linearizable, reservations, hints, fallbacks)
         self.open, self._proposed = self.batches.open, self.batches.proposed
         # These leave before a write of their key, or the owners would seem to differ.
         self._open_reads = reads.open_keys
         self._owner_set = self._topology.owner_set
         self._groups = reads.groups
         self._stage = self._journal.stage_value
-        self._reserved, self._note_sets = registers.reservations.names, registers.reservations.note_sets
+        self._reserved, self._note_sets = reservations.names, reservations.note_sets
+        self._guarded = shared.guarded
         self._home = self._buckets.home
         self.floors: dict[int, int] = {}  # R11: by slot, a stamp that an update may have had
 
@@ -118,7 +121,7 @@ class WriteCoordinator(NodeProtocol):
         batch = self.open.get(bucket.code | self._groups[self._owner_set[slot]] | level.code)
         if batch is None:
             if level.linearizable:
-                self._registers.write(key, Write(value, "", 0, expiry_ms), sink, index, bucket)
+                self._linearizable.write(key, Write(value, "", 0, expiry_ms), level, sink, index, bucket)
                 return
             again = partial(self.put, key, value, level, sink, index, expiry_ms, bucket, stamp)
             batch = self._open_batch(slot, level, True, again, sink, index, bucket)
@@ -129,8 +132,8 @@ class WriteCoordinator(NodeProtocol):
         elif (old := self._store.find(slot, rkey)) is None:
             again = partial(self.put, key, value, level, sink, index, expiry_ms, bucket, stamp)
             self._loader.load(slot, rkey, again, partial(sink.failed, index))
-        elif old and old[FORM_AT] == REGISTER:
-            self._registers.write(key, Write(value, "", 0, expiry_ms), sink, index, bucket)
+        elif rkey in self._guarded or (old and (old[FORM_AT] != PLAIN or old[COUNT_AT] > 1) and is_linearizable(old)):
+            self._linearizable.write(key, Write(value, "", 0, expiry_ms), level, sink, index, bucket)
         else:
             base = old[CHECKSUM]
             try:
@@ -165,7 +168,7 @@ class WriteCoordinator(NodeProtocol):
         The context of a client may be from the future only if the key is, too (V7).
         """
         if level.linearizable:
-            self._registers.write(key, write, sink, index, bucket)
+            self._linearizable.write(key, write, level, sink, index, bucket)
             return
         bucket = bucket or self._buckets.home
         slot = bucket.slot_of(key)
@@ -181,8 +184,8 @@ class WriteCoordinator(NodeProtocol):
         local_record = self._local_record(slot, rkey, again, sink, index)
         if local_record is None:
             return
-        if is_register(local_record):
-            self._registers.write(key, write, sink, index, bucket)
+        if is_linearizable(local_record) or (rkey in self._guarded and not write.derived):
+            self._linearizable.write(key, write, level, sink, index, bucket)
             return
         context = write.context
         try:
@@ -231,7 +234,9 @@ class WriteCoordinator(NodeProtocol):
                 index, record
             )  # V3: fallback nodes keep only its changes, and each of these has had its own write
         else:
-            self.repair(slot, bucket.row_key(key), record, need, sink, index, names, level.write_scope, sloppy)
+            self.repair(
+                slot, bucket.row_key(key), record, need, sink, index, names, level.write_scope, sloppy, level.synced
+            )
 
     def repair(
         self,
@@ -244,6 +249,7 @@ class WriteCoordinator(NodeProtocol):
         names: Names = None,
         scope: int = EVERYWHERE,
         sloppy: bool = False,
+        synced: bool = False,
     ) -> None:
         """Brings a merged record to the owners (R3), without a new dot. `names`: only these members of a large collection."""
         if rkey[:BUCKET_BYTES] not in self._live:
@@ -255,7 +261,7 @@ class WriteCoordinator(NodeProtocol):
         owned = (shares_vote and not self._store.failed) or self._me in replicas.serving
         local_record = self._store.find(slot, rkey) if owned else b""
         if local_record is None:
-            again = partial(self.repair, slot, rkey, record, need, sink, index, names, scope, sloppy)
+            again = partial(self.repair, slot, rkey, record, need, sink, index, names, scope, sloppy, synced)
             self._loader.load(slot, rkey, again, partial(sink.failed, index))
             return
         if owned and (self._store.failed or not self._topology.formed):
@@ -263,16 +269,13 @@ class WriteCoordinator(NodeProtocol):
             return
         in_pages = need > 1 and names is None and owned and isinstance(record, IndexedCollection)
         batch = self.batches.open_internal(
-            slot, rkey, need, False, in_pages=in_pages, scope=scope, is_stored=owned, sloppy=sloppy
+            slot, rkey, need, False, in_pages=in_pages, scope=scope, is_stored=owned, sloppy=sloppy, synced=synced
         )
         if is_excerpt:  # it is marked, because it is not the whole record
             batch.rows.append((slot, rkey, OFFERED, record, sink, index))
             return
         try:
             merged = versions.merge(local_record, record) if local_record else record
-            if is_register(merged) and self._shared.offered.is_large(rkey, merged):
-                sink.stored(index, merged)  # V10: its own rounds bring it to the owners
-                return
             self._shared.late_writes.keep_replaced(rkey, merged, local_record)
             if isinstance(merged, IndexedCollection) and names is not None:
                 merged = collection_excerpts.with_confirmation(merged, names)
@@ -343,7 +346,7 @@ class WriteCoordinator(NodeProtocol):
         bucket.check()
         need = replicas.needed(level.w)  # of all owners, also while one of them is bootstrapping (T4)
         batch = WriteBatch(replicas, need, blind, level.sloppy, self._me in serving)
-        batch.is_healthy = is_healthy
+        batch.is_healthy, batch.is_synced = is_healthy, level.synced
         up = copies if is_healthy else replicas.votes([*filter(self._peers.is_up, replicas.writers)])
         if up < need and level.sloppy and (batch.local or not up):
             available = self._fallbacks.available(replicas)

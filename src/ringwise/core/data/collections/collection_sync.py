@@ -21,7 +21,6 @@ from xxhash import xxh3_64_digest
 from ringwise.core.data import record as records
 from ringwise.core.data.causal_context import Progress
 from ringwise.core.data.collections import deltas
-from ringwise.core.data.collections.collection_changes import with_delta
 from ringwise.core.data.collections.collection_excerpts import excerpt, is_excerpt, shows_type
 from ringwise.core.data.collections.deltas import Revision
 from ringwise.core.data.collections.differences import bridge
@@ -38,8 +37,6 @@ from ringwise.core.data.types.or_map import STREAM
 from ringwise.core.data.types.stream_rows import ENTRIES, HEAD
 
 SENT_WHOLE_MAX = 32 * 1024  # bytes: to encode or merge a larger state would stop the event loop for milliseconds
-_ACCEPTED = slice(records.ACCEPTED_AT, records.ACCEPTED_AT + records.BALLOT_BYTES)
-LAST_DELTA_MAX = 256 * 1024  # bytes, in an exact stub
 RECORD_BYTES_MAX = 62 * 1024 * 1024  # of one that is sent whole: it has to fit into a frame
 REVISIONS_SENT_MAX = 256  # of a collection on the disk: the reader may have to read three pages for each
 
@@ -144,12 +141,6 @@ def encoded_or_stub(record: bytes) -> bytes:
     return stub(record)
 
 
-class _Exact(msgspec.Struct, array_like=True, frozen=True):
-    register: bytes  # the record without its state; b"" for a state alone
-    checksum: bytes  # of the state
-    revisions: list[tuple[bytes, bytes]]  # the last ones: base and delta
-
-
 class _Stub(msgspec.Struct, array_like=True, frozen=True, omit_defaults=True):
     """Stands for a large state in frames: its progress, and its newest change and a short text for people (`summary`)."""
 
@@ -159,58 +150,19 @@ class _Stub(msgspec.Struct, array_like=True, frozen=True, omit_defaults=True):
     last: Dot
     stamp: records.Natural
     text: bytes
-    exact: _Exact | None = None
     others: tuple[Sibling, ...] = ()  # of a copy that was just placed (V11)
 
 
 _stub_decoder = msgspec.msgpack.Decoder(_Stub)
 
 
-def stub(state: IndexedCollection, exact: _Exact | None = None) -> bytes:
+def stub(state: IndexedCollection) -> bytes:
     try:
         last, text = _for_people(state)
     except PageUnreadable:
         last, text = max([*state.progress.vector.items(), *state.progress.cloud]), b"a damaged collection"
-    content = _Stub(
-        *state.progress.lists(), last, state.totals.stamp, text, exact, state.others if state.is_placed else ()
-    )
+    content = _Stub(*state.progress.lists(), last, state.totals.stamp, text, state.others if state.is_placed else ())
     return state[:CHECKSUM_BYTES] + bytes((STUB,)) + records.pack(content)
-
-
-def exact_stub(record: bytes, state: IndexedCollection) -> bytes:
-    """Stands for just this state of a linearizable key, or for the register with it (R7)."""
-    recent: list[tuple[bytes, bytes]] = []
-    size = 0
-    for revision in reversed(list(state.revisions)) if record is state else ():
-        if (size := size + len(revision.delta)) > (SENT_WHOLE_MAX if recent else LAST_DELTA_MAX):
-            break
-        recent.append((revision.base, revision.delta))
-    exact = _Exact(b"" if record is state else bytes(record), state[CHECKSUM], recent[::-1])
-    return record[CHECKSUM] + stub(state, exact)[FORM_AT:]
-
-
-def _exact_in(stub: bytes) -> _Exact:
-    return _stub_decoder.decode(memoryview(stub)[FORM_AT + 1 :]).exact or _Exact(b"", stub[CHECKSUM], [])
-
-
-def register_in(record: bytes) -> bytes:
-    """For the stub of a register, a record with its ballots alone; else b""."""
-    return _exact_in(record).register if is_stub(record) else b""
-
-
-def checksum_of_state(stub: bytes) -> bytes:
-    return _exact_in(stub).checksum
-
-
-def resolved(stub: bytes, record: bytes) -> bytes | None:
-    """What an exact stub stands for, if a record has that state, or one from which its revisions lead there."""
-    exact, state = _exact_in(stub), collection_in(record)
-    for base, delta in exact.revisions:
-        if state is not None and state[CHECKSUM] == base:
-            state = with_delta(state, deltas.decode_delta(delta), delta)
-    if state is None or state[CHECKSUM] != exact.checksum:
-        return None
-    return records.with_collection(exact.register, state) if exact.register else state
 
 
 def placement_in(stub: bytes) -> tuple[Sequence[Sibling], Progress]:
@@ -251,8 +203,6 @@ def has_all(record: bytes, stub: bytes) -> bool:
     """Whether a record has all changes of the state that a stub stands for."""
     if record[:CHECKSUM_BYTES] == stub[:CHECKSUM_BYTES]:
         return True
-    if any(accepted := register_in(stub)[_ACCEPTED]):
-        return len(record) > FORM_AT and record[FORM_AT] == records.REGISTER and record[_ACCEPTED] >= accepted
     indexed = collection_in(record) or as_indexed(record)
     progress = indexed.progress if indexed is not None else Progress.of(records.unpack(record))
     return progress.includes(progress_of(stub))

@@ -11,6 +11,7 @@ from ringwise.core.data.collections.head import is_inline
 from ringwise.core.data.collections.indexed_collection import IN_ORDER, as_indexed, name_of
 from ringwise.core.data.collections.pages import Snapshot
 from ringwise.core.data.collections.rows import ListRows, Row, Rows
+from ringwise.core.data.merging.linearizable import MARK_DOT, has_mark
 from ringwise.core.data.record import encoded, unpack
 
 
@@ -42,7 +43,8 @@ def _rows_of(record: bytes, content_type: str) -> Rows:
 
 def changes_unseen_by(context: Context, record: bytes) -> bytes | None:
     """What a state with this context has to merge to include the record; None if its revisions do not reach back so far."""
-    state, seen = as_indexed(record), Progress.of(context)
+    marks = [MARK_DOT] * has_mark(record)  # no context has it (V10)
+    state, seen = as_indexed(record), Progress.of(Context([*marks, *context.vector], context.cloud))
     if state is None or is_inline(state):
         return encoded(record)
     if seen.includes(state.progress):

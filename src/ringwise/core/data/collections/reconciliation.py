@@ -114,9 +114,8 @@ def is_answer(record: bytes) -> bool:
 class Reconciliation:
     """The reader's side. Between two answers, the caller may put equal `trees` in the place of these."""
 
-    def __init__(self, like: bytes, wanted: bytes = b"") -> None:
-        """`like`: a record that probably shares many members with the owner's. `wanted`: the checksum of an offered state."""
-        self._wanted = wanted
+    def __init__(self, like: bytes) -> None:
+        """`like`: a record that probably shares many members with the owner's."""
         self._like = collection_in(like)
         self.trees: list[Tree] = [_empty(Snapshot())] if self._like is None else self._like.trees
         self.head = b""  # the owner's record, without its members
@@ -129,8 +128,6 @@ class Reconciliation:
         return bool(self.head) and not self._waiting
 
     def question(self) -> bytes:
-        if self._wanted and not self.head:
-            return UNKNOWN + records.pack(AboutRanges(self._wanted, -1))
         return UNKNOWN + records.pack(AboutRanges(self.head[CHECKSUM], self._tree, self._waiting[:RANGES_MAX]))
 
     def take(self, record: bytes) -> None:

@@ -1,4 +1,4 @@
-"""The record of a linearizable key (V10): the state that its owner has accepted, with two ballots.
+"""The record of a linearizable key in release 0.4.0 (V10): the state that its owner has accepted, with two ballots.
 
     checksum 8 | 08 | digest 8 | promised 18 | accepted 18 | length of the base u32 | base | state
 
@@ -37,7 +37,6 @@ from ringwise.core.data.record import (
 NO_BALLOT = bytes(BALLOT_BYTES)  # below all ballots
 NODE_BYTES = 6
 _ORDINARY = 1 << 63
-FOUNDER = b"\xff\xff\xff\xff"  # no node id begins so
 _NO_DIGEST = bytes(8)
 # Made once, because each operation takes these parts of a record several times.
 _FORM = slice(FORM_AT, FORM_AT + 1)
@@ -94,12 +93,6 @@ def stamp_of(ballot: bytes) -> int:
 
 def is_fast(ballot: bytes) -> bool:
     return NO_BALLOT < ballot < b"\x80"
-
-
-def is_founding(ballot: bytes) -> bool:
-    """Whether its state is just the merge of ordinary records, without any operation. It has FOUNDER and six random bytes of its
-    run in the place of the proposer."""
-    return ballot.startswith(FOUNDER, 8)
 
 
 def votes_needed(ballot: bytes, owners: int) -> int:

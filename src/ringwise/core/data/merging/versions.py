@@ -13,7 +13,8 @@ has the dot of the write that made it. A version whose dot is seen, but which do
     seen {A:1} live A:1  ── write at B by a client that saw nothing ──▶ seen {A:1,B:1} live A:1, B:1  siblings
 
 Invariants
-* Merge is commutative, associative and idempotent, byte for byte, and b"" is its neutral element.
+* Merge is commutative, associative and idempotent, byte for byte, and b"" is its neutral element. A linearizable key is the
+  exception: an ordinary state that meets it is set aside (V10).
 * The stamp of a version is greater than all stamps that its context covers (V1), which dots.py ensures. So the greatest
   stamp of the living versions is the greatest that the record has ever seen (`max_stamp`).
 
@@ -43,6 +44,13 @@ from ringwise.core.data.collections import (
 from ringwise.core.data.collections.collection_supplement import merge_supplement
 from ringwise.core.data.collections.head import collection_in, is_inline
 from ringwise.core.data.collections.indexed_collection import IndexedCollection, as_indexed
+from ringwise.core.data.merging.linearizable import (
+    MARK_ACTOR,
+    MARK_DOT,
+    ONLY_MARK,
+    has_mark,
+    is_set_aside,
+)
 from ringwise.core.data.merging.register import NO_BALLOT, Register, decode, is_register, newer, taken_over
 from ringwise.core.data.record import (
     CHECKSUM_BYTES,
@@ -50,6 +58,7 @@ from ringwise.core.data.record import (
     DELTA,
     DOT_AT,
     ENTRY_BYTES,
+    EXCERPT,
     FORM_AT,
     GENERAL,
     PAGED,
@@ -140,9 +149,13 @@ def merge(a: bytes, b: bytes) -> bytes:
         return _merge_registers(a, b)
     elif b[FORM_AT] == SUPPLEMENT:
         return merge_supplement(a, b)
-    elif PAGED in (a[FORM_AT], b[FORM_AT]):
+    if (is_marked := has_mark(a)) != has_mark(b):
+        marked, other = (a, b) if is_marked else (b, a)
+        if marked[FORM_AT] != EXCERPT and is_set_aside(other):
+            return other if marked == ONLY_MARK else marked
+    if PAGED in (a[FORM_AT], b[FORM_AT]):
         return large_string.merge(a, b, merge_states, merge)
-    elif a[FORM_AT] >= ROWS or b[FORM_AT] >= ROWS:
+    if a[FORM_AT] >= ROWS or b[FORM_AT] >= ROWS:
         return collection_merge.merge(a, b, merge_states)
     return records.encode(merge_states(records.decode(a), records.decode(b)))
 
@@ -155,13 +168,30 @@ def copy_merge(local: bytes, other: bytes) -> bytes:
 
 
 def _merge_registers(local: bytes, other: bytes, join: Callable[[Register, Register], Register] = newer) -> bytes:
-    """V10: the state that was accepted last. Only as long as none was accepted, the ordinary states are merged."""
+    """V10: the marked record that has replaced a register, or else the state that was accepted last. Only as long as none was
+    accepted, the ordinary states are merged."""
+    for each in (local, merge_supplement(b"", other) if other[FORM_AT] == SUPPLEMENT else other):
+        if each and each[FORM_AT] != EXCERPT and has_mark(each):
+            return each
     mine, theirs = decode(local), decode(other)
     if mine.accepted == theirs.accepted == NO_BALLOT:
         merged = Register(max(mine.promised, theirs.promised), NO_BALLOT, merge(mine.state, theirs.state))
     else:
         merged = join(mine, theirs)
     return local if merged == mine else merged.encode()
+
+
+def with_mark(record: bytes) -> bytes:
+    """The same state of a linearizable key (linearizable.py). That is a change, which only the owners together may make."""
+    if has_mark(record):
+        return record
+    if (indexed := as_indexed(record)) is not None:
+        return collection_changes.after_delta(indexed, records.Delta([], [], [], [MARK_DOT]), merge_states)
+    if (large := large_string.as_large(record)) is not None:
+        head = with_mark(large.head)
+        return large_string.with_head(large, head, large.pages)
+    state = records.unpack(record)
+    return records.encode(Record([MARK_DOT, *state.vector], state.cloud, state.siblings, state.world, state.partial))
 
 
 def supersedes(a: bytes, b: bytes) -> bool:
@@ -493,7 +523,7 @@ def version_name(version: Sibling) -> str:
 def with_agreed_expiry(record: bytes, until_ms: int) -> bytes:
     """The record of a linearizable key, whose expiry is a change like any other (V10). Its value expires after `until_ms` at the
     earliest, so that no command misses it whose clock is ahead. Its fields have expired up to the agreed time."""
-    record = _with_agreed_fields(record) if record and record[FORM_AT] == ROWS else record
+    record = with_agreed_fields(record)
     if (
         has_no_expiry(record)
         or visible_version(head_of(record), until_ms) is not None
@@ -508,12 +538,12 @@ def with_agreed_expiry(record: bytes, until_ms: int) -> bytes:
         if each.content_type != maps.FIELD_EXPIRY  # that of the placeholder in an outline
     ]
     if indexed is not None:
-        return _with_agreed_fields(indexed_collection.with_others(indexed, late))
+        return with_agreed_fields(indexed_collection.with_others(indexed, late))
     return records.encode(Record(state.vector, state.cloud, late, state.world, state.partial))
 
 
-def _with_agreed_fields(record: bytes) -> bytes:
-    expiring = expiring_hash(record)
+def with_agreed_fields(record: bytes) -> bytes:
+    expiring = expiring_hash(record) if record and record[FORM_AT] == ROWS else None
     return record if expiring is None else with_fields_at(expiring, sets.agreed_time(expiring.others))
 
 
@@ -622,7 +652,7 @@ def context_of(record: bytes) -> Context:
     """The context of a client that reads this record, which it returns with its next write of the key."""
     indexed = as_indexed(record)
     state = records.unpack(head_of(record)) if indexed is None else indexed.with_siblings([])
-    return Context(state.vector, state.cloud, max_stamp(record))
+    return Context(state.vector[1:] if MARK_DOT in state.vector[:1] else state.vector, state.cloud, max_stamp(record))
 
 
 def context_of_version(record: bytes, version: Sibling) -> Context:
@@ -649,7 +679,7 @@ def unseen_dots(context: Context, record: bytes) -> int:
     count = sum(not client.has(*dot) for dot in seen.cloud)
     for actor, counter in seen.vector.items():
         reached = client.vector.get(actor, 0)
-        if counter > reached:
+        if counter > reached and actor != MARK_ACTOR:
             count += counter - reached - sum(reached < each <= counter for own, each in client.cloud if own == actor)
     return count
 
@@ -657,7 +687,7 @@ def unseen_dots(context: Context, record: bytes) -> int:
 def is_overtaken(context: Context, record: bytes) -> bool:
     """Whether the key was written or deleted since the context was read, as far as the record shows. If there is no record, but
     the context has seen a write, the key was deleted and its tombstone collected (V8)."""
-    return unseen_dots(context, record) > 0 if record else bool(context.vector or context.cloud)
+    return unseen_dots(context, record) > 0 if record and record != ONLY_MARK else bool(context.vector or context.cloud)
 
 
 def context_with_record(context: Context, record: bytes) -> Context:

@@ -17,20 +17,19 @@ An operation takes effect once. If an accept fails, nobody knows yet whether its
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Collection, Sequence
 from functools import partial
 from math import inf
-
-from msgspec import structs
-from xxhash import xxh3_64_digest
 
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.quorum import LOST, WON
 from ringwise.core.consistency import EACH, EVERYWHERE, LINEARIZABLE, MAJORITY
-from ringwise.core.coordinator.linearizable.batch import AcceptBatches
-from ringwise.core.coordinator.linearizable.handover import KeyHandover
-from ringwise.core.coordinator.linearizable.questions import Questions
-from ringwise.core.coordinator.linearizable.rounds import (
+from ringwise.core.coordinator.linearizable.expiry import certain_ms
+from ringwise.core.coordinator.release_0_4.acceptor import RegisterAcceptor
+from ringwise.core.coordinator.release_0_4.batch import AcceptBatches
+from ringwise.core.coordinator.release_0_4.handover import KeyHandover
+from ringwise.core.coordinator.release_0_4.questions import Questions
+from ringwise.core.coordinator.release_0_4.rounds import (
     ENDED,
     LOADING,
     LONG_TRIES_MAX,
@@ -44,30 +43,24 @@ from ringwise.core.coordinator.linearizable.rounds import (
     Round,
 )
 from ringwise.core.data import record as records
-from ringwise.core.data.collections.collection_sync import has_all
 from ringwise.core.data.collections.page_faults import PageUnreadable, without_waiting
 from ringwise.core.data.keys import BUCKET_BYTES, BUCKET_NUMBER_BYTES, key_of
 from ringwise.core.data.merging import register as registers
 from ringwise.core.data.merging import versions
-from ringwise.core.data.merging.field_times import needs_agreement, with_agreed_time
 from ringwise.core.data.merging.register import (
-    FOUNDER,
     NO_BALLOT,
     NODE_BYTES,
     ballot_of,
     is_fast,
-    is_founding,
     node_in,
     stamp_of,
     votes_needed,
 )
-from ringwise.core.data.record import BALLOT_BYTES, FORM_AT, ROWS, UNKNOWN
-from ringwise.core.data.types.or_set import agreed_time
+from ringwise.core.data.record import BALLOT_BYTES, UNKNOWN
 from ringwise.core.errors import Failure, Flushed, NoMajority, Overloaded, UnknownOutcome
 from ringwise.core.hybrid_clock import wall_of
 from ringwise.core.operations.draft import Draft
-from ringwise.core.operations.large_copy import Unstaged
-from ringwise.core.operations.strings import DELETE
+from ringwise.core.operations.marking import ended, without_expired
 from ringwise.core.operations.table import MERGE_LATE, READ_LATEST, Step, outcome_of
 from ringwise.core.peers import messages
 from ringwise.core.peers.messages import (
@@ -75,7 +68,6 @@ from ringwise.core.peers.messages import (
     Question,
     Vote,
 )
-from ringwise.core.replica.register_acceptor import RegisterAcceptor
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState, TopologyChange
 from ringwise.core.sink import NULL_SINK, Sink
 from ringwise.core.slices import Later
@@ -94,7 +86,6 @@ class RegisterProposer(NodeProtocol):
         super().__init__(shared)
         self._acceptor = acceptor
         self._proposer = self._peers.me + self._rng.randbytes(4)
-        self._founder = FOUNDER + xxh3_64_digest(self._proposer)[:NODE_BYTES]
         self._last_operation = 0
         self.keys: dict[bytes, PendingKey] = {}  # by row key
         self.ready: list[PendingKey] = []  # those that are READY, and some that have ENDED since
@@ -173,8 +164,6 @@ class RegisterProposer(NodeProtocol):
             if node_in(register.promised) not in (self._peers.me, _NO_NODE):
                 self._handover.take_back(key.rkey)
             ballot = self._next_ballot(max(register.promised, key.refused_for))
-            if key.founds:
-                ballot, key.founds = ballot_of(stamp_of(ballot), self._founder), False
             self._ask(key, Question(key.slot, key.rkey, ballot, known=known), state)
 
     def _has_majority(self, slot: int) -> bool:
@@ -233,15 +222,12 @@ class RegisterProposer(NodeProtocol):
             key.refused_for = max(key.refused_for, vote.promised)
         elif not vote.refused:
             round_.votes[node] = vote
-        if key.round is not round_ or round_.is_fetching:
+        if key.round is not round_:
             return
         need = votes_needed(ballot, len(round_.replicas.owners)) if is_fast(ballot) else MAJORITY
         outcome = round_.replicas.outcome(round_.votes, round_.waits_for, need)
         if outcome is WON:
-            if round_.question.state is not None and is_founding(ballot):
-                self._remember(key.rkey, round_.question.next_ballot + ballot)
-                self._change(key)
-            elif round_.question.state is not None:
+            if round_.question.state is not None:
                 self.end(key, ballot, round_.question.next_ballot)
             else:
                 self._go_on(key, round_)
@@ -261,56 +247,17 @@ class RegisterProposer(NodeProtocol):
         if not (question.ballot or is_chosen):  # the owners differ: a majority has to accept the newest state
             self._change(key)
             return
-        founds = self._has_to_found(key, round_, accepted, is_chosen)
-        if founds != is_founding(question.ballot):
-            key.founds = founds
-            self._change(key)
-            return
-        if not founds and self._has_common_record(key, question.ballot, accepted):
+        if self._has_common_record(key, question.ballot, accepted):
             # The accept goes with those of other keys at the end of the turn. This owner may promise another ballot before that.
             self._remember(key.rkey, question.ballot + accepted)
             self._begin_soon(key)
             return
-        if (lacking := round_.stub_for(accepted)) is not None:
-            self._fetch(key, round_, *lacking)
-            return
         state = round_.state_of(accepted)
-        if founds:
-            next_ballot = self._next_ballot(question.ballot)
-            self._ask(key, Question(key.slot, key.rkey, question.ballot, next_ballot, NO_BALLOT, state), b"")
-            return
         if accepted == NO_BALLOT and state and key.bucket.rules.evicts and round_.has_empty_owner:
             # S7: that one may have evicted a later write, and a register would keep the old value for good.
             is_on_its_way = self._now.wall_ms - wall_of(versions.max_stamp(state)) < self._config.request_timeout_ms
-            state = state if is_on_its_way else self._ended(state)
+            state = state if is_on_its_way else ended(state, self._dots)
         self._run(key, question.ballot, accepted, state, round_.last_operation if is_chosen else 0)
-
-    def _has_to_found(self, key: PendingKey, round_: Round, accepted: bytes, is_chosen: bool) -> bool:
-        """V10: owners keep no copy of a very large ordinary state (core/replica/late_writes.py). So it has to last by itself
-        before any operation runs on it."""
-        if accepted != NO_BALLOT:
-            return is_founding(accepted) and not is_chosen
-        if is_founding(round_.question.ballot) or round_.stub_for(accepted) is not None:
-            return True
-        states = round_.state, *(vote.state or b"" for vote in round_.votes.values())
-        return any(self._shared.offered.is_large(key.rkey, state) for state in states)
-
-    def _fetch(self, key: PendingKey, round_: Round, node: NodeId, stub: bytes) -> None:
-        """No deadline runs meanwhile (B6)."""
-        round_.is_fetching, end_busy = True, self._long_steps.keep_busy(key.slot)
-
-        def fetched(state: bytes | None) -> None:
-            end_busy()
-            if key.round is round_ and state is None:
-                self.retry(key)
-            elif key.round is round_:
-                round_.votes[node] = round_.votes[node]._replace(state=state)
-                self._go_on(key, round_)
-
-        if round_.votes[node].accepted == round_.question.known == NO_BALLOT and has_all(round_.state, stub):
-            fetched(round_.state)
-        else:
-            self._acceptor.exact.fetch(node, key.slot, key.rkey, stub, fetched)
 
     def _has_common_record(self, key: PendingKey, promised: bytes, accepted: bytes) -> bool:
         """Whether the owners that have just voted should have the same record as this node."""
@@ -336,12 +283,10 @@ class RegisterProposer(NodeProtocol):
         new_state = state
         if not versions.has_no_expiry(state):
             # Before a key becomes linearizable, its expiry is that of any other key.
-            expired_ms = self._now.wall_ms if accepted == NO_BALLOT or is_founding(accepted) else self.certain_ms(state)
-            new_state = self._without_expired(state, expired_ms)
+            expired_ms = self._now.wall_ms if accepted == NO_BALLOT else certain_ms(self._now, state)
+            new_state = without_expired(state, expired_ms, self._dots)
             if new_state is not state and self._shared.has_key_events:
                 self._shared.vanished.append((key.rkey, state))
-            if new_state[FORM_AT] == ROWS and needs_agreement(new_state, expired_ms):
-                new_state = with_agreed_time(new_state, expired_ms, self._dots)
             if not ballot and new_state is not state:
                 self._change(key)
                 return
@@ -384,26 +329,16 @@ class RegisterProposer(NodeProtocol):
         key.waiting = [operation for operation in due if operation not in ran]
         due = [operation for at, operation in enumerate(due) if at < count or operation in ran]
         results: list[Result] = []
-        copies: list[Unstaged] = []
         epoch = self._topology.epoch
 
         def work() -> None:
             results.clear()
-            try:
-                for operation in due:
-                    results.append(self._run_one(key, operation, results[-1].after if results else state))
-            except Unstaged as unstaged:
-                copies.append(unstaged)
+            for operation in due:
+                results.append(self._run_one(key, operation, results[-1].after if results else state))
 
-        def propose(run_again: Callable[[], None]) -> None:
+        def propose() -> None:
             if key.state is ENDED:
                 return
-            if copies and not results:  # V11
-                copies.pop().stage(LINEARIZABLE, run_again)
-                return
-            if copies:  # the operations before it would make another state in each run, so they go first
-                key.waiting[:0] = [each for each in due[len(results) :] if each in ran and each in key.operations()]
-                del due[len(results) :]
             done = {*due, *(each.operation for each in earlier)}
             if self._topology.changed[key.slot] > epoch or not done.issubset(key.operations()):
                 self.retry(key, at_once=True)
@@ -415,11 +350,7 @@ class RegisterProposer(NodeProtocol):
             self.retry(key, at_once=True)
         else:
             key.enter(RUNNING)
-            self._run_in_slices(key.slot, work, propose)
-
-    def _run_in_slices(self, slot: int, work: Callable[[], None], then: Callable[[Callable[[], None]], None]) -> None:
-        """`then` gets the means to run both again. If it named itself, that cycle would keep large states in memory."""
-        self._long_steps.run(slot, work, partial(then, partial(self._run_in_slices, slot, work, then)))
+            self._long_steps.run(key.slot, work, propose)
 
     def _propose(
         self,
@@ -454,35 +385,15 @@ class RegisterProposer(NodeProtocol):
         self._begin_soon(key)
 
     def _run_one(self, key: PendingKey, operation: Operation, state: bytes) -> Result:
-        wall_ms = self.certain_ms(state)
-        draft = Draft(state, wall_ms, self._now.wall_ms, self._dots, self._clock, key.bucket)
+        wall_ms = certain_ms(self._now, state)
+        draft = Draft(state, wall_ms, self._now.wall_ms, self._dots, self._clock, key.bucket, is_linearizable=True)
         try:
             outcome = outcome_of(operation.step, draft, self._conditions)
-            after = self._without_expired(draft.record, wall_ms) if operation.step.name == MERGE_LATE else draft.record
+            is_late = operation.step.name == MERGE_LATE
+            after = without_expired(draft.record, wall_ms, self._dots) if is_late else draft.record
         except PageUnreadable as fault:
             return Result(operation, state, state, fault.failure)
         return Result(operation, state, after, outcome)
-
-    def certain_ms(self, state: bytes) -> int:
-        """A time that has come on all clocks, also on a slow one that computed this expiry and was set right since."""
-        now = self._now
-        if state and state[FORM_AT] == ROWS and (expiring := versions.expiring_hash(state)) is not None:
-            return max(now.wall_ms - now.lag_ms(0) if now.slow_clocks else now.certain_ms, agreed_time(expiring.others))
-        if not now.slow_clocks or versions.has_no_expiry(state):
-            return now.certain_ms
-        stamps = [each.stamp for each in versions.living_versions(state) if each.expiry_ms]
-        return now.wall_ms - now.lag_ms(wall_of(max(stamps, default=0)))
-
-    def _without_expired(self, state: bytes, at_ms: int) -> bytes:
-        """The expiry of a value is a change as any other, so that no owner shows it afterwards. It is no write of a client, so
-        its stamp is just above the value: a late SET still takes effect (V10)."""
-        head = records.head_of(state)
-        if versions.visible_version(head, 0) is None or versions.visible_version(head, at_ms):
-            return state
-        return self._ended(state)
-
-    def _ended(self, state: bytes) -> bytes:
-        return self._dots.write(state, structs.replace(DELETE, context=versions.context_of(state)), 0)
 
     def end(self, key: PendingKey, ballot: bytes, next_ballot: bytes, accepted: bytes = b"") -> None:
         """The state with this ballot lasts: tells the results."""
@@ -500,13 +411,7 @@ class RegisterProposer(NodeProtocol):
             key.enter(ENDED)
             del self.keys[key.rkey]
         for result in results:
-            operation = result.operation
-            if result.outcome is None:
-                operation.sink.updated(operation.index, result.before, result.after)
-            elif isinstance(result.outcome, Failure):
-                operation.sink.failed(operation.index, result.outcome)
-            else:
-                operation.sink.replied(operation.index, result.outcome)
+            result.answer()
 
     def _remember(self, rkey: bytes, ballots: bytes) -> None:
         while len(self._promised) >= PROMISES_MAX:
@@ -544,7 +449,6 @@ class RegisterProposer(NodeProtocol):
     def tick(self) -> None:
         """Begins the rounds whose pause is over, and gives up operations past their deadline."""
         self._handover.tick()
-        self.questions.tick()
         now_ms, timeout_ms = self._now.now_ms, self._timeout_ms
         for key in list(self.keys.values()):
             late = [operation for operation in key.operations() if operation.arrived_ms + timeout_ms <= now_ms]

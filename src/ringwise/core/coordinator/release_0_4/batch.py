@@ -16,8 +16,9 @@ from dataclasses import dataclass, field
 from functools import partial
 
 from ringwise.core.cluster.quorum import PENDING, WON, Outcome, Replicas
-from ringwise.core.coordinator.linearizable.questions import Questions
-from ringwise.core.coordinator.linearizable.rounds import VOTING, PendingKey, Proposer, Round
+from ringwise.core.coordinator.release_0_4.acceptor import RegisterAcceptor
+from ringwise.core.coordinator.release_0_4.questions import Questions
+from ringwise.core.coordinator.release_0_4.rounds import VOTING, PendingKey, Proposer, Round
 from ringwise.core.data import record as records
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import BUCKET_BYTES
@@ -29,7 +30,6 @@ from ringwise.core.peers.chunks import Chunk, encode_chunk
 from ringwise.core.peers.link import Link, Request
 from ringwise.core.peers.messages import AcceptStates, Answer, NodeId, Question, Vote, WriteReply, encode
 from ringwise.core.peers.topology_sync import sync_topology
-from ringwise.core.replica.register_acceptor import RegisterAcceptor
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 
 SMALL_BYTES = 16 * 1024  # larger records go alone, so that the others need not wait for them

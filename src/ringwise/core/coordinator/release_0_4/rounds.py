@@ -9,9 +9,8 @@ from typing import Protocol
 
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.quorum import Replicas
-from ringwise.core.data.collections.collection_sync import is_stub
 from ringwise.core.data.merging import versions
-from ringwise.core.data.merging.register import NO_BALLOT, is_fast, is_founding, votes_needed
+from ringwise.core.data.merging.register import NO_BALLOT, is_fast, votes_needed
 from ringwise.core.errors import Failure
 from ringwise.core.operations.table import READ_LATEST, Step
 from ringwise.core.peers.messages import NodeId, Question, Vote
@@ -41,6 +40,15 @@ class Result:
     after: bytes
     outcome: bytes | Failure | None  # bytes: the reply of commands
 
+    def answer(self) -> None:
+        sink, index = self.operation.sink, self.operation.index
+        if self.outcome is None:
+            sink.updated(index, self.before, self.after)
+        elif isinstance(self.outcome, Failure):
+            sink.failed(index, self.outcome)
+        else:
+            sink.replied(index, self.outcome)
+
 
 @dataclass(eq=False, slots=True)
 class Round:
@@ -53,7 +61,6 @@ class Round:
     last_operation: int  # that had arrived before the question
     waits_for: set[NodeId] = field(default_factory=set)
     votes: dict[NodeId, Vote] = field(default_factory=dict)
-    is_fetching: bool = False  # the state of a vote
 
     @property
     def fast_owners(self) -> int:
@@ -92,13 +99,6 @@ class Round:
         if is_fast(accepted):
             return len(same.intersection(self.voting_owners)) >= votes_needed(accepted, self.fast_owners)
         return accepted != NO_BALLOT and self.replicas.is_majority(same)
-
-    def stub_for(self, accepted: bytes) -> tuple[NodeId, bytes] | None:
-        """A vote that `state_of` needs, and that has only the stub of its state."""
-        for node, vote in self.votes.items():
-            if vote.state and vote.accepted == accepted and is_stub(vote.state):
-                return node, vote.state
-        return None
 
     def state_of(self, accepted: bytes) -> bytes:
         """The state with this ballot. Without one, the ordinary records of the owners are merged."""
@@ -146,7 +146,6 @@ class PendingKey:
     state: KeyState = READY
     round: Round | None = None  # while VOTING
     changes: bool = False  # the next round needs a ballot, although only reads may wait
-    founds: bool = False  # the next ballot is a founding one
     tries: int = 0
     refused_for: bytes = b""  # the greatest ballot for which an owner has refused one of this node
     not_before_ms: float = 0.0  # while PAUSED
@@ -168,7 +167,7 @@ class PendingKey:
         results = list(self.runs.get(accepted, ()))
         has_result = {each.operation for each in results}
         again = [operation for operation in self.operations() if operation not in has_result]
-        if accepted in self.runs or accepted <= min(self.runs) or is_fast(accepted) or is_founding(accepted):
+        if accepted in self.runs or accepted <= min(self.runs) or is_fast(accepted):
             return results, again, set()
         ran = {each.operation for run in self.runs.values() for each in run}
         return results, again, {operation for operation in ran if operation.step.name != READ_LATEST}

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from itertools import chain
 
-from ringwise.core.coordinator.linearizable.rounds import LONG_TRIES_MAX, PendingKey, Round
+from ringwise.core.coordinator.release_0_4.rounds import PendingKey, Round
 from ringwise.core.data import record as records
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.peers import messages
@@ -22,9 +22,6 @@ from ringwise.core.peers.messages import (
 from ringwise.core.peers.topology_sync import sync_topology
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 
-REPEAT_MS_MIN, REPEAT_MS_MAX = 10.0, 200.0
-FETCH_TIMEOUTS = 30  # request timeouts
-
 
 @dataclass(eq=False, slots=True)
 class _Request(Request):
@@ -33,7 +30,6 @@ class _Request(Request):
     questions: Questions
     peer: NodeId
     asked: list[tuple[PendingKey, Round]] = field(default_factory=list)
-    repeated: list[Round] = field(default_factory=list)  # in a later request
     size: int = 0  # bytes of the states
     id: int = 0
     started_ms: float = 0.0
@@ -56,7 +52,6 @@ class Questions(NodeProtocol):
         super().__init__(shared)
         self.count = count
         self.open: dict[NodeId, list[_Request]] = {}  # of this turn
-        self._to_repeat: list[tuple[float, PendingKey, Round, NodeId, Callable[[], None]]] = []  # when, and what
 
     def add(self, key: PendingKey, round_: Round, node: NodeId) -> None:
         """Asks another owner, in a frame of limited size (B3)."""
@@ -73,9 +68,6 @@ class Questions(NodeProtocol):
             request.id, request.started_ms = self._peers.next_id(), self._now.now_ms
             questions = [round_.question for _, round_ in request.asked]
             try:
-                for at, each in enumerate(questions):
-                    if each.state and type(each.state) is not bytes:
-                        questions[at] = each._replace(state=self._shared.offered.state_to_send(each.rkey, each.state))
                 frame = encode(AskRegisters(request.id, self._topology.epoch, self._clock.last, questions))
             except PageUnreadable:
                 request.lost(request.peer)  # S4: the next round waits for the record
@@ -87,33 +79,8 @@ class Questions(NodeProtocol):
         """Votes of another owner."""
         for position, vote in message.votes:
             key, round_ = request.asked[position]
-            if vote.refused == messages.NOT_READY and key.round is round_:
-                request.repeated.append(round_)
-                self._repeat_later(key, round_, link.peer)
-                continue
             if vote.refused:
                 sync_topology(self._peers, self._topology, link, {vote.refused})
             self.count(key, round_, link.peer, vote)
-        if not any(link.peer in round_.waits_for and round_ not in request.repeated for _, round_ in request.asked):
+        if not any(link.peer in round_.waits_for for _, round_ in request.asked):
             self._peers.answered(link.peer, request.id)
-
-    def _repeat_later(self, key: PendingKey, round_: Round, node: NodeId) -> None:
-        """The owner fetches the state. No deadline runs meanwhile (B6), unless it takes so long that it may never end."""
-        now_ms = self._now.now_ms
-        if (waited_ms := now_ms - round_.started_ms) > FETCH_TIMEOUTS * self._timeout_ms:
-            key.tries += LONG_TRIES_MAX
-            self.count(key, round_, node, Vote(b"", refused=messages.LACKING))
-        else:
-            due_ms = now_ms + min(REPEAT_MS_MAX, REPEAT_MS_MIN + waited_ms / 4)
-            self._to_repeat.append((due_ms, key, round_, node, self._long_steps.keep_busy(key.slot)))
-
-    def tick(self) -> None:
-        waiting, self._to_repeat = self._to_repeat, []
-        for each in waiting:
-            due_ms, key, round_, node, end_busy = each
-            if key.round is round_ and due_ms > self._now.now_ms:
-                self._to_repeat.append(each)
-                continue
-            end_busy()
-            if key.round is round_:
-                self.add(key, round_, node)

@@ -13,6 +13,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from ringwise.core.cluster.quorum import LOST, PENDING, WON, Outcome, Replicas
+from ringwise.core.coordinator.release_0_4.acceptor import RegisterAcceptor
 from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.data.merging import register as registers
 from ringwise.core.data.merging.register import NO_BALLOT, votes_needed
@@ -20,7 +21,6 @@ from ringwise.core.data.record import BALLOT_BYTES, CHECKSUM_BYTES, state_in_reg
 from ringwise.core.peers.link import Link, Request
 from ringwise.core.peers.messages import Answer, CompareStates, NodeId, WriteReply, encode
 from ringwise.core.peers.topology_sync import sync_topology
-from ringwise.core.replica.register_acceptor import RegisterAcceptor
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 from ringwise.core.sink import Sink
 

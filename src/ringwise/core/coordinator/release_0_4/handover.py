@@ -10,7 +10,7 @@ from collections import Counter, OrderedDict
 from collections.abc import Sequence
 from math import inf
 
-from ringwise.core.coordinator.linearizable.rounds import PendingKey, Result
+from ringwise.core.coordinator.release_0_4.rounds import PendingKey, Result
 from ringwise.core.peers.messages import (
     NodeId,
 )

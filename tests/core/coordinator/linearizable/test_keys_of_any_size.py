@@ -5,7 +5,7 @@ from tests.server.in_pages import COUNT, never_whole  # noqa: F401
 from tests.server.racing import Racing, says
 
 from ringwise.core.data.merging import versions
-from ringwise.core.data.merging.register import decode, is_founding, is_register
+from ringwise.core.data.merging.linearizable import has_mark
 
 
 class Scene(Racing):
@@ -26,8 +26,8 @@ class Scene(Racing):
             lambda: len({self.at(node)[:8] for node in nodes}) == 1 and not any(node.late_writes.keys for node in nodes)
         )
         record = self.at(nodes[0])
-        assert is_register(record)
-        return versions.fields(decode(record).state, self.wall_ms)
+        assert has_mark(record)
+        return versions.fields(record, self.wall_ms)
 
     def change_without(self, owner, count):
         self.split(self.owners[owner])
@@ -60,7 +60,7 @@ def test_an_owner_that_lags_votes_and_proposes(lagging, lost, missed):
 
 @pytest.mark.parametrize("alone", [0, 2])
 @pytest.mark.parametrize("votes", [True, False])
-def test_what_one_owner_has_acknowledged_comes_into_the_register(alone, votes):
+def test_what_one_owner_has_acknowledged_takes_effect(alone, votes):
     scene = Scene(3)
     scene.split(scene.owners[alone])
     for line in ["HSET k late 1", "HDEL k f1", "HINCRBY k f2 0", "EXPIRE k 5000"]:
@@ -77,26 +77,8 @@ def test_what_one_owner_has_acknowledged_comes_into_the_register(alone, votes):
     assert scene.ask(0, "TTL k") > 4000
 
 
-def test_a_founding_state_that_does_not_last_loses_no_write_and_has_no_operation():
-    scene = Scene(3)
-    first = scene.owners[0]
-    scene.split(first)
-    assert scene.ask(0, "RW.AT one HSET k late 1") == 1
-    first.hints.tick = lambda: None
-    scene.heal()
-    clients = scene.start([says("HSETNX k lock first")], [first])
-    scene.until(lambda: is_founding(decode(scene.at(first)).accepted))
-    scene.split(first)
-    scene.finish(clients)
-    assert (scene.ask(1, "HSETNX k lock second"), scene.ask(1, "HEXISTS k late")) == (1, 0)
-    scene.heal()
-    assert scene.ask(1, "HSET k next 1") == 1
-    fields = scene.until_agreed()
-    assert (fields[b"late"], fields[b"lock"]) == (b"1", b"second")
-
-
 @pytest.mark.parametrize("asked", [0, 2])
-def test_repair_brings_the_register(asked):
+def test_repair_brings_the_key(asked):
     scene = Scene(3)
     assert scene.ask(0, "HSETNX k lock 1") == 1
     scene.change_without(2, 3)
@@ -104,7 +86,7 @@ def test_repair_brings_the_register(asked):
     assert len(scene.until_agreed()[b"f2"]) == 1000
 
 
-def test_a_new_owner_copies_the_register():
+def test_a_new_owner_copies_the_key():
     scene = Scene()
     assert scene.ask(0, "HSETNX k lock 1") == 1
     planned = [next(node for node in scene.nodes if node not in scene.owners), *scene.owners[1:]]
@@ -112,7 +94,7 @@ def test_a_new_owner_copies_the_register():
     assert len(scene.until_agreed(planned)) == COUNT + 1
 
 
-def test_a_damaged_register_is_fetched_again():
+def test_a_damaged_record_is_fetched_again():
     scene = Scene(3)
     assert scene.ask(0, "HSETNX k lock 1") == 1
     scene.until_agreed()

@@ -1,6 +1,6 @@
 """An owner's part in CASPaxos (R7): it promises ballots for linearizable keys, and accepts their states.
 
-D. Rystsov, "CASPaxos: Replicated State Machines without logs", 2018. The proposer is in linearizable/proposer.py.
+D. Rystsov, "CASPaxos: Replicated State Machines without logs", 2018. The proposer is in proposer.py.
 
     question ─▶ a greater ballot was promised?  ─ yes ─▶ refused, with that ballot
                 └ no ─▶ promise or state in the record of the key ─▶ commit log ─▶ disk ─▶ vote
@@ -19,12 +19,12 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import compress, count
 
-from ringwise.core.data.collections.collection_sync import is_stub
+from ringwise.core.cluster.formats import Format
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.data.merging import register as registers
 from ringwise.core.data.merging.register import NO_BALLOT, Register, is_fast, is_register, stamp_of
-from ringwise.core.data.merging.register_changes import change, changed, is_change
+from ringwise.core.data.merging.register_changes import changed, is_change
 from ringwise.core.data.record import CHECKSUM_BYTES, UNKNOWN, encoded
 from ringwise.core.peers import messages
 from ringwise.core.peers.chunks import Chunk, decode_chunk, encode_chunk
@@ -39,7 +39,6 @@ from ringwise.core.peers.messages import (
     WriteReply,
     encode,
 )
-from ringwise.core.replica.exact_states import ExactStates
 from ringwise.core.replica.reservations import Reservations
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 
@@ -57,9 +56,9 @@ _NOT_IN_MEMORY = b"\xff" * messages.DIGEST_BYTES
 class RegisterAcceptor(NodeProtocol):
     """Votes for this node and for the proposers on other nodes."""
 
-    def __init__(self, shared: SharedState, reservations: Reservations, exact: ExactStates) -> None:
+    def __init__(self, shared: SharedState, reservations: Reservations) -> None:
         super().__init__(shared)
-        self.reservations, self.exact = reservations, exact
+        self.reservations = reservations
         # Calls that tell votes, and the keys that these have changed: of this turn, and of earlier ones by log position.
         self.votes: list[Callable[[], None]] = []
         self._changed: set[bytes] = set()
@@ -69,7 +68,7 @@ class RegisterAcceptor(NodeProtocol):
     def vote(self, question: Question, then: Then) -> None:
         """`then` gets the vote when it is on the disk, which may be in this turn or in a later one."""
         slot, rkey, ballot, next_ballot, known, state, base = question
-        if rkey[:BUCKET_BYTES] not in self._live:
+        if rkey[:BUCKET_BYTES] not in self._live or self._topology.allows(Format.ONE_AGREEMENT):
             then(Vote(b"", refused=messages.STALE))
             return
         if self._store.failed:
@@ -89,11 +88,6 @@ class RegisterAcceptor(NodeProtocol):
             return
         register = registers.decode(record)
         if ballot and ballot < register.promised:
-            if type(record) is not bytes and (register.accepted, register.promised) == (ballot, next_ballot):
-                self.votes.append(
-                    partial(then, Vote(ballot, ballot))
-                )  # it has fetched the state since it was first asked
-                return
             then(Vote(register.promised))
             return
         if is_fast(ballot) and (is_register(record) or (record[: messages.DIGEST_BYTES] or UNKNOWN) != base):
@@ -130,18 +124,13 @@ class RegisterAcceptor(NodeProtocol):
     def _keep(self, slot: int, rkey: bytes, old: bytes, register: Register) -> None:
         base, record = old[: messages.DIGEST_BYTES], register.encode()
         self._shared.late_writes.keep_replaced(rkey, record, old)
-        chunk = b""
-        if type(old) is not bytes and self._shared.offered.is_large(rkey, old):  # the log gets no pages
-            if register.accepted == NO_BALLOT:  # a replay merges the promise with the state
-                chunk = encode_chunk([slot], [rkey], [base + b"\1"], [register._replace(state=b"").encode()])
-            elif delta := change(old, record):
-                chunk = encode_chunk([slot], [rkey], [base], [delta])
-        self._journal.store(slot, rkey, base, record, chunk=chunk)
+        self._journal.store(slot, rkey, base, record)
 
     def note_merged(self, rkey: bytes) -> None:
         """A hint or a repair has brought a state. Readers are told of it when it is on the disk."""
-        self._changed.add(rkey)
-        self.votes.append(_nobody_waits)
+        if not self._topology.allows(Format.ONE_AGREEMENT):
+            self._changed.add(rkey)
+            self.votes.append(_nobody_waits)
 
     def is_unsynced(self, rkey: bytes) -> bool:
         """Whether the last promise or state of a key is not on the disk yet."""
@@ -235,7 +224,7 @@ class RegisterAcceptor(NodeProtocol):
         """The reason to refuse all of a message, or 0."""
         if message.epoch > self._topology.epoch or not self._topology.formed:
             return messages.BEHIND
-        if link.peer in self._topology.former:
+        if link.peer in self._topology.former or self._topology.allows(Format.ONE_AGREEMENT):
             return messages.STALE
         if message.stamp < self._clock.floor:
             return messages.OBSOLETE_FRAME
@@ -251,8 +240,7 @@ class RegisterAcceptor(NodeProtocol):
             votes = self.answers.setdefault((id(link), message.id), (link, RegisterVotes(message.id, [])))[1].votes
             try:
                 if vote.state:
-                    state = self._shared.offered.state_to_send(message.questions[position].rkey, vote.state)
-                    vote = vote._replace(state=encoded(state))
+                    vote = vote._replace(state=encoded(vote.state))
             except PageUnreadable:
                 vote = Vote(b"", refused=messages.DAMAGED)
             votes.append((position, vote))
@@ -260,27 +248,8 @@ class RegisterAcceptor(NodeProtocol):
         for position, question in enumerate(message.questions):
             if refusal or self._topology.changed[question.slot] > message.epoch:
                 tell(position, Vote(b"", refused=refusal or messages.STALE))
-            elif question.state and is_stub(question.state):
-                self._vote_on_stub(link, question, question.state, partial(tell, position))
             else:
                 self.vote(question, partial(tell, position))
-
-    def _vote_on_stub(self, link: Link, question: Question, stub: bytes, then: Then) -> None:
-        """If it has to fetch the state, it says so at once, or it would count as late. A proposer that needs it asks again."""
-        slot, rkey, epoch = question.slot, question.rkey, self._topology.epoch
-
-        def fetched(state: bytes | None) -> None:
-            if state is not None:
-                self._vote_late(epoch, question._replace(state=state), lambda _vote: None)
-
-        if (state := self.exact.find(slot, rkey, stub)) is not None:
-            self.vote(question._replace(state=state), then)
-        elif (promised := registers.decode(self._store.find(slot, rkey) or b"").promised) > question.ballot:
-            then(Vote(promised))
-        else:
-            then(Vote(b"", refused=messages.NOT_READY))
-            if rkey not in self.exact.fetching:
-                self.exact.fetch(link.peer, slot, rkey, stub, fetched)
 
     def seal(self) -> None:
         """Sends the answers of this turn."""

@@ -1,0 +1,31 @@
+"""The expiry of a linearizable key is a change like any other, and comes when its time has come on all clocks (R7)."""
+
+from __future__ import annotations
+
+from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.field_times import needs_agreement
+from ringwise.core.data.record import FORM_AT, ROWS
+from ringwise.core.data.types.or_set import agreed_time
+from ringwise.core.hybrid_clock import wall_of
+from ringwise.core.operations.marking import has_expired
+from ringwise.core.turn_clock import TurnClock
+
+
+def slowest_ms(now: TurnClock) -> int:
+    """A time that has come on all clocks, also on those that were slow, and were set right since."""
+    return now.wall_ms - now.lag_ms(0) if now.slow_clocks else now.certain_ms
+
+
+def certain_ms(now: TurnClock, state: bytes) -> int:
+    """The same, but of the slow clocks only those count that may have computed the expiry of this state."""
+    if state and state[FORM_AT] == ROWS and (expiring := versions.expiring_hash(state)) is not None:
+        return max(slowest_ms(now), agreed_time(expiring.others))
+    if not now.slow_clocks or versions.has_no_expiry(state):
+        return now.certain_ms
+    stamps = [each.stamp for each in versions.living_versions(state) if each.expiry_ms]
+    return now.wall_ms - now.lag_ms(wall_of(max(stamps, default=0)))
+
+
+def is_due(state: bytes, at_ms: int) -> bool:
+    """Whether its value or one of its fields has expired by then, and no change says so yet. Raises PageUnreadable."""
+    return not versions.has_no_expiry(state) and (has_expired(state, at_ms) or needs_agreement(state, at_ms))

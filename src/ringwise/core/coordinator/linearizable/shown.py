@@ -1,0 +1,67 @@
+"""Sinks for the outcomes of operations on linearizable keys."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from ringwise.core.data import record as records
+from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.outline import encode_outline, is_outline, whole_size_of
+from ringwise.core.errors import Failure, NotHere
+from ringwise.core.sink import OWN_COPY, Sink
+from ringwise.core.turn_clock import TurnClock
+
+SHOWN_MS = 50  # in which a command makes its reply from the state, perhaps on another node
+
+
+@dataclass(eq=False, slots=True)
+class Shown(Sink):
+    """The sink of a command on this node, whose clock may be ahead of the others: it shows a value until its expiry is agreed."""
+
+    _sink: Sink
+    _now: TurnClock
+
+    def _shown(self, state: bytes) -> bytes:
+        if versions.has_no_expiry(state):
+            return state
+        shown = versions.with_agreed_expiry(state, self._now.wall_ms + self._now.uncertainty_ms + SHOWN_MS)
+        if shown is not state and is_outline(state):
+            return encode_outline(records.unpack(shown), whole_size_of(state))
+        return shown
+
+    def need(self) -> int:
+        return self._sink.need()
+
+    def is_forwarded(self) -> bool:
+        return self._sink.is_forwarded()
+
+    def reads_at_length(self, index: int) -> None:
+        self._sink.reads_at_length(index)
+
+    def holds_on(self, index: int, deliver: Callable[[], None]) -> bool:
+        return self._sink.holds_on(index, deliver)
+
+    def updated(self, index: int, before: bytes, after: bytes) -> None:
+        self._sink.updated(index, self._shown(before), self._shown(after))
+
+    def replied(self, index: int, reply: bytes) -> None:
+        self._sink.replied(index, reply)
+
+    def failed(self, index: int, error: Failure) -> None:
+        self._sink.failed(index, error)
+
+
+class Found(Shown):
+    """The sink of a read, which may have become a step."""
+
+    __slots__ = ()
+
+    def found(self, index: int, record: bytes) -> None:
+        self._sink.found(index, self._shown(record))
+
+    def updated(self, index: int, before: bytes, after: bytes) -> None:
+        if is_outline(after) and self.need() == OWN_COPY:
+            self._sink.failed(index, NotHere())
+        else:
+            self.found(index, after)

@@ -1,0 +1,73 @@
+"""The *linearizable mark* of a record (V10): one dot in its context, which no version has.
+
+So it travels in every state, delta and stub, and no write or merge removes it. Only a step that the owners have agreed on adds
+it, and only tombstone collection takes it away (V8). A register of release 0.4.0 (register.py) counts as linearizable, too.
+"""
+
+from __future__ import annotations
+
+from ringwise.core.data import record as records
+from ringwise.core.data.collections.indexed_collection import IndexedCollection, as_indexed
+from ringwise.core.data.record import (
+    COUNT_AT,
+    EXCERPT,
+    FORM_AT,
+    GENERAL,
+    OTHERS_AT,
+    PAGED,
+    PLAIN,
+    REGISTER,
+    ROWS,
+    ROWS_BODY_AT,
+    Dot,
+    Record,
+)
+
+MARK_ACTOR = bytes(6) + b"linearized"  # no node has this id, and it is the first actor of every version vector
+MARK_DOT: Dot = MARK_ACTOR, 1
+ONLY_MARK = records.encode(Record([MARK_DOT], [], []))  # what collection leaves of a tombstone for one round
+
+# In msgpack, the first actor stands behind the heads of the state, the vector, the dot and the bytes.
+_ENCODED = b"\x92\xc4\x10" + MARK_ACTOR
+_LONG_ARRAY = 0xDC
+_VECTOR_AT = COUNT_AT + 1
+_ACTOR_START, _MARK_START = slice(_VECTOR_AT + 4, _VECTOR_AT + 5), MARK_ACTOR[:1]  # to compare these first is quicker
+
+
+def is_linearizable(record: bytes) -> bool:
+    """Of any state or excerpt; False for a change or a stub. HOT"""
+    if not record:
+        return False
+    form = record[FORM_AT]
+    if form == GENERAL:
+        if record[_VECTOR_AT] == _LONG_ARRAY:
+            return record.startswith(_ENCODED, _VECTOR_AT + 3)
+        return record[_ACTOR_START] == _MARK_START and record.startswith(_ENCODED, _VECTOR_AT + 1)
+    if form == PLAIN:
+        return record[COUNT_AT] > 1 and record.startswith(MARK_ACTOR, OTHERS_AT)
+    if type(record) is IndexedCollection:
+        return MARK_ACTOR in record.progress.vector
+    if form == ROWS:
+        return record.startswith(_ENCODED, ROWS_BODY_AT + (4 if record[ROWS_BODY_AT + 1] == _LONG_ARRAY else 2))
+    if form == PAGED:
+        return is_linearizable(records.head_of(record))
+    return MARK_DOT in records.unpack(record).vector[:1] if form == EXCERPT else form == REGISTER
+
+
+def has_mark(record: bytes) -> bool:
+    return is_linearizable(record) and record[FORM_AT] != REGISTER
+
+
+def is_set_aside(record: bytes) -> bool:
+    """Whether it is an ordinary state that does not merge with a marked one, and becomes a late write (replica/late_writes.py).
+    A large collection does merge: it is never copied, and only its changes travel."""
+    if not record or record[FORM_AT] not in (PLAIN, GENERAL, ROWS, PAGED) or is_linearizable(record):
+        return False
+    return as_indexed(record) is None
+
+
+def refuses(record: bytes, write: bytes) -> bool:
+    """Whether an owner with this record must not merge a state or a change into it."""
+    if not is_linearizable(record) or is_linearizable(write):
+        return False
+    return record[FORM_AT] == REGISTER or not write or is_set_aside(write)

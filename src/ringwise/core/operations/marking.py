@@ -1,0 +1,60 @@
+"""What a linearizable step does to a record beside its operations (V10): it converts a register, ends what has expired, and
+adds the mark."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import reduce
+
+from msgspec import structs
+
+from ringwise.core.data import record as records
+from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.conversion import lasting
+from ringwise.core.data.merging.dots import DotSource
+from ringwise.core.data.merging.field_times import needs_agreement, with_agreed_time
+from ringwise.core.data.merging.linearizable import has_mark
+from ringwise.core.data.merging.register import NO_BALLOT, Register, decode
+from ringwise.core.operations.draft import Draft
+from ringwise.core.operations.late import with_late
+from ringwise.core.operations.strings import DELETE
+
+
+def has_expired(state: bytes, at_ms: int) -> bool:
+    head = records.head_of(state)
+    return versions.visible_version(head, at_ms) is None and versions.visible_version(head, 0) is not None
+
+
+def ended(state: bytes, dots: DotSource) -> bytes:
+    """With a tombstone that is no write of a client. Its stamp is just above the value, so a late SET still takes effect."""
+    return dots.write(state, structs.replace(DELETE, context=versions.context_of(state)), 0)
+
+
+def without_expired(state: bytes, at_ms: int, dots: DotSource) -> bytes:
+    """So no owner shows afterwards what has expired by then, whatever its clock says. HOT"""
+    if versions.has_no_expiry(state):
+        return state
+    if has_expired(state, at_ms):
+        return ended(state, dots)
+    return with_agreed_time(state, at_ms, dots) if needs_agreement(state, at_ms) else state
+
+
+def mark(draft: Draft) -> None:
+    """Makes the key linearizable. Until then, its expiry was that of any other key. HOT"""
+    if not has_mark(record := draft.record):
+        state = without_expired(record, draft.now_ms, draft.dots) if record else ended(b"", draft.dots)
+        draft.record = versions.with_mark(state)
+
+
+def as_one_register(answers: Sequence[bytes], owners: int) -> bytes:
+    """The state that a majority with these records has, as a register. Some of them are registers, and none has the mark."""
+    copies = list(map(decode, answers))
+    agreed = lasting(copies, [each.accepted for each in copies], owners)
+    ordinary = sorted(filter(None, (each.ordinary for each in copies)), key=versions.max_stamp)
+    state = reduce(versions.merge, ordinary, b"") if agreed is None else reduce(with_late, ordinary, agreed.state)
+    return Register(NO_BALLOT, NO_BALLOT, state).encode()
+
+
+def converted(register: bytes, dots: DotSource) -> bytes:
+    """The marked record that takes the place of a register, which is the same at a majority, or comes from `as_one_register`."""
+    return versions.with_mark(decode(register).state or ended(b"", dots))
