@@ -47,7 +47,7 @@ from ringwise.core.peers.scripts import digest_of
 from ringwise.runtime import turn
 from ringwise.runtime.memory import tune_garbage_collector
 from ringwise.runtime.turn import Turn
-from ringwise.server.commands.table import TABLE, forwarded_commands
+from ringwise.server.commands.table import TABLE, forwarded_commands, part_commands
 from ringwise.server.connection.clients import Clients
 from ringwise.server.connection.session import Session
 from ringwise.server.scripting.lua import interpreter, ticker
@@ -74,6 +74,9 @@ SLICE_TURNS = 5  # from one slice of the store's background work to the next
 LIMITER = b"""local count = redis.call('incrby', KEYS[1], ARGV[2])
 if count == tonumber(ARGV[2]) then redis.call('expire', KEYS[1], ARGV[1]) end
 return count"""
+TRANSFER = b"""if tonumber(redis.call('get', KEYS[1]) or 0) < -100 then return 0 end
+redis.call('decr', KEYS[1])
+return redis.call('incr', KEYS[2])"""
 
 
 class Loop:
@@ -148,6 +151,7 @@ class Machine:
             rng,
             0,
             commands=forwarded_commands,
+            part_commands=part_commands,
         )
         self.loop, self._synced_log = Loop(), self.node._shared.synced_log
         self.turn = Turn(self.loop, self.node, self.store, lambda: None, _fail)  # type: ignore[arg-type]
@@ -327,6 +331,8 @@ def cases(only: Collection[str] = ()) -> dict[str, Case]:
             "taken", lambda _, chance: encoded("SET", f"taken:{chance.getrandbits(64)}", value, "NX", "EX", 600)
         ),
         "MULTI, hash tag": Case("tagged", transfer),
+        "transfer, hash tag": Case("bank", lambda key, _: encoded("EVAL", TRANSFER, 2, f"{{{key}}}n", f"{{{key}}}m")),
+        "transfer, 2 groups": Case("bank", lambda key, _: encoded("EVAL", TRANSFER, 2, f"{key}:n", f"{key}:m")),
         "MGET, hash tag": Case("tagged", lambda key, _: encoded("MGET", f"{{{key}}}n", f"{{{key}}}m")),
         "SETBIT": set_bit("bits", 100),
         "SETBIT, 1 MB": set_bit("bitmap", 1_000_000),

@@ -78,8 +78,9 @@ from ringwise.core.replica.restored_parts import parts_of
 from ringwise.runtime.datagram_encryption import DatagramCipher
 from ringwise.runtime.peer_authentication import NotAMember, PasswordAuthenticator
 from ringwise.runtime.settings import StartError
-from ringwise.server.commands.table import TABLE, forwarded_commands
+from ringwise.server.commands.table import TABLE, forwarded_commands, part_commands
 from ringwise.server.execute.group_step import GroupStep, Task
+from ringwise.server.execute.part_commands import LINE_2, OPERATION, Change
 from ringwise.server.http import login, parse, values
 from ringwise.server.http.message import JSON, Refusal, Request
 from ringwise.server.scripting.lua.values import Values
@@ -722,6 +723,15 @@ def forwarded_group_step() -> Decoder:
 
     task = Task(b"{k}a", True, 3, 1, [[b"INCR", b"{k}a"], [b"APPEND", b"{k}b", b"more"]], {b"{k}a": b"+watch"}, False)
     return Decoder([GroupStep.of(None, TABLE, task).arguments()[0]], decode, IN_MESSAGE)
+
+
+@covers("server/execute/part_commands.py")
+def commands_of_a_part() -> Decoder:
+    def decode(data: bytes) -> object:
+        return part_commands(None, None).change(data)
+
+    items = [(LINE_2, (b"INCR", b"k")), (OPERATION, (b"k", b"list_pop", b"lpop", 1, 1))]
+    return Decoder([msgspec.msgpack.encode(Change(1, 0, items))], decode, IN_MESSAGE)
 
 
 @covers("core/cluster/document.py")

@@ -107,9 +107,12 @@ class Bank(Load):
         time.sleep(LOOK_PAUSE_S)
         self.send(self._read)
 
+    def _snapshot(self, client: redis.Redis) -> list[str | None]:
+        return client.mget(self._counter, *self._accounts)
+
     def _read(self, client: redis.Redis) -> int:
         before = max(self._numbers, default=0)
-        number, *balances = (int(each or 0) for each in client.mget(self._counter, *self._accounts))
+        number, *balances = (int(each or 0) for each in self._snapshot(client))
         if sum(balances) != TOTAL or min(balances) < 0:
             self.wrong.append(f"the accounts show {sum(balances)} in all, and at least {min(balances)} each")
         if number < before:
@@ -120,6 +123,13 @@ class Bank(Load):
         self.wrong += [f"{times} transfers got number {n}" for n, times in Counter(self._numbers).items() if times > 1]
         if not (told := Increments(len(self._numbers), len(self._unknown))).allows(made := self._read(self.connect())):
             self.wrong.append(f"{made} transfers were made; the clients know of {told}")
+
+
+class ScatteredBank(Bank):
+    """Each account is a group of its own, so only a script sees them all at one moment."""
+
+    def _snapshot(self, client: redis.Redis) -> list[str | None]:
+        return client.eval_ro("return redis.call('MGET', unpack(KEYS))", ACCOUNTS + 1, self._counter, *self._accounts)
 
 
 WAYS = {"SETs": Bank.by_sets, "script": Bank.by_script, "WATCH": Bank.by_watch}

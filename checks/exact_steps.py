@@ -2,8 +2,9 @@
 
     python -m checks.exact_steps [--rounds 3] [--logs DIRECTORY]
 
-The clients (checks/exact_load.py) use a grouped bucket and hash tags, at `strong`. Each request goes to any node, also to one
-that is cut off. A round pauses each node, and has three partitions. It needs user namespaces (harness/network.py).
+The clients (checks/exact_load.py) use a grouped bucket, hash tags, and keys of any groups, at `strong`. Each request goes to any
+node, also to one that is cut off. A round pauses each node, and has three partitions.
+It needs user namespaces (harness/network.py).
 
 Ends with 1 if a read shows a wrong total, two transfers get one number, a lock has two holders, or a job is lost, left, or given
 to two workers.
@@ -27,7 +28,7 @@ from harness.ledger import is_unknown
 from harness.network import address_of
 from harness.trials import Parser, Trial
 
-from checks.exact_load import WAYS, Bank, Load, Lock, Queue
+from checks.exact_load import WAYS, Bank, Load, Lock, Queue, ScatteredBank
 
 GROUPED = 1  # the number of that bucket
 AWAY_MS = 10.0
@@ -63,6 +64,9 @@ def loads_of(connect: Callable[[int], redis.Redis]) -> list[Load]:
     grouped, tagged = partial(connect, GROUPED), partial(connect, 0)
     banks = [Bank(f"bank by {way}, grouped bucket", grouped, way, way) for way in WAYS]
     banks += [Bank(f"bank by {way}, hash tag", tagged, f"{{{way}}}", way) for way in WAYS]
+    banks += [
+        ScatteredBank(f"bank by {way}, across groups", tagged, f"across:{way}", way) for way in ("script", "WATCH")
+    ]
     for bank in banks:
         servers.until(bank.open, f"the {bank.title} is open")
     return [*banks, Lock("lock", grouped), Queue("queue", grouped)]

@@ -1,4 +1,4 @@
-"""Libraries that people put on Redis, unmodified: each scenario gives the same result on three nodes as on redis-server.
+"""Libraries that people put on Redis, unmodified: each scenario gives the same result on five nodes as on redis-server.
 
     python -m checks.libraries [--only cashews,arq]
 
@@ -45,7 +45,9 @@ ORDINARY = """
     Beaker dogpile-cache Flask-Caching rails-cache redisson portalocker spring-session
     django-redis django-cache django-ratelimit django-waffle aiocache Flask-Session redis-py cachelib redis-dict huey cashews
     pyrate-limiter limits Flask-Limiter slowapi pottery python-socketio"""
-GROUPED = "python-redis-lock walrus channels_redis arq fastapi-cache2 rq taskiq laravel bull bullmq launchdarkly"
+ACROSS = (
+    "python-redis-lock walrus channels_redis arq fastapi-cache2 rq taskiq laravel bull bullmq launchdarkly"  # groups
+)
 NODE = "connect-redis rate-limit-redis redlock bull bullmq"
 
 
@@ -65,7 +67,7 @@ def install(name: str) -> Path:
 
 def result_of(library: str, ports: list[int]) -> str:
     """What the scenario prints, or its error."""
-    urls = [f"redis://127.0.0.1:{port}/{int(library in GROUPED.split())}" for port in ports]
+    urls = [f"redis://127.0.0.1:{port}/0" for port in ports]
     if library in PROGRAMS:
         program, paths = PROGRAMS[library](), {}
     elif library in NODE.split():
@@ -89,8 +91,7 @@ def result_of(library: str, ports: list[int]) -> str:
 
 def check(trial: Trial, only: list[str]) -> None:
     redis = servers.redis_alone(trial, trial.directory / "redis").ports
-    ports = [node.port for node in servers.serve(trial, trial.directory, "--membership", "lan")]
-    subprocess.check_output([servers.RINGWISE, "bucket", "set", "1", "--grouped", f"--port={ports[0]}"])
+    ports = [node.port for node in servers.serve(trial, trial.directory, "--membership", "lan", count=5)][:3]
     for library in only:
         theirs = result_of(library, redis * len(ports))
         ours = "not run" if theirs.startswith("failed: ") else result_of(library, ports)
@@ -103,5 +104,5 @@ def check(trial: Trial, only: list[str]) -> None:
 
 if __name__ == "__main__":
     parser = Parser(__doc__)
-    parser.add_some_of("--only", list(dict.fromkeys(f"{ORDINARY} {GROUPED} {NODE}".split())))
+    parser.add_some_of("--only", list(dict.fromkeys(f"{ORDINARY} {ACROSS} {NODE}".split())))
     parser.run(check)

@@ -1,6 +1,6 @@
-"""Celery, dramatiq, RQ and BullMQ, unmodified, on a grouped bucket: each task runs once, and none is lost when nodes fail.
+"""Celery, dramatiq, RQ and BullMQ, unmodified, on five nodes: each task runs once, and none is lost when nodes fail.
 
-    python -m checks.task_queues [--tasks 10000] [--only rq,bullmq] [--kills 1] [--pause] [--redis]
+    python -m checks.task_queues [--tasks 10000] [--only rq,bullmq] [--kills 1] [--pause] [--redis] [--grouped]
 
 Two workers are connected to different nodes, and the sender to that of the second worker. Each task appends its number to a file,
 so the count does not rest on the cluster. In the run with faults, nodes get SIGKILL and are started again:
@@ -45,6 +45,7 @@ WORKERS = {
     "bullmq": "bullmq_app",
 }
 # Until the unfinished tasks of a worker go back into the queue: with faults, and without.
+NODES = 5
 ABANDONED_S, NEVER_S = 5, 3_600
 DOWN_S = ABANDONED_S + 1.0
 SILENT_S_MAX = 90.0  # without a new task; RQ needs more than a minute to find an abandoned one
@@ -81,7 +82,7 @@ class Server(NamedTuple):
 
 def _ringwise(stack: ExitStack, directory: Path) -> list[Server]:
     """In the order of their ids."""
-    nodes = servers.serve(stack, directory, "--membership", "lan")
+    nodes = servers.serve(stack, directory, "--membership", "lan", count=NODES)
     nodes.sort(key=lambda node: str(servers.ask(node.port, "CLUSTER", "MYID")))
     subprocess.check_output([servers.RINGWISE, "bucket", "set", "1", "--grouped", f"--port={nodes[0].port}"])
     return [Server(node.port, node.start) for node in nodes]
@@ -100,8 +101,8 @@ def _redis(stack: ExitStack, directory: Path) -> list[Server]:
 class Run:
     """The programs of one library on some servers. Its methods raise BenchmarkError if one of them fails."""
 
-    def __init__(self, trial: Trial, tasks: int, abandoned_s: int) -> None:
-        self._trial, self._tasks = trial, tasks
+    def __init__(self, trial: Trial, tasks: int, abandoned_s: int, database: int) -> None:
+        self._trial, self._tasks, self._database = trial, tasks, database
         self._file = trial.directory / "runs"
         self._file.touch()
         self._settings = f"RUNS={self._file}", f"ABANDONED_S={abandoned_s}", f"PYTHONPATH={APPS}{os.pathsep}{LIBRARIES}"
@@ -112,7 +113,7 @@ class Run:
         command = [sys.executable, "-m", first]
         if (script := APPS / f"{first}.js").exists():
             command = [f"NODE_PATH={libraries.install('node') / 'node_modules'}", "node", str(script)]
-        line = ["env", f"BROKER=redis://127.0.0.1:{server.port}/1", *self._settings, *command, *rest]
+        line = ["env", f"BROKER=redis://127.0.0.1:{server.port}/{self._database}", *self._settings, *command, *rest]
         self._programs.append(program := Process(line, self._trial.directory / f"{name}.log"))
         self._trial.callback(_end, program)
         return program
@@ -157,11 +158,13 @@ def _end(program: Process) -> None:
         program.popen.wait()
 
 
-def run(trial: Trial, library: str, tasks: int, kills: int, on_redis: bool, pauses: bool) -> tuple[Counter[int], int]:
+def run(
+    trial: Trial, library: str, tasks: int, kills: int, on_redis: bool, pauses: bool, grouped: bool
+) -> tuple[Counter[int], int]:
     """How often each task has run, and how many faults there were."""
     all_servers = (_redis if on_redis else _ringwise)(trial, trial.directory / "servers")
     used = all_servers[-2:]
-    programs = Run(trial, tasks, ABANDONED_S if kills else NEVER_S)
+    programs = Run(trial, tasks, ABANDONED_S if kills else NEVER_S, int(grouped))
     for at, server in enumerate(used):
         programs.start(f"worker{at}", server, WORKERS[library].format(number=at))
     sender = programs.start("sender", used[-1], f"{library}_app {tasks}")
@@ -179,14 +182,14 @@ def run(trial: Trial, library: str, tasks: int, kills: int, on_redis: bool, paus
     return programs.counts(), happened
 
 
-def check(trial: Trial, tasks: int, only: list[str], kills: int, redis: bool, pause: bool) -> None:
+def check(trial: Trial, tasks: int, only: list[str], kills: int, redis: bool, pause: bool, grouped: bool) -> None:
     install()
     rows = []
     for library, faults in product(only, [kills] if redis else sorted({0, kills})):
         fault = "killed and paused" if pause else "killed"
         cluster = f"Redis, {fault}" if redis else f"nodes {fault}" if faults else "healthy"
         with trial.part(f"{library}, {cluster}") as part:
-            runs, happened = run(part, library, tasks, faults, redis, pause)
+            runs, happened = run(part, library, tasks, faults, redis, pause, grouped)
             lost, repeats = tasks - len(runs), runs.total() - len(runs)
             part.expect(not lost, f"{lost:,} tasks are lost")
             part.expect(faults or not repeats, f"{repeats:,} tasks were repeated without a fault")
@@ -202,4 +205,5 @@ if __name__ == "__main__":
     parser.add_argument("--kills", type=int, default=1, help="of the node of a worker; 0: only the healthy run")
     parser.add_argument("--pause", action="store_true", help="also pause each node that is killed")
     parser.add_argument("--redis", action="store_true", help="kill a redis-server in the place of the cluster")
+    parser.add_argument("--grouped", action="store_true", help="use a grouped bucket")
     parser.run(check)

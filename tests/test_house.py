@@ -40,7 +40,7 @@ CORE = [
     "pubsub",
     "events",
 ]
-COORDINATOR = ["linearizable", "release_0_4", "reads", "writes", "keyspace", "updates"]  # the same
+COORDINATOR = ["linearizable", "release_0_4", "reads", "writes", "keyspace", "transactions", "updates"]  # the same
 ABOVE_THE_PACKAGES = {"bucket_view", "node", "topology_requests", "turn_end"}
 
 

@@ -26,6 +26,8 @@ NOT_FUZZED = {
     "server/commands/pops.py": "reads a reply that a node has made",
     "server/commands/backup.py": "has one typed decoder, and refuses all its errors",
     "server/execute/plan.py": "reads the reply that a step has packed, from a frame with a checksum",
+    "server/execute/across_view.py": "reads the results that parts have packed, from frames with a checksum",
+    "core/coordinator/transactions/decisions.py": "has one typed decoder, for the reply that a step has packed",
     "storage/pages/free_list.py": "has one typed decoder, for a row whose checksum RocksDB has checked",
     "runtime/merging.py": "reads the pipe from its own child process",
     "runtime/merge_subprocess.py": "reads the pipe from its parent process",

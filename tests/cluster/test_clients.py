@@ -125,8 +125,11 @@ def test_redis_pys_default_pipeline_is_a_batch_in_order(shared: Cluster) -> None
             ]
             with pytest.raises(redis.ResponseError, match="SORT is not served"):
                 client.pipeline().set("batch", "lost").sort("other").execute()
-            with pytest.raises(redis.ResponseError, match="watched keys need"):
-                client.pipeline().watch("batch", "other")
+            with client.pipeline() as watching, pytest.raises(redis.WatchError):
+                watching.watch("batch", "other")
+                client.set("other", node)
+                watching.multi()
+                watching.set("batch", "lost").execute()
             assert client.get("batch") == str(node)
 
 

@@ -35,7 +35,7 @@ from ringwise.core.replica.merkle_tree import MerkleTree
 from ringwise.core.replica.store_interface import Backlog, DigestsCallback, LogFailed, NamesCallback
 from ringwise.core.sink import Sink
 from ringwise.core.slices import Slices
-from ringwise.server.commands.table import forwarded_commands
+from ringwise.server.commands.table import forwarded_commands, part_commands
 from ringwise.storage.walks.record_page import RecordPage
 from ringwise.storage.walks.walk import cut
 from ringwise.wire.frame import FrameReader
@@ -452,6 +452,7 @@ class Cluster:
             rng,
             self.wall_ms,
             commands=forwarded_commands,
+            part_commands=part_commands,
             slices=self.new_slices(),
         )
         self.begin(node)

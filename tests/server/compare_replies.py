@@ -72,8 +72,6 @@ DIFFERENCES = (
     Difference("uses are not noted", (b"OBJECT", b"IDLETIME", b"a"), b"-ERR no node notes", b":"),
     Difference("uses are not counted", (b"OBJECT", b"FREQ", b"a"), b"-ERR no node counts", b"-ERR An LFU"),
     Difference("records carry clocks", (b"MEMORY", b"USAGE", b"a"), b":", b":"),
-    Difference("several keys have no common order", (b"MSETNX", b"a", b"1", b"b", b"2"), b"-CROSSSLOT MSETNX", sent=False),
-    Difference("several keys have no common order", (b"WATCH", b"a", b"b"), b"-CROSSSLOT watched keys", sent=False),
     Difference("Redis has it since 8.4", (b"DELEX", b"absent"), b":0", b"-ERR unknown command"),
     Difference("Valkey has it since 9.0", (b"DELIFEQ", b"absent", b"1"), b":0", b"-ERR unknown command"),
     Difference(LIMITS, (b"SET", b"", b"1"), b"-ERR the key is empty", sent=False),

@@ -183,6 +183,7 @@ class FakeNode:
         self.dirty: list[Session] = []
         self.records: dict[bytes, bytes] = {}
         self.merging: Any = NoMerging()
+        self.transactions = SimpleNamespace(is_in_force=False)  # it holds no groups
         self.conditions = Conditions()
         self.key_counts: Any = FakeKeyCounter(self)
         self.bucket = Bucket(BucketRules())

@@ -221,6 +221,7 @@ def test_beside_0_4_a_lock_keeps_its_register():
         "EVAL return%20redis.call('mget','a','b') 2 a b",
     ],
 )
+@pytest.mark.usefixtures("beside_0_4")
 def test_the_refusal_names_the_remedy(line):
     remedy = "grouped bucket, with /1 at the end of the client's URL: ringwise bucket set 1 --grouped"
     assert Racing(3).client()(line).endswith(remedy)
@@ -245,7 +246,7 @@ def test_a_bucket_is_grouped_while_it_is_empty():
     assert sorted(ask("KEYS *")) == ["a", "b"]
     assert "cannot be linearizable" in ask("RW.BUCKET SET 1 LEVEL linearizable")
     assert "grouped" not in ask("FLUSHDB; RW.BUCKET SET 1 GROUPED no")
-    assert ask("MSETNX a 1 b 2").startswith("-CROSSSLOT")
+    assert "--grouped" in ask("EVAL return%20redis.call('dbsize') 0")
     assert "bucket 0" in ask("RW.BUCKET SET 0 GROUPED yes")
     assert ask("RW.BUCKET CREATE jobs GROUPED yes; SELECT jobs; MSETNX a 1 b 2") == 1
     assert ask("COPY a a DB 2; SELECT 2; GET a") == "1"
@@ -281,6 +282,7 @@ def test_no_command_leaves_its_connection_waiting():
     ],
     ids=["keys", "watched keys", "buckets", "watched buckets"],
 )
+@pytest.mark.usefixtures("beside_0_4")
 def test_after_watch_a_grouped_bucket_is_advised_only_for_keys_of_different_groups(lines, reason):
     reply = Grouped("tagged", 3).client()(lines)
     assert (reason_in(reply.encode()), "--grouped" in reply) == (reason, reason == "across_keys")

@@ -66,8 +66,8 @@ def test_a_connection_still_reads_its_own_writes(at):
 def test_what_is_undone_has_no_event():
     cluster = with_events()
     listener, client = Listener(cluster, cluster.nodes[0]), cluster.client()
-    too_far = script("redis.call('set', KEYS[1], 1) redis.call('set', 'other', 1)", "{k}a")
-    assert client(too_far).startswith("-CROSSSLOT")
+    too_far = script("redis.call('set', KEYS[1], 1) redis.call('setrange', 'other', 1e8, 'x')", "{k}a")
+    assert "has changed nothing" in client(too_far)
     client("WATCH {k}b")
     cluster.client()("SET {k}b 1")
     assert client("MULTI; INCR {k}b; EXEC") is None

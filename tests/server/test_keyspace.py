@@ -89,8 +89,8 @@ class TestAllPages:
         assert client("KEYS nothing") == []
 
     def test_too_many_keys_are_refused_by_name(self, client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
-        monkeypatch.setattr("ringwise.server.commands.keyspace.KEYS_MAX", 20)
-        monkeypatch.setattr("ringwise.server.commands.keyspace.PAGE_NAMES", 7)
+        monkeypatch.setattr("ringwise.server.execute.walk.KEYS_MAX", 20)
+        monkeypatch.setattr("ringwise.server.execute.walk.PAGE_NAMES", 7)
         assert client("KEYS *") == "ERR more than 20 keys match; use SCAN, which returns them in pages"
         assert len(client("KEYS cart:*")) == 20
 
@@ -100,7 +100,7 @@ class TestAllPages:
             assert client(*words, b"a" * (PATTERN_BYTES_MAX + 1)) == "ERR the pattern has 4097 bytes, the limit is 4096"
 
     def test_dbsize_counts_what_is_alive(self, client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
-        monkeypatch.setattr("ringwise.server.commands.keyspace.PAGE_NAMES", 7)
+        monkeypatch.setattr("ringwise.server.execute.walk.PAGE_NAMES", 7)
         assert client("DBSIZE") == len(ALIVE)
         assert Client()("DBSIZE") == 0
 
@@ -115,7 +115,7 @@ class TestAllPages:
 
 class TestOrder:
     def test_what_was_sent_before_is_done_and_what_comes_after_waits(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        monkeypatch.setattr("ringwise.server.commands.keyspace.PAGE_NAMES", 1)
+        monkeypatch.setattr("ringwise.server.execute.walk.PAGE_NAMES", 1)
         for command in ("DBSIZE", "KEYS *"):
             client = Client(FakeNode(delay=True), protocol=2)
             pipeline = [f"SET {key} v" for key in "abc"] + [command, "SET d v", "DBSIZE"]
@@ -125,7 +125,7 @@ class TestOrder:
             assert output.startswith(b"+OK\r\n" * 3 + seen) and output.endswith(b"+OK\r\n:4\r\n")
 
     def test_in_a_batch_too(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        monkeypatch.setattr("ringwise.server.commands.keyspace.PAGE_NAMES", 1)
+        monkeypatch.setattr("ringwise.server.execute.walk.PAGE_NAMES", 1)
         client = Client(FakeNode(delay=True), protocol=2)
         pipeline = ["MULTI", "SET a v", "SET b v", "DBSIZE", "SET c v", "GET c", "DBSIZE", "EXEC", "DBSIZE"]
         output = client.connection.send(b"".join(request(*line.split()) for line in pipeline))
@@ -140,7 +140,7 @@ class TestOrder:
         assert output + client.connection.finish() == b"+OK\r\n:1\r\n+OK\r\n"
 
     def test_a_connection_that_closes_ends_it(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        monkeypatch.setattr("ringwise.server.commands.keyspace.PAGE_NAMES", 1)
+        monkeypatch.setattr("ringwise.server.execute.walk.PAGE_NAMES", 1)
         client = Client(protocol=2)
         for key in "abcdefgh":
             client(f"SET {key} v")
@@ -154,7 +154,7 @@ class TestOrder:
         assert 0 < len(client.node.log) < 8, "not all of its pages were asked for"
 
     def test_pages_come_in_turns_of_their_own(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        monkeypatch.setattr("ringwise.server.commands.keyspace.PAGE_NAMES", 1)
+        monkeypatch.setattr("ringwise.server.execute.walk.PAGE_NAMES", 1)
         client = Client(protocol=2)
         for key in "abc":
             client(f"SET {key} v")

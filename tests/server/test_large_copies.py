@@ -19,7 +19,7 @@ from ringwise.core.data.record import order
 from ringwise.core.errors import UnknownOutcome
 from ringwise.server.commands import combined
 from ringwise.server.commands import copy as copy_commands
-from ringwise.server.execute import large_copies, long_replies, renaming
+from ringwise.server.execute import large_copies, long_replies, renaming, shapes
 from ringwise.server.execute.plan import PlanView
 from ringwise.sim.small_trees import small_trees
 
@@ -241,6 +241,7 @@ def test_the_changes_of_a_busy_source_follow_to_the_target(name, level):
 @pytest.mark.parametrize("name", TYPES)
 def test_what_is_taken_from_the_source_in_the_last_moment_does_not_come_back(monkeypatch, small_parts, name, last_step):
     if last_step == "move_out":
+        small_parts.setattr(shapes, "moves_across", lambda _call: False)  # as without a majority
         small_parts.setattr(large_copies, "FROM_BYTES", 10**6)
         small_parts.setattr(copy_commands, "RECORD_BYTES_MAX", 10**6)
     cluster, (make, read, _), removal = Copies("plain"), TYPES[name], BUSY[name][1]

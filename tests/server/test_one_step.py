@@ -87,10 +87,9 @@ def test_large_steps_run(ask):
     assert ask("WATCH k; MULTI; DEL k;" + f"GETSET k {value};" * 9 + "EXEC") == [1, None, *[value] * 8]
 
 
-@pytest.mark.parametrize("more", ["INCR j;", "SELECT 1;"], ids=["keys", "buckets"])
-def test_what_is_no_step_is_refused_after_watch_and_a_batch_otherwise(ask, more):
-    assert ask(f"WATCH k; MULTI; INCR k; {more} EXEC").startswith("-EXECABORT")
-    assert ask(f"MULTI; INCR k; {more} EXEC")[0] == 1
+def test_what_is_no_step_is_refused_after_watch_and_a_batch_otherwise(ask):
+    assert ask("WATCH k; MULTI; INCR k; SELECT 1; EXEC").startswith("-EXECABORT")
+    assert ask("MULTI; INCR k; SELECT 1; EXEC")[0] == 1
 
 
 @pytest.mark.usefixtures("kind")

@@ -65,7 +65,7 @@ def test_a_deletion_that_finds_nothing_does_what_del_does(line):
         (["TYPE k"], "commands.key_info.type_of"),
         (["KEYS *"], "commands.keyspace.bulk"),
         (["MULTI", "GET k", "EXEC"], "execute.paged_reads.encode"),
-        (["MULTI", "SET k 2", "KEYS *", "EXEC"], "commands.keyspace.matcher_of"),
+        (["MULTI", "SET k 2", "KEYS *", "EXEC"], "execute.walk.matcher_of"),
     ],
 )
 def test_a_mistake_in_a_later_step_ends_only_that_connection(lines, broken, monkeypatch):

@@ -46,7 +46,7 @@ def test_scripts_run_one_after_another(cluster):
     ("other", "refusal"),
     [
         ("redis.call('incr', '{k}x')", ""),
-        ("redis.call('get', 'elsewhere')", "-CROSSSLOT the keys"),
+        ("redis.call('get', 'elsewhere')", ""),
         ("local text = 'x' while true do text = text .. text end", "-ERR the script was stopped"),
         ("redis.call('set', KEYS[1], string.rep('1', 400))", "-ERR a step may change 300"),
     ],
@@ -61,7 +61,7 @@ def test_a_script_that_needs_more_than_its_key_spoils_no_other_step_of_the_turn(
     counts = [each.reply for each in history if isinstance(each.reply, int)]
     assert sorted(counts) == [*range(1, 7 if refusal else 9)]
     assert all(str(each.reply).startswith(refusal) for each in history if each.line == odd)
-    assert cluster.client()("MGET k {k}x") == [str(len(counts)), None if refusal else "2"]
+    assert cluster.client()("MGET k {k}x") == [str(len(counts)), "2" if "{k}x" in other else None]
 
 
 def test_the_increments_of_scripts_in_one_turn_become_one_version(cluster):
@@ -85,7 +85,8 @@ def test_a_lock_in_a_hash_can_be_released_together_with_another_key(cluster):
     assert cluster.client()(line(release, "2 k released:{k}")) == 1
 
 
-def test_a_script_uses_the_keys_of_one_group(cluster):
+@pytest.mark.usefixtures("beside_0_4")
+def test_beside_0_4_a_script_uses_the_keys_of_one_group(cluster):
     client = cluster.client()
     assert client(line("redis.call('set', '{k}x', 1) return redis.call('incr', '{k}y')")) == 1
     assert "--grouped" in client(line(TRANSFER, "2 a b 1"))
@@ -111,6 +112,7 @@ def test_a_script_may_name_keys_that_it_does_not_use(cluster, before, keys, used
     assert client(f"MULTI; {script}; {script}; EXEC") == [3, 4]
 
 
+@pytest.mark.usefixtures("beside_0_4")
 def test_a_watched_transaction_may_name_keys_that_its_script_does_not_use(cluster):
     client, script = cluster.client(), line("return redis.call('append', KEYS[1], 1)", "2 a 60")
     assert client(f"WATCH a; MULTI; {script}; EXEC") == [1]

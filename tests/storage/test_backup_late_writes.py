@@ -1,29 +1,13 @@
 """A restore keeps the plain writes that had not reached the register of their key yet (S8, V10)."""
 
-from contextlib import closing
-
 import pytest
 from tests.core.nodes import Cluster
+from tests.storage.snapshots import snapshot_of
 
-from ringwise.core.cluster.ring import slot_of, slot_of_row
-from ringwise.core.data.keys import storage_key
+from ringwise.core.cluster.ring import slot_of
 from ringwise.core.data.merging import register, versions
 from ringwise.core.data.merging.dots import DotSource
-from ringwise.storage.backups.backup import Backup, Manifest, Snapshot, write_manifest
-from ringwise.storage.engines.engines import Engines
-from ringwise.storage.integrity.verification import Verification
-
-
-def snapshot_of(node, path):
-    with closing(Engines(path)) as engine:
-        writer = engine.flush()
-        writer.add(sorted((storage_key(slot_of_row(rkey), rkey), each) for rkey, each in node.store.records.items()))
-        writer.finish(1, 1)
-        verification = Verification(engine)
-        list(verification.pages())
-    document = node.topology.document.encode()
-    write_manifest(path, Manifest("b", node.id, document, verification.records, verification.root))
-    return Snapshot(path)
+from ringwise.storage.backups.backup import Backup
 
 
 @pytest.mark.parametrize(

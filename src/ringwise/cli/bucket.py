@@ -46,9 +46,14 @@ def _rules(command: F) -> F:
             "for sessions and caches. Only an empty bucket can go back to agreed.",
         ),
         click.option(
+            "--atomic/--no-atomic",
+            default=None,
+            help="A plain MULTI, MSET and DEL are atomic on any keys, and MGET is a snapshot. That needs majorities.",
+        ),
+        click.option(
             "--grouped/--no-grouped",
             default=None,
-            help="Of an empty bucket. Transactions and scripts may use any keys; the bucket lives on N nodes only.",
+            help="Of an empty bucket. All keys have the same owners, so transactions are fast; the bucket lives on N nodes only.",
         ),
         click.option("--engine", help="Of an empty bucket: lsm, btree, or memory for a cache.  [default: lsm]"),
         click.option(
@@ -95,7 +100,7 @@ def list_(everything: bool, node: NodeClient, as_json: bool) -> None:
             for each in buckets
             if everything
             or each["number"] not in range(1, 16)
-            or "conditions" in each
+            or each.keys() & {"conditions", "atomic"}
             or UNCHANGED.items() - each.items()
         ]
     )
@@ -168,7 +173,7 @@ def _print_rules(bucket: dict[str, Any]) -> None:
 
 def _print(buckets: list[dict[str, Any]]) -> None:
     columns: tuple[str, ...] = COLUMNS + (MEMORY_COLUMNS if any("max_mb" in each for each in buckets) else ())
-    for rule, usual in (("conditions", "agreed"), ("grouped", "no")):
+    for rule, usual in (("conditions", "agreed"), ("atomic", "no"), ("grouped", "no")):
         if any(rule in each for each in buckets):
             columns, buckets = (*columns, rule), [{rule: usual, **each} for each in buckets]
     for line in aligned([columns, *([str(each.get(column, "-")) for column in columns] for each in buckets)]):

@@ -34,6 +34,9 @@ from ringwise.core.coordinator.merge_functions import MergeFunctions, Merger, No
 from ringwise.core.coordinator.reads.explain import Explanations
 from ringwise.core.coordinator.reads.read import Get, ReadCoordinator
 from ringwise.core.coordinator.release_0_4.registers import Registers
+from ringwise.core.coordinator.transactions.coordinator import Transactions
+from ringwise.core.coordinator.transactions.part import Commands, no_commands
+from ringwise.core.coordinator.transactions.participant import Participant
 from ringwise.core.coordinator.updates.exclusion import Exclusions
 from ringwise.core.coordinator.updates.held_keys import HeldKeys
 from ringwise.core.coordinator.updates.settling import Settling
@@ -120,10 +123,12 @@ class Node:
         merger: Merger | None = None,
         commands: Callable[[Any, Arguments], Step] = lambda _node, arguments: Step(COMMANDS, arguments),
         slices: Slices | None = None,
+        part_commands: Callable[[Any, Bucket], Commands] = no_commands,
     ) -> None:
         """`save_topology` writes its argument to the disk, or raises OSError. `saved_topology` is what it has last written,
         before a restart, and goes into `topology`, which is empty. `started_ms` is the time by the wall clock. `commands` makes
-        the step of commands that another node has forwarded (server/execute/key_step.py).
+        the step of commands that another node has forwarded (server/execute/key_step.py), and `part_commands` those of
+        a step across groups (server/execute/part_commands.py).
         """
         self.member = member
         self.id: NodeId = member.id
@@ -215,6 +220,8 @@ class Node:
         self.routes = self._event_routes.routes
         steps = partial(commands, self)
         self.forward_receiver = ForwardReceiver(shared, reads, self.writes, self.routes, steps)
+        self.participant = Participant(shared, self.routes, partial(part_commands, self))
+        self.transactions = Transactions(shared, self.routes, self.participant)
         self.kept_replies = KeptReplies(peers, config.request_timeout_ms, started_ms)
         self.merging = MergeFunctions(shared, self.reads, self.writes, merger or NoMerger())
         self.key_counts = KeyCounter(shared)
@@ -227,6 +234,7 @@ class Node:
         self.given_up = GivenUpSlots(shared, self.hints, linearizable.settle)
         background: list[Background] = [self.writes.quorum, self.repair, self.hints, self.merging, self.catch_up]
         background += [self.surplus_copies, held, settling, self.reads.quorum.repair]
+        background += [self.participant, self.transactions]
         self._barrier = QuiescenceBarrier(shared, background)
         self.rebalancing = Rebalancing(shared, paxos, self.bootstrap, self.given_up, self._barrier.ask)
         self._tombstones = LocalTombstones(shared, self._barrier, linearizable)
@@ -293,6 +301,7 @@ class Node:
             messages.AcceptStep: step_acceptor.receive,
             messages.AcceptSteps: step_acceptor.receive_several,
             messages.Settled: step_acceptor.receive_settled,
+            messages.PartRequest: self.participant.receive,
             messages.Granted: self.reserving.receive,
             messages.Awaiting: self.waiters.receive,
             messages.Wake: self.waiters.woken,
@@ -448,6 +457,7 @@ class Node:
         self.reservations.tick()
         self.updates.tick()
         self._settling.tick()
+        self.transactions.tick()
         self.waiters.tick()
         self.registers.tick()
         self.linearizable.tick()

@@ -64,7 +64,7 @@ from ringwise.runtime.settings import MEBIBYTE, Settings, StartError, block_cach
 from ringwise.runtime.turn import Turn, elapsed_ms
 from ringwise.runtime.worker import ThreadWorker
 from ringwise.server.commands.clients import answer_member
-from ringwise.server.commands.table import forwarded_commands
+from ringwise.server.commands.table import forwarded_commands, part_commands
 from ringwise.server.connection.clients import Clients, Usage, first_id_of
 from ringwise.server.connection.cluster_session import ClusterSession
 from ringwise.server.connection.sentinel_session import SentinelSession
@@ -225,6 +225,7 @@ class Process:
             conditions,
             self._merger,
             commands=forwarded_commands,
+            part_commands=part_commands,
             slices=ThreadedSlices(),
         )
         node.liveness.watchers.append(self._log_member_change)

@@ -24,7 +24,7 @@ from ringwise.core.data.keys import key_of
 from ringwise.core.gossip.packets import State
 from ringwise.core.hybrid_clock import HybridClock
 from ringwise.core.peers.messages import Hello, Message, NodeId, encode
-from ringwise.server.commands.table import forwarded_commands
+from ringwise.server.commands.table import forwarded_commands, part_commands
 from ringwise.server.connection.clients import Clients
 from ringwise.server.connection.session import Session
 from ringwise.sim.checks.bucket_rules import FAILURES, FUNCTION, union
@@ -357,6 +357,7 @@ class Machine:
             self._wall_ms(),
             merger=VirtualMerger(world, self._worker, rng),
             commands=forwarded_commands,
+            part_commands=part_commands,
             slices=self._slices,
         )
         node.witness = world.witness

@@ -296,10 +296,10 @@ def _read(cluster: Cluster, machine: Machine, keys: Sequence[bytes]) -> dict[byt
 class RaceSimulation(MixedSimulation):
     """Only races, and more faults that hit them. Some follow each other so closely that they hit the recovery from another."""
 
-    def __init__(self, seed: int, write: Callable[[str], None] | None = None) -> None:
+    def __init__(self, seed: int, write: Callable[[str], None] | None = None, across: bool = False) -> None:
         super().__init__(seed, write)
-        self.command = self.command.replace("--mixed", "--races")
-        self._backups = None
+        self.command = self.command.replace("--mixed", "--across" if across else "--races")
+        self._backups, self._races.crosses = None, across
 
     def _run(self) -> None:
         cluster, scheduler, rng = self.cluster, self._scheduler, self._rng
@@ -331,3 +331,7 @@ def run_mixed(seed: int, write: Callable[[str], None] | None = None) -> Report:
 
 def run_races(seed: int, write: Callable[[str], None] | None = None) -> Report:
     return RaceSimulation(seed, write).run_and_report()
+
+
+def run_across(seed: int, write: Callable[[str], None] | None = None) -> Report:
+    return RaceSimulation(seed, write, across=True).run_and_report()

@@ -1,4 +1,4 @@
-"""Clients whose steps race on one key, or on three keys of a group. checks/serial_order.py judges each race by itself.
+"""Clients whose steps race on one key, or on three keys, mostly of a group. checks/serial_order.py judges each race by itself.
 
 A race is short, so that all its orders can be tried. But several races share a group, and several groups share a slot.
 In a step, @ is the name of the race, {x} and {y} are two of its keys, and {n} is a number that no other step has.
@@ -108,6 +108,14 @@ LOCK = Game(
     "GET @a", ("SET @a {n} NX PX 864000000",) * 2 + ("EVAL release 1 @a first", "DEL @a", "GET @a"), "SET @a first"
 )
 
+# Each key is a group of its own (R17). There, an MGET is no step, and neither is a MULTI whose WATCH has failed.
+_WATCHED = "WATCH {x} {y}; MGET {x} {y}; MULTI; EVAL transfer 2 {x} {y} {n}; EXEC"
+ACROSS = (
+    Game("MGET @a @b @c", ("EVAL transfer 2 {x} {y} 1{n}",) * 2 + (_WATCHED,), "MSETNX @a 20 @b 30"),
+    Game("MGET @a @b @c", ("EVAL transfer 2 {x} {y} 1{n}", "EVAL transfer 2 {y} {x} {n}", "INCRBY {x} {n}0")),
+    Game("MGET @a @b @c", ("EVAL extend 2 {x} {y} {n},", "MSETNX {x} {n}, {y} {n},", "GETDEL {x}", "SETNX {x} {n},")),
+)
+
 
 class Races:
     """The races of a history."""
@@ -121,6 +129,7 @@ class Races:
         self._buckets, self._ordered = [name for name in buckets if name != GROUPED], ordered
         self._has_grouped = GROUPED in buckets
         self._numbers = count(1)
+        self.crosses = False  # the keys of a race are in different groups
         self._unchecked: dict[bytes, tuple[Game, str, str]] = {}  # with its level, and its data centre
 
     def plan_calm(self, on_keys: int, on_groups: int) -> None:
@@ -199,6 +208,8 @@ class Races:
 
     def _group(self) -> tuple[bytes, Game]:
         rng = self._rng
+        if self.crosses:
+            return self._key(rng.choice(self._buckets)), rng.choice(ACROSS)
         if self._has_grouped and rng.random() < 0.75:
             return self._key(GROUPED), rng.choice((*self._games, LOCK))
         tags = islice((tag for tag in count() if ring.slot_of(b"t%d" % tag) == ring.slot_of(b"t0")), 2)

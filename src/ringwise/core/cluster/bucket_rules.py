@@ -28,6 +28,7 @@ from ringwise.core.cluster.document_changes import (
     with_planned_table,
     with_rules,
 )
+from ringwise.core.cluster.formats import Format
 from ringwise.core.cluster.placement import plan
 from ringwise.core.cluster.ring import (
     GROUPED,
@@ -77,6 +78,7 @@ class Settings(msgspec.Struct, frozen=True):
     eviction: str | None = None
     log: bool | None = None
     conditions: str | None = None
+    atomic: bool | None = None
     grouped: bool | None = None  # is in the number of the bucket (ring.py)
 
 
@@ -98,6 +100,7 @@ def create(document: Document, name: str, settings: Settings) -> Document | None
             f"the numbers 0 to {NUMBERED_BUCKETS - 1} are there already"
         )
     _check_datacenters(document, settings.n)
+    _check_format(document, settings)
     present = find(document, name)
     if present is not None:
         if _new_rules(present, settings) == present and settings.grouped in (None, is_grouped(present.number)):
@@ -161,6 +164,7 @@ def change(document: Document, label: str, settings: Settings, is_empty: bool = 
     """Changes the rules of a bucket. None if it has them already. Raises NeedsEmpty, unless the caller has found it empty."""
     rules = _existing(document, label)
     _check_datacenters(document, settings.n)
+    _check_format(document, settings)
     changed = _new_rules(rules, settings)
     grouped = is_grouped(rules.number) if settings.grouped is None else settings.grouped
     regroups = grouped != is_grouped(rules.number)
@@ -280,6 +284,11 @@ def with_settings(rules: BucketRules, settings: Settings) -> BucketRules:
     if not 0 <= changed.cache_ms <= CACHE_MS_MAX:
         raise ChangeRefused(f"a read may be answered again for 0 (never) to {CACHE_MS_MAX:,} milliseconds")
     return changed
+
+
+def _check_format(document: Document, settings: Settings) -> None:
+    if settings.atomic and document.format < Format.STEPS_ACROSS_GROUPS:
+        raise ChangeRefused("a bucket can be atomic when all members run this version: see 'ringwise status'")
 
 
 def _check_engine(rules: BucketRules) -> None:

@@ -92,6 +92,7 @@ class BucketRules(msgspec.Struct, array_like=True, frozen=True):
     log: bool = True  # the commit log gets the values
     conditions: str = "agreed"  # SET NX and its kin: by Paxos (R7), or "ordered" (R11)
     remade: bool = False  # earlier incarnations may have had other engines
+    atomic: bool = False  # a plain MULTI, MSET, DEL or MGET is a step across groups, too (R17)
 
     @property
     def evicts(self) -> bool:

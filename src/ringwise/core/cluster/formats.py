@@ -27,6 +27,7 @@ class Format(IntEnum):
     READS_AT_OWNER = 13  # 0.5.0: a node that lacks a large collection gets its outline, or replies in pieces (V4)
     ONE_AGREEMENT = 13  # 0.5.0: a linearizable key has a mark instead of a register, and agreed steps change it (R7)
     RANGE_RECONCILIATION = 13  # 0.5.0: owners find the differences of a large collection by ranges (V4)
+    STEPS_ACROSS_GROUPS = 13  # 0.5.0: pending changes may be an intent, and nodes hold parts for others (R17)
     PROMISING_GRANTS = 13  # 0.5.0: a grant brings a promise, and the accepts of a turn share a frame (R12)
 
 

@@ -27,6 +27,7 @@ from ringwise.core.errors import (
     Busy,
     ClockSkewed,
     Failure,
+    NotHere,
     Overloaded,
     QuorumNotReached,
     Relayed,
@@ -179,6 +180,8 @@ class Forwarding(NodeProtocol):
         try:
             self._topology.check_member(self._peers.me)
             bucket.check()
+            if step.is_part:  # R17: its coordinator chooses another owner
+                raise NotHere
         except Failure as error:
             sink.failed(index, error)
             return

@@ -19,7 +19,7 @@ Outcome = bytes | tuple[bytes, bytes]  # a reply, or the records before and afte
 class NeedsMore(BaseException):
     """Ends a step that needs more than it holds: a key of another group, or the level `linearizable` (R7).
 
-    This and `Later` (core/slices.py) are the only exceptions that steer a step. No command or script catches them.
+    This and `Later` (core/slices.py) are the only exceptions that steer a step at its holder. No command or script catches them.
     """
 
     def __init__(self, key: bytes, is_linearizable: bool = False, marks: bool = False) -> None:

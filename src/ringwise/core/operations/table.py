@@ -17,6 +17,7 @@ from ringwise.core.operations import (
     conditional,
     copy,
     counters,
+    decision,
     expiry,
     field_expiry,
     hyperloglogs,
@@ -42,11 +43,8 @@ MISTAKES = ArithmeticError, AttributeError, LookupError, TypeError, ValueError  
 READ_LATEST = "read"  # changes nothing
 COMMANDS = "commands"  # no operation, but commands of a client (server/execute/key_step.py)
 QUERY = "query"  # nor is a read for a node that lacks the collection (core/coordinator/reads/at_owner.py)
-MERGE_LATE, DROP_REMOVED, MARK = (
-    "merge_late",
-    "drop_removed",
-    "mark",
-)  # of linearizable keys, and not from clients (V10)
+MERGE_LATE, DROP_REMOVED, MARK = "merge_late", "drop_removed", "mark"  # of linearizable keys, not from clients (V10)
+DECIDE = "decide"  # on a step across groups (R17)
 
 
 def read(_draft: Draft) -> None: ...
@@ -60,7 +58,7 @@ _REPLYING: Sequence[Callable[..., object]] = (
     *(lists.list_push, lists.list_pop, lists.list_trim, lists.list_set, lists.list_insert, lists.list_remove),
     *(lists.list_peek, lists.list_put, lists.list_drop, maps.score_take, maps.score_remove_part),
     *(large_copy.is_absent, large_copy.place_staged, source_changes.put_changes, source_changes.leave),
-    *(streams.stream_trim, stream_groups.group_read, field_expiry.drop_expired),
+    *(streams.stream_trim, stream_groups.group_read, field_expiry.drop_expired, decision.decide),
 )
 REPLYING = {
     name_of(each) for each in _REPLYING
@@ -88,7 +86,7 @@ _DECIDING = {
     for each in (
         *(lists.list_pop, lists.list_drop, sets.set_pop, maps.score_pop, maps.score_take, stream_groups.group_read),
         *(strings.take, strings.put_if_current, strings.delete_if_current),
-        *(conditional.set_if, conditional.delete_if, conditional.hash_set_new),
+        *(conditional.set_if, conditional.delete_if, conditional.hash_set_new, decision.decide),
     )
 }
 OPERATIONS = {name_of(each): each for each in _ALL}
@@ -115,6 +113,7 @@ class Step(Struct, eq=False):
     _arguments: Arguments = ()
 
     is_several: ClassVar[bool] = False  # it names several keys (group.py)
+    is_part: ClassVar[bool] = False  # of a step across groups, so it shares its hold with no other one (R17)
     # It changes nothing, and does not ask for TIME. So on a group, it may do without a reservation (R12).
     only_reads: ClassVar[bool] = False
     kind: ClassVar[str] = (

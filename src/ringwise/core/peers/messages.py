@@ -720,6 +720,32 @@ class BackupStage(_Message, frozen=True, tag=76):
     stage: int | None = None
 
 
+BEGIN, RUN, PREPARE, COMMIT, ABORT, RELEASE, ALIVE = range(
+    7
+)  # RELEASE: the step has committed, and needs no part any more
+
+
+class PartRequest(_Message, frozen=True, tag=122):
+    """From the coordinator of a step across groups to the holder of a part (core/coordinator/transactions/)."""
+
+    id: int
+    stamp: int
+    kind: int
+    decision: bytes  # its key
+    began: int = 0
+    bucket: int = 0
+    key: bytes = b""  # of the group
+    level: bytes = b""
+    commands: bytes = b""
+    holds_nothing: bool = False  # so it may wait for any other step
+
+
+class PartReply(Answer, frozen=True, tag=123):
+    stamp: int
+    code: str  # of an error, whose text is the data
+    data: bytes
+
+
 def _tagged(base: type[_Message]) -> list[type[_Message]]:
     below = [each for subclass in base.__subclasses__() for each in _tagged(subclass)]
     return [base, *below] if base.__struct_config__.tag else below

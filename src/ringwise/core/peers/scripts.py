@@ -43,6 +43,7 @@ class Scripts:
 
     def __init__(self, peers: Peers, topology: Topology, now: TurnClock) -> None:
         self._peers, self._topology, self._now = peers, topology, now
+        self._crossing: dict[int, int | None] = {}  # by the hash of the text, as `_publishers`
         self._publishers: set[int] = set()  # hashes of texts (R13)
         self._forget()
 
@@ -67,6 +68,22 @@ class Scripts:
             self._publishers.add(xxh3_64_intdigest(text))
         else:
             self._publishers = {xxh3_64_intdigest(text)}
+
+    def has_crossed(self, text: bytes) -> bool:
+        """Whether it has needed keys of several groups for a client of this node (R17)."""
+        return bool(self._crossing) and xxh3_64_intdigest(text) in self._crossing
+
+    def note_crossing(self, text: bytes) -> None:
+        if len(self._crossing) >= SCRIPTS_MAX:
+            self._crossing.clear()
+        self._crossing.setdefault(xxh3_64_intdigest(text))
+
+    def contended_key(self, text: bytes) -> int | None:
+        """Of such a script: the position among its keys of the last one that an older step has held."""
+        return self._crossing.get(xxh3_64_intdigest(text))
+
+    def note_contended(self, text: bytes, position: int) -> None:
+        self._crossing[xxh3_64_intdigest(text)] = position
 
     def load(self, text: bytes, done: Callable[[], None]) -> None:
         self._loaded.add(text)

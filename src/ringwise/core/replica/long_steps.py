@@ -44,7 +44,9 @@ class LongSteps:
         """Until the result is called."""
 
         def end() -> None:
-            self._running -= Counter([slot])
+            self._running[slot] -= 1
+            if not self._running[slot]:
+                del self._running[slot]
 
         self._running[slot] += 1
         self.busy_ms[slot] = self._now.now_ms

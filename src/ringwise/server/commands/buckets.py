@@ -106,6 +106,7 @@ class _Rules(Options):
     # Redis calls them allkeys-lru and allkeys-lfu.
     eviction: Annotated[str | None, lambda _call, text: printable(text.lower()).removeprefix("allkeys-")] = None
     log: Annotated[object, choice(ON=True, OFF=False)] = None
+    atomic: Annotated[object, choice(YES=True, NO=False)] = None
     grouped: Annotated[object, choice(YES=True, NO=False)] = None
 
 
@@ -167,6 +168,7 @@ def described(rules: BucketRules) -> dict[bytes | str, Value]:
         "flushes": rules.flushes,
         **(of_memory if rules.evicts else {}),
         **({"conditions": rules.conditions} if rules.conditions != "agreed" else {}),
+        **({"atomic": "yes"} if rules.atomic else {}),
         **({"grouped": "yes"} if is_grouped(rules.number) else {}),
     }
 

@@ -1,9 +1,9 @@
 """COPY, RENAME and MOVE: a read of one key, then a write of another (core/operations/copy.py).
 
-In one group, that is one step (R12). Otherwise, writes to the source between the two steps are not in the copy. RENAME then
-deletes what it has read, and nothing else; only after increments does it take everything, and write the target again. Removals
-follow to the target. The RENAMEs of one source exclude each other, so only one of them finds it. A large collection is staged
-first (V11).
+In one group, that is one step (R12), and so is a small RENAME with a majority (R17). Otherwise, writes to the source between the
+two steps are not in the copy. RENAME then deletes what it has read, and nothing else; only after increments does it take
+everything, and write the target again. Removals follow to the target. The RENAMEs of one source exclude each other, so only one
+of them finds it. A large collection is staged first (V11).
 """
 
 from __future__ import annotations
@@ -62,9 +62,9 @@ def copy(view: View, source: Key, target: Key, options: _CopyOptions) -> Plan[Va
     return int((yield from _place(view, view.read(source), target, options.db, options.replace)))
 
 
-@plan(reads=True, copies=True, excludes=True)
+@plan(reads=True, copies=True, excludes=True, moves=True)
 def rename(view: View, source: Key, target: Key, *, replaces: bool = True) -> Plan[Value]:
-    """In between, both keys exist."""
+    """Outside a step, both keys exist in between."""
     yield from view.exclude(source, lasts=True)
     yield from view.fetch([source])
     is_moved = source != target and (yield from _move(view, source, target, None, replaces))

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import TypeAlias
+from typing import TypeAlias, TypeVar
 
 from ringwise.core.events.kinds import KEY_MISS, KINDS, NEW, fields_at
 from ringwise.core.events.publisher import Announcement
@@ -14,6 +14,7 @@ from ringwise.server.execute.call import CommandTable
 from ringwise.server.execute.view import View
 from ringwise.wire.resp import Request
 
+T = TypeVar("T")
 Changes: TypeAlias = list[tuple[bytes, str]]  # keys with their kinds, in the order of Redis's events
 Declaration: TypeAlias = Callable[
     [Request], Changes
@@ -155,6 +156,25 @@ def announce(announcement: Announcement, view: View, run: Callable[[], bytes]) -
     if DECLARED.get(line[0].lower()) is _rename:  # Redis makes the new key first
         announcement.events[first:] = sorted(announcement.events[first:], key=lambda each: each[1] != NEW)
     return reply
+
+
+def kind_of_change(line: Request, key: bytes) -> str:
+    """Empty if the command has no events on this key."""
+    return next((kind for each, kind in _changes_of(line) if each == key), "")
+
+
+def announce_operation(announcement: Announcement, view: View, key: bytes, name: str, run: Callable[[], T]) -> T:
+    """As `announce`, for one operation of a command on several groups (R17). `name`: of its kind."""
+    kind, record = KINDS[name], view.read(key)
+    if (before := kind.look(record, view.wall_ms)) is None:
+        announcement.finds_absent(key, record)
+    else:
+        announcement.finds_present(key, record, view.wall_ms)
+    result = run()
+    after = kind.look_after(record, view.read(key), view.wall_ms)
+    announcement.add(key, kind.events(before, after))
+    announcement.leaves(key, after, view.wall_ms)
+    return result
 
 
 def labelled(step: Step, view: View, key: bytes, is_elsewhere: bool) -> Step:

@@ -12,63 +12,35 @@ owners are of dead keys, and with a page for each ten of them the client would n
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from functools import partial
 from math import inf
 
 from ringwise.core.cluster.ring import SLOTS, slot_of
-from ringwise.core.coordinator.keyspace.scan import Page
 from ringwise.core.data.keys import POSITION_BITS
 from ringwise.core.data.merging import versions
 from ringwise.core.data.record import head_of
 from ringwise.core.replica.counts import Counts
 from ringwise.server.commands.key_info import type_of
-from ringwise.server.commands.pages import ScanOptions, matcher_of
+from ringwise.server.commands.pages import ScanOptions
 from ringwise.server.errors import CommandError
 from ringwise.server.execute.arguments import integer_of
 from ringwise.server.execute.call import Call
 from ringwise.server.execute.plan import wait
 from ringwise.server.execute.planned import planned
 from ringwise.server.execute.view import Plan
+from ringwise.server.execute.walk import PAGE_NAMES, Walk, matching_keys
 from ringwise.wire.replies import Encoded, Value, bulk
 
-PAGE_NAMES = 256  # of the other commands: about two milliseconds of a turn
 PAGE_NAMES_MAX = 1000  # of SCAN; the node gives about as many (core/coordinator/keyspace/scan.py)
 # After so long, or so many names, a SCAN answers with the keys that it has, so that no client waits too long for a page.
 SCAN_MS = 250.0
 SCAN_NAMES = 10_000
-# A reply is built in memory; clients that want more keys read them in pages.
-KEYS_MAX, KEYS_BYTES_MAX = 100_000, 32 * 1024 * 1024
 READ_KEYS_MAX = 5_000  # that DBSIZE reads: a fraction of a second
 READ_RECORDS_MAX = 20_000  # with those of deleted and expired keys
 
 
-@dataclass
-class _Walk:
-    """The pages from `cursor` to `end`."""
-
-    call: Call
-    cursor: int = 0
-    end: float = inf
-    is_over: bool = False
-
-    def page(self, names: int = 0, names_only: bool = True) -> Plan[Page | None]:
-        """The next one, or None after the last. Each but the first of a command is read in a turn of its own."""
-        call = self.call
-        if self.is_over:
-            return None
-        if call.updating:
-            yield from wait(call.client.in_next_turn)
-        else:
-            call.hold_back_others()
-        request = partial(call.node.scan, self.cursor, names or PAGE_NAMES, call.level, names_only=names_only)
-        page: Page = yield from wait(request)
-        self.cursor, self.is_over = page.cursor, not 0 < page.cursor < self.end
-        return page
-
-
 def scan(call: Call, cursor: int, options: ScanOptions) -> Plan[Value]:
-    now, walk = call.node.now, _Walk(call, cursor)
+    now, walk = call.node.now, Walk(call, cursor)
     count = asked = min(options.count, PAGE_NAMES_MAX)
     found: list[Value] = []
     alive = names = 0  # `alive` includes keys that do not match: as in Redis, the client asks again for more
@@ -89,23 +61,14 @@ def scan(call: Call, cursor: int, options: ScanOptions) -> Plan[Value]:
 
 
 def keys(call: Call, pattern: bytes) -> Plan[Value]:
-    matches, matching, walk = matcher_of(pattern), list[bytes](), _Walk(call)
-    size = 0
-    while page := (yield from walk.page()):
-        matching += (found := [key for key, _ in page.found if matches is None or matches(key)])
-        if (size := size + sum(map(len, found))) > KEYS_BYTES_MAX:
-            raise CommandError(
-                f"ERR keys of more than {KEYS_BYTES_MAX} bytes match; use SCAN, which returns them in pages"
-            )
-        if len(matching) > KEYS_MAX:
-            raise CommandError(f"ERR more than {KEYS_MAX} keys match; use SCAN, which returns them in pages")
+    matching = yield from matching_keys(call, pattern)
     return Encoded(b"*%d\r\n%b" % (len(matching), b"".join(map(bulk, matching))))
 
 
 def dbsize(call: Call) -> Plan[Value]:
     """The owners' counts include keys that have just expired. So a small bucket is read, as is one on whose
     count too few owners agree. The first page may have all keys, and fails if the level cannot be reached."""
-    node, walk, count, is_first = call.node, _Walk(call), 0, True
+    node, walk, count, is_first = call.node, Walk(call), 0, True
     while page := (yield from walk.page()):
         count += len(page.found)
         if is_first and not walk.is_over:
@@ -125,7 +88,7 @@ def randomkey(call: Call) -> Plan[Value]:
 
 def any_key(call: Call, start: int = 0) -> Plan[bytes | None]:
     """None if the bucket is empty."""
-    for walk in (_Walk(call, start), _Walk(call, end=start))[: 2 if start else 1]:
+    for walk in (Walk(call, start), Walk(call, end=start))[: 2 if start else 1]:
         while page := (yield from walk.page()):
             if page.found:
                 return call.node.rng.choice(page.found)[0]
@@ -153,11 +116,11 @@ def count_keys_in_slot(call: Call, *_words: bytes) -> Plan[Value]:
     return count
 
 
-def _slot(call: Call) -> tuple[int, _Walk]:
+def _slot(call: Call) -> tuple[int, Walk]:
     """The slot that a command names, and the pages that have its keys."""
     slot = integer_of(call.arguments[2])
     if not 0 <= slot < SLOTS:
         raise CommandError("ERR Invalid slot")
     shared = len(call.node.bucket.slots) == SLOTS  # else any page may have such keys
     start, end = (slot << POSITION_BITS, (slot + 1) << POSITION_BITS) if shared else (0, inf)
-    return slot, _Walk(call, start, end)
+    return slot, Walk(call, start, end)

@@ -29,6 +29,8 @@ _NAMES, _SCORES = msgpack.Decoder(list[bytes]), msgpack.Decoder(dict[bytes, floa
 
 def operands_of(view: View, how: Combine, decoder: Decoder[Operand], keys: Sequence[bytes]) -> Plan[list[Operand]]:
     """After `fetch_outlines`. Raises WrongType."""
+    if not isinstance(view, PlanView):
+        yield from view.fetch(keys)
     if not isinstance(view, PlanView) or not any(map(is_outline, view.records.values())):
         return (yield from at_length(view, partial(view.each, decoder, keys)))
     outlines, view.needed = view.records, MEMBERS

@@ -99,7 +99,7 @@ blocking_mpop, blocking_pop = (
 def _move(
     view: View, source: Key, target: Key, from_left: _IsLeft, to_left: _IsLeft, _timeout_ms: _Timeout = 0
 ) -> Plan[Value]:
-    """Between unrelated keys these are a read and two steps, and the moves from one source exclude each other. If another command
+    """Outside a step these are a read and two steps, and the moves from one source exclude each other. If another command
     takes the element meanwhile, the move takes its copy back and begins again."""
     if source == target:
         end = yield from view.ask(source, lists.list_peek, from_left)
@@ -126,7 +126,9 @@ def _right_to_left(
     return source, target, False, True, timeout_ms
 
 
-move = PlanFunction(_move, reads=True, decides_if=always, step_if=lambda source, target, *_: source == target)
+move = PlanFunction(
+    _move, reads=True, moves=True, decides_if=always, step_if=lambda source, target, *_: source == target
+)
 blocking_move = replace(
     move, waits_for=lambda source, _target, _from, _to, timeout_ms: Wait([source], LIST, timeout_ms)
 )

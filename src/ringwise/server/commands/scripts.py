@@ -50,7 +50,7 @@ def run_script(
         is_read_only = b"no-writes" in flags
     lua = interpreter()
     view.begin_script()
-    calls, seed = ScriptCalls(view, not is_read_only, lua.hold), node.rng.getrandbits(31)
+    calls, seed = ScriptCalls(view, not is_read_only, lua.hold), view.rng.getrandbits(31)
     limit_ms = node.config.script_ms_max
     try:
         reply = lua.run(text, arguments, key_count, calls.run, protocol, seed, node.slices.check, function, limit_ms)

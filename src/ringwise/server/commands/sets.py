@@ -114,13 +114,14 @@ def has_member(view: View, key: bytes, member: bytes) -> Encoded:
     return Encoded(b"%d" % (member in view.members(key)))
 
 
-@plan(reads=True)
+@plan(reads=True, moves=True)
 def smove(view: View, source: Key, target: Key, member: bytes) -> Plan[Value]:
-    """Removed from one set, then added to the other; in between it is in neither."""
+    """Removed from one set, then added to the other. Outside a step, it is in neither in between."""
     yield from view.fetch_outlines((source, target))
     if view.members(source):
         view.members(target)  # raises WrongType
-    is_present = int((yield from run_query(view, has_member, source, member)))
+    is_asked = source == target or not view.is_atomic  # else the removal tells
+    is_present = int((yield from run_query(view, has_member, source, member))) if is_asked else 1
     if source == target or not is_present:
         return is_present
     before, after = yield from view.send(source, sets.set_remove, member)

@@ -111,7 +111,7 @@ def _is_one(values: dict[bytes, bytes]) -> bool:
     return len(values) == 1
 
 
-@plan(step_if=_is_one, conditional_if=_is_one)
+@plan(step_if=_is_one, conditional_if=_is_one, crosses=True)
 def set_all_new(view: View, values: _Values) -> Value:
     """MSETNX."""
     if len(values) == 1:

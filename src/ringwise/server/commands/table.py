@@ -63,6 +63,7 @@ from ringwise.server.commands.redis_commands import GROUPS
 from ringwise.server.execute import group_step, transaction
 from ringwise.server.execute.arguments import EX, EXAT, PX, PXAT
 from ringwise.server.execute.call import Command, CommandTable, Handler, with_subcommands
+from ringwise.server.execute.part_commands import PartCommands
 from ringwise.server.execute.view import DONE
 from ringwise.wire.replies import Value
 
@@ -399,7 +400,7 @@ TABLE = CommandTable((
     _row("move", 3, "write fast", ONE_KEY, copy.move, "Copies a key to a bucket that lacks it, then deletes it here: key db"),
     _row("mset", -3, "write denyoom", PAIRS, strings.mset, "Sets several keys; those of one group in one step"),
     _row("msetnx", -3, "write denyoom", PAIRS, strings.set_all_new,
-         "Sets several keys of one group, if none of them exists"),
+         "Sets several keys, if none of them exists"),
     _row("multi", 1, FREE, NO_KEYS, transaction.multi,
          "Begins a batch: the node keeps the commands that follow, and runs them in order at EXEC"),
     _family("object", "readonly", OBJECT, "Commands about a value"),
@@ -431,7 +432,7 @@ TABLE = CommandTable((
          "Every owner serves reads without MOVED"),
     _row("readwrite", 1, FREE, NO_KEYS, partial(connection.readonly, reads_replicas=False), "Ends READONLY"),
     _row("rename", 3, "write", (1, 2, 1), copy.rename,
-         "Renames a key. Unless both keys are in one group, both exist for a moment"),
+         "Renames a key. If a large one moves to another group, both exist for a while"),
     _row("renamenx", 3, "write fast", (1, 2, 1), copy.rename.variant(replaces=False),
          "Does what RENAME does, unless the destination exists"),
     _row("reset", 1, HANDSHAKE, NO_KEYS, connection.reset, "Makes this connection as good as new", barrier=True),
@@ -450,7 +451,7 @@ TABLE = CommandTable((
     _row("rw.bucket", -2, "admin", NO_KEYS, buckets.rw_bucket,
          "Manages buckets: LIST | SHOW name | CREATE name … | SET name [N n] [R r] [W w] [POLICY p] [TTL s] [CACHE_MS ms] "
          "[ENGINE e] [MAX_MB n] [EVICTION e] [LOG on/off] [HOME datacenter] [CONDITIONS agreed/ordered] "
-         "[GROUPED yes/no] | DROP name"),
+         "[ATOMIC yes/no] [GROUPED yes/no] | DROP name"),
     _row("rw.cas", -4, "write denyoom fast", ONE_KEY, versions.rw_cas,
          "Sets a key if it has this version (RW.GET tells it), and returns the new version: key version value [EX s | PX ms]"),
     _row("rw.compact", 1, "admin", NO_KEYS, backup.rw_compact,
@@ -637,4 +638,5 @@ TABLE = CommandTable((
 ))
 # fmt: on
 
-forwarded_commands = partial(group_step.forwarded, TABLE)  # for `Node`
+forwarded_commands = partial(group_step.forwarded, TABLE)  # this and the next are for `Node`
+part_commands = partial(PartCommands, TABLE)

@@ -12,7 +12,7 @@ BYTES_MAX = DEFAULT_LIMITS.request_bytes_max  # of memory, as for one request
 
 
 class Watch(NamedTuple):
-    """Keys of one group as they were at WATCH."""
+    """Keys as they were at WATCH."""
 
     bucket: Bucket
     fingerprints: dict[bytes, bytes]

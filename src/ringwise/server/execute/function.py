@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import Any, TypeAlias
+from typing import Any, ClassVar, TypeAlias
 
 from ringwise.core.consistency import Level
 from ringwise.core.errors import Failure
@@ -70,6 +70,12 @@ class Function:
         return None
 
     # -- what a transaction has to know
+
+    is_read: ClassVar[bool] = False  # it finds all its keys there, without a fetch
+
+    @property
+    def takes_outlines(self) -> bool:
+        return False
 
     def is_long(self, line: Request) -> bool:
         """It has very many members, and needs nothing of its transaction. So it is not parsed before it runs."""

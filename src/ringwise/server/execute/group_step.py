@@ -193,6 +193,12 @@ class GroupView(View):
             raise Refused("in a script, a write with a CONTEXT needs IFCURRENT")
         return super().write(key, write)
 
+    def listed(self, pattern: bytes) -> list[bytes]:
+        """All keys that match the pattern, and perhaps others."""
+        if not self.bucket.grouped and self.node.transactions.is_in_force:
+            raise NeedsMore(b"")
+        return self.drafts.keys()
+
     def begin_script(self) -> None:
         if self.time or self.pending_bytes:
             self.time, self.pending_bytes, self._record_bytes = None, 0, {}
@@ -252,7 +258,9 @@ class GroupStep(WideStep):
         if self.announcement is not None:
             view.announcement = self.announcement
             self.announcement.begin()
-        fingerprints = {key: _fingerprint(drafts.draft(key)) for key in task.watched} if task.watched else task.watched
+        fingerprints = (
+            {key: fingerprint_of(drafts.draft(key)) for key in task.watched} if task.watched else task.watched
+        )
         replies: list[bytes] = []
         room, later, slices = REPLIES_BYTES_MAX, [], self._node.slices
         if task.only_reads:
@@ -340,7 +348,7 @@ def forwarded(table: CommandTable, node: Node, arguments: Any) -> Step:
     return GroupStep.of(node, table, _TASK.decode(arguments[0]))
 
 
-def _fingerprint(draft: Draft) -> bytes:
+def fingerprint_of(draft: Draft) -> bytes:
     """It changes with each write of the key, at its expiry, and when its bucket is emptied."""
     if draft.record in (b"", ONLY_MARK):
         return ABSENT + draft.bucket.row_key(b"")

@@ -12,13 +12,14 @@ from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.consistency import Level, covering
 from ringwise.core.data.collections.page_faults import PageUnreadable, without_waiting
 from ringwise.core.errors import Failure, NotHere, OverLimit
-from ringwise.core.operations.group import no_step
+from ringwise.core.operations.group import NoStep, no_step
 from ringwise.core.sink import OWN_COPY
 from ringwise.server.commands import pubsub
 from ringwise.server.connection.command_queue import Watch
 from ringwise.server.connection.order import Order
 from ringwise.server.connection.reply_batch import ReplyBatch
 from ringwise.server.errors import CommandError
+from ringwise.server.execute.across import may_cross, run_across
 from ringwise.server.execute.arguments import can_be
 from ringwise.server.execute.call import Call, Command, level_in, parts_of_at
 from ringwise.server.execute.function import Function, function_of
@@ -57,6 +58,7 @@ class OneStep:
     def __init__(self, call: Call, watch: Watch | None, commands: list[Request]) -> None:
         """Raises Later."""
         self._call, self._watch = call, watch
+        self._may_cross = (watch is not None or call.node.bucket.rules.atomic) and may_cross(call)
         self._keys = dict.fromkeys(watch.fingerprints if watch else ())
         self._on_keys: list[tuple[Function, Request]] = []  # all but scripts
         self._levels: dict[int, Level] = {}
@@ -104,7 +106,7 @@ class OneStep:
         self._writes |= "write" in command.flags
         self._has_script |= command.is_script
         self._script_may_write |= command.is_script and not command.only_reads
-        return is_one_group(self._call.node.bucket, {*keys, *islice(self._keys, 1)})
+        return self._may_cross or is_one_group(self._call.node.bucket, {*keys, *islice(self._keys, 1)})
 
     def _common_level(self) -> Level:
         if len(self._levels) < 2:
@@ -115,7 +117,9 @@ class OneStep:
 
     def refusal(self, watched: Bucket) -> Failure:
         """For watched commands that are no step. A grouped bucket helps only if their groups differ."""
-        is_across_groups = watched is self._call.node.bucket and not is_one_group(watched, self._keys)
+        is_across_groups = (
+            watched is self._call.node.bucket and not self._may_cross and not is_one_group(watched, self._keys)
+        )
         return CommandError(f"EXECABORT {no_step(watched, NOT_ONE_STEP) if is_across_groups else NOT_ONE_STEP}")
 
     def _add_without_keys(self, command: Command, position: int, line: Request) -> bool:
@@ -202,7 +206,16 @@ class OneStep:
             note_linearizable=self._linearizable.update,
         )
         needs_majority = self._script_may_write and keys
-        result = yield from run_scripts(view.node, keys[0], level, run) if needs_majority else run(level=level)
+        is_across = self._may_cross and not is_one_group(view.bucket, keys)
+        try:
+            if not is_across:
+                result = yield from run_scripts(view.node, keys[0], level, run) if needs_majority else run(level=level)
+                is_across = self._may_cross and result is NOT_ONE
+        except Failure as failure:  # a script has needed another group
+            if not (is_across := self._may_cross and failure.code == NoStep.code):
+                raise
+        if is_across:
+            publish(result := (yield from run_across(view, list(self._lines.values()), level, watched)))
         if result is NOT_ONE:
             self._report_parts()
             done({})

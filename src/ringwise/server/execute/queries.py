@@ -50,6 +50,8 @@ def query(body: Callable[..., R]) -> Callable[..., R]:
 
 def run_query(view: View, body: Callable[..., R], key: bytes, *arguments: bytes) -> Plan[R | bytes]:
     """After `fetch_outlines`. Runs it here if that has found the whole record. Otherwise the result may be a ticket."""
+    if view.is_atomic and is_outline(view.read(key)):  # in a step across groups (R17)
+        yield from view.fetch([key])
     if not (isinstance(view, PlanView) and is_outline(view.read(key))):
         return (yield from at_length(view, partial(without_waiting, body, view, key, *arguments)))
     _, reply = yield from ask_owner(view, key, [body.__name__.encode(), key, *arguments], FUNCTION)

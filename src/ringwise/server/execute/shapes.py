@@ -13,12 +13,12 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, NamedTuple, overload
+from typing import Any, ClassVar, NamedTuple, overload
 
 from ringwise.core.data.collections.page_faults import PageUnreadable, without_waiting
 from ringwise.core.data.merging.hits import is_hit
 from ringwise.core.data.merging.outline import is_outline, whole_size_of
-from ringwise.core.errors import NotHere
+from ringwise.core.errors import Failure, NotHere, OverLimit, QuorumNotReached
 from ringwise.core.events.kinds import KEY_MISS
 from ringwise.core.operations.table import COMMANDS, DELETE
 from ringwise.core.peers.kept_replies import TICKET
@@ -26,12 +26,14 @@ from ringwise.core.sink import OWN_COPY
 from ringwise.core.slices import Later
 from ringwise.server.connection.reply_batch import LARGE_BYTES
 from ringwise.server.errors import CommandError
+from ringwise.server.execute import large_copies
+from ringwise.server.execute.across import may_cross, moves_across, run_across
 from ringwise.server.execute.arguments import can_be
 from ringwise.server.execute.blocking import Blocked, Wait
 from ringwise.server.execute.call import Call
 from ringwise.server.execute.function import Function, When, never
 from ringwise.server.execute.gather import Gather, Outlines, OwnOrOutlines
-from ringwise.server.execute.group_call import as_one_step, keys_of_step, run_group
+from ringwise.server.execute.group_call import as_one_step, is_one_group, keys_of, keys_of_step, run_group
 from ringwise.server.execute.group_read import read_as_step, reads_here
 from ringwise.server.execute.key_step import ARGUMENTS_MAX, BYTES_MAX, KeyStep
 from ringwise.server.execute.long_replies import LongReply
@@ -58,13 +60,21 @@ class ReadFunction(Function):
     outlines: bool = False  # it needs no members of collections (core/data/merging/outline.py)
     fetches: bool = False  # it may get the outline of a collection that this node lacks, and fetches what it needs
 
+    is_read: ClassVar[bool] = True
+
+    @property
+    def takes_outlines(self) -> bool:
+        return self.outlines or self.fetches
+
     def __post_init__(self) -> None:
         super().__post_init__()
         self._kind = Outlines if self.outlines else OwnOrOutlines if self.fetches else Gather
 
     def __call__(self, call: Call) -> None:
         view = PlanView.of(call)
-        view.run(_read(self, view, self.parse(view), self._kind))
+        values = self.parse(view)
+        is_snapshot = self.outlines and view.bucket.rules.atomic and _is_across(call)
+        view.run(_across(view) if is_snapshot else _read(self, view, values, self._kind))
 
     def reads_first(self, values: Sequence[Any]) -> bool:
         return True
@@ -229,6 +239,8 @@ class PlanFunction(Function):
     excludes: bool = (
         False  # as one step on a hash tag, too, it excludes the others that move something out of its first key
     )
+    crosses: bool = False  # on keys of different groups, it is a step across them (R17)
+    moves: bool = False  # so it is, unless its keys are large or lack a majority. Then it is several steps
     waits_for: Callable[..., Wait | None] | None = None  # it blocks while it finds nothing (R14)
 
     def __post_init__(self) -> None:
@@ -249,6 +261,10 @@ class PlanFunction(Function):
         if self.step_if(*values) or (self.long_if(*values) and call.is_queued):
             step = KeyStep(COMMANDS, call.arguments, view, self, values, self.decides(view, values))
             call.begin_step(command.keys_of(call.arguments)[0], step, self.level_for(view, call.level, values), call)
+        elif (self.crosses or (view.bucket.rules.atomic and self.blind_if(*values))) and _is_across(call):
+            view.run(_across(view))
+        elif self.moves and not is_one_group(view.bucket, keys_of(call)) and moves_across(call):
+            view.run(self._move_across(view, values))
         elif not (keys := keys_of_step(call)) or self.long_if(*values) or self.apart_if(view, *values):
             view.run(self._apart(view, values))
         elif command.keys[1] == 1:
@@ -266,6 +282,15 @@ class PlanFunction(Function):
         if reply is None:
             return (yield from finished(self._apart(view, values)))
         return _send(view.call, reply) if reply[0] == _TICKET else Encoded(reply)
+
+    def _move_across(self, view: PlanView, values: Sequence[Any]) -> Plan[Value]:
+        """V11: a large source is staged."""
+        try:
+            return (yield from _across(view, large_copies.FROM_BYTES))
+        except Failure as failure:
+            if failure.code != QuorumNotReached.code and not isinstance(failure, OverLimit):
+                raise
+        return (yield from finished(self._apart(view, values)))
 
     def _apart(self, view: PlanView, values: Sequence[Any]) -> Ending:
         if self.stores and (keys := view.call.command.keys_of(view.arguments)).count(keys[0]) > 1:
@@ -293,6 +318,15 @@ class PlanFunction(Function):
 
     def is_apart(self, view: View, values: Sequence[Any]) -> bool:
         return self.apart_if(view, *values)
+
+
+def _is_across(call: Call) -> bool:
+    return not is_one_group(call.node.bucket, keys_of(call)) and may_cross(call)
+
+
+def _across(view: PlanView, record_bytes_max: int = BYTES_MAX) -> Plan[Value]:
+    result = yield from run_across(view, [view.arguments], view.call.level, record_bytes_max=record_bytes_max)
+    return Encoded(result.replies[0])
 
 
 class Deletion(PlanFunction):

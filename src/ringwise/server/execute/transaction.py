@@ -2,19 +2,21 @@
 
 Commands on the keys of one group are one step (one_step.py). Others are a batch in order, with a step for each group (batch.py).
 Clients send such batches because their libraries do by default (redis-py's `pipeline()`). Commands of other connections may come
-between the steps, so WATCH is refused for them. A node can refuse MULTI as well (`--no-multi`).
+between the steps. After WATCH, they are one step across their groups (across.py). A node can refuse MULTI as well (`--no-multi`).
 
 As in Redis, a command that cannot even be queued (unknown, wrong number of arguments) makes EXEC refuse the whole batch.
 """
 
 from __future__ import annotations
 
-from ringwise.core.errors import Failure
+from ringwise.core.errors import Failure, OverLimit
 from ringwise.core.operations.group import NoStep, no_step
 from ringwise.server.connection.clients import Client
 from ringwise.server.connection.command_queue import CommandQueue, Watch
 from ringwise.server.connection.reply_batch import ReplyBatch
 from ringwise.server.errors import CommandError
+from ringwise.server.execute.across import may_cross
+from ringwise.server.execute.across_view import GROUPS_MAX
 from ringwise.server.execute.arguments import check_key, distinct
 from ringwise.server.execute.batch import Transaction
 from ringwise.server.execute.call import Call, CommandTable, misfit, parts_of_at, subcommand_of
@@ -92,7 +94,7 @@ def watch(call: Call) -> None:
     before = client.watch or Watch(node.bucket, {}, node.now.now_ms)
     if before.bucket is not node.bucket or (needs_register(node, call.level) and len(keys) > 1):
         raise NoStep(NO_WATCH)
-    if not is_one_group(node.bucket, {*keys, *before.fingerprints}):
+    if not (may_cross(call) or is_one_group(node.bucket, {*keys, *before.fingerprints})):
         raise no_step(node.bucket, NO_WATCH)
     if not client.clients.multi:
         raise CommandError(SWITCHED_OFF)
@@ -103,8 +105,17 @@ def watch(call: Call) -> None:
 
 
 def _note(view: PlanView, keys: list[bytes], before: Watch) -> Plan[Value]:
-    result = yield from run_group(view, keys, [], writes=False, watched=dict.fromkeys(keys, b""))
-    view.call.client.watch = before._replace(fingerprints=result.fingerprints | before.fingerprints)
+    groups: dict[bytes, list[bytes]] = {}
+    for key in keys:
+        groups.setdefault(view.bucket.group_of(key), []).append(key)
+    if len(groups) > GROUPS_MAX:
+        raise OverLimit(f"a transaction may watch {GROUPS_MAX} groups of keys")
+    fingerprints: dict[bytes, bytes] = {}
+    for some in groups.values():
+        fingerprints |= (
+            yield from run_group(view, some, [], writes=False, watched=dict.fromkeys(some, b""))
+        ).fingerprints
+    view.call.client.watch = before._replace(fingerprints=fingerprints | before.fingerprints)
     return DONE
 
 

@@ -6,7 +6,6 @@ from collections.abc import Callable
 
 from ringwise.core.errors import Failure
 from ringwise.server.commands import clock, pubsub
-from ringwise.server.commands.key_info import type_of
 from ringwise.server.commands.pages import ScanOptions, cursor_of, matcher_of
 from ringwise.server.commands.unsupported import NEVER, unknown_command
 from ringwise.server.errors import CommandError, wrong_arity
@@ -93,15 +92,19 @@ def _select(view: GroupView, line: Request) -> Value:
 
 
 def _keys(view: GroupView, line: Request) -> Value:
-    matches, keys = matcher_of(line[1]), view.drafts.keys()
+    matches, keys = matcher_of(line[1]), view.listed(line[1])
     return [key for key in keys if matches is None or matches(key)]
 
 
 def _scan(view: GroupView, line: Request) -> Value:
     """One page has all keys."""
     cursor, options = cursor_of(line[1]), ScanOptions.of(view, line[2:])
-    keys = () if cursor else filter(options.match, view.drafts.keys())
-    return [b"0", [key for key in keys if not options.type or type_of(view.visible(key)) == options.type]]
+    patterns = [pattern for name, pattern in zip(line[2::2], line[3::2], strict=True) if name.upper() == b"MATCH"]
+    keys = [] if cursor else [*filter(options.match, view.listed(patterns[-1] if patterns else b"*"))]
+    if options.type:
+        function, wanted = function_of(view.table, [b"TYPE"]), f"+{options.type}\r\n".encode()
+        keys = [key for key in keys if view.run(function, [b"TYPE", key], 2) == wanted]
+    return [b"0", [*keys]]
 
 
 _WITHOUT_KEYS: dict[str, Callable[[GroupView, Request], Value]] = {

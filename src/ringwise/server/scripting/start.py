@@ -1,4 +1,8 @@
-"""Starts a script, which is always one step (R12). It may use keys that it does not name, and name keys that it does not use."""
+"""Starts a script, which is always one step: on a group (R12), or across groups (R17).
+
+It may use keys that it does not name, and name keys that it does not use. So it begins on one group, unless it has
+needed more before.
+"""
 
 from __future__ import annotations
 
@@ -11,9 +15,10 @@ from msgspec import Struct
 from ringwise.core.cluster.ring import HASHTAG
 from ringwise.core.consistency import Level
 from ringwise.core.errors import Failure, QuorumNotReached
-from ringwise.core.operations.group import Drafts, NeedsMore
+from ringwise.core.operations.group import Drafts, NeedsMore, NoStep
 from ringwise.core.sink import Sink
 from ringwise.server.errors import CommandError
+from ringwise.server.execute.across import may_cross, run_across
 from ringwise.server.execute.arguments import can_be
 from ringwise.server.execute.call import Call
 from ringwise.server.execute.function import Function
@@ -51,6 +56,7 @@ class ScriptFunction(Function):
         if self.by_digest and line[2] == b"1" and len(line) > 3 and (text := node.scripts.get(line[1])) is not None:
             line, key = [line[0], text, *line[2:]], line[3]
             is_usual = HASHTAG not in key and not (call.command.only_reads or node.scripts.has_published(text))
+            is_usual = is_usual and not node.scripts.has_crossed(text)
             if is_usual and can_be(call, key) and sum(map(len, line)) <= PASSED_BYTES_MAX:
                 task = Task(key, False, call.client.protocol, node.now.wall_ms, [line], {}, False, NO_EXCLUSION)
                 level = level_to_write(node, key, call.level)
@@ -61,11 +67,12 @@ class ScriptFunction(Function):
 
     def as_shared(self, view: View) -> Request | None:
         line = self.if_known(view.node, view.arguments)
-        return None if line is None or view.node.scripts.has_published(line[1]) else line
+        scripts = view.node.scripts
+        return None if line is None or scripts.has_published(line[1]) or scripts.has_crossed(line[1]) else line
 
     def _run(self, view: PlanView, call: Call) -> Plan[Value]:
         """HOT"""
-        scripts, bucket, name = view.node.scripts, view.bucket, call.arguments[1]
+        scripts, name = view.node.scripts, call.arguments[1]
         if self.by_digest and scripts.get(name.lower()) is None and len(name) == DIGEST_BYTES:
             call.hold_back_others()
             yield from wait(partial(scripts.fetch, [name.lower()]))
@@ -73,7 +80,16 @@ class ScriptFunction(Function):
         line = yield from view.at_length(partial(self.resolve, call.client, call.arguments))
         if sum(map(len, line)) > PASSED_BYTES_MAX:
             raise CommandError(f"ERR a script and its arguments have at most {PASSED_BYTES_MAX} bytes")
-        keys = keys_of(call)
+        if scripts.has_crossed(line[1]) and may_cross(call):
+            try:
+                return (yield from _across(view, line))
+            except Failure as failure:
+                if failure.code != QuorumNotReached.code:  # else one group may be enough this time
+                    raise
+        return (yield from _or_across(view, line, self._on_one_group(view, keys_of(call), line)))
+
+    def _on_one_group(self, view: PlanView, keys: list[bytes], line: Request) -> Plan[None]:
+        call, bucket = view.call, view.bucket
         if len(keys) == 1 or (not keys and bucket.grouped):
             yield from _on_group(view, keys, line)
         elif keys and not needs_register(view.node, call.level) and is_one_group(bucket, keys):
@@ -82,7 +98,22 @@ class ScriptFunction(Function):
                 yield from _on_first_key_used(view, keys, line)
         else:
             yield from _on_first_key_used(view, keys, line)
-        return ANSWERED
+
+
+def _or_across(view: PlanView, line: Request, on_one_group: Plan[object]) -> Plan[Value]:
+    try:
+        yield from on_one_group
+    except Failure as failure:
+        if failure.code != NoStep.code or not may_cross(view.call):
+            raise
+        yield from _across(view, line)
+    return ANSWERED
+
+
+def _across(view: PlanView, line: Request) -> Plan[Value]:
+    view.node.scripts.note_crossing(line[1])
+    _answer(view.call, line, False, (yield from run_across(view, [line], view.call.level)))
+    return ANSWERED
 
 
 class _Usual(Struct, Sink):
@@ -100,21 +131,23 @@ class _Usual(Struct, Sink):
             view.run(self._publish(view, reply))
 
     def failed(self, index: int, error: Failure) -> None:
-        if self.level is self.call.level or error.code != QuorumNotReached.code:
+        if error.code == NoStep.code and may_cross(self.call):
+            view = PlanView.of(self.call)
+            view.run(_across(view, self.task.lines[0]))
+        elif self.level is self.call.level or error.code != QuorumNotReached.code:
             self.call.fail(error)
         else:
             view = PlanView.of(self.call)
             view.run(self._read_only(view))
 
     def _read_only(self, view: PlanView) -> Plan[Value]:
-        run = _runner(view, [self.task.key], self.task.lines[0], NO_EXCLUSION)
-        yield from run(level=self.call.level, scripts_may_write=False)
-        return ANSWERED
+        (line,) = self.task.lines
+        run = _runner(view, [self.task.key], line, NO_EXCLUSION)
+        return _or_across(view, line, run(level=self.call.level, scripts_may_write=False))
 
     def _publish(self, view: PlanView, outcome: bytes) -> Plan[Value]:
         (line,) = self.task.lines
-        yield from _on_group(view, [self.task.key], line, outcome[1])
-        return ANSWERED
+        return _or_across(view, line, _on_group(view, [self.task.key], line, outcome[1]))
 
 
 def _on_group(

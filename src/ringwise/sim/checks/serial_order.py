@@ -31,14 +31,17 @@ def _call_of(operation: Operation, ids: list[bytes]) -> Call | None:
     replies = operation.reply if len(lines) > 1 else [operation.reply]
     if operation.outcome == "refused" or (operation.outcome == "ok" and lines[0][0] == b"WATCH" and not replies[-1]):
         return None
+    outcome = operation.outcome
     if [b"MULTI"] in lines:
+        if outcome == "ok" and _has_error(replies[:1]) and len(replies[-1]) == 1 and _has_error(replies[-1]):
+            outcome = "unknown"  # without its WATCH, the one command has run by itself
         first = lines.index([b"MULTI"]) + 1
         # The read between WATCH and MULTI still holds at EXEC.
-        watched = [1] if operation.outcome == "ok" and first > 1 and not _has_error(replies[:first]) else []
+        watched = [1] if outcome == "ok" and first > 1 and not _has_error(replies[:first]) else []
         lines = [lines[each] for each in watched] + lines[first:-1]
         replies = replies and [replies[each] for each in watched] + replies[-1]
     command = tuple(b" ; ".join(map(b" ".join, lines)).split())
-    if operation.outcome != "ok":
+    if outcome != "ok":
         is_read = all(line[0] in READS for line in lines)
         return None if is_read else Call(operation.number, operation.began_ms, 0.0, command, None, "unknown")
     shown = [frozenset(each) if line[0] == b"SMEMBERS" else each for line, each in zip(lines, replies, strict=True)]

@@ -15,7 +15,7 @@ import heapq
 import re
 import shutil
 from collections import defaultdict
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Container, Iterable, Iterator, Mapping
 from contextlib import ExitStack, closing, suppress
 from functools import partial, reduce
 from itertools import groupby
@@ -36,8 +36,10 @@ from ringwise.core.data.merging import register, versions
 from ringwise.core.data.merging.conversion import lasting
 from ringwise.core.data.merging.linearizable import has_mark, is_linearizable, is_set_aside, refuses
 from ringwise.core.data.record import CHECKSUM_BYTES, UNDECODABLE, encoded, with_checksum
+from ringwise.core.operations.decision import is_commit
 from ringwise.core.operations.late import with_late
 from ringwise.core.peers.chunks import decode_chunk
+from ringwise.core.replica.intents import intent_in
 from ringwise.core.replica.late_writes import LATE, written_row
 from ringwise.core.replica.step_rows import STEPS, StoredStep, as_late_write, decode_row, with_change
 from ringwise.storage.backups.joined_copies import joined
@@ -295,14 +297,22 @@ class Backup:
         """
         for each in self.snapshots.values():
             each.late_writes()  # it may open the engine, and LMDB lets a process have one open only once
+        decisions = {intent.rkey for changes in self._newest_changes() if (intent := intent_in(changes))}
+        earlier = self._records(()) if decisions else ()  # R17: few backups have an intent
+        yield from self._records({rkey for _, rkey, record in earlier if rkey in decisions and is_commit(record)})
+
+    def _records(self, commits: Container[bytes]) -> Iterator[tuple[int, bytes, bytes]]:
+        """`commits`: the row keys of the decisions whose intents take effect."""
         with ExitStack() as stack:
             passes = {
                 node: each.rows_in(Verification(stack.enter_context(closing(each.open())), reads_pages=False))
                 for node, each in self.snapshots.items()
             }
-            yield from self._merged(passes)
+            yield from self._merged(passes, self._pending_changes(commits))
 
-    def _merged(self, passes: Mapping[NodeId, Iterable[StoredRow]]) -> Iterator[tuple[int, bytes, bytes]]:
+    def _merged(
+        self, passes: Mapping[NodeId, Iterable[StoredRow]], pending: list[StoredRow]
+    ) -> Iterator[tuple[int, bytes, bytes]]:
         live, topology = prefixes_of(self.document), self._topology
 
         def live_rows(node: NodeId, rows: Iterable[StoredRow]) -> Iterator[tuple[bytes, int, bytes, NodeId, bytes]]:
@@ -311,7 +321,7 @@ class Backup:
                     yield key, slot, rkey, node, record
 
         sources = [live_rows(_LATE, each.late_writes()) for each in self.snapshots.values()]
-        sources.append(live_rows(_PENDING, self._pending_changes()))
+        sources.append(live_rows(_PENDING, pending))
         sources += [live_rows(node, rows) for node, rows in passes.items()]
         for (slot, rkey), rows in groupby(heapq.merge(*sources), itemgetter(1, 2)):
             found = [(node, record) for _, _, _, node, record in rows]
@@ -332,19 +342,25 @@ class Backup:
             if record:
                 yield slot, rkey, record
 
-    def _pending_changes(self) -> list[StoredRow]:
-        """Those that the next holder of each group would finish (R12), as rows of their keys, in ascending order."""
+    def _newest_changes(self) -> list[bytes]:
+        """Those that the next holder of each group would find pending (R12)."""
         lanes: defaultdict[tuple[bytes, str], list[StoredStep]] = defaultdict(list)
         for node, snapshot in self.snapshots.items():
             for lane, step in snapshot.steps.items():
                 if self._topology.stores(node, step.slot):
                     lanes[lane, self._topology.datacenter_of[node] if step.scope == LOCAL else ""].append(step)
         newest = (max(steps, key=lambda step: (step.ballot, not step.changes)) for steps in lanes.values())
+        return [step.changes for step in newest if step.changes]
+
+    def _pending_changes(self, commits: Container[bytes]) -> list[StoredRow]:
+        """Those that it would finish, as rows of their keys, in ascending order."""
+        due = (each for each in self._newest_changes() if (intent := intent_in(each)) is None or intent.rkey in commits)
         return sorted(
             (storage_key(slot, rkey), slot, rkey, change)
-            for chunk in (decode_chunk(step.changes) for step in newest if step.changes)
+            for chunk in map(decode_chunk, due)
             if not any(map(is_stub, chunk.records))  # V11: no snapshot has a copy that is only staged
             for slot, rkey, change in zip(chunk.slots, chunk.rkeys, chunk.records, strict=True)
+            if change
         )
 
 

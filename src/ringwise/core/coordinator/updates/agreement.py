@@ -25,7 +25,7 @@ from ringwise.core.coordinator.updates.poll import Poll, Polls
 from ringwise.core.data.collections.collection_sync import has_all, is_stub
 from ringwise.core.data.keys import BUCKET_BYTES, key_of
 from ringwise.core.data.merging import versions
-from ringwise.core.data.merging.linearizable import refuses
+from ringwise.core.data.merging.linearizable import is_linearizable, refuses
 from ringwise.core.data.merging.register import NO_BALLOT
 from ringwise.core.data.merging.validation import is_state
 from ringwise.core.data.record import head_of
@@ -84,15 +84,19 @@ class Unmerged(NamedTuple):
     passed: set[bytes]  # these are in the drafts, but have not seen the value that their key has
 
 
-def merge_pending(drafts: Drafts, changes: bytes, staged: StagedCopies) -> Unmerged:
-    """Merges pending changes into the drafts. Raises Later."""
+def merge_pending(drafts: Drafts, changes: bytes, staged: StagedCopies, evicted_upto: int) -> Unmerged:
+    """Merges pending changes into the drafts. S7: an absent key gets none up to the stamp `evicted_upto`. Raises Later."""
     chunk, unmerged = decode_chunk(changes), Unmerged({}, {}, set())
     for rkey, sent in paced(zip(chunk.rkeys, chunk.records, strict=True)):
+        if not sent:  # it names the decision on an intent (R17)
+            continue
         change = (is_stub(sent) and staged.resolve(rkey, sent)) or sent
         try:
             draft = drafts.open(key_of(rkey), False)
         except NeedsMore:
             draft = None
+        if evicted_upto and draft is not None and not draft.record and _is_evictable(change, evicted_upto):
+            continue
         if draft is not None and not refuses(draft.record, change):
             if _has_passed(change, draft.record):
                 unmerged.passed.add(rkey)
@@ -104,6 +108,10 @@ def merge_pending(drafts: Drafts, changes: bytes, staged: StagedCopies) -> Unmer
         elif state := as_late_write(change):
             unmerged.late[rkey] = state
     return unmerged
+
+
+def _is_evictable(change: bytes, upto: int) -> bool:
+    return is_state(change) and not is_linearizable(change) and versions.max_stamp(change) <= upto
 
 
 def _has_passed(change: bytes, record: bytes) -> bool:

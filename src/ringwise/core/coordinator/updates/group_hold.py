@@ -7,6 +7,8 @@
 So a step needs one comparison, however it finds its keys. If the owners have changes of an earlier holder pending, these take the
 place of the steps, which then begin again. Without an agreement (agreement.py), as in a minority at `quorum`, each key is read.
 
+The part of a step across groups (R17) waits for its coordinator twice: before its changes are proposed, and when they are chosen.
+
 B6: on very many keys, it decides in slices, and acts in parts.
 """
 
@@ -18,6 +20,8 @@ from functools import partial
 from ringwise.core.consistency import LOCAL, LOCAL_STRONG, STRONG, SYNCED, without_fallbacks
 from ringwise.core.coordinator.keyspace.scan import Page
 from ringwise.core.coordinator.linearizable.expiry import slowest_ms
+from ringwise.core.coordinator.transactions.decisions import decide
+from ringwise.core.coordinator.transactions.part import PREPARING, Part, PartStep
 from ringwise.core.coordinator.updates.agreement import Agreement, Promise, merge_pending
 from ringwise.core.coordinator.updates.held_keys import HeldKeys
 from ringwise.core.coordinator.updates.hold import (
@@ -38,7 +42,7 @@ from ringwise.core.data.collections import collection_sync
 from ringwise.core.data.collections.differences import bridge
 from ringwise.core.data.collections.indexed_collection import IndexedCollection
 from ringwise.core.data.collections.page_faults import COLD_RUNS_MAX, PageCold, PageUnreadable, without_waiting
-from ringwise.core.data.keys import BUCKET_BYTES
+from ringwise.core.data.keys import BUCKET_BYTES, key_of
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.field_times import revives_field
 from ringwise.core.data.merging.lifetime import lifetime
@@ -51,9 +55,10 @@ from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.group import Drafts, NeedsMore, Outcome, WideStep
 from ringwise.core.operations.large_copy import Unstaged
 from ringwise.core.operations.marking import mark
-from ringwise.core.operations.table import COMMANDS, MISTAKES, Step, failure_of
+from ringwise.core.operations.table import COMMANDS, DECIDE, MISTAKES, Step, failure_of
 from ringwise.core.peers.chunks import OFFERED, encode_chunk
 from ringwise.core.peers.messages import NodeId
+from ringwise.core.replica.intents import intent_in
 from ringwise.core.replica.large_writes import LARGE_BYTES
 from ringwise.core.replica.reservations import IN_GROUP
 from ringwise.core.replica.shared_state import SharedState
@@ -65,6 +70,8 @@ LISTED_MAX, PAGE_NAMES = 10_000, 250  # keys of a bucket that a step can list, d
 ROUNDS_SHARE = 0.75  # of the time for which the reservation lasts. Afterwards, no further keys are read
 COMPARISONS_MAX = 8  # of all keys together
 NOT_FINISHED = "an earlier step on these keys could not be finished, nothing else was done; try again"
+NOT_DECIDED = "an earlier step on these keys waits for the owners of its decision, nothing was done; try again"
+PAUSED = "a backup is being made, nothing was done; try again"
 NOT_STORED = "a key has changed its kind meanwhile; try again"
 LONG_RUNS_MAX = 10  # no deadline ends a long step, and plain SETs could make it begin again for ever
 TOO_OFTEN = f"the step has had to begin again {LONG_RUNS_MAX} times, nothing was done; try again"
@@ -76,9 +83,9 @@ class GroupHold(Drafts):
 
     # Python finds only 30 attributes quickly without slots.
     __slots__ = (
-        "_afters", "_agreement", "_cold_runs", "_compared", "_ends_other_lane", "_has_changes", "_held", "_hold", "_holds",
-        "_is_name_read", "_is_pinned", "_is_proposed", "_keys", "_late", "_listed", "_long_runs", "_marks", "_open",
-        "_passed", "_pending", "_rounds", "_shared", "_unstaged",
+        "_afters", "_agreement", "_cold_runs", "_compared", "_ends_other_lane", "_found", "_has_changes", "_held", "_hold",
+        "_holds", "_is_name_read", "_is_pinned", "_is_proposed", "_keys", "_late", "_listed", "_long_runs", "_marks", "_open",
+        "_own_part", "_passed", "_pending", "_rounds", "_shared", "_unstaged",
     )  # fmt: skip
 
     def __init__(self, holds: Holds, held: HeldKeys, shared: SharedState, hold: Hold, is_read: bool) -> None:
@@ -92,6 +99,8 @@ class GroupHold(Drafts):
         self._agreement: Agreement | None = None
         self._compared: list[UsedKey] = []  # in the last prepare
         self._pending = b""  # changes of an earlier holder, which run in the place of the steps
+        self._found = b""  # the same as the owners have told them, even if they are dropped
+        self._own_part = step.part if isinstance(step := hold.running[0].step, PartStep) else None
         self._ends_other_lane = False  # it runs no steps, and they begin again afterwards
         self._late: dict[bytes, bytes] = {}  # those of them whose keys have become linearizable (V10)
         self._afters: Afters = []
@@ -118,6 +127,8 @@ class GroupHold(Drafts):
             if (held.has_votes or is_linearizable(record)) and not self._may_use_linearizable:
                 raise NeedsMore(key, is_linearizable=True)
             draft = self._held.draft_of(held, record, held.others != b"", hold)
+            if self._own_part is not None:  # its commands come in several turns
+                draft.wall_ms = draft.now_ms = self.now_ms
             if self.is_linearizable and not self._pending:
                 if held.is_remnant and not is_linearizable(record):
                     draft.record = self._held.without_remnant(record)
@@ -148,10 +159,10 @@ class GroupHold(Drafts):
 
     # -- running
 
-    def run(self) -> None:
+    def run(self, steps: Work | None = None) -> None:
         """B6: if a step is long, they begin again in slices, without those behind it. Nothing else is under way meanwhile."""
         try:
-            without_waiting(self._run_steps)
+            without_waiting(steps or self._run_steps)
         except Later as later:
             self._pin()
             if isinstance(later, PageCold) and self._cold_runs < COLD_RUNS_MAX:
@@ -237,16 +248,22 @@ class GroupHold(Drafts):
         Drafts.__init__(self, hold.bucket, slowest_ms(self._shared.now) if self.is_linearizable else wall_ms, wall_ms)
         self._drafts: dict[bytes, Draft] = {}
         self._is_outdated = self._wants_list = False
+        if self._own_part is not None:
+            self._own_part.is_anew = True
+        self._run_on_drafts()
+
+    def _run_on_drafts(self) -> None:
+        hold = self._hold
         self._outcomes: list[Outcome | Failure | None] = []  # None: the step runs again later
         self._guesses: list[Waiting] = []  # steps that have used what is not read yet
         self._size = 0
         self._unstaged: Unstaged | None = None  # has ended the last step, whose outcome is None
-        self._is_confirmed = (
-            False  # a majority has kept its promise since this run, so no later step has come before it
-        )
+        # A majority has kept its promise since this run, so no later step has come before it.
+        self._is_confirmed = False
         if self._pending:
             self._is_guess = False
-            self._late, self._lacking, self._passed = merge_pending(self, self._pending, self._held.copying.local)
+            staged, evicted_upto = self._held.copying.local, self._held.evicted_upto(hold)
+            self._late, self._lacking, self._passed = merge_pending(self, self._pending, staged, evicted_upto)
         if self._pending or self._ends_other_lane:
             return
         for waiting in hold.running:
@@ -294,7 +311,7 @@ class GroupHold(Drafts):
         return outcome
 
     def _run_wide(self, step: WideStep) -> Outcome:
-        begin = self.mark()
+        begin = 0 if step.is_part else self.mark()
         try:
             reply = step.run_in(self)
             used = self.used(begin)
@@ -421,7 +438,10 @@ class GroupHold(Drafts):
         if agreement is None:
             is_group = self._wants_list or any(hold.bucket.grouped or each.key != hold.key for each in used)
             is_open = IN_GROUP in hold.told or self._held.acceptor.is_open(hold.rkey)
+            is_group |= self._own_part is not None and bool(used)
             return hold.is_exact and (is_group or is_open or hold.only_looks or (bool(used) and hold.must_agree()))
+        if (part := self._part) is not None and part.stage is not PREPARING:
+            return has_uncompared
         return has_uncompared or (is_read and not (agreement.may_change if writes else self._is_confirmed))
 
     def _prepare(self, compared: list[UsedKey], writes: bool) -> None:
@@ -450,6 +470,8 @@ class GroupHold(Drafts):
     def _may_look(self, used: list[UsedKey]) -> bool:
         """Whether a look could be enough for steps that have changed nothing. It is not for an expired key: a late holder may
         have extended it in time, and only a ballot keeps that from taking effect."""
+        if self._own_part is not None:
+            return False
         if self._wants_list or self._ends_other_lane or self._unstaged or not self._held.may_look(self._hold):
             return False
         for held in used:
@@ -469,14 +491,26 @@ class GroupHold(Drafts):
             held.compared = held.record[:CHECKSUM_BYTES]
             held.is_read = at not in unread and held.local is not None and not held.others
         self._compared = []
-        if promise.pending and promise.pending != self._pending:
-            self._pending, self._is_outdated = promise.pending, True
+        intent = None
+        if promise.pending and promise.pending != self._found:
+            self._found = self._pending = promise.pending
+            self._is_outdated, intent = True, intent_in(promise.pending)
             for held in self._keys.values():
                 held.is_read = False
-        if promise.is_crossed and not (self._pending or self._ends_other_lane):
+        if intent is not None:  # its holder has lost the reservation, so nobody waits for its coordinator
+            key, run = key_of(intent.rkey), self._holds.run
+            decide(run, self.bucket, key, self._go_on_with_intent, commits=False, is_synced=intent.is_synced)
+        elif promise.is_crossed and not (self._pending or self._ends_other_lane):
             self._end_other_lane()
         else:
             self._go_on(is_just_confirmed=True)
+
+    def _go_on_with_intent(self, decision: bool | Failure) -> None:
+        if isinstance(decision, Failure):
+            self._hold.failure = Busy(NOT_DECIDED)
+        elif not decision:
+            self._pending = encode_chunk([], [], [], [])
+        self._go_on()
 
     def _end_other_lane(self) -> None:
         """Only a majority of that lane can finish or drop its step. Without one, the steps at a sloppy level go on, and merge."""
@@ -498,7 +532,7 @@ class GroupHold(Drafts):
             self._begin_again()
         else:
             self._hold.failure, self._has_changes = failure, isinstance(failure, UnknownOutcome)
-            if self._is_proposed:
+            if self._is_proposed and self._own_part is None:
                 held, after = next(each for each in self._afters if each[1] is not each[0].record)
                 is_traceable = held.rkey in self._held.writes.batches.proposed
                 self._hold.undecided = Undecided(held.key, held.rkey, held.record, after, is_traceable)
@@ -560,6 +594,8 @@ class GroupHold(Drafts):
     # -- writing
 
     def _write(self, used: list[UsedKey], writes: bool) -> None:
+        if (part := self._part) is not None and not self._part_goes_on(part, writes):
+            return
         if self._agreement is not None and self._agreement.is_look:  # a majority has all that the replies rest on
             self._end()
         elif self._pending and self._lacking:
@@ -567,8 +603,13 @@ class GroupHold(Drafts):
         elif self._unstaged and not (writes or self._unstaged.is_first) and len(self._outcomes) == 1:
             self._pin()
             self._unstaged.stage(self._hold.level, self.run)
-        elif not writes or self._held.pause.admits(self, self._hold.slot, self._end_long_run):
+        elif not writes or self._is_decision or self._held.pause.admits(self, self._hold.slot, self._end_long_run):
             self._decide(partial(self._gather_changes, used))
+
+    @property
+    def _is_decision(self) -> bool:
+        """S8: it does not wait for a backup, because the backup waits for the parts that wait for it."""
+        return self._held.pause.is_on and any(each.step.name == DECIDE for each in self._hold.running)
 
     def _drop_pending(self, is_lost: bool) -> None:
         """V11: if no owner has their copy, none has stored the changes, or ever can. Else they wait for that owner."""
@@ -592,6 +633,9 @@ class GroupHold(Drafts):
                     rows.append((held.slot, held.rkey, *collection_sync.as_sent(held.base_of(after), after)))
                     is_alike = is_alike and rows[-1][2] != OFFERED  # an owner without the copy would store the rest
                 proposed[held.rkey], is_alike = after, is_alike and held.is_alike
+        if rows and (part := self._part) is not None:
+            part.is_synced, is_alike = self.is_linearizable, False
+            rows.insert(0, part.intent.as_row())
         changes = encode_chunk(*zip(*rows, strict=True)) if rows else self._pending
         if len(used) <= PACED_AT_ONCE:
             return partial(self._propose, afters, changes, proposed, is_alike)
@@ -622,6 +666,12 @@ class GroupHold(Drafts):
         agreement.accept(changes, may_be_stored=self._is_proposed and is_alike)
 
     def chosen(self, stored_at: NodeId) -> None:
+        if self._is_proposed and (part := self._part) is not None:
+            part.has_intent()
+        else:
+            self._store_chosen(stored_at)
+
+    def _store_chosen(self, stored_at: NodeId) -> None:
         self._has_changes = self._is_proposed or bool(self._pending)
         self._hold.state = WRITING
         level = without_fallbacks(self._hold.level)
@@ -695,6 +745,51 @@ class GroupHold(Drafts):
         else:
             self.ended()
 
+    # -- the part of a step across groups (R17)
+
+    @property
+    def _part(self) -> Part | None:
+        """Unless something else runs in its place."""
+        return None if self._pending or self._ends_other_lane else self._own_part
+
+    def _part_goes_on(self, part: Part, writes: bool) -> bool:
+        """S8: it must not wait for a backup, which may wait for the other parts."""
+        try:
+            if isinstance(outcome := self._outcomes[0], Failure):
+                raise outcome
+            if not part.has_run(self):
+                return False
+            if writes and self._held.pause.is_on:
+                raise Busy(PAUSED)
+        except Failure as failure:
+            self.drop_part(failure, is_decided=False)
+            return False
+        return True
+
+    def run_further(self) -> None:
+        self._rounds = self._long_runs = self._cold_runs = 0
+        self.run(self._run_on_drafts)
+
+    def prepare_part(self) -> None:
+        self._rounds, self._is_confirmed = 0, False
+        self._end_long_run()
+
+    def store_part(self) -> None:
+        if self._hold.rkey[:BUCKET_BYTES] in self._shared.buckets.live:
+            self._store_chosen(b"")
+        else:
+            self.drop_part(Flushed(), is_decided=False)
+
+    def drop_part(self, failure: Failure, is_decided: bool) -> None:
+        """`is_decided`: its intent is aborted, so that the owners can forget it as if it had been stored."""
+        if is_decided and self._agreement is not None:
+            self._agreement.end(is_stored=True)
+            self._agreement = None
+        self._hold.failure = failure
+        self._end()
+
+    # -- the end
+
     def raise_set(self, held: HeldKey, record: bytes, written: bytes) -> None:
         self._held.raise_set(held, record, written)
 
@@ -713,6 +808,8 @@ class GroupHold(Drafts):
 
     def _let_go(self) -> None:
         self._held.holding.discard(self)
+        if self._own_part is not None:
+            self._own_part.is_waiting = True
         proposed = self._held.writes.batches.proposed
         for held in self._keys.values() if self._is_pinned else ():
             self._shared.store.unpin(held.rkey)
@@ -733,7 +830,7 @@ class GroupHold(Drafts):
             if hold.failure is None:
                 self._holds.begin_again(hold)
                 return
-            hold.failure = Busy(NOT_FINISHED) if self._has_changes or hold.failure is None else hold.failure
+            hold.failure = Busy(NOT_FINISHED) if self._has_changes else hold.failure
             self._holds.end(hold)
             return
         if hold.failure is None or self._has_changes:

@@ -175,6 +175,13 @@ class HeldKeys(NodeProtocol):
         tombstone = versions.with_mark(tombstone) if is_linearizable(record) else tombstone
         return versions.merge(record, tombstone) if record else tombstone
 
+    def evicted_upto(self, hold: Hold) -> int:
+        """S7: pending changes up to this stamp may have been stored, replaced and evicted since. 0: its bucket evicts nothing."""
+        if not hold.bucket.rules.evicts:
+            return 0
+        old = self._clock.last - stamp_at(PASSED_TIMEOUTS * self._config.request_timeout_ms)
+        return max(old, self._eviction.may_lack_upto(hold.slot))
+
     def without_remnant(self, record: bytes) -> bytes:
         """S7: other owners may have evicted a later write. So the key begins anew, and its old copies stay hidden."""
         return self._dots.write(record, DELETE_KEY, versions.max_stamp(record) + 1)

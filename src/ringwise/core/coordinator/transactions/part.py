@@ -1,0 +1,174 @@
+"""The part of a step across groups that lies in one group (R17). It has a hold of its own (updates/group_hold.py).
+
+    QUEUED ─▶ RUNNING ⇄ RAN ─▶ PREPARING ─┬─ it changes nothing: the owners confirm their promise ─────────▶ ENDED
+                                          └─ they accept its intent ─▶ PREPARED ─▶ STORING, or it is dropped ─▶ ENDED
+
+Invariants
+* What it has told its coordinator last is still true when it is prepared, and has been so all the time. Otherwise it fails.
+* Once it is PREPARED, only the decision ends it. If nobody can tell that, the intent stays pending for the next holder.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from enum import Enum
+from typing import Any, ClassVar, Protocol
+
+from ringwise.core.cluster.bucket_catalog import Bucket
+from ringwise.core.errors import Busy, Failure
+from ringwise.core.operations.group import Drafts, WideStep
+from ringwise.core.replica.intents import Intent
+from ringwise.core.sink import Sink
+
+Stage = Enum("Stage", "QUEUED RUNNING RAN PREPARING PREPARED STORING ENDED")
+QUEUED, RUNNING, RAN, PREPARING, PREPARED, STORING, ENDED = Stage
+# The outcomes of its preparation.
+CONFIRMED, HAS_INTENT, HAS_SYNCED_INTENT = b"c", b"i", b"s"
+
+CHANGED = "a key has changed while the step ran on other groups, nothing was done; try again"
+ABORTED = "the step across groups was given up, nothing was done; try again"
+
+
+class Commands(Protocol):
+    """Of one part (server/execute/part_commands.py)."""
+
+    def change(self, packed: bytes) -> None:
+        """Takes what the coordinator has sent."""
+
+    def run(self, drafts: Drafts, announcement: Any, is_anew: bool) -> None:
+        """Those that have not run on these drafts; `is_anew`: all."""
+
+    def news(self) -> bytes:
+        """The replies that the coordinator lacks."""
+
+    @property
+    def are_as_told(self) -> bool: ...
+
+
+def no_commands(_node: object, _bucket: Bucket) -> Commands:
+    raise AssertionError("this node was made without the commands of clients")
+
+
+class Holder(Protocol):
+    """The hold of the group, while it waits for the coordinator."""
+
+    def run_further(self) -> None: ...
+    def prepare_part(self) -> None: ...
+    def store_part(self) -> None: ...
+    def drop_part(self, failure: Failure, is_decided: bool) -> None: ...
+
+
+@dataclass(eq=False, slots=True)
+class Part(Sink):
+    """It is the sink of its step."""
+
+    decision: bytes  # its key, which names the step
+    began: int  # the stamp of the step's first attempt. The older of two waits for the younger one
+    bucket: Bucket
+    slot: int
+    commands: Commands
+    forget: Callable[[Part], None]
+    reply: Callable[[bytes | Failure], None] | None  # to the request that is under way
+    stage: Stage = QUEUED
+    is_anew: bool = True  # its holder has dropped its drafts
+    is_synced: bool = False
+    is_given_up: bool = False
+    is_waiting: bool = True  # for the reservation of its group
+    asked_ms: float = 0.0  # when the last request has come, if its step holds other groups
+    holder: Holder | None = field(default=None, repr=False)  # whose run it has told last
+
+    @property
+    def intent(self) -> Intent:
+        return Intent(self.bucket.slot_of(self.decision), self.bucket.row_key(self.decision), self.is_synced)
+
+    @property
+    def may_wait_for_others(self) -> bool:
+        return self.stage in (QUEUED, RUNNING, RAN) and not self.is_given_up
+
+    def answer(self, outcome: bytes | Failure) -> None:
+        reply, self.reply = self.reply, None
+        if reply is not None:
+            reply(outcome)
+
+    # -- for its coordinator
+
+    def run_further(self, packed: bytes) -> None:
+        assert self.stage is RAN and self.holder is not None
+        self.stage = RUNNING
+        self.commands.change(packed)
+        self.holder.run_further()
+
+    def prepare(self) -> None:
+        assert self.stage is RAN and self.holder is not None
+        self.stage = PREPARING
+        self.holder.prepare_part()
+
+    def end(self, decision: bool | Failure) -> None:
+        """`decision`: whether its step commits, or why that is not known. A step commits without the parts that it has not
+        used in the end."""
+        holder = self.holder
+        if self.stage is PREPARED and holder is not None:
+            self.stage = STORING
+            if decision is True:
+                holder.store_part()
+            else:
+                holder.drop_part(decision or Busy(ABORTED), decision is False)
+        elif self.stage not in (STORING, ENDED):
+            self.is_given_up = True
+            if self.stage is RAN and holder is not None:
+                holder.drop_part(Busy(ABORTED), False)
+
+    # -- for its holder
+
+    def has_run(self, holder: Holder) -> bool:
+        """The owners have compared all that it has used. Returns whether the holder goes on. Raises Busy."""
+        if self.is_given_up:
+            raise Busy(ABORTED)
+        if self.stage is PREPARING:
+            if holder is not self.holder or not self.commands.are_as_told:
+                raise Busy(CHANGED)
+            return True
+        self.stage, self.holder = RAN, holder
+        self.answer(self.commands.news())
+        return False
+
+    def has_intent(self) -> None:
+        assert self.stage is PREPARING
+        self.stage = PREPARED
+        if self.is_given_up:
+            self.end(False)
+        else:
+            self.answer(HAS_SYNCED_INTENT if self.is_synced else HAS_INTENT)
+
+    def is_forwarded(self) -> bool:
+        """So no node passes it on, or runs it again."""
+        return True
+
+    def replied(self, index: int, reply: bytes) -> None:
+        self._end(CONFIRMED)
+
+    def failed(self, index: int, error: Failure) -> None:
+        self._end(error)
+
+    def _end(self, outcome: bytes | Failure) -> None:
+        self.stage, self.holder = ENDED, None
+        self.forget(self)
+        self.answer(outcome)
+
+
+class PartStep(WideStep, kw_only=True):
+    part: Part
+    announcement: Any = None  # gets its key events (R13)
+
+    decides: ClassVar[bool] = True
+    is_part: ClassVar[bool] = True
+
+    def run_in(self, drafts: Drafts) -> bytes:
+        part = self.part
+        part.is_waiting = False
+        if part.is_given_up:
+            raise Busy(ABORTED)
+        is_anew, part.is_anew = part.is_anew, False
+        part.commands.run(drafts, self.announcement, is_anew)
+        return CONFIRMED

@@ -1,0 +1,176 @@
+"""The parts that this node holds for coordinators (R17).
+
+All parts of a group go to its first live owner, which so knows who waits for whom. A step that holds other groups waits only for
+younger steps, and for those that wait for nobody. Otherwise it has to let go, and begins again with this group (*wait-die*). So
+there is no deadlock, and the oldest step is never given up.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from functools import partial
+from math import inf
+
+from ringwise.core.cluster.bucket_catalog import Bucket
+from ringwise.core.consistency import level_named
+from ringwise.core.coordinator.routes import Routes
+from ringwise.core.coordinator.transactions.decisions import decide
+from ringwise.core.coordinator.transactions.part import ABORTED, PREPARED, RAN, STORING, Commands, Part, PartStep
+from ringwise.core.errors import Busy, Failure, Flushed
+from ringwise.core.operations.table import COMMANDS
+from ringwise.core.peers.link import Link
+from ringwise.core.peers.messages import (
+    ABORT,
+    ALIVE,
+    BEGIN,
+    COMMIT,
+    PREPARE,
+    RELEASE,
+    RUN,
+    PartReply,
+    PartRequest,
+    encode,
+)
+from ringwise.core.replica.shared_state import NodeProtocol, SharedState
+from ringwise.core.slices import Work
+
+Reply = Callable[[bytes | Failure], None]
+LONG_SHARE = 0.25  # of a request timeout
+ENDED_AT_ONCE = 64  # parts: a few milliseconds
+OLD_SHARE = 0.5  # of the time for which a tombstone is kept at least
+
+
+class MustYield(Busy):
+    code = "YIELD"  # no client gets it
+    text = "an older step holds this group"
+
+
+@dataclass(eq=False, slots=True)
+class _Step:
+    """Of one attempt of a coordinator."""
+
+    since_ms: float
+    heard_ms: float
+    parts: dict[bytes, Part] = field(default_factory=dict)  # by the row key of the group's name
+    busy: dict[Part, Work] = field(default_factory=dict)  # each ends that the slot of a part counts as busy (B6)
+    is_ending: bool = False  # its decision is known, or asked for
+
+
+class Participant(NodeProtocol):
+    def __init__(self, shared: SharedState, routes: Routes, commands: Callable[[Bucket], Commands]) -> None:
+        super().__init__(shared)
+        self._routes, self._commands = routes, commands
+        self.steps: dict[bytes, _Step] = {}  # by the key of their decision; the oldest come first
+        self._by_group: dict[bytes, list[Part]] = {}
+        self._ending: deque[Work] = deque()
+
+    @property
+    def is_quiescent(self) -> bool:
+        """V8: a part keeps the records that it has read."""
+        oldest = next(iter(self.steps.values()), None)
+        return oldest is None or self._now.now_ms - oldest.since_ms < self._config.kept_dead_ms * OLD_SHARE
+
+    def receive(self, link: Link, request: PartRequest) -> None:
+        self._shared.requests += 1
+        self._clock.follow(request.stamp, self._now.wall_ms)
+
+        def reply(outcome: bytes | Failure) -> None:
+            code, data = ("", outcome) if isinstance(outcome, bytes) else (outcome.code, str(outcome).encode())
+            self._peers.post(link, encode(PartReply(request.id, self._clock.last, code, data)))
+
+        self.serve(request, reply)
+
+    def serve(self, request: PartRequest, reply: Reply) -> None:
+        """ALIVE, ABORT and RELEASE are about all parts of a step, and get no reply."""
+        step = self.steps.get(request.decision)
+        if step is not None:
+            step.heard_ms = self._now.now_ms
+        if request.kind in (ALIVE, ABORT, RELEASE):
+            if step is not None and request.kind != ALIVE:
+                self._end(step, request.kind == RELEASE)
+            return
+        bucket = self._buckets.get(request.bucket)
+        if bucket is None:
+            reply(Flushed())
+            return
+        name = bucket.row_key(bucket.group_of(request.key))
+        part = step.parts.get(name) if step else None
+        if request.kind == BEGIN and part is None:
+            self._begin(request, bucket, name, reply)
+        elif part is None or part.stage is not (PREPARED if request.kind == COMMIT else RAN):
+            reply(Busy(ABORTED))
+        else:
+            part.reply, part.asked_ms = reply, self._now.now_ms
+            if request.kind == RUN:
+                part.run_further(request.commands)
+            elif request.kind == PREPARE:
+                part.prepare()
+            else:
+                part.end(True)
+
+    def _begin(self, request: PartRequest, bucket: Bucket, name: bytes, reply: Reply) -> None:
+        others, age = self._by_group.get(name, ()), (request.began, request.decision)
+        if not request.holds_nothing and any(
+            each.may_wait_for_others and (each.began, each.decision) < age for each in others
+        ):
+            reply(MustYield())
+            return
+        (commands := self._commands(bucket)).change(request.commands)
+        head, now_ms = (request.decision, request.began, bucket, bucket.slot_of(request.key)), self._now.now_ms
+        part = Part(*head, commands, partial(self._forget, name), reply)
+        part.asked_ms = inf if request.holds_nothing else now_ms
+        self.steps.setdefault(request.decision, _Step(now_ms, now_ms)).parts[name] = part
+        self._by_group.setdefault(name, []).append(part)
+        step = PartStep(COMMANDS, (), request.key, True, part=part)
+        self._routes.run_here(request.key, step, level_named(request.level), part, 0, bucket)
+
+    def _forget(self, name: bytes, part: Part) -> None:
+        step, others = self.steps[part.decision], self._by_group[name]
+        del step.parts[name]
+        if part in step.busy:
+            step.busy.pop(part)()
+        others.remove(part)
+        if not step.parts:
+            del self.steps[part.decision]
+        if not others:
+            del self._by_group[name]
+
+    def _end(self, step: _Step, decision: bool | Failure) -> None:
+        step.is_ending = True
+        self._end_parts([*step.parts.values()], decision)
+
+    def _end_parts(self, parts: list[Part], decision: bool | Failure) -> None:
+        """B6: most of very many end in later ticks. None of them gets an intent meanwhile."""
+        for part in parts:
+            part.is_given_up |= part.stage not in (PREPARED, STORING)
+        self._ending += [partial(part.end, decision) for part in parts[ENDED_AT_ONCE:]]
+        for part in parts[:ENDED_AT_ONCE]:
+            part.end(decision)
+
+    def _keep_busy(self, step: _Step) -> None:
+        """So that other steps wait for it without a deadline."""
+        for part in step.parts.values() if len(step.busy) < len(step.parts) else ():
+            if part.holder is not None and part not in step.busy:
+                step.busy[part] = self._long_steps.keep_busy(part.slot)
+
+    def tick(self) -> None:
+        """Ends the parts of a coordinator that is silent. If one has an intent, the step is aborted unless it has committed."""
+        for _ in range(min(len(self._ending), ENDED_AT_ONCE)):
+            self._ending.popleft()()
+        silent_ms = self._now.now_ms - self._timeout_ms
+        long_ms = self._now.now_ms - LONG_SHARE * self._config.request_timeout_ms
+        for step in [each for each in self.steps.values() if each.since_ms < long_ms]:
+            self._keep_busy(step)
+            for part in [each for each in step.parts.values() if each.is_waiting and each.asked_ms < silent_ms]:
+                part.answer(MustYield())  # the holder that it waits for may be on another node, and wait for its step
+        for step in [each for each in self.steps.values() if each.heard_ms < silent_ms and not each.is_ending]:
+            prepared = [each for each in step.parts.values() if each.stage is PREPARED]
+            self._end_parts(
+                [each for each in step.parts.values() if not (each.is_given_up or each.stage is PREPARED)], False
+            )
+            if prepared:
+                step.is_ending, first, is_synced = True, prepared[0], any(each.is_synced for each in prepared)
+                then = partial(self._end, step)
+                decide(self._routes.run, first.bucket, first.decision, then, commits=False, is_synced=is_synced)

@@ -1,0 +1,25 @@
+"""The decision on a step across groups (R17) is a tombstone under a key of its own, which only an agreed step writes.
+
+So no command sees it, and it moves, is repaired and is backed up as any record. It is collected when no node has anything
+pending that is so old (V8), which is just as long as anybody may ask for it.
+"""
+
+from __future__ import annotations
+
+from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.versions import Write
+from ringwise.core.operations.draft import Draft
+from ringwise.core.operations.strings import DELETE
+
+_COMMIT = Write(b"c", tombstone=True)  # any other tombstone is an abort, also that of an eviction (S7)
+
+
+def is_commit(record: bytes) -> bool:
+    return (version := versions.newest(record)) is not None and version.value == _COMMIT.value
+
+
+def decide(draft: Draft, commits: int) -> bool:
+    """The first decision stays. Returns whether it is a commit."""
+    if not draft.record:
+        draft.write(_COMMIT if commits else DELETE)
+    return is_commit(draft.record)

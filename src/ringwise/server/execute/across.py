@@ -1,0 +1,171 @@
+"""Runs a script or a transaction on keys of any groups, at the node of its client (R17).
+
+    the lines run (across_view.py) ─▶ they have needed no guess ─▶ commit ─▶ the result
+        ▲                          └▶ the parts run their commands, and keep their groups ─┐
+        └──────────────────────────────────────────────────────────────────────────────────┘
+
+An attempt that meets an older step, or loses a part, changes nothing. Then another one begins.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import partial
+from itertools import chain
+from math import inf
+from random import Random
+
+from ringwise.core.consistency import LOCAL, STRONG, Level, covering
+from ringwise.core.coordinator.transactions.coordinator import Attempt
+from ringwise.core.errors import Busy, Failure, OverLimit
+from ringwise.core.operations.group import Drafts, NeedsMore, NoStep
+from ringwise.server.commands.clock import time_of
+from ringwise.server.execute.across_view import AcrossView, Replies
+from ringwise.server.execute.call import Call
+from ringwise.server.execute.function import function_of
+from ringwise.server.execute.group_step import REPLIES_BYTES_MAX, Discarded, Result, TooLong
+from ringwise.server.execute.key_step import BYTES_MAX
+from ringwise.server.execute.part_commands import NO_TASK
+from ringwise.server.execute.plan import PlanView, wait
+from ringwise.server.execute.view import NO_RECORDS, Plan
+from ringwise.server.execute.walk import matching_keys
+from ringwise.wire.replies import Value
+from ringwise.wire.resp import Request
+
+# Request timeouts: for new attempts after a failure, and for the rounds of an attempt that holds a group.
+PATIENCE_TIMEOUTS, RUN_TIMEOUTS = 10, 60
+ATTEMPTS_AT_ONCE, PAUSE_MS = 3, 20  # afterwards, it pauses between those that have not yielded
+TIMES_MAX = 3  # that an attempt is told, since the names of its keys may depend on the time
+TOO_SLOW = "the step has not found all its keys in time, nothing was done; try again"
+NOT_ONE_BUCKET = "a script or a watched transaction can use only one bucket"
+
+
+def may_cross(call: Call) -> bool:
+    """Whether its client can have a step across groups. A client of Redis Cluster expects the error."""
+    return call.node.transactions.is_in_force and not (call.node.bucket.grouped or call.client.on_cluster_port)
+
+
+def moves_across(call: Call) -> bool:
+    """The same for a command that can also do without, as it has to if its client has chosen speed or availability."""
+    level = call.level
+    has_majority = level.read_scope != LOCAL and level.write_scope != LOCAL and 1 not in (level.r, level.w)
+    return has_majority and call.node.bucket.rules.conditions == "agreed" and not call.is_queued and may_cross(call)
+
+
+def run_across(
+    view: PlanView,
+    lines: list[Request],
+    level: Level,
+    watched: dict[bytes, bytes] | None = None,
+    record_bytes_max: int = BYTES_MAX,
+) -> Plan[Result]:
+    """As `run_group`, but the caller sends the messages. A command on several groups reads no record above that size."""
+    call = view.call
+    call.hold_back_others()
+    yield from wait(partial(call.client.after_earlier, call.batch, call.index))
+    return (yield from _Step(view, lines, watched or {}, record_bytes_max).run(level))
+
+
+class _Step:
+    def __init__(
+        self, view: PlanView, lines: list[Request], watched: dict[bytes, bytes], record_bytes_max: int
+    ) -> None:
+        self._record_bytes_max = record_bytes_max
+        self._view, self._node, self._lines, self._watched = view, view.node, lines, watched
+        self._patience_ms = PATIENCE_TIMEOUTS * view.node.config.request_timeout_ms
+        self._until_ms = view.node.now.now_ms + self._patience_ms
+        self._script = lines[0][1] if len(lines) == 1 and view.call.table.is_script(lines[0]) else b""
+        self._named: Sequence[bytes] = view.call.table.keys_of(lines[0]) if self._script else ()
+        self._written: set[bytes] = set()
+
+    def run(self, asked: Level) -> Plan[Result]:
+        node, attempt, failed = self._node, None, 0
+        level = covering(
+            (asked, STRONG), len(node.topology.owners[node.bucket.slots[0]]), node.topology.spans_datacenters
+        )
+        contended = node.scripts.contended_key(self._script) if self._script else None
+        first = self._named[contended] if contended is not None and contended < len(self._named) else None
+        while True:
+            attempt = node.transactions.attempt(node.bucket, level, attempt)
+            try:
+                result = yield from self._try(attempt, first)
+            except Failure as failure:
+                attempt.abort()
+                if attempt.yielded is not None:  # it gets older, so its turn will come
+                    self._until_ms = node.now.now_ms + self._patience_ms
+                if failure.code != Busy.code or node.now.now_ms > self._until_ms:
+                    raise
+            else:
+                for key in self._written:
+                    self._view.call.client.note_write(node, key, level)
+                    if node.bucket.rules.cache_ms:
+                        node.view(node.bucket).recent.forget(key)
+                return result
+            if attempt.yielded is not None:
+                first = attempt.yielded
+                if first in self._named:
+                    node.scripts.note_contended(self._script, self._named.index(first))
+            elif (failed := failed + 1) >= ATTEMPTS_AT_ONCE:
+                yield from wait(partial(node.after, PAUSE_MS * node.rng.random()))
+
+    def _try(self, attempt: Attempt, first: bytes | None) -> Plan[Result]:
+        """`first`: a key for whose group it waits before it takes any other one."""
+        view, node, replies = self._view, self._node, Replies()
+        if first is not None:
+            yield from wait(partial(attempt.run, replies.only_hold(node.bucket.group_of(first), first)))
+        until_ms = inf
+        seed, held, times, wall_ms = node.rng.getrandbits(62), -1, 0, node.now.wall_ms
+        while True:
+            if held < len(replies.groups) and times < TIMES_MAX:  # so it is later than that of the steps before it
+                held, times, time = len(replies.groups), times + 1, time_of(node)
+            result = yield from view.at_length(partial(self._run_lines, replies, seed, time, wall_ms))
+            changes, wanted = replies.changes(node.now.wall_ms), replies.wanted_listings()
+            if not (changes or wanted):
+                break
+            if node.now.now_ms > until_ms:
+                raise Busy(TOO_SLOW)
+            replies.take((yield from wait(partial(attempt.run, changes))))
+            until_ms = min(until_ms, node.now.now_ms + RUN_TIMEOUTS * node.config.request_timeout_ms)
+            for pattern in wanted:
+                replies.listings[pattern] = yield from matching_keys(view.call, pattern)
+        assert result is not None, "a run that has guessed has something to send"
+        yield from wait(partial(attempt.commit, [*replies.used]))
+        return result
+
+    def _run_lines(self, replies: Replies, seed: int, time: Value, wall_ms: int) -> Result | None:
+        """Whatever goes wrong after a guess means nothing. Raises Later."""
+        node, call = self._node, self._view.call
+        replies.begin_run()
+        self._written, drafts = set(), Drafts(node.bucket, wall_ms, wall_ms)
+        view = AcrossView(
+            *(node, [], 2, node.bucket, wall_ms, wall_ms, NO_RECORDS, call.table, drafts, [], NO_TASK),
+            replies=replies,
+            chance=Random(seed),
+            told_time=time,
+            written=self._written,
+            record_bytes_max=self._record_bytes_max,
+        )
+        try:
+            with node.slices:
+                return self._result(view)
+        except (NeedsMore, Failure) as error:
+            if replies.has_guessed:
+                return None
+            if isinstance(error, NeedsMore):
+                raise NoStep(NOT_ONE_BUCKET) from None
+            if isinstance(error, OverLimit) and (len(self._lines) > 1 or self._watched):
+                raise Discarded(error) from None
+            raise
+
+    def _result(self, view: AcrossView) -> Result:
+        call = self._view.call
+        fingerprints = {key: view.fingerprint(key) or told for key, told in self._watched.items()}
+        result, room = Result(fingerprints, [], []), REPLIES_BYTES_MAX
+        for line in self._lines if fingerprints == self._watched else ():
+            view.node.slices.check()
+            view.later = []
+            result.replies.append(view.run(function_of(call.table, line), line, call.client.protocol))
+            result.later.append(view.later)
+            if (room := room - len(result.replies[-1]) - sum(map(len, chain.from_iterable(view.later)))) < 0:
+                raise TooLong
+        return result

@@ -1,0 +1,56 @@
+"""Reads the keys of a bucket from the whole cluster, page by page (R9)."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from functools import partial
+from math import inf
+
+from ringwise.core.coordinator.keyspace.scan import Page
+from ringwise.server.commands.pages import matcher_of
+from ringwise.server.errors import CommandError
+from ringwise.server.execute.call import Call
+from ringwise.server.execute.plan import wait
+from ringwise.server.execute.view import Plan
+
+PAGE_NAMES = 256  # about two milliseconds of a turn
+# A reply is built in memory; clients that want more keys read them in pages.
+KEYS_MAX, KEYS_BYTES_MAX = 100_000, 32 * 1024 * 1024
+
+
+@dataclass
+class Walk:
+    """The pages from `cursor` to `end`."""
+
+    call: Call
+    cursor: int = 0
+    end: float = inf
+    is_over: bool = False
+
+    def page(self, names: int = 0, names_only: bool = True) -> Plan[Page | None]:
+        """The next one, or None after the last. Each but the first of a command is read in a turn of its own."""
+        call = self.call
+        if self.is_over:
+            return None
+        if call.updating:
+            yield from wait(call.client.in_next_turn)
+        else:
+            call.hold_back_others()
+        request = partial(call.node.scan, self.cursor, names or PAGE_NAMES, call.level, names_only=names_only)
+        page: Page = yield from wait(request)
+        self.cursor, self.is_over = page.cursor, not 0 < page.cursor < self.end
+        return page
+
+
+def matching_keys(call: Call, pattern: bytes) -> Plan[list[bytes]]:
+    matches, matching, walk = matcher_of(pattern), list[bytes](), Walk(call)
+    size = 0
+    while page := (yield from walk.page()):
+        matching += (found := [key for key, _ in page.found if matches is None or matches(key)])
+        if (size := size + sum(map(len, found))) > KEYS_BYTES_MAX:
+            raise CommandError(
+                f"ERR keys of more than {KEYS_BYTES_MAX} bytes match; use SCAN, which returns them in pages"
+            )
+        if len(matching) > KEYS_MAX:
+            raise CommandError(f"ERR more than {KEYS_MAX} keys match; use SCAN, which returns them in pages")
+    return matching

@@ -1,0 +1,263 @@
+"""R17: scripts and watched transactions take keys of any groups. Seven nodes, so that two groups can have no owner in common."""
+
+import random
+from urllib.parse import quote
+
+import pytest
+from tests.server.racing import Grouped, Racing, says
+
+from ringwise.core.coordinator.transactions.coordinator import Attempt
+from ringwise.server.execute import across_view
+
+ACCOUNTS = [f"account{number}" for number in range(6)]
+INCR_B = "return redis.call('INCR', 'b')"
+
+
+def script(source, *keys):
+    return f"EVAL {quote(source)} {len(keys)} {' '.join(keys)}"
+
+
+def transfer(source, target):
+    return script(
+        "if redis.call('GET', KEYS[1]) + 0 < 7 then return 0 end"
+        " redis.call('DECRBY', KEYS[1], 7) redis.call('INCRBY', KEYS[2], 7) return 1",
+        source,
+        target,
+    )
+
+
+def total(*keys):
+    return script(
+        "local sum = 0 for _, key in ipairs(KEYS) do sum = sum + redis.call('GET', key) end return sum", *keys
+    )
+
+
+def transfers(rng, times):
+    return says(*[transfer(*rng.sample(ACCOUNTS, 2)) for _ in range(times)])
+
+
+def watched_transfers(rng, times):
+    while times:
+        source, target = rng.sample(ACCOUNTS, 2)
+        yield f"WATCH {source} {target}"
+        left, right = map(int, (yield f"MGET {source} {target}"))
+        if (yield f"MULTI; SET {source} {left - 1}; SET {target} {right + 1}; EXEC") is not None:
+            times -= 1
+
+
+def is_clean(cluster):
+    cluster.run()
+    return not any(
+        node.transactions.attempts or node.participant.steps or node.step_acceptor.pending for node in cluster.nodes
+    )
+
+
+@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("is_linearizable", [False, True])
+def test_a_bank_keeps_its_total_and_no_client_gets_an_error(seed, is_linearizable):
+    cluster, rng = Racing(7, seed), random.Random(seed)
+    cluster.client()("; ".join(f"SET {key} 20" + " NX" * (is_linearizable and key < "account3") for key in ACCOUNTS))
+    reading = total(*ACCOUNTS)
+    programs = [
+        transfers(rng, 8),
+        transfers(rng, 8),
+        transfers(rng, 8),
+        watched_transfers(rng, 4),
+        says(*[reading] * 6),
+    ]
+    history = cluster.race([*programs, says(*[f"INCRBY {key} 0" for key in ACCOUNTS])])
+    assert [each for each in history if str(each.reply).startswith("-") and "INCRBY" not in each.line[:6]] == []
+    assert {each.reply for each in history if each.line == reading} == {120}
+    assert sum(map(int, cluster.client()("MGET " + " ".join(ACCOUNTS)))) == 120
+    assert is_clean(cluster)
+
+
+def test_a_script_makes_up_its_keys_from_what_it_reads():
+    cluster = Racing(7)
+    add = (
+        "local id = redis.call('INCR', KEYS[1]) redis.call('HSET', 'job:' .. id, 'n', id)"
+        " redis.call('LPUSH', 'wait', id) return id"
+    )
+    take = (
+        "local id = redis.call('RPOPLPUSH', 'wait', 'active')"
+        " return id and redis.call('HINCRBY', 'job:' .. id, 'n', 100)"
+    )
+    history = cluster.race([says(*[script(add, "id")] * 5) for _ in range(3)])
+    assert sorted(each.reply for each in history) == [*range(1, 16)]
+    history = cluster.race([says(*[script(take)] * 6) for _ in range(3)])
+    assert sorted(filter(None, (each.reply for each in history))) == [*range(101, 116)]
+    assert (cluster.client()("LLEN wait"), cluster.client()("LLEN active")) == (0, 15)
+
+
+def test_what_a_script_draws_is_what_it_stores():
+    ask = Racing(7).client()
+    ask("SADD pool " + " ".join(map(str, range(100))))
+    source = (
+        "local drawn = {redis.call('SPOP', 'pool'), redis.call('XADD', 'log', '*', 'f', 'v'),"
+        " tostring(math.random(1000000)), redis.call('TIME')[2]} redis.call('RPUSH', 'drawn', unpack(drawn)) return drawn"
+    )
+    drawn = ask(script(source))
+    assert ask("LRANGE drawn 0 -1") == drawn
+    assert (ask("SCARD pool"), ask(f"SISMEMBER pool {drawn[0]}"), ask("XRANGE log - +")[0][0]) == (99, 0, drawn[1])
+
+
+def test_a_loop_that_ends_by_its_replies_takes_few_rounds(monkeypatch):
+    ask, runs, begin = Racing(7).client(), [], across_view.Replies.begin_run
+    monkeypatch.setattr(across_view.Replies, "begin_run", lambda self: runs.append(begin(self)))
+    ask("RPUSH from " + " ".join(map(str, range(300))))
+    source = (
+        "for each in function() return redis.call('LPOP', 'from') or nil end do redis.call('RPUSH', 'to', each) end"
+    )
+    assert ask(script(source)) is None
+    assert ask("LRANGE to 0 -1") == [*map(str, range(300))] and ask("EXISTS from") == 0
+    assert len(runs) < 12
+
+
+SET_UP = (
+    "SET s 1; SET t 2; RPUSH l a b; RPUSH m c; SADD x 1 2; SADD y 2 3; ZADD z 1 a 2 b; ZADD w 5 b; PFADD p a; PFADD q b;"
+    " XADD e 1-1 f v"
+)
+SEVERAL = [
+    "MGET s t l nothing", "EXISTS s t nothing s", "TOUCH s t", "DEL s t nothing", "UNLINK l x", "MSET s 3 new 4",
+    "MSETNX new 1 other 2", "MSETNX new 1 s 2", "RENAME s new", "RENAME l m", "RENAME nothing s", "RENAMENX s t",
+    "COPY z new", "COPY z w REPLACE", "LMOVE l m LEFT RIGHT", "RPOPLPUSH l new", "RPOPLPUSH l s", "BLMOVE nothing l LEFT LEFT 0",
+    "LMPOP 3 nothing l m LEFT COUNT 2", "BZPOPMIN nothing z 0", "SMOVE x y 1", "SMOVE x s 1", "SINTERCARD 2 x y", "SDIFF x y",
+    "SINTERSTORE new x y", "ZUNIONSTORE new 2 z w", "ZINTER 2 z w WITHSCORES", "ZDIFFSTORE z 2 z w", "ZRANGESTORE new z 0 0",
+    "BITOP XOR new s t", "PFMERGE new p q", "PFCOUNT p q", "LCS s t", "XREAD STREAMS e nothing 0 0", "SUNION x s",
+]  # fmt: skip
+KEYS = {"s", "t", "l", "m", "x", "y", "z", "w", "p", "q", "e", "new", "other", "nothing"}
+
+
+@pytest.mark.parametrize("line", SEVERAL)
+def test_a_command_on_several_groups_does_what_it_does_on_one(line):
+    ask = Racing(3).client()
+
+    def outcome(tag):
+        def named(text):
+            return " ".join(tag + each if each in KEYS else each for each in text.replace(";", " ; ").split())
+
+        ask(named(SET_UP))
+        reply = ask(f"{script('return redis.pcall(unpack(ARGV))')} {named(line)}")
+        return str([reply, *(ask(f"DUMP {tag}{key}") for key in sorted(KEYS))]).replace(tag, "")
+
+    assert outcome("apart:") == outcome("{together}")
+
+
+def test_of_several_msetnx_one_succeeds():
+    cluster = Racing(7)
+    history = cluster.race([says(f"MSETNX a {n} b {n} c{n} {n}") for n in range(5)])
+    (winner,) = [str(at) for at, each in enumerate(history) if each.reply == 1]
+    assert cluster.client()("MGET a b") == [winner, winner] and cluster.client()("EXISTS c0 c1 c2 c3 c4") == 1
+
+
+def test_exec_runs_only_if_no_watched_key_has_changed():
+    cluster = Racing(7)
+    ask, other = cluster.client(), cluster.client()
+    assert ask("WATCH a b; MULTI; SET c 1; INCR d; PING; EXEC") == ["OK", 1, "PONG"]
+    assert (ask("WATCH a b"), other("SET b 1"), ask("MULTI; SET c 2; INCR d; EXEC")) == ("OK", "OK", None)
+    assert ask(f"WATCH a; MULTI; {script('return redis.call([[INCR]], [[d]])', 'a')}; EXEC") == [2]
+    assert ask("MGET c d") == ["1", "2"] and is_clean(cluster)
+
+
+def test_an_error_keeps_the_earlier_changes_and_a_limit_keeps_none(monkeypatch):
+    cluster = Racing(7)
+    ask = cluster.client()
+    assert "WRONGTYPE" in ask(script("redis.call('SET', 'a', 1) redis.call('SET', 'b', 1) redis.call('LPOP', 'a')"))
+    assert ask("MGET a b") == ["1", "1"]
+    reply = ask(script("redis.call('DEL', 'a') redis.call('GET', 'b') redis.pcall('SETRANGE', 'c', 99999999, 'x')"))
+    assert "has changed nothing" in reply
+    monkeypatch.setattr(across_view, "GROUPS_MAX", 5)
+    assert "may use 5 groups" in ask(script("for n = 1, 6 do redis.call('SET', 'key' .. n, 1) end"))
+    assert ask("EXISTS a key1") == 1 and is_clean(cluster)
+
+
+def test_no_decision_shows_as_a_key():
+    ask = Racing(5).client()
+    assert ask("MSETNX a 1 b 2") == 1
+    assert (sorted(ask("KEYS *")), ask("DBSIZE")) == (["a", "b"], 2)
+
+
+def test_the_cluster_port_refuses_as_redis_cluster_does():
+    ask = Racing(5).client()
+    ask.session.on_cluster_port = True
+    assert {
+        ask(line).split()[0]
+        for line in (script("redis.call([[GET]], [[a]]) redis.call([[GET]], [[b]])"), "WATCH a b", "MSETNX a 1 b 2")
+    } == {"-CROSSSLOT"}
+
+
+def test_a_script_lists_the_keys_of_all_groups_with_its_own_changes():
+    ask = Racing(5).client()
+    ask("MSET lock:1 1 lock:2 1 other 1; SADD lock:set a")
+    changes = "redis.call('DEL', 'lock:1') redis.call('SET', 'lock:3', 1)"
+    assert sorted(ask(script(f"{changes} return redis.call('KEYS', 'lock:*')"))) == ["lock:2", "lock:3", "lock:set"]
+    assert ask(script("return redis.call('SCAN', 0, 'MATCH', 'lock:*', 'TYPE', 'set')")) == ["0", ["lock:set"]]
+    assert ask(script("return redis.call('DEL', unpack(redis.call('KEYS', 'lock:*')))")) == 3
+
+
+def test_two_nodes_that_disagree_on_the_first_owner_do_not_wait_for_ever(monkeypatch):
+    monkeypatch.setattr(Attempt, "_holder_of", lambda self, _key: self._peers.me)
+    cluster = Racing(3)
+    cluster.client()("MSET a 100 b 100")
+    history = cluster.race([says(transfer("a", "b")), says(transfer("b", "a"))])
+    assert [each.reply for each in history] == [1, 1] and cluster.now_ms > 1_000 and is_clean(cluster)
+
+
+def test_other_updates_wait_for_a_long_step_without_an_error(monkeypatch):
+    cluster, due = Racing(5), []
+    monkeypatch.setattr(Attempt, "commit", lambda *given, commit=Attempt.commit: due.append(lambda: commit(*given)))
+    (long,) = cluster.start([says("MSETNX a 1 b 1")])
+    cluster.until(lambda: due)
+    monkeypatch.undo()
+    others = cluster.start([*[says("INCR a") for _ in range(5)], says(total("a", "b"))])
+    cluster.until(lambda: cluster.now_ms > long.history[0].began + 5_000)
+    cluster.due[cluster.nodes[0].id] += due
+    *counts, summed = (each.reply for each in cluster.finish([long, *others]))
+    assert sorted(counts) == [1, 2, 3, 4, 5, 6] and 2 <= summed <= 7
+
+
+@pytest.mark.parametrize(
+    ("first", "there", "back", "count"),
+    [
+        ("RPUSH a x", "LMOVE a b LEFT LEFT", "BRPOPLPUSH b a 0", "LLEN"),
+        ("SADD a x", "SMOVE a b x", "SMOVE b a x", "SCARD"),
+        ("SET a x", "RENAME a b", "RENAME b a", "EXISTS"),
+    ],
+)
+def test_what_moves_is_always_in_one_of_its_keys(first, there, back, count):
+    cluster, counting = Racing(7), script(f"return redis.call('{count}', 'a') + redis.call('{count}', 'b')")
+    cluster.client()(first)
+    history = cluster.race([says(*[there, back] * 4), says(*[counting] * 12), says(*[counting] * 12)])
+    assert {each.reply for each in history if each.line == counting} == {1}
+    assert not any(str(each.reply).startswith("-") for each in history)
+
+
+@pytest.mark.parametrize("seed", range(2))
+def test_in_an_atomic_bucket_no_mget_sees_half_of_anything(seed):
+    cluster = Grouped("tagged", 7, seed, rules="ATOMIC yes")
+    writes = ["MSET a 1 b 1", "MULTI; INCR a; INCR b; EXEC", "DEL a b", f"MULTI; INCR a; {script(INCR_B, 'a')}; EXEC"]
+    *changes, seen = cluster.racing([*writes, "MGET a b", "MGET a b"], 5)
+    assert all(a == b for a, b in [*seen, *changes[1], *changes[3]])
+    assert set(changes[0]) == {"OK"} and set(changes[2]) <= {0, 2}
+    assert "atomic" in cluster.ask("RW.BUCKET SHOW 1") and "atomic" not in cluster.ask("RW.BUCKET SET 1 ATOMIC no")
+
+
+def test_without_a_majority_what_is_new_is_refused_and_the_rest_goes_on():
+    cluster = Racing(3)
+    ask = cluster.client(alone := cluster.nodes[0])
+    ask("RPUSH from x")
+    cluster.run()
+    cluster.split(alone)
+    assert {ask(line).split()[0] for line in ("MSETNX a 1 b 2", script(INCR_B + " + redis.call('INCR', 'a')"))} == {
+        "-NOQUORUM"
+    }
+    assert ask("RW.CONSISTENCY one; MULTI; INCR a; INCR b; EXEC") == [1, 1] and ask("RPOPLPUSH from to") == "x"
+
+
+def test_a_step_on_many_groups_is_whole_or_absent():
+    cluster, writes = Racing(3), "for n = 1, 150 do redis.call('SET', 'key' .. n, ARGV[1]) end"
+    ask = cluster.client()
+    assert ask(f"{script(writes)} first") is None
+    assert "changed nothing" in ask(script(f"{writes} redis.call('SETRANGE', 'key0', 1e8, 'x')") + " second")
+    cluster.until(lambda: is_clean(cluster))
+    assert set(ask("MGET " + " ".join(f"key{n}" for n in range(1, 151)))) == {"first"}

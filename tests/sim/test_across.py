@@ -1,0 +1,19 @@
+"""Histories of steps across groups pass, and find a step that is not whole when a rule of R17 is taken out."""
+
+import pytest
+
+from ringwise.core.coordinator.transactions import coordinator
+from ringwise.core.coordinator.updates import group_hold
+from ringwise.sim.mixed import run_across
+
+
+@pytest.mark.parametrize("seed", [1, *(pytest.param(each, marks=pytest.mark.long) for each in range(2, 10))])
+def test_a_history_passes(seed):
+    assert run_across(seed).violations == []
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("module", "commits"), [(group_hold, False), (coordinator, True)])
+def test_a_decision_that_is_not_agreed_is_found(module, commits, monkeypatch):
+    monkeypatch.setattr(module, "decide", lambda _run, _bucket, _key, then, **_: then(commits))
+    assert any(run_across(seed).violations for seed in range(1, 60))

@@ -1,0 +1,46 @@
+"""A backup has a step across groups as a whole or not at all (S8, R17)."""
+
+from itertools import count
+
+import pytest
+from tests.core.replacing import FAST
+from tests.core.transcript import Scene
+from tests.storage.snapshots import snapshot_of
+
+from ringwise.core.data.keys import key_of
+from ringwise.core.data.merging.versions import value_of
+from ringwise.storage.backups.backup import Backup
+
+
+def restored(scene, path):
+    records = Backup([snapshot_of(node, path / node.name) for node in scene.nodes]).records()
+    return sorted(key_of(rkey) for _, rkey, record in records if value_of(record, 0))
+
+
+@pytest.mark.long
+def test_a_restore_finishes_an_intent_only_if_its_step_has_committed(tmp_path):
+    scene, seen = Scene(3, FAST), []
+    scene.send("c", "MSETNX x 1 y 2")
+    while not scene.output:
+        scene.hop()
+        has_intent = any(len(node.step_acceptor.pending) > 1 for node in scene.nodes)
+        seen += [(restored(scene, tmp_path / str(len(seen))))] if has_intent else []
+    assert seen[0] == [] and seen[-1] == [b"x", b"y"] and all(each in (seen[0], seen[-1]) for each in seen)
+
+
+def test_the_pause_of_a_backup_begins_whatever_the_step_has_reached():
+    for hops in count():
+        scene, paused = Scene(3, FAST), []
+        scene.send("c", "MSETNX x 1 y 2")
+        for _ in range(hops):
+            scene.hop()
+        if scene.output:
+            break
+        for node in scene.nodes:
+            node.step_pause.begin(lambda paused=paused: paused.append(True))
+        output = scene.command("tick", "30")
+        assert len(paused) == 3 and not any(node.step_acceptor.pending for node in scene.nodes)
+        for node in scene.nodes:
+            node.step_pause.end()
+        assert output + scene.command("tick", "50") == ["c< 1"]
+    assert hops > 8
