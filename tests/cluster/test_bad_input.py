@@ -12,9 +12,14 @@ from pathlib import Path
 import pytest
 from tests.server.fake import request
 
+from ringwise.runtime.large_values import RESERVE_BYTES
+from ringwise.wire.resp import DEFAULT_LIMITS
+
 from .conftest import Cluster, until
 
-GROWN_MAX_BYTES = 128 * 1024 * 1024
+GROWN_MAX_BYTES = (
+    DEFAULT_LIMITS.request_bytes_max + 2 * RESERVE_BYTES
+)  # one request, and what the heap may keep when it is free
 IDLE = 2000
 IDLE_BYTES_MAX = 16 * 1024  # of the node's memory for an idle connection; the kernel's buffers are not the node's
 
