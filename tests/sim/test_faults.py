@@ -670,7 +670,7 @@ def flushed_rows_stay_in_the_merkle_trees(patch: Patch) -> None:
 
 def replayed_records_are_not_in_the_summaries(patch: Patch) -> None:
     """S9: a start takes the stored summaries for those of all its records."""
-    patch.setattr(catch_up.ReplayedRows, "_compare", lambda *_: catch_up._Result({}, [], set()))
+    patch.setattr(catch_up.ReplayedRows, "_compare", lambda *_: catch_up._Result({}, [], set(), {}))
 
 
 # A lost member's place.
