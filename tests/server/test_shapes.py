@@ -14,7 +14,6 @@ from tests.server.racing import Racing, encoded, says
 from ringwise.core.operations.group import NeedsMore
 from ringwise.core.slices import Later
 from ringwise.server.commands.table import TABLE
-from ringwise.server.execute import across_view
 from ringwise.server.execute.function import Function
 from ringwise.server.execute.shapes import ReadFunction
 
@@ -111,13 +110,13 @@ def test_the_commands_that_only_read_are_reads_unless_they_are_scripts_or_may_bl
         assert isinstance(row.handler, ReadFunction) == is_read, name
 
 
-def test_two_exceptions_steer_a_step_and_two_more_its_guesses_across_groups():
+def test_two_exceptions_steer_a_step():
     ours = {
         each
         for each in BaseException.__subclasses__()
         if each.__module__.startswith(("ringwise.core", "ringwise.server"))
     }
-    assert ours == {NeedsMore, Later, across_view.Enough, across_view._NotKnown}
+    assert ours == {NeedsMore, Later}
 
 
 def test_a_wrong_time_does_not_reach_the_register():
