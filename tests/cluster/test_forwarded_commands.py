@@ -31,6 +31,11 @@ LINES = [
 ]
 
 
+# Nodes of two versions do not resend what a pause has made late, and each key has only one owner here.
+PAUSED = re.compile(r"error: (TOOLATE|NOQUORUM|UNKNOWN) ")
+ATTEMPTS = 5
+
+
 def replies(client, line, keys):
     line = re.sub(r"\$\{?[ij]\}?", "1", line)
     for name, key in zip("kab", keys, strict=True):
@@ -38,7 +43,23 @@ def replies(client, line, keys):
     pipeline = client.pipeline(transaction=False)
     for command in line.split(";"):
         pipeline.execute_command(*map(unquote_to_bytes, command.split()))
-    return re.sub(r"key\d+", "key", repr(pipeline.execute(raise_on_error=False)))
+    told = [as_compared(each) for each in pipeline.execute(raise_on_error=False)]
+    return re.sub(r"key\d+", "key", repr(told))
+
+
+def as_compared(reply):
+    """The versions may word an error differently."""
+    if not isinstance(reply, Exception):
+        return reply
+    return f"error: {reply}" if PAUSED.match(f"error: {reply}") else type(reply)
+
+
+def replies_without_a_pause(client, line, names):
+    for _ in range(ATTEMPTS):
+        told = replies(client, line, [next(names) for _ in "kab"])
+        if not PAUSED.search(told):
+            return told
+    raise AssertionError((line[:200], told[:300]))
 
 
 @pytest.mark.long
@@ -58,5 +79,5 @@ def test_commands_are_forwarded_between_this_version_and_the_last_release(tmp_pa
         names = (f"key{number}" for number in count())
         for line in LINES:
             # Each key has one owner, so with some sets of keys either version runs the steps.
-            told = {replies(client, line, [next(names) for _ in "kab"]) for client in clients for _ in range(4)}
+            told = {replies_without_a_pause(client, line, names) for client in clients for _ in range(4)}
             assert len(told) == 1, (line[:200], [each[:300] for each in told])
