@@ -37,6 +37,7 @@ from ringwise.core.cluster.document import Document, Member
 from ringwise.core.cluster.document_changes import first_document, form, join
 from ringwise.core.cluster.ring import slot_of
 from ringwise.core.cluster.topology import Topology
+from ringwise.core.cluster.users import with_users
 from ringwise.core.config import NodeConfig
 from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.hybrid_clock import HybridClock
@@ -47,6 +48,7 @@ from ringwise.core.peers.scripts import digest_of
 from ringwise.runtime import turn
 from ringwise.runtime.memory import tune_garbage_collector
 from ringwise.runtime.turn import Turn
+from ringwise.server.access.rights import rights_of
 from ringwise.server.commands.table import TABLE, forwarded_commands, part_commands
 from ringwise.server.connection.clients import Clients
 from ringwise.server.connection.session import Session
@@ -71,6 +73,7 @@ MEMBERS = 100
 LARGE = 12  # nodes
 SLICE_TURNS = 5  # from one slice of the store's background work to the next
 # A fixed window, as the library `limits` has it.
+USER, RULES = b"team", (b"on", b"nopass", b"db=0", b"~*", b"+@all", b"-@dangerous")  # it has no patterns of keys
 LIMITER = b"""local count = redis.call('incrby', KEYS[1], ARGV[2])
 if count == tonumber(ARGV[2]) then redis.call('expire', KEYS[1], ARGV[1]) end
 return count"""
@@ -188,7 +191,9 @@ def _fail(error: BaseException) -> None:
 class Cluster:
     """Some machines, and clients that are connected to the first."""
 
-    def __init__(self, directory: Path, size: int = 3, on_disk: bool = False, summarizes: bool = False) -> None:
+    def __init__(
+        self, directory: Path, size: int = 3, on_disk: bool = False, summarizes: bool = False, has_user: bool = False
+    ) -> None:
         self._summarizes = summarizes
         document: Document | None = None
         members = [Member(f"n{i}", bytes([i]) * 6, f"127.0.0.{i}", 9000, 7000, 8000) for i in range(1, size + 1)]
@@ -196,6 +201,7 @@ class Cluster:
             document = join(document, member) if document is not None else first_document(b"c" * 16, member)
         assert document is not None
         formed = form(document)
+        formed = with_users(formed, {USER: RULES}) if formed is not None and has_user else formed
         assert formed is not None
         self.machines = [Machine(member, formed, directory / member.name, on_disk) for member in members]
         for machine in self.machines:
@@ -223,6 +229,9 @@ class Cluster:
             )
             for _ in range(CLIENTS)
         ]
+        if rights := rights_of(formed, USER):
+            for session in self.sessions:
+                session.authenticate(rights)
         self.settle()
 
     def settle(self) -> None:
@@ -268,6 +277,7 @@ class Case(NamedTuple):
     owned: bool = True
     on_disk: bool = False  # what `before` has written
     summarizes: bool = False
+    has_user: bool = False
 
 
 def cases(only: Collection[str] = ()) -> dict[str, Case]:
@@ -343,6 +353,8 @@ def cases(only: Collection[str] = ()) -> dict[str, Case]:
         "GET, no copy": Case("key", get, nodes=LARGE, owned=False),
         "SET + summary": Case("key", put, before=put, summarizes=True),
         "SET EX + summary": Case("ttl", put_expiring, before=put_expiring, summarizes=True),
+        "SET, a user": Case("key", put, has_user=True),
+        "GET, a user": Case("key", get, has_user=True),
         # Last, because the threads of RocksDB would count in later rows.
         "GET, on disk": Case("read", get, before=put, on_disk=True),
         "SET, on disk": Case("written", put, before=put, on_disk=True),
@@ -376,9 +388,9 @@ def run_inside(only: Collection[str], mark: Callable[[], object] = os.getppid) -
     """Under callgrind: every case, with a call of `getppid` before and after what is to be counted."""
     stop_clocks()
     with tempfile.TemporaryDirectory() as directory:
-        clusters: dict[tuple[int, bool, bool], Cluster] = {}
+        clusters: dict[tuple[int, bool, bool, bool], Cluster] = {}
         for case in cases(only).values():
-            kind = case.nodes, case.on_disk, case.summarizes
+            kind = case.nodes, case.on_disk, case.summarizes, case.has_user
             if kind not in clusters:
                 clusters[kind] = Cluster(Path(directory) / str(len(clusters)), *kind)
                 tune_garbage_collector()

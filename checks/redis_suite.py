@@ -1,9 +1,10 @@
-"""Redis's own tests of streams and messages, unmodified, against one of three nodes.
+"""Redis's own tests of streams, messages, users and tracking, against real nodes.
 
-    python -m checks.redis_suite FOLDER [--only stream,stream-cgroups,pubsub]
+    python -m checks.redis_suite FOLDER [--only stream,stream-cgroups,pubsub,acl,acl-v2,tracking]
 
 FOLDER has the source of Redis 7.2.6, which need not be built. The tests need `tclsh`. Those that need DEBUG, replicas or a server
-of their own are left out. Ends with 1 if a test fails that `EXPECTED_FAILURES` does not list, or if a listed one
+of their own are left out. Redis does not run its tests of users against an external server, so a copy of them loses that tag.
+Ends with 1 if a test fails that `EXPECTED_FAILURES` does not list, or if a listed one
 does not fail in the listed way.
 """
 
@@ -11,7 +12,10 @@ from __future__ import annotations
 
 import os
 import re
+import shutil
 import subprocess
+from collections.abc import Iterable
+from contextlib import ExitStack
 from pathlib import Path
 from typing import NamedTuple
 
@@ -19,7 +23,9 @@ from harness import servers
 from harness.servers import BenchmarkError
 from harness.trials import Parser, Trial
 
-FILES = {"stream": "unit/type/stream", "stream-cgroups": "unit/type/stream-cgroups", "pubsub": "unit/pubsub"}
+FILES = {"stream": "unit/type/stream", "stream-cgroups": "unit/type/stream-cgroups"}
+FILES |= {name: f"unit/{name}" for name in ("pubsub", "acl", "acl-v2", "tracking")}
+ONLY_OWN_SERVER, ANY_SERVER = 'start_server {tags {"acl external:skip"}}', 'start_server {tags {"acl"}}'
 SILENT_S_MAX = 200  # some tests send 10,000 commands one by one
 
 
@@ -30,6 +36,8 @@ class Expected(NamedTuple):
 
 _BLOCKS = "`~` trims in blocks of 100 entries, whatever `stream-node-max-entries` is set to"
 _NO_RESTORE = Expected("Redis's own format for values", "DUMP and RESTORE are not served")
+_NO_DOCTOR = Expected("DOCTOR is not served", "MEMORY DOCTOR is not served")
+_EVICTION = "eviction is a rule of a bucket, which CONFIG SET does not change"
 # By file and title.
 EXPECTED_FAILURES = {
     "stream": {
@@ -42,11 +50,39 @@ EXPECTED_FAILURES = {
         "Loading from legacy (Redis <= v7.0.x, rdb_ver < 11) persistence": _NO_RESTORE,
     },
     "pubsub": {
-        "Keyspace notifications: evicted events": Expected(
-            "maxmemory-policy", "eviction is a rule of a bucket, which CONFIG SET does not change"
+        "Keyspace notifications: evicted events": Expected("maxmemory-policy", _EVICTION),
+    },
+    "acl": {
+        "blocked command gets rejected when reprocessed after permission change": Expected(
+            "rejected_calls=1", "the command is rejected, but INFO commandstats counts it as failed"
+        ),
+        "ACLs can block all DEBUG subcommands except one": Expected("debug|help", "DEBUG OBJECT is not served"),
+        "ACLs set can include subcommands, if already full command exists": _NO_DOCTOR,
+        "ACLs set can exclude subcommands, if already full command exists": _NO_DOCTOR,
+        "ACL can log errors in the context of Lua scripting": Expected(
+            "context multi", "a script runs at an owner, and ACL LOG lacks what was denied there"
+        ),
+    },
+    "acl-v2": {
+        "Test various odd commands for key permissions": Expected("'MIGRATE' not found", "MIGRATE is not served"),
+        "Test sort with ACL permissions": Expected("SORT is not served", "SORT is not served"),
+    },
+    "tracking": {
+        "Unblocked BLMOVE gets notification after response": Expected(
+            "invalidate list2", "invalidations do not wait for a blocked command, which may take for ever"
         ),
     },
 }
+# These fail, too. But they would leave unread messages, on which the later tests of their file fail.
+SKIPPED = {
+    "tracking": {
+        "Invalid keys should not be tracked for scripts in NOLOOP mode": "NOLOOP hides only SET and DEL",
+        "Tracking only occurs for scripts when a command calls a read-only command": "a script tracks the keys that it declares",
+        "Tracking invalidation message of eviction keys should be before response": _EVICTION,
+    },
+}
+# Its tests count the invalidations, and expect them before the next reply. With replicas they may come later, and more often.
+ON_ONE_NODE = {"tracking"}
 
 
 def results_in(output: str) -> tuple[int, list[tuple[str, str]]]:
@@ -66,11 +102,11 @@ def surprises(failures: list[tuple[str, str]], expected: dict[str, Expected]) ->
     return unexpected + [f"{title}: it is listed as a failure, but has passed or has not run" for title in missing]
 
 
-def output_of(source: Path, file: str, port: int) -> str:
+def output_of(source: Path, file: str, port: int, skipped: Iterable[str] = ()) -> str:
     """Raises BenchmarkError if the file has not run to its end."""
     words = f"tclsh tests/test_helper.tcl --host 127.0.0.1 --port {port} --single {file} --durable".split()
     words += ["--timeout", str(SILENT_S_MAX), "--baseport", str(servers.free_ports([0]) + 100)]
-    words += ["--tags", "-needs:debug -needs:repl"]
+    words += ["--tags", "-needs:debug -needs:repl", *(word for title in skipped for word in ("--skiptest", title))]
     done = subprocess.run(
         words, cwd=source, env=os.environ | {"TERM": "dumb"}, capture_output=True, text=True, check=False
     )
@@ -82,16 +118,24 @@ def output_of(source: Path, file: str, port: int) -> str:
 def check(trial: Trial, source: Path, only: list[str]) -> None:
     if not (source / "tests" / "test_helper.tcl").exists():
         raise BenchmarkError(f"{source} is no source of Redis: it lacks tests/test_helper.tcl")
-    port, rows = servers.serve(trial, trial.directory, "--membership", "lan")[0].port, []
+    copy, rows = trial.directory / "redis", []
+    shutil.copytree(source / "tests", copy / "tests")
     for name in only:
-        passed, failed = results_in(output_of(source, FILES[name], port))
+        file = copy / "tests" / f"{FILES[name]}.tcl"
+        file.write_text(file.read_text().replace(ONLY_OWN_SERVER, ANY_SERVER, 1))
+        count, skipped = 1 if name in ON_ONE_NODE else 3, SKIPPED.get(name, {})
+        with ExitStack() as stack:  # users and settings would stay for the next file
+            nodes = servers.serve(stack, trial.directory / name, "--membership", "lan", count=count)
+            passed, failed = results_in(output_of(copy, FILES[name], nodes[0].port, skipped))
+        for title, reason in skipped.items():
+            trial.note(f"{name}: left out: {title}: {reason}")
         for title, expected in EXPECTED_FAILURES[name].items():
             trial.note(f"{name}: expected to fail: {title}: {expected.reason}")
         trial.expect(passed > 0, f"{name}: no test passes")
         for surprise in surprises(failed, EXPECTED_FAILURES[name]):
             trial.expect(False, f"{name}: {surprise}")
-        rows.append([name, passed, len(failed)])
-    trial.table("Redis's own tests", ("file", "passed", "failed"), rows)
+        rows.append([name, passed, len(failed), len(skipped)])
+    trial.table("Redis's own tests", ("file", "passed", "failed", "left out"), rows)
 
 
 if __name__ == "__main__":

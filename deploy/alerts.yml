@@ -150,7 +150,7 @@ groups:
           summary: "{{ $labels.instance }} cannot merge the siblings of some keys"
           description: >-
             The merge function of a bucket fails, so its readers get all siblings. `ringwise status` shows the last error.
-            Mend the function and restart the node.
+            Fix the function and restart the node.
 
       - alert: RingwiseDotCollision
         expr: ringwise_dot_collisions_total > 0

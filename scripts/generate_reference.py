@@ -41,9 +41,9 @@ An error is one line on stderr, which says what to do.
 
 METRICS_HEAD = """# Metrics
 
-`make docs` writes this page from a node's `/metrics`. [Watch a cluster](../operate/monitor.md) sets up Prometheus and the alerts.
+`make docs` writes this page from a node's `/metrics`. [Monitor a cluster](../operate/monitor.md) sets up Prometheus and alerts.
 
-Names with `_total` are counters, which start at 0 with the node. Labels name no keys or buckets, except for five hot keys.
+Names with `_total` are counters, which start at 0 with the node. Labels name no keys, except for five hot ones.
 
 """
 

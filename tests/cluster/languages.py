@@ -11,7 +11,7 @@ import pytest
 
 CLIENTS = Path(__file__).parent.parent / "clients"
 CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "ringwise-tests"
-INSTALL_TIMEOUT_S = 240
+INSTALL_TIMEOUT_S = 600
 
 
 def install(language: str, tool: str, *commands: list[str]) -> Path:

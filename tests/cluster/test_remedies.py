@@ -355,7 +355,7 @@ def test_a_member_gets_the_credentials_of_the_others(machine, tmp_path):
 
     (tmp_path / "both").write_text("")
     n2.process.send_signal(signal.SIGHUP)
-    assert "mend the file, and send the node SIGHUP again" in attention(n1, "earlier passwords", *login)
+    assert "fix the file, and send the node SIGHUP again" in attention(n1, "earlier passwords", *login)
     (tmp_path / "both").write_text("secret")
     n2.process.send_signal(signal.SIGHUP)
     expect_healthy(n1, *login, members=2)

@@ -18,7 +18,7 @@ from ringwise.core.coordinator.reads.batch import About
 from ringwise.core.sink import Sink
 from ringwise.runtime.http import LIMITS, HttpServer, Limits
 from ringwise.runtime.turn import Turn
-from ringwise.server.connection.clients import Passwords
+from ringwise.server.connection.clients import Clients, Passwords
 
 
 class Node(FakeNode, IdleNode):
@@ -97,7 +97,7 @@ async def opened(limits: Limits, *, delay: bool, passwords: Passwords | None) ->
         unexpected.append({"exception": error})
 
     turn = Turn(loop, node, node, lambda: None, fail)
-    server = HttpServer(loop, turn, node, CollectorRegistry(), limits, passwords)
+    server = HttpServer(loop, turn, node, CollectorRegistry(), limits, Clients(passwords=passwords))
     await server.listen("127.0.0.1", 0)
     port = Port(server, node)
     try:

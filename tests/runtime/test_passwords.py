@@ -10,7 +10,7 @@ from unittest.mock import Mock
 import pytest
 
 from ringwise.runtime import passwords as module
-from ringwise.runtime.passwords import BUSY, CHECKS_MAX, CHECKS_OF_ADDRESS_MAX, HASHER, WRONG, Passwords
+from ringwise.runtime.passwords import BUSY, CHECKS_MAX, CHECKS_OF_ADDRESS_MAX, HASHER, WRONG_PASSWORD, Passwords
 from ringwise.runtime.settings import StartError, password_lines
 from ringwise.runtime.worker import ThreadWorker
 
@@ -58,9 +58,9 @@ def test_each_line_of_the_file_is_valid_as_a_password_or_a_hash() -> None:
     for password in (b"old", b"new", b"other", b"", HASHER.hash("new").encode()):
         passwords.check(b"default", password, "10.0.0.1:1", replies.append)
         worker.work()
-    assert replies == ["", "", WRONG, WRONG, WRONG]
+    assert replies == ["", "", WRONG_PASSWORD, WRONG_PASSWORD, WRONG_PASSWORD]
     passwords.check(b"root", b"old", "10.0.0.1:1", replies.append)
-    assert replies[-1] == WRONG
+    assert replies[-1] == WRONG_PASSWORD
 
 
 def test_a_check_that_was_under_way_does_not_keep_a_password_that_is_gone() -> None:
@@ -71,7 +71,7 @@ def test_a_check_that_was_under_way_does_not_keep_a_password_that_is_gone() -> N
     for password in (b"new", b"old"):
         passwords.check(b"default", password, "10.0.0.1:1", replies.append)
         worker.work()
-    assert replies == ["", "", WRONG]
+    assert replies == ["", "", WRONG_PASSWORD]
 
 
 def test_a_stranger_that_guesses_leaves_room_for_others() -> None:
@@ -119,5 +119,5 @@ def test_only_an_admin_password_makes_an_admin(stored):
     passwords = Passwords([stored("app")], worker, [stored("root")])
     for user, password in ((b"default", b"app"), (b"default", b"root"), (b"admin", b"root"), (b"admin", b"app")):
         passwords.check(user, password, "127.0.0.1:1", answers.append)
-    assert answers == ["", "", "", WRONG]
+    assert answers == ["", "", "", WRONG_PASSWORD]
     assert passwords.is_admin(b"root") and not passwords.is_admin(b"app")

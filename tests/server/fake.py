@@ -185,6 +185,8 @@ class FakeNode:
         self.merging: Any = NoMerging()
         self.transactions = SimpleNamespace(is_in_force=False)  # it holds no groups
         self.conditions = Conditions()
+        self.quotas = SimpleNamespace(full=set())
+        self.tracking = SimpleNamespace(trackers={}, entries={}, items=0, items_max=1, prefixes=set(), restarts=0)
         self.key_counts: Any = FakeKeyCounter(self)
         self.bucket = Bucket(BucketRules())
         self.buckets: dict[str, FakeNode] = {"0": self}  # that were selected

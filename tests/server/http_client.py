@@ -8,6 +8,7 @@ from typing import Any
 
 from tests.server.fake import FakeNode
 
+from ringwise.server.access.rights import OF_ADMIN
 from ringwise.server.http.app import App
 from ringwise.server.http.message import Answer, Refusal
 from ringwise.server.http.operations import Operations
@@ -53,7 +54,7 @@ class Http:
         except Refusal as refusal:
             return refusal.answer()
         match.request.body = body
-        return await app.answer(match)
+        return await app.answer(match, OF_ADMIN)
 
     def _enter(self) -> None:
         self.turns += 1

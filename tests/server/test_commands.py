@@ -325,13 +325,12 @@ class TestConnection:
         assert client("CLIENT LIST ID 1 2").count(b"id=") == 1
         assert client("CLIENT LIST TYPE replica") == b""
         assert client("CLIENT TRACKING off") == client("CLIENT NO-TOUCH on") == b"OK"
-        assert client("CLIENT TRACKING on").startswith("ERR client-side caching is not served")
 
     def test_info_and_config(self) -> None:
         client = Client()
         info = client("INFO").decode()
         for line in (
-            "redis_version:7.2.0",
+            "redis_version:7.4.0",
             "loading:0",
             "role:master",
             "cluster_enabled:1",

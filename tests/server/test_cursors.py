@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 from tests.server.http_client import Http, told
+from tests.server.racing import Racing
 from tests.server.redis_client import Client
 
 MEMBERS = [b"member:%d" % n for n in range(300)]
@@ -69,3 +70,9 @@ def test_the_http_listing_survives_a_cursor_that_went_through_a_double() -> None
             break
         cursor = rounded(page["cursor"])
     assert sorted(keys) == sorted(member.decode() for member in MEMBERS)
+
+
+def test_hscan_can_leave_the_values_out():
+    client = Racing().client()
+    assert client("HSET k f v; HSCAN k 0 NOVALUES") == ["0", ["f"]]
+    assert client("SADD s m; SSCAN s 0 NOVALUES") == "-ERR syntax error"

@@ -348,3 +348,11 @@ def test_an_addition_and_an_acknowledgement_take_about_as_many_calls_at_any_leng
             calls[name, key] = sum(each.callcount for each in profile.getstats())
         assert client(f"XLEN {key}") == size
     assert all(calls[name, "long"] < 2 * calls[name, "short"] for name in ("XACK", "XADD")), calls
+
+
+def test_the_id_plus_reads_the_last_entry_that_is_there():
+    client = Racing(5).client()
+    assert client("XREAD STREAMS k +") is None
+    client("XADD k 1 f a; XADD k 2 f b; XADD k 3 f c; XDEL k 3")
+    assert client("XREAD STREAMS k +") == [["k", [["2-0", ["f", "b"]]]]]
+    assert client("XTRIM k MAXLEN 0; XREAD STREAMS k +") is None

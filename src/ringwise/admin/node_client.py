@@ -46,7 +46,7 @@ class NodeError(CallError):
         advice = "name a file that has it with --password-file, or by RINGWISE_PASSWORD_FILE"
         message = {
             "NOAUTH": f"the node wants a password; {advice}",
-            "WRONGPASS": f"the node does not know this password; {advice}",
+            "WRONGPASS": f"the node does not know this password; {advice}, and its user with --user",
         }.get(line.partition(" ")[0], line)
         super().__init__(line, message)
 
@@ -58,6 +58,7 @@ class Credentials(NamedTuple):
     tls: ssl.SSLContext | None = None
     # For a caller on the inner side of a port mapping: pairs of an address that clients are told, and the one to dial.
     inner: tuple[tuple[tuple[str, int], tuple[str, int]], ...] = ()
+    user: str = ""  # of the password; "": the default one
 
 
 @dataclass(frozen=True)
@@ -72,7 +73,7 @@ class NodeClient:
         `timeout_s` is the longest silence, not the time for all: a large value on a slow line takes long.
         """
         address = f"{self.host}:{self.port}"
-        password, tls, inner = self.credentials
+        password, tls, inner, user = self.credentials
         target = dict(inner).get((self.host, self.port), (self.host, self.port))
         sent = False
         try:
@@ -81,7 +82,7 @@ class NodeClient:
                 connection.timeout_s = timeout_s
                 # A command is not sent before the node has accepted the password and the bucket.
                 if password is not None:
-                    connection.ask(("AUTH", password))
+                    connection.ask(("AUTH", user, password) if user else ("AUTH", password))
                 if bucket:
                     connection.ask(("SELECT", bucket))
                 sent = True

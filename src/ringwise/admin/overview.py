@@ -1,6 +1,6 @@
 """What the live page draws of a cluster: the status, what clients can do, the ring, the moves of slots, counters and hot keys.
 
-A node computes it in a thread (runtime/overview.py). It asks the members as `ringwise status` does, with the viewer's password.
+A node computes it in a thread (runtime/overview.py). It asks the members as `ringwise status` does, as its viewer.
 """
 
 from __future__ import annotations
@@ -39,7 +39,9 @@ COUNTERS = (
 STOP_WRITES = {"log_failed", "memtable_full", "restoring"}  # conditions of a member
 
 
-def overview(document: Document, me: Member, password: str | None, tls_ca: Path | None, config: NodeConfig) -> bytes:
+def overview(
+    document: Document, me: Member, password: str | None, tls_ca: Path | None, config: NodeConfig, user: str = ""
+) -> bytes:
     """As JSON. Raises CallError if the node `me` does not answer, and OSError if `tls_ca` cannot be read."""
     tls = None
     if tls_ca is not None:
@@ -48,7 +50,7 @@ def overview(document: Document, me: Member, password: str | None, tls_ca: Path 
         tls.load_verify_locations(tls_ca)
     mapped = [member for member in document.members if member.inner_port]
     inner = tuple(((each.public_host, each.cluster_port), (each.host, each.inner_port)) for each in mapped)
-    credentials = Credentials(password, tls, inner)
+    credentials = Credentials(password, tls, inner, user)
     cluster, infos = survey(NodeClient(me.public_host, me.cluster_port or me.port, credentials))
     hot = most_used([member.own_address for member in cluster.members if member.answers], credentials, HOT_KEYS)
     clients = verdict(document, me, cluster, config)._asdict()

@@ -8,16 +8,18 @@ from typing import Any, TypeVar
 import click
 
 from ringwise.admin.bucket_defaults import UNCHANGED
+from ringwise.admin.bucket_usage import with_usage
 from ringwise.admin.node_client import DECISION_TIMEOUT_S, NodeClient
 from ringwise.cli.node_options import at_node
 from ringwise.cli.options import as_json
-from ringwise.cli.output import aligned, confirm, print_json, print_result
+from ringwise.cli.output import aligned, confirm, print_json, print_result, size_text
 from ringwise.core.cluster.copies import least_copies, parse_copies
 
 F = TypeVar("F", bound=Callable[..., object])
 
 COLUMNS = ("bucket", "n", "r", "w", "policy", "ttl", "cache_ms", "engine", "flushes")
 MEMORY_COLUMNS = ("max_mb", "eviction", "log")
+USAGE_COLUMNS = ("keys", "bytes", "requests")
 
 
 @click.group()
@@ -57,6 +59,12 @@ def _rules(command: F) -> F:
         ),
         click.option("--engine", help="Of an empty bucket: lsm, btree, or memory for a cache.  [default: lsm]"),
         click.option(
+            "--quota-mb",
+            type=click.IntRange(min=0),
+            metavar="MIB",
+            help="When one copy of its data has this size, the bucket refuses writes that add data; 0: no quota.",
+        ),
+        click.option(
             "--ttl",
             type=click.IntRange(min=0),
             metavar="SECONDS",
@@ -84,26 +92,22 @@ def _rules(command: F) -> F:
 
 
 @bucket.command("list")
-@click.option("--all", "everything", is_flag=True, help="Numbers, too, of which nothing was ever changed.")
+@click.option("--all", "everything", is_flag=True, help="Also the numbers that have no keys and no rules.")
 @at_node
 @as_json
 def list_(everything: bool, node: NodeClient, as_json: bool) -> None:
-    """Show all buckets and their rules."""
-    buckets = _call(node, "LIST")
+    """Show all buckets with their rules, keys, bytes and requests."""
+    buckets = with_usage(node, _call(node, "LIST"))
     if as_json:
         print_json(buckets)
-        return
-    # The numbers from 1 to 15 are always there; those that nobody has changed or flushed would only fill the screen.
-    _print(
-        [
-            each
-            for each in buckets
-            if everything
-            or each["number"] not in range(1, 16)
-            or each.keys() & {"conditions", "atomic"}
-            or UNCHANGED.items() - each.items()
-        ]
-    )
+    else:
+        _print([each for each in buckets if everything or not _is_unused(each)])
+
+
+def _is_unused(bucket: dict[str, Any]) -> bool:
+    """The numbers from 1 to 15 are always there; those that nobody has used or changed would only fill the screen."""
+    has_rules = bucket.keys() & {"conditions", "atomic", "quota_mb"} or UNCHANGED.items() - bucket.items()
+    return bucket["number"] in range(1, 16) and not (has_rules or bucket.get("keys"))
 
 
 @bucket.command()
@@ -111,8 +115,8 @@ def list_(everything: bool, node: NodeClient, as_json: bool) -> None:
 @at_node
 @as_json
 def show(name: str, node: NodeClient, as_json: bool) -> None:
-    """Show the rules of bucket NAME."""
-    print_result(as_json, _call(node, "SHOW", name), _print_rules)
+    """Show the rules, keys, bytes and requests of bucket NAME."""
+    print_result(as_json, with_usage(node, [_call(node, "SHOW", name)])[0], _print_rules)
 
 
 @bucket.command()
@@ -173,8 +177,17 @@ def _print_rules(bucket: dict[str, Any]) -> None:
 
 def _print(buckets: list[dict[str, Any]]) -> None:
     columns: tuple[str, ...] = COLUMNS + (MEMORY_COLUMNS if any("max_mb" in each for each in buckets) else ())
-    for rule, usual in (("conditions", "agreed"), ("atomic", "no"), ("grouped", "no")):
+    for rule, usual in (("conditions", "agreed"), ("atomic", "no"), ("grouped", "no"), ("quota_mb", "-")):
         if any(rule in each for each in buckets):
             columns, buckets = (*columns, rule), [{rule: usual, **each} for each in buckets]
+    if any("bytes" in each for each in buckets):
+        columns, buckets = (*columns, *USAGE_COLUMNS), list(map(_with_usage_texts, buckets))
     for line in aligned([columns, *([str(each.get(column, "-")) for column in columns] for each in buckets)]):
         click.echo(line)
+
+
+def _with_usage_texts(bucket: dict[str, Any]) -> dict[str, Any]:
+    if "bytes" not in bucket:
+        return bucket
+    size = size_text(bucket["bytes"]) + (" (full)" if bucket["full"] else "")
+    return bucket | {"keys": f"{bucket['keys']:,}", "bytes": size, "requests": f"{bucket['requests']:,}"}

@@ -50,11 +50,11 @@ _level = click.option("--level", default="strong", show_default=True, help="Cons
 @at_node
 def export(file: str, only: tuple[str, ...], level: str, node: NodeClient) -> None:
     """Write all buckets, keys and libraries of functions as JSON Lines, to FILE or to stdout."""
-    cluster = Cluster(node, level, _warn)
+    cluster = Cluster(node, level, warn)
     rules = cluster.buckets()
     codes = libraries.ClusterLibraries(node).all()
     count = unagreed = 0
-    with _output(file) as output, _progress() as progress:
+    with _output(file) as output, key_progress() as progress:
         is_terminal = output.isatty()
         output.write(json_lines.BEGIN)
         for name, code in codes:
@@ -72,7 +72,7 @@ def export(file: str, only: tuple[str, ...], level: str, node: NodeClient) -> No
                 unagreed += client.unagreed
         output.write(json_lines.END)
     if unagreed:
-        _warn(
+        warn(
             f"no majority could agree on {counted(unagreed, 'linearizable key')}; the file has the state of one copy, "
             "which may be old, or a change that did not succeed"
         )
@@ -81,7 +81,7 @@ def export(file: str, only: tuple[str, ...], level: str, node: NodeClient) -> No
     click.echo(f"keys exported: {count:,}", err=True)
 
 
-def _warn(text: str) -> None:
+def warn(text: str) -> None:
     erase = "\r\033[K" if sys.stderr.isatty() else ""  # the line of the progress
     click.echo(f"{erase}warning: {printable(text)}", err=True)
 
@@ -155,7 +155,7 @@ def import_(
     is_redis = "://" in origin
     if source_master is not None and not is_redis:
         raise click.UsageError("--source-master needs the URL of a Sentinel as SOURCE")
-    cluster = Cluster(node, level, _warn)
+    cluster = Cluster(node, level, warn)
     listed_max = None if list_all else LISTED_MAX
     source: RedisSource | json_lines.FileSource
     expired = Findings(listed_max)
@@ -181,7 +181,7 @@ def import_(
                 journal = stack.enter_context(closing(Journal()))
                 buckets = file.buckets()
             of_libraries = _import_libraries(source.libraries(), node, journal, replace, compare_only)
-            progress = stack.enter_context(_progress(source.count()))
+            progress = stack.enter_context(key_progress(source.count()))
             importer = Importer(source, journal, cluster.limits, progress, replace=replace, listed_max=listed_max)
             warnings += _run(importer, cluster, buckets, compare_only)
             if is_redis:
@@ -265,7 +265,7 @@ def _run(importer: Importer, cluster: Cluster, buckets: dict[str, Rules], compar
 
 
 @contextmanager
-def _progress(total: int = 0) -> Iterator[Callable[[str, int], None]]:
+def key_progress(total: int = 0) -> Iterator[Callable[[str, int], None]]:
     """Counts the keys of each phase on stderr."""
     counts, began_s, of = Counter[str](), time.monotonic(), f" of about {total:,}" if total else ""
 

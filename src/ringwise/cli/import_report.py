@@ -34,7 +34,7 @@ def print_report(
         print_json({**counts, "keys": keys, "warnings": warnings, **more})
         return
     for name, findings in (*library_groups.items(), *groups.items()):
-        _print_findings(name.replace("_", " "), findings)
+        print_findings(name.replace("_", " "), findings)
     for warning in warnings:
         click.echo(f"warning: {printable(warning)}")
     if has_libraries:
@@ -55,9 +55,9 @@ def _counts_text(counts: dict[str, int]) -> str:
     return ", ".join(f"{count:,} {name.replace('_', ' ')}" for name, count in counts.items())
 
 
-def _print_findings(title: str, findings: Findings) -> None:
+def print_findings(title: str, findings: Findings, advice: str = "; --list-all shows them") -> None:
     for bucket, key, reason in findings.listed:
         place = "library" if bucket == libraries.LABEL else f"bucket {bucket}"
         click.echo(f"{title}: {readable(key)} ({place}): {printable(reason)}")
     if more := findings.count - len(findings.listed):
-        click.echo(f"{title}: {more:,} more; --list-all shows them")
+        click.echo(f"{title}: {more:,} more{advice}")

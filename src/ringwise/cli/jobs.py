@@ -33,6 +33,13 @@ def progress(task: str) -> Iterator[Callable[[int], None]]:
 
 
 @contextmanager
+def share_progress(task: str) -> Iterator[Callable[[float], None]]:
+    """The same for a share from 0 to 1."""
+    with progress(task) as show:
+        yield lambda share: show(int(share * SLOTS))
+
+
+@contextmanager
 def status_line(*, shows_all: bool = False) -> Iterator[Callable[[str], None]]:
     """Shows the latest text on stderr: in one line of a terminal, or in a log: every ten seconds, unless it `shows_all`."""
     live = sys.stderr.isatty()

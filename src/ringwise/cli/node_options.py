@@ -14,7 +14,9 @@ from ringwise.cli.options import FILE, PortOption
 from ringwise.runtime.settings import CLIENT_PORT, HASH_PREFIX, StartError, password_lines
 
 
-def credentials(password_file: Path | None, tls_ca: Path | None, password: str | None = None) -> Credentials:
+def credentials(
+    password_file: Path | None, tls_ca: Path | None, password: str | None = None, user: str = ""
+) -> Credentials:
     """Those of the options and variables of a command; raises StartError."""
     if password is None and password_file is not None:
         lines = [line for line in password_lines(password_file) if not line.startswith(HASH_PREFIX)]
@@ -25,7 +27,7 @@ def credentials(password_file: Path | None, tls_ca: Path | None, password: str |
         tls = ssl.create_default_context(cafile=str(tls_ca)) if tls_ca is not None else None
     except OSError as error:
         raise StartError(f"--tls-ca {tls_ca}: {error.strerror or 'no certificate in PEM'}") from error
-    return Credentials(password, tls)
+    return Credentials("" if user and password is None else password, tls, user=user)
 
 
 def at_node(command: Callable[..., object]) -> Callable[..., object]:
@@ -36,12 +38,13 @@ def at_node(command: Callable[..., object]) -> Callable[..., object]:
         *arguments: object,
         host: str,
         port: int,
+        user: str,
         password: str | None,
         password_file: Path | None,
         tls_ca: Path | None,
         **options: object,
     ) -> object:
-        node = NodeClient(host, port, credentials(password_file, tls_ca, password))
+        node = NodeClient(host, port, credentials(password_file, tls_ca, password, user))
         return command(*arguments, node=node, **options)
 
     for option in (
@@ -53,6 +56,7 @@ def at_node(command: Callable[..., object]) -> Callable[..., object]:
         ),
         click.option("--password-file", type=FILE, envvar="RINGWISE_PASSWORD_FILE", help="File with the password."),
         click.option("--password", envvar="RINGWISE_PASSWORD", hidden=True),
+        click.option("--user", default="", envvar="RINGWISE_USER", metavar="NAME", help="The user of that password."),
         click.option(
             "--port",
             cls=PortOption,

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
 from typing import Any, TypeVar
@@ -42,6 +43,17 @@ class NonEmptyPath(click.Path):
             return super().convert(value, param, ctx)
         except UnicodeEncodeError as error:
             self.fail(f"this locale has only {error.encoding} for paths; set LC_ALL=C.UTF-8", param, ctx)
+
+
+class PathOrUrl(NonEmptyPath):
+    """A path, or else an s3:// URL, which stays a string."""
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        if not (isinstance(value, str) and re.match(r"\w+://", value)):
+            return super().convert(value, param, ctx)
+        if not value.startswith("s3://"):
+            self.fail("of URLs, only s3:// is served; for another store, use - and a pipe", param, ctx)
+        return value
 
 
 FILE = NonEmptyPath(dir_okay=False, path_type=Path)

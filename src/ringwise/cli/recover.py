@@ -70,7 +70,7 @@ def _recover_cluster(node: NodeClient, yes: bool) -> tuple[str, dict[str, object
     if running := [member for member in lost if _is_running(member, clients[member])]:
         raise click.ClickException(
             f"the node that was asked has no link to {_located(running)}, which answers clients and so is not lost: "
-            "mend the network between them, or stop it for good"
+            "repair the network between them, or stop it for good"
         )
     ids, names = [member.id for member in lost], ", ".join(down)
     survivors = [member.name for member in clients if member not in lost]

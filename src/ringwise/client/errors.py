@@ -51,7 +51,11 @@ class InvalidRequest(Refused):
 
 
 class NotAuthenticated(InvalidRequest):
-    """The node wants a password, does not know this one, or wants the admin password."""
+    """The node wants a password, does not know this one, or wants a right that the user lacks."""
+
+
+class QuotaReached(InvalidRequest):
+    """The bucket is full. It takes reads and deletions, and other writes when it has room again."""
 
 
 class NoSuchBucket(InvalidRequest):
@@ -110,6 +114,7 @@ _BY_CODE: dict[str, type[RingwiseError]] = {
     "NOAUTH": NotAuthenticated,
     "NOPERM": NotAuthenticated,
     "WRONGPASS": NotAuthenticated,
+    "OOM": QuotaReached,
     "CLOCKSKEW": Refused,
     "UNKNOWN": UnknownOutcome,
     "ERR": InvalidRequest,

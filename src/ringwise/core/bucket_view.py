@@ -12,6 +12,7 @@ from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.config import NodeConfig
 from ringwise.core.consistency import Level
+from ringwise.core.coordinator.keyspace.quotas import Quotas
 from ringwise.core.coordinator.keyspace.scan import Done
 from ringwise.core.coordinator.merge_functions import MergeFunctions
 from ringwise.core.coordinator.reads.batch import About
@@ -55,6 +56,7 @@ class NodeParts(Protocol):
     routes: Routes
     events: KeyEvents
     merging: MergeFunctions
+    quotas: Quotas
 
     @property
     def scan(self) -> Callable[[int, int, Level, Done, Bucket, bool], None]: ...
@@ -74,7 +76,7 @@ class BucketView:
     def __init__(self, node: NodeParts, bucket: Bucket) -> None:
         self._node, self.id, self.topology, self.now, self.dirty = node, node.id, node.topology, node.now, node.dirty
         self.config, self.rng, self.scripts = node.config, node.rng, node.scripts  # `__getattr__` is slow
-        self.slices = node.slices
+        self.slices, self.quotas = node.slices, node.quotas
         self._routes, self._get, self._put, self.events = node.routes, node.reads.get, node.writes.put, node.events
         self.bucket = bucket
         self.recent = RecentReads(node.reads, node.store, node.topology, node.id, node.now, bucket)

@@ -348,6 +348,24 @@ class NoSuchBucket(Refused):
         super().__init__(f"there is no bucket {label}; create it with: ringwise bucket create {label}")
 
 
+class NotAllowed(Refused):
+    """The user lacks a right (P5)."""
+
+    code = "NOPERM"
+
+
+class OverQuota(Refused):
+    """The bucket has reached its quota (S11). The text begins as that of Redis."""
+
+    code = "OOM"
+
+    def __init__(self, label: str, quota_mb: int) -> None:
+        super().__init__(
+            f"command not allowed when bucket {label} has reached its quota of {quota_mb:,} MiB; nothing was changed, "
+            f"delete keys or raise it: ringwise bucket set {label} --quota-mb MIB"
+        )
+
+
 class Flushed(Refused):
     """The bucket was flushed before anything of the write was logged or sent (T5)."""
 
@@ -362,7 +380,7 @@ class StampTooFar(Refused):
 
     def __init__(self, ahead_ms: int, limit_ms: int) -> None:
         super().__init__(
-            f"a stamp lies {ahead_ms} ms ahead of this node's clock, the limit is {limit_ms} ms; "
+            f"a timestamp lies {ahead_ms} ms ahead of this node's clock, the limit is {limit_ms} ms; "
             "set the clocks of all nodes (NTP)"
         )
         self.ahead_ms = ahead_ms

@@ -27,6 +27,7 @@ from ringwise.core.coordinator.copying import Copying
 from ringwise.core.coordinator.forward_receiver import ForwardReceiver
 from ringwise.core.coordinator.forwarding import Forwarding
 from ringwise.core.coordinator.keyspace.key_counts import KeyCounter
+from ringwise.core.coordinator.keyspace.quotas import Quotas
 from ringwise.core.coordinator.keyspace.scan import ScanCoordinator
 from ringwise.core.coordinator.linearizable.keys import LinearizableKeys
 from ringwise.core.coordinator.linearizable.late_handover import LateHandover
@@ -97,6 +98,7 @@ from ringwise.core.tombstones.expired_fields import ExpiredFields
 from ringwise.core.tombstones.local_tombstones import LocalTombstones
 from ringwise.core.tombstones.quiescence import Background, QuiescenceBarrier
 from ringwise.core.topology_requests import TopologyRequests
+from ringwise.core.tracking.tracked_keys import TrackedKeys
 from ringwise.core.turn_end import TurnEnd
 
 
@@ -147,6 +149,7 @@ class Node:
         self.config = config
         self._epoch = topology.epoch  # of the document that the protocols know
         self._changed = topology.changed_max
+        self._users = topology.document and topology.document.users
         self.dirty: list[Flushable] = []  # sessions with replies; changed in place
         self.linked_since: dict[NodeId, int] = {}  # by the wall clock
         self._timers: list[
@@ -225,6 +228,8 @@ class Node:
         self.kept_replies = KeptReplies(peers, config.request_timeout_ms, started_ms)
         self.merging = MergeFunctions(shared, self.reads, self.writes, merger or NoMerger())
         self.key_counts = KeyCounter(shared)
+        self.quotas = Quotas(shared, self.key_counts)
+        self.tracking = TrackedKeys(shared)
         self._explanations = Explanations(shared, self.hints, self.fallbacks)
 
         self.repair = AntiEntropy(shared, self.catch_up, self.eviction, settling.holds_up, linearizable.settle)
@@ -307,6 +312,9 @@ class Node:
             messages.Wake: self.waiters.woken,
             messages.BusySlots: shared.long_steps.receive,
             messages.KeyCounts: self.key_counts.receive,
+            messages.BucketFull: self.quotas.receive,
+            messages.Watch: self.tracking.receive_watch,
+            messages.Changed: self.tracking.receive,
             messages.StagePart: staged.receive,
             messages.FindStaged: staged.receive,
             messages.Fetch: self.catch_up.serve,
@@ -453,6 +461,8 @@ class Node:
         self._explanations.tick()
         self.scans.tick()
         self.key_counts.tick()
+        self.quotas.tick()
+        self.tracking.tick()
         self.forwarding.tick()
         self.reservations.tick()
         self.updates.tick()
@@ -583,8 +593,13 @@ class Node:
             self.registers,
             self.eviction,
             self.reserving,
+            self.quotas,
+            self.tracking,
         ):
             protocol.apply_topology(change)
+        users, self._users = self._users, topology.document and topology.document.users
+        if users != self._users:
+            buckets.tell_watchers()
         self.restore.update_condition()
         self._forming.resume()
 

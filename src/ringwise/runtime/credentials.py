@@ -88,7 +88,7 @@ class Credentials:
     def _use_passwords(self, peers: Peers, conditions: Conditions, result: _Read | BaseException) -> None:
         if isinstance(result, StartError):
             message = f"{result}; the earlier passwords stay in use"
-            conditions.set("passwords_unusable", message, "mend the file, and send the node SIGHUP again")
+            conditions.set("passwords_unusable", message, "fix the file, and send the node SIGHUP again")
             return
         if isinstance(result, BaseException):
             raise result

@@ -27,7 +27,9 @@ from ringwise.runtime import log
 from ringwise.runtime.histogram import Histogram
 from ringwise.runtime.sockets import address_text
 from ringwise.runtime.turn import Turn
-from ringwise.server.connection.clients import Passwords
+from ringwise.server.access.login import log_in
+from ringwise.server.access.rights import OF_NOBODY, Rights, default_rights
+from ringwise.server.connection.clients import Clients
 from ringwise.server.http.app import App, body_too_large
 from ringwise.server.http.live import Overview
 from ringwise.server.http.login import OPEN_PATHS, credentials_of, unauthorized
@@ -176,7 +178,7 @@ class _Server(web.Server):
 
 
 class HttpServer:
-    """Listens, answers, and closes its connections when the node stops. `registry` has the metrics."""
+    """Listens, answers, and closes its connections when the node stops. `registry` has the metrics, `clients` the passwords."""
 
     def __init__(
         self,
@@ -185,7 +187,7 @@ class HttpServer:
         node: Node,
         registry: CollectorRegistry,
         limits: Limits = LIMITS,
-        passwords: Passwords | None = None,
+        clients: Clients | None = None,
         tls: ssl.SSLContext | None = None,
         congested: Callable[[], bool] = lambda: False,
         overview: Overview | None = None,
@@ -194,7 +196,7 @@ class HttpServer:
         self._sites = sites
         self._congested = congested
         self.loop = loop
-        self._passwords = passwords
+        self._node, self._clients = node, clients or Clients()
         self._tls = tls
         self.limits = limits
         self.connections: set[_Connection] = set()
@@ -246,14 +248,14 @@ class HttpServer:
             try:
                 if self._sites is not None:
                     self._sites.check(request.method, request.headers)
-                authenticated = self._passwords is None or await self._log_in(self._passwords, request)
+                rights = await self._log_in(request)
                 match = self.app.match(request.method, request.raw_path, request.headers)
                 if match.body_bytes_max is not None:
                     match.request.body = body = await self._body(request, match.body_bytes_max, memory)
                     while len(body) >= LARGE_BODY_BYTES and self._congested():
                         await asyncio.sleep(CONGESTED_PAUSE_S)
-                answer = await self.app.answer(match)
-                if not authenticated:
+                answer = await self.app.answer(match, rights)
+                if rights is OF_NOBODY:
                     answer = Answer(answer.status)
                 memory.reserve(len(answer.body), may_refuse=not match.route.writes)
             except Refusal as refusal:
@@ -273,27 +275,30 @@ class HttpServer:
         finally:
             memory.release()
 
-    async def _log_in(self, passwords: Passwords, request: web.BaseRequest) -> bool:
-        """Checks the password; raises Refusal. False: the request has none, but its path is open to load balancers."""
-        login = credentials_of(request.headers)
+    async def _log_in(self, request: web.BaseRequest) -> Rights:
+        """Checks the password; raises Refusal. A load balancer needs none on the paths that are open to it, and is nobody."""
+        node, clients, document = self._node, self._clients, self._node.topology.document
+        needs_no_login = clients.needs_no_login(node)
+        login = None if needs_no_login and not (document and document.users) else credentials_of(request.headers)
         if login is None:
-            if request.path in OPEN_PATHS:
-                return False
-            raise unauthorized("this node needs its password: HTTP Basic with the user 'default', or a bearer token")
-        checked: asyncio.Future[str] = self.loop.create_future()
+            if needs_no_login or request.path in OPEN_PATHS:
+                return default_rights(document) if needs_no_login else OF_NOBODY
+            raise unauthorized(
+                "this node needs a password: HTTP Basic with the user 'default' or another one, or a bearer token"
+            )
+        checked: asyncio.Future[Rights | str] = self.loop.create_future()
 
-        def done(refusal: str) -> None:
+        def done(outcome: Rights | str) -> None:
             if not checked.done():  # otherwise the client has closed the connection
-                checked.set_result(refusal)
+                checked.set_result(outcome)
 
         peer = request.transport.get_extra_info("peername") if request.transport is not None else None
-        passwords.check(*login, address_text(peer) if peer else "", done)
-        refusal = await checked
-        if refusal.startswith("TRYAGAIN"):
-            raise _overloaded(refusal.partition(" ")[2])
-        if refusal:
-            raise unauthorized("the user or the password is wrong")
-        return True
+        log_in(node, clients, *login, address_text(peer) if peer else "", done)
+        if not isinstance(outcome := await checked, str):
+            return outcome
+        if outcome.startswith("TRYAGAIN"):
+            raise _overloaded(outcome.partition(" ")[2])
+        raise unauthorized("the user or the password is wrong")
 
     async def _body(self, request: web.BaseRequest, limit: int, memory: _Memory) -> bytes:
         """The whole body; raises Refusal if it is too large or too slow."""

@@ -2,7 +2,7 @@
 
 They are read from the counters of the node when Prometheus asks, so requests pay nothing for them. Names follow Prometheus's
 conventions: base units, and `_total` for counters. Each value of a label is a time series. So no label has values that users
-choose, except for a few hot keys and refused commands. docs/reference/metrics.md is generated from the texts.
+choose, except for buckets, a few hot keys and refused commands. docs/reference/metrics.md is generated from the texts.
 """
 
 from __future__ import annotations
@@ -21,15 +21,19 @@ from prometheus_client.metrics_core import CounterMetricFamily, GaugeMetricFamil
 from prometheus_client.registry import Collector
 
 from ringwise import __version__
+from ringwise.core.cluster.document import NUMBERED_BUCKETS
 from ringwise.core.data.record import alarms
 from ringwise.core.errors import Failure
 from ringwise.core.gossip.packets import State
 from ringwise.core.node import Node
+from ringwise.core.replica.counts import Counts
 from ringwise.runtime.histogram import Histogram
 from ringwise.runtime.http import HttpServer
 from ringwise.runtime.memory import resident_bytes
 from ringwise.runtime.server import ClientServer
 from ringwise.runtime.turn import Turn
+from ringwise.server.access.denial_log import AUTH
+from ringwise.server.access.rights import REASONS
 from ringwise.server.commands.members import moves_made
 from ringwise.server.commands.replace import under_replicated
 from ringwise.server.commands.table import TABLE
@@ -58,6 +62,14 @@ TEXTS = {
     "ringwise_hot_key_share_ratio": (
         "The share of up to five keys, each with at least 5% of the commands and 100 a second. Keys are percent-encoded."
     ),
+    "ringwise_bucket_requests_total": "Redis commands, and keys of HTTP requests, that this node's clients have sent, by bucket.",
+    "ringwise_bucket_keys": "Keys of which this node has a copy, by bucket. The sum over all nodes counts each key N times.",
+    "ringwise_bucket_bytes": "Size of the records of which this node has a copy, by bucket and before compression.",
+    "ringwise_bucket_quota_bytes": "The quota of each bucket that has one. It limits the size of one copy of all its records.",
+    "ringwise_bucket_full": "1 while a bucket with a quota refuses writes that add data, else 0.",
+    "ringwise_denials_total": "Logins and Redis commands that were denied, by reason: auth, command, key, channel or bucket.",
+    "ringwise_tracked_keys": "Keys that clients of this node may have cached with CLIENT TRACKING.",
+    "ringwise_tracking_restarts_total": "Times that these clients were told to drop their caches.",
     "ringwise_errors_total": "Error replies to Redis commands, by the first word of the error.",
     "ringwise_refused_commands_total": (
         "Commands that Ringwise does not serve, by name; some libraries only log that. Beyond Redis's own names there are 64 "
@@ -69,7 +81,7 @@ TEXTS = {
     "ringwise_connections_max": "How many connections the node takes, by protocol.",
     "ringwise_connections_accepted_total": "Connections of Redis clients that were accepted.",
     "ringwise_turn_duration_seconds": (
-        "How long each turn of the event loop took. Requests that arrive meanwhile wait for its end."
+        "How long each iteration of the event loop took. Requests that arrive meanwhile wait for its end."
     ),
     "ringwise_event_loop_lag_seconds": (
         "How late a timer of 10 ms fired, which is how long a request waits before the node reads it."
@@ -169,7 +181,7 @@ class NodeMetrics(Collector):
 
     def collect(self) -> Iterator[Metric]:
         """All metrics, with their present values."""
-        for values in (self._requests(), self._membership(), self._replication(), self._resources()):
+        for values in (self._requests(), self._buckets(), self._membership(), self._replication(), self._resources()):
             for name, value in values.items():
                 yield _family(name, value)
         yield _histogram("ringwise_http_request_duration_seconds", self.http.durations)
@@ -207,7 +219,28 @@ class NodeMetrics(Collector):
                 ("protocol",), {"redis": clients.connections_max, "http": http.limits.connections_max}
             ),
             "ringwise_connections_accepted_total": clients.connections_total,
+            "ringwise_denials_total": By(("reason",), dict.fromkeys((AUTH, *REASONS), 0) | clients.denials.by_reason),
+            "ringwise_tracked_keys": len(node.tracking.entries),
+            "ringwise_tracking_restarts_total": node.tracking.restarts,
         }
+
+    def _buckets(self) -> dict[str, Value]:
+        """Of the numbers from 1 to 15, only those that are in use."""
+        counts = {each: self.store.counts(each.prefix, b"") or Counts() for each in self.node.buckets}
+        used = [
+            each
+            for each in counts
+            if each.number not in range(1, NUMBERED_BUCKETS) or each.requests or counts[each].records
+        ]
+        limited = [each for each in counts if each.rules.quota_mb]
+        values: dict[str, dict[str, float]] = {
+            "ringwise_bucket_requests_total": {each.label: each.requests for each in used},
+            "ringwise_bucket_keys": {each.label: counts[each].keys for each in used},
+            "ringwise_bucket_bytes": {each.label: counts[each].size_bytes for each in used},
+            "ringwise_bucket_quota_bytes": {each.label: each.rules.quota_mb << 20 for each in limited},
+            "ringwise_bucket_full": {each.label: each.is_full for each in limited},
+        }
+        return {name: By(("bucket",), by_bucket) for name, by_bucket in values.items()}
 
     def _membership(self) -> dict[str, Value]:
         node = self.node

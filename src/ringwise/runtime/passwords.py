@@ -29,7 +29,8 @@ from argon2.low_level import hash_secret_raw
 from ringwise.runtime import log
 from ringwise.runtime.settings import HASH_PREFIX, PASSWORD_BYTES_MAX, StartError
 from ringwise.runtime.worker import ThreadWorker
-from ringwise.server.connection.clients import ADMIN_USER, DEFAULT_USER
+from ringwise.server.access.rights import ADMIN_USER, DEFAULT_USER
+from ringwise.server.connection.clients import WRONG_PASSWORD
 
 CHECKS_MAX = 32  # that wait for the thread; the last of them waits for some seconds
 CHECKS_OF_ADDRESS_MAX = 4
@@ -37,7 +38,6 @@ PAUSE_S = 0.1  # after a wrong password, so that all strangers together have ten
 # OWASP's second choice for argon2id: 19 MiB, and some 20 ms of one processor. The first takes more memory, which is for data.
 HASHER = PasswordHasher(time_cost=2, memory_cost=19 * 1024, parallelism=1)
 
-WRONG = "WRONGPASS invalid username-password pair or user is disabled."  # Redis's words
 BUSY = "TRYAGAIN too many passwords are being checked; try again in some seconds"
 
 
@@ -92,11 +92,14 @@ class Passwords:
         """
         if user == ADMIN_USER:
             self.check(
-                DEFAULT_USER, password, address, lambda error: done(error or ("" if self.is_admin(password) else WRONG))
+                DEFAULT_USER,
+                password,
+                address,
+                lambda error: done(error or ("" if self.is_admin(password) else WRONG_PASSWORD)),
             )
             return
         if user != DEFAULT_USER or len(password) > PASSWORD_BYTES_MAX:
-            done(WRONG)
+            done(WRONG_PASSWORD)
             return
         digest = self._digest(password)
         host = address.rpartition(":")[0]
@@ -145,4 +148,4 @@ class Passwords:
         else:
             self._wrong_passwords.log(client=address)
         for done in self._checks.pop(digest):
-            done(WRONG if result is None else "")
+            done(WRONG_PASSWORD if result is None else "")

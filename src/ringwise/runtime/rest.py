@@ -44,6 +44,7 @@ class Rest:
             or node.repair.running
             or node.tombstones.running
             or node.events.letters
+            or node.tracking.watched.watchers  # keys may expire
             or node.now.slowness > SLOW_FROM
             or not node.store.settle(0)  # it has rows to count
         )

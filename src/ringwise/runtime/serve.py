@@ -254,6 +254,8 @@ class Process:
             report=lambda error, address: log.error("request_failed", error, client=address),
             warn_of_parts=log.LimitedWarning("transactions_in_parts").log,
             warn_of_protocol=log.LimitedWarning("wrong_protocol").log,
+            warn_of_password=log.LimitedWarning("wrong_password").log,
+            audit=log.info,
             slow_log=SlowLog(elapsed_ms),
             multi=settings.multi,
             standalone=settings.standalone,
@@ -274,7 +276,7 @@ class Process:
         names = (settings.host, member.host, member.public_host, *settings.allow_host)
         sites = Sites(names, insecure=settings.insecure) if passwords is None else None
         self._http = http = HttpServer(
-            loop, turn, node, registry, limits, passwords, tls, self._is_congested, overview, sites
+            loop, turn, node, registry, limits, clients, tls, self._is_congested, overview, sites
         )
         registry.register(NodeMetrics(node, store, engine, turn, server, http, settings.data_dir))
         self._heap, self._pace, self._logged = HeapReserve(), Pace(), store.position

@@ -25,9 +25,9 @@ two clients write one key.
 """
 # Commands of Redis that do less or something else here, so that the page shows their summaries.
 _DIFFERENT = (
-    "client reply", "client tracking", "cluster replicas", "config set", "debug sleep", "exec", "flushall", "flushdb", "keys",
-    "lcs", "latency histogram", "memory usage", "move", "msetnx", "object encoding", "rename", "role", "save", "script kill",
-    "select", "set", "slowlog get",
+    "acl load", "acl setuser", "client reply", "cluster replicas", "config set", "debug sleep", "exec", "flushall", "flushdb",
+    "keys", "lcs", "latency histogram", "memory usage", "move", "msetnx", "object encoding", "rename", "role", "save",
+    "script kill", "select", "set", "slowlog get",
 )  # fmt: skip
 # The page only names these.
 _WITHOUT_EFFECT = "asking", "client no-evict", "client no-touch", "client unpause", "latency history", "latency latest"

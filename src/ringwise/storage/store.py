@@ -516,7 +516,7 @@ class Store(Records, StoreLog):
                 self.conditions.set(
                     "flush_failed",
                     f"what is in memory cannot be flushed to disk: {error}",
-                    "free some space, mend the disk, or raise 'ulimit -n'; it is tried again. "
+                    "free some space, repair the disk, or raise 'ulimit -n'; it is tried again. "
                     "Writes are refused once memory is full",
                 )
             elif not self._engine.damage.tables:  # else a salvage comes before the next try
@@ -544,7 +544,7 @@ class Store(Records, StoreLog):
             self.conditions.set(
                 "memtable_full",
                 "this node refuses writes, because its memory is full of writes that are not flushed",
-                "mend its other conditions, or look for other load on its disk; it goes on by itself after the next flush",
+                "fix its other conditions, or look for other load on its disk; it goes on by itself after the next flush",
                 severe=True,
             )
 
@@ -599,7 +599,8 @@ class Store(Records, StoreLog):
         self.conditions.set(
             "space_kept",
             f"the space of removed records cannot be given back: {error}",
-            "free some space, or mend the disk; a FLUSHDB or FLUSHALL is tried again by itself, otherwise start this node again",
+            "free some space, or repair the disk; a FLUSHDB or FLUSHALL is tried again by itself, "
+            "otherwise start this node again",
         )
 
 

@@ -35,14 +35,16 @@ REASONS = {
     "value_size": Reason(r"the value has \d+ bytes", "a value is too long (--value-bytes-max)"),
     "collection_size": Reason(r"--collection-bytes-max", "a collection would grow too large (--collection-bytes-max)"),
     "size": Reason(
-        r"^-\w+ a step may change|(?:ha(?:s|ve)|take|request of) more than \d+ bytes|a request has at most"
+        r"^-\w+ a (?:step|transaction) may change|(?:ha(?:s|ve)|take|request of) more than \d+ bytes|a request has at most"
         r"|the pattern has \d+ bytes|more than \d+ keys match",
         "a request, its changes or its reply are too large",
     ),
     "script_time": Reason(r"--script-ms-max", "a script ran too long (--script-ms-max)"),
     "script_memory": Reason(r"MiB of memory|its reply is nested", "a script needs too much memory"),
     "one_step": Reason(
-        r"^-CROSSSLOT|it must be one step", "they cannot run as one step", "see docs/use/transactions.md"
+        r"^-CROSSSLOT|it must be (?:atomic|one step)",
+        "they cannot run as one transaction",
+        "see docs/use/transactions.md",
     ),
 }
 _ANY = re.compile("|".join(f"(?P<{name}>{reason.words})" for name, reason in REASONS.items()).encode())

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from collections import defaultdict
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from typing import Any, TypeAlias
 
 from ringwise.admin.bucket_defaults import UNCHANGED
@@ -52,7 +52,7 @@ class Cluster:
 
     def buckets(self) -> dict[str, Rules]:
         """The rules by bucket. A bucket that follows the N of bucket 0 has no rule `n`, and so fits any cluster."""
-        return {label: _rules_of(description) for label, description in self._buckets.items()}
+        return {label: rules_in(description) for label, description in self._buckets.items()}
 
     def open(self, bucket: str, *, exports: bool = False) -> BucketClient:
         """`exports`: nothing is written, so at level `one` a linearizable key may come from one copy, as all others do."""
@@ -78,7 +78,7 @@ class Cluster:
         return {}
 
     def _is_unused(self, bucket: str) -> bool:
-        if not bucket.isdigit() or not has_default_rules(_rules_of(self._buckets[bucket])):
+        if not bucket.isdigit() or not has_default_rules(rules_in(self._buckets[bucket])):
             return False
         with self.open(bucket) as client:
             return not any(client.pages())
@@ -88,7 +88,8 @@ def has_default_rules(rules: Rules) -> bool:
     return all(UNCHANGED.get(name, value) == value for name, value in rules.items())
 
 
-def _rules_of(description: dict[str, Any]) -> Rules:
+def rules_in(description: Mapping[Any, Any]) -> Rules:
+    """Of a bucket as RW.BUCKET describes it."""
     others = {"bucket", "number", "flushes"} | (set() if copies_decided_by(description["number"]) else {"n"})
     return {name: value for name, value in description.items() if name not in others}
 
@@ -110,6 +111,7 @@ class BucketClient(Client):
             timeout=PATIENCE_S / 2,
             level=None if description["w"] == "linearizable" and not takes_copies else level,
             bucket=description["bucket"],
+            username=credentials.user or "default",
             password=credentials.password,
             ssl=credentials.tls or False,
         )

@@ -77,7 +77,11 @@ class Bucket:
         self.staged: dict[
             bytes, IndexedCollection
         ] = {}  # the bodies of large copies, by the row key of their actor (V11)
-        self.watchers: set[Callable[[], None]] = set()  # called when `level`, `default` or `dropped` changes
+        self.watchers: set[Callable[[], None]] = (
+            set()
+        )  # called when `level`, `default` or `dropped` changes; see `tell_watchers`
+        self.is_full = False  # it has reached its quota (S11)
+        self.requests = 0  # of this node's clients
         self.level: Level | None = None  # of operations without a level; None: the default of the node
         self.merge_failure = ""  # why the merge function failed the last time
         self.default = default  # of the cluster, if the node has none either
@@ -86,7 +90,7 @@ class Bucket:
     def apply_rules(self, rules: BucketRules, default: Level = QUORUM) -> None:
         """Takes over new rules, or a new incarnation."""
         incarnation = BucketIncarnation(rules.number, rules.incarnation)
-        self.rules = rules
+        self.rules, self.label = rules, rules.label
         self.merge = rules.policy.removeprefix(MERGE) if rules.policy.startswith(MERGE) else ""  # its merge function
         self.prefix = incarnation.prefix  # of its row keys
         self.row_key = incarnation.row_key
@@ -94,12 +98,8 @@ class Bucket:
         level = level_of(rules, default) if rules.r or rules.w else None
         if (level, default) != (self.level, self.default):
             self.level, self.default = level, default
-            for watcher in self.watchers:
+            for watcher in list(self.watchers):
                 watcher()
-
-    @property
-    def label(self) -> str:
-        return self.rules.label
 
     def group_of(self, key: bytes) -> bytes:
         """The name of the keys that can share a step with this one (R12)."""
@@ -166,6 +166,11 @@ class BucketCatalog:
         if void:
             self.void_count += 1
         return void, new
+
+    def tell_watchers(self) -> None:
+        """What clients may do has changed: users have other rights, or a bucket has become full or has room again."""
+        for watcher in [watcher for bucket in self._buckets.values() for watcher in bucket.watchers]:
+            watcher()
 
     def void_ranges(self) -> list[tuple[bytes, bytes]]:
         """Ranges of row key prefixes (low <= prefix < high) in which all rows are void, in ascending order.

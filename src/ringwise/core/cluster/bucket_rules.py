@@ -51,6 +51,7 @@ MERGE = "merge:"  # a prefix: the name of the function follows (core/coordinator
 LRU, LFU = EVICTIONS = "lru", "lfu"
 MEMORY_MB_DEFAULT = 256
 MEMORY_MB_MAX = 1024 * 1024  # more is a mistake in the unit
+QUOTA_MB_MAX = 1024**3  # a pebibyte
 NAMED_MAX = 1000  # each needs some kilobytes on every node, and slows the listing of a slot down
 N_MAX = 15  # more copies would only make every write slower
 CACHE_MS_MAX = 60_000
@@ -79,6 +80,7 @@ class Settings(msgspec.Struct, frozen=True):
     log: bool | None = None
     conditions: str | None = None
     atomic: bool | None = None
+    quota_mb: int | None = None
     grouped: bool | None = None  # is in the number of the bucket (ring.py)
 
 
@@ -90,6 +92,11 @@ def find(document: Document, label: str) -> BucketRules | None:
 def is_name(label: str) -> bool:
     """Whether a bucket may have this name. A number is no name."""
     return _NAME.fullmatch(label) is not None
+
+
+def is_label(label: str) -> bool:
+    """Whether it is such a name, or one of the numbers that are always there."""
+    return is_name(label) or label in map(str, range(NUMBERED_BUCKETS))
 
 
 def create(document: Document, name: str, settings: Settings) -> Document | None:
@@ -276,19 +283,24 @@ def with_settings(rules: BucketRules, settings: Settings) -> BucketRules:
         raise ChangeRefused(f"conditions are agreed or ordered, not {changed.conditions!r}")
     if is_one_group and (changed.conditions != "ordered" or level_of(changed).linearizable or policy not in POLICIES):
         raise ChangeRefused(
-            "a grouped bucket cannot be linearizable, or have agreed conditions or a merge function: its keys share steps"
+            "a grouped bucket cannot be linearizable, or have agreed conditions or a merge function: "
+            "its keys share transactions"
         )
     _check_engine(changed)
     if not 0 <= changed.ttl_s <= TTL_S_MAX:
         raise ChangeRefused(f"a time to live is 0 (for ever) to {TTL_S_MAX:,} seconds")
     if not 0 <= changed.cache_ms <= CACHE_MS_MAX:
         raise ChangeRefused(f"a read may be answered again for 0 (never) to {CACHE_MS_MAX:,} milliseconds")
+    if not 0 <= changed.quota_mb <= QUOTA_MB_MAX:
+        raise ChangeRefused(f"a quota is 0 (none) to {QUOTA_MB_MAX:,} MiB")
     return changed
 
 
 def _check_format(document: Document, settings: Settings) -> None:
     if settings.atomic and document.format < Format.STEPS_ACROSS_GROUPS:
         raise ChangeRefused("a bucket can be atomic when all members run this version: see 'ringwise status'")
+    if settings.quota_mb and document.format < Format.QUOTAS:
+        raise ChangeRefused("a bucket can have a quota when all members run this version: see 'ringwise status'")
 
 
 def _check_engine(rules: BucketRules) -> None:

@@ -93,6 +93,7 @@ class BucketRules(msgspec.Struct, array_like=True, frozen=True):
     conditions: str = "agreed"  # SET NX and its kin: by Paxos (R7), or "ordered" (R11)
     remade: bool = False  # earlier incarnations may have had other engines
     atomic: bool = False  # a plain MULTI, MSET, DEL or MGET is a step across groups, too (R17)
+    quota_mb: int = 0  # of one copy of its records; 0: none (S11)
 
     @property
     def evicts(self) -> bool:
@@ -189,6 +190,14 @@ class Library(msgspec.Struct, array_like=True, frozen=True):
     functions: list[tuple[bytes, bytes, list[bytes]]]  # each with its name, description and flags
 
 
+class User(msgspec.Struct, array_like=True, frozen=True):
+    """A user of clients (server/access/)."""
+
+    name: bytes
+    rules: tuple[bytes, ...]  # as ACL LIST shows them
+    since: int = 0  # the epoch that has created it, which tells it from a removed one of the same name
+
+
 class Document(msgspec.Struct, array_like=True, frozen=True, dict=True):
     """The members, the owners and the rules in one epoch. `dict` makes room for the cached properties."""
 
@@ -218,6 +227,7 @@ class Document(msgspec.Struct, array_like=True, frozen=True, dict=True):
     survivors: list[NodeId] = []
     libraries: list[Library] = []  # by name
     key_events: str = ""  # as `notify-keyspace-events` shows it (core/events/setting.py)
+    users: list[User] = []  # by name
 
     def encode(self) -> bytes:
         return _encoder.encode(self)
@@ -270,6 +280,10 @@ class Document(msgspec.Struct, array_like=True, frozen=True, dict=True):
     @cached_property
     def datacenters(self) -> set[str]:
         return {member.dc for member in self.members}
+
+    @cached_property
+    def users_by_name(self) -> dict[bytes, User]:
+        return {user.name: user for user in self.users}
 
     @cached_property
     def former_ids(self) -> set[NodeId]:

@@ -29,6 +29,10 @@ class Format(IntEnum):
     RANGE_RECONCILIATION = 13  # 0.5.0: owners find the differences of a large collection by ranges (V4)
     STEPS_ACROSS_GROUPS = 13  # 0.5.0: pending changes may be an intent, and nodes hold parts for others (R17)
     PROMISING_GRANTS = 13  # 0.5.0: a grant brings a promise, and the accepts of a turn share a frame (R12)
+    LAST_ENTRY = 13  # 0.5.0: an owner runs the query of `XREAD +` (V4)
+    USERS = 13  # 0.5.0: the document has users, and a script is sent with the name of its user (P5)
+    QUOTAS = 13  # 0.5.0: a bucket may have a quota, and a member tells the others when that is reached (S11)
+    TRACKING = 13  # 0.5.0: owners tell a node when keys change that its clients have cached (R18)
 
 
 FORMAT = max(Format).value  # the newest that this version can read

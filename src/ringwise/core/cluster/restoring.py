@@ -7,14 +7,17 @@ A restore is a way to form a cluster (T3). So until its end, no client writes, a
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 import msgspec
 from msgspec import structs
 
 from ringwise.core.cluster.bucket_rules import Settings, copies_decided_by, is_name, with_settings
-from ringwise.core.cluster.document import NUMBERED_BUCKETS, BucketRules, Document, Library
+from ringwise.core.cluster.document import NUMBERED_BUCKETS, BucketRules, Document, Library, User
 from ringwise.core.cluster.document_changes import ChangeRefused, check_libraries, make_table, with_planned_table
 from ringwise.core.cluster.formats import FORMAT
 from ringwise.core.cluster.ring import OWN_NUMBERS, OWN_NUMBERS_EACH, OWN_RANGES, OWN_SLOTS, SLOTS, own_range
+from ringwise.core.cluster.users import check_users
 from ringwise.core.data.keys import ENGINES, first_incarnation
 
 
@@ -65,13 +68,18 @@ def begin_restore(document: Document, backup: str, saved: SavedBuckets, members_
     return with_planned_table(unplanned, document.members)
 
 
-def end_restore(document: Document, backup: str) -> Document | None:
-    """Opens the cluster to clients. None if it is open. Raises ChangeRefused."""
+def end_restore(document: Document, backup: str, saved: Sequence[User] = ()) -> Document | None:
+    """Opens the cluster to clients. None if it is open. Raises ChangeRefused.
+
+    The `saved` users come only now, since their rules could lock the restore out. Those of the new cluster stay as they are.
+    """
     if document.formed:
         return None
     if document.restoring != backup:
         raise ChangeRefused(f"the restore of backup {backup} has not begun")
-    return document.successor(restoring="", formed=True)
+    users = {each.name: each for each in (*saved, *document.users)}
+    check_users(restored := [users[name] for name in sorted(users)])
+    return document.successor(restoring="", formed=True, users=restored)
 
 
 def check_restoring(document: Document, changed: Document) -> None:

@@ -129,7 +129,7 @@ class MergeFunctions(NodeProtocol):
         self._conditions.set(
             "merge_failed",
             f"the merge function {bucket.merge} has failed in bucket {bucket.label}, and siblings stay: {reason}",
-            "mend the function, and start the node again",
+            "fix the function, and start the node again",
         )
         bucket.merge_failure = reason
         self._retry_ms[state] = self._now.now_ms + RETRY_MS

@@ -77,7 +77,7 @@ class ExpiryEvents(NodeProtocol):
             if not self._peers.is_up(member):
                 self.away_ms[member] = self._now.wall_ms
         self.known.begin(self._now.certain_ms)
-        self._store.find_expired(self._now.certain_ms, self._note_all)
+        self._shared.expiry_search.go_on(self._now.certain_ms)
         for expiry in self._take_due():
             self._confirm(expiry)
 
@@ -86,7 +86,7 @@ class ExpiryEvents(NodeProtocol):
 
     # -- finding
 
-    def _note_all(self, expired: list[tuple[int, bytes, Expired]], done_ms: int) -> None:
+    def note_all(self, expired: list[tuple[int, bytes, Expired]], done_ms: int) -> None:
         for ends_ms, rkey, what in sorted(expired, key=itemgetter(0, 1)):
             self.note(Expiry(rkey, ends_ms, what))
         self.known.forget(done_ms, self._now.wall_ms)

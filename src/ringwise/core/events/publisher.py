@@ -15,7 +15,7 @@ from collections.abc import Callable, Container, Iterable
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.first_live_owner import is_first
 from ringwise.core.cluster.ring import slot_of_row
-from ringwise.core.data.keys import BUCKET_NUMBER_BYTES, key_of
+from ringwise.core.data.keys import key_of
 from ringwise.core.data.merging.field_times import Expired, expiries_around
 from ringwise.core.data.merging.lifetime import NEVER
 from ringwise.core.data.merging.versions import expiring_hash
@@ -132,9 +132,9 @@ class KeyEvents(NodeProtocol):
         self.apply_setting(started_ms)
 
     def apply_setting(self, restarted_ms: int = 0) -> None:
-        heard = frozenset(each.number.to_bytes(BUCKET_NUMBER_BYTES) for each in self._buckets if each.has_events)
+        heard = [each.number for each in self._buckets if each.has_events]
         letters = published_by(self._topology.document if heard else None)
-        self._store.watch_expiries(heard if letters & _EXPIRY_LETTERS else frozenset())
+        self._shared.expiry_search.listen(self._note_expired, heard if letters & _EXPIRY_LETTERS else ())
         if letters != self.letters:
             self.end_turn()
             self.letters, self.tells_misses = letters, KEY_MISS[0] in letters
@@ -244,6 +244,10 @@ class KeyEvents(NodeProtocol):
         return list({each.dc: each.id for each in reversed(owners)}.values())
 
     # -- keys that no client has ended
+
+    def _note_expired(self, expired: list[tuple[int, bytes, Expired]], done_ms: int) -> None:
+        if self.expiries is not None and not self._is_leaving:
+            self.expiries.note_all(expired, done_ms)
 
     def _tell_expiry(self, bucket: Bucket, expiry: Expiry, is_late: bool) -> None:
         """A node that has come back since the expiry had no subscribers then, so it is not the primary for it."""

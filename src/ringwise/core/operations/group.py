@@ -28,7 +28,7 @@ class NeedsMore(BaseException):
 
     def refusal(self, bucket: Bucket) -> Refused:
         if self.is_linearizable:
-            reason = "a linearizable key cannot share a step with other keys until all nodes are upgraded"
+            reason = "a linearizable key cannot be in a transaction with other keys until all nodes are upgraded"
             return no_step(bucket, reason)
         return no_step(bucket, "the keys of a script or of a watched transaction need the same {hashtag}")
 

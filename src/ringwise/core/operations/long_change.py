@@ -15,7 +15,7 @@ AT_ONCE = 2_000  # members or elements: a few milliseconds. It is even, so that 
 WHOLE_BYTES_MAX = 62 * 1024 * 1024  # of a collection from which one step may remove any number of members
 REMOVED_MAX = 100_000  # from a larger list or stream. The delta names each one
 SCATTERED_SHARE = 10  # a range of a sorted set may have this part of that, since each member changes another page
-TOO_MANY = "one step cannot remove so many members from such a large collection"
+TOO_MANY = "a transaction or script cannot remove so many members from such a large collection"
 
 
 def check_removal(size_bytes: int, count: int, *, is_scattered: bool = False) -> None:

@@ -26,6 +26,14 @@ class Chunk(msgspec.Struct, array_like=True, frozen=True):
     records: list[bytes]  # if the base has one byte more, a delta (core/data/collections/deltas.py)
 
 
+class _Names(msgspec.Struct, array_like=True):
+    """The first columns of a chunk."""
+
+    slots: msgspec.Raw
+    rkeys: list[bytes]
+
+
+_names_decoder = msgspec.msgpack.Decoder(_Names)
 _chunk_encoder = msgspec.msgpack.Encoder(enc_hook=encoded)
 _chunk_decoder = msgspec.msgpack.Decoder(Chunk)
 
@@ -66,3 +74,8 @@ def decode_chunk(chunk: bytes) -> Chunk:
     if not len(columns.slots) == len(columns.rkeys) == len(columns.bases) == len(columns.records):
         raise msgspec.ValidationError("columns of a chunk differ in length")
     return columns
+
+
+def rkeys_in(chunk: bytes) -> list[bytes]:
+    """Without a copy of its records."""
+    return _names_decoder.decode(chunk).rkeys

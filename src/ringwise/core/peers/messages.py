@@ -364,6 +364,7 @@ class Connections(msgspec.Struct, array_like=True, frozen=True):
     age_ms: int | None = None  # at least
     only_named: bool = False
     for_admin: bool = False  # P3
+    users: list[bytes] = []
 
 
 class AskClients(_Request, frozen=True, tag=100):
@@ -744,6 +745,44 @@ class PartReply(Answer, frozen=True, tag=123):
     stamp: int
     code: str  # of an error, whose text is the data
     data: bytes
+
+
+class BucketFull(_Message, frozen=True, tag=124):
+    """What a member has counted (core/coordinator/keyspace/quotas.py)."""
+
+    bucket: int
+    incarnation: bytes  # as row keys begin
+    quota_mb: int
+    is_full: bool
+
+
+ANY_BUCKET = -1
+
+
+class Watch(_Message, frozen=True, tag=125):
+    """Asks an owner to report the next change of these keys (core/tracking/). Without keys, it is answered at once."""
+
+    session: int
+    number: int  # from 1 on, in each session
+    watch: int  # the number that the reports on these keys will have
+    wall_ms: int
+    rkeys: list[bytes]
+    prefixes: dict[int, list[bytes]] | None = None  # by bucket. They replace the earlier ones
+
+
+class KeyChange(NamedTuple):
+    rkey: bytes
+    watch: int
+    checksum: (
+        bytes  # of the new record; empty if the key has expired, or is no longer watched. For `OF_EXPIRY`, its time
+    )
+
+
+class Changed(_Message, frozen=True, tag=126):
+    session: int
+    number: int  # from 1 on. 0: the owner has missed a `Watch` of this session
+    received: int  # the number of the last `Watch`
+    changes: list[KeyChange]
 
 
 def _tagged(base: type[_Message]) -> list[type[_Message]]:

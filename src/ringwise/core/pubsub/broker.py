@@ -20,7 +20,7 @@ from ringwise.core.peers.messages import FeedFrame, KeyEvent, NodeId, Published,
 from ringwise.core.peers.requests import Peers
 from ringwise.core.pubsub.delivered_expiries import DeliveredExpiries
 from ringwise.core.pubsub.feed import Feed
-from ringwise.core.pubsub.subscriptions import CHANNEL, PATTERN, SHARD_CHANNEL, Subscriptions
+from ringwise.core.pubsub.subscriptions import CHANNEL, PATTERN, SHARD_CHANNEL, Subscriptions, bucket_of_events
 from ringwise.core.turn_clock import TurnClock
 from ringwise.wire.replies import bulk, push
 
@@ -35,6 +35,9 @@ class Subscriber(Protocol):
 
     def push(self, message: bytes) -> None:
         """Takes an encoded message. Changes no subscription before it returns."""
+
+    def hears_events_of(self, label: str) -> bool:
+        """Whether it may get the key events of this bucket (P5)."""
 
 
 class Broker:
@@ -189,7 +192,10 @@ class Broker:
         `on_all_ports`: also to those on the cluster port."""
         parts = [_KINDS[topic[:1]], *([topic[1:]] if topic.startswith(PATTERN) else []), channel, message]
         encoded: dict[int, bytes] = {}
+        label = bucket_of_events(channel)
         for subscriber, since_ms in self._subscribers.get(topic, {}).items():
+            if label is not None and not subscriber.hears_events_of(label):
+                continue
             if since_ms <= published_ms and (on_all_ports or not subscriber.on_cluster_port):
                 if subscriber.protocol not in encoded:
                     encoded[subscriber.protocol] = push(list(map(bulk, parts)), subscriber.protocol)

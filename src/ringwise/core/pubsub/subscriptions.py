@@ -17,6 +17,13 @@ CHANNEL, PATTERN, SHARD_CHANNEL = b"c", b"p", b"s"
 _EVENT_CHANNELS = b"__keyspace@", b"__keyevent@"  # the label of a bucket and `__:` follow
 
 
+def bucket_of_events(channel: bytes) -> str | None:
+    """The label of the bucket whose key events go to this channel; None for any other channel."""
+    if not channel.startswith(_EVENT_CHANNELS):
+        return None
+    return channel.partition(b"@")[2].partition(b"__:")[0].decode("latin-1")
+
+
 def _start_of_events(topic: bytes) -> bytes | None:
     """How the channels of the key events begin that a topic may match, up to their bucket; None if it matches none."""
     is_pattern = topic.startswith(PATTERN)

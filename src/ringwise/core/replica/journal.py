@@ -3,7 +3,7 @@ anything is sent."""
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 from itertools import groupby
 
 from ringwise.core.data.collections.collection_sync import changes_since, ready_to_send
@@ -30,6 +30,7 @@ class Journal:
         # Row keys that blocked commands wait for (core/coordinator/updates/waiters.py).
         self.watched: Collection[bytes] = ()
         self.changed: dict[bytes, None] = {}  # those of them that were stored
+        self.on_commit: Callable[[list[bytes]], None] | None = None  # gets all chunks, while keys are tracked (R18)
 
     def stage(self, slot: int, rkey: bytes, base: bytes | None, record: bytes) -> None:
         """Into the memtable alone."""
@@ -95,6 +96,8 @@ class Journal:
             chunks.insert(0, encode_rows(self.first))
             self.first.clear()
         self.entries.clear()
+        if self.on_commit is not None:
+            self.on_commit(chunks)
         try:
             self._store.append(chunks)
         except LogFailed:

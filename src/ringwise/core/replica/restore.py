@@ -166,7 +166,7 @@ class RestoreReceiver(NodeProtocol):
             if rkey[:BUCKET_BYTES] not in self._live or not self._topology.stores(self._peers.me, slot):
                 return Refused("a key is of another bucket than those of the backup, or of another owner")
         if batch.stamp >= STAMPS_END:
-            return Refused("the backup has a time stamp that no clock can have made")
+            return Refused("the backup has a timestamp that no clock can have made")
         return None
 
 

@@ -16,6 +16,7 @@ from ringwise.core.errors import StampTooFar
 from ringwise.core.hybrid_clock import HybridClock, wall_of
 from ringwise.core.peers import messages
 from ringwise.core.peers.requests import Peers
+from ringwise.core.replica.expiry_search import ExpirySearch
 from ringwise.core.replica.guarded_keys import GuardedKeys
 from ringwise.core.replica.journal import Journal
 from ringwise.core.replica.late_writes import LateWrites
@@ -54,6 +55,7 @@ class SharedState:
         self.journal = Journal(self.store)
         self.loader = RecordLoader(self.store, self.dots, self.config, self.conditions, self.rng, self.journal)
         self.synced_log, self.guarded = SyncedLog(self.store), GuardedKeys()
+        self.expiry_search = ExpirySearch(self.store)
         self.late_writes = LateWrites(self.store, self.journal, self.dots, self.synced_log)
         self.long_steps = LongSteps(self.slices, self.peers, self.topology, self.config)
         self.requests = 0  # grows while this node serves clients, or their coordinators

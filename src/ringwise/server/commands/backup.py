@@ -7,11 +7,13 @@ from functools import partial
 
 import msgspec
 
-from ringwise.core.cluster.document import Document
+from ringwise.core.cluster.document import Document, User
 from ringwise.core.cluster.formats import Format
 from ringwise.core.cluster.restoring import SavedBuckets, begin_restore, end_restore
 from ringwise.core.errors import Busy, Failure, Refused
 from ringwise.core.events.setting import normalized
+from ringwise.server.access.rules import Account
+from ringwise.server.access.users_file import checked_name
 from ringwise.server.connection.clients import Jobs
 from ringwise.server.errors import SYNTAX, CommandError
 from ringwise.server.execute.arguments import integer_of
@@ -84,9 +86,21 @@ def rw_restore(call: Call, action: bytes, backup: bytes, *words: bytes) -> Plan[
             return _jobs(call).verify(document).id
         case b"END", []:
             change = partial(end_restore, backup=name)
+        case b"END", [users]:
+            change = partial(end_restore, backup=name, saved=_users_in(users))
+        case b"BUCKET", [_source, _target]:  # it is there for the audit log; the keys come as any client's do
+            return DONE
         case _:
             raise CommandError(SYNTAX)
     return _for_command_line((yield from wait(partial(node.change_buckets, change))))
+
+
+def _users_in(packed: bytes) -> list[User]:
+    try:
+        users = msgspec.msgpack.decode(packed, type=list[User])
+    except (msgspec.MsgspecError, RecursionError) as error:
+        raise Refused("these are not the users of a backup; use 'ringwise restore'") from error
+    return [User(checked_name(each.name), Account().with_rules(each.rules).rules(), each.since) for each in users]
 
 
 def _for_command_line(document: Document, known: int = OLDEST_COMMAND_FORMAT) -> bytes:
@@ -94,10 +108,12 @@ def _for_command_line(document: Document, known: int = OLDEST_COMMAND_FORMAT) ->
 
     Later formats have added fields at the end, which it skips. But with a lower format, `ringwise backup` of 0.4.0 pauses no
     steps. So it gets the true one until all members can pause them by themselves.
+
+    It gets no users, since any client may ask, and their rules have the hashes of passwords.
     """
     if not document.allows(Format.BACKUP_STAGES):
         return document.encode()
-    return msgspec.structs.replace(document, format=min(document.format, known)).encode()
+    return msgspec.structs.replace(document, format=min(document.format, known), users=[]).encode()
 
 
 def rw_compact(call: Call) -> None:

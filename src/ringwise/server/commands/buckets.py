@@ -1,4 +1,4 @@
-"""RW.BUCKET LIST | SHOW name | CREATE name … | SET name … | DROP name, SELECT, FLUSHDB, FLUSHALL: buckets and their rules (T2).
+"""RW.BUCKET, SELECT, FLUSHDB and FLUSHALL: buckets and their rules (T2).
 
 The connection uses a view of the node on the selected bucket (core/bucket_view.py), so other commands need not know of it.
 """
@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Annotated, TypeAlias
+from typing import Annotated, TypeAlias, cast
 
 from ringwise.core.cluster import bucket_rules as buckets
 from ringwise.core.cluster.bucket_rules import Settings
@@ -16,6 +16,7 @@ from ringwise.core.cluster.document import NUMBERED_BUCKETS, BucketRules, Docume
 from ringwise.core.cluster.document_changes import ChangeRefused
 from ringwise.core.cluster.ring import is_grouped
 from ringwise.core.consistency import ALL
+from ringwise.core.coordinator.keyspace.key_counts import BucketKeys
 from ringwise.core.errors import NoSuchBucket, Refused
 from ringwise.server.commands.keyspace import any_key
 from ringwise.server.errors import SYNTAX, CommandError, printable
@@ -60,7 +61,9 @@ def rw_bucket(call: Call, action: bytes, *words: bytes) -> Ending:
     document = document_of(call.node)
     match action.upper(), words:
         case b"LIST", []:
-            return [described(rules) for rules in document.all_buckets()]
+            return [described(rules) for rules in _visible(call, document)]
+        case b"USAGE", []:
+            return _usage(call)
         case b"SHOW", [name]:
             return described(_named(document, name))
         case b"CREATE", [name, *options]:
@@ -72,6 +75,21 @@ def rw_bucket(call: Call, action: bytes, *words: bytes) -> Ending:
         case b"DROP", [name]:
             return _change(call, partial(buckets.drop, label=printable(name)), None)
     raise CommandError(SYNTAX)
+
+
+def _visible(call: Call, document: Document) -> list[BucketRules]:
+    return [rules for rules in document.all_buckets() if call.client.rights.uses_bucket(rules.label)]
+
+
+def _usage(call: Call) -> Plan[Value]:
+    """Keys and bytes are those of one copy of the whole bucket. The requests are those of this node's clients."""
+    yield from wait(call.node.key_counts.update)
+    counts, usage = call.node.key_counts.buckets, []
+    for rules in _visible(call, document_of(call.node)):
+        bucket, counted = _bucket(call, rules.label).bucket, counts.get(rules.number, BucketKeys(0, 0, 0))
+        fields = {"keys": counted.keys, "bytes": counted.size_bytes, "requests": bucket.requests}
+        usage.append({"bucket": rules.label, **fields, "full": int(bucket.is_full)})
+    return cast("Value", usage)
 
 
 def _named(document: Document, name: bytes) -> BucketRules:
@@ -103,6 +121,7 @@ class _Rules(Options):
     ttl: int | None = None
     cache_ms: int | None = None
     max_mb: int | None = None
+    quota_mb: int | None = None
     # Redis calls them allkeys-lru and allkeys-lfu.
     eviction: Annotated[str | None, lambda _call, text: printable(text.lower()).removeprefix("allkeys-")] = None
     log: Annotated[object, choice(ON=True, OFF=False)] = None
@@ -168,6 +187,7 @@ def described(rules: BucketRules) -> dict[bytes | str, Value]:
         "flushes": rules.flushes,
         **(of_memory if rules.evicts else {}),
         **({"conditions": rules.conditions} if rules.conditions != "agreed" else {}),
+        **({"quota_mb": rules.quota_mb} if rules.quota_mb else {}),
         **({"atomic": "yes"} if rules.atomic else {}),
         **({"grouped": "yes"} if is_grouped(rules.number) else {}),
     }

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from ringwise.core.errors import UnknownOutcome
 from ringwise.core.peers.messages import ClientsReply, Connections
+from ringwise.server.access.rights import DEFAULT_USER, rights_of
 from ringwise.server.connection.clients import Client, Clients
 from ringwise.server.errors import SYNTAX, CommandError, printable
 from ringwise.server.execute.arguments import integer_of
@@ -58,12 +59,18 @@ def _act(wanted: Connections, visible: Iterable[Client], own: Client | None = No
     return len(blocked), ""
 
 
+def _is_of(client: Client, user: bytes) -> bool:
+    """The admin password is one of the default user, too."""
+    return user == client.rights.name or (user == DEFAULT_USER and client.has_admin_password)
+
+
 def _matches(wanted: Connections, client: Client) -> bool:
     return (
         all(each == client.address for each in wanted.addresses)
         and all(each == client.local_address for each in wanted.local_addresses)
         and all(each == ("pubsub" if client.topics else "normal") for each in wanted.types)
         and (wanted.age_ms is None or client.now.wall_ms - client.connected_ms >= wanted.age_ms)
+        and all(_is_of(client, each) for each in wanted.users)
         and (bool(client.name) or not wanted.only_named)
     )
 
@@ -75,6 +82,8 @@ def _ask_others(call: Call, wanted: Connections) -> Plan[tuple[list[ClientsReply
     """Returns the answers, and whether some are missing."""
     client = call.client
     wanted = replace(wanted, for_admin=client.is_admin and client.clients.is_admin_password is not None)
+    if (user := client.visible_user) is not None:
+        wanted = replace(wanted, users=[*wanted.users, user])
     call.hold_back_others()
     answers, is_partial = yield from wait(lambda done: call.node.member_clients.ask(wanted, lambda *both: done(both)))
     return answers, is_partial
@@ -131,9 +140,10 @@ def _address(_call: Call, text: bytes) -> str:
     return text.decode("latin-1")
 
 
-def _user(_call: Call, name: bytes) -> None:
-    if name != b"default":
+def _user(call: Call, name: bytes) -> bytes:
+    if rights_of(call.node.topology.document, name) is None:
         raise CommandError(f"ERR No such user '{printable(name)}'")
+    return name
 
 
 class _Filters(Options):
@@ -142,7 +152,7 @@ class _Filters(Options):
     laddr: Annotated[Sequence[str], _address, REPEATED] = ()
     type: Annotated[Sequence[str], _type, REPEATED] = ()
     maxage: Annotated[Sequence[int], integer(), REPEATED] = ()
-    user: Annotated[None, _user] = None
+    user: Annotated[Sequence[bytes], _user, REPEATED] = ()
     skipme: Annotated[int, choice(YES=True, NO=False)] = True
     scope: Annotated[bytes, _scope] = b""
 
@@ -157,7 +167,7 @@ def client_kill(call: Call, _name: bytes, *words: bytes) -> Plan[Value]:
     filters = _Filters.of(call, words)
     ids = [filters.id[0]] * (len({*filters.id}) == 1) if filters.id else None
     age_ms = 1000 * min(max(0, *filters.maxage), 2**52) if filters.maxage else None
-    wanted = Connections(KILL, ids, [*filters.addr], [*filters.laddr], [*filters.type], age_ms)
+    wanted = Connections(KILL, ids, [*filters.addr], [*filters.laddr], [*filters.type], age_ms, users=[*filters.user])
     return (yield from _end(call, wanted, filters.scope or _usual_scope(call), bool(filters.skipme)))
 
 

@@ -7,7 +7,11 @@ from math import inf
 from typing import Annotated
 
 from ringwise import __version__
-from ringwise.server.connection.clients import DEFAULT_USER
+from ringwise.server.access.denial_log import AUTH
+from ringwise.server.access.login import NO_USERS, log_in
+from ringwise.server.access.rights import DEFAULT_USER, OF_ADMIN
+from ringwise.server.access.screening import TOP_LEVEL
+from ringwise.server.connection.clients import WRONG_PASSWORD
 from ringwise.server.errors import SYNTAX, CommandError, printable, wrong_arity
 from ringwise.server.execute.arguments import integer_of
 from ringwise.server.execute.call import Call, level_in, parts_of_at
@@ -17,8 +21,7 @@ from ringwise.server.execute.planned import planned
 from ringwise.server.execute.view import DONE, Plan
 from ringwise.wire.replies import OK, Simple, Value, Verbatim
 
-REDIS_VERSION = "7.2.0"  # clients that expect this version work
-NO_USERS = "ERR AUTH was sent, but this node has no users: connect without a password"
+REDIS_VERSION = "7.4.0"  # clients that expect this version work. The cache of redis-py refuses an earlier one
 # Redis's own words, since clients look for them.
 HELLO_NEEDS_AUTH = (
     "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH <user> <pass> "
@@ -53,6 +56,8 @@ def reset(call: Call) -> None:
 
 @planned
 def auth(call: Call, first: bytes, second: bytes | None = None) -> Plan[Value]:
+    if second is None and call.client.clients.passwords is None and call.client.clients.needs_no_login(call.node):
+        raise CommandError(NO_USERS)
     yield from _log_in(call, DEFAULT_USER, first) if second is None else _log_in(call, first, second)
     return DONE
 
@@ -60,20 +65,20 @@ def auth(call: Call, first: bytes, second: bytes | None = None) -> Plan[Value]:
 def _log_in(call: Call, user: bytes, password: bytes) -> Plan[None]:
     """Raises CommandError unless the password is right. Later commands of the client wait."""
     client, clients = call.client, call.client.clients
-    if clients.passwords is None:
-        raise CommandError(NO_USERS)
+    if call.is_queued and (document := call.node.topology.document) is not None and document.users:
+        raise CommandError("ERR AUTH inside MULTI is not allowed")  # its commands were judged for the present user
     call.hold_back_others()
     client.logs_in = True
-    refusal = yield from wait(partial(clients.passwords.check, user, password, client.address))
+    outcome = yield from wait(partial(log_in, call.node, clients, user, password, client.address))
     client.logs_in = False
-    if refusal:
-        raise CommandError(refusal)
-    is_admin = clients.is_admin_password is None or clients.is_admin_password(password)
-    if not (is_admin or client.authenticated) and clients.logged_in >= clients.connections_max:
+    if outcome == WRONG_PASSWORD:
+        clients.denials.add(AUTH, TOP_LEVEL, call.arguments[0].upper(), user, client.describe(), client.now.wall_ms)
+    if isinstance(outcome, str):
+        raise CommandError(outcome)
+    has_place = clients.is_admin_password is None or outcome is OF_ADMIN or client.authenticated
+    if not has_place and clients.logged_in >= clients.connections_max:
         raise CommandError(client.turn_away())
-    client.is_admin = is_admin
-    client.was_admin |= is_admin
-    client.authenticate()
+    client.authenticate(outcome)
 
 
 def readonly(call: Call, reads_replicas: bool) -> None:
@@ -103,7 +108,7 @@ def hello(call: Call, version: bytes | None = None, *words: bytes) -> Plan[Value
     if options.auth is not NO_LOGIN:
         yield from _log_in(call, *options.auth)
     elif not client.authenticated:
-        raise CommandError(client.turn_away() if client.clients.admits_all else HELLO_NEEDS_AUTH)
+        raise CommandError(client.refusal_before_login(HELLO_NEEDS_AUTH))
     client.name = client.name if options.setname is None else options.setname
     client.set_protocol(protocol)
     return {
@@ -170,15 +175,6 @@ def client_reply(call: Call) -> None:
         raise CommandError("ERR CLIENT REPLY OFF and SKIP are not served inside a MULTI")
     client.unanswered = 0 if how == b"ON" else inf if how == b"OFF" else max(1, client.unanswered)
     call.reply(OK if how == b"ON" else b"")
-
-
-def client_tracking(call: Call) -> None:
-    if call.arguments[2].upper() == b"OFF":
-        call.reply(OK)
-    elif call.arguments[2].upper() == b"ON":
-        raise CommandError("ERR client-side caching is not served: no node sees all the writes of a key")
-    else:
-        raise CommandError(SYNTAX)
 
 
 def rw_consistency(call: Call) -> None:

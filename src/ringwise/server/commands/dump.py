@@ -48,7 +48,7 @@ def rw_dump(view: View, key: Key, cursor: Cursor = None) -> Value:
     With a cursor, which is empty at first, that is one page (dump_pages.py), and the version ends with the next cursor and the
     expiries of these fields. Without one, as release 0.4.0 asks, it is null for an indexed collection.
     """
-    return _dumped(key, view.read(key), view.bucket, view.wall_ms, cursor, 0)
+    return dumped(key, view.read(key), view.bucket, view.wall_ms, cursor, 0)
 
 
 @planned
@@ -67,7 +67,7 @@ def rw_dumpcopy(call: Call, key: Key, cursor: Cursor = None) -> Plan[Value]:
         record = yield read_copies
     except NotHere:
         return Encoded((yield from ask_owner(PlanView.of(call), key, [b"RW.DUMP", *call.arguments[1:]], ON_COPIES))[1])
-    return _dumped(key, decode(record).state, node.bucket, node.now.wall_ms, cursor, WHOLE_BYTES_MAX)
+    return dumped(key, decode(record).state, node.bucket, node.now.wall_ms, cursor, WHOLE_BYTES_MAX)
 
 
 @read
@@ -89,9 +89,10 @@ def rw_xload(view: View, key: Key, *values: bytes) -> Value:
     return DONE
 
 
-def _dumped(
+def dumped(
     key: bytes, record: bytes, bucket: Bucket, wall_ms: int, cursor: bytes | None, whole_bytes_max: int
-) -> Value:
+) -> list[Value]:
+    """The reply of RW.DUMP."""
     reply: list[Value] = [versions.context_of(record).token(bucket.context_key(key))]
     visible = versions.visible_version(record, wall_ms)
     if visible is not None:

@@ -11,7 +11,7 @@ from ringwise.core.data.types.or_map import LazyMapping
 from ringwise.core.operations import maps
 from ringwise.core.operations.conditional import hash_set_new
 from ringwise.core.slices import paced_if_many
-from ringwise.server.commands.pages import Cursor, PageOptions, page_reply
+from ringwise.server.commands.pages import Cursor, FieldOptions, page_reply
 from ringwise.server.commands.random_members import by_chance
 from ringwise.server.errors import CommandError, wrong_arity
 from ringwise.server.execute.arguments import decimal, limit_for
@@ -117,9 +117,12 @@ def hstrlen(view: View, key: Key, field: Member) -> Value:
 
 
 @read
-def hscan(view: View, key: Key, cursor: Cursor, options: Late[PageOptions]) -> Value:
+def hscan(view: View, key: Key, cursor: Cursor, options: Late[FieldOptions]) -> Value:
+    def parts(name: bytes) -> list[bytes]:
+        return [name] if options.get().novalues else [name, fields[name]]
+
     fields = view.fields(key)
-    return page_reply(view.read(key), fields, cursor, options, lambda name: [name, fields[name]])
+    return page_reply(view.read(key), fields, cursor, options, parts)
 
 
 @read

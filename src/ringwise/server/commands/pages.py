@@ -59,6 +59,10 @@ class PageOptions(Options):
     match: Pattern = None
 
 
+class FieldOptions(PageOptions):
+    novalues: bool = False
+
+
 class ScanOptions(PageOptions):
     type: Annotated[str, lambda _view, text: text.lower().decode("ascii", "replace")] = ""
 
@@ -67,7 +71,7 @@ def page_reply(
     record: bytes,
     names: Collection[bytes],
     cursor: int,
-    options: Late[PageOptions],
+    options: Late[PageOptions] | Late[FieldOptions],
     parts: Callable[[bytes], Sequence[Value]],
 ) -> Value:
     """The next cursor, and for each name of the page its parts."""

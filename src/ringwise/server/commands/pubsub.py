@@ -99,7 +99,7 @@ def numsub(call: Call, kind: bytes = CHANNEL) -> None:
     counts = call.node.pubsub.subscriptions.counts
     reply: list[Value] = []
     for name in call.arguments[2:]:
-        reply += (name, _count(call, counts.get(kind + name, {})))
+        reply += (name, _count(call, counts.get(kind + name, {})) if call.client.rights.hears(name) else 0)
     call.answer(reply)
 
 
@@ -112,7 +112,8 @@ def count_in_use(call: Call, kind: bytes) -> int:
 
 
 def _in_use(call: Call, kind: bytes) -> Iterator[bytes]:
-    return (name for name, counts in call.node.pubsub.subscriptions.of_kind(kind) if _count(call, counts))
+    topics, hears = call.node.pubsub.subscriptions.of_kind(kind), call.client.rights.hears
+    return (name for name, counts in topics if _count(call, counts) and hears(name))
 
 
 def _count(call: Call, counts: Mapping[NodeId, int]) -> int:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from functools import partial
 
-from ringwise.core.errors import OverLimit
+from ringwise.core.errors import OverLimit, OverQuota
 from ringwise.core.peers.scripts import digest_of
 from ringwise.server.connection.clients import Client
 from ringwise.server.errors import CommandError
@@ -48,9 +48,12 @@ def run_script(
         if is_read_only and b"no-writes" not in flags:
             raise CommandError("ERR Can not execute a script with write flag using *_ro command.")
         is_read_only = b"no-writes" in flags
+    may_grow = not view.task.is_full or b"allow-oom" in (flags or ())
+    if not (may_grow or is_read_only or flags is None):
+        raise OverQuota(view.bucket.label, view.bucket.rules.quota_mb)
     lua = interpreter()
     view.begin_script()
-    calls, seed = ScriptCalls(view, not is_read_only, lua.hold), view.rng.getrandbits(31)
+    calls, seed = ScriptCalls(view, not is_read_only, may_grow, lua.hold), view.rng.getrandbits(31)
     limit_ms = node.config.script_ms_max
     try:
         reply = lua.run(text, arguments, key_count, calls.run, protocol, seed, node.slices.check, function, limit_ms)

@@ -19,6 +19,7 @@ from ringwise.core.errors import Failure
 from ringwise.core.events.setting import normalized, with_key_events
 from ringwise.core.pubsub.subscriptions import CHANNEL, PATTERN, SHARD_CHANNEL
 from ringwise.core.replica.store_interface import Backlog
+from ringwise.server.access.categories import CATEGORIES
 from ringwise.server.commands import statistics
 from ringwise.server.commands.connection import REDIS_VERSION
 from ringwise.server.commands.members import moves_made
@@ -75,7 +76,7 @@ def command_list(call: Call, _name: bytes, options: _ListOptions) -> Value:
         case b"module":
             return []
         case b"aclcat":
-            return [each.name for each in commands.values() if each.group == pattern]
+            return [each.name for each in commands.values() if pattern in (each.group, *each.categories)]
         case b"pattern":
             return [name for name in commands if fnmatchcase(name, pattern)]
     raise CommandError(SYNTAX)
@@ -117,7 +118,7 @@ def _info(each: Command, parent: str = "") -> Value:
     first, last, step = each.keys
     name = f"{parent}|{each.name}" if parent else each.name
     flags: list[Value] = [Simple(flag) for flag in each.flags.split()]
-    categories: list[Value] = [Simple(f"@{each.group}")]
+    categories: list[Value] = [Simple(f"@{category}") for category in CATEGORIES if category in each.categories]
     subcommands: list[Value] = [_info(subcommand, each.name) for subcommand in each.subcommands]
     tips: list[Value] = list(TIPS.get(name, []))
     return [name, each.arity, flags, first, last, step, categories, tips, [], subcommands]
@@ -133,7 +134,12 @@ def _docs(each: Command) -> Value:
 # Redis's names of the sync modes (S3).
 APPENDFSYNC = {"periodic": "everysec", "batch": "always", "off": "no"}
 KEY_EVENTS = "notify-keyspace-events"
-_SLOW_LOG_RANGES = {"slowlog-log-slower-than": (-1, 2**63 - 1), "slowlog-max-len": (0, 1024)}
+_RANGES = {
+    "slowlog-log-slower-than": (-1, 2**63 - 1),
+    "slowlog-max-len": (0, 1024),
+    "acllog-max-len": (0, 1024),
+    "tracking-table-max-keys": (1, 1_000_000),
+}
 
 
 # With these, a program tunes how Redis lays small collections out in memory. They are accepted, and change nothing.
@@ -185,8 +191,8 @@ def config_set(call: Call, _name: bytes, *pairs: bytes) -> Plan[Value]:
             if (setting := normalized(value)) is None:
                 raise CommandError(failed + "Invalid event class character. Use 'Ag$lshzxeKEtmdn'.")
             value = setting
-        elif name in _SLOW_LOG_RANGES:
-            least, most = _SLOW_LOG_RANGES[name]
+        elif name in _RANGES:
+            least, most = _RANGES[name]
             integer_of(value_, f"{failed}argument must be between {least} and {most} inclusive", least, most)
         elif name in ENCODING_SETTINGS:
             if not (value.removeprefix("-").isdecimal() and len(value) < 20):
@@ -204,6 +210,11 @@ def config_set(call: Call, _name: bytes, *pairs: bytes) -> Plan[Value]:
     slow_log.slower_than_us = int(changes.get("slowlog-log-slower-than", slow_log.slower_than_us))
     if length := changes.get("slowlog-max-len"):
         slow_log.entries = deque(islice(slow_log.entries, int(length)), int(length))
+    denials = call.client.clients.denials
+    if length := changes.get("acllog-max-len"):
+        denials.entries = deque(islice(denials.entries, int(length)), int(length))
+    if count := changes.get("tracking-table-max-keys"):
+        call.node.tracking.items_max = int(count)
     return DONE
 
 
@@ -263,6 +274,8 @@ def _settings(call: Call) -> dict[str, str]:
         KEY_EVENTS: document.key_events if document is not None else "",
         "slowlog-log-slower-than": str(call.client.clients.slow_log.slower_than_us),
         "slowlog-max-len": str(call.client.clients.slow_log.entries.maxlen),
+        "acllog-max-len": str(call.client.clients.denials.entries.maxlen),
+        "tracking-table-max-keys": str(call.node.tracking.items_max),
         "lazyfree-lazy-user-del": "no",
         **ENCODING_SETTINGS,
         **call.client.clients.encodings,
@@ -331,7 +344,7 @@ def _keyspace(call: Call) -> dict[str, object]:
     return {
         f"db{rules.label}": f"keys={counted.keys // nodes},expires={counted.expires // nodes},avg_ttl={counted.ttl_ms}"
         for rules in (document.all_buckets() if document is not None else ())
-        if rules.is_numbered and (counted := buckets.get(rules.number))
+        if rules.is_numbered and call.client.rights.uses_bucket(rules.label) and (counted := buckets.get(rules.number))
     }
 
 
@@ -345,7 +358,7 @@ def _backlog(backlog: Backlog, slots: int, wall_ms: int) -> dict[str, object]:
 
 
 def _hot_keys(call: Call) -> dict[str, object]:
-    hottest = call.client.clients.hot_keys.most_used(NAMED_MAX, call.node.now.wall_ms)
+    hottest = call.client.clients.hot_keys.most_used(NAMED_MAX, call.node.now.wall_ms, call.client.rights.buckets)
     fields: dict[str, object] = {"hottest_key_percent": f"{100 * hottest[0].share:.1f}" if hottest else "0.0"}
     for rank, hot in enumerate(hottest):
         if hot.is_named:
@@ -393,6 +406,7 @@ def _sections(call: Call) -> dict[str, dict[str, object]]:
             "connected_clients": len(clients.sessions),
             "maxclients": clients.connections_max,
             "blocked_clients": sum(each.is_blocked for each in clients.sessions.values()),
+            "tracking_clients": len(node.tracking.trackers),
             **_blocking_keys(call),
         },
         "memory": {
@@ -406,6 +420,7 @@ def _sections(call: Call) -> dict[str, dict[str, object]]:
             **{
                 f"bucket_{rules.label}": f"keys={keys},bytes={size},max_bytes={rules.max_mb << 20}"
                 for rules, keys, size in usage.memory_buckets
+                if call.client.rights.uses_bucket(rules.label)
             },
         },
         "persistence": {
@@ -422,6 +437,10 @@ def _sections(call: Call) -> dict[str, dict[str, object]]:
             "pubsubshard_channels": count_in_use(call, SHARD_CHANNEL),
             "pubsub_messages_dropped": node.pubsub.dropped,
             "client_output_buffer_limit_disconnections": clients.slow_subscribers,
+            "tracking_total_keys": len(node.tracking.entries),
+            "tracking_total_items": node.tracking.items,
+            "tracking_total_prefixes": len(node.tracking.prefixes),
+            "tracking_restarts": node.tracking.restarts,
             **counted["stats"],
         },
         "replication": {"role": "master", "connected_slaves": 0},

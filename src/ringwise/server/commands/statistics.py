@@ -6,6 +6,8 @@ from collections import Counter
 from itertools import accumulate, islice
 from typing import Annotated, TypeAlias
 
+from ringwise.server.access.denial_log import AUTH
+from ringwise.server.access.rights import BUCKET, CHANNEL, COMMAND, KEY
 from ringwise.server.execute.call import Call
 from ringwise.server.execute.parser import integer
 from ringwise.server.execute.planned import planned
@@ -13,6 +15,7 @@ from ringwise.wire.refusals import REASONS, field_of
 from ringwise.wire.replies import OK, Value
 
 Sections = dict[str, dict[str, object]]
+_DENIALS = {AUTH: "auth", COMMAND: "cmd", KEY: "key", CHANNEL: "channel", BUCKET: "db"}
 _SHOWN = 10  # entries of the slow log
 
 
@@ -34,6 +37,7 @@ def counters(call: Call) -> dict[str, Counter[str]]:
             keyspace_hits=clients.plain_hits + clients.hits,
             keyspace_misses=clients.plain_misses + clients.misses,
             total_error_replies=clients.errors.by_code.total(),
+            **{f"acl_access_denied_{name}": clients.denials.by_reason[reason] for reason, name in _DENIALS.items()},
         ),
         "calls": clients.commands_by_name(),
         "usec": clients.durations.microseconds.copy(),
@@ -78,12 +82,15 @@ _Count: TypeAlias = Annotated[int, integer("ERR count should be greater than or 
 
 @planned
 def slowlog_get(call: Call, _name: bytes, count: _Count = _SHOWN) -> Value:
-    entries = islice(call.client.clients.slow_log.shown(call.client.is_admin), count if count >= 0 else None)
+    entries = islice(
+        call.client.clients.slow_log.shown(call.client.is_admin, call.client.visible_user),
+        count if count >= 0 else None,
+    )
     return [[each.id, each.time_s, each.duration_us, [*each.arguments], each.address, each.name] for each in entries]
 
 
 def slowlog_len(call: Call) -> None:
-    call.answer(len(call.client.clients.slow_log.shown(call.client.is_admin)))
+    call.answer(len(call.client.clients.slow_log.shown(call.client.is_admin, call.client.visible_user)))
 
 
 def slowlog_reset(call: Call) -> None:

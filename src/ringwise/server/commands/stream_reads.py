@@ -9,9 +9,10 @@ from functools import partial
 from math import inf
 from typing import Annotated, Any, TypeAlias
 
+from ringwise.core.cluster.formats import Format
 from ringwise.core.data.types.or_map import STREAM
 from ringwise.core.data.types.or_stream import id_wanted, wanted_after, wanted_by
-from ringwise.core.data.types.stream_rows import BEYOND, COUNT_MAX, ENTRY_ID, GREATEST_ID, Id
+from ringwise.core.data.types.stream_rows import BEYOND, COUNT_MAX, ENTRY_ID, GREATEST_ID, Id, shifted
 from ringwise.core.errors import Failure, OverLimit, UnknownOutcome
 from ringwise.core.operations.stream_groups import NEW, group_read
 from ringwise.core.peers.kept_replies import is_ticket
@@ -110,6 +111,12 @@ def last_id(view: View, key: bytes) -> Encoded:
 
 
 @query
+def before_last_entry(view: View, key: bytes) -> Encoded:
+    stream = stream_of(view, key)
+    return Encoded(b"+" + (shifted(stream.last_id(), -1) or stream.head().last))
+
+
+@query
 def entries_after(view: View, key: bytes, id_: bytes, count: bytes) -> Encoded | Pieces:
     return range_reply(view, key, *stream_of(view, key).counted(id_ + BEYOND, GREATEST_ID, int(count)))
 
@@ -123,7 +130,9 @@ def _after(view: View, key: bytes, word: bytes) -> Plan[Id]:
     stream_of(view, key)  # raises WrongType
     if word == b">":
         raise CommandError(_NEW_WITHOUT_GROUP)
-    return (yield from run_query(view, last_id, key))[1:] if word == b"$" else id_in(word)
+    if word == b"$" or (word == b"+" and view.node.topology.allows(Format.LAST_ENTRY)):
+        return (yield from run_query(view, last_id if word == b"$" else before_last_entry, key))[1:]
+    return id_in(word)
 
 
 def _read(view: View, options: _ReadOptions, reading: _Streams) -> Plan[Value]:

@@ -12,6 +12,7 @@ from ringwise.core.data.types.or_map import LIST, SORTED
 from ringwise.core.data.types.sorted_ranges import LEX, RANK, SCORE
 from ringwise.core.pubsub.subscriptions import PATTERN, SHARD_CHANNEL
 from ringwise.server.commands import (
+    acl,
     backup,
     bits,
     buckets,
@@ -56,9 +57,11 @@ from ringwise.server.commands import (
     streams,
     string_parts,
     strings,
+    tracking,
     versions,
     wait,
 )
+from ringwise.server.commands.audit import audited
 from ringwise.server.commands.redis_commands import GROUPS
 from ringwise.server.execute import group_step, transaction
 from ringwise.server.execute.arguments import EX, EXAT, PX, PXAT
@@ -79,21 +82,19 @@ FREE = "loading stale fast"
 ABOUT = "loading stale"
 SUBSCRIBES = "pubsub noscript loading stale"
 PUBLISHES = "pubsub loading stale fast"
+OF_USERS = "admin noscript loading stale"
 HANDSHAKE = "noscript loading stale fast no_auth"
-
-
-_NOT_TRACKING: Value = {"flags": {"off"}, "redirect": -1, "prefixes": []}
 
 
 def _row(name: str, arity: int, flags: str, keys: Positions, handler: Handler, summary: str, **more: Any) -> Command:
     """A command is in the group that Redis has for it. One on all keys, or one that may block, waits for those before it."""
     more = {"group": GROUPS.get(name, "ringwise"), "barrier": "all_keys" in more or "blocking" in flags, **more}
-    return Command(name, arity, flags, keys, handler, summary=summary, **more)
+    return audited(Command(name, arity, flags, keys, handler, summary=summary, **more))
 
 
 def _family(name: str, flags: str, rows: Sequence[Command], summary: str, alone: Handler | None = None) -> Command:
     """A command with subcommands. `alone` runs if it names none."""
-    rows = tuple(dataclasses.replace(each, group=GROUPS.get(name, "ringwise")) for each in rows)
+    rows = tuple(dataclasses.replace(each, group=GROUPS.get(name, "ringwise"), parent=name) for each in rows)
     dispatch = with_subcommands(name, rows)
     handler = dispatch if alone is None else lambda call: (dispatch if call.arguments[1:] else alone)(call)
     return _row(name, -2 if alone is None else -1, flags, NO_KEYS, handler, summary, subcommands=rows)
@@ -104,6 +105,21 @@ def _answers(reply: Value) -> Handler:
 
 
 # fmt: off
+ACL = (
+    _row("cat", -2, ABOUT, NO_KEYS, acl.cat, "Lists the categories, or the commands of one: [category]"),
+    _row("deluser", -3, OF_USERS, NO_KEYS, acl.deluser, "Removes users, and closes their connections on all nodes"),
+    _row("dryrun", -4, OF_USERS, NO_KEYS, acl.dryrun, "Says whether a user may run a command: user command [argument …]"),
+    _row("genpass", -2, ABOUT, NO_KEYS, acl.genpass, "Returns a random password: [bits]"),
+    _row("getuser", 3, OF_USERS, NO_KEYS, acl.getuser, "Describes a user"),
+    _row("list", 2, OF_USERS, NO_KEYS, acl.list_, "Returns the rules of all users"),
+    _row("load", -2, OF_USERS, NO_KEYS, acl.load,
+         "Sets the users of a file at once, and with PRUNE removes all others. It takes the text of the file: text [PRUNE]"),
+    _row("log", -2, OF_USERS, NO_KEYS, acl.log, "Returns what this node has denied last: [count | RESET]"),
+    _row("setuser", -3, OF_USERS, NO_KEYS, acl.setuser,
+         "Creates or changes a user on all nodes. The rule db=name,… confines it to buckets"),
+    _row("users", 2, OF_USERS, NO_KEYS, acl.users, "Returns the names of all users"),
+    _row("whoami", 2, ABOUT, NO_KEYS, acl.whoami, "Returns the user of this connection"),
+)
 CLIENT = (
     _row("id", 2, FREE, NO_KEYS, connection.client_id, "Returns the number of this connection"),
     _row("getname", 2, FREE, NO_KEYS, connection.client_getname, "Returns the name of this connection"),
@@ -118,9 +134,11 @@ CLIENT = (
          "Closes connections to this node, or one of any node by its id or address: … [SCOPE NODE | CLUSTER]"),
     _row("unblock", -3, "admin noscript", NO_KEYS, clients.client_unblock,
          "Ends the wait of a client of any node: id [TIMEOUT | ERROR]"),
-    _row("tracking", -3, ABOUT, NO_KEYS, connection.client_tracking, "Accepts only OFF"),
-    _row("trackinginfo", 2, ABOUT, NO_KEYS, _answers(_NOT_TRACKING), "Says that tracking is off"),
-    _row("getredir", 2, ABOUT, NO_KEYS, _answers(-1), "Returns -1, because no key is tracked"),
+    _row("tracking", -3, "noscript loading stale", NO_KEYS, tracking.tracking,
+         "Asks for invalidations of a cache: ON | OFF [REDIRECT id] [BCAST] [PREFIX p …] [OPTIN | OPTOUT] [NOLOOP]"),
+    _row("caching", 3, ABOUT, NO_KEYS, tracking.caching, "Says whether the keys of the next command are tracked: YES | NO"),
+    _row("trackinginfo", 2, ABOUT, NO_KEYS, tracking.info, "Returns the options of CLIENT TRACKING"),
+    _row("getredir", 2, ABOUT, NO_KEYS, tracking.getredir, "Returns the connection that gets the invalidations of this one"),
     _row("reply", 3, ABOUT, NO_KEYS, connection.client_reply, "Drops later replies, or the next one: ON | OFF | SKIP"),
     _row("unpause", 2, ABOUT, NO_KEYS, _answers(DONE), "Accepted. No client is paused"),
 )
@@ -137,7 +155,8 @@ CONFIG = (
     _row("rewrite", 2, "admin loading stale", NO_KEYS, server_info.config_rewrite,
          "Refused: it needs a settings file; the settings of a node are options of `ringwise serve`"),
     _row("set", -4, "admin loading stale", NO_KEYS, server_info.config_set,
-         "Changes notify-keyspace-events for the cluster; or rw.multi or slowlog-* on this node, until it ends"),
+         "Changes notify-keyspace-events for the cluster; or on this node, until it ends, rw.multi, slowlog-*, "
+         "acllog-max-len or tracking-table-max-keys"),
 )
 FUNCTION = (
     _row("load", -3, "write noscript", NO_KEYS, functions.load, "Stores a library of functions on all nodes: [REPLACE] code"),
@@ -253,9 +272,10 @@ _OF_SCRIPT = _AFTER_TIMEOUT = partial(_counted_keys, 2)
 
 TABLE = CommandTable((
     # name, arity, flags, keys, handler, summary
+    _family("acl", "noscript", ACL, "Commands about users and their rights"),
     _row("append", 3, "write denyoom fast", ONE_KEY, string_parts.append, "Appends to a value, and returns its new length"),
     _row("asking", 1, FREE, NO_KEYS, _answers(DONE), "Accepted. No node answers with ASK"),
-    _row("auth", -2, HANDSHAKE, NO_KEYS, connection.auth, "Sends the password"),
+    _row("auth", -2, HANDSHAKE, NO_KEYS, connection.auth, "Logs in: [user] password"),
     _row("bitcount", -2, "readonly", ONE_KEY, bits.bitcount, "Counts the bits that are 1: key [first last [BYTE | BIT]]"),
     _row("bitfield", -2, "write denyoom", ONE_KEY, bits.bitfield,
          "Reads and changes numbers of 1 to 64 bits in a value: key [GET type offset] [OVERFLOW WRAP | SAT | FAIL] "
@@ -298,7 +318,7 @@ TABLE = CommandTable((
     _row("discard", 1, FREE, NO_KEYS, transaction.discard, "Drops the commands since MULTI"),
     _row("echo", 2, FREE, NO_KEYS, connection.echo, "Returns the argument"),
     _row("eval", -3, "write movablekeys noscript", NO_KEYS, scripts.eval_,
-         "Runs a Lua script as one step: script numkeys [key ...] [argument ...]", find_keys=_OF_SCRIPT),
+         "Runs a Lua script atomically: script numkeys [key ...] [argument ...]", find_keys=_OF_SCRIPT),
     _row("eval_ro", -3, "readonly movablekeys noscript", NO_KEYS, scripts.eval_.variant(read_only=True),
          "Does what EVAL does, and refuses writes", find_keys=_OF_SCRIPT),
     _row("evalsha", -3, "write movablekeys noscript", NO_KEYS, scripts.evalsha,
@@ -306,14 +326,14 @@ TABLE = CommandTable((
     _row("evalsha_ro", -3, "readonly movablekeys noscript", NO_KEYS, scripts.evalsha.variant(read_only=True),
          "Does what EVALSHA does, and refuses writes", find_keys=_OF_SCRIPT),
     _row("exec", 1, ABOUT, NO_KEYS, transaction.exec_,
-         "Runs the commands since MULTI: those of each group as one step"),
+         "Runs the commands since MULTI: those of each group atomically"),
     _row("exists", -2, "readonly fast", ALL_KEYS, strings.exists, "Returns how many of the keys exist"),
     _row("expire", -3, "write fast", ONE_KEY, expiry.expire, "Sets the time to live in seconds: key seconds [NX | XX | GT | LT]"),
     _row("expireat", -3, "write fast", ONE_KEY, expiry.expire.variant(unit=EXAT), "Sets the expiry as a Unix time in seconds"),
     _row("expiretime", 2, "readonly fast", ONE_KEY, expiry.ttl.variant(unit=EXAT),
          "Returns the expiry as a Unix time in seconds"),
     _row("fcall", -3, "write movablekeys noscript", NO_KEYS, scripts.fcall,
-         "Runs a function of a library as one step: function numkeys [key ...] [argument ...]", find_keys=_OF_SCRIPT),
+         "Runs a function of a library atomically: function numkeys [key ...] [argument ...]", find_keys=_OF_SCRIPT),
     _row("fcall_ro", -3, "readonly movablekeys noscript", NO_KEYS, scripts.fcall.variant(read_only=True),
          "Does what FCALL does, for a function with the flag no-writes", find_keys=_OF_SCRIPT),
     _family("function", "noscript", FUNCTION, "Commands about libraries of functions"),
@@ -398,7 +418,7 @@ TABLE = CommandTable((
     _row("lolwut", -1, "readonly fast", NO_KEYS, server_info.lolwut, "Draws the ring"),
     _row("mget", -2, "readonly fast", ALL_KEYS, mget.mget, "Returns the newest values of several keys"),
     _row("move", 3, "write fast", ONE_KEY, copy.move, "Copies a key to a bucket that lacks it, then deletes it here: key db"),
-    _row("mset", -3, "write denyoom", PAIRS, strings.mset, "Sets several keys; those of one group in one step"),
+    _row("mset", -3, "write denyoom", PAIRS, strings.mset, "Sets several keys; those of one group atomically"),
     _row("msetnx", -3, "write denyoom", PAIRS, strings.set_all_new,
          "Sets several keys, if none of them exists"),
     _row("multi", 1, FREE, NO_KEYS, transaction.multi,
@@ -446,12 +466,12 @@ TABLE = CommandTable((
     _row("rw.at", -3, "write movablekeys", NO_KEYS, connection.rw_at,
          "Runs one command at a consistency level: level command [argument …]", find_keys=_inner_keys),
     _row("rw.backup", -2, "admin", NO_KEYS, backup.rw_backup,
-         "Runs a step of `ringwise backup`: TOPOLOGY [format] | HOLD name epoch | PAUSE name | SNAPSHOT name directory | "
+         "Runs a phase of `ringwise backup`: TOPOLOGY [format] | HOLD name epoch | PAUSE name | SNAPSHOT name directory | "
          "PREPARE name directory | STAGE name | RESUME name | READ name file offset | FINISH name | DISCARD name"),
     _row("rw.bucket", -2, "admin", NO_KEYS, buckets.rw_bucket,
-         "Manages buckets: LIST | SHOW name | CREATE name … | SET name [N n] [R r] [W w] [POLICY p] [TTL s] [CACHE_MS ms] "
-         "[ENGINE e] [MAX_MB n] [EVICTION e] [LOG on/off] [HOME datacenter] [CONDITIONS agreed/ordered] "
-         "[ATOMIC yes/no] [GROUPED yes/no] | DROP name"),
+         "Manages buckets: LIST | USAGE | SHOW name | CREATE name … | SET name [N n] [R r] [W w] [POLICY p] [TTL s] "
+         "[CACHE_MS ms] [ENGINE e] [MAX_MB n] [EVICTION e] [LOG on/off] [HOME datacenter] [CONDITIONS agreed/ordered] "
+         "[QUOTA_MB n] [ATOMIC yes/no] [GROUPED yes/no] | DROP name"),
     _row("rw.cas", -4, "write denyoom fast", ONE_KEY, versions.rw_cas,
          "Sets a key if it has this version (RW.GET tells it), and returns the new version: key version value [EX s | PX ms]"),
     _row("rw.compact", 1, "admin", NO_KEYS, backup.rw_compact,
@@ -490,7 +510,8 @@ TABLE = CommandTable((
     _row("rw.replace", -1, "admin", NO_KEYS, replace.rw_replace,
          "Declares the data of a member lost, so that an empty node takes its place: [NAME | STATUS]"),
     _row("rw.restore", -3, "admin", NO_KEYS, backup.rw_restore,
-         "Runs a step of `ringwise restore`: BEGIN name buckets | LOAD name offset size bytes | VERIFY name | END name"),
+         "Runs a phase of `ringwise restore`: BEGIN name buckets | LOAD name offset size bytes | VERIFY name | "
+         "END name [users] | BUCKET name source target"),
     _row("rw.xdump", 2, "readonly", ONE_KEY, dump.rw_xdump, "Returns a stream with its groups, for `ringwise export`"),
     _row("rw.xload", -3, "write denyoom", ONE_KEY, dump.rw_xload, "Adds what RW.XDUMP has returned, for `ringwise import`"),
     _row("sadd", -3, "write denyoom fast", ONE_KEY, sets.sadd, "Adds members, and returns how many are new"),

@@ -20,7 +20,6 @@ def _groups(reason: str, *groups: str) -> dict[str, str]:
 
 
 NEVER: dict[str, str] = {
-    "acl": "manages users, and there are only passwords for applications and for admins (docs/operate/security.md)",
     "monitor": "shows the commands of all clients, which no single node sees",
     **dict.fromkeys(("sort", "sort_ro"), _SORT),
     **dict.fromkeys(("pfdebug", "pfselftest"), "tests the HyperLogLogs of Redis itself"),
@@ -37,16 +36,14 @@ NEVER: dict[str, str] = {
 _AGREED = "would change the owners of slots, which the members decide among themselves; see `ringwise ring`"
 
 SUBCOMMANDS: dict[str, dict[str, str]] = {
-    "client": {
-        "caching": "belongs to tracking, and nothing is tracked",
-        "pause": "would stop only the clients of one node",
-    },
+    "acl": {"save": "is not needed, because every member stores each change of a user at once"},
+    "client": {"pause": "would stop only the clients of one node"},
     "cluster": dict.fromkeys(
         ("addslots", "addslotsrange", "bumpepoch", "delslots", "delslotsrange", "failover", "flushslots", "forget", "meet",
          "replicate", "reset", "saveconfig", "set-config-epoch", "setslot"),
         _AGREED,
     ),
-    "command": {"getkeysandflags": "needs the access flags of keys, which Ringwise lacks; see COMMAND GETKEYS"},
+    "command": {"getkeysandflags": "needs all flags of Redis's key specifications; see COMMAND GETKEYS and ACL DRYRUN"},
     "latency": dict.fromkeys(("doctor", "graph"), "needs the latency monitor, which is off; see SLOWLOG"),
     "function": {
         **dict.fromkeys(("dump", "restore"), "uses Redis's own format; use FUNCTION LIST WITHCODE, and FUNCTION LOAD"),

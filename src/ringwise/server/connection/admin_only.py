@@ -1,4 +1,5 @@
-"""The commands that need the admin password, if the node has one (P3): those that change members or buckets, or handle files.
+"""The commands that need the admin password, if the node has one (P3): those that change members, buckets or users, or
+handle files.
 
 `Client.visible_clients` keeps applications away from the connections of admins.
 """
@@ -9,9 +10,10 @@ from collections.abc import Sequence
 
 # By command: the first words with which everybody may use it. b"" stands for the command alone.
 GUARDED: dict[str, set[bytes]] = {
+    "acl": {b"CAT", b"GENPASS", b"HELP", b"WHOAMI"},
     "config": {b"GET"},  # and all that names none of `_SETTINGS`
     "rw.backup": {b"TOPOLOGY"},
-    "rw.bucket": {b"LIST", b"SHOW"},
+    "rw.bucket": {b"LIST", b"SHOW", b"USAGE"},
     "rw.compact": set(),
     "rw.job": set(),
     "rw.members": {b"", b"DATACENTERS", b"PLAN", b"STATUS"},

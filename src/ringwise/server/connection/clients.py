@@ -12,9 +12,12 @@ from ringwise.core.consistency import Level
 from ringwise.core.errors import Failure
 from ringwise.core.peers.kept_replies import Source
 from ringwise.core.pubsub.subscriptions import CHANNEL, PATTERN, SHARD_CHANNEL
+from ringwise.server.access.denial_log import DenialLog
+from ringwise.server.access.rights import DEFAULT_USER, OF_ADMIN, OF_NOBODY, Rights, default_rights, rights_of
 from ringwise.server.connection.cluster_map import ClusterMap, view_of
 from ringwise.server.connection.command_queue import CommandQueue, Watch
 from ringwise.server.connection.order import Order
+from ringwise.server.connection.tracker import Tracker
 from ringwise.server.errors import printable
 from ringwise.server.execute.reply_cache import ReplyCache
 from ringwise.server.monitoring.hot_keys import HotKeys
@@ -28,11 +31,10 @@ T = TypeVar("T")
 # Writes that WAIT can account for; a connection that has sent more between two WAITs gets the lower bound.
 WRITTEN_MAX = 64
 
-ADMIN_USER = b"admin"  # may be named with the admin password, as may the default user
-DEFAULT_USER = b"default"  # the only one so far
 # With an admin password, so many connections beyond the limit may try to log in with it. Their files are among the node's own.
 ADMIN_PLACES = 8
 TOO_MANY_CLIENTS = "ERR max number of clients reached"
+WRONG_PASSWORD = "WRONGPASS invalid username-password pair or user is disabled."  # Redis's words
 
 
 class Passwords(Protocol):
@@ -119,6 +121,7 @@ class BlockedCommand(Protocol):
 
     def roles(self) -> Sequence[str]: ...
     def end(self, reply: bytes = b"") -> None: ...
+    def check_rights(self) -> None: ...
 
 
 class Client:
@@ -160,21 +163,26 @@ class Client:
         self._later = later
         self._abort = abort
         self.logs_in = False  # its password is being checked
+        self.tracker: Tracker | None = None  # since CLIENT TRACKING ON
         self.was_admin = False  # it has logged in with the admin password at some time
         if clients.is_admin_password is not None and clients.logged_in > clients.connections_max:
             clients.unauthenticated[self.id] = self  # it has one of the `ADMIN_PLACES`
         self.reset()
 
     def reset(self) -> None:
-        """As a new connection: undoes AUTH, HELLO, SELECT, CLIENT SETNAME, SUBSCRIBE and RW.CONSISTENCY."""
+        """As a new connection: undoes AUTH, HELLO, SELECT, CLIENT SETNAME and TRACKING, SUBSCRIBE and RW.CONSISTENCY."""
         self.unsubscribe_all()
-        is_admitted = self.clients.admits_all and self.id not in self.clients.unauthenticated
-        self.authenticated = self.clients.passwords is None or is_admitted
+        if self.tracker is not None:
+            self.stop_tracking()
+        self.rights = default_rights(document := self.node.topology.document)
+        self._came_early = document is None  # so the rights of its user were not known
+        has_place = self.clients.passwords is None or self.id not in self.clients.unauthenticated
+        self.authenticated = has_place and self.clients.needs_no_login(self.node)
         self.is_admin = self.clients.is_admin_password is None
         if not self.authenticated:
             self.clients.unauthenticated[self.id] = self
-        self.node.bucket.watchers.discard(self._update_level)
-        self._home.bucket.watchers.add(self._update_level)
+        self.node.bucket.watchers.discard(self._apply_rules)
+        self._home.bucket.watchers.add(self._apply_rules)
         self.node = self._home
         self.set_protocol(2)
         self.name = b""
@@ -186,6 +194,7 @@ class Client:
         self.wrote_elsewhere = False  # some of the writes since the last WAIT are in other buckets
         self.level = self.node.bucket.level or default_level(self.node)
         self.write_levels = [self.level]  # of the writes that WAIT has to account for
+        self._use_rights()
 
     @property
     def library_name(self) -> str:
@@ -206,9 +215,20 @@ class Client:
         """Whether it is an admin's, or has not yet shown whose it is."""
         return self.is_admin or self.logs_in or not self.authenticated or not self.last_command
 
+    @property
+    def has_admin_password(self) -> bool:
+        return self.rights is OF_ADMIN
+
+    @property
+    def visible_user(self) -> bytes | None:
+        """The one user whose connections and slow commands it may see (P5); None: all."""
+        return self.rights.name if self.rights.is_confined else None
+
     def visible_clients(self) -> dict[int, Client]:
         """The connections that this one may list, unblock and kill, by their numbers (P3)."""
         sessions = self.clients.sessions
+        if (user := self.visible_user) is not None:
+            sessions = {number: each for number, each in sessions.items() if each.rights.name == user}
         if self.is_admin:
             return sessions
         return {number: each for number, each in sessions.items() if each is self or not each.may_be_admin}
@@ -218,6 +238,10 @@ class Client:
         self.clients.note_refusal(self.node)
         self.closing = True
         return TOO_MANY_CLIENTS
+
+    def refusal_before_login(self, text: str) -> str:
+        """The error for a command that needs a login. If none is needed, only a place was missing."""
+        return self.turn_away() if self.clients.admits_all and self.clients.needs_no_login(self.node) else text
 
     def flush(self) -> None:
         raise NotImplementedError
@@ -233,6 +257,18 @@ class Client:
 
     def push(self, message: bytes) -> None:
         raise NotImplementedError
+
+    def newest_replies(self) -> list[bytes | None]:
+        raise NotImplementedError
+
+    def hears_events_of(self, label: str) -> bool:
+        return self.rights.uses_bucket(label)
+
+    def stop_tracking(self) -> None:
+        tracker, self.tracker = self.tracker, None
+        if tracker is not None:
+            self.node.tracking.remove(tracker)
+            self.choose_paths()
 
     def subscribe(self, kind: bytes, name: bytes) -> None:
         if not self.gone and name not in self.topics.get(kind, ()):  # a MULTI may outlive its connection
@@ -256,10 +292,49 @@ class Client:
     def subscriptions_of(self, kind: bytes) -> int:
         return len(self.topics.get(kind, ()))
 
-    def authenticate(self) -> None:
-        """The client has sent the right password."""
-        self.authenticated = True
+    def authenticate(self, rights: Rights) -> None:
+        """The client has sent the right password of a user. What it has subscribed to or cached as another one ends."""
+        if rights.name != self.rights.name and self.tracker is not None:
+            self.tracker.drop_all()
+        self.rights, self.authenticated, self._came_early = rights, True, False
+        self.is_admin = self.clients.is_admin_password is None or self.has_admin_password
+        self.was_admin |= self.is_admin
         self.clients.unauthenticated.pop(self.id, None)
+        for kind, name in self._forbidden_topics():
+            self.unsubscribe(kind, name)
+        self._use_rights()
+
+    def _use_rights(self) -> None:
+        """Few libraries can select a bucket by its name. So a user that may not use the present one begins in its first one."""
+        if not self.rights.uses_bucket(self.node.bucket.label):
+            self.select(self.node.select(self.rights.first_bucket) or self.node)
+        self.choose_paths()
+
+    def _forbidden_topics(self) -> list[tuple[bytes, bytes]]:
+        topics = ((kind, name) for kind, names in self.topics.items() for name in names)
+        return [(kind, name) for kind, name in topics if not self.rights.uses_channel(name, kind == PATTERN)]
+
+    def _follow_rights(self) -> None:
+        """P5: a connection ends if its user is removed, or loses the right to one of its subscriptions."""
+        document, before = self.node.topology.document, self.rights
+        rights = before if self.has_admin_password else rights_of(document, before.name)
+        is_gone = rights is None or (rights.since != before.since and before.name != DEFAULT_USER)
+        lacks_login = self._came_early and self.authenticated and not self.clients.needs_no_login(self.node)
+        self._came_early = self._came_early and document is None
+        if rights is before and not lacks_login:
+            return
+        self.rights = OF_NOBODY if rights is None or is_gone or lacks_login else rights
+        if self.rights is OF_NOBODY or self._forbidden_topics():
+            self.unsubscribe_all()
+            self.stop_tracking()
+            if not self.closing:
+                self.kill()
+        if self.blocked is not None:
+            self.blocked.check_rights()
+
+    def choose_paths(self) -> None:
+        """Rights, quotas, tracking or the bucket have changed."""
+        self.is_screened = not self.rights.is_unlimited or self.tracker is not None or bool(self.node.quotas.full)
 
     def set_protocol(self, protocol: int) -> None:
         self.protocol = protocol
@@ -269,6 +344,13 @@ class Client:
     def set_level(self, level: Level) -> None:
         self._own_level = level
         self._update_level()
+
+    def _apply_rules(self) -> None:
+        """Those of its bucket or its user may have changed."""
+        if self.rights is not OF_NOBODY:
+            self._follow_rights()
+        self._update_level()
+        self.choose_paths()
 
     def _update_level(self) -> None:
         """R2: the level of the connection, else that of the bucket, else that of the node."""
@@ -284,12 +366,13 @@ class Client:
     def select(self, node: Node) -> None:
         """Goes on with another bucket. WAIT accounts for writes to the one before by their own replies."""
         if node is not self.node:
-            self.node.bucket.watchers.discard(self._update_level)
-            node.bucket.watchers.add(self._update_level)
+            self.node.bucket.watchers.discard(self._apply_rules)
+            node.bucket.watchers.add(self._apply_rules)
             self.node = node
             self.wrote_elsewhere = self.wrote_elsewhere or bool(self.written)
             self.written.clear()
             self._update_level()
+            self.choose_paths()
 
     def note_write(self, node: Node, key: bytes, level: Level) -> None:
         """For WAIT, which accounts for a write to another bucket than the selected one by its own reply."""
@@ -336,14 +419,14 @@ class Client:
             "name": self.name.decode("ascii", "replace"),
             "age": max(0, now_ms - self.connected_ms) // 1000,
             "idle": max(0, now_ms - self.last_active_ms) // 1000,
-            "flags": ("P" if self.topics else "") + ("b" if self.is_blocked else "") or "N",
+            "flags": "P" * bool(self.topics) + "b" * self.is_blocked + "t" * (self.tracker is not None) or "N",
             "db": self.node.bucket.label if self.node.bucket.rules.is_numbered else self.node.bucket.number,
             "sub": self.subscriptions_of(CHANNEL),
             "psub": self.subscriptions_of(PATTERN),
             "ssub": self.subscriptions_of(SHARD_CHANNEL),
             "multi": -1 if self.queue is None else len(self.queue.commands),
             "cmd": printable(self.last_command.lower()) or "NULL",
-            "user": "default",
+            "user": printable(self.rights.name),
             "resp": self.protocol,
             "lib-name": self.library_name,
             "lib-ver": self.library.get("lib-ver", ""),
@@ -380,6 +463,9 @@ class Clients:
         None
     )  # logs the `client` that speaks another one, and the `reason`
     warn_of_parts: Callable[..., None] = lambda **_: None  # logs the `client` of one of the `transactions_in_parts`
+    warn_of_password: Callable[..., None] = lambda **_: None  # logs the `client` that has sent a wrong one for a user
+    audit: Callable[..., None] = lambda _event, **_: None  # logs an event with its fields (commands/audit.py)
+    denials: DenialLog = field(default_factory=DenialLog)
     multi: bool = True  # whether MULTI is served
     encodings: dict[str, str] = field(default_factory=dict)  # that CONFIG SET has accepted
     standalone: bool = False  # whether the ordinary port says that it is a single server
@@ -422,6 +508,10 @@ class Clients:
     replies: ReplyCache = field(default_factory=ReplyCache)
     hot_keys: HotKeys = field(default_factory=HotKeys)
     sessions: dict[int, Client] = field(default_factory=dict)  # by connection number, in order of arrival
+
+    def needs_no_login(self, node: Node) -> bool:
+        """Whether a new client is the default user at once."""
+        return (self.passwords is None or self.admits_all) and default_rights(node.topology.document).is_open
 
     def note_parts(self, address: str, linearizable_keys: int = 0) -> None:
         """The commands of one group in a MULTI are not one step."""

@@ -6,6 +6,7 @@ from typing import NamedTuple
 
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.server.errors import CommandError
+from ringwise.server.node_interface import Node
 from ringwise.wire.resp import ARGUMENT_OVERHEAD_BYTES, DEFAULT_LIMITS, Request
 
 BYTES_MAX = DEFAULT_LIMITS.request_bytes_max  # of memory, as for one request
@@ -22,9 +23,10 @@ class Watch(NamedTuple):
 class CommandQueue:
     """`failed`: one of the commands was refused, so EXEC refuses all of them."""
 
-    __slots__ = ("_bytes", "commands", "failed")
+    __slots__ = ("_bytes", "commands", "failed", "node")
 
-    def __init__(self) -> None:
+    def __init__(self, node: Node) -> None:
+        self.node = node  # with the bucket of the next command, if the connection is screened
         self.commands: list[Request] = []
         self.failed = False
         self._bytes = 0

@@ -20,6 +20,8 @@ from functools import partial
 
 from ringwise.core.errors import Failure
 from ringwise.core.peers.kept_replies import Source
+from ringwise.server.access.rights import Rights
+from ringwise.server.commands.audit import without_secrets
 from ringwise.server.connection.clients import Client, Clients
 from ringwise.server.connection.command_queue import CommandQueue
 from ringwise.server.connection.order import ALL_KEYS, runs_alone
@@ -47,7 +49,7 @@ WINDOW_UNAUTHENTICATED = -1
 UNAUTHENTICATED_BYTES_MAX = 64 * 1024
 BLOCKED_BYTES_MAX = 64 * 1024  # are read behind a blocked command, so that the node notices if its client leaves
 ARGUMENT_SHOWN = 256  # bytes, of the first argument of the last command: longer ones would fill the memory
-NOAUTH = error("NOAUTH Authentication required.")
+NOAUTH = "NOAUTH Authentication required."
 # Of messages that a subscriber has not read; then it is disconnected. Redis has the same limit.
 UNREAD_BYTES_MAX = 32 * 1024 * 1024
 # In RESP2, a subscriber could not tell the replies of other commands from messages.
@@ -104,12 +106,14 @@ class Session(Client):
         "_client_is_slow",
         "_close",
         "_deferred",
+        "_get_key_max",
+        "_grouped_key_max",
         "_is_amid_reply",
-        "_key_max",
         "_large",
         "_open",
         "_parser",
         "_reading",
+        "_set_key_max",
         "_table",
         "_unshared",
         "_updating",
@@ -123,6 +127,7 @@ class Session(Client):
         "gone",
         "is_dirty",
         "is_listening",
+        "is_screened",
         "last_active_ms",
         "last_argument",
         "last_command",
@@ -133,7 +138,9 @@ class Session(Client):
         "order",
         "protocol",
         "queue",
+        "rights",
         "topics",
+        "tracker",
         "unanswered",
         "written",
     )  # fmt: skip
@@ -154,9 +161,9 @@ class Session(Client):
         abort: Callable[[], None] | None = None,
         unsent_bytes: Callable[[], int] = lambda: 0,
     ) -> None:
+        self._table = table
         super().__init__(node, clients, address, local_address, later, abort or close)
         config = node.config
-        self._table = table
         self._value_max = config.value_bytes_max
         self._parser = RequestParser(limits_for(config.value_bytes_max))
         self._write = write
@@ -180,18 +187,24 @@ class Session(Client):
 
     def reset(self) -> None:
         super().reset()
-        self._key_max = self.node.config.key_bytes_max  # of GET and SET on the hot path
         self._unauthenticated_bytes = 0
         self._window = WINDOW_MIN if self.authenticated else WINDOW_UNAUTHENTICATED
 
-    def authenticate(self) -> None:
+    def authenticate(self, rights: Rights) -> None:
         if not self.authenticated:
-            super().authenticate()
             self._window = WINDOW_MIN
+        super().authenticate(rights)
 
-    def select(self, node: Node) -> None:
-        super().select(node)
-        self._key_max = 0 if self.node.bucket.grouped else node.config.key_bytes_max  # there, they are steps (R12)
+    def choose_paths(self) -> None:
+        """A GET or SET stays on the hot path if no key of it has to be screened. In a grouped bucket, they are steps (R12)."""
+        super().choose_paths()
+        bucket, rights, commands = self.node.bucket, self.rights, self._table.commands
+        is_plain = rights.uses_bucket(bucket.label) and (self.tracker is None or self.tracker.is_passive)
+        gets, sets = (is_plain and rights.runs_on_any_key(commands[name]) for name in ("get", "set"))
+        limit = self.node.config.key_bytes_max
+        self._get_key_max = limit if gets and not bucket.grouped else 0
+        self._grouped_key_max = limit if gets and bucket.grouped else 0
+        self._set_key_max = limit if sets and not (bucket.grouped or bucket.is_full) else 0
 
     def busy(self) -> bool:
         """Whether anything is still unanswered, and does not wait for another client."""
@@ -349,11 +362,15 @@ class Session(Client):
         if command is None or "blocking" in command.flags or command.name == "wait":
             return
         inner = self._table.find(arguments[2]) if command.name == "rw.at" and arguments[2:] else command
-        shown = [arguments[0], b"(redacted)"] if inner is None or "no_auth" in inner.flags else arguments
+        shown = (
+            [arguments[0], b"(redacted)"] if inner is None or "no_auth" in inner.flags else without_secrets(arguments)
+        )
         try:
             keys = command.keys_of(arguments) if command.accepts(len(arguments)) else []
             is_private = self.clients.is_admin_password is not None and (self.was_admin or self.may_be_admin)
-            log.add(self.node, shown, keys, batch.began_ms, self.address, self.name, is_private=is_private)
+            log.add(
+                self.node, shown, keys, batch.began_ms, self.address, self.name, self.rights.name, is_private=is_private
+            )
         except Exception as mistake:  # at the end of a turn, it would stop the node
             self.crash(mistake)
 
@@ -395,11 +412,12 @@ class Session(Client):
         """The connection is closed. The node finishes the operations that are under way, without a reply."""
         self.clients.remove(self)
         self.unsubscribe_all()
+        self.stop_tracking()
         for batch in self._batches if self._deferred else ():
             for index in range(len(batch.replies)):
                 if answer := self._deferred.pop((batch, index), None):
                     answer()
-        self.node.bucket.watchers.discard(self._update_level)
+        self.node.bucket.watchers.discard(self._apply_rules)
         self._batches.clear()
         self._backlog.clear()
         self._large.clear()
@@ -431,16 +449,12 @@ class Session(Client):
             count = len(arguments)
             if count == 2:
                 name, key = arguments
-                if name in _GET and key and len(key) <= self._key_max:
+                if name in _GET and key and len(key) <= self._get_key_max:
                     self._reading[key] = batch
                     self.node.get(key, self.level, batch, index)
                     index += 1
                     continue
-                if (
-                    name in _GET
-                    and 0 < len(key) <= self.node.config.key_bytes_max
-                    and reads_here(self.node, self.level)
-                ):
+                if name in _GET and 0 < len(key) <= self._grouped_key_max and reads_here(self.node, self.level):
                     self._reading[key] = batch
                     read_as_step(self.node, key, self.level, batch, index)
                     index += 1
@@ -454,7 +468,7 @@ class Session(Client):
                 if (
                     expiry_ms >= 0
                     and key
-                    and len(key) <= self._key_max
+                    and len(key) <= self._set_key_max
                     and len(value) <= self._value_max
                     and key not in self._reading
                 ):
@@ -472,6 +486,7 @@ class Session(Client):
                 self._run_queued(self.queue, requests, batch, index)
                 return
         self.clients.commands_total += index
+        self.node.bucket.requests += index
         self.last_active_ms, self.last_command, self.last_argument = self.now.wall_ms, name, key
 
     def _mute_first(self, requests: list[Request], batch: ReplyBatch) -> None:
@@ -523,6 +538,7 @@ class Session(Client):
             self._open += step.count
             self._round_commands += step.count
             self.clients.commands_total += step.count
+            self.node.bucket.requests += step.count
             for index, reply in enumerate(replies):
                 batch.fill(index, reply)
         self._resume_later()
@@ -574,6 +590,7 @@ class Session(Client):
         if count := len(batch.replies):
             last = requests[count - 1]
             self.clients.commands_total += count
+            self.node.bucket.requests += count
             self.last_command, self.last_argument = last[0], last[1][:ARGUMENT_SHOWN] if len(last) > 1 else b""
         self.last_active_ms = self.node.now.wall_ms
 
@@ -617,7 +634,7 @@ class Session(Client):
         if command is not None and "no_auth" in command.flags:
             self._table.run(self, arguments, self.level, batch, 0, self.order)
         else:
-            batch.fill(0, error(self.turn_away()) if self.clients.admits_all else NOAUTH)
+            batch.fill(0, error(self.refusal_before_login(NOAUTH)))
 
     def _new_batch(self) -> ReplyBatch:
         """For one reply."""

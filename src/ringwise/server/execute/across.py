@@ -10,6 +10,7 @@ An attempt that meets an older step, or loses a part, changes nothing. Then anot
 from __future__ import annotations
 
 from collections.abc import Sequence
+from copy import copy
 from functools import partial
 from itertools import chain
 from math import inf
@@ -77,6 +78,7 @@ class _Step:
         self._script = lines[0][1] if len(lines) == 1 and view.call.table.is_script(lines[0]) else b""
         self._named: Sequence[bytes] = view.call.table.keys_of(lines[0]) if self._script else ()
         self._written: set[bytes] = set()
+        self._task = copy(NO_TASK).of_client(view.call.client)
 
     def run(self, asked: Level) -> Plan[Result]:
         node, attempt, failed = self._node, None, 0
@@ -138,7 +140,7 @@ class _Step:
         replies.begin_run()
         self._written, drafts = set(), Drafts(node.bucket, wall_ms, wall_ms)
         view = AcrossView(
-            *(node, [], 2, node.bucket, wall_ms, wall_ms, NO_RECORDS, call.table, drafts, [], NO_TASK),
+            *(node, [], 2, node.bucket, wall_ms, wall_ms, NO_RECORDS, call.table, drafts, [], self._task),
             replies=replies,
             chance=Random(seed),
             told_time=time,

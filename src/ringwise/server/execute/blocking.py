@@ -20,14 +20,14 @@ from ringwise.core.cluster.formats import Format
 from ringwise.core.coordinator.updates.waiters import QUIET_MS
 from ringwise.core.data.types.or_map import Kind
 from ringwise.core.data.types.sorted_ranges import score_of
-from ringwise.core.errors import Busy, Failure, QuorumNotReached, UnknownOutcome, as_unknown
+from ringwise.core.errors import Busy, Failure, NotAllowed, QuorumNotReached, UnknownOutcome, as_unknown
 from ringwise.core.operations.table import READ_LATEST, Step
 from ringwise.core.sink import Then
 from ringwise.server.connection.order import Order
 from ringwise.server.connection.reply_batch import ReplyBatch
 from ringwise.server.errors import CommandError
 from ringwise.server.execute.call import Call
-from ringwise.wire.replies import NULL, NULL_ARRAY
+from ringwise.wire.replies import NULL, NULL_ARRAY, error
 from ringwise.wire.resp import Request
 
 TIMER_MS_MAX = 1_100  # timers cannot be cancelled, so longer ones would keep the commands that were answered
@@ -217,6 +217,12 @@ class Blocked(ReplyBatch):
         if not self.is_trying:
             self._answer(self._last_reply)
 
+    def check_rights(self) -> None:
+        """Its user has other rules now."""
+        call, rights = self._call, self.client.rights
+        if (denial := rights.denial(call.command, call.arguments, self.bucket.label)) is not None:
+            self.end(error(NotAllowed(denial.text(rights.name)).reply()))
+
     def _answer(self, reply: bytes) -> None:
         self.leave().reply(reply)
 
@@ -224,5 +230,8 @@ class Blocked(ReplyBatch):
         """It has a reply. Returns the call that gets it."""
         if self.is_waiting:
             self._call.node.waiters.remove(self)
-        self.is_waiting, self.client.blocked = False, None
+        has_waited, self.is_waiting, self.client.blocked = self.is_waiting, False, None
+        tracker = self.client.tracker
+        if tracker is not None and has_waited and tracker.has_tracked_last and self._call.command.only_reads:
+            tracker.tell(self.keys)  # R18: an invalidation may have passed this reply
         return self._call

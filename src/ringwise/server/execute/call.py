@@ -12,6 +12,8 @@ from ringwise.core.data.merging.versions import has_no_expiry, visible_version
 from ringwise.core.errors import Failure, ValueTooLong
 from ringwise.core.operations.table import Step
 from ringwise.core.sink import Sink
+from ringwise.server.access.categories import categories_of
+from ringwise.server.access.screening import screen
 from ringwise.server.commands.unsupported import unknown_command, unknown_subcommand
 from ringwise.server.connection.admin_only import GUARDED, NOT_ADMIN, needs_admin
 from ringwise.server.connection.clients import Client
@@ -85,10 +87,14 @@ class Call(Struct, Sink, eq=False):
         self.batch.fill(self.index, reply)
 
     def stored(self, index: int, record: bytes) -> None:
+        if self.client.tracker is not None:
+            self.client.tracker.wrote(self.node, self.arguments[1], record)
         self.replied(0, OK)
 
     def updated(self, index: int, before: bytes, after: bytes) -> None:
         """Of a DEL of one key."""
+        if self.client.tracker is not None:
+            self.client.tracker.wrote(self.node, self.arguments[1], after)
         try:
             exists = before if has_no_expiry(before) else visible_version(before, self.node.now.wall_ms)
         except Exception as mistake:
@@ -119,8 +125,12 @@ class Command:
     # For keys at varying positions:
     find_keys: Callable[[Request], list[bytes]] | None = None
     subcommands: tuple[Command, ...] = ()
+    parent: str = ""  # of a subcommand
 
     def __post_init__(self) -> None:
+        self.full_name = f"{self.parent}|{self.name}" if self.parent else self.name
+        self.categories = categories_of(self.full_name, self.flags, self.group)
+        self.is_family = bool(self.subcommands)
         self.only_reads = "readonly" in self.flags  # it reads keys, and changes none
         self.is_script = (
             self.group == "scripting"
@@ -178,6 +188,8 @@ class CommandTable:
             return
         call = Call(client, client.node, self, command, line, level, batch, index, order)
         try:
+            if client.is_screened and order is client.order and command.name != "rw.at":  # its command comes here, too
+                screen(client, self, line)
             command.start(call)
         except Failure as failure:
             call.fail(failure)

@@ -110,6 +110,8 @@ def run_group(
         key, len(keys) > 1, view.protocol, view.now_ms, lines, watched or {}, is_optional, exclusion, bool(messages)
     )
     task.scripts_may_write = scripts_may_write
+    if call.client.is_screened:
+        task.of_client(call.client)
     writes = not call.command.only_reads if writes is None else writes
     task.only_reads = not (writes or any(map(call.table.is_script, lines)))
     if writes and not call.updating:

@@ -23,6 +23,7 @@ from ringwise.core.operations.group import Drafts, NeedsMore, NoStep, WideStep
 from ringwise.core.operations.table import COMMANDS, Arguments, Step
 from ringwise.core.slices import pause
 from ringwise.server.commands.key_events import announce, announce_misses
+from ringwise.server.connection.clients import Client
 from ringwise.server.errors import FailedAfterWrite
 from ringwise.server.execute.arguments import can_be
 from ringwise.server.execute.call import CommandTable
@@ -41,6 +42,7 @@ T = TypeVar("T")
 REPLIES_BYTES_MAX = 32 * 1024 * 1024  # they go to another node in one frame
 PIPELINE_BYTES_MAX = 2 * 1024 * 1024  # of replies that could also be made in several turns
 PARSED_LINES_MAX = 64  # before the step runs
+NO_USER = b" "  # stands for one that was removed
 ABSENT = b"-"  # begins the fingerprint of a key without a record
 # Which nodes that of the client has excluded from publishing (R13): none, those of its data centre, or all.
 NO_EXCLUSION, AMONG_LOCAL, AMONG_ALL = range(3)
@@ -66,6 +68,14 @@ class Task(Struct, array_like=True, gc=False):
     scripts_may_write: bool = True  # False: no majority of the owners has answered (scripting/majority.py)
     only_reads: bool = False  # as in `Step`
     is_pipeline: bool = False  # the lines only share the step, and run one by one if it is refused (shared_step.py)
+    user: bytes = b""  # whose rights its scripts have, unless they may do everything (P5)
+    is_full: bool = False  # the bucket had reached its quota when the step began (S11)
+
+    def of_client(self, client: Client) -> Task:
+        """Adds what its scripts have to know of a client that `is_screened`. Returns itself."""
+        self.user = b"" if client.rights.is_unlimited else client.rights.name or NO_USER
+        self.is_full = client.node.bucket.is_full
+        return self
 
 
 class Result(NamedTuple):

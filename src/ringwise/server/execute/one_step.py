@@ -41,7 +41,7 @@ from ringwise.wire.replies import NULL_ARRAY, Value, error, integer
 from ringwise.wire.resp import Request
 
 NOT_ONE_STEP = (
-    "Transaction discarded because after WATCH it must be one step: no command with a CONTEXT but without IFCURRENT, "
+    "Transaction discarded because after WATCH it must be atomic: no command with a CONTEXT but without IFCURRENT, "
     "and all keys with one {hashtag}"
 )
 CHANGE_THE_MEANING = frozenset(("select", "rw.consistency"))  # of later commands

@@ -12,6 +12,7 @@ from ringwise.core.cluster.formats import Format
 from ringwise.core.coordinator.updates.hold import HOLD_BYTES_MAX, HOLD_PARTS_MAX
 from ringwise.core.errors import Failure
 from ringwise.core.sink import Sink
+from ringwise.server.access.screening import passes
 from ringwise.server.connection.clients import Client
 from ringwise.server.errors import is_refusal
 from ringwise.server.execute.call import Command, CommandTable
@@ -53,6 +54,8 @@ class SharedStep(Sink):
             command.is_script != self._commands[0].is_script or (command.is_script and len(self._lines) == SCRIPTS_MAX)
         ):
             return False
+        if client.is_screened and not passes(client, command, line):
+            return False
         self._parts += len(line)
         if self._parts > HOLD_PARTS_MAX or (client.order.reading and client.order.follows_read(command, line)):
             return False
@@ -84,6 +87,8 @@ class SharedStep(Sink):
             client.note_write(node, each, level)
         task = Task(key, len(self._keys) > 1, client.protocol, node.now.wall_ms, self._lines, {}, False, NO_EXCLUSION)
         task.is_pipeline, self._done = True, done
+        if client.is_screened:
+            task.of_client(client)
         node.run(key, GroupStep.of(node, self._table, task), level, self, 0)
 
     def replied(self, index: int, reply: bytes) -> None:

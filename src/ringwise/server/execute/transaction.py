@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from ringwise.core.errors import Failure, OverLimit
 from ringwise.core.operations.group import NoStep, no_step
+from ringwise.server.access.screening import IN_MULTI, check, screen_transaction, selected_after
 from ringwise.server.connection.clients import Client
 from ringwise.server.connection.command_queue import CommandQueue, Watch
 from ringwise.server.connection.reply_batch import ReplyBatch
@@ -48,6 +49,9 @@ def queue_up(
     try:
         if command is None or not (command.is_on_keys and command.least <= len(arguments) <= command.most):
             _check(client, table, arguments)
+        if client.is_screened:
+            check(client, table, arguments, queue.node, IN_MULTI)
+            queue.node = selected_after(queue.node, arguments)
         queue.add(arguments)
     except Failure as failure:
         queue.failed = True
@@ -75,7 +79,7 @@ def multi(call: Call) -> None:
         raise CommandError(SWITCHED_OFF)
     if call.client.queue is not None:
         raise CommandError("ERR MULTI calls can not be nested")
-    call.client.queue = CommandQueue()
+    call.client.queue = CommandQueue(call.node)
     call.reply(OK)
 
 
@@ -133,5 +137,7 @@ def exec_(call: Call) -> None:
     watched, client.watch = client.watch, None
     if queue.failed:
         raise CommandError(ABORTED)
+    if client.is_screened:
+        screen_transaction(client, call.table, queue.commands)
     call.hold_back_others()
     Transaction(call, queue.commands).begin(watched)

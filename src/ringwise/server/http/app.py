@@ -14,6 +14,7 @@ from typing import TypeAlias
 from ringwise.core.config import NodeConfig
 from ringwise.core.errors import Failure
 from ringwise.core.gossip.readiness import SETTLED, Readiness
+from ringwise.server.access.rights import Rights
 from ringwise.server.http import batch, keys, live
 from ringwise.server.http.bodies import Health, Ready
 from ringwise.server.http.message import (
@@ -107,10 +108,10 @@ class App:
         request = Request(method, path, query_of(query), headers, key, bucket)
         return Match(request, *methods[method], _body_limit(request, self._operations.node.config))
 
-    async def answer(self, match: Match) -> Answer:
-        """The answer to a request whose body, if it has one, has been read."""
+    async def answer(self, match: Match, rights: Rights) -> Answer:
+        """The answer to a request of a user. Its body, if it has one, has been read."""
         try:
-            operations = self._operations.for_request(match.request.bucket)
+            operations = self._operations.for_request(match.request.bucket, rights)
             check_parameters(match.request, match.route.parameters)
             answer = await match.handler(operations, match.request)
             if operations.sloppy:
@@ -119,7 +120,9 @@ class App:
         except (Refusal, Failure) as failure:
             return refusal_of(failure).answer()
 
-    async def _show_metrics(self, _operations: Operations, _request: Request) -> Answer:
+    async def _show_metrics(self, operations: Operations, _request: Request) -> Answer:
+        operations.require(b"INFO")
+        operations.require_all_buckets()
         return Answer(200, self._metrics(), METRICS_TYPE)
 
     def why_not_ready(self) -> str | None:

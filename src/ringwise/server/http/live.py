@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Callable
 from importlib.resources import files
 from typing import TypeAlias
 
+from ringwise.server.access.rights import Rights
 from ringwise.server.commands.explain import explanation_reply
 from ringwise.server.http.login import credentials_of
 from ringwise.server.http.message import PAGE_TYPE, Answer, Refusal, Request, json_answer
@@ -15,8 +16,10 @@ from ringwise.server.http.parse import checked_key, text_of
 from ringwise.server.http.routes import Route
 from ringwise.wire.replies import json_value
 
-# Returns the state of the whole cluster as JSON, given the viewer's password; raises Refusal.
-Overview: TypeAlias = Callable[[str | None], Awaitable[bytes]]
+# Returns the state of the whole cluster as JSON, as the viewer with these rights and this password may see it. Raises Refusal.
+Overview: TypeAlias = Callable[[Rights, str | None], Awaitable[bytes]]
+
+_OF_OVERVIEW = b"INFO", b"CONFIG GET rw.replicas", b"CLUSTER NODES"  # it asks the members with these, as its viewer
 
 LIVE_ROUTES = (
     Route("live", "GET", "/live", "The live page", {}),
@@ -44,11 +47,13 @@ async def page(_operations: Operations, _request: Request) -> Answer:
     return Answer(200, PAGE, PAGE_TYPE, dict(HEADERS))
 
 
-async def cluster(overview: Overview | None, _operations: Operations, request: Request) -> Answer:
+async def cluster(overview: Overview | None, operations: Operations, request: Request) -> Answer:
     if overview is None:
         raise Refusal(404, "no_such_path", "only a node of 'ringwise serve' asks the other members")
+    for line in _OF_OVERVIEW:
+        operations.require(*line.split())
     login = credentials_of(request.headers)
-    return Answer(200, await overview(login and login[1].decode("utf-8", "surrogateescape")))
+    return Answer(200, await overview(operations.rights, login and login[1].decode("utf-8", "surrogateescape")))
 
 
 async def key(operations: Operations, request: Request) -> Answer:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import binascii
 from collections.abc import Mapping
 
-from ringwise.server.connection.clients import DEFAULT_USER
+from ringwise.server.access.rights import DEFAULT_USER
 from ringwise.server.http.message import Refusal
 
 # Load balancers cannot log in. Without a password they get only the status.

@@ -4,6 +4,7 @@
 | ------ | ------------- | -------------- |
 | 4xx    | the request is wrong, and the message says how | not as it is |
 | 503    | refused: certainly not applied, anywhere | yes, after `Retry-After` |
+| 507    | refused: the bucket has reached its quota | when it has room |
 | 504    | a write whose outcome is unknown (`"outcome": "unknown"`) | read first |
 """
 
@@ -101,6 +102,8 @@ _BY_CODE = {
     "BADCONTEXT": (409, "bad_context", 0),
     "OVERTAKEN": (412, "context_overtaken", 0),
     "NOBUCKET": (404, "no_such_bucket", 0),
+    "NOPERM": (403, "forbidden", 0),
+    "OOM": (507, "quota_reached", 0),
     "DAMAGED": (500, "damaged_record", 0),
 }
 _BY_KIND: list[tuple[type[Failure], int, str]] = [

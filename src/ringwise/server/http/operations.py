@@ -1,7 +1,7 @@
 """Operations of the node that a handler can await: each opens a turn, and a sink completes a future (core/sink.py).
 
 If the client closes its connection, the handler and the future are cancelled. The node finishes the operation and drops its
-outcome.
+outcome. Each operation needs the rights and the room that its Redis command needs, so no route can forget them.
 """
 
 from __future__ import annotations
@@ -17,9 +17,12 @@ from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.merging.outline import is_outline
 from ringwise.core.data.merging.versions import Write
 from ringwise.core.data.record import Sibling
-from ringwise.core.errors import Failure, NoSuchBucket
+from ringwise.core.errors import Failure, NoSuchBucket, NotAllowed
 from ringwise.core.operations.table import Step
 from ringwise.core.sink import MEMBERS, OUTLINE, Collector
+from ringwise.server.access.rights import OF_NOBODY, Rights
+from ringwise.server.access.screening import require
+from ringwise.server.commands.table import TABLE
 from ringwise.server.commands.whole_values import check_shown, shown_versions
 from ringwise.server.errors import printable
 from ringwise.server.node_interface import Node
@@ -47,18 +50,31 @@ class _Outcomes(Collector):
 class Operations:
     """`enter` opens a turn; `future` creates a future of the event loop."""
 
-    def __init__(self, node: Node, enter: Callable[[], None], future: Callable[[], Future[Any]]) -> None:
+    def __init__(
+        self, node: Node, enter: Callable[[], None], future: Callable[[], Future[Any]], rights: Rights = OF_NOBODY
+    ) -> None:
         self.node = node
+        self.rights = rights
         self._enter = enter
         self._future = future
         self.sloppy = False  # a fallback node has counted for one of the operations (R2)
 
-    def for_request(self, bucket: str = "") -> Operations:
-        """For one request, on the bucket of that name or number; raises NoSuchBucket."""
-        node = self.node.select(bucket) if bucket else self.node
-        if node is None:
+    def for_request(self, bucket: str = "", rights: Rights | None = None) -> Operations:
+        """For one request, on the bucket of that name or number, or else the first one of its user. Raises NoSuchBucket."""
+        rights = rights or self.rights
+        node = self.node.select(bucket or rights.first_bucket) if bucket or rights.is_confined else self.node
+        if node is None and bucket:
             raise NoSuchBucket(printable(bucket.encode()))
-        return Operations(node, self._enter, self._future)
+        return Operations(node or self.node, self._enter, self._future, rights)
+
+    def require(self, *line: bytes) -> None:
+        """Raises a Failure unless the user could run this command now."""
+        if not self.rights.is_unlimited or self.node.bucket.is_full:
+            require(self.rights, TABLE, list(line), self.node)
+
+    def require_all_buckets(self) -> None:
+        if self.rights.is_confined:
+            raise NotAllowed(f"User {printable(self.rights.name)} has no permissions to see all buckets")
 
     async def get(self, key: bytes, level: Level) -> bytes:
         """The merged record, or the outline of a large collection that this node lacks; raises Failure."""
@@ -84,14 +100,19 @@ class Operations:
 
     async def delete(self, key: bytes, level: Level) -> None:
         """As DEL; raises Failure."""
+        self.require(b"DEL", key)
         record_of(*await self._all(self.node.run, [(key, Step("delete"))], level))
 
     async def get_many(self, keys: Sequence[bytes], level: Level) -> list[Outcome]:
         """A record or a failure for each key."""
+        for key in keys:
+            self.require(b"GET", key)
         return await self._all(self.node.get, [(key,) for key in keys], level)
 
     async def write_many(self, writes: Sequence[tuple[bytes, Write]], level: Level) -> list[Outcome]:
         """A record or a failure for each write; those of one key happen in order (B1)."""
+        for key, write in writes:
+            self.require(*((b"DEL", key) if write.tombstone else (b"SET", key, b"")))
         return await self._all(self.node.write, writes, level)
 
     async def _all(
@@ -101,6 +122,7 @@ class Operations:
         done: Future[None] = self._future()
         sink = _Outcomes(len(each), done, need)
         self._enter()
+        self.node.bucket.requests += len(each)
         for index, arguments in enumerate(each):
             try:
                 operation(*arguments, level, sink, index)
@@ -112,10 +134,12 @@ class Operations:
 
     async def scan(self, cursor: int, count: int, level: Level) -> Page:
         """Raises Failure."""
+        self.require(b"SCAN", b"0")
         return await self._result(partial(self.node.scan, cursor, count, level))
 
     async def explain(self, key: bytes) -> Explanation:
         """The copy of each owner; raises Failure."""
+        self.require(b"RW.EXPLAIN", key)
         return await self._result(partial(self.node.explain, key))
 
     async def _result(self, operation: Callable[[Callable[[T | Failure], None]], object]) -> T:

@@ -8,6 +8,7 @@ dropped key had. So a key that is used much is never missed, and its count is to
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Container
 from typing import NamedTuple
 from urllib.parse import quote
 
@@ -82,12 +83,14 @@ class HotKeys:
         else:
             self._window.add(use, count)
 
-    def most_used(self, count: int, wall_ms: int) -> list[HotKey]:
-        """The keys that were used most in the last 10 to 20 seconds."""
+    def most_used(self, count: int, wall_ms: int, buckets: Container[str] | None = None) -> list[HotKey]:
+        """The keys that were used most in the last 10 to 20 seconds, in these buckets or in all."""
         windows = [each for each in {self._before, self._window} if 0 <= wall_ms - each.began_ms < 2 * WINDOW_MS]
         if not windows:
             return []
         seconds = max(1.0, (wall_ms - min(each.began_ms for each in windows)) / 1000)
         total = max(1, sum(each.total for each in windows))
         counts = sum((each.counts for each in windows), Counter[Use]())
+        if buckets is not None:
+            counts = Counter({use: used for use, used in counts.items() if use.bucket in buckets})
         return [HotKey(use, used / seconds, min(1.0, used / total)) for use, used in counts.most_common(count)]

@@ -30,6 +30,7 @@ class Entry(NamedTuple):
     arguments: list[bytes]
     address: str
     name: bytes
+    user: bytes = b""  # is not shown
 
 
 @dataclass(slots=True)
@@ -63,9 +64,10 @@ class SlowLog:
             self.before_ms = self._now_ms - self.slower_than_us / 1000
         return began_ms <= self.before_ms
 
-    def shown(self, is_admin: bool) -> list[Entry]:
-        """The newest first."""
-        return sorted([*self.entries, *(self.private if is_admin else ())], reverse=True)[: self.entries.maxlen]
+    def shown(self, is_admin: bool, user: bytes | None = None) -> list[Entry]:
+        """The newest first. `user`: only those of this one."""
+        entries = (each for each in (*self.entries, *(self.private if is_admin else ())) if user in (None, each.user))
+        return sorted(entries, reverse=True)[: self.entries.maxlen]
 
     def clear(self, is_admin: bool) -> None:
         self.entries.clear()
@@ -80,6 +82,7 @@ class SlowLog:
         began_ms: float,
         address: str,
         name: bytes,
+        user: bytes,
         *,
         is_private: bool,
     ) -> None:
@@ -90,7 +93,7 @@ class SlowLog:
             shown.append(f"(late: {', '.join(late)})".encode())
         self._last_id += 1
         entries = self.private if is_private else self.entries
-        entries.appendleft(Entry(self._last_id, node.now.wall_ms // 1000, duration_us, shown, address, name))
+        entries.appendleft(Entry(self._last_id, node.now.wall_ms // 1000, duration_us, shown, address, name, user))
         self._room, self._paid_ms = self._room - 1, max(self._paid_ms, self._now_ms - BURST_MS) + ENTRY_MS
         if not self._room:
             self.before_ms = -inf

@@ -19,7 +19,7 @@ CODES_MAX = 128  # as in Redis
 _NAME = re.compile(r"[a-z][a-z._]{0,23}(\|[a-z][a-z_-]{0,23})?")
 _CODE = re.compile(rb"-([A-Z][A-Z0-9_]{0,31})[ \r]")
 _WITH_SUBCOMMANDS = frozenset(
-    ("client", "cluster", "command", "config", "debug", "function", "latency", "memory", "object", "pubsub", "script",
+    ("acl", "client", "cluster", "command", "config", "debug", "function", "latency", "memory", "object", "pubsub", "script",
      "sentinel", "slowlog", "xgroup", "xinfo")
 )  # fmt: skip
 

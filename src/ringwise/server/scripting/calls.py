@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from ringwise.core.errors import Failure
+from ringwise.core.errors import Failure, OverQuota
+from ringwise.server.access.rights import OF_NOBODY, Rights, rights_of
 from ringwise.server.commands import clock, pubsub
 from ringwise.server.commands.pages import ScanOptions, cursor_of, matcher_of
 from ringwise.server.commands.unsupported import NEVER, unknown_command
@@ -26,8 +27,11 @@ PENDING_BYTES_MIN = 4096  # fewer are not worth a look at Lua's memory
 class ScriptCalls:
     """Of one run of a script. `hold` gets the bytes of its changes and messages."""
 
-    def __init__(self, view: GroupView, may_write: bool, hold: Callable[[int], None]) -> None:
-        self._view, self._may_write, self._hold = view, may_write, hold
+    def __init__(self, view: GroupView, may_write: bool, may_grow: bool, hold: Callable[[int], None]) -> None:
+        """`may_grow`: also if its first write adds data. As in Redis, a script that has written is not stopped halfway (S11)."""
+        self._view, self._may_write, self._may_grow, self._hold = view, may_write, may_grow, hold
+        user = view.task.user
+        self._rights = (rights_of(view.node.topology.document, user) or OF_NOBODY) if user else None
         self.has_written = False  # or has tried to
 
     def run(self, line: Request, protocol: int) -> bytes:
@@ -38,6 +42,8 @@ class ScriptCalls:
             return error(unknown_command(line)) if line[0].lower().decode("latin-1") in NEVER else UNKNOWN
         if not command.accepts(len(line)) or (command.subcommands and not _fits_subcommand(command, line)):
             return WRONG_ARITY
+        if self._rights is not None and (denial := self._denial(self._rights, line)):
+            return denial
         function = command.handler if isinstance(command.handler, Function) else function_of(view.table, line)
         if function is None or command.is_script:
             reply = _without_keys(view, command.name, line, protocol)
@@ -45,11 +51,21 @@ class ScriptCalls:
             if "write" in command.flags:
                 if not self._may_write:
                     return READ_ONLY
+                if (
+                    not (self._may_grow or self.has_written)
+                    and "denyoom" in (view.table.innermost(line)[0] or command).flags
+                ):
+                    return error(OverQuota(view.bucket.label, view.bucket.rules.quota_mb).reply())
                 self.has_written = True
             reply = view.run(function, line, protocol)
         if view.pending_bytes > PENDING_BYTES_MIN:
             self._hold(view.pending_bytes)
         return reply
+
+    def _denial(self, rights: Rights, line: Request) -> bytes:
+        command, line = self._view.table.innermost(line)
+        denial = command and rights.denial(command, line, self._view.bucket.label)
+        return error(f"ERR ACL failure in script: {denial.text(rights.name)}") if denial else b""
 
 
 def _fits_subcommand(command: Command, line: Request) -> bool:

@@ -59,6 +59,8 @@ class ScriptFunction(Function):
             is_usual = is_usual and not node.scripts.has_crossed(text)
             if is_usual and can_be(call, key) and sum(map(len, line)) <= PASSED_BYTES_MAX:
                 task = Task(key, False, call.client.protocol, node.now.wall_ms, [line], {}, False, NO_EXCLUSION)
+                if call.client.is_screened:
+                    task.of_client(call.client)
                 level = level_to_write(node, key, call.level)
                 call.begin_step(key, GroupStep.of(node, call.table, task), level, _Usual(call, task, level))
                 return
@@ -170,7 +172,7 @@ def _on_first_key_used(view: PlanView, named: list[bytes], line: Request) -> Pla
     """The step begins here, without a reservation. If it needs a key, it begins again on the group of that one."""
     call, node, bucket = view.call, view.node, view.bucket
     task = Task(b"", False, view.protocol, view.now_ms, [line], {}, False)  # without a key, it follows no other step
-    step = GroupStep.of(node, call.table, task)
+    step = GroupStep.of(node, call.table, task.of_client(call.client))
     try:
         outcome = yield from view.at_length(lambda: step.run_in(Drafts(bucket, view.wall_ms, view.now_ms)))
     except NeedsMore as need:

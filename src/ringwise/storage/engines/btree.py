@@ -285,7 +285,7 @@ class BtreeEngine:
         if file.stat().st_size < self.file_bytes:
             if read_only:
                 raise EngineDamaged(
-                    f"{file} is cut short; if only free pages are missing, a start of its node mends that"
+                    f"{file} is cut short; if only free pages are missing, a start of its node repairs that"
                 )
             os.truncate(file, self.file_bytes)
 

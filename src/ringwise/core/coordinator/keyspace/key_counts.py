@@ -40,6 +40,7 @@ class BucketKeys(NamedTuple):
     keys: int
     expires: int  # keys with a time to live
     ttl_ms: int  # their mean time to live
+    size_bytes: int = 0  # of one copy of their records
 
 
 @dataclass(eq=False, slots=True)
@@ -105,7 +106,7 @@ class KeyCounter(NodeProtocol):
             number: each for number, each in self.buckets.items() if number not in found and self._buckets.get(number)
         }
         self.buckets = known | {
-            number: BucketKeys(each.keys, each.expiring, max(0, each.ends_ms - self._now.wall_ms))
+            number: BucketKeys(each.keys, each.expiring, max(0, each.ends_ms - self._now.wall_ms), each.size_bytes)
             for number, each in found.items()
             if each.keys
         }

@@ -1,0 +1,37 @@
+"""The keys, bytes and requests of buckets, over all nodes."""
+
+from __future__ import annotations
+
+from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any
+
+from ringwise.admin.cluster_status import ASKED_AT_ONCE
+from ringwise.admin.node_client import DECISION_TIMEOUT_S, CallError, NodeClient, NodeError
+
+
+def with_usage(node: NodeClient, buckets: list[dict[str, Any]]) -> list[dict[str, Any]]:
+    """Adds them to the rules of these buckets. The requests are those since the start of each node that answers."""
+    try:
+        usage = {each["bucket"]: each for each in node.json("RW.BUCKET", "USAGE", timeout_s=DECISION_TIMEOUT_S)}
+    except NodeError as error:
+        if error.reason.startswith(("ERR syntax error", "NOPERM this needs the admin")):  # a node of 0.4.0 (T6)
+            return buckets
+        raise
+
+    def ask(address: str) -> Any:
+        host, _, port = address.rpartition(":")
+        try:
+            return NodeClient(host, int(port), node.credentials).json("RW.BUCKET", "USAGE")
+        except CallError:  # its clients have gone with it
+            return []
+
+    lines = [line.split(" ") for line in node.json("CLUSTER", "NODES").splitlines()]
+    requests = Counter({label: each["requests"] for label, each in usage.items()})
+    with ThreadPoolExecutor(ASKED_AT_ONCE) as pool:
+        for rows in pool.map(ask, {words[1].partition("@")[0] for words in lines if "myself" not in words[2]}):
+            requests.update({row["bucket"]: row["requests"] for row in rows})
+    return [
+        rules | usage[label] | {"requests": requests[label]} if (label := rules["bucket"]) in usage else rules
+        for rules in buckets
+    ]

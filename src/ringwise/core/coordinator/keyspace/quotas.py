@@ -1,0 +1,89 @@
+"""Finds out which buckets have reached their quota (S11).
+
+    the first live member counts the bytes of a bucket (key_counts.py) ─ BucketFull ─▶ all members refuse or allow growth
+
+No write waits for a count. So a bucket may exceed its quota by what is written between two of them, which come more often as it
+gets fuller. In a partition, each side has a member that counts.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+
+from ringwise.core.cluster.bucket_catalog import Bucket
+from ringwise.core.cluster.first_live_owner import is_first
+from ringwise.core.consistency import ONE
+from ringwise.core.coordinator.keyspace.key_counts import KeyCounter
+from ringwise.core.peers.link import Link
+from ringwise.core.peers.messages import BucketFull
+from ringwise.core.replica.counts import Counts
+from ringwise.core.replica.shared_state import NodeProtocol, SharedState, TopologyChange
+
+BETWEEN_COUNTS_MS = 200  # each takes every owner a few milliseconds
+PAUSE_MS_MIN, PAUSE_MS_MAX = 500, 5_000  # between two counts of one bucket
+BYTES_PER_MS = 50_000  # that a bucket is taken to grow meanwhile
+
+
+class Quotas(NodeProtocol):
+    """Sets `is_full` of the buckets."""
+
+    def __init__(self, shared: SharedState, counter: KeyCounter) -> None:
+        super().__init__(shared)
+        self.full: set[Bucket] = set()
+        self._counter = counter
+        self._limits: dict[Bucket, tuple[bytes, int]] = {}  # the incarnation and the quota of each that has one
+        self._due_ms: dict[Bucket, float] = {}
+        self._next_ms = 0.0
+        self.apply_topology(TopologyChange(frozenset(), False))
+
+    def apply_topology(self, change: TopologyChange) -> None:
+        """A bucket that was flushed, or has another quota, has room until it is counted."""
+        before = self._limits
+        self._limits = {each: (each.prefix, each.rules.quota_mb) for each in self._buckets if each.rules.quota_mb}
+        same = {each for each, limit in self._limits.items() if before.get(each) == limit}
+        self._due_ms = {each: self._due_ms[each] if each in same else 0.0 for each in self._limits}
+        for bucket in self.full - same:
+            self._set(bucket, False)
+
+    def tick(self) -> None:
+        now_ms = self._now.now_ms
+        if not self._limits or now_ms < self._next_ms:
+            return
+        self._next_ms, bucket = now_ms + BETWEEN_COUNTS_MS, min(self._due_ms, key=self._due_ms.__getitem__)
+        is_counter = self._topology.formed and is_first(
+            tuple(self._topology.members), self._peers.me, self._peers.is_up
+        )
+        if is_counter and self._due_ms[bucket] <= now_ms:
+            self._due_ms[bucket] = now_ms + PAUSE_MS_MAX
+            self._counter.count(bucket, ONE, partial(self._counted, bucket, self._limits[bucket]))
+
+    def _counted(self, bucket: Bucket, limit: tuple[bytes, int], counts: Counts | None) -> None:
+        """Without a count of all slots, the bucket stays as it is."""
+        if self._limits.get(bucket) != limit:
+            return
+        room_bytes = (limit[1] << 20) - counts.size_bytes if counts is not None else 0
+        self._due_ms[bucket] = self._now.now_ms + min(max(room_bytes / BYTES_PER_MS, PAUSE_MS_MIN), PAUSE_MS_MAX)
+        if counts is not None:
+            self._set(bucket, room_bytes <= 0)
+            for peer in self._peers.up(self._topology.members):
+                self._peers.post_over_any_link(peer, BucketFull(bucket.number, *limit, bucket.is_full))
+
+    def receive(self, _link: Link, message: BucketFull) -> None:
+        bucket = self._buckets.get(message.bucket)
+        if bucket is not None and self._limits.get(bucket) == (message.incarnation, message.quota_mb):
+            self._set(bucket, message.is_full)
+
+    def _set(self, bucket: Bucket, is_full: bool) -> None:
+        if bucket.is_full == is_full:
+            return
+        bucket.is_full = is_full
+        self.full ^= {bucket}
+        self._buckets.tell_watchers()
+        if labels := ", ".join(sorted(each.label for each in self.full)):
+            self._conditions.set(
+                "bucket_full",
+                f"writes that add data are refused in bucket {labels}, because its quota is reached",
+                "delete keys there, or raise the quota: ringwise bucket set NAME --quota-mb MIB",
+            )
+        else:
+            self._conditions.clear("bucket_full")

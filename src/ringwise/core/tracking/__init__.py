@@ -1,0 +1,1 @@
+"""Invalidations for the caches of clients: CLIENT TRACKING (R18)."""

@@ -1,0 +1,300 @@
+"""The keys that the clients of this node may have cached (R18).
+
+    a client reads a key ─ Watch ─▶ each owner that is up (watched_keys.py) ─ Changed ─▶ the clients get an invalidation
+
+The watch leaves before the read, on the same link. So an owner whose copy the read sees has the watch already, and reports each
+later change of that copy. Every write reaches that owner, or has reached it before.
+
+The messages of a *session* are numbered in both directions. If one is missing, an owner is silent, members come or go, slots move
+or a bucket is flushed, an invalidation may be lost. Then a new session begins, and all clients are told to drop their caches.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict, defaultdict
+from collections.abc import Callable, Collection, Iterable
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Protocol
+
+from ringwise.core.cluster.bucket_catalog import Bucket
+from ringwise.core.cluster.ring import slot_of_row
+from ringwise.core.data.keys import BUCKET_NUMBER_BYTES, extra_room_of, key_of
+from ringwise.core.peers.link import Link
+from ringwise.core.peers.messages import Changed, KeyChange, NodeId, Watch, encode
+from ringwise.core.replica.shared_state import NodeProtocol, SharedState, TopologyChange
+from ringwise.core.tracking.discard import Discarded
+from ringwise.core.tracking.watched_keys import OF_EXPIRY, OF_PREFIX, WatchedKeys
+
+ITEMS_MAX = 100_000  # pairs of a key and a client, in about 40 MB. Beyond it, the oldest keys are invalidated
+EVICTED_AT_ONCE = 2_000
+EXPIRIES_KEPT = 2_000  # of keys with a prefix, to drop the reports of further owners
+PROBE_MS = 250  # between two questions to an owner, whose answers show that no report is missing
+GATHER_MS = 50  # for the other owners to report the same change of a key with a prefix, so that clients get it once
+
+
+class Tracker(Protocol):
+    """A connection with a cache (server/connection/tracker.py)."""
+
+    prefixes: list[bytes]
+
+    def buckets(self) -> Collection[int]:
+        """The numbers of those in which its prefixes count."""
+
+    def invalidate(self, bucket: int, key: bytes, checksums: Collection[bytes]) -> None:
+        """`checksums`: of the records that owners have reported."""
+
+    def send(self) -> None:
+        """The invalidations so far."""
+
+    def drop_all(self) -> None: ...
+
+
+@dataclass(eq=False, slots=True)
+class _Entry:
+    since: int  # the number of its first watch. A report on an earlier watch tells of a change from before the read
+    owners: tuple[NodeId, ...]  # that have got a watch
+    trackers: set[Tracker]
+
+
+@dataclass(eq=False, slots=True)
+class _Owner:
+    """The messages to and from one member in this session."""
+
+    heard_ms: float
+    sent: int = 0
+    received: int = 0
+    confirmed: int = 0  # of those that were sent
+
+
+@dataclass(eq=False, slots=True)
+class _Gathered:
+    until_ms: float
+    checksums: dict[NodeId, bytes] = field(default_factory=dict)
+
+
+class TrackedKeys(NodeProtocol):
+    """It sends nothing until a client has read a key, or has named a prefix."""
+
+    def __init__(self, shared: SharedState) -> None:
+        super().__init__(shared)
+        self.items_max = ITEMS_MAX
+        self.trackers: dict[Tracker, None] = {}
+        self.entries: OrderedDict[bytes, _Entry] = OrderedDict()  # by row key
+        self.items = 0
+        self.restarts = 0  # sessions that have ended in doubt
+        self.watched = WatchedKeys(shared)
+        self._with_prefixes: dict[Tracker, None] = {}
+        self._gathered: dict[bytes, _Gathered] = {}  # by row key, the oldest first
+        self._expiries: OrderedDict[tuple[bytes, bytes], None] = OrderedDict()  # row keys and times
+        self._unsent: dict[Tracker, None] = {}  # that have invalidations
+        self._session = self._watches = 0
+        self._owners: dict[NodeId, _Owner] = {}  # it is empty between sessions
+        self._up: list[NodeId] = []  # when the session began
+        self._unwatched: list[bytes] = []  # row keys of which no owner is up
+        self._confirmations: list[tuple[dict[NodeId, int], Callable[[], None]]] = []
+        self._probe_ms = 0.0
+        self._discarded = Discarded()
+
+    @property
+    def prefixes(self) -> set[bytes]:
+        return {prefix for tracker in self._with_prefixes for prefix in tracker.prefixes}
+
+    # -- clients
+
+    def add(self, tracker: Tracker, done: Callable[[], None]) -> None:
+        """Also for one that has got more prefixes. Calls `done` when the members that are up know them."""
+        self.trackers[tracker] = None
+        if tracker.prefixes:
+            self._with_prefixes[tracker] = None
+            self._tell_prefixes(done)
+        else:
+            done()
+
+    def remove(self, tracker: Tracker) -> None:
+        """Its keys stay until they change or are evicted."""
+        del self.trackers[tracker]
+        if tracker in self._with_prefixes:
+            del self._with_prefixes[tracker]
+            self._tell_prefixes(lambda: None)
+        if not self.trackers:  # the owners forget its watches when it stays silent
+            self._end_session()
+
+    def track(self, tracker: Tracker, bucket: Bucket, keys: Iterable[bytes]) -> None:
+        """Call it before the keys are read. HOT"""
+        self._watches += 1
+        wanted: defaultdict[NodeId, list[bytes]] = defaultdict(list)
+        for key in keys:
+            rkey, owners = bucket.row_key(key), self._owners_up(bucket.slot_of(key))
+            if (entry := self.entries.get(rkey)) is None:
+                entry = self.entries[rkey] = _Entry(self._watches, (), set())
+                self.items += extra_room_of(rkey)
+            self.items += tracker not in entry.trackers
+            entry.trackers.add(tracker)
+            if not owners:
+                self._unwatched.append(rkey)
+            elif entry.owners != owners:
+                entry.owners = owners
+                for owner in owners:
+                    wanted[owner].append(rkey)
+        for owner, rkeys in wanted.items():
+            self._send(owner, rkeys)
+
+    def _owners_up(self, slot: int) -> tuple[NodeId, ...]:
+        return tuple(filter(self._peers.is_up, self._topology.serving[slot])) if self._topology.formed else ()
+
+    # -- owners
+
+    def _members_up(self) -> list[NodeId]:
+        return list(filter(self._peers.is_up, self._topology.members))
+
+    def _send(self, node: NodeId, rkeys: list[bytes], prefixes: dict[int, list[bytes]] | None = None) -> None:
+        if not self._owners:
+            self._session, self._up = self._clock.issue(), self._members_up()
+        owner = self._owners.get(node) or self._owners.setdefault(node, _Owner(self._now.now_ms))
+        owner.sent += 1
+        message = Watch(self._session, owner.sent, self._watches, self._now.wall_ms, rkeys, prefixes)
+        if node == self._peers.me:
+            self.watched.receive(node, message, partial(self._take, node))
+        elif (link := self._peers.links.get(node)) is not None:
+            self._peers.post(link, encode(message))
+
+    def _tell_prefixes(self, done: Callable[[], None]) -> None:
+        by_bucket: defaultdict[int, set[bytes]] = defaultdict(set)
+        for tracker in self._with_prefixes:
+            for number in tracker.buckets():
+                by_bucket[number].update(tracker.prefixes)
+        for node in self._members_up():
+            self._send(node, [], {number: sorted(each) for number, each in by_bucket.items()})
+        self._confirmations.append(({node: owner.sent for node, owner in self._owners.items()}, done))
+        self._confirm()
+
+    def _confirm(self) -> None:
+        while self._confirmations and all(
+            self._owners[node].confirmed >= sent or node not in self._up
+            for node, sent in self._confirmations[0][0].items()
+        ):
+            self._confirmations.pop(0)[1]()
+
+    def receive_watch(self, link: Link, message: Watch) -> None:
+        self.watched.receive(link.peer, message, lambda answer: self._peers.post(link, encode(answer)))
+
+    def receive(self, link: Link, message: Changed) -> None:
+        self._take(link.peer, message)
+
+    def _take(self, node: NodeId, message: Changed) -> None:
+        owner = self._owners.get(node)
+        if owner is None or message.session != self._session or 0 < message.number <= owner.received:
+            return
+        if message.number != owner.received + 1:
+            self._restart()
+            return
+        owner.heard_ms, owner.received, owner.confirmed = self._now.now_ms, message.number, message.received
+        for change in message.changes:
+            if change.watch == OF_PREFIX:
+                self._gather(node, change)
+            elif change.watch == OF_EXPIRY:
+                self._note_expiry(change)
+            elif (entry := self.entries.get(change.rkey)) is not None and change.watch >= entry.since:
+                self._invalidate(change.rkey, [change.checksum])
+        self._send_invalidations()
+        self._confirm()
+
+    def _gather(self, node: NodeId, change: KeyChange) -> None:
+        """Each report is followed by an invalidation, because a client may have read from this owner since the last one."""
+        gathered = self._gathered.setdefault(change.rkey, _Gathered(self._now.now_ms + GATHER_MS))
+        if gathered.checksums.setdefault(node, change.checksum) != change.checksum:  # it has changed twice
+            gathered.checksums[node] = b""
+        if gathered.checksums.keys() >= set(self._owners_up(slot_of_row(change.rkey))):
+            self._end_gathering(change.rkey)
+
+    def _end_gathering(self, rkey: bytes) -> None:
+        self._broadcast(rkey, self._gathered.pop(rkey).checksums.values())
+
+    def _note_expiry(self, change: KeyChange) -> None:
+        """Each owner finds it at another moment, but only when it is past by all clocks. So the first report is enough."""
+        if (expiry := (change.rkey, change.checksum)) not in self._expiries:
+            self._expiries[expiry] = None
+            self._broadcast(change.rkey, [change.checksum])
+            if len(self._expiries) > EXPIRIES_KEPT:
+                self._expiries.popitem(last=False)
+
+    def _broadcast(self, rkey: bytes, checksums: Collection[bytes]) -> None:
+        bucket, key = _bucket_of(rkey), key_of(rkey)
+        for tracker in self._with_prefixes:
+            if key.startswith(tuple(tracker.prefixes)):
+                tracker.invalidate(bucket, key, checksums)
+                self._unsent[tracker] = None
+
+    def _invalidate(self, rkey: bytes, checksums: Collection[bytes] = (b"",)) -> None:
+        trackers = self.entries.pop(rkey).trackers
+        self.items -= len(trackers) + extra_room_of(rkey)
+        for tracker in filter(self.trackers.__contains__, trackers):
+            tracker.invalidate(_bucket_of(rkey), key_of(rkey), checksums)
+            self._unsent[tracker] = None
+
+    def _send_invalidations(self) -> None:
+        unsent, self._unsent = self._unsent, {}
+        for tracker in unsent:
+            tracker.send()
+
+    # -- sessions
+
+    def apply_topology(self, change: TopologyChange) -> None:
+        if change.ended or change.moved:
+            self._restart()
+        elif self._with_prefixes:  # there may be a new bucket
+            self._tell_prefixes(lambda: None)
+
+    def _end_session(self) -> None:
+        confirmations, self._confirmations = self._confirmations, []
+        self._discarded.add(self.entries)
+        self.entries, self._gathered, self._owners, self._unwatched, self.items = OrderedDict(), {}, {}, [], 0
+        for _, done in confirmations:
+            done()
+
+    def _restart(self) -> None:
+        """A client with prefixes may read through other nodes. So it drops its cache again when all owners have them."""
+        if not (self._owners or self.entries):
+            return
+        self.restarts += 1
+        self._end_session()
+        self._drop_all(self.trackers)
+        if self._with_prefixes:
+            self._tell_prefixes(partial(self._drop_all, self._with_prefixes))
+
+    def _drop_all(self, trackers: Iterable[Tracker]) -> None:
+        for tracker in list(trackers):
+            tracker.drop_all()
+
+    def tick(self) -> None:
+        self.watched.tick()
+        self._discarded.free_some()
+        if not self.trackers:
+            return
+        now_ms, silent_ms = self._now.now_ms, self._now.now_ms - self._timeout_ms
+        if self._owners and (
+            self._up != self._members_up() or any(each.heard_ms < silent_ms for each in self._owners.values())
+        ):
+            self._restart()
+        if now_ms >= self._probe_ms:
+            self._probe_ms = now_ms + min(PROBE_MS, self._timeout_ms / 4)
+            for node in list(self._owners):
+                self._send(node, [])
+        self._evict()
+        for rkey in [rkey for rkey, each in self._gathered.items() if each.until_ms <= now_ms]:
+            self._end_gathering(rkey)
+        self._send_invalidations()
+
+    def _evict(self) -> None:
+        unwatched, self._unwatched = self._unwatched, []
+        for rkey in filter(self.entries.__contains__, unwatched):
+            self._invalidate(rkey)
+        for _ in range(max(EVICTED_AT_ONCE, (self.items - self.items_max) // 4)):
+            if self.items <= self.items_max:
+                break
+            self._invalidate(next(iter(self.entries)))
+
+
+def _bucket_of(rkey: bytes) -> int:
+    return int.from_bytes(rkey[:BUCKET_NUMBER_BYTES])

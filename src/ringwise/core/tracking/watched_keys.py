@@ -1,0 +1,193 @@
+"""An owner's part in tracking (R18): it tells the nodes that watch a key when its copy changes or expires.
+
+It learns of changes from the journal, which has every record that any protocol stores. A watch of a key ends with its first
+report. A watch of a prefix lasts.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass, field
+from functools import partial
+
+from ringwise.core.cluster.ring import slot_of_row
+from ringwise.core.data.collections.page_faults import PageCold, PageUnreadable, without_waiting
+from ringwise.core.data.keys import BUCKET_BYTES, BUCKET_NUMBER_BYTES, is_memory_row, key_of
+from ringwise.core.data.merging.field_times import Expired, expiries_around
+from ringwise.core.data.merging.lifetime import NEVER, lifetime
+from ringwise.core.data.record import CHECKSUM
+from ringwise.core.peers.chunks import rkeys_in
+from ringwise.core.peers.messages import ANY_BUCKET, Changed, KeyChange, NodeId, Watch
+from ringwise.core.replica.shared_state import NodeProtocol, SharedState
+from ringwise.core.tracking.discard import Discarded
+
+KEYS_MAX = 300_000  # of all watchers, in about 75 MB. Beyond it, the oldest ones are reported as changed
+SILENT_TIMEOUTS = 10  # then a watcher is forgotten
+GRID_MS = 10  # of the times at which keys expire
+OF_PREFIX, OF_EXPIRY = 0, -1  # in the place of the number of a watch: a key with a prefix has changed, or has expired
+
+Send = Callable[[Changed], None]
+
+
+@dataclass(eq=False)
+class _Watcher:
+    """A node that watches keys here, in one of its sessions."""
+
+    session: int
+    send: Send
+    heard_ms: float
+    received: int = 0  # messages
+    sent: int = 0
+    # By row key: the number of the watch, and when the key expires, or 0.
+    keys: OrderedDict[bytes, tuple[int, int]] = field(default_factory=OrderedDict)
+    expiring: dict[int, set[bytes]] = field(default_factory=dict)  # by that time
+    prefixes: dict[int, tuple[bytes, ...]] = field(default_factory=dict)  # by the number of the bucket
+    prefixes_since_ms: int = 0
+
+    def report(self, changes: list[KeyChange]) -> None:
+        self.sent += 1
+        self.send(Changed(self.session, self.sent, self.received, changes))
+
+    def pop(self, rkey: bytes, checksum: bytes = b"") -> KeyChange:
+        number, due = self.keys.pop(rkey)
+        if due in self.expiring:
+            self.expiring[due].discard(rkey)
+            if not self.expiring[due]:
+                del self.expiring[due]
+        return KeyChange(rkey, number, checksum)
+
+    def has_prefix_of(self, rkey: bytes) -> bool:
+        of_bucket = self.prefixes.get(int.from_bytes(rkey[:BUCKET_NUMBER_BYTES]), ())
+        return key_of(rkey).startswith((*of_bucket, *self.prefixes.get(ANY_BUCKET, ())))
+
+
+class WatchedKeys(NodeProtocol):
+    """It costs a write nothing while no node watches."""
+
+    def __init__(self, shared: SharedState) -> None:
+        super().__init__(shared)
+        self.watchers: dict[NodeId, _Watcher] = {}
+        self._count = 0  # of their keys
+        self._expired_until = 0  # on the grid
+        self._discarded = Discarded()
+
+    def receive(self, node: NodeId, message: Watch, send: Send) -> None:
+        watcher = self.watchers.get(node)
+        if message.number == 1 and (watcher is None or watcher.session != message.session):
+            self._forget(node)
+            watcher = self.watchers[node] = _Watcher(message.session, send, 0.0)
+            if len(self.watchers) == 1:
+                self._expired_until = self._now.wall_ms // GRID_MS
+        if watcher is None or watcher.session != message.session or message.number > watcher.received + 1:
+            send(Changed(message.session, 0, 0, []))  # a message was lost, or this node has restarted
+            return
+        if message.number <= watcher.received:
+            return
+        watcher.send, watcher.heard_ms, watcher.received = send, self._now.now_ms, message.number
+        if message.prefixes is not None:
+            watcher.prefixes = {number: tuple(each) for number, each in message.prefixes.items()}
+            watcher.prefixes_since_ms = watcher.prefixes_since_ms or self._now.certain_ms
+        if message.prefixes is not None or message.number == 1:
+            self._listen()
+        for rkey in message.rkeys:
+            self._add(watcher, rkey, message.watch, message.wall_ms)
+        if not message.rkeys:
+            watcher.report([])
+
+    def _forget(self, node: NodeId) -> None:
+        if (watcher := self.watchers.pop(node, None)) is not None:
+            self._count -= len(watcher.keys)
+            self._discarded.add(watcher.keys, watcher.expiring)
+            self._listen()
+
+    def _listen(self) -> None:
+        self._journal.on_commit = self._note_stored if self.watchers else None
+        numbers = {number for watcher in self.watchers.values() for number in watcher.prefixes}
+        numbers = {each.number for each in self._buckets} if ANY_BUCKET in numbers else numbers
+        self._shared.expiry_search.listen(self._note_expired, numbers)
+
+    def _add(self, watcher: _Watcher, rkey: bytes, number: int, wall_ms: int) -> None:
+        if rkey in watcher.keys:
+            self._end(watcher, rkey)
+        watcher.keys[rkey] = number, 0
+        self._count += 1
+        if self._count > KEYS_MAX:
+            largest = max(self.watchers.values(), key=lambda each: len(each.keys))
+            largest.report([self._end(largest, next(iter(largest.keys)))])
+        self._time_expiry(watcher, rkey, number, min(wall_ms, self._now.wall_ms), max(0, self._now.wall_ms - wall_ms))
+
+    def _end(self, watcher: _Watcher, rkey: bytes, checksum: bytes = b"") -> KeyChange:
+        self._count -= 1
+        return watcher.pop(rkey, checksum)
+
+    def _time_expiry(self, watcher: _Watcher, rkey: bytes, number: int, since_ms: int, ahead_ms: int) -> None:
+        """The watcher's clock may be `ahead_ms` behind this one. The key has to be gone by both."""
+        if watcher not in self.watchers.values() or watcher.keys.get(rkey) != (number, 0):
+            return
+        slot = slot_of_row(rkey)
+        if (record := self._store.find(slot, rkey)) is None:
+            again = partial(self._time_expiry, watcher, rkey, number, since_ms, ahead_ms)
+            self._loader.load(slot, rkey, again, lambda _: self._give_up(watcher, rkey))
+        elif record and (next_ms := _next_expiry(record, since_ms)) < NEVER:
+            due = max(self._expired_until, (next_ms + ahead_ms) // GRID_MS) + 1
+            watcher.keys[rkey] = number, due
+            watcher.expiring.setdefault(due, set()).add(rkey)
+
+    def _give_up(self, watcher: _Watcher, rkey: bytes) -> None:
+        if watcher in self.watchers.values() and rkey in watcher.keys:
+            watcher.report([self._end(watcher, rkey)])
+
+    # -- changes
+
+    def _note_stored(self, chunks: list[bytes]) -> None:
+        """At the end of a turn, before any reply that tells of these records. HOT"""
+        rkeys = {rkey: None for chunk in chunks for rkey in rkeys_in(chunk) if rkey[:BUCKET_BYTES] in self._live}
+        for watcher in list(self.watchers.values()):
+            watched = self._with_checksums(filter(watcher.keys.__contains__, rkeys))
+            changes = [self._end(watcher, rkey, checksum) for rkey, checksum in watched]
+            if watcher.prefixes:
+                matching = self._with_checksums(filter(watcher.has_prefix_of, rkeys))
+                changes += [KeyChange(rkey, OF_PREFIX, checksum) for rkey, checksum in matching]
+            if changes:
+                watcher.report(changes)
+
+    def _with_checksums(self, rkeys: Iterable[bytes]) -> list[tuple[bytes, bytes]]:
+        """A record that is gone was a collected tombstone, unless it may have been evicted."""
+        found = [(rkey, self._store.find(slot_of_row(rkey), rkey)) for rkey in rkeys]
+        return [
+            (rkey, bytes((record or b"")[CHECKSUM])) for rkey, record in found if record != b"" or is_memory_row(rkey)
+        ]
+
+    def _note_expired(self, expired: list[tuple[int, bytes, Expired]], _done_ms: int) -> None:
+        for watcher in list(self.watchers.values()):
+            since_ms = watcher.prefixes_since_ms
+            if found := [
+                (rkey, at_ms) for at_ms, rkey, _ in expired if at_ms >= since_ms and watcher.has_prefix_of(rkey)
+            ]:
+                watcher.report([KeyChange(rkey, OF_EXPIRY, b"%d" % at_ms) for rkey, at_ms in found])
+
+    def tick(self) -> None:
+        self._discarded.free_some()
+        if not self.watchers:
+            return
+        silent_ms = self._now.now_ms - SILENT_TIMEOUTS * self._timeout_ms
+        for node in [node for node, watcher in self.watchers.items() if watcher.heard_ms < silent_ms]:
+            self._forget(node)
+        first, last = self._expired_until + 1, self._now.wall_ms // GRID_MS
+        self._expired_until = last
+        for watcher in list(self.watchers.values()):
+            times = range(first, last + 1) if last - first < len(watcher.expiring) else sorted(watcher.expiring)
+            if rkeys := [rkey for due in times if due <= last for rkey in watcher.expiring.get(due, ())]:
+                watcher.report([self._end(watcher, rkey) for rkey in sorted(rkeys)])
+        if any(watcher.prefixes for watcher in self.watchers.values()):
+            self._shared.expiry_search.go_on(self._now.certain_ms)
+
+
+def _next_expiry(record: bytes, since_ms: int) -> int:
+    """Of the key or of a field. If that needs pages which are not in memory, it is the earliest that the record has."""
+    try:
+        return without_waiting(expiries_around, record, since_ms).next_ms
+    except (PageCold, PageUnreadable):
+        life = lifetime(record)
+        return min(life.ends_ms, life.fields_ms)

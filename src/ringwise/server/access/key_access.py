@@ -1,0 +1,36 @@
+"""Whether a command needs the right to read a key, or to write it. These are the access flags of Redis's key specifications."""
+
+from __future__ import annotations
+
+from ringwise.wire.resp import Request
+
+EITHER, READ, WRITE, BOTH = range(4)  # EITHER: it tells only what a write would tell, too, such as a length
+
+# For the first key, and for the others. Any other command needs READ if it only reads, and else WRITE.
+_NAMES = {
+    (EITHER, EITHER): (
+        "exists hexists hlen hstrlen llen memory|usage object|encoding object|freq object|idletime object|refcount scard "
+        "sismember strlen touch type watch xlen zcard"
+    ),
+    (BOTH, BOTH): (
+        "blmpop blpop brpop bzmpop bzpopmax bzpopmin decr decrby delifeq eval evalsha fcall getdel getex getset hgetdel "
+        "hgetex hincrby hincrbyfloat incr incrby incrbyfloat lmpop lpop move rpop rw.incr setbit spop "
+        "zincrby zmpop zpopmax zpopmin"
+    ),
+    (WRITE, READ): "bitop sdiffstore sinterstore sunionstore zdiffstore zinterstore zrangestore zunionstore",
+    (BOTH, WRITE): "blmove brpoplpush lmove rename renamenx rpoplpush smove",
+    (READ, READ): "xreadgroup",
+    (READ, WRITE): "copy",
+    (BOTH, READ): "pfmerge",
+}
+_BY_NAME = {name: needs for needs, names in _NAMES.items() for name in names.split()}
+
+
+def needs_of(name: str, only_reads: bool, line: Request) -> tuple[int, int]:
+    """For the first key of the line, and for the others."""
+    if name == "set" and not {b"GET", b"IFEQ", b"IFNE"}.isdisjoint(map(bytes.upper, line[3:])):
+        return BOTH, BOTH
+    if name == "bitfield":
+        need = READ if {b"SET", b"INCRBY"}.isdisjoint(map(bytes.upper, line[2:])) else BOTH
+        return need, need
+    return _BY_NAME.get(name) or ((READ, READ) if only_reads else (WRITE, WRITE))

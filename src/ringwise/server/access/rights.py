@@ -1,0 +1,216 @@
+"""Decides whether a user may run a command line (P5).
+
+Commands, keys and channels are judged as in Redis. A user with a list of buckets is *confined*: whatever its other rules say, it
+runs no command that concerns other buckets or the whole cluster, and commands that report on the node show it only its own part.
+"""
+
+from __future__ import annotations
+
+import hmac
+from functools import lru_cache
+from itertools import pairwise
+from typing import NamedTuple, Protocol
+
+from ringwise.core.cluster.document import Document, User
+from ringwise.core.cluster.users import USERS_MAX
+from ringwise.core.glob import matcher
+from ringwise.core.pubsub.subscriptions import bucket_of_events
+from ringwise.server.access.categories import ADMIN
+from ringwise.server.access.key_access import BOTH, READ, WRITE, needs_of
+from ringwise.server.access.rules import EVERYTHING, Account, Selector, hash_of
+from ringwise.server.connection.admin_only import GUARDED, needs_admin
+from ringwise.server.errors import printable
+from ringwise.wire.resp import Request
+
+DEFAULT_USER = b"default"  # that of a new connection, and of the passwords in `--password-file`
+ADMIN_USER = b"admin"  # that of the admin password
+COMMAND, KEY, CHANNEL, BUCKET = REASONS = "command", "key", "channel", "bucket"
+
+_UNLIMITED = User(DEFAULT_USER, (b"on", b"nopass", b"~*", b"&*", b"+@all"))
+_SHARED = frozenset(("flushall", "function|delete", "function|flush", "function|load", "script|flush"))
+# Of the category @admin: these change nothing, or only the user's own connections.
+_HARMLESS = frozenset(
+    ("client|kill", "client|list", "client|no-evict", "client|unblock", "client|unpause", "cluster|replicas", "cluster|slaves",
+     "cluster|count-failure-reports", "config|get", "latency|histogram", "latency|history", "latency|latest", "role",
+     "slowlog|get", "slowlog|len")
+)  # fmt: skip
+_SUBSCRIBING, _PUBLISHING = ("subscribe", "ssubscribe", "psubscribe"), ("publish", "spublish")
+
+
+class Row(Protocol):
+    """Of a command or a subcommand in the table (execute/call.py)."""
+
+    full_name: str
+    flags: str
+    categories: frozenset[str]
+    only_reads: bool
+    all_keys: bool
+    is_script: bool
+    is_family: bool
+
+    def keys_of(self, arguments: Request) -> list[bytes]: ...
+    def accepts(self, count: int) -> bool: ...
+
+
+class Denial(NamedTuple):
+    reason: str
+    subject: bytes  # the command, key, channel or bucket
+    position: int = 0  # of that among the keys or channels
+
+    def text(self, user: bytes, names_all: bool = False) -> str:
+        """In Redis's words. `names_all`: also keys and channels."""
+        name, subject = printable(user), printable(self.subject)
+        if self.reason == COMMAND:
+            return f"User {name} has no permissions to run the '{subject}' command"
+        if names_all or self.reason == BUCKET:
+            return f"User {name} has no permissions to access the '{subject}' {self.reason}"
+        return f"No permissions to access a {self.reason}"
+
+
+class _Selector:
+    def __init__(self, rules: Selector) -> None:
+        self._commands = rules.commands
+        self._keys = [(matcher(pattern), access) for pattern, access in rules.keys.items()]
+        self._channels = {pattern: matcher(pattern) for pattern in rules.channels}
+        self._verdicts: dict[tuple[str, frozenset[str]], bool] = {}
+        self.all_keys = rules.keys.get(EVERYTHING, 0)  # the access to them
+        self.is_unlimited = self._commands == ["+@all"] and self.all_keys == BOTH and EVERYTHING in self._channels
+
+    def runs(self, name: str, categories: frozenset[str], first_argument: bytes = b"") -> bool:
+        """A rule such as +select|1 allows a command with this first argument."""
+        verdict = self._verdicts.get((name, categories))
+        if verdict is None:
+            verdict = self._verdicts[name, categories] = self._last_rule({name}, categories)
+        return verdict or (
+            bool(first_argument) and self._last_rule({name, _with_argument(name, first_argument)}, categories)
+        )
+
+    def _last_rule(self, names: set[str], categories: frozenset[str]) -> bool:
+        subjects = {"@all", *names, *(name.partition("|")[0] for name in names), *(f"@{each}" for each in categories)}
+        return next(rule for rule in reversed(self._commands) if rule[1:] in subjects).startswith("+")
+
+    def uses_key(self, key: bytes, need: int) -> bool:
+        return any(access & need == need and matches(key) for matches, access in self._keys)
+
+    def uses_channel(self, name: bytes, is_pattern: bool) -> bool:
+        if is_pattern:
+            return name in self._channels or EVERYTHING in self._channels
+        return any(matches(name) for matches in self._channels.values())
+
+    def denial(self, name: str, categories: frozenset[str], command: Row, line: Request) -> Denial | None:
+        if "no_auth" not in command.flags and not self.runs(name, categories, b"".join(line[1:2])):
+            return Denial(COMMAND, name.encode())
+        if self.all_keys != BOTH and (keys := command.keys_of(line)):
+            first, others = needs_of(name, command.only_reads, line)
+            for at, key in enumerate(keys):
+                if not self.uses_key(key, others if at else first):
+                    return Denial(KEY, key, at)
+        for at, channel in enumerate(_channels_in(name, line)):
+            if not self.uses_channel(channel, name == "psubscribe"):
+                return Denial(CHANNEL, channel, at)
+        return None
+
+
+class Rights:
+    """Of one user, as long as its rules stay the same."""
+
+    def __init__(self, user: User) -> None:
+        self.name, self.since, self.account = user.name, user.since, Account().with_rules(user.rules)
+        self.buckets = self.account.buckets
+        self.is_confined = self.buckets is not None
+        self.first_bucket = self.buckets[0] if self.buckets and "0" not in self.buckets else "0"  # of its connections
+        self.is_open = self.account.is_on and self.account.takes_any_password
+        self._selectors = list(map(_Selector, self.account.selectors))
+        self.is_unlimited = not self.is_confined and any(each.is_unlimited for each in self._selectors)
+
+    def has_password(self, password: bytes) -> bool:
+        hashed = hash_of(password)
+        return self.account.is_on and any(hmac.compare_digest(hashed, each) for each in self.account.hashes)
+
+    def uses_bucket(self, label: str) -> bool:
+        return self.buckets is None or label in self.buckets
+
+    def uses_channel(self, name: bytes, is_pattern: bool) -> bool:
+        """The events of other buckets that match a pattern are left out when they are delivered."""
+        return (is_pattern or self.hears(name)) and any(each.uses_channel(name, is_pattern) for each in self._selectors)
+
+    def hears(self, channel: bytes) -> bool:
+        """Whether it is no channel of the key events of another bucket."""
+        label = bucket_of_events(channel) if self.is_confined else None
+        return label is None or self.uses_bucket(label)
+
+    def runs_on_any_key(self, command: Row) -> bool:
+        """For a plain GET or SET."""
+        need = READ if command.only_reads else WRITE
+        return any(
+            each.all_keys & need and each.runs(command.full_name, command.categories) for each in self._selectors
+        )
+
+    def denial(self, command: Row, line: Request, bucket: str) -> Denial | None:
+        """Why the user may not run this line while that bucket is selected. `command` is the innermost one."""
+        if self.is_unlimited:
+            return None
+        name, categories = _as_judged(command, line)
+        denials = []
+        for selector in self._selectors:
+            if (denial := selector.denial(name, categories, command, line)) is None:
+                return self._beyond_buckets(name, categories, command, line, bucket) if self.is_confined else None
+            denials.append(denial)
+        return max(denials, key=lambda each: (REASONS.index(each.reason), each.position))
+
+    def _beyond_buckets(
+        self, name: str, categories: frozenset[str], command: Row, line: Request, bucket: str
+    ) -> Denial | None:
+        if name in _SHARED or ("admin" in categories and name not in _HARMLESS and not name.startswith("sentinel|")):
+            return Denial(COMMAND, name.encode())
+        uses_keys = command.all_keys or command.is_script or name == "flushdb" or command.keys_of(line)
+        for label in [*([bucket] if uses_keys else []), *buckets_named_in(name, line)]:
+            if not self.uses_bucket(label):
+                return Denial(BUCKET, label.encode())
+        channels = () if name == "psubscribe" else _channels_in(name, line)
+        return next((Denial(CHANNEL, each) for each in channels if not self.hears(each)), None)
+
+
+def _as_judged(command: Row, line: Request) -> tuple[str, frozenset[str]]:
+    """Some of Ringwise's own commands belong to @admin only with the words that change something."""
+    name, categories = command.full_name, command.categories
+    if command.is_family and len(line) > 1:  # HELP, or a subcommand that is not served
+        return f"{name}|help", categories - ADMIN
+    if name in GUARDED and name.startswith("rw."):
+        return name, categories - {"connection"} | ADMIN if needs_admin(name, line) else categories - ADMIN
+    return name, categories
+
+
+def _with_argument(name: str, argument: bytes) -> str:
+    return f"{name}|{printable(argument[:128].lower())}"
+
+
+def _channels_in(name: str, line: Request) -> Request:
+    return line[1:] if name in _SUBSCRIBING else line[1:2] if name in _PUBLISHING else []
+
+
+def buckets_named_in(name: str, line: Request) -> list[str]:
+    """The labels of the buckets that a line selects, shows or writes to, beside the selected one."""
+    if name == "copy":
+        named = [label for option, label in pairwise(line[3:]) if option.upper() == b"DB"]
+    elif name == "move" or (name == "rw.bucket" and line[1].upper() == b"SHOW"):
+        named = line[2:3]
+    else:
+        named = line[1:2] if name == "select" else []
+    return list(map(printable, named))
+
+
+_rights_of_user = lru_cache(maxsize=2 * USERS_MAX)(Rights)
+OF_ADMIN = Rights(User(ADMIN_USER, _UNLIMITED.rules))
+OF_NOBODY = Rights(User(b"", (b"resetdbs",)))
+
+
+def rights_of(document: Document | None, name: bytes) -> Rights | None:
+    """None if there is no such user. The default user may do everything until it gets rules."""
+    user = document.users_by_name.get(name) if document is not None else None
+    user = user or (_UNLIMITED if name == DEFAULT_USER else None)
+    return None if user is None else _rights_of_user(user)
+
+
+def default_rights(document: Document | None) -> Rights:
+    return rights_of(document, DEFAULT_USER) or OF_NOBODY

@@ -1,0 +1,106 @@
+"""Looks at a command before it runs: for the rights of its user, the quota of its bucket, and the cache of its client.
+
+Only a connection that `is_screened` comes here. A transaction is judged as a whole before any part of it runs.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Protocol
+
+from ringwise.core.errors import Failure, NotAllowed, OverQuota
+from ringwise.server.access.rights import Rights, Row, buckets_named_in
+from ringwise.server.connection.clients import Client
+from ringwise.server.errors import CommandError, printable
+from ringwise.server.node_interface import Node
+from ringwise.wire.resp import Request
+
+TOP_LEVEL, IN_MULTI = "toplevel", "multi"  # as ACL LOG calls them
+
+
+class Table(Protocol):
+    def innermost(self, line: Request) -> tuple[Row | None, Request]: ...
+
+
+def screen(client: Client, table: Table, line: Request) -> None:
+    """For a command that runs now, outside a transaction. Raises a Failure."""
+    try:
+        check(client, table, line, client.node, TOP_LEVEL)
+    except NotAllowed as denial:
+        if client.queue is not None and line[0].lower() == b"exec":
+            client.queue = client.watch = None
+            raise discarded(denial) from None
+        raise
+    if client.tracker is not None and client.queue is None:
+        command, inner = table.innermost(line)
+        if command is not None and command.full_name != "multi":
+            client.tracker.before([(client.node, command, inner)])
+
+
+def passes(client: Client, command: Row, line: Request) -> bool:
+    """Whether `screen` would have nothing to do for this update of the selected bucket. HOT"""
+    tracker, bucket = client.tracker, client.node.bucket
+    if tracker is not None and not tracker.is_passive and (tracker.is_asked or command.is_script):
+        return False
+    return not (bucket.is_full or command.is_family) and client.rights.denial(command, line, bucket.label) is None
+
+
+def screen_transaction(client: Client, table: Table, lines: Sequence[Request]) -> None:
+    """At EXEC, since rights and quotas may have changed. Raises a Failure."""
+    node, commands = client.node, []
+    for line in lines:
+        try:
+            check(client, table, line, node, IN_MULTI)
+        except Failure as failure:
+            raise discarded(failure) from None
+        command, inner = table.innermost(line)
+        if command is not None:
+            commands.append((node, command, inner))
+        node = selected_after(node, line)
+    if client.tracker is not None:
+        client.tracker.before(commands)
+
+
+def selected_after(node: Node, line: Request) -> Node:
+    return (node.select(printable(line[1])) or node) if len(line) == 2 and line[0].lower() == b"select" else node
+
+
+def discarded(failure: Failure) -> Failure:
+    return CommandError(f"EXECABORT Transaction discarded because of: {failure.reply()}")
+
+
+def check(client: Client, table: Table, line: Request, node: Node, context: str) -> None:
+    """`node` has the bucket in which the line would run. Raises NotAllowed or OverQuota. HOT"""
+    command, line = table.innermost(line)
+    if command is None or not command.accepts(len(line)):  # which will be its error
+        return
+    rights = client.rights
+    if (denial := rights.denial(command, line, node.bucket.label)) is not None:
+        if context == TOP_LEVEL:
+            client.last_command = line[0]  # the session notes it only later
+        client.clients.denials.add(
+            denial.reason, context, denial.subject, rights.name, client.describe(), client.now.wall_ms
+        )
+        raise NotAllowed(denial.text(rights.name))
+    if node.quotas.full:
+        check_room(command, line, node)
+
+
+def check_room(command: Row, line: Request, node: Node) -> None:
+    """Raises OverQuota if the line may add to a bucket that is full."""
+    name = command.full_name
+    if name in ("copy", "move") and (named := buckets_named_in(name, line)):
+        target = node.select(named[-1])
+    else:
+        target = node if "denyoom" in command.flags else None
+    if target is not None and target.bucket.is_full:
+        raise OverQuota(target.bucket.label, target.bucket.rules.quota_mb)
+
+
+def require(rights: Rights, table: Table, line: Request, node: Node) -> None:
+    """The same for what an HTTP request does, which this line would do, too."""
+    command, line = table.innermost(line)
+    assert command is not None, "the line is one of this program"
+    if (denial := rights.denial(command, line, node.bucket.label)) is not None:
+        raise NotAllowed(denial.text(rights.name))
+    check_room(command, line, node)

@@ -1,0 +1,45 @@
+"""A file of users, as Redis's `aclfile` and `ACL LIST` have it: a line `user NAME RULES` for each."""
+
+from __future__ import annotations
+
+import re
+
+from ringwise.core.errors import Refused
+from ringwise.server.access.rules import Account, CheckName
+from ringwise.server.errors import printable
+
+NAME_BYTES_MAX = 128
+BAD_LINES_MAX = 5  # that an error names
+
+
+def checked_name(name: bytes) -> bytes:
+    """Raises Refused."""
+    if re.search(rb"[\s\0]", name):
+        raise Refused("Usernames can't contain spaces or null characters")
+    if not 0 < len(name) <= NAME_BYTES_MAX or re.search(rb"[\x01-\x1f\x7f]", name):
+        raise Refused(f"the name of a user has 1 to {NAME_BYTES_MAX} bytes, and no control characters")
+    return name
+
+
+def accounts_in(text: bytes, check_name: CheckName) -> dict[bytes, Account]:
+    """By name. Raises Refused, with the numbers of the first bad lines."""
+    accounts: dict[bytes, Account] = {}
+    problems = []
+    for number, words in enumerate(map(bytes.split, text.splitlines()), 1):
+        if not words or words[0].startswith(b"#"):
+            continue
+        try:
+            if words[0].lower() != b"user" or len(words) < 2:
+                raise Refused("it does not begin with 'user NAME'")
+            if checked_name(words[1]) in accounts:
+                raise Refused(f"an earlier line has the user '{printable(words[1])}', too")
+            accounts[words[1]] = Account().with_rules(words[2:], check_name)
+        except Refused as refusal:
+            problems.append(f"line {number}: {refusal}")
+        if len(problems) == BAD_LINES_MAX:
+            break
+    if problems or not accounts:
+        raise Refused(
+            f"no user was changed: {'; '.join(problems) or 'the file has no line such as: user NAME on >PASSWORD'}"
+        )
+    return accounts

@@ -1,0 +1,76 @@
+"""The audit log: who has flushed, restored, or changed members, buckets, users or settings, and from where.
+
+A line is written before the command runs, so that a crash leaves a trace. If the command fails, a second line says so.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from msgspec import structs
+
+from ringwise.core.errors import Failure
+from ringwise.server.access.rules import redacted
+from ringwise.server.connection.admin_only import needs_admin
+from ringwise.server.errors import printable
+from ringwise.server.execute.call import Call, Command
+from ringwise.wire.resp import Request
+
+WORDS_MAX = 32
+# By command: the subcommands that are logged. None: all that need the admin password, if the node has one.
+_LOGGED: dict[str, set[bytes] | None] = {
+    "acl": {b"SETUSER", b"DELUSER", b"LOAD"},
+    "config": {b"SET", b"RESETSTAT"},
+    "flushall": {b"", b"SYNC", b"ASYNC"},
+    "flushdb": {b"", b"SYNC", b"ASYNC"},
+    "function": {b"LOAD", b"DELETE", b"FLUSH"},
+    "script": {b"FLUSH"},
+    "rw.backup": {b"HOLD"},
+    "rw.restore": {b"BEGIN", b"END", b"BUCKET"},
+    "rw.dev": {b"PARTITION", b"HEAL"},
+    **dict.fromkeys(("rw.bucket", "rw.compact", "rw.members", "rw.replace")),
+}
+
+
+def without_secrets(line: Request) -> Request:
+    """A command line as logs may show it."""
+    match [word.upper() for word in line[:2]]:
+        case [b"ACL", b"SETUSER"]:
+            return [*line[:3], *map(redacted, line[3:])]
+        case [b"ACL", b"LOAD" | b"DRYRUN"] | [b"RW.RESTORE", b"BEGIN" | b"END" | b"LOAD"]:
+            return [*line[: 2 + (line[1].upper() != b"LOAD")], b"(redacted)"]
+    return line
+
+
+class _AuditedCall(Call):
+    def log(self, event: str, **more: str) -> None:
+        words = [printable(word) for word in without_secrets(self.arguments)[:WORDS_MAX]]
+        user, command = printable(self.client.rights.name), " ".join(words)
+        bucket = {"bucket": self.node.bucket.label} if self.command.name == "flushdb" else {}
+        self.client.clients.audit(event, user=user, client=self.client.address, command=command, **bucket, **more)
+
+    def replied(self, index: int, reply: bytes) -> None:
+        if reply[:1] == b"-":
+            self.log("audit_failed", error=printable(reply[1:-2], 256))
+        super().replied(index, reply)
+
+
+def audited(command: Command) -> Command:
+    """The same command, with its lines in the log."""
+    if command.name not in _LOGGED:
+        return command
+    subcommands = _LOGGED[command.name]
+
+    def handler(call: Call) -> None:
+        line = call.arguments
+        if not (needs_admin(command.name, line) if subcommands is None else b"".join(line[1:2]).upper() in subcommands):
+            command.handler(call)
+            return
+        logged = _AuditedCall(*structs.astuple(call))
+        logged.log("audit")
+        try:
+            command.handler(logged)
+        except Failure as failure:
+            logged.fail(failure)
+
+    return replace(command, handler=handler)

@@ -1,0 +1,151 @@
+"""A connection with CLIENT TRACKING: which of its reads are tracked, and how it gets its invalidations (R18).
+
+An invalidation follows the replies to all commands that have begun. So a client never keeps a reply whose key has changed since.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict, defaultdict
+from collections.abc import Collection, Sequence
+from typing import Protocol
+
+from ringwise.core.data.record import CHECKSUM
+from ringwise.core.peers.messages import ANY_BUCKET
+from ringwise.server.access.rights import Rights, Row
+from ringwise.server.node_interface import Node
+from ringwise.wire.replies import NULL, bulk, encode, integer, push
+from ringwise.wire.resp import Request
+
+CHANNEL = b"__redis__:invalidate"
+OWN_WRITES_MAX = 1_024
+KEYS_AT_ONCE = 1_000  # in one message
+
+
+class Connection(Protocol):
+    """clients.py"""
+
+    id: int
+    node: Node
+    protocol: int
+    gone: bool
+    is_listening: bool
+    rights: Rights
+
+    @property
+    def is_blocked(self) -> bool: ...
+    def push(self, message: bytes) -> None: ...
+    def newest_replies(self) -> list[bytes | None]: ...
+    def choose_paths(self) -> None: ...
+
+
+class Tracker:
+    """Its attributes are the options of CLIENT TRACKING."""
+
+    def __init__(self, client: Connection, is_broadcast: bool) -> None:
+        self._client, self._node = client, client.node
+        self.is_broadcast = is_broadcast
+        self.prefixes: list[bytes] = []
+        self.target: Connection | None = None  # of REDIRECT
+        self.is_opt_in = self.is_opt_out = self.skips_own = False
+        self.is_asked = False  # by CLIENT CACHING, for the next command or transaction
+        self.has_lost_target = False
+        self.has_tracked_last = False  # the last command
+        self._has_keys = False  # since the client has last dropped its cache
+        self._changes: list[tuple[tuple[int, bytes], set[bytes]]] = []  # bucket and key, with the checksums
+        self._own: OrderedDict[tuple[int, bytes], bytes] = OrderedDict()  # the checksums of its last writes, for NOLOOP
+        self._is_waiting = False
+
+    @property
+    def is_passive(self) -> bool:
+        """Whether its next commands need not come here."""
+        return (self.is_broadcast or self.is_opt_in) and not (self.is_asked or self.skips_own)
+
+    def set_asked(self, is_asked: bool) -> None:
+        if is_asked != self.is_asked:
+            self.is_asked = is_asked
+            self._client.choose_paths()
+
+    def before(self, commands: Sequence[tuple[Node, Row, Request]]) -> None:
+        """A command or a transaction is about to run, each line in the bucket of its node. HOT"""
+        self.has_tracked_last = not self.is_broadcast and self.is_asked == self.is_opt_in
+        for node, command, line in commands if self.has_tracked_last else ():
+            if command.only_reads or command.is_script:
+                self._track(node, [key for key in command.keys_of(line) if 0 < len(key) <= node.config.key_bytes_max])
+        if self.is_asked and not (len(commands) == 1 and commands[0][1].full_name.startswith("client|")):
+            self.set_asked(False)
+
+    def _track(self, node: Node, keys: list[bytes]) -> None:
+        if node.bucket.rules.cache_ms:  # such a copy may be older than the watch
+            for key in keys:
+                node.view(node.bucket).recent.forget(key)
+        if keys:
+            self._has_keys = True
+            node.tracking.track(self, node.bucket, keys)
+
+    def wrote(self, node: Node, key: bytes, record: bytes) -> None:
+        """A SET or DEL of this connection has left this record."""
+        if self.skips_own and record:
+            self._own[node.bucket.number, key] = bytes(record[CHECKSUM])
+            self._own.move_to_end((node.bucket.number, key))
+            if len(self._own) > OWN_WRITES_MAX:
+                self._own.popitem(last=False)
+
+    # -- what the node calls (core/tracking/tracked_keys.py)
+
+    def buckets(self) -> Collection[int]:
+        labels = self._client.rights.buckets
+        if labels is None:
+            return (ANY_BUCKET,)
+        return [bucket.number for bucket in self._node.buckets if bucket.label in labels]
+
+    def invalidate(self, bucket: int, key: bytes, checksums: Collection[bytes]) -> None:
+        rights = self._client.rights
+        if rights.is_confined and not ((found := self._node.buckets.get(bucket)) and rights.uses_bucket(found.label)):
+            return
+        self._changes.append(((bucket, key), set(checksums)))
+
+    def send(self) -> None:
+        """With NOLOOP, the record of a write is known only with its reply."""
+        if self._is_waiting:
+            return
+        if self.skips_own and None in (replies := self._client.newest_replies()):
+            self._is_waiting = True
+            self._send_after(replies)
+        else:
+            self._send_changes()
+
+    def _send_after(self, replies: list[bytes | None]) -> None:
+        if None in replies and not (self._client.is_blocked or self._client.gone):
+            self._node.after(0, lambda: self._send_after(replies))
+        else:
+            self._is_waiting = False
+            self._send_changes()
+
+    def _send_changes(self) -> None:
+        """As in Redis, a message has one key, or the keys of one prefix."""
+        changes, self._changes = self._changes, []
+        messages: defaultdict[bytes, list[bytes]] = defaultdict(list)
+        for key in dict.fromkeys(name[1] for name, checksums in changes if checksums != {self._own.get(name)}):
+            messages[next(filter(key.startswith, self.prefixes), key)].append(key)
+        for keys in messages.values():
+            for at in range(0, len(keys), KEYS_AT_ONCE):
+                self.tell(keys[at : at + KEYS_AT_ONCE])
+
+    def drop_all(self) -> None:
+        if self._has_keys or self.is_broadcast:
+            self._has_keys = False
+            self.tell(None)
+
+    def tell(self, keys: list[bytes] | None) -> None:
+        """None stands for all keys."""
+        client, target = self._client, self.target or self._client
+        if target.gone and target is not client:
+            self.has_lost_target = True
+            if client.protocol == 3:
+                client.push(push([bulk(b"tracking-redir-broken"), integer(target.id)], 3))
+            return
+        names = NULL[target.protocol] if keys is None else encode([*keys], target.protocol)
+        if target.protocol == 3:
+            target.push(push([bulk(b"invalidate"), names], 3))
+        elif target.is_listening and self.target is not None:
+            target.push(push([bulk(b"message"), bulk(CHANNEL), names], 2))
