@@ -35,6 +35,18 @@ nodeSelector: {}
 tolerations: []
 podAnnotations: {}
 
+# A CronJob saves the cluster to S3, or to a store that speaks its protocol.
+backup:
+  url: ""  # such as s3://vault/ringwise. It is for this cluster alone. Default: no backups
+  schedule: "17 3 * * *"
+  keep: 7
+  existingSecret: ""  # with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. Its keys become variables
+  env: {}  # such as {AWS_REGION: eu-central-1}, or AWS_ENDPOINT_URL
+  serviceAccountName: ""  # of yours, in the place of the secret, if it has a role with access
+  resources:
+    requests: {cpu: 200m, memory: 256Mi}
+    limits: {memory: 1Gi}
+
 # While it is enabled, it owns the number of replicas. It deletes the volume of each node that it has drained.
 autoscaler:
   enabled: false

@@ -1,4 +1,4 @@
-"""Gives `ringwise restore` and `check` the same forms of a backup: a directory, an archive of `ringwise backup -`, or stdin."""
+"""Gives `ringwise restore` and `check` the same forms of a backup: a directory, an archive, stdin, or an s3:// URL."""
 
 from __future__ import annotations
 
@@ -7,32 +7,50 @@ from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext
 from pathlib import Path
 from tempfile import TemporaryDirectory
+from typing import BinaryIO
 
 import click
 
+from ringwise.admin.object_store import ObjectStore
 from ringwise.cli.backup import STREAM
-from ringwise.cli.options import NonEmptyPath
+from ringwise.cli.jobs import share_progress
+from ringwise.cli.options import PathOrUrl
 from ringwise.storage.backups.backup_archive import unpack
 
-SOURCE = NonEmptyPath(exists=True, allow_dash=True, path_type=Path)
+SOURCE = PathOrUrl(exists=True, allow_dash=True, path_type=Path)
 
 
-def is_archive(source: Path) -> bool:
-    return source == STREAM or not source.is_dir()
+def is_archive(source: Path | str) -> bool:
+    return isinstance(source, str) or source == STREAM or not source.is_dir()
 
 
 @contextmanager
-def unpacked(source: Path) -> Iterator[Path]:
-    """The directory itself, or a temporary one with the files of the archive. Raises BackupUnusable and ClickException."""
-    if not is_archive(source):
+def unpacked(source: Path | str, *, partial: bool = False) -> Iterator[Path]:
+    """The directory itself, or a temporary one with the files of the archive. Raises BackupUnusable and ClickException.
+
+    `partial`: at a URL, the newest backup is taken even if it lacks some members.
+    """
+    if isinstance(source, Path) and not is_archive(source):
         yield source
         return
     if source == STREAM and sys.stdin.isatty():
         raise click.UsageError("with -, stdin is the archive: redirect it from a file or a program")
     with TemporaryDirectory(prefix="ringwise-archive-") as directory:
         try:
-            with nullcontext(sys.stdin.buffer) if source == STREAM else source.open("rb") as stream:
+            with _opened(source, partial) as stream:
                 unpack(stream, Path(directory))
         except OSError as error:
             raise click.ClickException(f"the archive cannot be unpacked into {directory} ($TMPDIR): {error}") from error
         yield Path(directory)
+
+
+@contextmanager
+def _opened(source: Path | str, partial: bool) -> Iterator[BinaryIO]:
+    if isinstance(source, Path):
+        with nullcontext(sys.stdin.buffer) if source == STREAM else source.open("rb") as stream:
+            yield stream
+        return
+    store = ObjectStore(source)
+    archive = store.chosen(partial=partial)
+    with share_progress(f"fetching {archive.file}") as show, store.reader(archive, show) as stream:
+        yield stream

@@ -13,15 +13,16 @@ import click
 
 from ringwise.admin.download import Download
 from ringwise.admin.node_client import CallError, NodeClient
-from ringwise.cli.jobs import ask_all, await_jobs, clients_of, document_at, failure_text, progress, run_jobs
+from ringwise.admin.object_store import Archive, ObjectStore, StoreError
+from ringwise.cli.jobs import ask_all, await_jobs, clients_of, document_at, failure_text, run_jobs, share_progress
 from ringwise.cli.node_options import at_node
-from ringwise.cli.options import NonEmptyPath, as_json
+from ringwise.cli.options import PathOrUrl, as_json
 from ringwise.cli.output import aligned, print_json, size_text
 from ringwise.core.cluster.document import Document, Member, NodeId
 from ringwise.core.cluster.formats import Format
-from ringwise.core.cluster.ring import SLOTS
 from ringwise.storage.backups.backup import check_backups, slots_at_risk
 from ringwise.storage.backups.backup_archive import end_archive
+from ringwise.storage.backups.retention import outdated, prune
 from ringwise.storage.backups.snapshot_files import SnapshotFile
 from ringwise.storage.errors import BackupUnusable
 
@@ -32,25 +33,32 @@ Results = dict[Member, dict[str, Any]]
 
 @click.command()
 @click.argument(
-    "directory", metavar="DIR", type=NonEmptyPath(file_okay=False, readable=False, allow_dash=True, path_type=Path)
+    "directory", metavar="DIR", type=PathOrUrl(file_okay=False, readable=False, allow_dash=True, path_type=Path)
 )
 @click.option("--download", is_flag=True, help="DIR is on this machine, and the nodes send their files to it.")
 @click.option("--partial", is_flag=True, help="Go on without members that are down or fail.")
+@click.option(
+    "--keep",
+    type=click.IntRange(min=1),
+    metavar="N",
+    help="With --download or s3://: when this backup is complete, remove those before the last N complete ones.",
+)
 @at_node
 @as_json
-def backup(directory: Path, download: bool, partial: bool, node: NodeClient, as_json: bool) -> None:
-    """Save all data. DIR is a directory on each node's machine, or with --download on this one.
+def backup(
+    directory: Path | str, download: bool, partial: bool, keep: int | None, node: NodeClient, as_json: bool
+) -> None:
+    """Save all data. DIR is a directory on each node's machine, or with --download on this one, or s3://BUCKET/PREFIX.
 
     With - as DIR, the backup goes to stdout, as a tar archive for 'ringwise restore -'.
     """
-    stream = sys.stdout.buffer if directory == STREAM else None
-    if stream is not None and (as_json or stream.isatty()):
-        raise click.UsageError("with -, stdout gets the backup: redirect it to a file or a program, and give no --json")
-    directory = directory.absolute()
+    target = _target_of(directory, download, keep, as_json)
     document = document_at(node)
     clients = clients_of(document, node)
-    if stream is None:
-        _make_directory(directory, download)
+    if isinstance(target, Path):
+        _make_directory(target, download)
+    elif isinstance(target, ObjectStore):
+        target.archives()  # so wrong credentials cost no snapshot
     name = datetime.now(UTC).strftime("%Y%m%d-%H%M%S.%f")[:-3]
     failures: dict[Member, str] = {}
     infos = ask_all(clients, failures, "INFO", "server")
@@ -61,27 +69,63 @@ def backup(directory: Path, download: bool, partial: bool, node: NodeClient, as_
     if failures and not (partial and len(failures) < len(clients)):
         hint = "; --partial saves the other members" if len(failures) < len(clients) else ""
         raise click.ClickException(f"{failure_text(failures)}. Nothing was saved{hint}")
-    if download or stream is not None:
-        staged = _make_snapshots(clients, failures, document, "STAGE", name)
-        results = _download(clients, failures, name, staged, directory if stream is None else stream, partial)
-    else:
-        prepared = _make_snapshots(clients, failures, document, "PREPARE", name, str(directory))
+    place = str(target / name) if isinstance(target, Path) else name
+    if isinstance(target, Path) and not download:
+        prepared = _make_snapshots(clients, failures, document, "PREPARE", name, str(target))
         results = _finish_on_nodes(clients, failures, name, prepared, partial)
+    elif isinstance(target, ObjectStore):
+        staged = _make_snapshots(clients, failures, document, "STAGE", name)
+        archive = Archive(name, bool(failures), sum(each["bytes"] for each in staged.values()))
+        results, place = _upload(clients, failures, staged, target, archive, partial), f"{target.url}/{archive.file}"
+    else:
+        staged = _make_snapshots(clients, failures, document, "STAGE", name)
+        results = _download(clients, failures, name, staged, target, partial)
     if failures and not (partial and results):
         raise click.ClickException(f"backup {name} is not complete. {failure_text(failures)}")
     if failures:
         click.echo(f"{failure_text(failures)}. {risk_text(document, {member.id for member in results})}", err=True)
+    removed = _prune(target, name, keep) if keep and not failures else []
     if as_json:
         members = {member.name: result for member, result in results.items()}
-        print_json({"backup": str(directory / name), "members": members, "missing": [each.name for each in failures]})
+        missing = [each.name for each in failures]
+        print_json({"backup": place, "members": members, "missing": missing, **({"removed": removed} if keep else {})})
         return
     rows = [
         (member.name, f"{result['records']:,}", size_text(result["bytes"]), size_text(result["new_bytes"]))
         for member, result in results.items()
     ]
     lines = aligned([("node", "records", "size", "new"), *rows])
-    lines.append(f"saved and verified: {directory / name if stream is None else name}")
-    click.echo("\n".join(lines), err=stream is not None)
+    lines += [f"saved and verified: {place}", *(f"removed: {each}" for each in removed)]
+    click.echo("\n".join(lines), err=directory == STREAM)
+
+
+def _target_of(directory: Path | str, download: bool, keep: int | None, as_json: bool) -> Path | ObjectStore | BinaryIO:
+    if isinstance(directory, str):
+        if (store := ObjectStore(directory)).only:
+            raise click.UsageError("the URL names one backup; name the prefix under which they are")
+        return store
+    if keep and (directory == STREAM or not download):
+        raise click.UsageError("--keep needs --download with a directory, or an s3:// URL")
+    if directory != STREAM:
+        return directory.absolute()
+    if as_json or sys.stdout.buffer.isatty():
+        raise click.UsageError("with -, stdout gets the backup: redirect it to a file or a program, and give no --json")
+    return sys.stdout.buffer
+
+
+def _prune(target: Path | ObjectStore | BinaryIO, newest: str, keep: int) -> list[str]:
+    """Returns the names of the backups that it has removed."""
+    try:
+        if isinstance(target, Path):
+            return prune(target, newest, keep)
+        assert isinstance(target, ObjectStore), "a stream has no earlier backups"
+        archives = {each.name: each for each in target.archives()}
+        removed = outdated(archives, [each.name for each in archives.values() if not each.is_partial], newest, keep)
+        for name in removed:
+            target.remove(archives[name])
+    except (OSError, BackupUnusable, StoreError) as error:
+        raise click.ClickException(f"backup {newest} is saved, but earlier ones cannot be removed: {error}") from error
+    return removed
 
 
 def _make_directory(directory: Path, is_needed: bool) -> None:
@@ -128,6 +172,21 @@ def _finish_on_nodes(
     return results
 
 
+def _upload(
+    clients: dict[Member, NodeClient],
+    failures: dict[Member, str],
+    staged: Results,
+    store: ObjectStore,
+    archive: Archive,
+    partial: bool,
+) -> Results:
+    with store.upload(archive) as stream:
+        results = _download(clients, failures, archive.name, staged, stream, partial)
+        if not results or (failures and not partial):
+            raise click.ClickException(f"backup {archive.name} is not complete. {failure_text(failures)}")
+    return results
+
+
 def _download(
     clients: dict[Member, NodeClient],
     failures: dict[Member, str],
@@ -164,11 +223,7 @@ def _download_member(
     download: Download, member: Member, result: dict[str, Any], target: Path | BinaryIO
 ) -> dict[str, Any]:
     files, new_bytes = [SnapshotFile(*each) for each in result["files"]], result["bytes"]
-    with progress(f"fetching {member.name}") as show:
-
-        def show_share(share: float) -> None:
-            show(int(share * SLOTS))
-
+    with share_progress(f"fetching {member.name}") as show_share:
         if isinstance(target, Path):
             new_bytes = download.to_directory(member, files, target, show_share)
         else:

@@ -23,10 +23,10 @@ ARCHIVE_REMEDY = "use another copy of the archive, or make a new backup"
 @click.command()
 @click.argument("directory", metavar="DIR", type=SOURCE)
 @as_json
-def check(directory: Path, as_json: bool) -> None:
+def check(directory: Path | str, as_json: bool) -> None:
     """Look for damage in the data directory of a stopped node, or in a backup. Changes nothing.
 
-    DIR may also be an archive of 'ringwise backup -', or - for one on stdin. It is unpacked into $TMPDIR.
+    DIR may also be an archive of 'ringwise backup -', - for one on stdin, or an s3:// URL. It is unpacked into $TMPDIR.
     """
     raise_file_limit()
     try:

@@ -1,4 +1,4 @@
-"""`ringwise restore`: fills a new cluster from a backup (S8).
+"""`ringwise restore`: fills a new cluster from a backup (S8). One bucket goes another way (restore_bucket.py).
 
 verify the snapshots ─▶ BEGIN ─▶ merge the copies of each key, LOAD it into all owners ─▶ VERIFY their disks ─▶ END
 """
@@ -30,8 +30,10 @@ from ringwise.cli.jobs import (
 from ringwise.cli.node_options import at_node
 from ringwise.cli.options import as_json
 from ringwise.cli.output import print_result
+from ringwise.cli.restore_bucket import restore_bucket
+from ringwise.core.cluster.bucket_rules import is_label
 from ringwise.core.cluster.copies import copies_text
-from ringwise.core.cluster.document import Document, Member, TopologyTooNew
+from ringwise.core.cluster.document import NUMBERED_BUCKETS, Document, Member, TopologyTooNew
 from ringwise.core.cluster.formats import Format
 from ringwise.core.cluster.restoring import SavedBuckets
 from ringwise.core.data.collections.page_faults import PageUnreadable
@@ -51,21 +53,43 @@ AGAIN = "The cluster takes no writes until you run this command again"
 @click.command()
 @click.argument("source", metavar="DIR", type=SOURCE)
 @click.option("--partial", is_flag=True, help="Go on although the snapshots of some members are missing.")
+@click.option("--bucket", metavar="NAME", help="Restore only this bucket, into a running cluster.")
+@click.option("--as", "target", metavar="NAME", help="The name that the bucket gets.  [default: its own]")
+@click.option("--replace", is_flag=True, help="With --bucket: the backup also wins over keys that the bucket has now.")
 @at_node
 @as_json
-def restore(source: Path, partial: bool, node: NodeClient, as_json: bool) -> None:
-    """Fill a new cluster of any size from a backup on this machine: DIR itself, or the newest finished one in it.
+def restore(
+    source: Path | str,
+    partial: bool,
+    bucket: str | None,
+    target: str | None,
+    replace: bool,
+    node: NodeClient,
+    as_json: bool,
+) -> int:
+    """Fill a new cluster of any size from a backup, or restore one bucket into a running cluster.
 
-    DIR may also be an archive of 'ringwise backup -', or - for one on stdin. It is unpacked into $TMPDIR.
+    DIR is a backup on this machine, or a directory or an s3:// URL with several, of which the newest finished one is taken.
+    It may also be an archive of 'ringwise backup -', or - for one on stdin. Archives are unpacked into $TMPDIR.
+
+    With --bucket, exit code 3 means that some keys are left out, and 4 that some were written in the cluster, and have stayed so.
     """
+    if bucket is None and (target is not None or replace):
+        raise click.UsageError("--as and --replace need --bucket")
+    if target is not None and not is_label(target):
+        raise click.UsageError(f"--as takes a number below {NUMBERED_BUCKETS}, or a name in lower case")
     raise_file_limit()
     node.call("PING", timeout_s=TIMEOUT_S)  # before the verification, which may take long
     with ExitStack() as stack:
         try:
-            directory = stack.enter_context(unpacked(source))
+            directory = stack.enter_context(unpacked(source, partial=partial))
         except StorageError as error:
             raise click.ClickException(f"{error}. Nothing was restored") from error
-        _restore(_verified(directory, partial), node, as_json)
+        backup = _verified(directory, partial)
+        if bucket is not None:
+            return restore_bucket(backup, bucket, target or bucket, replace, node, as_json)
+        _restore(backup, node, as_json)
+    return 0
 
 
 def _restore(backup: Backup, node: NodeClient, as_json: bool) -> None:
@@ -82,7 +106,8 @@ def _restore(backup: Backup, node: NodeClient, as_json: bool) -> None:
         records = _load(backup, name, document, clients_of(document, node), takes_parts)
     except (CallError, StorageError, PageUnreadable, OSError) as error:
         raise click.ClickException(f"{error}. {AGAIN}") from error
-    node.call("RW.RESTORE", "END", name, timeout_s=TIMEOUT_S)
+    users = [msgspec.msgpack.encode(saved.users)] if saved.users else []
+    node.call("RW.RESTORE", "END", name, *users, timeout_s=TIMEOUT_S)
     print_result(
         as_json,
         {"backup": backup.name, "records": records, "missing": backup.missing},

@@ -18,7 +18,7 @@ app.kubernetes.io/instance: {{ .Release.Name }}
 app.kubernetes.io/component: node
 {{- end }}
 
-{{/* What the pods of nodes and of the autoscaler have in common. It meets the Pod Security Standard "restricted". */}}
+{{/* What the pods of nodes, of the autoscaler and of backups have in common. It meets the Pod Security Standard "restricted". */}}
 {{- define "ringwise.pod" -}}
 enableServiceLinks: false
 securityContext:
@@ -52,7 +52,7 @@ securityContext:
   capabilities: {drop: [ALL]}
 {{- end }}
 
-{{/* For the commands that ask a node: the autoscaler, and `kubectl exec POD -- ringwise status`. */}}
+{{/* For the commands that ask a node: the autoscaler, backups, and `kubectl exec POD -- ringwise status`. */}}
 {{- define "ringwise.clientVariables" -}}
 - {name: RINGWISE_PASSWORD_FILE, value: /run/secrets/ringwise/admin-password}
 {{- if .Values.tls.existingSecret }}

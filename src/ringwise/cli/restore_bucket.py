@@ -1,0 +1,110 @@
+"""`ringwise restore --bucket`: one bucket of a backup goes into a running cluster (S8).
+
+    its records ─▶ the lines that `ringwise export` would have written ─▶ the import, which writes them and compares
+
+So the keys come as a client's writes do. The cluster may have any size, and its other buckets notice only the load.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Callable, Iterator
+from contextlib import closing
+from typing import Any
+
+import click
+
+from ringwise.admin.node_client import DECISION_TIMEOUT_S, NodeClient
+from ringwise.admin.transfer import json_lines
+from ringwise.admin.transfer.cluster import Cluster, rules_in
+from ringwise.admin.transfer.entry import COLLECTIONS, Collector, Entry, Version
+from ringwise.admin.transfer.fingerprint import wall_ms
+from ringwise.admin.transfer.importer import Importer
+from ringwise.admin.transfer.journal import Journal
+from ringwise.cli.export_import import KEYS_DIFFER, LISTED_MAX, NEEDS_ATTENTION, key_progress, warn
+from ringwise.cli.import_report import print_findings
+from ringwise.cli.jobs import progress
+from ringwise.cli.output import counted, print_json
+from ringwise.core.cluster.bucket_catalog import Bucket
+from ringwise.core.cluster.bucket_rules import find
+from ringwise.core.data.collections.indexed_collection import indexed_if_large
+from ringwise.core.data.collections.page_faults import PageUnreadable
+from ringwise.core.data.keys import key_of
+from ringwise.core.data.merging.register import decode
+from ringwise.server.commands.buckets import described
+from ringwise.server.commands.dump import dumped
+from ringwise.storage.backups.backup import Backup
+from ringwise.storage.errors import StorageError
+
+
+def restore_bucket(backup: Backup, source: str, target: str, replace: bool, node: NodeClient, as_json: bool) -> int:
+    """Returns the exit code."""
+    saved = find(backup.document, source)
+    if saved is None:
+        named = ", ".join(each.name for each in backup.document.buckets if not each.is_numbered) or "no others"
+        raise click.ClickException(f"backup {backup.name} has no bucket {source}; it has 0 to 15, and {named}")
+    cluster, rules = Cluster(node, "strong", warn), rules_in(described(saved))
+    quota_mb = rules.pop("quota_mb", 0)  # the saved keys may be beyond it
+    try:
+        with closing(json_lines.FileSource()) as lines, closing(Journal()) as journal:
+            with progress("reading") as show:
+                lines.load(_lines(backup, Bucket(saved), target, show))
+            node.call("RW.RESTORE", "BUCKET", backup.name, source, target, timeout_s=DECISION_TIMEOUT_S)
+            is_new = target not in cluster.buckets()
+            if cluster.ensure_bucket(target, rules):
+                warn(f"bucket {target} keeps its own rules, which are not those of the backup")
+            with key_progress(lines.count()) as count, cluster.open(target) as client:
+                run = Importer(lines, journal, cluster.limits, count, replace=replace, listed_max=LISTED_MAX)
+                run.copy(client)
+                run.compare(client)
+    except (StorageError, PageUnreadable, OSError, sqlite3.Error) as error:
+        raise click.ClickException(f"{error}. TMPDIR needs room for the bucket; run this command again") from error
+    if is_new and quota_mb:
+        node.call("RW.BUCKET", "SET", target, "QUOTA_MB", str(quota_mb), timeout_s=DECISION_TIMEOUT_S)
+    _report(backup, target, run, as_json)
+    return KEYS_DIFFER if run.differing.count else NEEDS_ATTENTION if run.left_out.count else 0
+
+
+def _lines(backup: Backup, bucket: Bucket, target: str, show: Callable[[int], None]) -> Iterator[bytes]:
+    yield json_lines.bucket_line(target, {})
+    for slot, rkey, record in backup.records():
+        show(slot)
+        if rkey.startswith(bucket.prefix) and (entry := _entry(bucket, key_of(rkey), record)).versions:
+            yield from json_lines.key_lines(target, entry)
+
+
+def _entry(bucket: Bucket, key: bytes, record: bytes) -> Entry:
+    """What the replies of RW.DUMP would tell of it."""
+    state, now_ms = indexed_if_large(decode(record).state), wall_ms()
+
+    def versions_at(cursor: bytes) -> Any:
+        return dumped(key, state, bucket, now_ms, cursor, 0)[1:]
+
+    versions: list[Version | None] = []
+    for kind, value, expiry_ms, content_type, flags, *paging in versions_at(b""):
+        if kind not in COLLECTIONS:
+            versions.append(Version(kind, bytes(value), expiry_ms, content_type, flags))
+            continue
+        found, (cursor, expiries_ms) = Collector(kind), paging
+        found.add(value, expiries_ms)
+        while cursor:
+            ((_, value, _, _, _, cursor, expiries_ms),) = versions_at(cursor)
+            found.add(value, expiries_ms)
+        versions.append(found.version(expiry_ms))
+    return Entry(key, [each for each in versions if each is not None])
+
+
+def _report(backup: Backup, bucket: str, run: Importer, as_json: bool) -> None:
+    counts = {
+        "keys": run.equal,
+        "written": run.written,
+        "different": run.differing.count,
+        "left_out": run.left_out.count,
+    }
+    if as_json:
+        print_json({"backup": backup.name, "bucket": bucket, **counts, "only_in_cluster": run.only_in_cluster.count})
+        return
+    print_findings("different", run.differing, "")
+    print_findings("left out", run.left_out, "")
+    others = f"; its {counted(run.only_in_cluster.count, 'other key')} stayed" if run.only_in_cluster.count else ""
+    click.echo(f"bucket {bucket} has {counted(run.equal, 'key')} as backup {backup.name} has them{others}")

@@ -1,0 +1,38 @@
+"""Which backups `--keep` removes (S8)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from pathlib import Path
+
+from ringwise.core.cluster.document import TopologyTooNew
+from ringwise.storage.backups.backup import UNFINISHED, Backup, Snapshot, check_backups, discard_snapshot, snapshots_in
+from ringwise.storage.errors import StorageError
+
+
+def outdated(names: Iterable[str], complete: Iterable[str], newest: str, keep: int) -> list[str]:
+    """Those before the last `keep` complete backups. `newest` was just made, and stays even if the clock was set back."""
+    others = sorted({*complete} - {newest}, reverse=True)
+    if len(others) < keep - 1:
+        return []
+    oldest_kept = min([newest, *others[: keep - 1]])
+    return sorted(name for name in names if name < oldest_kept)
+
+
+def prune(directory: Path, newest: str, keep: int) -> list[str]:
+    """Removes the outdated backups of a directory, and returns their names. Raises BackupUnusable and OSError."""
+    backups = check_backups(directory)
+    removed = outdated(
+        [each.name for each in backups], [each.name for each in backups if _is_complete(each)], newest, keep
+    )
+    for name in removed:
+        for snapshot in list((directory / name).iterdir()):
+            discard_snapshot(snapshot.with_suffix(UNFINISHED))
+    return removed
+
+
+def _is_complete(backup: Path) -> bool:
+    try:
+        return not Backup([Snapshot(path) for path in snapshots_in(backup)]).missing
+    except (StorageError, TopologyTooNew):  # so it does not count, and is removed in its turn
+        return False
