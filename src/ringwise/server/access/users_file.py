@@ -10,6 +10,7 @@ from ringwise.server.errors import printable
 
 NAME_BYTES_MAX = 128
 BAD_LINES_MAX = 5  # that an error names
+NO_BREAK_SPACE = "\N{NO-BREAK SPACE}".encode()
 
 
 def checked_name(name: bytes) -> bytes:
@@ -29,6 +30,8 @@ def accounts_in(text: bytes, check_name: CheckName) -> dict[bytes, Account]:
         if not words or words[0].startswith(b"#"):
             continue
         try:
+            if any(NO_BREAK_SPACE in word for word in words):
+                raise Refused("it has a no-break space, as text from a web page may; replace that by a space")
             if words[0].lower() != b"user" or len(words) < 2:
                 raise Refused("it does not begin with 'user NAME'")
             if checked_name(words[1]) in accounts:
