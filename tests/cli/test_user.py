@@ -46,7 +46,9 @@ def test_the_list_can_be_loaded_again_and_prune_removes_the_others(site):
 
 def test_a_bad_file_names_its_lines_and_changes_nothing(site):
     told = run(site, "user load -", 1, input=USERS + "user shop off\nusr x\nuser y +nonsense\nuser z\xa0on\n")
-    assert all(f"line {number}" in told for number in (5, 6, 7, "8: it has a no-break space")) and site.ask("ACL USERS") == ["default"]
+    assert all(f"line {number}" in told for number in (5, 6, 7, "8: it has a no-break space")) and site.ask(
+        "ACL USERS"
+    ) == ["default"]
 
 
 def test_a_bucket_shows_its_use_and_its_quota(site):

@@ -108,6 +108,7 @@ def test_commands_that_name_another_bucket_are_denied(teams, label):
     moving = quote(f"return redis.call('copy', 'k', 'new', 'db', '{label}')")
     for line in (f"COPY k new DB {label}", f"copy k k replace db {label}", f"MOVE k {label}", f"RW.AT all MOVE k {label}",
                  f"RW.BUCKET SHOW {label}", f"RW.BUCKET SET {label} TTL 1", f"RW.BUCKET DROP {label}", "FLUSHALL",
+                 "RW.BACKUP TOPOLOGY",
                  f"EVAL {script} 1 k", f"EVAL {moving} 1 k", f"MULTI; MOVE k {label}; EXEC"):  # fmt: skip
         assert str(teams.expect_isolated(f"SET k mine; {line}")[-1]).startswith(("-NOPERM", "-EXECABORT", "-ERR")), line
     assert teams.state() == teams.before

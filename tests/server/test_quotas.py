@@ -58,6 +58,10 @@ def test_a_full_bucket_gets_room_again(site, remedy):
 def test_no_part_of_a_transaction_runs(site):
     assert site.shop("MULTI; DEL {t}a; SET {t}c 1; EXEC").startswith("-EXECABORT")
     assert site.admin("MULTI; SET k 1; SELECT shop; SET k 1; EXEC").startswith("-EXECABORT")
+    script, library = quote("#!lua\nreturn 1"), quote("#!lua name=lib\nredis.register_function('f', function() end)")
+    digest = site.shop(f"FUNCTION LOAD {library}; SCRIPT LOAD {script}")
+    for line in (f"EVAL {script}", f"EVALSHA {digest}", "FCALL f"):
+        assert site.shop(f"MULTI; DEL {{t}}a; {line} 1 {{t}}b; EXEC").startswith("-EXECABORT"), line
     assert site.shop("EXISTS {t}a") == 1 and site.admin("EXISTS k") == 0
     assert site.shop("MULTI; DEL {t}a; GET {t}b; EXEC") == [1, "1"]
 

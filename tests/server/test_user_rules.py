@@ -98,6 +98,7 @@ def test_any_text_is_refused_or_is_listed_as_it_can_be_loaded():
         b"\0",
         b"\xff",
     ]
+    pieces += [b"%R~* ~a %W~*", b"(~f(x) +get)"]
     loaded = 0
     for _ in range(3_000):
         text = b"user u " + b"".join(

@@ -101,9 +101,11 @@ def test_a_script_in_a_transaction_has_the_rights_of_its_user(site):
 
 
 def test_a_user_begins_in_its_first_bucket(site):
-    site.change("RW.BUCKET CREATE shop")
     site.add_user("shop", f"db=shop,2 {EVERYTHING}")
+    early = site.open(site.nodes[1], "shop")
+    site.change("RW.BUCKET CREATE shop")
     shop = site.open(site.nodes[2], "shop", "SET k mine")
+    assert early("GET k") == "mine"
     assert site.admin.all("GET k; SELECT shop; GET k") == [None, "OK", "mine"]
     assert shop("SELECT 0") == "-NOPERM User shop has no permissions to access the '0' bucket"
     assert shop("COPY k k DB 2") == 1 and shop("FLUSHDB") == "OK" and shop("SELECT 2; GET k") == "mine"
@@ -147,6 +149,7 @@ def test_the_audit_log_names_user_and_address(line):
 def test_the_audit_log_tells_of_failures_and_no_log_has_a_password(site):
     site.admin("CONFIG SET slowlog-log-slower-than 0; ACL SETUSER web >secret +nonsense")
     assert [event for event, _ in site.audit_log[1:]] == ["audit", "audit_failed"]
+    site.admin("ACL SETUSER web on secret; ACL SETUSER >secret on; ACL LOAD user%20a%20>%20secret")
     site.admin("ACL SETUSER web >secret; ACL LOAD user%20a%20>secret; AUTH web secret")
     slow = site.admin("SLOWLOG GET")
     assert len(slow) > 3 and "secret" not in str(

@@ -23,10 +23,8 @@ from ringwise.runtime.settings import StartError
 from ringwise.storage.backups.backup import BACKUP_NAME
 
 SCHEME = "s3://"
-PART_BYTES_MIN, PARTS_MAX = (
-    8 * 1024 * 1024,
-    9_000,
-)  # S3 takes 10,000 parts, and the archive is a little larger than its files
+PART_BYTES_MIN = 8 * 1024 * 1024
+PARTS_MAX = 9_000  # S3 takes 10,000 parts, and the archive is a little larger than its files
 PARTS_AT_ONCE = 4
 PIECES_WAITING = 8  # of a megabyte, between the download from a node and the upload
 READ_BYTES = 8 * 1024 * 1024

@@ -61,6 +61,8 @@ def restore_bucket(backup: Backup, source: str, target: str, replace: bool, node
         raise click.ClickException(f"{error}. TMPDIR needs room for the bucket; run this command again") from error
     if is_new and quota_mb:
         node.call("RW.BUCKET", "SET", target, "QUOTA_MB", str(quota_mb), timeout_s=DECISION_TIMEOUT_S)
+    elif quota_mb and not cluster.buckets()[target].get("quota_mb"):  # an interrupted run may have created it
+        warn(f"the saved bucket had a quota; to get it back: ringwise bucket set {target} --quota-mb {quota_mb}")
     _report(backup, target, run, as_json)
     return KEYS_DIFFER if run.differing.count else NEEDS_ATTENTION if run.left_out.count else 0
 

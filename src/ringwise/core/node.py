@@ -575,6 +575,7 @@ class Node:
         if topology.epoch == self._epoch:
             return
         self._epoch = topology.epoch
+        count = len(buckets.live)
         ended, begun = buckets.apply_document()
         if ended or begun:
             self._views = {number: view for number, view in self._views.items() if not view.bucket.dropped}
@@ -598,7 +599,7 @@ class Node:
         ):
             protocol.apply_topology(change)
         users, self._users = self._users, topology.document and topology.document.users
-        if users != self._users:
+        if users != self._users or (users and len(buckets.live) != count):  # a user may wait for its bucket
             buckets.tell_watchers()
         self.restore.update_condition()
         self._forming.resume()

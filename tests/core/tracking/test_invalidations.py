@@ -75,6 +75,7 @@ def test_expiry_invalidates(site, options, line):
 def test_opt_in_and_opt_out(site):
     opted_in, opted_out = tracking(site, "OPTIN"), tracking(site, "OPTOUT")
     opted_in("GET a; CLIENT CACHING YES; GET b; GET c; CLIENT CACHING YES; MULTI; GET d; GET e; EXEC; GET f")
+    opted_in("MULTI; GET f; EXEC")
     opted_out("GET a; CLIENT CACHING NO; GET b; GET c")
     site.admin("MSET a 1 b 1 c 1 d 1 e 1 f 1")
     assert sorted(invalidated(site, opted_in)) == ["b", "d", "e"] and sorted(invalidated(site, opted_out)) == ["a", "c"]
@@ -95,6 +96,51 @@ def test_noloop_hides_only_the_own_write(site, options):
     client("GET k")
     site.admin("SET k theirs")
     assert invalidated(site, client) == ["k"]
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_noloop_does_not_end_the_tracking_of_a_key_that_is_read_again(seed):
+    site = SharedCluster(5, seed)
+    client = tracking(site, "NOLOOP")
+    client("GET k; SET k mine; GET k")
+    site.wait(100)
+    site.admin("SET k theirs")
+    assert "k" in invalidated(site, client)
+
+
+@pytest.mark.parametrize("options", ["", "BCAST"])
+def test_a_read_after_an_invalidation_passes_the_cache_of_the_node(site, options):
+    site.change("RW.BUCKET SET 0 CACHE_MS 1000")
+    client = tracking(site, options)
+    client("GET k")
+    site.open(site.owners[0], line="SET k new")
+    assert invalidated(site, client) == ["k"] and client("GET k") == "new"
+
+
+@pytest.mark.parametrize("change", ["ACL SETUSER team db=1,2", "AUTH other pw-other"])
+def test_broadcast_follows_the_buckets_of_the_user(site, change):
+    site.add_user("team", "db=1 ~* +@all")
+    site.add_user("other", "db=2 ~* +@all")
+    client = site.open(site.others[0], "team", "HELLO 3; CLIENT TRACKING ON BCAST")
+    (client if change.startswith("AUTH") else site.change)(change)
+    assert invalidated(site, client) == [None]
+    site.admin("SELECT 2; SET k 1")
+    assert invalidated(site, client) == ["k"]
+
+
+@pytest.mark.parametrize(
+    "line", ["MULTI; GET a; DISCARD", "MULTI; GET; EXEC", "NONSENSE", "GET", "RW.AT all NONSENSE k"]
+)
+def test_client_caching_ends_with_a_command_that_never_runs(site, line):
+    client = tracking(site, "OPTOUT")
+    client(f"CLIENT CACHING NO; {line}; GET k")
+    site.admin("SET k 1")
+    assert invalidated(site, client) == ["k"]
+
+
+@pytest.mark.parametrize("line", ["CLIENT TRACKING ON", "CLIENT CACHING YES"])
+def test_a_transaction_cannot_ask_for_tracking(site, line):
+    assert "inside MULTI" in tracking(site, "OPTIN")(f"MULTI; {line}; GET k; EXEC")[0]
 
 
 def test_redirect_serves_a_client_of_resp2(site):

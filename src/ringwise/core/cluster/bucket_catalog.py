@@ -77,9 +77,8 @@ class Bucket:
         self.staged: dict[
             bytes, IndexedCollection
         ] = {}  # the bodies of large copies, by the row key of their actor (V11)
-        self.watchers: set[Callable[[], None]] = (
-            set()
-        )  # called when `level`, `default` or `dropped` changes; see `tell_watchers`
+        # They are called when `level`, `default` or `dropped` changes, and by `tell_watchers`.
+        self.watchers: set[Callable[[], None]] = set()
         self.is_full = False  # it has reached its quota (S11)
         self.requests = 0  # of this node's clients
         self.level: Level | None = None  # of operations without a level; None: the default of the node

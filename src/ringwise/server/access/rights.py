@@ -20,6 +20,7 @@ from ringwise.server.access.key_access import BOTH, READ, WRITE, needs_of
 from ringwise.server.access.rules import EVERYTHING, Account, Selector, hash_of
 from ringwise.server.connection.admin_only import GUARDED, needs_admin
 from ringwise.server.errors import printable
+from ringwise.server.node_interface import Node
 from ringwise.wire.resp import Request
 
 DEFAULT_USER = b"default"  # that of a new connection, and of the passwords in `--password-file`
@@ -27,7 +28,7 @@ ADMIN_USER = b"admin"  # that of the admin password
 COMMAND, KEY, CHANNEL, BUCKET = REASONS = "command", "key", "channel", "bucket"
 
 _UNLIMITED = User(DEFAULT_USER, (b"on", b"nopass", b"~*", b"&*", b"+@all"))
-_SHARED = frozenset(("flushall", "function|delete", "function|flush", "function|load", "script|flush"))
+_SHARED = frozenset(("flushall", "function|delete", "function|flush", "function|load", "rw.backup", "script|flush"))
 # Of the category @admin: these change nothing, or only the user's own connections.
 _HARMLESS = frozenset(
     ("client|kill", "client|list", "client|no-evict", "client|unblock", "client|unpause", "cluster|replicas", "cluster|slaves",
@@ -50,6 +51,7 @@ class Row(Protocol):
 
     def keys_of(self, arguments: Request) -> list[bytes]: ...
     def accepts(self, count: int) -> bool: ...
+    def may_grow(self, node: Node, line: Request) -> bool: ...
 
 
 class Denial(NamedTuple):

@@ -30,6 +30,11 @@ _SECRET = re.compile(rb"(^|[ (])[><#!].*", re.DOTALL)
 _KEY_SIGNS = {READ: b"%R~", WRITE: b"%W~", BOTH: b"~"}
 _PAYLOAD_FLAGS = b"sanitize-payload", b"skip-sanitize-payload"  # for RESTORE, which is not served
 _ALIASES = {b"allkeys": b"~*", b"allchannels": b"&*", b"allcommands": b"+@all", b"nocommands": b"-@all"}
+_WITH_SIGN = re.compile(rb"[-+~%&(><#!]|db=", re.IGNORECASE)
+_WORDS = {
+    b"on", b"off", b"nopass", b"resetpass", b"reset", b"resetkeys", b"resetchannels", b"clearselectors", b"alldbs", b"resetdbs",
+    *_ALIASES, *_PAYLOAD_FLAGS,
+}  # fmt: skip
 
 
 def hash_of(password: bytes) -> bytes:
@@ -39,6 +44,11 @@ def hash_of(password: bytes) -> bytes:
 def redacted(rule: bytes) -> bytes:
     """Without a password or its hash, for logs and errors."""
     return _SECRET.sub(rb"\1(redacted)", rule)
+
+
+def logged(rule: bytes) -> bytes:
+    """What is no rule may be a password that lacks its sign."""
+    return redacted(rule) if _WITH_SIGN.match(rule) or rule.lower().rstrip(b")") in _WORDS else b"(redacted)"
 
 
 @dataclass
@@ -69,11 +79,12 @@ class Selector:
             raise ValueError(f"A user has at most {PATTERNS_MAX} patterns of keys, and as many of channels")
 
     def _add_keys(self, pattern: bytes, access: int) -> None:
-        if (pattern, access) == (EVERYTHING, BOTH):
+        merged = self.keys.get(pattern, 0) | access
+        if (pattern, merged) == (EVERYTHING, BOTH):
             self.keys = {}
         elif self.keys.get(EVERYTHING) == BOTH:
             raise ValueError(_without_effect("keys"))
-        self.keys[pattern] = self.keys.get(pattern, 0) | access
+        self.keys[pattern] = merged
 
     def _add_channels(self, pattern: bytes) -> None:
         if pattern == EVERYTHING:
@@ -164,6 +175,8 @@ class Account:
         for rule in rules:
             if rule.lower().startswith((b"db=", b"alldbs", b"resetdbs")):
                 raise ValueError("Buckets are those of the whole user; name them outside the parentheses")
+            if rule.endswith(b")"):
+                raise ValueError("A pattern inside parentheses cannot end with one; write [)] instead")
             self.selectors[-1].apply(rule, check_name)
 
     def flags(self) -> list[bytes]:

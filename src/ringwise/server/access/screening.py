@@ -26,21 +26,27 @@ def screen(client: Client, table: Table, line: Request) -> None:
     """For a command that runs now, outside a transaction. Raises a Failure."""
     try:
         check(client, table, line, client.node, TOP_LEVEL)
-    except NotAllowed as denial:
+    except Failure as failure:
+        if client.tracker is not None:
+            client.tracker.set_asked(False)
         if client.queue is not None and line[0].lower() == b"exec":
             client.queue = client.watch = None
-            raise discarded(denial) from None
+            raise discarded(failure) from None
         raise
     if client.tracker is not None and client.queue is None:
         command, inner = table.innermost(line)
-        if command is not None and command.full_name != "multi":
-            client.tracker.before([(client.node, command, inner)])
+        if command is None:
+            client.tracker.set_asked(False)
+        elif command.full_name == "multi":
+            client.tracker.before_multi()
+        else:
+            client.tracker.before(client.node, command, inner)
 
 
 def passes(client: Client, command: Row, line: Request) -> bool:
     """Whether `screen` would have nothing to do for this update of the selected bucket. HOT"""
     tracker, bucket = client.tracker, client.node.bucket
-    if tracker is not None and not tracker.is_passive and (tracker.is_asked or command.is_script):
+    if tracker is not None and not tracker.is_passive and (tracker.is_asked or tracker.skips_own or command.is_script):
         return False
     return not (bucket.is_full or command.is_family) and client.rights.denial(command, line, bucket.label) is None
 
@@ -58,7 +64,7 @@ def screen_transaction(client: Client, table: Table, lines: Sequence[Request]) -
             commands.append((node, command, inner))
         node = selected_after(node, line)
     if client.tracker is not None:
-        client.tracker.before(commands)
+        client.tracker.before_exec(commands)
 
 
 def selected_after(node: Node, line: Request) -> Node:
@@ -92,7 +98,7 @@ def check_room(command: Row, line: Request, node: Node) -> None:
     if name in ("copy", "move") and (named := buckets_named_in(name, line)):
         target = node.select(named[-1])
     else:
-        target = node if "denyoom" in command.flags else None
+        target = node if node.bucket.is_full and command.may_grow(node, line) else None
     if target is not None and target.bucket.is_full:
         raise OverQuota(target.bucket.label, target.bucket.rules.quota_mb)
 

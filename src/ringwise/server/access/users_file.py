@@ -19,6 +19,8 @@ def checked_name(name: bytes) -> bytes:
         raise Refused("Usernames can't contain spaces or null characters")
     if not 0 < len(name) <= NAME_BYTES_MAX or re.search(rb"[\x01-\x1f\x7f]", name):
         raise Refused(f"the name of a user has 1 to {NAME_BYTES_MAX} bytes, and no control characters")
+    if name.startswith(b">"):
+        raise Refused("the name of the user is missing before its password")
     return name
 
 

@@ -10,7 +10,7 @@ from dataclasses import replace
 from msgspec import structs
 
 from ringwise.core.errors import Failure
-from ringwise.server.access.rules import redacted
+from ringwise.server.access.rules import logged, redacted
 from ringwise.server.connection.admin_only import needs_admin
 from ringwise.server.errors import printable
 from ringwise.server.execute.call import Call, Command
@@ -36,7 +36,7 @@ def without_secrets(line: Request) -> Request:
     """A command line as logs may show it."""
     match [word.upper() for word in line[:2]]:
         case [b"ACL", b"SETUSER"]:
-            return [*line[:3], *map(redacted, line[3:])]
+            return [*line[:2], *map(redacted, line[2:3]), *map(logged, line[3:])]
         case [b"ACL", b"LOAD" | b"DRYRUN"] | [b"RW.RESTORE", b"BEGIN" | b"END" | b"LOAD"]:
             return [*line[: 2 + (line[1].upper() != b"LOAD")], b"(redacted)"]
     return line
@@ -51,7 +51,10 @@ class _AuditedCall(Call):
 
     def replied(self, index: int, reply: bytes) -> None:
         if reply[:1] == b"-":
-            self.log("audit_failed", error=printable(reply[1:-2], 256))
+            text = (
+                reply[1:-2].partition(b" '")[0] if self.command.name == "acl" else reply[1:-2]
+            )  # it may quote a password
+            self.log("audit_failed", error=printable(text, 256))
         super().replied(index, reply)
 
 
@@ -66,11 +69,11 @@ def audited(command: Command) -> Command:
         if not (needs_admin(command.name, line) if subcommands is None else b"".join(line[1:2]).upper() in subcommands):
             command.handler(call)
             return
-        logged = _AuditedCall(*structs.astuple(call))
-        logged.log("audit")
+        audited_call = _AuditedCall(*structs.astuple(call))
+        audited_call.log("audit")
         try:
-            command.handler(logged)
+            command.handler(audited_call)
         except Failure as failure:
-            logged.fail(failure)
+            audited_call.fail(failure)
 
     return replace(command, handler=handler)

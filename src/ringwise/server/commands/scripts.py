@@ -127,6 +127,18 @@ def _with_code(node: Node, line: Request) -> Request:
     return found[0]
 
 
+def flags_of_eval(_node: Node, line: Request) -> set[bytes] | None:
+    return flags_of(line[1])
+
+
+def flags_of_evalsha(node: Node, line: Request) -> set[bytes] | None:
+    return flags_of(node.scripts.get(line[1].lower()) or b"")
+
+
+def flags_of_fcall(node: Node, line: Request) -> set[bytes]:
+    return set(_with_code(node, line)[-1].split())
+
+
 fcall = ScriptFunction(_fcall, resolve=lambda client, line: _with_code(client.node, line), if_known=_with_code)
 
 

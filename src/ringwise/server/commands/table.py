@@ -262,7 +262,7 @@ def _inner_keys(arguments: list[bytes]) -> list[bytes]:
 
 def _counted_keys(at: int, arguments: list[bytes], stores: bool = False) -> list[bytes]:
     """The keys behind their number, which is the argument `at`. A command that `stores` names its destination first."""
-    count = int(arguments[at]) if len(arguments) > at and arguments[at].isdigit() else 0
+    count = int(arguments[at]) if len(arguments) > at and arguments[at].isdigit() and len(arguments[at]) < 20 else 0
     keys = arguments[at + 1 : at + 1 + count] if at + count < len(arguments) else []  # else the command is refused
     return arguments[1 : 1 + stores] + keys
 
@@ -318,11 +318,13 @@ TABLE = CommandTable((
     _row("discard", 1, FREE, NO_KEYS, transaction.discard, "Drops the commands since MULTI"),
     _row("echo", 2, FREE, NO_KEYS, connection.echo, "Returns the argument"),
     _row("eval", -3, "write movablekeys noscript", NO_KEYS, scripts.eval_,
-         "Runs a Lua script atomically: script numkeys [key ...] [argument ...]", find_keys=_OF_SCRIPT),
+         "Runs a Lua script atomically: script numkeys [key ...] [argument ...]", find_keys=_OF_SCRIPT,
+         script_flags=scripts.flags_of_eval),
     _row("eval_ro", -3, "readonly movablekeys noscript", NO_KEYS, scripts.eval_.variant(read_only=True),
          "Does what EVAL does, and refuses writes", find_keys=_OF_SCRIPT),
     _row("evalsha", -3, "write movablekeys noscript", NO_KEYS, scripts.evalsha,
-         "Does what EVAL does, with the SHA-1 of a script that a node has", find_keys=_OF_SCRIPT),
+         "Does what EVAL does, with the SHA-1 of a script that a node has", find_keys=_OF_SCRIPT,
+         script_flags=scripts.flags_of_evalsha),
     _row("evalsha_ro", -3, "readonly movablekeys noscript", NO_KEYS, scripts.evalsha.variant(read_only=True),
          "Does what EVALSHA does, and refuses writes", find_keys=_OF_SCRIPT),
     _row("exec", 1, ABOUT, NO_KEYS, transaction.exec_,
@@ -333,7 +335,8 @@ TABLE = CommandTable((
     _row("expiretime", 2, "readonly fast", ONE_KEY, expiry.ttl.variant(unit=EXAT),
          "Returns the expiry as a Unix time in seconds"),
     _row("fcall", -3, "write movablekeys noscript", NO_KEYS, scripts.fcall,
-         "Runs a function of a library atomically: function numkeys [key ...] [argument ...]", find_keys=_OF_SCRIPT),
+         "Runs a function of a library atomically: function numkeys [key ...] [argument ...]", find_keys=_OF_SCRIPT,
+         script_flags=scripts.flags_of_fcall),
     _row("fcall_ro", -3, "readonly movablekeys noscript", NO_KEYS, scripts.fcall.variant(read_only=True),
          "Does what FCALL does, for a function with the flag no-writes", find_keys=_OF_SCRIPT),
     _family("function", "noscript", FUNCTION, "Commands about libraries of functions"),

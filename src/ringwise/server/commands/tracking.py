@@ -39,6 +39,7 @@ def tracking(call: Call, _name: bytes, is_on: Annotated[int, choice(ON=True, OFF
     if not is_on:
         client.stop_tracking()
         return DONE
+    _refuse_in_transaction(call)
     if not document_of(call.node).allows(Format.TRACKING):
         raise Refused("CLIENT TRACKING needs all members to be newer than 0.4.0; finish the upgrade")
     target, tracker = _target_of(client, options.redirect), client.tracker or Tracker(client, options.bcast)
@@ -54,6 +55,12 @@ def tracking(call: Call, _name: bytes, is_on: Annotated[int, choice(ON=True, OFF
     call.hold_back_others()
     yield from wait(partial(call.node.tracking.add, tracker))
     return DONE
+
+
+def _refuse_in_transaction(call: Call) -> None:
+    """Its keys are watched before any of its commands runs."""
+    if call.order is not call.client.order:
+        raise Refused(f"CLIENT {printable(call.arguments[1].upper())} has no effect inside MULTI; send it before")
 
 
 def _target_of(client: Client, ids: Sequence[int]) -> Client | None:
@@ -92,6 +99,7 @@ def _check_prefixes(call: Call, present: list[bytes], added: list[bytes]) -> Non
 
 
 def caching(call: Call) -> None:
+    _refuse_in_transaction(call)
     tracker, word = call.client.tracker, call.arguments[2].upper()
     if tracker is None:
         raise Refused(

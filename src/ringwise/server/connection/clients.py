@@ -164,6 +164,7 @@ class Client:
         self._abort = abort
         self.logs_in = False  # its password is being checked
         self.tracker: Tracker | None = None  # since CLIENT TRACKING ON
+        self._awaits_bucket = False
         self.was_admin = False  # it has logged in with the admin password at some time
         if clients.is_admin_password is not None and clients.logged_in > clients.connections_max:
             clients.unauthenticated[self.id] = self  # it has one of the `ADMIN_PLACES`
@@ -294,9 +295,10 @@ class Client:
 
     def authenticate(self, rights: Rights) -> None:
         """The client has sent the right password of a user. What it has subscribed to or cached as another one ends."""
-        if rights.name != self.rights.name and self.tracker is not None:
-            self.tracker.drop_all()
+        is_other = rights.name != self.rights.name
         self.rights, self.authenticated, self._came_early = rights, True, False
+        if is_other and self.tracker is not None:
+            self.tracker.follow_buckets()
         self.is_admin = self.clients.is_admin_password is None or self.has_admin_password
         self.was_admin |= self.is_admin
         self.clients.unauthenticated.pop(self.id, None)
@@ -308,6 +310,7 @@ class Client:
         """Few libraries can select a bucket by its name. So a user that may not use the present one begins in its first one."""
         if not self.rights.uses_bucket(self.node.bucket.label):
             self.select(self.node.select(self.rights.first_bucket) or self.node)
+        self._awaits_bucket = not self.rights.uses_bucket(self.node.bucket.label)  # which does not exist yet
         self.choose_paths()
 
     def _forbidden_topics(self) -> list[tuple[bytes, bytes]]:
@@ -329,6 +332,8 @@ class Client:
             self.stop_tracking()
             if not self.closing:
                 self.kill()
+        if self.tracker is not None and self.rights.buckets != before.buckets:
+            self.tracker.follow_buckets()
         if self.blocked is not None:
             self.blocked.check_rights()
 
@@ -349,6 +354,8 @@ class Client:
         """Those of its bucket or its user may have changed."""
         if self.rights is not OF_NOBODY:
             self._follow_rights()
+        if self._awaits_bucket:
+            self._use_rights()
         self._update_level()
         self.choose_paths()
 

@@ -52,43 +52,70 @@ class Tracker:
         self.has_tracked_last = False  # the last command
         self._has_keys = False  # since the client has last dropped its cache
         self._changes: list[tuple[tuple[int, bytes], set[bytes]]] = []  # bucket and key, with the checksums
-        self._own: OrderedDict[tuple[int, bytes], bytes] = OrderedDict()  # the checksums of its last writes, for NOLOOP
+        # For NOLOOP: the keys that it has written and not read since, with the checksum once the write has ended.
+        self._own: OrderedDict[tuple[int, bytes], bytes | None] = OrderedDict()
+        self._is_asked_for_multi = False
         self._is_waiting = False
 
     @property
     def is_passive(self) -> bool:
         """Whether its next commands need not come here."""
-        return (self.is_broadcast or self.is_opt_in) and not (self.is_asked or self.skips_own)
+        is_busy = self.is_asked or self.skips_own or self._client.node.bucket.rules.cache_ms
+        return (self.is_broadcast or self.is_opt_in) and not is_busy
 
     def set_asked(self, is_asked: bool) -> None:
         if is_asked != self.is_asked:
             self.is_asked = is_asked
             self._client.choose_paths()
 
-    def before(self, commands: Sequence[tuple[Node, Row, Request]]) -> None:
-        """A command or a transaction is about to run, each line in the bucket of its node. HOT"""
+    def before_multi(self) -> None:
+        """CLIENT CACHING holds for this transaction, and ends even if that never runs."""
+        self._is_asked_for_multi = self.is_asked
+        self.set_asked(False)
+
+    def before_exec(self, commands: Sequence[tuple[Node, Row, Request]]) -> None:
+        """Each line will run in the bucket of its node."""
+        self.has_tracked_last = not self.is_broadcast and self._is_asked_for_multi == self.is_opt_in
+        for each in commands:
+            self._prepare(*each)
+
+    def before(self, node: Node, command: Row, line: Request) -> None:
+        """The command is about to run, outside a transaction. HOT"""
         self.has_tracked_last = not self.is_broadcast and self.is_asked == self.is_opt_in
-        for node, command, line in commands if self.has_tracked_last else ():
-            if command.only_reads or command.is_script:
-                self._track(node, [key for key in command.keys_of(line) if 0 < len(key) <= node.config.key_bytes_max])
-        if self.is_asked and not (len(commands) == 1 and commands[0][1].full_name.startswith("client|")):
+        self._prepare(node, command, line)
+        if not command.full_name.startswith("client|"):
             self.set_asked(False)
 
-    def _track(self, node: Node, keys: list[bytes]) -> None:
-        if node.bucket.rules.cache_ms:  # such a copy may be older than the watch
+    def _prepare(self, node: Node, command: Row, line: Request) -> None:
+        keys = [key for key in command.keys_of(line) if 0 < len(key) <= node.config.key_bytes_max]
+        if command.only_reads or command.is_script:
+            self._before_read(node, keys)
+        elif self.skips_own and len(keys) == 1:
+            name = node.bucket.number, keys[0]
+            self._own.pop(name, None)
+            self._own[name] = None
+            if len(self._own) > OWN_WRITES_MAX:
+                self._own.popitem(last=False)
+
+    def _before_read(self, node: Node, keys: list[bytes]) -> None:
+        if node.bucket.rules.cache_ms:  # such a copy may be older than the last invalidation
             for key in keys:
                 node.view(node.bucket).recent.forget(key)
-        if keys:
-            self._has_keys = True
-            node.tracking.track(self, node.bucket, keys)
+        if not (self.has_tracked_last and keys):
+            return
+        for key in keys if self._own else ():  # the report of that write may end the watch that this read relies on
+            self._own.pop((node.bucket.number, key), None)
+        self._has_keys = True
+        node.tracking.track(self, node.bucket, keys)
 
     def wrote(self, node: Node, key: bytes, record: bytes) -> None:
         """A SET or DEL of this connection has left this record."""
-        if self.skips_own and record:
+        if record and (node.bucket.number, key) in self._own:
             self._own[node.bucket.number, key] = bytes(record[CHECKSUM])
-            self._own.move_to_end((node.bucket.number, key))
-            if len(self._own) > OWN_WRITES_MAX:
-                self._own.popitem(last=False)
+
+    def follow_buckets(self) -> None:
+        """Its user has got other buckets, whose invalidations it has missed."""
+        self._node.tracking.add(self, self.drop_all)
 
     # -- what the node calls (core/tracking/tracked_keys.py)
 

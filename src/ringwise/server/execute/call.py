@@ -124,6 +124,7 @@ class Command:
     barrier: bool = False  # waits until everything before it on the connection is answered
     # For keys at varying positions:
     find_keys: Callable[[Request], list[bytes]] | None = None
+    script_flags: Callable[[Node, Request], set[bytes] | None] | None = None  # those that its script declares
     subcommands: tuple[Command, ...] = ()
     parent: str = ""  # of a subcommand
 
@@ -143,6 +144,13 @@ class Command:
     def accepts(self, count: int) -> bool:
         """Whether the command can have so many arguments."""
         return self.least <= count <= self.most
+
+    def may_grow(self, node: Node, line: Request) -> bool:
+        """Whether a full bucket refuses it before it runs (S11). Raises the Failure of a script with a bad first line."""
+        if self.script_flags is None:
+            return "denyoom" in self.flags
+        flags = self.script_flags(node, line)
+        return flags is not None and flags.isdisjoint((b"no-writes", b"allow-oom"))
 
     def keys_of(self, arguments: Request) -> list[bytes]:
         if self.find_keys is not None:
@@ -215,6 +223,8 @@ class CommandTable:
 
 def misfit(client: Client, command: Command | None, arguments: Request) -> Failure:
     """The error for an unknown command, one that was too large to read, or a wrong number of arguments."""
+    if client.tracker is not None:
+        client.tracker.set_asked(False)
     if command is None:
         if not isinstance(arguments, Oversized):
             return CommandError(unknown_command(arguments))
