@@ -79,12 +79,11 @@ class Selector:
             raise ValueError(f"A user has at most {PATTERNS_MAX} patterns of keys, and as many of channels")
 
     def _add_keys(self, pattern: bytes, access: int) -> None:
-        merged = self.keys.get(pattern, 0) | access
-        if (pattern, merged) == (EVERYTHING, BOTH):
-            self.keys = {}
-        elif self.keys.get(EVERYTHING) == BOTH:
+        if self.keys.get(EVERYTHING) == BOTH and (pattern, access) != (EVERYTHING, BOTH):
             raise ValueError(_without_effect("keys"))
-        self.keys[pattern] = merged
+        self.keys[pattern] = self.keys.get(pattern, 0) | access
+        if self.keys.get(EVERYTHING) == BOTH:
+            self.keys = {EVERYTHING: BOTH}
 
     def _add_channels(self, pattern: bytes) -> None:
         if pattern == EVERYTHING:

@@ -51,9 +51,8 @@ class _AuditedCall(Call):
 
     def replied(self, index: int, reply: bytes) -> None:
         if reply[:1] == b"-":
-            text = (
-                reply[1:-2].partition(b" '")[0] if self.command.name == "acl" else reply[1:-2]
-            )  # it may quote a password
+            # The error of ACL may quote a password.
+            text = reply[1:-2].partition(b" '")[0] if self.command.name == "acl" else reply[1:-2]
             self.log("audit_failed", error=printable(text, 256))
         super().replied(index, reply)
 
