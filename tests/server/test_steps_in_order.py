@@ -1,5 +1,6 @@
 """A step sees the writes from before its arrival, and the times and messages of a key's steps are in their order (R11, R13)."""
 
+from types import SimpleNamespace
 from urllib.parse import quote
 
 import pytest
@@ -175,6 +176,67 @@ def test_messages_arrive_in_the_order_of_their_steps(kind, seed):
     }
     cluster.until(lambda: all(len(each) >= 24 for each in subscribers))
     assert subscribers == [[steps[count] for count in range(1, 25)]] * 4
+
+
+def publishes_across(name):
+    """Each step counts in `n`. They name all their keys, some, or none, and one makes up a new key each time."""
+    count = "local n = redis.call('incr', 'n') redis.call('publish', 'news', n) "
+    yield f"EVAL {quote(count + 'redis.call([[incr]], KEYS[1])')} 2 own{name} n"
+    yield script(count + "redis.call('set', 'job' .. n, 1) redis.call('incr', KEYS[1])", f"own{name}")
+    yield f"EVAL {quote(count + 'redis.call([[incr]], [[other]])')} 0"
+    yield script(count, "n")
+    yield f"WATCH own{name}; MULTI; {script(count, 'n')}; INCR other; EXEC"
+
+
+@pytest.mark.parametrize("seed", range(2))
+def test_messages_of_steps_across_groups_arrive_in_the_order_of_all_steps(seed):
+    cluster = Grouped("tagged", 5, seed)
+    subscribers = [Subscriber(cluster, node) for node in cluster.nodes[:3]]
+    history = cluster.race(publishes_across(number) for number in range(10))
+    assert [each for each in history if str(each.reply).startswith("-")] == []
+    cluster.until(lambda: all(len(each) >= 50 for each in subscribers))
+    assert subscribers == [[*map(str, range(1, 51))]] * 3
+    cluster.until(lambda: not any(node.exclusions.queues for node in cluster.nodes))
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        f"EVAL {quote('redis.call([[incr]], KEYS[2]) ' + COUNTS)} 2 k other",
+        script("redis.call('incr', 'other') " + COUNTS, "k"),
+        "WATCH other; MULTI; INCR k; PUBLISH news 1; EXEC",
+    ],
+    ids=["named", "unnamed", "watched"],
+)
+def test_no_step_overtakes_a_message_of_a_step_across_groups_that_is_on_its_way(line):
+    cluster = Grouped("tagged", 5)
+    slow, far = cluster.others
+    subscriber, hold = Subscriber(cluster, far), []
+    first, second = cluster.client(slow), cluster.client(cluster.owners[0])
+    link = cluster.links[slow.id, far.id]
+
+    def publish(*given, publish=slow.pubsub.publish):
+        cluster.links[slow.id, far.id] = SimpleNamespace(wire=[], up=True)  # so its frames stay
+        hold.append(cluster.now_ms)
+        return publish(*given)
+
+    slow.pubsub.publish = publish
+    first(line)
+    second.start(says(script(COUNTS, "k")))
+    cluster.until(lambda: cluster.now_ms > hold[0] + 50)
+    cluster.links[slow.id, far.id] = link
+    cluster.until(lambda: len(subscriber) == 2)
+    assert subscriber == ["1", "2"]
+
+
+def test_a_step_on_many_groups_publishes_once_and_a_refused_one_keeps_no_exclusion():
+    cluster = Grouped("tagged", 3)
+    subscriber, ask = Subscriber(cluster, cluster.nodes[0]), cluster.client()
+    text = "for n = 1, 150 do redis.call('incr', 'key' .. n) end redis.call('publish', 'news', ARGV[1])"
+    line = script(text + " redis.call('setrange', KEYS[1], ARGV[1], 'x')", "k")
+    assert ask(f"{line} 1") is None and "changed nothing" in ask(f"{line} 99999999")
+    cluster.until(lambda: subscriber and not any(node.exclusions.queues for node in cluster.nodes))
+    assert (subscriber, ask("GET key150")) == (["1"], "1")
 
 
 def test_pipelines_on_two_keys_keep_the_order_of_their_connections_and_of_each_key():

@@ -28,6 +28,11 @@ class Exclude(Protocol):
     ) -> None: ...
 
 
+def exclusion_name(group: bytes) -> bytes:
+    """The name of a grouped bucket is empty, and is that of its reservation."""
+    return b"{%b}" % group
+
+
 class PublishingOrder:
     """The steps of this node's clients that publish, and wait for their exclusion."""
 
@@ -37,7 +42,7 @@ class PublishingOrder:
 
     def enter(self, key: bytes, level: Level, bucket: Bucket, start: Callable[[Leave], None]) -> None:
         """Calls `start`, now or later, when no other node's step on the group of the key can publish."""
-        name = b"{%b}" % bucket.group_of(key)  # the name of a grouped bucket is empty, and is that of its reservation
+        name = exclusion_name(bucket.group_of(key))
         place = bucket.number, name, level.code
         if place in self._waiting:
             self._waiting[place].append(start)

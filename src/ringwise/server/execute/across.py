@@ -9,19 +9,22 @@ An attempt that meets an older step, or loses a part, changes nothing. Then anot
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from copy import copy
 from functools import partial
-from itertools import chain
+from itertools import chain, islice
 from math import inf
 from random import Random
 
 from ringwise.core.consistency import LOCAL, STRONG, Level, covering
 from ringwise.core.coordinator.transactions.coordinator import Attempt
+from ringwise.core.coordinator.transactions.part import ABORTED
 from ringwise.core.errors import Busy, Failure, OverLimit
 from ringwise.core.operations.group import Drafts, NeedsMore, NoStep
 from ringwise.server.commands.clock import time_of
+from ringwise.server.execute.across_messages import AT_ONCE, StepExclusions
 from ringwise.server.execute.across_view import AcrossView, Replies
+from ringwise.server.execute.arguments import can_be
 from ringwise.server.execute.call import Call
 from ringwise.server.execute.function import function_of
 from ringwise.server.execute.group_step import REPLIES_BYTES_MAX, Discarded, Result, TooLong
@@ -37,6 +40,7 @@ from ringwise.wire.resp import Request
 PATIENCE_TIMEOUTS, RUN_TIMEOUTS = 10, 60
 ATTEMPTS_AT_ONCE, PAUSE_MS = 3, 20  # afterwards, it pauses between those that have not yielded
 TIMES_MAX = 3  # that an attempt is told, since the names of its keys may depend on the time
+LINES_SEEN_MAX = 64  # for the groups on which it is likely to publish
 TOO_SLOW = "the step has not found all its keys in time, nothing was done; try again"
 NOT_ONE_BUCKET = "a script or a watched transaction can use only one bucket"
 
@@ -59,19 +63,44 @@ def run_across(
     level: Level,
     watched: dict[bytes, bytes] | None = None,
     record_bytes_max: int = BYTES_MAX,
+    *,
+    messages: Sequence[Request] = (),
+    publish: Callable[[Result], object] = lambda _result: None,
 ) -> Plan[Result]:
-    """As `run_group`, but the caller sends the messages. A command on several groups reads no record above that size."""
+    """As `run_group`. A command on several groups reads no record above that size."""
     call = view.call
     call.hold_back_others()
     yield from wait(partial(call.client.after_earlier, call.batch, call.index))
-    return (yield from _Step(view, lines, watched or {}, record_bytes_max).run(level))
+    may_publish = messages or any(
+        call.table.is_script(line) and call.node.scripts.has_published(line[1]) for line in lines[:LINES_SEEN_MAX]
+    )
+    named = chain(watched or (), *map(call.table.keys_of, lines[:LINES_SEEN_MAX])) if may_publish else ()
+    exclusions = StepExclusions(
+        view, {view.bucket.group_of(key) for key in islice(named, AT_ONCE) if can_be(call, key)}
+    )
+    try:
+        result = yield from _Step(view, lines, watched or {}, record_bytes_max, exclusions, bool(messages)).run(level)
+    except Failure:
+        exclusions.leave()
+        raise
+    try:  # it does not wait, so `finally` is safe
+        publish(result)
+    finally:
+        exclusions.leave([*messages, *chain.from_iterable(result.later)])
+    return result
 
 
 class _Step:
     def __init__(
-        self, view: PlanView, lines: list[Request], watched: dict[bytes, bytes], record_bytes_max: int
+        self,
+        view: PlanView,
+        lines: list[Request],
+        watched: dict[bytes, bytes],
+        record_bytes_max: int,
+        exclusions: StepExclusions,
+        has_messages: bool,
     ) -> None:
-        self._record_bytes_max = record_bytes_max
+        self._record_bytes_max, self._exclusions, self._has_messages = record_bytes_max, exclusions, has_messages
         self._view, self._node, self._lines, self._watched = view, view.node, lines, watched
         self._patience_ms = PATIENCE_TIMEOUTS * view.node.config.request_timeout_ms
         self._until_ms = view.node.now.now_ms + self._patience_ms
@@ -88,12 +117,15 @@ class _Step:
         contended = node.scripts.contended_key(self._script) if self._script else None
         first = self._named[contended] if contended is not None and contended < len(self._named) else None
         while True:
+            if self._exclusions.are_wanted:
+                yield from self._exclusions.take_wanted()
+                self._until_ms = node.now.now_ms + self._patience_ms
             attempt = node.transactions.attempt(node.bucket, level, attempt)
             try:
                 result = yield from self._try(attempt, first)
             except Failure as failure:
                 attempt.abort()
-                if attempt.yielded is not None:  # it gets older, so its turn will come
+                if attempt.yielded is not None or self._exclusions.are_wanted:  # its turn will come
                     self._until_ms = node.now.now_ms + self._patience_ms
                 if failure.code != Busy.code or node.now.now_ms > self._until_ms:
                     raise
@@ -131,6 +163,9 @@ class _Step:
             for pattern in wanted:
                 replies.listings[pattern] = yield from matching_keys(view.call, pattern)
         assert result is not None, "a run that has guessed has something to send"
+        publishes = (self._has_messages and result.replies) or any(result.later)
+        if publishes and not (yield from self._exclusions.take_rest(replies.used)):
+            raise Busy(ABORTED)
         yield from wait(partial(attempt.commit, [*replies.used]))
         return result
 

@@ -215,7 +215,8 @@ class OneStep:
             if not (is_across := self._may_cross and failure.code == NoStep.code):
                 raise
         if is_across:
-            publish(result := (yield from run_across(view, list(self._lines.values()), level, watched)))
+            lines, messages = list(self._lines.values()), list(self._messages.values())
+            result = yield from run_across(view, lines, level, watched, messages=messages, publish=publish)
         if result is NOT_ONE:
             self._report_parts()
             done({})

@@ -114,7 +114,7 @@ def _or_across(view: PlanView, line: Request, on_one_group: Plan[object]) -> Pla
 
 def _across(view: PlanView, line: Request) -> Plan[Value]:
     view.node.scripts.note_crossing(line[1])
-    _answer(view.call, line, False, (yield from run_across(view, [line], view.call.level)))
+    yield from run_across(view, [line], view.call.level, publish=partial(_answer, view.call, line, True))
     return ANSWERED
 
 

@@ -1,0 +1,105 @@
+"""Keeps the messages of a step across groups in order with those of all other steps on its groups (R13, R17).
+
+It commits only while it has the exclusion of each group that it uses. A step on one group takes its exclusion before its group,
+so a step that holds groups may wait for an exclusion only for a while. Then it lets go of everything, waits for these
+exclusions in the order of their names, and begins again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable, Sequence
+from functools import partial
+
+from ringwise.core.consistency import QUORUM
+from ringwise.core.pubsub.publishing_order import exclusion_name
+from ringwise.server.execute.group_call import channels_of
+from ringwise.server.execute.plan import PlanView, wait
+from ringwise.server.execute.view import Plan
+from ringwise.wire.resp import Request
+
+AT_ONCE = 64  # exclusions that it asks for, renews or ends in one turn
+RENEWAL_SHARE = 0.25  # of a request timeout
+RENEWALS_MAX = 400  # then the command has crashed, because no attempt lasts so long
+
+
+class StepExclusions:
+    """Of one step. Groups are given by their names."""
+
+    def __init__(self, view: PlanView, groups: Iterable[bytes]) -> None:
+        """`groups`: some that it is likely to publish on."""
+        self._node, self._bucket = view.node, view.bucket
+        self._wanted = set(groups)  # before it takes any group
+        self._held: dict[bytes, Callable[[], None]] = {}  # with the call that ends each
+        self._patience_ms: float = view.node.config.hedge_ms  # while it holds groups. It doubles, for distant owners
+        self._term = 0  # it grows when all are given up, so that a late grant is handed back
+
+    @property
+    def are_wanted(self) -> bool:
+        return bool(self._wanted) and not self._held
+
+    def take_wanted(self) -> Plan[None]:
+        """While the step holds no group."""
+        for group in sorted(self._wanted):
+            yield from wait(partial(self._enter, [group], None))
+
+    def take_rest(self, used: Collection[bytes]) -> Plan[bool]:
+        """While the step holds these groups. Returns whether it has all their exclusions; otherwise it has to begin again."""
+        missing = sorted(group for group in used if group not in self._held)
+        if not self._held:  # others are likely to have them, and to wait for its groups
+            self._wanted.update(missing[:AT_ONCE])
+            return not missing
+        for at in range(0, len(missing), AT_ONCE):
+            some = missing[at : at + AT_ONCE]
+            yield from wait(partial(self._enter, some, self._patience_ms))
+            if late := {group for group in some if group not in self._held}:
+                self._wanted |= late
+                self._patience_ms = min(2 * self._patience_ms, self._node.config.request_timeout_ms)
+                self.leave()
+                return False
+        return True
+
+    def leave(self, published: Sequence[Request] = ()) -> None:
+        """Ends all, as soon as the nodes of the subscribers have these messages."""
+        ends, self._held, self._term = [*self._held.values()], {}, self._term + 1
+        if published:
+            self._node.pubsub.after_delivery(channels_of(published), partial(self._end, ends))
+        else:
+            self._end(ends)
+
+    def _end(self, ends: list[Callable[[], None]]) -> None:
+        for end in ends[:AT_ONCE]:
+            end()
+        if len(ends) > AT_ONCE:
+            self._node.after(1, partial(self._end, ends[AT_ONCE:]))
+
+    def _enter(self, groups: list[bytes], patience_ms: float | None, then: Callable[[], None]) -> None:
+        """Calls `then` once: when it has them all, or its patience is over."""
+        term, awaited, calls = self._term, set(groups), [then]
+
+        def go_on() -> None:
+            if calls:
+                calls.pop()()
+
+        def entered(group: bytes, end: Callable[[], None]) -> None:
+            if term != self._term:
+                end()
+                return
+            self._held[group] = end
+            awaited.remove(group)
+            if not awaited:
+                self._keep(groups, term, RENEWALS_MAX)
+                go_on()
+
+        if patience_ms is not None:
+            self._node.after(patience_ms, go_on)
+        for group in groups:
+            self._node.exclusions.enter(exclusion_name(group), QUORUM, self._bucket, partial(entered, group))
+
+    def _keep(self, groups: list[bytes], term: int, renewals: int) -> None:
+        def renew() -> None:
+            if term == self._term and renewals:
+                for group in groups:
+                    self._node.exclusions.renew(exclusion_name(group), self._bucket)
+                self._keep(groups, term, renewals - 1)
+
+        self._node.after(RENEWAL_SHARE * self._node.config.request_timeout_ms, renew)
