@@ -4,9 +4,10 @@ import random
 from urllib.parse import quote
 
 import pytest
-from tests.server.racing import Grouped, Racing, says
+from tests.server.racing import Grouped, Racing, parsed, says
 
 from ringwise.core.coordinator.transactions.coordinator import Attempt
+from ringwise.core.peers.scripts import digest_of
 from ringwise.server.execute import across_view
 
 ACCOUNTS = [f"account{number}" for number in range(6)]
@@ -87,6 +88,42 @@ def test_a_script_makes_up_its_keys_from_what_it_reads():
     history = cluster.race([says(*[script(take)] * 6) for _ in range(3)])
     assert sorted(filter(None, (each.reply for each in history))) == [*range(101, 116)]
     assert (cluster.client()("LLEN wait"), cluster.client()("LLEN active")) == (0, 15)
+
+
+@pytest.mark.parametrize(
+    ("pipeline", "reply"),
+    [
+        (f"{script(INCR_B, 'k')}; GET b", "1"),
+        (f"{script(INCR_B, 'k')}; {script('return redis.call([[INCR]], KEYS[1])', 'b')}", 2),
+        (f"{script(INCR_B, 'k')}; SET b 5; GET b", "5"),
+        (f"{script(INCR_B, 'k', '{k}x')}; GET b", "1"),
+        (f"EVALSHA {digest_of(INCR_B.encode()).decode()} 1 k; GET b", "1"),
+        ("FCALL count 1 k; GET b", "1"),
+    ],
+)
+def test_no_later_command_overtakes_the_first_run_of_a_script_on_keys_that_it_does_not_name(pipeline, reply):
+    cluster, library = Racing(5), f"#!lua name=lib\nredis.register_function('count', function() {INCR_B} end)"
+    ask = cluster.client(cluster.others[0])
+    ask(f"SCRIPT LOAD {quote(INCR_B)}; FUNCTION LOAD {quote(library)}")
+    assert (ask(f"INCR x; {pipeline}"), ask("GET b")) == (reply, str(reply))
+
+
+def test_nor_that_of_a_script_which_only_reads_or_has_stayed_in_its_group_so_far():
+    ask = Racing(5).client()
+    line = script("return redis.call('GET', redis.call('GET', KEYS[1]) or KEYS[1])", "a").replace("EVAL", "EVAL_RO")
+    assert (ask(line), ask("MSET a b b old")) == (None, "OK")
+    replies = []
+    ask.session._write = lambda data, write=ask.session._write: (replies.append(data), write(data))
+    ask(f"{line}; SET b new")
+    assert parsed(b"".join(replies)) == ["old", "OK"]
+
+
+def test_scripts_on_the_keys_that_they_name_run_side_by_side():
+    cluster = Racing(5)
+    ask, source = cluster.client(), "return redis.call('INCR', KEYS[1])"
+    ask(script(source, "a"))
+    ask.start(says(f"INCR x; {script(source, 'a')}; {script(source, 'b')}"))
+    cluster.until(lambda: ask.session.order.updating == {b"a", b"b"})
 
 
 def test_what_a_script_draws_is_what_it_stores():

@@ -1,7 +1,7 @@
 """Starts a script, which is always one step: on a group (R12), or across groups (R17).
 
 It may use keys that it does not name, and name keys that it does not use. So it begins on one group, unless it has
-needed more before.
+needed more before. Later commands of its connection wait for it, unless its text shows that it uses only the keys that it names.
 """
 
 from __future__ import annotations
@@ -37,6 +37,7 @@ from ringwise.server.execute.view import Plan, View
 from ringwise.server.node_interface import Node
 from ringwise.server.scripting.lua.interpreter import PASSED_BYTES_MAX
 from ringwise.server.scripting.majority import level_to_write, run_scripts
+from ringwise.server.scripting.named_keys import uses_only_named_keys
 from ringwise.wire.replies import Value
 from ringwise.wire.resp import Request
 
@@ -56,7 +57,7 @@ class ScriptFunction(Function):
         if self.by_digest and line[2] == b"1" and len(line) > 3 and (text := node.scripts.get(line[1])) is not None:
             line, key = [line[0], text, *line[2:]], line[3]
             is_usual = HASHTAG not in key and not (call.command.only_reads or node.scripts.has_published(text))
-            is_usual = is_usual and not node.scripts.has_crossed(text)
+            is_usual = is_usual and not node.scripts.has_crossed(text) and uses_only_named_keys(call.table, text)
             if is_usual and can_be(call, key) and sum(map(len, line)) <= PASSED_BYTES_MAX:
                 task = Task(key, False, call.client.protocol, node.now.wall_ms, [line], {}, False, NO_EXCLUSION)
                 if call.client.is_screened:
@@ -82,6 +83,8 @@ class ScriptFunction(Function):
         line = yield from view.at_length(partial(self.resolve, call.client, call.arguments))
         if sum(map(len, line)) > PASSED_BYTES_MAX:
             raise CommandError(f"ERR a script and its arguments have at most {PASSED_BYTES_MAX} bytes")
+        if not uses_only_named_keys(call.table, line[1]) and may_cross(call):
+            call.hold_back_others()
         if scripts.has_crossed(line[1]) and may_cross(call):
             try:
                 return (yield from _across(view, line))
