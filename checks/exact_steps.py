@@ -16,14 +16,15 @@ import random
 import threading
 import time
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from functools import cache, partial
 
 import redis
 from harness import report, servers
 from harness.clients import client_of
-from harness.hosts import NEWCOMER, NODES, PATIENCE_S, PORT, Cluster
+from harness.hosts import PATIENCE_S, PORT, Cluster
 from harness.ledger import is_unknown
 from harness.network import address_of
 from harness.trials import Parser, Trial
@@ -72,13 +73,14 @@ def loads_of(connect: Callable[[int], redis.Redis]) -> list[Load]:
     return [*banks, Lock("lock", grouped), Queue("queue", grouped)]
 
 
-def owners_of_the_bucket(cluster: Cluster) -> list[int]:
-    with client_of(PORT, host=address_of(cluster.serving[0]), db=GROUPED) as client:
-        return [int(owner["node"][1:]) for owner in client.execute_command("RW.EXPLAIN", "lock")["owners"]]
+def owners_of(cluster: Cluster, bucket: int, key: str) -> list[int]:
+    with client_of(PORT, host=address_of(cluster.serving[0]), db=bucket) as client:
+        return [int(owner["node"][1:]) for owner in client.execute_command("RW.EXPLAIN", key)["owners"]]
 
 
-def disturb(cluster: Cluster, balancer: Balancer, owners: list[int], rounds: int) -> None:
-    """`owners`: of the grouped bucket. The first one is away, so its steps take longest, and it is paused most."""
+def disturb(cluster: Cluster, balancer: Balancer, busy_owners: Callable[[], list[int]], rounds: int) -> None:
+    """`busy_owners` tells those of a busy group. The first one is away, so its steps take longest, and it is paused most."""
+    owners = busy_owners()
 
     def begin(title: str, busy: int = 0) -> None:
         balancer.busy, balancer.paused = busy, 0
@@ -99,17 +101,35 @@ def disturb(cluster: Cluster, balancer: Balancer, owners: list[int], rounds: int
             cluster.network.heal()
             cluster.wait_for_links()
     begin("kill all")
-    cluster.kill(*range(1, NODES + 1))
-    cluster.start(*range(1, NODES + 1))
+    cluster.kill(*range(1, cluster.nodes + 1))
+    cluster.start(*range(1, cluster.nodes + 1))
     cluster.wait_for_links()
-    begin(f"n{NEWCOMER} joins")
-    cluster.start(NEWCOMER)
+    begin(f"n{cluster.newcomer} joins")
+    cluster.start(cluster.newcomer)
     cluster.wait_for_links()
     cluster.wait_for_moves()
-    leaver = next(node for node in owners_of_the_bucket(cluster) if node != owners[0])
+    leaver = next(node for node in busy_owners() if node not in (owners[0], cluster.newcomer))
     begin(f"n{leaver} leaves")
     cluster.ask(owners[0], "RW.MEMBERS", "LEAVE", f"n{leaver}")
     cluster.wait_for_leave(leaver)
+
+
+@contextmanager
+def running(loads: list[Load]) -> Iterator[None]:
+    """Each role has a thread meanwhile."""
+    roles, over = [role for load in loads for role in load.roles], threading.Event()
+
+    def repeat(role: Callable[[], None]) -> None:
+        while not over.wait(random.uniform(0, REQUEST_PAUSE_S)):
+            role()
+
+    with ThreadPoolExecutor(len(roles)) as pool:
+        clients = pool.map(repeat, roles)
+        try:
+            yield
+        finally:
+            over.set()
+        list(clients)  # raises what they have raised
 
 
 def finishes(load: Load) -> bool:
@@ -122,21 +142,10 @@ def check(trial: Trial, rounds: int) -> None:
     cluster.ask(1, "RW.BUCKET", "SET", str(GROUPED), "GROUPED", "yes")
     cluster.wait_for_moves()
     balancer = Balancer(cluster)
-    owners, loads, over = owners_of_the_bucket(cluster), loads_of(balancer.connect), threading.Event()
-    cluster.network.move_away(owners[0], AWAY_MS)
-
-    def repeat(role: Callable[[], None]) -> None:
-        while not over.wait(random.uniform(0, REQUEST_PAUSE_S)):
-            role()
-
-    roles = [role for load in loads for role in load.roles]
-    with ThreadPoolExecutor(len(roles)) as pool:
-        clients = pool.map(repeat, roles)
-        try:
-            disturb(cluster, balancer, owners, rounds)
-        finally:
-            over.set()
-        list(clients)  # raises what they have raised
+    busy_owners, loads = partial(owners_of, cluster, GROUPED, "lock"), loads_of(balancer.connect)
+    cluster.network.move_away(busy_owners()[0], AWAY_MS)
+    with running(loads):
+        disturb(cluster, balancer, busy_owners, rounds)
     cluster.wait_for_hints()
     cluster.repair()  # a part of a step that no read has met could still come back
     rows = []

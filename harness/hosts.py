@@ -1,7 +1,8 @@
-"""Five nodes and a sixth that may join: each is a `ringwise serve` with default settings, on a host of its own."""
+"""Some nodes, and one that may join: each is a `ringwise serve` with default settings, on a host of its own."""
 
 from __future__ import annotations
 
+import shutil
 import signal
 import sys
 import time
@@ -25,8 +26,9 @@ POLL_S = 0.3  # the questions are a load of their own
 class Cluster:
     """Make it before any thread (harness/network.py)."""
 
-    def __init__(self, trial: Trial) -> None:
-        self.network = Network(trial, NEWCOMER)
+    def __init__(self, trial: Trial, nodes: int = NODES) -> None:
+        self.nodes, self.newcomer = nodes, nodes + 1
+        self.network = Network(trial, self.newcomer)
         self.serving: list[int] = []  # the nodes that get requests
         self._trial, self._data = trial, trial.directory
         self._processes: dict[int, servers.Process] = {}
@@ -39,7 +41,7 @@ class Cluster:
         for node in nodes:
             command = [*self.network.inside(node), sys.executable, "-m", "ringwise.cli", "serve", "--insecure"]
             command += ["--name", f"n{node}", "--host", address_of(node), "--data-dir", str(self._data / f"n{node}")]
-            command += ["--expect", str(NODES), *(("--join", f"{address_of(1)}:{PEER_PORT}") if node > 1 else ())]
+            command += ["--expect", str(self.nodes), *(("--join", f"{address_of(1)}:{PEER_PORT}") if node > 1 else ())]
             self._processes[node] = servers.Process(command, self._data / f"n{node}.log")
             self._trial.callback(self._processes[node].stop)
         for node in nodes:
@@ -48,9 +50,17 @@ class Cluster:
 
     def form(self) -> None:
         self.start(1)
-        self.start(*range(2, NODES + 1))
+        self.start(*range(2, self.nodes + 1))
         self.wait_for_links()
         self.wait_for_moves()
+
+    def erase(self) -> None:
+        """Ends all nodes and deletes their data, so that a new cluster can form."""
+        self.kill(*self._processes)
+        while self._processes:
+            node, process = self._processes.popitem()
+            process.popen.wait()
+            shutil.rmtree(self._data / f"n{node}")
 
     @contextmanager
     def paused(self, node: int) -> Iterator[None]:
