@@ -18,6 +18,7 @@ from ringwise.server.execute.view import Plan
 from ringwise.wire.resp import Request
 
 AT_ONCE = 64  # exclusions that it asks for, renews or ends in one turn
+PATIENCE_GROUPS = 16  # with each so many, a step waits once more as long, because it has more to do again
 RENEWAL_SHARE = 0.25  # of a request timeout
 RENEWALS_MAX = 400  # then the command has crashed, because no attempt lasts so long
 
@@ -45,15 +46,14 @@ class StepExclusions:
     def take_rest(self, used: Collection[bytes]) -> Plan[bool]:
         """While the step holds these groups. Returns whether it has all their exclusions; otherwise it has to begin again."""
         missing = sorted(group for group in used if group not in self._held)
-        if not self._held:  # others are likely to have them, and to wait for its groups
-            self._wanted.update(missing[:AT_ONCE])
-            return not missing
+        patience_ms = self._patience_ms * (1 + len(used) / PATIENCE_GROUPS)
+        patience_ms = min(patience_ms, self._node.config.request_timeout_ms)
         for at in range(0, len(missing), AT_ONCE):
             some = missing[at : at + AT_ONCE]
-            yield from wait(partial(self._enter, some, self._patience_ms))
+            yield from wait(partial(self._enter, some, patience_ms))
             if late := {group for group in some if group not in self._held}:
                 self._wanted |= late
-                self._patience_ms = min(2 * self._patience_ms, self._node.config.request_timeout_ms)
+                self._patience_ms = 2 * patience_ms
                 self.leave()
                 return False
         return True
