@@ -32,7 +32,7 @@ PACKAGES = {
         pottery==3.0.1 pyrate-limiter==4.6.0 python-engineio==4.15.3 python-redis-lock==4.0.1 python-socketio==5.20.0
         rq==3.1.0 slowapi==0.1.10 taskiq==0.13.0 taskiq-redis==1.2.4 walrus==0.9.8
         launchdarkly-server-sdk==9.21.1 launchdarkly-eventsource==1.7.4 pyrfc3339==2.1.2 semver==3.2.2
-        croniter==8.0.1 pycron==3.3.0 taskiq-dependencies==1.5.7
+        django-cacheops==7.2 funcy==2.1 croniter==8.0.1 pycron==3.3.0 taskiq-dependencies==1.5.7
         annotated-doc==0.0.7 bidict==0.24.1 deprecated==1.3.1 fastapi==0.168.4 h11==0.16.0 mmh3==5.3.2 msgpack==1.2.4
         opentelemetry-api==1.44.0 ordered-set==4.1.0 pendulum==3.3.0 simple-websocket==1.2.2 six==1.17.0 starlette==1.11.2
         wrapt==2.5.2 wsproto==1.3.2""",
@@ -45,9 +45,9 @@ ORDINARY = """
     Beaker dogpile-cache Flask-Caching rails-cache redisson portalocker spring-session
     django-redis django-cache django-ratelimit django-waffle aiocache Flask-Session redis-py cachelib redis-dict huey cashews
     pyrate-limiter limits Flask-Limiter slowapi pottery python-socketio"""
-ACROSS = (
-    "python-redis-lock walrus channels_redis arq fastapi-cache2 rq taskiq laravel bull bullmq launchdarkly"  # groups
-)
+# Their scripts or transactions use keys of several groups.
+ACROSS = """
+    python-redis-lock walrus channels_redis arq fastapi-cache2 rq taskiq laravel bull bullmq launchdarkly django-cacheops"""
 NODE = "connect-redis rate-limit-redis redlock bull bullmq"
 
 

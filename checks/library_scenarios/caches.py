@@ -2,9 +2,11 @@
 
 from contextlib import suppress
 from functools import partial
+from itertools import cycle
+from tempfile import NamedTemporaryFile
 
 from racing import count_under, django_with, gathered, together
-from redis import Redis, asyncio
+from redis import ConnectionPool, Redis, asyncio
 
 
 def django_cache(urls, backend="django.core.cache.backends.redis.RedisCache"):
@@ -45,6 +47,49 @@ def django_waffle(urls):
     cached = together(ask, names)
     switch.flush()
     return {"cached": sum(cached), "flushed": sum(map(ask, names))}
+
+
+def django_cacheops(urls):
+    import django
+    from django.conf import settings
+    from django.core.management import call_command
+    from django.db import connection
+
+    pools = cycle([ConnectionPool.from_url(url) for url in urls])
+
+    class Spread(ConnectionPool):
+        """The library has one client. Each of its connections goes to the next node."""
+
+        def make_connection(self):
+            return next(pools).make_connection()
+
+    def names(**conditions):
+        """With the number of queries that have reached the database."""
+        before = len(connection.queries)
+        found = sorted(group.name for group in Group.objects.filter(**conditions).cache(lock=True))
+        return found, len(connection.queries) - before
+
+    def rename(group):
+        names(pk=group.pk)
+        group.name += "+"
+        group.save()
+        return [names(pk=group.pk), names(pk=group.pk)] == [([group.name], 1), ([group.name], 0)]
+
+    with NamedTemporaryFile() as database:
+        settings.configure(
+            DEBUG=True,
+            DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": database.name}},
+            INSTALLED_APPS=["django.contrib.auth", "django.contrib.contenttypes", "cacheops"],
+            CACHEOPS_REDIS={"connection_pool": Spread()},
+            CACHEOPS={"auth.group": {"timeout": 600}},
+        )
+        django.setup()
+        from django.contrib.auth.models import Group
+
+        call_command("migrate", verbosity=0)
+        groups = [Group.objects.create(name=f"group{number}") for number in range(len(urls))]
+        queries = sum(together(lambda _: names()[1], urls))
+        return {"queries": queries, "fresh, then cached": sum(together(rename, groups, 5)), "all": names()}
 
 
 def flask_session(urls):

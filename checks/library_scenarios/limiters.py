@@ -44,10 +44,13 @@ async def cashews(urls):
             await asyncio.sleep(0.002)
             total[0] = before + 1
 
-    result = {}
-    for kind in ("rate_limit", "slice_rate_limit"):
-        functions = [getattr(cache, kind)(limit=10, period="1h", key=kind)(admit) for cache in caches]
-        result[kind] = sum(await gathered(admits, functions, 10))
+    fixed, sliding = (
+        [getattr(cache, kind)(limit=10, period="1h", key=kind)(admit) for cache in caches]
+        for kind in ("rate_limit", "slice_rate_limit")
+    )
+    result = {"rate_limit": sum(await gathered(admits, fixed, 10))}
+    # The script counts no hit after the caller's time. So a late caller gets in, on Redis too, unless they take turns.
+    result["slice_rate_limit"] = sum([await admits(function) for function in sliding * 10])
     await gathered(lambda cache: cache.incr_bits("cashews:bits", 1, 5, size=8), caches, 5)
     await gathered(add, caches, 3)
     return {**result, "bits": await caches[1].get_bits("cashews:bits", 0, 1, 5, size=8), "under a lock": total[0]}
