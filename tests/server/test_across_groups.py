@@ -150,6 +150,20 @@ def test_a_loop_that_ends_by_its_replies_takes_few_rounds(monkeypatch):
     assert len(runs) < 12
 
 
+def test_replies_that_a_script_always_gets_cost_no_rounds_and_a_change_of_them_is_seen(monkeypatch):
+    ask, runs, begin = Racing(7).client(), [], across_view.Replies.begin_run
+    monkeypatch.setattr(across_view.Replies, "begin_run", lambda self: runs.append(begin(self)))
+    checks = (
+        "if redis.call('EXISTS', 'a') ~= 1 or redis.call('SCARD', 'b') ~= 0 or redis.call('GET', 'c') ~= 'open' then"
+        " return 0 end return redis.call('INCR', 'd')"
+    )
+    ask("MSET a 1 c open")
+    assert [ask(script(checks)), ask(script(checks))] == [1, 2]
+    runs.clear()
+    assert (ask(script(checks)), len(runs)) == (3, 2)
+    assert (ask("SADD b x"), ask(script(checks)), ask("GET d")) == (1, 0, "3")
+
+
 SET_UP = (
     "SET s 1; SET t 2; RPUSH l a b; RPUSH m c; SADD x 1 2; SADD y 2 3; ZADD z 1 a 2 b; ZADD w 5 b; PFADD p a; PFADD q b;"
     " XADD e 1-1 f v"

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from hashlib import sha1
+from typing import TypeAlias
 
 from xxhash import xxh3_64_intdigest
 
@@ -19,6 +20,10 @@ from ringwise.core.turn_clock import TurnClock
 
 # Of loaded scripts, and again of those that EVAL has brought: texts with values in them must displace no loaded one.
 SCRIPTS_MAX, BYTES_MAX = 10_000, 16 * 1024 * 1024
+REMEMBERED_MAX = 256  # scripts whose last replies are kept
+
+# To the commands of one run of a script: by the name of a command, and the number of those before it with that name.
+RunReplies: TypeAlias = dict[tuple[str, int], bytes]
 
 
 def digest_of(text: bytes) -> bytes:
@@ -44,6 +49,7 @@ class Scripts:
     def __init__(self, peers: Peers, topology: Topology, now: TurnClock) -> None:
         self._peers, self._topology, self._now = peers, topology, now
         self._crossing: dict[int, int | None] = {}  # by the hash of the text, as `_publishers`
+        self._replies: dict[int, tuple[RunReplies, RunReplies]] = {}  # the last ones, and the usual ones
         self._publishers: set[int] = set()  # hashes of texts (R13)
         self._forget()
 
@@ -84,6 +90,16 @@ class Scripts:
 
     def note_contended(self, text: bytes, position: int) -> None:
         self._crossing[xxh3_64_intdigest(text)] = position
+
+    def usual_replies(self, text: bytes) -> RunReplies:
+        """Of such a script: those that its last two steps have both got."""
+        return self._replies.get(xxh3_64_intdigest(text), ({}, {}))[1]
+
+    def note_replies(self, text: bytes, replies: RunReplies) -> None:
+        last, _ = self._replies.pop(name := xxh3_64_intdigest(text), ({}, {}))
+        self._replies[name] = replies, dict(replies.items() & last.items())
+        if len(self._replies) > REMEMBERED_MAX:
+            del self._replies[next(iter(self._replies))]
 
     def load(self, text: bytes, done: Callable[[], None]) -> None:
         self._loaded.add(text)

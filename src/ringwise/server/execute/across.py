@@ -144,7 +144,8 @@ class _Step:
 
     def _try(self, attempt: Attempt, first: bytes | None) -> Plan[Result]:
         """`first`: a key for whose group it waits before it takes any other one."""
-        view, node, replies = self._view, self._node, Replies()
+        view, node = self._view, self._node
+        replies = Replies(node.scripts.usual_replies(self._script) if self._script else {})
         if first is not None:
             yield from wait(partial(attempt.run, replies.only_hold(node.bucket.group_of(first), first)))
         until_ms = inf
@@ -167,6 +168,8 @@ class _Step:
         if publishes and not (yield from self._exclusions.take_rest(replies.used)):
             raise Busy(ABORTED)
         yield from wait(partial(attempt.commit, [*replies.used]))
+        if self._script:
+            node.scripts.note_replies(self._script, replies.noted)
         return result
 
     def _run_lines(self, replies: Replies, seed: int, time: Value, wall_ms: int) -> Result | None:

@@ -3,6 +3,7 @@
 A script cannot wait for another node. So a command whose reply is not known yet gets a *guess*, and the script goes on for a
 while, which shows what else it may need. Then the parts run these commands, and the script runs again. The run that counts is one
 that has needed no guess. So the number of rounds is about the depth to which its commands depend on each other.
+The best guess is a reply that the same script has got in its last two steps, so only the replies that vary cost a round.
 """
 
 from __future__ import annotations
@@ -20,6 +21,7 @@ from ringwise.core.operations import strings
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.group import NeedsMore
 from ringwise.core.operations.table import OPERATIONS, name_of
+from ringwise.core.peers.scripts import RunReplies
 from ringwise.server.commands.key_events import kind_of_change
 from ringwise.server.errors import CommandError
 from ringwise.server.execute.arguments import can_be
@@ -48,6 +50,7 @@ T = TypeVar("T")
 
 GROUPS_MAX = 10_000
 GUESSES_MIN, GUESSES_FACTOR, GUESSES_MAX = 64, 4, 4 * GROUPS_MAX  # commands behind the first guess of a run
+NOTED_MAX, NOTED_BYTES_MAX = 64, 64  # replies that a run leaves for later guesses, and the size of each
 
 
 class _NotKnown(NeedsMore):
@@ -66,18 +69,20 @@ class _Group:
 class Replies:
     """Of the parts of one attempt."""
 
-    def __init__(self) -> None:
+    def __init__(self, usual: RunReplies) -> None:
+        self._usual, self.noted = usual, RunReplies()  # of earlier steps, and of the present run
+        self._counts: dict[str, int] = {}  # of the commands of the present run, by name
         self.groups: dict[bytes, _Group] = {}  # by name
         self.used: dict[bytes, _Group] = {}  # in the present run
         self.listings: dict[bytes, list[bytes] | None] = {}  # by pattern; None: it is wanted
         self.has_guessed = False
-        self.guesses: dict[object, bytes] = {}  # the last reply to each command, by its name and by its group, too
+        self._guesses: dict[object, bytes] = {}  # the last reply to each command, by its name and by its group, too
         self._guesses_max, self._guesses_left = GUESSES_MIN // GUESSES_FACTOR, 0
 
     def begin_run(self) -> None:
         for group in self.used.values():
             group.items, group.known = [], 0
-        self.used, self.has_guessed = {}, False
+        self.used, self.has_guessed, self.noted, self._counts = {}, False, {}, {}
         self._guesses_left = self._guesses_max = min(GUESSES_FACTOR * self._guesses_max, GUESSES_MAX)
 
     def to(self, name: bytes, key: bytes, item: Item) -> bytes | None:
@@ -97,6 +102,17 @@ class Replies:
         group.known += 1
         if (reply := group.replies[at]).startswith(OVER_LIMIT):
             raise OverLimit(reply[1:].decode())
+        return reply
+
+    def or_guess(self, command: str, group: bytes, reply: bytes | None) -> bytes | None:
+        """Notes the reply to the next command of the run, or guesses it if it is None."""
+        place, guesses = (command, self._counts.get(command, 0)), self._guesses
+        self._counts[command] = place[1] + 1
+        if reply is None:
+            return self._usual.get(place) or guesses.get((command, group)) or guesses.get(command)
+        guesses[command] = guesses[command, group] = reply
+        if len(self.noted) < NOTED_MAX and len(reply) <= NOTED_BYTES_MAX:
+            self.noted[place] = reply
         return reply
 
     def changes(self, sent_ms: int) -> dict[bytes, tuple[bytes, bytes]]:
@@ -155,10 +171,7 @@ class AcrossView(GroupView, kw_only=True):
             reply = replies.to(name, keys[0], (LINE_2 if protocol == 2 else LINE_3, tuple(line)))
         else:
             name, reply = b"", self._take_apart(function, keys)
-        if reply is None:
-            return replies.guesses.get((command.name, name)) or replies.guesses.get(command.name) or NULL[protocol]
-        replies.guesses[command.name] = replies.guesses[command.name, name] = reply
-        return reply
+        return replies.or_guess(command.name, name, reply) or NULL[protocol]
 
     def listed(self, pattern: bytes) -> list[bytes]:
         """No part holds the keys that might match, so these are what a scan has found, with the changes of the step."""
