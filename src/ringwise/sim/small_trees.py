@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from unittest.mock import patch
 
-from ringwise.core.data.collections import head, indexed_collection, reconciliation, tree
+from ringwise.core.data.collections import head, indexed_collection, reconciliation, sifting, tree
 from ringwise.core.replica import transfer
 
 
@@ -19,6 +19,7 @@ def small_trees(indexed_bytes: int) -> Iterator[None]:
         patch.object(tree, "CHILDREN_MAX", 3),
         patch.object(head, "INLINE_BYTES_MAX", indexed_bytes + 200),
         patch.multiple(reconciliation, FROM_BYTES=indexed_bytes + 400, PARTS=3, FEW=2, ANSWER_BYTES=2_000),
+        patch.object(sifting, "FEW_BYTES", 300),
         patch.object(transfer, "LOGGED_BYTES_MAX", 1_500),
     ):
         yield

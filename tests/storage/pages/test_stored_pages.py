@@ -12,7 +12,9 @@ from tests.storage.pages.paged_store import PagedStore
 from ringwise.core.data.collections.head import is_head
 from ringwise.core.data.collections.indexed_collection import IndexedCollection, indexed_if_large
 from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.data.merging.lifetime import lifetime
+from ringwise.core.data.merging.long_join import parts_of_join
 from ringwise.core.data.record import encoded
 from ringwise.core.data.types.or_list import elements
 from ringwise.core.data.types.or_map import score_bytes
@@ -236,3 +238,22 @@ def test_a_verification_finds_a_missing_page(paged):
     verification = Verification(paged.engine)
     assert sum(map(len, verification.pages())) == 1
     assert verification.damage == ["a page of key b'k' in bucket number 1 is damaged or missing"]
+
+
+def test_a_join_that_ends_many_members_and_leaves_many_is_staged_part_by_part(paged):
+    def add(prefix):
+        paged.apply(maps.hash_set, LIMIT, *(part for number in range(150) for part in (prefix % number, b"v")))
+
+    with small_trees(ALWAYS):
+        add(b"old%d")
+        tombstone = DotSource(b"node02", b"inc1").write(paged.find(), strings.DELETE, versions.max_stamp(paged.find()))
+        paged.wall_ms += 10
+        add(b"new%d")
+        paged.flush()
+        paged.crash()
+        state, staged = tombstone, 0
+        for part in parts_of_join(tombstone, paged.find()):
+            state, staged = paged.staged(part(state)), staged + 1
+        paged.put(state)
+        paged.crash()
+        assert staged > 3 and set(versions.fields(paged.find(), paged.wall_ms)) == {b"new%d" % at for at in range(150)}

@@ -150,6 +150,10 @@ class RecordFetch(NodeProtocol):
             self.loading += 1
             self._loader.load(key.slot, key.rkey, partial(self._loaded, key, record), partial(self._not_loaded, key))
             return
+        if self._catch_up.is_long_join(key.rkey, local, record):
+            self.loading += 1
+            self._catch_up.join(key.slot, key.rkey, record, partial(self._caught_up, key, record))
+            return
         self._clock.follow(versions.max_stamp(record), self._now.wall_ms)
         try:
             state = self.join(local, record)
@@ -161,14 +165,14 @@ class RecordFetch(NodeProtocol):
             return
         self.merged(key, record, state, changed=state != local)
 
-    def _caught_up(self, key: DifferingKey, stub: bytes, state: bytes | None) -> None:
+    def _caught_up(self, key: DifferingKey, record: bytes, state: bytes | None) -> None:
         """This node has the changes of a large collection that it lacked, or could not get them."""
         self.loading -= 1
         if not self.closed:
             if state is None:
                 self.not_fetched(key)
             else:
-                self.merged(key, stub, state, changed=state[:DIGEST_BYTES] != key.local)
+                self.merged(key, record, state, changed=state[:DIGEST_BYTES] != key.local)
         self._end_step()
 
     def _loaded(self, key: DifferingKey, record: bytes) -> None:

@@ -4,6 +4,7 @@
                                    └▶ a stub: too much has changed ─▶ Fetch, page by page ─▶ a supplement: merged by a worker
 
 If either state is very large, the reader makes a mirror of the peer's instead (transfer.py). fetch_responder.py answers.
+A record that has come whole takes a transfer, too, if its join with this node's collection may be long.
 
 Hints, repairs and strong reads send a stub in place of a large state, and the receiver asks for what it lacks. So a few different
 members never cost a whole collection, and no step holds the event loop for long.
@@ -21,7 +22,7 @@ from ringwise.core.data.collections import collection_sync, deltas, reconciliati
 from ringwise.core.data.collections import indexed_collection as rows
 from ringwise.core.data.collections.page_faults import PageCold, PageUnreadable, without_waiting
 from ringwise.core.data.keys import BUCKET_BYTES
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import long_join, versions
 from ringwise.core.data.merging.register import NO_BALLOT, decode, is_register
 from ringwise.core.data.record import CHECKSUM_BYTES, is_intact, size_of
 from ringwise.core.data.strings import patches
@@ -50,7 +51,7 @@ class MissingChanges(Request):
     """The question to one peer for the changes of one key."""
 
     catch_up: CatchUp
-    peer: NodeId
+    peer: NodeId  # or the checksum of a record that has come whole, for which nobody is asked
     slot: int
     rkey: bytes
     local: bytes  # the state that this node asked with
@@ -67,6 +68,7 @@ class MissingChanges(Request):
     asked: bytes = b""  # what the pages answer
     queued_ms: float = 0.0  # for its transfer
     transfer: Transfer | None = None
+    whole: bytes = b""  # the peer's record, if its transfer has only to join it
     like: bytes = b""  # the result of the transfer of this key that it has waited for
 
     def answer(self, link: Link, message: Answer) -> None:
@@ -130,6 +132,19 @@ class CatchUp(NodeProtocol):
         """As `bring`, but for a reader: `local` is merged with the peer's changes, and is not stored."""
         self._ask(MissingChanges(self, peer, slot, rkey, local, stored=False), then)
 
+    def is_long_join(self, rkey: bytes, local: bytes, record: bytes) -> bool:
+        """Whether a peer's record has to go to `join`, because a plain merge might keep very many members in memory."""
+        return long_join.may_be_long(local, record) and self._responder.goes_by_ranges(rkey, local)
+
+    def join(self, slot: int, rkey: bytes, record: bytes, then: Callback) -> None:
+        """As `bring`, for a record that has come whole. Hints, repairs and reads that bring the same one share the work."""
+        local = self._store.find(slot, rkey) or b""
+        new = MissingChanges(self, record[:CHECKSUM_BYTES], slot, rkey, local, stored=True, whole=record)
+        question = self._questions.setdefault((new.peer, rkey, True), new)
+        question.callbacks.append(then)
+        if question is new:
+            self._queue(new)
+
     def _ask(self, new: MissingChanges, then: Callback, peer_waits: bool = False) -> None:
         """Joins the same question if it is under way."""
         question = self._questions.setdefault((new.peer, new.rkey, new.stored), new)
@@ -174,11 +189,15 @@ class CatchUp(NodeProtocol):
         else:
             self._merge(question, patches.expanded(question.local, record))
 
-    def _begin_pages(self, question: MissingChanges) -> None:
+    def _stop_waiting(self, question: MissingChanges) -> None:
+        """From now on, it takes too long for a peer that waits."""
         question.in_pages = True
         impatient, question.impatient = question.impatient, []
         for then in impatient:
             then(None)
+
+    def _begin_pages(self, question: MissingChanges) -> None:
+        self._stop_waiting(question)
         if self._responder.goes_by_ranges(question.rkey, question.local):
             self._queue(question)
         else:
@@ -199,6 +218,9 @@ class CatchUp(NodeProtocol):
             self._transfers.append(question)
             slot, rkey, ask = question.slot, question.rkey, partial(self._fetch_answer, question)
             question.transfer = Transfer(self._shared, slot, rkey, ask, self._bytes_for_each)
+            if question.whole:
+                question.transfer.begin_join(question.whole, partial(self._transferred, question))
+                continue
             like = (self._store.find(slot, rkey) if question.stored else question.like) or question.local
             like = self.staged.next_body(rkey, like) or like
             local = None if question.stored else question.local
@@ -259,6 +281,11 @@ class CatchUp(NodeProtocol):
         elif is_register(record) and not question.callbacks and (register := decode(record)).accepted == NO_BALLOT:
             # R11: only an ordinary write needs this. With the peer's promise, this node would refuse the holder's write.
             self._merge(question, register.state)
+        elif question.stored and self.is_long_join(question.rkey, local, record):
+            self._stop_waiting(question)
+            if question.transfer is not None:  # the join needs its room
+                self._end_transfer(question, question.transfer, None)
+            self.join(question.slot, question.rkey, record, partial(self.end, question))
         elif (state := _merged_at_once(local, record)) is not None:
             self._merged(question, record, state)
         else:

@@ -186,7 +186,7 @@ class Replica(NodeProtocol):
 
         if self._loader.has_room_for_pages:
             self._cold_writes[rkey] += 1
-            is_long = _is_sifted(local, record)
+            is_long = _is_sifted(local, record) and not self._catch_up.is_long_join(rkey, local, record)
             tried = record if is_long or deltas.is_delta(record) else b""
             self._loader.read_pages(partial(versions.merge, local, tried), write, is_long=is_long)
         else:
@@ -227,6 +227,8 @@ class Replica(NodeProtocol):
         elif local and record and local[:8] == chunk.bases[position] and not is_register(record):
             self._journal.store(slot, rkey, local[:8], record)  # V1: it was made from this one, which was on the disk
             return True
+        elif type(local) is not bytes and self._catch_up.is_long_join(rkey, local, record):
+            self._write_long(link, message, chunk, position)
         else:
             is_repair = not local and is_memory_row(rkey) and chunk.bases[position] == UNKNOWN
             if not (is_repair and self._eviction.may_be_overwritten(slot, record)):
@@ -285,6 +287,17 @@ class Replica(NodeProtocol):
             caught_up(local)
         else:
             self._catch_up.bring(link.peer, slot, rkey, caught_up, peer_waits=True)
+
+    def _write_long(self, link: Link, message: Write, chunk: Chunk, position: int) -> None:
+        """V4: the record is joined in parts. Then it is written again, which changes nothing, and makes its reply."""
+
+        def joined(state: bytes | None) -> None:
+            if state is None:
+                self._late_write(link, message).refused.append((position, messages.LACKING))
+            else:
+                self._write_loaded(link, message, chunk, position)
+
+        self._catch_up.join(chunk.slots[position], chunk.rkeys[position], chunk.records[position], joined)
 
     def _merge(
         self,

@@ -3,6 +3,8 @@
     mirror the peer's state, range by range ─▶ join it with this node's record ─▶ add the deltas that came meanwhile
     └─────────────── whenever its changed pages take too much memory, they are staged ───────────────┘
 
+A record that has come whole, such as a tombstone, needs no mirror. Its join with a large collection may still be long.
+
 Invariant: nothing of it shows before the end, when the caller puts root and context in the place of the record together.
 """
 
@@ -13,7 +15,7 @@ from functools import partial
 from typing import Any, NamedTuple, TypeAlias, TypeVar
 
 from ringwise.core.data.collections.head import collection_in, with_collection
-from ringwise.core.data.collections.indexed_collection import with_trees
+from ringwise.core.data.collections.indexed_collection import indexed_if_large, with_trees
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.collections.reconciliation import Reconciliation, is_answer
 from ringwise.core.data.collections.tree import Tree
@@ -55,6 +57,11 @@ class Transfer(NodeProtocol):
         self._running = self._transfer(like, local), then
         self.resume(None)
 
+    def begin_join(self, record: bytes, then: Callable[[Transferred | None], None]) -> None:
+        """As `begin`, for the record that the store has and one that has come whole."""
+        self._running = self._join_whole(record), then
+        self.resume(None)
+
     def cancel(self) -> None:
         self._running = None
 
@@ -83,9 +90,17 @@ class Transfer(NodeProtocol):
                 if is_behind(ranges.head, local := (yield from self._local(given))):
                     return Transferred(b"", local)
                 ranges.trees = yield from self._trees_within(ranges.trees, self._bytes_max())
-            state = theirs = ranges.mirror()
+            state = ranges.mirror()
             if not self.has_staged or missed_deltas(state, local) is not None:
                 break
+        return (yield from self._join(state, local, given))
+
+    def _join_whole(self, record: bytes) -> Work[Transferred]:
+        state = yield partial(self._store.compute, partial(indexed_if_large, record))
+        return (yield from self._join(state, (yield from self._local(None)), None))
+
+    def _join(self, theirs: bytes, local: bytes, given: bytes | None) -> Work[Transferred]:
+        state = theirs
         for _ in range(JOINS_MAX):
             parts = parts_of_join(state, local)
             while (following := (yield partial(self._store.compute, partial(_next_part, parts, state)))) is not None:
@@ -97,15 +112,6 @@ class Transfer(NodeProtocol):
             if missed is not None and len(missed) <= LAST_DELTAS_MAX:
                 return Transferred(theirs, after_deltas(missed, state))
         raise RecordDamaged("it changes faster than it can be joined")
-
-    def _mirror(self, ranges: Reconciliation) -> Work[Transferred]:
-        while not ranges.is_done:
-            if not is_answer(answer := (yield partial(self._send, ranges.question()))):
-                return Transferred(answer, answer)
-            yield partial(self._store.compute, partial(ranges.take, answer))
-            ranges.trees = yield from self._trees_within(ranges.trees, self._bytes_max())
-        theirs = yield from self._within(ranges.mirror(), LOGGED_BYTES_MAX)
-        return Transferred(theirs, theirs)
 
     def _send(self, question: bytes, _resume: Resume) -> None:
         self._ask(question)

@@ -8,9 +8,9 @@ from tests.core.data.replicas import LIMIT, NOW_MS, replicas
 from tests.core.forms import NEVER, opening
 
 from ringwise.core.data import record as records
-from ringwise.core.data.collections import collection_changes, indexed_collection, sifting
+from ringwise.core.data.collections import collection_changes, indexed_collection
 from ringwise.core.data.collections.indexed_collection import indexed_if_large
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import long_join, versions
 from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.data.merging.lifetime import lifetime
 from ringwise.core.data.types.or_list import elements
@@ -39,7 +39,7 @@ TYPES = [
 
 @pytest.fixture(autouse=True)
 def tiny(monkeypatch):
-    monkeypatch.setattr(sifting, "FEW_BYTES", 500)
+    monkeypatch.setattr(long_join, "PART_MEMBERS", 2)
     for module in (indexed_collection, collection_changes):
         monkeypatch.setattr(module, "OTHERS_MAX", 3)
     with small_trees(100):
@@ -72,6 +72,13 @@ def after(change, dots, record, stamp, wall_ms):
         return change.apply(dots, record, stamp, wall_ms)
     except Failure:
         return record
+
+
+def joined_in_parts(mirror, local):
+    result = mirror
+    for part in long_join.parts_of_join(mirror, local):
+        result = part(result)
+    return result
 
 
 def put_with(draft, context):
@@ -113,6 +120,8 @@ def test_pages_are_what_bytes_are_after_any_race(seed):
                 late = with_late(plain(node.state), plain(theirs))
             assert records.unpack(with_late(node.state, theirs)) == records.unpack(late)
             joined = versions.merge_states(records.unpack(node.state), records.unpack(theirs))
+            for mirror, local in (node.state, theirs), (theirs, node.state):
+                assert records.decode(records.encoded(joined_in_parts(mirror, local))) == joined
             node.merge(theirs)
             assert records.decode(records.encoded(node.state)) == joined
         if rng.random() < 0.2:

@@ -61,7 +61,7 @@ class ReadQuorum(NodeProtocol):
         self._at_owner = at_owner
         self._fallbacks = fallbacks
         self._catch_up = catch_up
-        self.repair = ReadRepair(shared, linearizable)
+        self.repair = ReadRepair(shared, linearizable, catch_up)
         self.sent: dict[int, ReadBatch] = {}  # unanswered, by id: the oldest first
         # This node's own records count for these when the log is synced (R3). The end of the turn takes them.
         self.unsynced: list[ReadBatch] = []

@@ -28,6 +28,7 @@ from ringwise.core.data.strings.large_string import as_large
 from ringwise.core.errors import Failure, ReadNotAnswered
 from ringwise.core.hybrid_clock import wall_of
 from ringwise.core.operations.marking import as_one_register
+from ringwise.core.replica.catch_up import CatchUp
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 from ringwise.core.sink import NULL_SINK, NullSink, Sink
 
@@ -57,9 +58,9 @@ class MergedRecord(NamedTuple):
 class ReadRepair(NodeProtocol):
     """Answers reads for which the owners have different records."""
 
-    def __init__(self, shared: SharedState, linearizable: LinearizableKeys) -> None:
+    def __init__(self, shared: SharedState, linearizable: LinearizableKeys, catch_up: CatchUp) -> None:
         super().__init__(shared)
-        self._linearizable = linearizable
+        self._linearizable, self._catch_up = linearizable, catch_up
         self.merged: list[MergedRecord] = []  # the write coordinator sends them at the end of the turn
         # Large strings and collections that this node has fetched without owning them. The next read asks only for changes.
         self.remote_collections: dict[bytes, Indexed] = {}
@@ -93,7 +94,7 @@ class ReadRepair(NodeProtocol):
             record = without_waiting(reduce, merge, others, record)
         except PageCold:
             others = others.copy()  # later answers do not count
-            self._merge_in_worker(batch, position, partial(reduce, merge, others, record), others)
+            self._merge_later(batch, position, merge, record, others)
         except PageUnreadable as fault:
             batch.sinks[position].failed(batch.indexes[position], fault.failure)
         else:
@@ -109,6 +110,26 @@ class ReadRepair(NodeProtocol):
             sink.failed(index, fault.failure)
         else:
             sink.found(index, register)
+
+    def _merge_later(
+        self, batch: ReadBatch, position: int, merge: Callable[[bytes, bytes], bytes], own: bytes, others: list[bytes]
+    ) -> None:
+        """V4: an owner first joins into its own record those answers whose join may be long."""
+        slot, rkey = batch.slots[position], batch.rkeys[position]
+        long = [each for each in others if batch.owned and self._catch_up.is_long_join(rkey, own, each)]
+        if not long:
+            self._merge_in_worker(batch, position, partial(reduce, merge, others, own), others)
+            return
+
+        def joined(state: bytes | None) -> None:
+            self._merging -= 1
+            if state is None:
+                batch.sinks[position].failed(batch.indexes[position], ReadNotAnswered(batch.need, batch.need - 1))
+            else:
+                self._merge_later(batch, position, merge, state, others)
+
+        self._merging += 1
+        self._catch_up.join(slot, rkey, long[0], joined)
 
     def _merge_in_worker(
         self, batch: ReadBatch, position: int, merge: Callable[[], bytes], others: list[bytes]

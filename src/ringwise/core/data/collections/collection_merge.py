@@ -94,6 +94,11 @@ def _merge_by_pages(mine: IndexedCollection, theirs: IndexedCollection, generic:
     """The join of the members that differ."""
     missing = mine.progress.missing_in_join(theirs.progress)
     small, large = sorted((mine, theirs), key=records.size_of)
+    if mine.content_type != theirs.content_type and not is_inline(small):
+        for ended, other in (small, large), (large, small):  # mostly one side has deleted the collection of the other
+            few, are_left = sift(ended, Seen.by(other))
+            if are_left:
+                return _merge_by_sifting(other, _remains(ended, few, other.others), missing, generic)
     if mine.content_type != theirs.content_type or small.encoded_size * SMALL_SHARE < large.encoded_size:
         return _merge_by_sifting(large, small.state(), missing, generic)
     names = [key[mine.rows.hash_bytes :] for key in differing_keys(mine.rows, theirs.rows)]
@@ -105,8 +110,12 @@ def _merge_by_sifting(large: IndexedCollection, small: Record, missing: Collecti
     few, are_left = sift(large, Seen.by(small))
     if not are_left:
         return _merge_some(large, [*few, *large.others], small, missing, generic)
-    left = {*few, *large.others, *filter(large.has_version, small.siblings)}
-    return encode(generic(large.with_siblings(list(left)), small), missing)
+    return encode(generic(_remains(large, few, small.siblings), small), missing)
+
+
+def _remains(state: IndexedCollection, unseen: list[Sibling], theirs: Iterable[Sibling]) -> Record:
+    """A state with only the members that another one has not seen, or has, too. It has the same join with that one."""
+    return state.with_siblings(list({*unseen, *state.others, *filter(state.has_version, theirs)}))
 
 
 def _merge_some(

@@ -2,6 +2,7 @@
 
 Mostly these are nearly all or nearly none, so only the smaller side is in memory. It follows from the totals of the state, or
 from those of a recent state and the revisions since. Otherwise all pages are read, once for this state and those that follow it.
+A join in which both sides are large goes in parts instead (core/data/merging/long_join.py).
 """
 
 from __future__ import annotations
@@ -78,9 +79,32 @@ def sift(state: IndexedCollection, sieve: Sieve) -> Sifted:
     """Raises PageCold and PageUnreadable."""
     if (found := _known(sieve, state.progress, state.totals)) is not None:
         return found
+    if (found := _by_revisions(state, sieve)) is None:
+        few, are_left = _by_pages(state, sieve)
+        found = Sifted(_side(all_versions(state), sieve, are_left) if few is None else few, are_left)
+    return _note(state, sieve, found)
+
+
+def may_have_two_large_sides(state: IndexedCollection, sieve: Sieve) -> bool:
+    """Whether only a look at all pages could rule that out. This reads none."""
+    if state.totals.size + state.totals.count * VERSION_BYTES <= 2 * FEW_BYTES:
+        return False
+    return all(_known(sieve, each.progress, each.totals) is None for each in (state, *state.revisions))
+
+
+def has_two_large_sides(state: IndexedCollection, sieve: Sieve) -> bool:
+    """Whether `sift` would need much memory. If not, that need not read the pages again. Raises as `sift` does."""
+    if not may_have_two_large_sides(state, sieve):
+        return False
+    few, are_left = _by_pages(state, sieve)
+    if few is not None:
+        _note(state, sieve, Sifted(few, are_left))
+    return few is None
+
+
+def _note(state: IndexedCollection, sieve: Sieve, found: Sifted) -> Sifted:
     if not isinstance(totals := state.totals, _Noted):
         totals = state.totals = _Noted(*structs.astuple(totals))
-    found = _by_revisions(state, sieve) or _by_pages(state, sieve)
     if found.are_left and len(found.few) == totals.count - len(state.others):
         found = Sifted([], False)
     totals.notes[:] = [(sieve, found), *totals.notes][:NOTES_MAX]
@@ -114,7 +138,8 @@ def _by_revisions(state: IndexedCollection, sieve: Sieve) -> Sifted | None:
     return None
 
 
-def _by_pages(state: IndexedCollection, sieve: Sieve) -> Sifted:
+def _by_pages(state: IndexedCollection, sieve: Sieve) -> tuple[list[Sibling] | None, bool]:
+    """The smaller side, or None if even that is large; and whether it is the one that is left."""
     sides: list[list[Sibling]] = [[], []]  # by whether they are left
     sizes = [0, 0]
     for each in all_versions(state):
@@ -123,8 +148,7 @@ def _by_pages(state: IndexedCollection, sieve: Sieve) -> Sifted:
         if sizes[is_left] <= FEW_BYTES:
             sides[is_left].append(each)
     are_left = sizes[True] < sizes[False]
-    is_complete = sizes[are_left] <= FEW_BYTES
-    return Sifted(sides[are_left] if is_complete else _side(all_versions(state), sieve, are_left), are_left)
+    return sides[are_left] if sizes[are_left] <= FEW_BYTES else None, are_left
 
 
 def _side(versions: Iterable[Sibling], sieve: Sieve, are_left: bool) -> list[Sibling]:

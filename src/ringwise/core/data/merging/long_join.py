@@ -1,12 +1,16 @@
 """The join of a node's record and the mirror of another owner's, in parts that each change only some pages (V4).
 
-The result is made from the mirror, which no other code can see. So the caller may stage it between two parts. Until the last
-part, it has the mirror's context: no context could describe half a join.
+    two collections of one type        the parts join the members that differ
+    one, and anything else             the parts take away the members that the other record has ended, unless nearly all or
+                                       nearly none have (sifting.py). The last part joins the rest
+
+No other code can see the result, so the caller may stage it between two parts. Until the last part, it has the context of the
+state that it is made from: no context could describe half a join.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Container, Iterator, Sequence
 from functools import partial
 from itertools import islice
 from typing import TypeAlias
@@ -17,9 +21,13 @@ from ringwise.core.data.collections import deltas
 from ringwise.core.data.collections.collection_supplement import StateHead, with_versions
 from ringwise.core.data.collections.comparison import differing_keys
 from ringwise.core.data.collections.indexed_collection import IndexedCollection, as_indexed
+from ringwise.core.data.collections.reconciliation import is_worth_ranges
+from ringwise.core.data.collections.sifting import Seen, has_two_large_sides, may_have_two_large_sides
 from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.linearizable import has_mark
 from ringwise.core.data.merging.register import is_register
-from ringwise.core.data.record import CHECKSUM, Sibling
+from ringwise.core.data.merging.validation import is_state
+from ringwise.core.data.record import CHECKSUM, Dot, Sibling
 
 PART_MEMBERS = 64  # each may change three pages
 PART_DELTAS = 32
@@ -33,6 +41,21 @@ def is_behind(mirror: bytes, local: bytes) -> bool:
         return False
     mine = local.progress if isinstance(local, IndexedCollection) else Progress.of(versions.seen_dots(local))
     return mine.includes(mirror.progress) and mine != mirror.progress
+
+
+def may_be_long(local: bytes, record: bytes) -> bool:
+    """Whether a record that has come whole may end many members of a collection, and leave many. That reads no page."""
+    if type(local) is not IndexedCollection or not _may_end_members(record, local):
+        return False
+    return may_have_two_large_sides(local, Seen.by(versions.seen_dots(record)))
+
+
+def _may_end_members(record: bytes, state: IndexedCollection) -> bool:
+    """V10: not if only one of them is linearizable, because their merge may set the other one aside."""
+    if not (is_worth_ranges(state) and is_state(record)) or has_mark(record) != has_mark(state):
+        return False
+    theirs = indexed.progress if (indexed := as_indexed(record)) else Progress.of(versions.seen_dots(record))
+    return not state.progress.includes(theirs)
 
 
 def missed_deltas(mirror: bytes, local: bytes) -> list[bytes] | None:
@@ -55,14 +78,49 @@ def parts_of_join(mirror: bytes, local: bytes) -> Iterator[Part]:
     if (missed := missed_deltas(mirror, local)) is not None:
         for at in range(0, len(missed), PART_DELTAS):
             yield partial(after_deltas, missed[at : at + PART_DELTAS])
-    elif type(mirror) is IndexedCollection and type(local) is IndexedCollection and mirror.kind is local.kind:
+    elif type(mirror) is IndexedCollection and type(local) is IndexedCollection and _are_alike(mirror, local):
         names = (key[mirror.rows.hash_bytes :] for key in differing_keys(mirror.rows, local.rows))
         while some := list(islice(names, PART_MEMBERS)):
             rows = ([each for name in some for each in state.rows.get(name, ())] for state in (mirror, local))
             yield partial(_joined, mirror, local, list(rows), False)
         yield partial(_joined, mirror, local, [list(mirror.others), list(local.others)], True)
     else:
-        yield partial(versions.merge, local)
+        yield from _parts_by_sifting(mirror, local)
+
+
+def _are_alike(one: IndexedCollection, other: IndexedCollection) -> bool:
+    """Whether to compare their pages. A small state shares too few with a large one."""
+    return one.kind is other.kind and is_worth_ranges(one) == is_worth_ranges(other)
+
+
+def _parts_by_sifting(mirror: bytes, local: bytes) -> Iterator[Part]:
+    for state, other in (mirror, local), (local, mirror):
+        if type(state) is not IndexedCollection or not _may_end_members(other, state):
+            continue
+        if has_two_large_sides(state, seen := Seen.by(versions.seen_dots(other))):
+            yield partial(_instead, state)
+            kept = _dots_to_keep(other)
+            ended = (each for row in state.rows.values() for each in row if seen.takes(each) and each.dot not in kept)
+            while some := set(islice(ended, PART_MEMBERS)):
+                yield partial(_without, some, StateHead.of(state))
+            yield partial(versions.merge, other)
+            return
+    yield partial(versions.merge, local)
+
+
+def _dots_to_keep(record: bytes) -> Container[Dot]:
+    """Those of its living versions that may be members in a state which is not alike."""
+    if (indexed := as_indexed(record)) is None:
+        return records.dots_in(versions.living_versions(records.head_of(record)))
+    return records.dots_in(indexed.others if is_worth_ranges(record) else list(indexed.versions()))
+
+
+def _instead(state: bytes, _result: bytes) -> bytes:
+    return state
+
+
+def _without(ended: set[Sibling], head: StateHead, result: bytes) -> bytes:
+    return with_versions(as_indexed(result) or records.unpack(result), [], ended, head)
 
 
 def after_deltas(missed: Sequence[bytes], result: bytes) -> bytes:
