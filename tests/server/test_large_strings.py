@@ -231,7 +231,7 @@ def test_a_fallback_node_gets_the_whole_string_and_hands_it_over():
     client("SETRANGE k 5000 a")
     cluster.run()
     cluster.split(third)
-    assert client("APPEND k b;APPEND k c") == 5_003
+    assert client("RW.AT one APPEND k b;RW.AT one APPEND k c") == 5_003  # an agreed step goes only to owners
     cluster.run()
     assert versions.value_of(stored(cluster.others[0]), 0) == bytes(5_000) + b"abc"
     cluster.heal()

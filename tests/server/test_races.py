@@ -205,4 +205,4 @@ PLANTED = {
 @pytest.mark.parametrize("fault", PLANTED)
 def test_a_planted_fault_is_found(fault, monkeypatch):
     monkeypatch.setattr(*PLANTED[fault])
-    assert any(faults(Racing(3), CASES["append"] * 100))
+    assert any(faults(Racing(3), CASES["incr"] * 100))

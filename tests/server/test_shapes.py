@@ -158,5 +158,7 @@ def test_the_table_says_which_commands_decide():
         set setnx msetnx delex delifeq hsetnx hsetex rw.cas rw.put rw.del
         getdel hgetdel spop zpopmin zpopmax zmpop bzpopmin bzpopmax bzmpop
         lpop rpop lmpop blpop brpop blmpop lmove blmove rpoplpush brpoplpush xreadgroup xclaim xautoclaim
+        append setrange setbit bitfield getset lset zadd expire pexpire expireat pexpireat hexpire hpexpire hexpireat hpexpireat
+        bitop sunionstore sinterstore sdiffstore zunionstore zinterstore zdiffstore zrangestore
     """
     assert {name for name, row in ROWS.items() if row.handler.may_decide} == set(always_or_by_arguments.split())

@@ -73,8 +73,7 @@ def test_a_history_of_races_passes(seed):
 
 @pytest.mark.long
 @pytest.mark.found_a_bug
-@pytest.mark.xfail(strict=False, raises=AssertionError, reason="tests/core/coordinator/updates/test_unknown_updates.py")
 @pytest.mark.parametrize("seed", [6448, 7066])
 def test_seeds_in_which_a_read_met_an_update_with_an_unknown_outcome(seed):
-    """Any change of a protocol gives a seed another history, so a pass does not show that the bug is gone."""
+    """Any change of a protocol gives a seed another history, so test_unknown_updates.py plays both bugs, too."""
     assert not run_races(seed).violations

@@ -12,6 +12,7 @@ from ringwise.core.operations.string_parts import Text
 from ringwise.server.commands.string_parts import text_at
 from ringwise.server.errors import SYNTAX, CommandError
 from ringwise.server.execute.arguments import integer_of
+from ringwise.server.execute.function import always
 from ringwise.server.execute.parser import Key, Late, Rest, choice, integer
 from ringwise.server.execute.shapes import plan, read, step
 from ringwise.server.execute.view import Ending, Plan, View
@@ -34,7 +35,7 @@ def getbit(view: View, key: Key, offset: _Offset) -> Value:
     return Access(bits.GET, 0, 1, offset).read(text_at(view, key) or b"")
 
 
-@step
+@step(decides_if=always)
 def setbit(view: View, key: Key, offset: _Offset, bit: _Bit) -> Value:
     return _change(view, key, [Access(bits.SET, 0, 1, offset, bit)])[0]
 
@@ -84,7 +85,7 @@ def bitfield_ro(view: View, key: Key, accesses: _Accesses) -> Value:
     return [access.read(value) for access in accesses]
 
 
-@step(read_if=_only_gets)
+@step(read_if=_only_gets, decides_if=lambda *values: not _only_gets(*values))
 def bitfield(view: View, key: Key, accesses: _Accesses) -> Ending:
     return bitfield_ro.body(view, key, accesses) if _only_gets(key, accesses) else list(_change(view, key, accesses))
 
@@ -140,7 +141,7 @@ def _bits_in(value: Text, positions: range) -> int:
     return part >> -positions.stop % 8 & (1 << len(positions)) - 1
 
 
-@plan(stores=True)
+@plan(stores=True, decides_if=always)
 def bitop(view: View, combine: _Operator, target: Key, *sources: bytes) -> Plan[Value]:
     """Returns the length of the result, which is that of the longest source. The others go on with zeros."""
     if combine is None and len(sources) > 1:

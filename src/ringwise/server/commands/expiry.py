@@ -43,7 +43,7 @@ def _lifetime(
     return key, expiry_of(view, unit, time, past=True) - is_relative * view.now_ms, is_relative, conditions
 
 
-@step(prepare=_lifetime)
+@step(prepare=_lifetime, decides_if=lambda _key, _time_ms, _is_relative, conditions: conditions != 0)
 def expire(view: View, key: bytes, time_ms: int, is_relative: bool, conditions: int) -> Value:
     expiry_ms = time_ms + view.now_ms if is_relative else time_ms
     if not 0 < expiry_ms <= INTEGER_MAX:

@@ -156,7 +156,7 @@ def _for_set(view: View, key: Key, *words: bytes) -> tuple[object, ...]:
 # -- commands
 
 
-@step(prepare=_for_expire)
+@step(prepare=_for_expire, decides_if=lambda _key, _time, condition, *_names: condition != 0)
 def hexpire(view: View, key: bytes, time: _Time, condition: int, *names: Member) -> Value:
     return list(view.apply(key, fields_expire, view.collection_bytes_max, time.expiry_ms(view), condition, names))
 

@@ -117,7 +117,7 @@ def lpos(view: View, key: Key, element: bytes, options: _SearchOptions) -> Plan[
     return None if count is None else reply.reply()
 
 
-@step
+@step(decides_if=always)
 def lset(view: View, key: Key, index: bytes, element: Data) -> Value:
     if view.apply(key, lists.list_peek, True) is None:
         raise CommandError("ERR no such key")

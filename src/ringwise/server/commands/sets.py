@@ -89,7 +89,7 @@ def combine(view: View, *keys: bytes, how: Combine) -> Plan[Value]:
     return (yield from at_length(view, lambda: combined.as_set(view, partial(how, operands, max))))
 
 
-@plan(stores=True)
+@plan(stores=True, decides_if=always)
 def store(view: View, target: Key, *keys: bytes, how: Combine) -> Plan[Value]:
     yield from view.fetch_outlines(keys)
     operands = yield from operands_of(view, how, set_in, keys)

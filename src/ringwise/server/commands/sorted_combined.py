@@ -24,6 +24,7 @@ from ringwise.server.commands.sets import CountOptions
 from ringwise.server.commands.sorted_sets import WithScores, score_in, scored_replies
 from ringwise.server.errors import CommandError
 from ringwise.server.execute.arguments import integer_of
+from ringwise.server.execute.function import always
 from ringwise.server.execute.long_replies import array_reply
 from ringwise.server.execute.parser import EACH_KEY, Counted, Key, Late, Options, choice
 from ringwise.server.execute.plan import at_length
@@ -78,7 +79,7 @@ def combine(view: View, keys: _Keys, options: Late[_CombineOptions], *, how: Com
     return _reply(view, how, keys, options)
 
 
-@plan(stores=True)
+@plan(stores=True, decides_if=always)
 def store(view: View, target: Key, keys: _Keys, options: Late[_Weighing], *, how: Combine) -> Plan[Value]:
     return _store(view, target, how, keys, options)
 
@@ -88,7 +89,7 @@ def zdiff(view: View, keys: _Keys, options: Late[WithScores]) -> Plan[Value]:
     return _reply(view, difference, keys, options)
 
 
-@plan(stores=True)
+@plan(stores=True, decides_if=always)
 def zdiffstore(view: View, target: Key, keys: _Keys, no_options: Late[Options]) -> Plan[Value]:
     return _store(view, target, difference, keys, no_options)
 

@@ -23,6 +23,7 @@ from ringwise.server.commands.range_removal import RangeRemoval
 from ringwise.server.commands.sorted_sets import WithScores, in_order, scored_replies
 from ringwise.server.errors import SYNTAX, CommandError
 from ringwise.server.execute import large_copies
+from ringwise.server.execute.function import always
 from ringwise.server.execute.long_replies import array_reply
 from ringwise.server.execute.parser import ENDS_ARITY, ONCE, Key, OneOf, Options, choice, integer
 from ringwise.server.execute.queries import query, run_query
@@ -59,7 +60,7 @@ def zrange_by(
     return _in_range(view, key, Range(by, start, stop, reverse, *options.limit), options.withscores)
 
 
-@plan(stores=True)
+@plan(stores=True, decides_if=always)
 def zrangestore(view: View, target: Key, source: Key, start: bytes, stop: bytes, options: _Order) -> Plan[Value]:
     range_ = _checked(Range(options.by, start, stop, options.rev, *options.limit))
     yield from view.fetch_outlines([source])

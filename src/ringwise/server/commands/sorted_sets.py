@@ -30,6 +30,7 @@ NOT_A_FLOAT = "ERR value is not a valid float"
 _PLAIN_SCORES = re.compile(rb"(?:-?[0-9]{1,30}+(?:\.[0-9]{1,30}+)?+(?: (?!\Z)|\Z))++").fullmatch
 _WHOLE_BELOW = 1e15  # such a score is written with all its digits
 _PAIR, _TWO = b"*2\r\n$%d\r\n%b\r\n,%b\r\n", b"$%d\r\n%b\r\n$%d\r\n%b\r\n"  # a member and its score, in RESP3 and RESP2
+_CONDITIONS = NX | XX | GT | LT
 
 Scores = Mapping[bytes, float]
 
@@ -60,7 +61,11 @@ def _scored(view: View, key: Key, options: _AddOptions, *rest: Data) -> tuple[by
     return key, limit_for(view, set(rest[1::2]), "sorted set"), conditions, flat
 
 
-@step(prepare=_scored, splits=Members(width=2, first=lambda view, *values: len(view.arguments) - len(values[-1])))
+@step(
+    prepare=_scored,
+    splits=Members(width=2, first=lambda view, *values: len(view.arguments) - len(values[-1])),
+    decides_if=lambda _key, _limit, conditions, _flat: conditions & _CONDITIONS != 0,
+)
 def zadd(view: View, key: bytes, limit: int | None, conditions: int, flat: MemberPairs) -> Value:
     if limit is None:
         return _increment(view, key, flat[0], flat[1], conditions)

@@ -7,6 +7,7 @@ from typing import Annotated
 from ringwise.core.operations import string_parts
 from ringwise.server.errors import CommandError
 from ringwise.server.execute.arguments import integer_of
+from ringwise.server.execute.function import always
 from ringwise.server.execute.parser import Data, Key
 from ringwise.server.execute.shapes import read, step
 from ringwise.server.execute.view import View
@@ -18,7 +19,7 @@ def text_at(view: View, key: bytes) -> string_parts.Text | None:
     return string_parts.text_of(view.read(key), view.wall_ms)
 
 
-@step
+@step(decides_if=always)
 def append(view: View, key: Key, suffix: Data) -> Value:
     return view.apply(key, string_parts.append, suffix, view.node.config.value_bytes_max)
 
@@ -29,7 +30,7 @@ def _offset(_view: View, text: bytes) -> int:
     return offset
 
 
-@step
+@step(decides_if=always)
 def setrange(view: View, key: Key, offset: Annotated[int, _offset], part: Data) -> Value:
     return view.apply(key, string_parts.set_range, offset, part, view.node.config.value_bytes_max)
 

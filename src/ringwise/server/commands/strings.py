@@ -59,6 +59,7 @@ def _checked(view: View, key: Key, value: Data, options: _SetOptions) -> tuple[b
     prepare=_checked,
     step_if=lambda _key, _value, options: bool(options.condition or options.get or options.lifetime is _KEEP_TTL),
     conditional_if=lambda _key, _value, options: options.condition is not None,
+    decides_if=lambda _key, _value, options: options.get or options.lifetime is _KEEP_TTL,
     blind_if=always,
 )
 def set_(view: View, key: bytes, value: bytes, options: _SetOptions) -> Ending:
@@ -76,7 +77,7 @@ def set_(view: View, key: bytes, value: bytes, options: _SetOptions) -> Ending:
     return old if returns_old else DONE if is_met else None
 
 
-@step
+@step(decides_if=always)
 def getset(view: View, key: Key, value: Data) -> Value:
     return view.apply(key, strings.set_, value, returns_old=True)
 

@@ -35,7 +35,8 @@ class Function:
     # Rewrites a command line that depends on the connection or its node, so that it means the same on every node.
     resolve: Callable[[Client, Request], Request] | None = None
     conditional_if: When = never  # its change rests on a condition that has to hold in a partition too (R7)
-    # It takes something away for one client, or rests on a condition. Then it is agreed (R12), and else it merges (R11).
+    # It takes something away for one client, rests on a condition, or replaces what it has read, so that its late write would
+    # not merge. Then it is agreed (R12), and else it is fenced (R11).
     decides_if: When = never  # what is conditional always does
     needs_level: Callable[[View, bytes, Level], Level] | None = None  # raises the level for its key, or refuses it
 

@@ -207,7 +207,7 @@ class StepFunction(Function):
             shorter = line[:first] + line[first + part.start * width : first + part.stop * width]
             with after_writes(part.start, f"of {count} members were written"):
                 sent = View(view.node, shorter, view.protocol, view.bucket, view.wall_ms, view.now_ms, NO_RECORDS)
-                reply = yield view.step(key, KeyStep(COMMANDS, shorter, sent, self, None))
+                reply = yield view.step(key, KeyStep(COMMANDS, shorter, sent, self, None, self.decides(sent)))
                 if reply[:1] == b"-":
                     raise CommandError(reply[1:-2].decode())
             total += int(reply[1:]) if reply[:1] == b":" else 0
@@ -304,7 +304,8 @@ class PlanFunction(Function):
             yield from view.fetch(others)
         if sum(map(whole_size_of, view.records.values())) > BYTES_MAX or len(view.arguments) > ARGUMENTS_MAX:
             return (yield from finished(self.body(view, *values)))
-        return Encoded((yield view.step(key, KeyStep(COMMANDS, view.arguments, view, self, values))))
+        step = KeyStep(COMMANDS, view.arguments, view, self, values, self.decides(view, values))
+        return Encoded((yield view.step(key, step)))
 
     def as_shared(self, view: View) -> Request | None:
         is_step = self.is_ordinary and self.waits_for is None and self.step_if(*(values := self.parse(view)))
