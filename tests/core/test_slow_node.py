@@ -49,6 +49,15 @@ def test_nodes_that_stood_still_fail_no_request(name):
     assert len(heard.outcomes) == 12 and not failures(heard)
 
 
+def test_after_a_very_long_pause_a_node_reads_before_it_takes_its_peers_for_down():
+    cluster, _ = begin("write")
+    pass_without_frames(cluster, 15_000, delay_ms=14_990)
+    assert all(node.is_up(other.id) for node in cluster.nodes for other in cluster.nodes)
+    for _ in range(30):
+        pass_without_frames(cluster, 10, delay_ms=0)
+    assert not all(node.is_up(other.id) for node in cluster.nodes for other in cluster.nodes)
+
+
 @pytest.mark.parametrize("name", OPERATIONS)
 def test_a_node_that_runs_on_time_waits_no_longer_for_silent_peers(name):
     cluster, heard = begin(name)

@@ -77,3 +77,9 @@ def test_a_history_of_races_passes(seed):
 def test_seeds_in_which_a_read_met_an_update_with_an_unknown_outcome(seed):
     """Any change of a protocol gives a seed another history, so test_unknown_updates.py plays both bugs, too."""
     assert not run_races(seed).violations
+
+
+@pytest.mark.long
+@pytest.mark.found_a_bug
+def test_a_node_that_was_paused_does_not_go_on_without_the_owners_whose_answers_wait():
+    assert not run_races(910043).violations

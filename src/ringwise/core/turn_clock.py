@@ -13,6 +13,7 @@ If a majority of the members says that this clock is wrong, the node uses their 
 
 A node that is short of processor time has not read the answers that wait for it, and its peers are often as slow as itself. So
 it multiplies its timeouts by `slowness` (B3), as Lifeguard does for probes. Only its own delays count, and no silent peer.
+After a pause that is too long for that, it first reads what has come, before it takes a further peer for down.
 """
 
 from __future__ import annotations
@@ -23,6 +24,9 @@ DELAY_MS_USUAL = 20.0  # of a tick: a long turn, and a slice of background work
 DELAY_MS_PER_TIMEOUT = 250.0  # so much recent delay adds one timeout: an update takes four turns on two nodes
 DELAY_HALF_LIFE_MS = 3_000.0  # of the time in which the node runs
 SLOWNESS_MAX = 10.0  # clients get an answer in the end, and what waits for one is limited
+RESUMING_MS = (
+    250.0  # after a pause: enough to read the answers that wait, and to get those to the frames that were not sent
+)
 
 
 class TurnClock:
@@ -32,7 +36,9 @@ class TurnClock:
         "_greatest_offset_ms",
         "_majority_offset_ms",
         "_offset_ms",
+        "_resumed_ms",
         "_ticked_ms",
+        "_was_paused",
         "jump_max_ms",
         "jumped",
         "machine_ms",
@@ -49,6 +55,7 @@ class TurnClock:
         self.now_ms = 0.0
         self.slowness = 1.0
         self._ticked_ms = 0.0
+        self._was_paused, self._resumed_ms = False, -inf
         self.machine_ms = 0  # the time by the machine's clock
         self.jump_max_ms = jump_max_ms
         self.jumped = False  # a jump is being ignored
@@ -84,6 +91,17 @@ class TurnClock:
         since_ms, self._ticked_ms = min(self.now_ms - self._ticked_ms, DELAY_MS_USUAL), self.now_ms
         before = (self.slowness - 1) * 0.5 ** (max(0.0, since_ms) / DELAY_HALF_LIFE_MS)
         self.slowness = min(SLOWNESS_MAX, 1 + before + max(0.0, delay_ms - DELAY_MS_USUAL) / DELAY_MS_PER_TIMEOUT)
+        if self._was_paused or delay_ms >= (SLOWNESS_MAX - 1) * DELAY_MS_PER_TIMEOUT:
+            self._was_paused, self._resumed_ms = False, self.now_ms
+
+    def note_pause(self) -> None:
+        """The next tick ends a pause that `slowness` does not make up for, whatever its delay says."""
+        self._was_paused = True
+
+    @property
+    def is_resuming(self) -> bool:
+        """Whether the silence of a peer may only be this node's own pause (R6)."""
+        return self.now_ms < self._resumed_ms + RESUMING_MS
 
     @property
     def certain_ms(self) -> int:

@@ -219,6 +219,10 @@ class Machine:
         if self.paused:
             self._away_ms = self.away_ms
             self.paused = False
+            if (
+                self.node is not None
+            ):  # its ticks tell no delay, so a short pause stands for one that no timeout outlasts
+                self.node.now.note_pause()
             outputs, self._delayed_outputs = self._delayed_outputs, []
             inputs, self._delayed_inputs = self._delayed_inputs, []
             for call, arguments in outputs:

@@ -267,6 +267,7 @@ class Peers:
         peer late as long as the link stands.
         """
         self._ticked_ms = now_ms
+        may_be_late: Container[NodeId] = self.late if self.now.is_resuming else self._outstanding
         self.late, self.quiet = set(self.silent), []
         quiet_ms = now_ms - QUIET_SHARE * timeout_ms
         for peer, requests in self._outstanding.items():
@@ -276,7 +277,8 @@ class Peers:
                 self.answered(peer, oldest.id)
                 oldest.forgotten(peer)
                 oldest_ms = self._oldest_ms(peer, requests)
-            if oldest_ms + timeout_ms < now_ms and not self._waits_for_others(peer, now_ms - timeout_ms):
+            is_overdue = oldest_ms + timeout_ms < now_ms and peer in may_be_late
+            if is_overdue and not self._waits_for_others(peer, now_ms - timeout_ms):
                 self.late.add(peer)
             if oldest_ms < quiet_ms and self.heard_ms.get(peer, -inf) < quiet_ms:
                 self.quiet.append(peer)

@@ -72,7 +72,7 @@ class SilentPeers:
             no_keys = Read(silence.id, self._topology.epoch, False, [], [], [], background=True)
             peers.ask_in_background(silence.link, silence.id, silence, encode(no_keys))
         share = silence.share + (now_ms - silence.noticed_ms) / timeout_ms
-        if share > 1:
+        if share > 1 and not self._now.is_resuming:
             peers.silent.add(peer)
         elif share >= TELL_SHARE and not silence.is_told and any(each.nested for each in peers.unanswered(peer)):
             silence.is_told = True
