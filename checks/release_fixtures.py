@@ -54,7 +54,7 @@ import os, signal
 from ringwise.core.coordinator.updates.group_hold import GroupHold
 
 def chosen(self, stored_at, store=GroupHold.chosen):
-    if b"{pending}count" in self.used(0):
+    if b"{pending}count" in getattr(self, "_run", self).used(0):  # in 0.4.0, the hold has the drafts itself
         os.kill(os.getpid(), signal.SIGKILL)
     store(self, stored_at)
 

@@ -4,7 +4,7 @@ import pytest
 from tests.server.fake import Connection, FakeNode, request
 from tests.server.racing import Racing, encoded, parsed, says
 
-from ringwise.core.coordinator.updates import group_hold, updates
+from ringwise.core.coordinator.updates import group_run, updates
 from ringwise.core.data.merging.register import decode
 from ringwise.core.data.merging.versions import value_of
 from ringwise.core.errors import QuorumNotReached
@@ -197,7 +197,7 @@ def test_a_lock_is_released_after_the_writes_before_it(seed, first):
 
 
 def test_one_that_changes_too_much_is_refused(monkeypatch):
-    for module in (updates, group_hold):
+    for module in (updates, group_run):
         monkeypatch.setattr(module, "CHANGES_BYTES_MAX", 300)
     client = Racing(3).client()
     assert "may change 300 bytes" in client("MULTI; SETRANGE {k}a 200 x; SETRANGE {k}b 200 x; EXEC")

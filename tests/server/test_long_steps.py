@@ -11,12 +11,14 @@ from tests.server.key_events import Listener, rest
 from tests.server.racing import Grouped, says
 
 from ringwise.core import slices
-from ringwise.core.coordinator.updates import group_hold
+from ringwise.core.coordinator.updates import group_fetch, group_hold, group_run, group_write
 from ringwise.core.coordinator.updates.held_keys import HeldKeys
 from ringwise.core.data import record
 from ringwise.core.operations import copy, lists, long_change, maps, sets
 from ringwise.core.replica import large_writes
 from ringwise.server.execute.threaded_slices import ThreadedSlices
+
+OF_A_GROUP = group_hold, group_run, group_fetch, group_write
 
 
 class ShortSlices(ThreadedSlices):
@@ -284,7 +286,7 @@ def test_short_work_does_not_wait_a_slice_for_each_long_one_that_came_before():
 
 @pytest.mark.parametrize("kind", ["tagged", "grouped"])
 def test_no_turn_touches_all_keys_of_a_wide_step(kind, monkeypatch):
-    for module in (slices, group_hold):
+    for module in (slices, *OF_A_GROUP):
         monkeypatch.setattr(module, "PACED_AT_ONCE", 5)
     cluster, touched, most = Sliced(kind, 3), Counter(), Counter()
 
@@ -293,7 +295,7 @@ def test_no_turn_touches_all_keys_of_a_wide_step(kind, monkeypatch):
 
     for owner, name in (
         (DictStore, "put"),
-        (group_hold, "size_of_change"),
+        (group_run, "size_of_change"),
         (HeldKeys, "with_tombstone"),
         (HeldKeys, "ask_owners"),
     ):
@@ -312,7 +314,8 @@ def test_no_turn_touches_all_keys_of_a_wide_step(kind, monkeypatch):
 
 @pytest.mark.parametrize("stored", [1, 12])
 def test_a_wide_step_is_whole_if_its_holder_dies_between_two_parts(stored, monkeypatch):
-    monkeypatch.setattr(group_hold, "PACED_AT_ONCE", 5)
+    for module in OF_A_GROUP:
+        monkeypatch.setattr(module, "PACED_AT_ONCE", 5)
     cluster, keys = Sliced("tagged", 3), [f"{{k}}{number}" for number in range(20)]
     holder, other, _ = cluster.nodes
     rkeys = [other.bucket.row_key(key.encode()) for key in keys]
@@ -324,7 +327,7 @@ def test_a_wide_step_is_whole_if_its_holder_dies_between_two_parts(stored, monke
 
 
 def test_a_set_between_the_slices_of_a_wide_step_is_not_lost(monkeypatch):
-    for module in (slices, group_hold):
+    for module in (slices, *OF_A_GROUP):
         monkeypatch.setattr(module, "PACED_AT_ONCE", 5)
     cluster, seen, with_tombstone = Sliced("tagged", 3), [], HeldKeys.with_tombstone
     monkeypatch.setattr(HeldKeys, "with_tombstone", lambda *given: seen.append(given) or with_tombstone(*given))
@@ -338,7 +341,7 @@ def test_a_set_between_the_slices_of_a_wide_step_is_not_lost(monkeypatch):
 @pytest.mark.parametrize(("target", "is_one_step"), [("{k}copy", True), ("other", False)])
 def test_a_large_collection_is_copied_and_encoded_in_slices(target, is_one_step, monkeypatch):
     monkeypatch.setattr(copy, "COPIED_AT_ONCE", 100)
-    monkeypatch.setattr(group_hold, "LARGE_BYTES", 10_000)
+    monkeypatch.setattr(group_run, "LARGE_BYTES", 10_000)
     cluster, paused = Sliced(count=3), Counter()
     assert cluster.ask("ZADD k " + " ".join(f"{number} m{number}" for number in range(400))) == 400
 
@@ -360,7 +363,7 @@ def test_a_large_collection_is_copied_and_encoded_in_slices(target, is_one_step,
 @pytest.mark.parametrize("at", [0, 1])
 @pytest.mark.parametrize("change", [[], ["INCR {k}n"]])
 def test_sets_of_a_key_that_a_wide_step_only_reads_do_not_starve_it(at, change, monkeypatch):
-    for module in (slices, group_hold):
+    for module in (slices, *OF_A_GROUP):
         monkeypatch.setattr(module, "PACED_AT_ONCE", 5)
     cluster, keys = Sliced("tagged", 3), " ".join(f"{{k}}{number}" for number in range(20))
     cluster.ask("SET {k}0 0")

@@ -8,7 +8,7 @@ from itertools import count, islice
 import pytest
 from tests.sim.planted import planting_test
 
-from ringwise.core.coordinator.updates.group_hold import GroupHold
+from ringwise.core.coordinator.updates.group_run import GroupRun
 from ringwise.core.data.strings import patches
 from ringwise.core.data.strings.pages import Pages
 from ringwise.core.events.expiries import ExpiryEvents
@@ -27,12 +27,12 @@ def deadlines_run_during_a_long_step(patch):
 
 def a_long_step_keeps_the_changes_of_its_first_try(patch):
     def run_long(self):
-        tried, draft_of = self._drafts, self._held.draft_of
+        tried, draft_of = self.drafts, self._held.draft_of
         self._held = copy(self._held)
         self._held.draft_of = lambda held, *more: tried.pop(held.key, None) or draft_of(held, *more)
-        self._run_steps()
+        self.run_steps()
 
-    patch.setattr(GroupHold, "_run_long", run_long)
+    patch.setattr(GroupRun, "run_long", run_long)
 
 
 def steps_publish_without_an_exclusion(patch):

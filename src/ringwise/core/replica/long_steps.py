@@ -40,6 +40,10 @@ class LongSteps:
 
         self._slices.run(work, ended)
 
+    def in_next_tick(self, slot: int, action: Work) -> None:
+        """For the next part of a step. The slot is busy until then."""
+        self.run(slot, lambda: None, action)
+
     def keep_busy(self, slot: int) -> Work:
         """Until the result is called."""
 

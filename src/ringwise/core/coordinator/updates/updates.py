@@ -28,7 +28,8 @@ from ringwise.core.coordinator.forwarding import Forwarding
 from ringwise.core.coordinator.linearizable.keys import LinearizableKeys
 from ringwise.core.coordinator.linearizable.shown import Shown
 from ringwise.core.coordinator.updates.fence import Fence
-from ringwise.core.coordinator.updates.group_hold import CHANGES_BYTES_MAX, GroupHold
+from ringwise.core.coordinator.updates.group_hold import GroupHold
+from ringwise.core.coordinator.updates.group_run import CHANGES_BYTES_MAX
 from ringwise.core.coordinator.updates.held_keys import HeldKeys
 from ringwise.core.coordinator.updates.hold import (
     FENCING,

@@ -16,7 +16,7 @@ from ringwise.core.sink import NullSink
 
 
 class Group(Protocol):
-    """Runs the steps (group_hold.py)."""
+    """The hold of the keys (group_hold.py)."""
 
     def note_fallback(self) -> None: ...
     def found(self, held: UsedKey, record: bytes, is_second: bool) -> None: ...
