@@ -49,8 +49,27 @@ FILES = (
     "core/cluster/paxos.py",
     "core/data/causal_context.py",
     "core/coordinator/writes/batch.py",
+    # The proposer and the acceptor of R12.
+    "core/coordinator/updates/agreement.py",
+    "core/coordinator/updates/key_agreement.py",
+    "core/coordinator/updates/group_hold.py",
+    "core/coordinator/updates/group_write.py",
+    "core/coordinator/updates/settling.py",
+    "core/coordinator/updates/inquiry.py",
+    "core/replica/step_acceptor.py",
+    "core/replica/step_rows.py",
+    # The flush.
+    "storage/memtable/flush.py",
+    "storage/pages/flush.py",
+    # The pages.
+    "core/data/collections/pages.py",
+    "core/data/collections/tree.py",
+    "core/data/collections/head.py",
+    "storage/pages/writer.py",
+    "storage/pages/reader.py",
+    "storage/pages/free_list.py",
 )
-TESTS = "tests/core"
+TESTS = "tests/core", "tests/storage/pages", "tests/storage/test_store.py", "tests/storage/test_store_rows.py"
 TEST_S_MAX = 2.0  # of processor time: a test that takes longer is too slow to be run for each mutant
 EXAMPLES = 30  # of a property, where its test does not say how many
 EXAMPLES_AGAIN = 100
@@ -388,7 +407,7 @@ def main() -> int:
     parser.add_argument("--histories", type=int, default=5, help="of the simulator, for what the tests do not find")
     parser.add_argument("--seconds", type=float, default=2.0, help="of processor time, for the tests of one mutant")
     parser.add_argument("--again", action="store_true", help="also what has survived before, with more examples")
-    parser.add_argument("--tests", nargs="*", default=[TESTS])
+    parser.add_argument("--tests", nargs="*", default=TESTS)
     parser.add_argument("--verbose", action="store_true", help="name each survivor at once")
     options = parser.parse_args()
     trials = Trials(options)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from types import FunctionType
 from typing import Any
 
-from checks.mutants import SOURCE, reasons
+from checks.mutants import FILES, ROOT, SOURCE, TESTS, reasons
 from checks.mutations import mutants_of
 
 SMALL = '''
@@ -70,6 +70,10 @@ def test_a_mutant_takes_the_place_of_its_function() -> None:
         function.__code__ = mutant.code
         results.add(tuple(counts.add([2, 2, 1, 3, 0])))
     assert (2, 2, 1) in results and (2, 1, 3) in results
+
+
+def test_its_files_and_tests_are_there() -> None:
+    assert [each for each in (*map(SOURCE.joinpath, FILES), *map(ROOT.joinpath, TESTS)) if not each.exists()] == []
 
 
 def test_reasons_are_of_functions_that_are_there() -> None:
