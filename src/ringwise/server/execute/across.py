@@ -41,7 +41,7 @@ PATIENCE_TIMEOUTS, RUN_TIMEOUTS = 10, 60
 ATTEMPTS_AT_ONCE, PAUSE_MS = 3, 20  # afterwards, it pauses between those that have not yielded
 TIMES_MAX = 3  # that an attempt is told, since the names of its keys may depend on the time
 LINES_SEEN_MAX = 64  # for the groups on which it is likely to publish
-TOO_SLOW = "the step has not found all its keys in time, nothing was done; try again"
+TOO_SLOW = "the transaction has not found all its keys in time, nothing was done; try again"
 NOT_ONE_BUCKET = "a script or a watched transaction can use only one bucket"
 
 

@@ -26,8 +26,8 @@ QUEUED, RUNNING, RAN, PREPARING, PREPARED, STORING, ENDED = Stage
 # The outcomes of its preparation.
 CONFIRMED, HAS_INTENT, HAS_SYNCED_INTENT = b"c", b"i", b"s"
 
-CHANGED = "a key has changed while the step ran on other groups, nothing was done; try again"
-ABORTED = "the step across groups was given up, nothing was done; try again"
+CHANGED = "a key has changed while the transaction ran on other groups, nothing was done; try again"
+ABORTED = "the transaction across groups was given up, nothing was done; try again"
 
 
 class Commands(Protocol):

@@ -62,8 +62,8 @@ NOT_FINISHED = "an earlier step on these keys could not be finished, nothing els
 NOT_DECIDED = "an earlier step on these keys waits for the owners of its decision, nothing was done; try again"
 PAUSED = "a backup is being made, nothing was done; try again"
 LONG_RUNS_MAX = 10  # no deadline ends a long step, and plain SETs could make it begin again for ever
-TOO_OFTEN = f"the step has had to begin again {LONG_RUNS_MAX} times, nothing was done; try again"
-TOO_SLOW = "the step has not found all its keys while they were reserved, nothing was done; try again"
+TOO_OFTEN = f"the transaction has had to begin again {LONG_RUNS_MAX} times, nothing was done; try again"
+TOO_SLOW = "the transaction has not found all its keys while they were reserved, nothing was done; try again"
 
 
 class GroupHold:

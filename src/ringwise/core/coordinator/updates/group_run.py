@@ -204,7 +204,7 @@ class GroupRun(Drafts):
             reply = step.run_in(self)
             used = self.used(begin)
             if (size := sum([size_of_change(*each) for each in paced_if_many(used.values())])) > CHANGES_BYTES_MAX:
-                raise Refused(f"a step may change {CHANGES_BYTES_MAX} bytes, and this one would change {size}")
+                raise Refused(f"a transaction may change {CHANGES_BYTES_MAX} bytes, and this one would change {size}")
         except (Failure, NeedsMore, *MISTAKES):
             self.undo(begin)
             raise
