@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 from redis.exceptions import RedisError
 
+from .backup_commands import ringwise, running
 from .conftest import Cluster, until
 
 
@@ -82,3 +83,14 @@ def test_options_reach_every_node_and_the_whole_speaks_json(tmp_path: Path) -> N
         assert json.loads(cluster.said().splitlines()[-1])["text"].startswith("Stopped.")
     finally:
         cluster.abandon()
+
+
+@pytest.mark.long
+def test_a_password_of_the_default_user_is_asked_for_at_once(tmp_path: Path) -> None:
+    with running(tmp_path, 2) as cluster:
+        (tmp_path / "password").write_text(ringwise("user", "set", "default", "--new-password", "--port", cluster.port))
+        cluster.command("dev", "stop", "2")
+        assert "dev --password-file FILE" in cluster.command("dev", "start", "2", code=1)
+        cluster.stop()
+        cluster._options = "--password-file", "password"
+        cluster.start()

@@ -48,7 +48,7 @@ def test_scripts_run_one_after_another(cluster):
         ("redis.call('incr', '{k}x')", ""),
         ("redis.call('get', 'elsewhere')", ""),
         ("local text = 'x' while true do text = text .. text end", "-ERR the script was stopped"),
-        ("redis.call('set', KEYS[1], string.rep('1', 400))", "-ERR a step may change 300"),
+        ("redis.call('set', KEYS[1], string.rep('1', 400))", "-ERR a transaction may change 300"),
     ],
 )
 def test_a_script_that_needs_more_than_its_key_spoils_no_other_step_of_the_turn(cluster, monkeypatch, other, refusal):

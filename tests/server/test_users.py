@@ -151,6 +151,7 @@ def test_the_audit_log_tells_of_failures_and_no_log_has_a_password(site):
     assert [event for event, _ in site.audit_log[1:]] == ["audit", "audit_failed"]
     site.admin("ACL SETUSER web on secret; ACL SETUSER >secret on; ACL LOAD user%20a%20>%20secret")
     site.admin("ACL SETUSER web >secret; ACL LOAD user%20a%20>secret; AUTH web secret")
+    assert site.audit_log[-1][1]["command"] == "ACL LOAD (redacted) a"
     slow = site.admin("SLOWLOG GET")
     assert len(slow) > 3 and "secret" not in str(
         [site.audit_log, slow, site.admin("ACL LOG"), site.admin("CLIENT LIST")]

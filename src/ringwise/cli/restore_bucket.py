@@ -109,4 +109,4 @@ def _report(backup: Backup, bucket: str, run: Importer, as_json: bool) -> None:
     print_findings("different", run.differing, "")
     print_findings("left out", run.left_out, "")
     others = f"; its {counted(run.only_in_cluster.count, 'other key')} stayed" if run.only_in_cluster.count else ""
-    click.echo(f"bucket {bucket} has {counted(run.equal, 'key')} as backup {backup.name} has them{others}")
+    click.echo(f"{counted(run.equal, 'key')} of backup {backup.name} in bucket {bucket}, restored and compared{others}")

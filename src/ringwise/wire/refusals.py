@@ -23,7 +23,7 @@ class Reason(NamedTuple):
 
 # The words that begin first in a reply count; of those at one place, the first in this table.
 REASONS = {
-    NOT_SERVED: Reason(r"not served|[Uu]nknown (?:Redis |sub)?command", "they are not served"),
+    NOT_SERVED: Reason(r"not served|[Uu]nknown (?:Redis |sub)?command(?! or category)", "they are not served"),
     IN_SCRIPT: Reason(r"not allowed from script", "a script calls a command that is not served there"),
     ACROSS_KEYS: Reason(
         r"^-(?:CROSSSLOT|EXECABORT) .*--grouped",

@@ -110,7 +110,12 @@ class NodeProcess(ChildProcess):
         """Whether it answers, and has links to so many members. Blocks: called in a thread."""
         try:
             info = self.client.info("ringwise")
-        except CallError:
+        except CallError as error:
+            if error.reason.startswith("NOAUTH"):
+                raise StartError(
+                    f"{self.layout.name} runs, but its default user has got a password; "
+                    "save that in a file, and start the cluster with 'ringwise dev --password-file FILE'"
+                ) from error
             return False
         return info.get("node") == self.layout.name and int(info["members_up"]) >= members
 

@@ -48,7 +48,10 @@ def begin_restore(document: Document, backup: str, saved: SavedBuckets, members_
         raise ChangeRefused(f"this cluster has a part of backup {document.restoring}: restore that, or start a new one")
     was_flushed = any(rules.incarnation != 1 for rules in document.buckets)
     if document.formed or document.named or document.own_named or document.libraries or was_flushed:
-        raise ChangeRefused("this cluster was written to, or has buckets: start a new one, on empty directories")
+        raise ChangeRefused(
+            "this cluster was written to, or has buckets: start a new one, on empty directories, "
+            "or restore one bucket with --bucket NAME"
+        )
     if len(document.members) < members_expected:
         raise ChangeRefused(f"{len(document.members)} of {members_expected} expected members are there: wait for all")
     _check_numbers(saved)

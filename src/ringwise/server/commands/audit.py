@@ -5,6 +5,7 @@ A line is written before the command runs, so that a crash leaves a trace. If th
 
 from __future__ import annotations
 
+import re
 from dataclasses import replace
 
 from msgspec import structs
@@ -17,6 +18,7 @@ from ringwise.server.execute.call import Call, Command
 from ringwise.wire.resp import Request
 
 WORDS_MAX = 32
+_NAMES_IN_FILE = re.compile(rb"^[ \t]*user[ \t]+(\S+)", re.IGNORECASE | re.MULTILINE)
 # By command: the subcommands that are logged. None: all that need the admin password, if the node has one.
 _LOGGED: dict[str, set[bytes] | None] = {
     "acl": {b"SETUSER", b"DELUSER", b"LOAD"},
@@ -37,7 +39,15 @@ def without_secrets(line: Request) -> Request:
     match [word.upper() for word in line[:2]]:
         case [b"ACL", b"SETUSER"]:
             return [*line[:2], *map(redacted, line[2:3]), *map(logged, line[3:])]
-        case [b"ACL", b"LOAD" | b"DRYRUN"] | [b"RW.RESTORE", b"BEGIN" | b"END" | b"LOAD"]:
+        case [b"ACL", b"LOAD"]:
+            names = _NAMES_IN_FILE.findall(b"".join(line[2:3]))[: WORDS_MAX - 4]
+            return [
+                *line[:2],
+                b"(redacted)",
+                *(each for each in line[3:4] if each.upper() == b"PRUNE"),
+                *map(redacted, names),
+            ]
+        case [b"ACL", b"DRYRUN"] | [b"RW.RESTORE", b"BEGIN" | b"END" | b"LOAD"]:
             return [*line[: 2 + (line[1].upper() != b"LOAD")], b"(redacted)"]
     return line
 
@@ -52,7 +62,7 @@ class _AuditedCall(Call):
     def replied(self, index: int, reply: bytes) -> None:
         if reply[:1] == b"-":
             # The error of ACL may quote a password.
-            text = reply[1:-2].partition(b" '")[0] if self.command.name == "acl" else reply[1:-2]
+            text = reply[1:-2].partition(b" modifier '")[0] if self.command.name == "acl" else reply[1:-2]
             self.log("audit_failed", error=printable(text, 256))
         super().replied(index, reply)
 

@@ -83,7 +83,7 @@ class Quotas(NodeProtocol):
             self._conditions.set(
                 "bucket_full",
                 f"writes that add data are refused in bucket {labels}, because its quota is reached",
-                "delete keys there, or give it more room: ringwise bucket set NAME --quota-mb MIB",
+                "delete keys there, or give it more room with 'ringwise bucket set' and --quota-mb",
             )
         else:
             self._conditions.clear("bucket_full")
