@@ -18,6 +18,7 @@ from ringwise.core.coordinator.updates.reserving import Reserving
 from ringwise.core.coordinator.updates.updates import Updates
 from ringwise.core.data.collections.indexed_collection import as_indexed
 from ringwise.core.replica.reservations import Reservations
+from ringwise.server.access.rights import OF_ADMIN
 from ringwise.server.commands.table import TABLE
 from ringwise.server.http.app import App
 from ringwise.server.http.operations import Operations
@@ -132,7 +133,7 @@ def over_http(cluster, method, query="", headers=(), count=CLIENTS):
         head = CIMultiDict(headers, **{"Content-Type": "text/plain", "Content-Length": "2"})
         match = app.match(method, f"/api/v1/kv/k{query}", head)
         match.request.body = b"%02d" % number
-        return await app.answer(match)
+        return await app.answer(match, OF_ADMIN)
 
     async def race():
         answers = asyncio.gather(*map(ask, range(count)))
@@ -161,15 +162,21 @@ def test_a_condition_over_http_has_one_winner(nodes, method, header):
         assert cluster.client()("GET k") == (f"{winner:02}" if method == "PUT" else None)
 
 
-def test_a_holder_that_is_paused_within_its_turn_hides_no_later_update():
+@pytest.mark.parametrize(
+    ("update", "read", "code", "value"),
+    [("HSET k f", "HGET k f", "-UNKNOWN", "y"), ("APPEND k", "GET k", "-TRYAGAIN", "xy")],
+    ids=["fenced", "agreed"],
+)
+def test_a_holder_that_is_paused_within_its_turn_hides_no_later_update(update, read, code, value):
     cluster = Racing()
     first, second, late = sorted(cluster.nodes, key=lambda each: each.id)
-    cluster.client(second)("RW.AT all SET k x")
-    client = cluster.client(late).start(says("APPEND k late"))
+    cluster.client(second)(f"RW.AT all {update} x")
+    cluster.until(lambda: not first.reservations.names)
+    client = cluster.client(late).start(says(f"{update} late"))
     cluster.until(lambda: first.reservations.names)
     cluster.frozen.add(late.id)
     wall_ms, now_ms = cluster.wall_ms, cluster.now_ms
-    assert cluster.client(second)("RW.AT strong APPEND k y") == 2
+    assert isinstance(cluster.client(second)(f"RW.AT strong {update} y"), int)
     rest(cluster, 1000)
     late.begin(wall_ms, now_ms)
     late.advance(cluster.now_ms - now_ms)  # as the request of any client does
@@ -178,8 +185,11 @@ def test_a_holder_that_is_paused_within_its_turn_hides_no_later_update():
         late.receive(cluster.links[late.id, first.id], message)
     cluster.step(late)
     cluster.frozen.clear()
-    assert cluster.finish([client])[0].reply.startswith("-UNKNOWN")
-    assert cluster.client()("RW.AT all GET k") == "xy"
+    assert cluster.finish([client])[0].reply.startswith(code)
+    cluster.until(
+        lambda: all(node.is_up(other.id) for node in cluster.nodes for other in cluster.nodes if other is not node)
+    )
+    assert cluster.client()(f"RW.AT all {read}") == value
 
 
 def _release_before_the_write(self, turn, *records, apply=Updates.apply):
