@@ -68,6 +68,10 @@ class Tour:
             self.ask(f"put {key} apples")
         self.ask("delete gone")
         assert "apples" in self.ask("get kept") and servers.ask(self.port, "GET", "gone") is None
+        if "user" in self.commands:
+            self.ask("user set reader +get")
+            assert "user reader" in self.ask("user list")
+            self.ask("user remove reader")
         if "events" in self.commands:
             self.ask("events Ex")
             assert "xE" in servers.ask(self.port, "CONFIG", "GET", "notify-keyspace-events")
