@@ -20,7 +20,7 @@ from ringwise.core.cluster.ring import ALL_SLOTS
 from ringwise.core.data.keys import POSITION_BITS, storage_key
 from ringwise.storage.engines import lsm_iterator
 from ringwise.storage.engines.lsm import LsmEngine, _options
-from ringwise.storage.engines.sstable import read_blocks, read_ends
+from ringwise.storage.engines.sstable import read_blocks
 
 KEYS = sorted(storage_key(*row(number)) for number in range(6_000))
 
@@ -85,7 +85,6 @@ def test_a_damaged_or_missing_file_only_ends_the_reading_ahead(tmp_path):
         for _ in range(8):
             damaged[-chance.randrange(1, chance.choice([60, 2_000, 30_000]))] = chance.randrange(256)
         path.write_bytes(damaged[: chance.choice([None, None, None, 10, -10])])
-        read_ends(str(path))
         changed += stretches(str(path), 1 << 20) != intact
         path.unlink()
     assert changed and read_blocks(str(tmp_path / "missing"), b"", 0) is None
@@ -113,9 +112,28 @@ def cold_reads(path):
     return counts
 
 
+def reads_after_a_flush(path):
+    """In a process with the slow disk."""
+    disk, chance = ctypes.CDLL(None), random.Random(1)
+    reads = ctypes.c_int.in_dll(disk, "slow_disk_reads")
+    with closing(LsmEngine(path, cache_bytes=1 << 16)) as engine:
+        disk.slow_disk_forget()
+        flush(engine, {key: chance.randbytes(400) for key in KEYS}, 1, slice_=500)
+        before = reads.value
+        assert all(engine.get_many(KEYS[::10]))
+        return reads.value - before
+
+
 @slow_disk.needs_compiler
 def test_no_work_reads_from_the_disk_with_the_interpreter_lock(tmp_path, monkeypatch):
     monkeypatch.setenv("LD_PRELOAD", str(slow_disk.build(tmp_path)))
     with ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as process:
         counts = process.submit(cold_reads, tmp_path / "engine").result()
     assert all(reads and not locked for reads, locked in counts.values()), counts
+
+
+@slow_disk.needs_compiler
+def test_flushed_records_are_read_from_the_page_cache(tmp_path, monkeypatch):
+    monkeypatch.setenv("LD_PRELOAD", str(slow_disk.build(tmp_path)))
+    with ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as process:
+        assert process.submit(reads_after_a_flush, tmp_path / "engine").result() == 0

@@ -56,7 +56,7 @@ from ringwise.storage.engines.lsm_iterator import LsmIterator, ReadAhead
 from ringwise.storage.engines.page_cache import PageCacheWatch
 from ringwise.storage.engines.record_sizes import RecordSizes
 from ringwise.storage.engines.shared_lock import SharedLock
-from ringwise.storage.engines.sstable import read_ends
+from ringwise.storage.engines.sstable import read_whole
 from ringwise.storage.errors import (
     BlockDamaged,
     EngineDamaged,
@@ -327,9 +327,10 @@ class LsmEngine:
             self._db.close()
 
     def read_for_ingest(self, file: Path, first_key: bytes) -> None:
-        """Brings into the page cache what `ingest` reads with the interpreter lock: parts of the finished file, and the blocks
-        by which it finds the file's level."""
-        read_ends(str(file))
+        """Brings into the page cache a finished file, and the blocks by which `ingest` finds its level.
+
+        RocksDB's writer drops its file from that cache, though it has the newest records, and the next compaction reads it anyway."""
+        read_whole(str(file))
         with self._lock.shared():
             self._ahead.read(first_key, _META_KEY, 0)
 

@@ -47,13 +47,9 @@ def read_blocks(path: str, start: bytes, size_bytes: int) -> bytes | None:
     return None
 
 
-def read_ends(path: str) -> None:
-    """Reads what RocksDB needs to take in a file: the first block of records, the last one, and all behind it."""
-    with suppress(*_UNREADABLE), _opened(path) as file:
-        top = _read_top_level(file)
-        first, last = (_read_index(file, *top.extent(partition)) for partition in (0, top.count - 1))
-        _read(file, *first.extent(0))
-        _read(file, last.extent(last.count - 1)[0], os.fstat(file).st_size)
+def read_whole(path: str) -> None:
+    with suppress(OSError), _opened(path) as file:
+        _read(file, 0, os.fstat(file).st_size)
 
 
 class _Index:
@@ -103,13 +99,9 @@ def _read(file: int, begin: int, end: int) -> None:
 @lru_cache(maxsize=64)  # RocksDB keeps these in memory, too
 def _top_level(path: str) -> _Index:
     with _opened(path) as file:
-        return _read_top_level(file)
-
-
-def _read_top_level(file: int) -> _Index:
-    footer = os.pread(file, _FOOTER_BYTES, os.fstat(file).st_size - _FOOTER_BYTES)
-    _, at = _extent(footer, 1)  # of the list of other blocks
-    return _read_index(file, *_extent(footer, at)[0])
+        footer = os.pread(file, _FOOTER_BYTES, os.fstat(file).st_size - _FOOTER_BYTES)
+        _, at = _extent(footer, 1)  # of the list of other blocks
+        return _read_index(file, *_extent(footer, at)[0])
 
 
 def _read_index(file: int, begin: int, end: int) -> _Index:
