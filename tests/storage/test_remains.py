@@ -46,6 +46,21 @@ def test_a_dead_record_is_read_once(is_asked_first):
     machine.check()
 
 
+def test_if_more_rows_are_gone_than_it_can_remember_only_the_last_ones_are_read_again():
+    machine, rkeys = on_disk()
+    machine.store._summaries.remains.bytes_max = 100 * len(rkeys)
+    for rkey in rkeys:
+        machine.store.read_remains([rkey], LATER_MS, lambda: None)
+        machine.worker.drain()
+        drop(machine, [rkey])
+    machine.flush_memtable()
+    remembered = machine.store._summaries.remains.gone
+    assert len(rkeys) / 3 < len(remembered) < len(rkeys) and remembered == set(rkeys[: len(remembered)])
+    unread, reads = len(remembered), machine.count_reads()
+    assert machine.due(LATER_MS + 60_000)[0] == set()
+    assert len(reads) == len(rkeys) - unread
+
+
 @pytest.mark.parametrize("seed", range(6))
 def test_remains_are_those_of_the_present_record(seed):
     (machine, rkeys), rng = on_disk(), random.Random(seed)

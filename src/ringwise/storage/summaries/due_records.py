@@ -66,7 +66,7 @@ class DueRecords:
     def _look_up(self, question: DueQuestion, then: DueCallback, taken: list[bytes]) -> None:
         summaries, known = self._summaries, self._summaries.remains
         summaries.settle_rows(taken)  # or the index would compare the next change with a state before this one
-        gone = known.take([rkey for rkey in taken if known.by_row.get(rkey, True) is None])
+        gone = known.take_gone(taken)
         rkeys = [rkey for rkey in dict.fromkeys(taken) if rkey not in gone and rkey[:BUCKET_BYTES] in summaries.buckets]
         self._judge_all(question, rkeys, partial(self._answer, question, then, len(taken), self._flushes()))
 
@@ -85,7 +85,7 @@ class DueRecords:
             elif record:
                 verdicts.append(self._judge(question, slot, rkey, record))
         # Of a key whose pages are lost, the engine may have an older record (S10).
-        unwritten = set() if self._engine.pages.lost else {rkey for rkey in rkeys if not known.by_row.get(rkey)}
+        unwritten = set() if self._engine.pages.lost else {rkey for rkey in rkeys if rkey not in known.by_row}
         known.reading.append(unwritten)
 
         def done(read: list[Verdict] | BaseException) -> None:

@@ -2,13 +2,14 @@
 
     read ─▶ its remains serve both checks and the drop ─▶ gone: its last entry in the index of deaths needs no read either
 
-Invariant: once the journal of the summaries is folded, remains are those of the present record: each write strikes them out.
+Invariant: once the journal of the summaries is folded, remains are those of the present record, and a row that is gone has none:
+each write strikes both out.
 """
 
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 
 from msgspec import structs
 
@@ -20,7 +21,8 @@ from ringwise.core.replica import counts
 from ringwise.core.replica.store_interface import Remains
 
 WHOLE_BYTES_MAX = 512  # a longer record is kept without its values
-ENTRY_BYTES = 150  # of memory, beside the bytes of key and record. Remains take twice as much
+ENTRY_BYTES, GONE_BYTES = 300, 90  # of memory, beside the bytes of key and record
+GONE_SHARE = 0.5  # of the memory, at most
 ENTRIES_MAX = 150_000  # Python rebuilds a dictionary in one go
 
 
@@ -39,36 +41,64 @@ def remains_of(slot: int, record: bytes, life: Lifetime, until_ms: int) -> Remai
 
 
 class KnownRemains:
-    """Of one store. The oldest ones make room for new ones."""
+    """Of one store. The oldest remains make room for new ones.
+
+    Rows that are gone stay until the index of deaths comes to them, and further ones are left out. The index takes the oldest
+    first, so to drop these would leave none that it needs.
+    """
 
     def __init__(self) -> None:
         self.bytes_max = 16 * 1024 * 1024
-        self.by_row: OrderedDict[bytes, Remains | None] = OrderedDict()  # None: the record is gone
+        self.by_row: OrderedDict[bytes, Remains] = OrderedDict()
+        self.gone: set[bytes] = set()
         self.reading: list[set[bytes]] = []  # for each read under way, its rows that nobody has written since
-        self.size_bytes = 0
+        self._remains_bytes = self._gone_bytes = 0
 
-    def add(self, rows: Iterable[tuple[bytes, Remains | None]]) -> None:
+    @property
+    def size_bytes(self) -> int:
+        return self._remains_bytes + self._gone_bytes
+
+    def add(self, rows: Iterable[tuple[bytes, Remains]]) -> None:
         """HOT"""
         by_row = self.by_row
         for rkey, remains in rows:
             if rkey not in by_row:
                 by_row[rkey] = remains
-                self.size_bytes += _size(rkey, remains)
-        while self.size_bytes > self.bytes_max or len(by_row) > ENTRIES_MAX:
-            self.size_bytes -= _size(*by_row.popitem(last=False))
+                self._remains_bytes += _size(rkey, remains)
+        self._make_room()
 
-    def take(self, rkeys: Iterable[bytes]) -> dict[bytes, Remains | None]:
-        """Forgets these rows, and returns what was known of them."""
-        taken = {rkey: self.by_row.pop(rkey) for rkey in filter(self.by_row.__contains__, rkeys)}
-        self.size_bytes -= sum(map(_size, taken, taken.values()))
+    def add_gone(self, rkeys: Iterable[bytes]) -> None:
+        new = set(rkeys) - self.gone
+        size = self._gone_bytes + _gone_size(new)
+        if size <= GONE_SHARE * self.bytes_max and len(self.gone) < ENTRIES_MAX:
+            self.gone |= new
+            self._gone_bytes = size
+            self._make_room()
+
+    def take_gone(self, rkeys: Iterable[bytes]) -> set[bytes]:
+        """Forgets and returns those of these rows that are gone."""
+        taken = self.gone.intersection(rkeys)
+        self.gone -= taken
+        self._gone_bytes -= _gone_size(taken)
         return taken
 
-    def strike_out(self, written: Sequence[bytes]) -> dict[bytes, Remains | None]:
-        """The same, also for the reads under way."""
+    def strike_out(self, written: Sequence[bytes]) -> dict[bytes, Remains]:
+        """Forgets these rows, also in the reads under way, and returns their remains."""
         for unwritten in self.reading:
             unwritten.difference_update(written)
-        return self.take(written)
+        self.take_gone(written)
+        taken = {rkey: self.by_row.pop(rkey) for rkey in filter(self.by_row.__contains__, written)}
+        self._remains_bytes -= sum(map(_size, taken, taken.values()))
+        return taken
+
+    def _make_room(self) -> None:
+        while self.by_row and (self.size_bytes > self.bytes_max or len(self.by_row) > ENTRIES_MAX):
+            self._remains_bytes -= _size(*self.by_row.popitem(last=False))
 
 
-def _size(rkey: bytes, remains: Remains | None) -> int:
-    return len(rkey) + (2 * ENTRY_BYTES + len(remains.record) if remains else ENTRY_BYTES)
+def _size(rkey: bytes, remains: Remains) -> int:
+    return ENTRY_BYTES + len(rkey) + len(remains.record)
+
+
+def _gone_size(rkeys: Collection[bytes]) -> int:
+    return GONE_BYTES * len(rkeys) + sum(map(len, rkeys))

@@ -224,7 +224,7 @@ class Summaries:
         unsettled, hashed, all_roots = self._unsettled, xxh3_64_intdigest, self.tree.roots
         scrubbed_slot, prefix, bucket = self.scrubbed_upto >> POSITION_BITS, HINTS.prefix, None
         known, gone = self.remains, []
-        struck = known.strike_out(self.written_rkeys[:limit]) if known.by_row or known.reading else None
+        struck = known.strike_out(self.written_rkeys[:limit]) if known.by_row or known.gone or known.reading else None
         for _, slot, rkey, before, record in zip(range(limit), *columns, strict=False):
             if rkey[_PREFIX] != prefix:
                 prefix = rkey[:BUCKET_BYTES]
@@ -254,7 +254,7 @@ class Summaries:
                     change = -remains.counted
                     bucket.count(slot, change)
                     self.shrunk_bytes += remains.counted >> SIZE_AT
-                    gone.append((rkey, None))
+                    gone.append(rkey)
                     if self.expired.count:
                         self.expired.mark(slot, rkey, False)
                 else:
@@ -270,7 +270,7 @@ class Summaries:
             if slot == scrubbed_slot:
                 self._add_scrubbed(slot, rkey, SlotSummary(terms << 64 * leaf, terms, change))
         if gone:
-            known.add(each for each in gone if each[0] not in unsettled)
+            known.add_gone(rkey for rkey in gone if rkey not in unsettled)
         if self.folded is not None:
             self.folded.update(self.written_rkeys[:limit])
         for column in columns:
