@@ -373,3 +373,20 @@ def test_sets_of_a_key_that_a_wide_step_only_reads_do_not_starve_it(at, change, 
         cluster.advance()
     (first, *others), *counts = step.history[-1].reply
     assert int(first) < next(sets) and others == [None] * 19 and counts == [1] * len(change)
+
+
+def test_many_short_steps_of_one_group_end_although_a_key_changes_during_each_of_their_pauses(monkeypatch):
+    for module in (slices, *OF_A_GROUP):
+        monkeypatch.setattr(module, "PACED_AT_ONCE", 5)
+    cluster, sets = Sliced("tagged", 3), count()
+    holder, ticks = cluster.nodes[0], []
+    monkeypatch.setattr(holder.slices, "clock_ms", float)  # each step is short
+    steps = cluster.start([says(f"INCR {{k}}{number}") for number in range(20)], [holder])
+    setter = cluster.client(holder)
+    while not cluster.busy.isdisjoint(steps):
+        ticks.append(cluster.now_ms)
+        assert ticks[-1] - ticks[0] < 1_000
+        if setter not in cluster.busy:
+            setter.start(says(f"SET {{k}}0 {next(sets)}"))
+        cluster.advance()
+    assert [each.reply for each in cluster.finish(steps[1:])] == [1] * 19

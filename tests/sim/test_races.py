@@ -83,3 +83,9 @@ def test_seeds_in_which_a_read_met_an_update_with_an_unknown_outcome(seed):
 @pytest.mark.found_a_bug
 def test_a_node_that_was_paused_does_not_go_on_without_the_owners_whose_answers_wait():
     assert not run_races(910043).violations
+
+
+@pytest.mark.long
+@pytest.mark.found_a_bug
+def test_steps_whose_records_leave_the_cache_while_they_pause_come_to_an_end():
+    assert not run_races(920236).violations

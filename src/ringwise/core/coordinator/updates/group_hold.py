@@ -54,7 +54,7 @@ from ringwise.core.peers.messages import NodeId
 from ringwise.core.replica.intents import intent_in
 from ringwise.core.replica.reservations import IN_GROUP
 from ringwise.core.replica.shared_state import SharedState
-from ringwise.core.slices import PACED_AT_ONCE, Later, Work, paced_if_many
+from ringwise.core.slices import PACED_AT_ONCE, Later, Work, is_in_slices, paced_if_many
 
 ROUNDS_SHARE = 0.75  # of the time for which the reservation lasts. Afterwards, no further keys are read
 COMPARISONS_MAX = 8  # of all keys together
@@ -120,6 +120,7 @@ class GroupHold:
         try:
             action = choose()
         except Later:
+            self._run.pin()
             chosen: list[Work] = []
             then = partial(self._shared.long_steps.in_next_tick, self._hold.slot, lambda: chosen.pop()())
             self._in_slices(lambda: chosen.append(choose()), then)
@@ -179,6 +180,8 @@ class GroupHold:
             return self._begin_again
         if self._agreement is not None and self._agreement.is_look and not (is_final and is_same):
             return self._begin_again
+        if not (is_final or is_same) and is_in_slices():
+            return self._run_fewer
         if run.is_outdated or not (is_final or is_same):
             return self.run
         if self._may_be_torn(used, bool(uncompared), is_read):
@@ -188,6 +191,12 @@ class GroupHold:
         if not is_read:
             return partial(self._read, unsure)
         return partial(self._share, lone) if lone else partial(self._write, used, writes)
+
+    def _run_fewer(self) -> None:
+        """A key has changed during a pause, and could do so in each one. Few steps need no pause, or count as a long run."""
+        if not self._run.pending:
+            self._run.keep(max(1, len(self._hold.running) // 2))
+        self.run()
 
     def _may_be_torn(self, used: list[UsedKey], has_uncompared: bool, is_read: bool) -> bool:
         """Whether the run may have seen a plain SET of one key, and missed an earlier one of another. It has not, if the owners
@@ -414,7 +423,7 @@ class GroupHold:
         elif all(self._run.still_counts(held, find(held.slot, held.rkey)) for held in changed):
             propose()
         else:
-            self.run()
+            self._run_fewer()
 
     def _propose(self, afters: Afters, changes: bytes, proposed: dict[bytes, bytes], is_alike: bool) -> None:
         """`is_alike`: the other owners can store the changes at once."""
