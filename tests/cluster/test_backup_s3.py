@@ -128,18 +128,18 @@ def test_a_new_cluster_gets_the_keys_and_the_users(source, tmp_path):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("fault", ["node", "store"])
-def test_an_upload_that_breaks_removes_no_good_backup(s3, source, monkeypatch, fault):
-    backup, read = ("backup", f"s3://vault/{fault}", "--keep", 1, "--port", source.port), Download._read
+@pytest.mark.parametrize(("fault", "options"), [("node", []), ("store", []), ("member", ["--partial"])])
+def test_an_upload_that_breaks_removes_no_good_backup(s3, source, monkeypatch, fault, options):
+    backup, read = ("backup", f"s3://vault/{fault}", "--keep", 1, *options, "--port", source.port), Download._read
     s3.put_object(Bucket="vault", Key=f"{fault}/notes.txt", Body=b"not ours")
     ringwise(*backup)
     good, asked = objects(s3, fault), set()
 
     def breaking(self, client, name, offset):
         asked.add(client.port)
-        if len(asked) == source.nodes and fault == "node":
+        if len(asked) == source.nodes and fault != "store":
             raise CallError("the connection broke")
-        for upload in s3.list_multipart_uploads(Bucket="vault").get("Uploads", ()):
+        for upload in s3.list_multipart_uploads(Bucket="vault").get("Uploads", ()) if fault == "store" else ():
             s3.abort_multipart_upload(Bucket="vault", Key=upload["Key"], UploadId=upload["UploadId"])
         return read(self, client, name, offset)
 
