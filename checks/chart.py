@@ -18,15 +18,17 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
+import boto3
 from harness import machines
 from harness.kube import ControlPlane, Kubelet
 from harness.machines import Site, check, run
 from harness.servers import BenchmarkError, run_to_the_end, until
+from moto.server import ThreadedMotoServer
 
 from checks.deployed_writer import PATIENCE_S, DeployedWriter
 
 CHART = machines.ROOT / "deploy" / "helm" / "ringwise"
-STEPS = ("evict", "grow", "roll_back", "shrink", "roll")
+STEPS = ("evict", "grow", "roll_back", "shrink", "roll", "back_up")
 NAMESPACE = "shop"
 POLL_S = 0.5
 CORE, APPS = f"/api/v1/namespaces/{NAMESPACE}", f"/apis/apps/v1/namespaces/{NAMESPACE}"
@@ -109,6 +111,32 @@ class Release:
         self._values["options"]["sync"] = "batch"
         self._apply()
         self._until(lambda: len({*self._nodes()} - {*before}) == len(before), "all pods are new")
+
+    def back_up(self) -> str:
+        """The CronJob sends a backup to an S3 server of this process."""
+        server = ThreadedMotoServer(machines.BRIDGE, 0, verbose=False)
+        server.start()
+        self._site.stack.callback(server.stop)
+        url = "http://{}:{}".format(*server.get_host_and_port())
+        s3 = boto3.client("s3", "us-east-1", endpoint_url=url, aws_access_key_id="key", aws_secret_access_key="secret")
+        s3.create_bucket(Bucket="vault")
+        login = {"AWS_ACCESS_KEY_ID": "key", "AWS_SECRET_ACCESS_KEY": "secret"}
+        self._plane.call("POST", f"{CORE}/secrets", {"metadata": {"name": "vault"}, "stringData": login})
+        self._values["backup"] = {
+            "url": "s3://vault/shop",
+            "schedule": "* * * * *",
+            "existingSecret": "vault",
+            "env": {"AWS_ENDPOINT_URL": url, "AWS_REGION": "us-east-1"},
+        }
+        self._apply()
+        jobs = f"/apis/batch/v1/namespaces/{NAMESPACE}/jobs"
+        self._until(
+            lambda: any(job["status"].get("succeeded") for job in self._plane.call("GET", jobs)["items"]),
+            "a job has succeeded",
+        )
+        saved = s3.list_objects_v2(Bucket="vault", Prefix="shop/").get("Contents", [])
+        check(saved and not any("partial" in each["Key"] for each in saved), f"the store has a whole backup: {saved}")
+        return f"the store has {saved[0]['Key']}, with {saved[0]['Size']:,} bytes"
 
     def verify(self) -> str:
         self._until(lambda: len(self._nodes()) == self._replicas(), "all pods are ready")

@@ -18,6 +18,8 @@ import socket
 import time
 from contextlib import suppress
 from itertools import permutations
+from pathlib import Path
+from string import Template
 from typing import Any
 
 from harness import machines
@@ -29,6 +31,7 @@ from checks.deployed_writer import PATIENCE_S, DeployedWriter
 from ringwise.client.routing import parse_address
 
 UNIT = machines.ROOT / "deploy" / "ringwise.service"
+BACKUP_UNIT = UNIT.with_name("ringwise-backup.service")
 STEPS = ("swap", "restart", "reload", "empty_disk", "backup", "lose_two", "grow", "restore")
 CONFIG = """
 host = "{host}"
@@ -38,6 +41,11 @@ password-file = "/run/ringwise/password"
 """
 PASSWORD = "correct horse"
 PORT = 7379
+
+
+def command_of(unit: Path) -> str:
+    (command,) = re.findall(r"^ExecStart=(.*)$", unit.read_text(), re.MULTILINE)
+    return command
 
 
 def verify_unit() -> str:
@@ -62,8 +70,7 @@ class Cluster:
         self._systemd.setblocking(False)
         (self._files / "notify").chmod(0o666)
         self._readies = 0
-        (command,) = re.findall(r"^ExecStart=(.*)$", UNIT.read_text(), re.MULTILINE)
-        self._command = shlex.split(command.replace("/etc/ringwise/", "/run/ringwise/"))
+        self._command = shlex.split(command_of(UNIT).replace("/etc/ringwise/", "/run/ringwise/"))
         self.machines = [Machine(site, f"machine{number}", number) for number in (1, 2, 3)]
         self._operator = Machine(site, "operator", 100)
         for machine in (*self.machines, self._operator):
@@ -127,8 +134,11 @@ class Cluster:
         self._wait_for_members(founder)
 
     def backup(self) -> None:
+        """With the command that the timer starts."""
         self._backed_up = self.writer.acknowledged.copy()
-        self._ringwise("backup", "--download", "/var/lib/ringwise/backup")
+        defaults = dict(re.findall(r"^Environment=(\w+)=(.*)$", BACKUP_UNIT.read_text(), re.MULTILINE))
+        command = Template(command_of(BACKUP_UNIT)).substitute(defaults, BACKUP_URL="/var/lib/ringwise/backup")
+        self._operator.run("env", f"RINGWISE_HOST={self._serving[0].address}", *shlex.split(command))
 
     def lose_two(self) -> str:
         """The survivor must have all writes from before a repair. Of later ones, it may lack those that were on their way."""

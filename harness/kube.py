@@ -1,7 +1,7 @@
 """A real control plane of Kubernetes on a `Site`, and a stand-in for the kubelet, which runs each pod on a machine.
 
 etcd, kube-apiserver and kube-controller-manager are the real programs (scripts/deploy-tools). So admission, rights, StatefulSets,
-claims and disruption budgets are real. Images, scheduling, volumes, name service and probes are those of `Kubelet`.
+CronJobs, claims and disruption budgets are real. Images, scheduling, volumes, name service and probes are those of `Kubelet`.
 """
 
 from __future__ import annotations
@@ -33,7 +33,9 @@ PORT = 6443
 START_S = 240.0
 TICK_S = 1.0
 RESTART_S = 10.0  # the kubelet's first back-off
-CONTROLLERS = "statefulset,deployment,replicaset,disruption,serviceaccount,root-ca-cert-publisher,pvc-protection"
+CONTROLLERS = (
+    "statefulset,deployment,replicaset,cronjob,job,disruption,serviceaccount,root-ca-cert-publisher,pvc-protection"
+)
 
 
 def fetch(request: urllib.request.Request | str, tls: ssl.SSLContext, timeout_s: float) -> tuple[int, bytes]:
@@ -180,6 +182,11 @@ class Kubelet:
                 "POST", f"{path}/binding", {"metadata": {"name": metadata["name"]}, "target": {"name": "site"}}
             )
             self._pods[metadata["uid"]] = self._prepare(described)
+        elif pod.machine.process is not None and described["spec"]["restartPolicy"] == "Never":
+            if (code := pod.machine.process.popen.poll()) not in (None, 0):
+                raise BenchmarkError(f"{pod.machine.name} has ended with {code}:\n{pod.machine.process.tail()}")
+            if code == 0:
+                self._plane.ask("PATCH", f"{path}/status", {"status": {"phase": "Succeeded"}})
         elif pod.machine.process is None or pod.machine.process.popen.poll() is not None:
             if pod.machine.process is not None and "Traceback" in (log := pod.machine.process.log.read_text()):
                 raise BenchmarkError(f"{pod.machine.name} has crashed:\n{log[-1500:]}")
@@ -205,6 +212,8 @@ class Kubelet:
         def expand(text: str) -> str:
             return re.sub(r"\$\((\w+)\)", lambda match: variables[match[1]], text)
 
+        for each in container.get("envFrom", ()):
+            variables |= {key: value.decode() for key, value in self._secret(each["secretRef"]["name"]).items()}
         for each in container.get("env", ()):
             is_field = "valueFrom" in each
             field = each["valueFrom"]["fieldRef"]["fieldPath"].removeprefix("metadata.") if is_field else ""
@@ -224,12 +233,15 @@ class Kubelet:
         files: dict[str, bytes] = {}
         for source in volume.get("projected", {}).get("sources", ()):
             if "secret" in source:
-                data = self._plane.call("GET", f"{self._api}/secrets/{source['secret']['name']}")["data"]
-                files |= {name: base64.b64decode(value) for name, value in data.items()}
+                files |= self._secret(source["secret"]["name"])
             elif "serviceAccountToken" in source:
                 files["token"] = self._plane.token_of(self._namespace, spec["serviceAccountName"]).encode()
                 files["ca.crt"] = self._plane.authority.read_bytes()
         return self._site.volume(files)
+
+    def _secret(self, name: str) -> dict[str, bytes]:
+        data = self._plane.call("GET", f"{self._api}/secrets/{name}")["data"]
+        return {key: base64.b64decode(value) for key, value in data.items()}
 
     def _probe(self, pod: Pod, container: Any, kind: str) -> bool:
         if kind not in container:
