@@ -35,20 +35,25 @@ PACKAGES = {
         django-cacheops==7.2 funcy==2.1 croniter==8.0.1 pycron==3.3.0 taskiq-dependencies==1.5.7
         annotated-doc==0.0.7 bidict==0.24.1 deprecated==1.3.1 fastapi==0.168.4 h11==0.16.0 mmh3==5.3.2 msgpack==1.2.4
         opentelemetry-api==1.44.0 ordered-set==4.1.0 pendulum==3.3.0 simple-websocket==1.2.2 six==1.17.0 starlette==1.11.2
-        wrapt==2.5.2 wsproto==1.3.2""",
+        wrapt==2.5.2 wsproto==1.3.2
+        APScheduler==3.11.4 celery==5.7.0 celery-once==3.0.1 celery-redbeat==2.4.2 kombu==5.7.0 saq==0.26.4 throttled-py==3.5.0
+        amqp==5.4.2 billiard==4.3.2 python-dateutil==2.9.0.post0 tenacity==9.2.1 tzlocal==5.4.5 vine==5.1.0""",
     "arq": "redis==5.2.1",  # it needs an older redis-py
     "node": """
         bull@4.16.5 bullmq@6.9.0 connect-redis@8.0.1 express-session@1.18.1 ioredis@5.4.1
-        rate-limit-redis@4.2.0 redlock@5.0.0-beta.2""",
+        rate-limit-redis@4.2.0 redlock@5.0.0-beta.2 bee-queue@2.0.0 bottleneck@2.19.5 rate-limiter-flexible@11.7.1
+        redis-semaphore@5.8.0 socket.io@4.8.4 socket.io-client@4.8.4 @socket.io/redis-adapter@8.3.0""",
 }
 ORDINARY = """
     Beaker dogpile-cache Flask-Caching rails-cache redisson portalocker spring-session
     django-redis django-cache django-ratelimit django-waffle aiocache Flask-Session redis-py cachelib redis-dict huey cashews
-    pyrate-limiter limits Flask-Limiter slowapi pottery python-socketio"""
+    pyrate-limiter limits Flask-Limiter slowapi pottery python-socketio APScheduler celery-once celery-redbeat valkey-go"""
 # Their scripts or transactions use keys of several groups.
 ACROSS = """
-    python-redis-lock walrus channels_redis arq fastapi-cache2 rq taskiq laravel bull bullmq launchdarkly django-cacheops"""
-NODE = "connect-redis rate-limit-redis redlock bull bullmq"
+    python-redis-lock walrus channels_redis arq fastapi-cache2 rq taskiq laravel bull bullmq launchdarkly django-cacheops
+    kombu saq throttled-py sidekiq"""
+NODE = """
+    connect-redis rate-limit-redis redlock bull bullmq bee-queue bottleneck rate-limiter-flexible redis-semaphore socket.io"""
 
 
 def install(name: str) -> Path:

@@ -1,4 +1,4 @@
-"""Installs the libraries of checks/libraries.py that are for Ruby or Java, and says how their scenarios run."""
+"""Installs the libraries of checks/libraries.py that are for Ruby, Java or Go, and says how their scenarios run."""
 
 from __future__ import annotations
 
@@ -27,8 +27,19 @@ def java(name: str) -> list[str | Path]:
     return ["java", "-XX:TieredStopAtLevel=1", "-cp", folder / "target/dependency/*", folder / "Scenario.java"]
 
 
+@cache
+def go(name: str) -> list[str | Path]:
+    """The folder of this name has a Go module."""
+    subprocess.run([ROOT / "scripts" / "debian-packages", "golang-go"], check=True)
+    quickly = "-gcflags=github.com/...=-N -l"  # generated code takes minutes to optimise
+    subprocess.run(["go", "build", quickly, "-o", BUILD / name, "."], cwd=SCENARIOS / name, check=True)
+    return [BUILD / name]
+
+
 PROGRAMS: dict[str, Callable[[], list[str | Path]]] = {
     "rails-cache": partial(ruby, "rails_cache.rb", "ruby-activesupport", "ruby-redis"),
     "redisson": partial(java, "redisson"),
+    "sidekiq": partial(ruby, "sidekiq.rb", "ruby-sidekiq"),
     "spring-session": partial(java, "spring-session"),
+    "valkey-go": partial(go, "valkey-go"),
 }

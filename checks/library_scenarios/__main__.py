@@ -11,11 +11,12 @@ import large_caches
 import limiters
 import locks
 import queues
+import schedulers
 
 name = sys.argv[1].lower().replace("-", "_")
 scenario = next(
     getattr(module, name)
-    for module in (caches, holders, large_caches, limiters, locks, queues)
+    for module in (caches, holders, large_caches, limiters, locks, queues, schedulers)
     if hasattr(module, name)
 )
 urls = sys.argv[2:] * 2

@@ -116,3 +116,13 @@ def slowapi(urls):
 
     endpoints = [Limiter(lambda: "slowapi", storage_uri=url).limit("10/day")(page) for url in urls]
     return {"admitted": sum(together(admits, endpoints, 10))}
+
+
+def throttled_py(urls):
+    from throttled import RedisStore, Throttled, per_week
+
+    result = {}
+    for kind in ("fixed_window", "sliding_window", "token_bucket", "leaking_bucket", "gcra"):
+        limiters = [Throttled(using=kind, quota=per_week(10), store=RedisStore(server=url)) for url in urls]
+        result[kind] = sum(together(lambda each: not each.limit("ada").limited, limiters, 10))
+    return result

@@ -60,6 +60,82 @@ const scenarios = {
     return { waiting, active, delayed, workers, errors };
   },
 
+  async "bee-queue"() {
+    const Queue = require("bee-queue");
+    const queues = urls.map((url) => new Queue("bees", { redis: { url } }));
+    await Promise.all(queues.map((queue) => queue.ready()));
+    let runs = 0;
+    const add = async (queue, number) => {
+      const job = queue.createJob({ number });
+      const done = new Promise((resolve) => job.on("succeeded", resolve));
+      await job.save();
+      return { done };
+    };
+    const jobs = await together(add, queues, 20);
+    for (const queue of queues) queue.process(2, async (job) => (runs++, job.data.number));
+    const results = await Promise.all(jobs.map((job) => job.done));
+    const health = await queues[1].checkHealth();
+    await Promise.all(queues.map((queue) => queue.close()));
+    return { runs, sum: results.reduce((sum, each) => sum + each), health };
+  },
+
+  async bottleneck(clients) {
+    const Bottleneck = require("bottleneck");
+    const connections = clients.slice(0, 3).map((client) => new Bottleneck.IORedisConnection({ client }));
+    const limiters = connections.map((connection) => new Bottleneck({ id: "calls", maxConcurrent: 1, connection }));
+    let total = 0;
+    await together((limiter) => limiter.schedule(async () => (total = await sleep(2, total + 1))), limiters, 10);
+    for (const each of [...limiters, ...connections]) await each.disconnect();
+    return { "one at a time": total };
+  },
+
+  async "rate-limiter-flexible"(clients) {
+    const { RateLimiterRedis } = require("rate-limiter-flexible");
+    const limiters = clients.map((storeClient) => new RateLimiterRedis({ storeClient, points: 10, duration: 600 }));
+    const refused = (answer) => (answer instanceof Error ? Promise.reject(answer) : false);
+    const admitted = await together((limiter) => limiter.consume("ada").then(Boolean, refused), limiters, 10);
+    return { admitted: admitted.filter(Boolean).length, total: (await limiters[1].get("ada")).consumedPoints };
+  },
+
+  async "redis-semaphore"(clients) {
+    const { Mutex, Semaphore } = require("redis-semaphore");
+    const options = { acquireTimeout: 60_000, lockTimeout: 60_000 };
+    let total = 0;
+    const add = async (client) => {
+      const mutex = new Mutex(client, "mutex", options);
+      await mutex.acquire();
+      total = await sleep(2, total + 1);
+      await mutex.release();
+    };
+    await together(add, clients, 5);
+    const take = (client) => new Semaphore(client, "places", 2, { ...options, refreshInterval: 0 }).tryAcquire();
+    options.acquireAttemptsLimit = 1;
+    return { "under a lock": total, places: (await together(take, clients, 2)).filter(Boolean).length };
+  },
+
+  // Three servers, each with one browser. All emit, and all hear everything.
+  async "socket.io"(clients) {
+    const { createAdapter } = require("@socket.io/redis-adapter");
+    const { Server } = require("socket.io");
+    const { io } = require("socket.io-client");
+    const join = async (number) => {
+      const site = require("node:http").createServer();
+      const server = new Server(site, { adapter: createAdapter(clients[number], clients[number + 3]) });
+      await new Promise((resolve) => site.listen(0, "127.0.0.1", resolve));
+      const [browser, heard] = [io(`http://127.0.0.1:${site.address().port}`, { transports: ["websocket"] }), new Set()];
+      await new Promise((resolve) => browser.on("news", (text) => heard.add(text)).on("connect", resolve));
+      return { server, browser, heard };
+    };
+    const members = await Promise.all([0, 1, 2].map(join));
+    while ((await members[0].server.fetchSockets()).length < members.length) await sleep(50);
+    let sent = 0;
+    await together(({ server }) => server.emit("news", sent++), members, 10);
+    while (members.some(({ heard }) => heard.size < sent)) await sleep(50);
+    for (const { server, browser } of members) await (browser.close(), server.close());
+    await Promise.all(clients.map((client) => client.ping())); // so the adapters have unsubscribed
+    return { heard: members.map(({ heard }) => heard.size) };
+  },
+
   async "connect-redis"(clients) {
     const { RedisStore } = require("connect-redis");
     const stores = clients.map((client) => new RedisStore({ client }));

@@ -6,14 +6,16 @@ import java.util.concurrent.atomic.AtomicInteger;
 import java.util.stream.IntStream;
 import org.redisson.Redisson;
 import org.redisson.api.RBloomFilter;
+import org.redisson.api.RLock;
+import org.redisson.api.RMap;
 import org.redisson.api.RRateLimiter;
 import org.redisson.api.RateType;
 import org.redisson.api.RedissonClient;
 import org.redisson.config.Config;
 
-/** Redisson's Bloom filter for a million elements, which has 1.2 MB, and its rate limiter: URL URL URL. */
+/** Redisson's Bloom filter for a million elements, which has 1.2 MB, its rate limiter, and a map under its lock: URL URL URL. */
 public class Scenario {
-    static final int EACH = 200, AT_ONCE = 100, PERMITS = 50;
+    static final int EACH = 200, AT_ONCE = 100, PERMITS = 50, LOCKS = 20;
 
     static RedissonClient clientAt(String url) {
         URI address = URI.create(url);
@@ -40,6 +42,15 @@ public class Scenario {
             for (int tries = 0; tries < PERMITS; tries++) {
                 admitted.addAndGet(limiter.tryAcquire() ? 1 : 0);
             }
+            RLock lock = clients.get(client).getLock("lock");
+            RMap<String, Integer> totals = clients.get(client).getMap("totals");
+            for (int times = 0; times < LOCKS; times++) {
+                lock.lock();
+                lock.lock(); // it is reentrant
+                totals.put("all", totals.getOrDefault("all", 0) + 1);
+                lock.unlock();
+                lock.unlock();
+            }
             names("single", client * EACH, EACH).forEach(filters.get(client)::add);
             for (int first = client * EACH; first < (client + 1) * EACH; first += AT_ONCE) {
                 filters.get(client).add(names("several", first, AT_ONCE));
@@ -53,7 +64,7 @@ public class Scenario {
         int all = urls.length * EACH;
         System.out.printf(
             "{\"created\": %d, \"single\": %d, \"several\": %d, \"others\": %d, \"count\": %d, "
-                + "\"rates set\": %d, \"admitted\": %d, \"permits left\": %d}%n",
+                + "\"rates set\": %d, \"admitted\": %d, \"permits left\": %d, \"under a lock\": %s}%n",
             created,
             names("single", 0, all).stream().filter(filter::contains).count(),
             filter.contains(names("several", 0, all)),
@@ -61,7 +72,8 @@ public class Scenario {
             filter.count(),
             ratesSet.get(),
             admitted.get(),
-            limiters.get(1).availablePermits());
+            limiters.get(1).availablePermits(),
+            clients.get(2).getMap("totals").get("all"));
         System.exit(0);
     }
 }

@@ -329,7 +329,8 @@ class LsmEngine:
     def read_for_ingest(self, file: Path, first_key: bytes) -> None:
         """Brings into the page cache a finished file, and the blocks by which `ingest` finds its level.
 
-        RocksDB's writer drops its file from that cache, though it has the newest records, and the next compaction reads it anyway."""
+        RocksDB's writer drops its file from that cache, though it has the newest records. The next compaction would read
+        it anyway."""
         read_whole(str(file))
         with self._lock.shared():
             self._ahead.read(first_key, _META_KEY, 0)
