@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
+from itertools import starmap
 from typing import TypeAlias
 
 from msgspec import Struct
@@ -26,11 +27,13 @@ from ringwise.storage.summaries.remains import remains_of
 from ringwise.storage.summaries.summaries import Summaries
 
 READ_KEYS = 256  # in one call of the engine, after which the worker waits for the interpreter lock
+SHORT_BYTES = 4_096
 PAUSES_MAX = 30  # times the usual one
 _NO_SLOTS = bytes(ALL_SLOTS)
 OVERDUE_PAUSES = 3  # then an expired key is marked, whatever holds up its collection
 
 Peek: TypeAlias = Callable[[Sequence[int], Sequence[bytes]], list[bytes | None]]
+Found: TypeAlias = tuple[int, bytes, bytes]  # slot, row key and record
 
 
 class Verdict(Struct, gc=False):
@@ -75,7 +78,7 @@ class DueRecords:
         slots, known = list(map(slot_of_row, rkeys)), self._summaries.remains
         verdicts: list[Verdict] = []
         cold: list[tuple[int, bytes]] = []
-        collections: list[tuple[int, bytes, bytes]] = []
+        collections: list[Found] = []
         for slot, rkey, record in zip(slots, rkeys, self._peek(slots, rkeys), strict=True):
             remains = known.by_row.get(rkey)
             if (record := remains.record if remains else record) is None:
@@ -88,26 +91,33 @@ class DueRecords:
         unwritten = set() if self._engine.pages.lost else {rkey for rkey in rkeys if rkey not in known.by_row}
         known.reading.append(unwritten)
 
-        def done(read: list[Verdict] | BaseException) -> None:
+        def done(read: tuple[list[Verdict], list[Found]] | BaseException) -> None:
             if isinstance(read, BaseException):
                 raise read  # a bug: `_read` raises nothing
-            verdicts.extend(read)
+            verdicts.extend(read[0])
+            verdicts.extend([self._judge(question, slot, rkey, checked(record)) for slot, rkey, record in read[1]])
             self._summaries.settle_rows(())
             known.reading = [each for each in known.reading if each is not unwritten]
             known.add([(each.rkey, each.remains) for each in verdicts if each.remains and each.rkey in unwritten])
             then(verdicts)
 
         if cold or collections:
-            self._worker.submit(partial(self._read, question, cold, collections), done)
+            keys = list(starmap(storage_key, cold))
+            self._worker.submit(partial(self._read, question, cold, keys, collections), done)
         else:
-            done([])
+            done(([], []))
 
     def _read(
-        self, question: DueQuestion, rows: list[tuple[int, bytes]], found: list[tuple[int, bytes, bytes]]
-    ) -> list[Verdict]:
-        records = map(checked, read_each(self._engine, [storage_key(*row) for row in rows], READ_KEYS))
-        verdicts = [self._judge(question, *row, record) for row, record in zip(rows, records, strict=True)]
-        return verdicts + [self._judge(question, *each) for each in found]
+        self, question: DueQuestion, rows: list[tuple[int, bytes]], keys: list[bytes], collections: list[Found]
+    ) -> tuple[list[Verdict], list[Found]]:
+        """In a worker. It leaves short values to the event loop, with which it would contend for the interpreter."""
+        verdicts, short = [], []
+        for (slot, rkey), record in zip(rows, read_each(self._engine, keys, READ_KEYS), strict=True):
+            if record and FORM_AT < len(record) <= SHORT_BYTES and record[FORM_AT] < ROWS:
+                short.append((slot, rkey, record))
+            else:
+                verdicts.append(self._judge(question, slot, rkey, checked(record)))
+        return verdicts + [self._judge(question, *each) for each in collections], short
 
     def _judge(self, question: DueQuestion, slot: int, rkey: bytes, record: bytes | None) -> Verdict:
         if record is None:  # damaged: it is looked at again, when the scrub or a client has had it repaired (S4)
