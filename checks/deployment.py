@@ -49,8 +49,9 @@ def command_of(unit: Path) -> str:
 
 
 def verify_unit() -> str:
+    units = UNIT, BACKUP_UNIT, BACKUP_UNIT.with_suffix(".timer")
     complaints = machines.run(
-        *machines.mounted({}, hides_checkout=False), "sh", "-c", 'systemd-analyze verify "$0" 2>&1', UNIT
+        *machines.mounted({}, hides_checkout=False), "sh", "-c", 'systemd-analyze verify "$0" "$@" 2>&1', *units
     )
     check(not complaints, f"systemd-analyze has no complaint: {complaints}")
     return machines.run("systemd-analyze", "security", "--offline=true", UNIT).splitlines()[-1].strip("→ ")
