@@ -47,11 +47,11 @@ PACKAGES = {
 ORDINARY = """
     Beaker dogpile-cache Flask-Caching rails-cache redisson portalocker spring-session
     django-redis django-cache django-ratelimit django-waffle aiocache Flask-Session redis-py cachelib redis-dict huey cashews
-    pyrate-limiter limits Flask-Limiter slowapi pottery python-socketio APScheduler celery-once celery-redbeat valkey-go"""
+    pyrate-limiter limits Flask-Limiter slowapi pottery python-socketio celery-once valkey-go"""
 # Their scripts or transactions use keys of several groups.
 ACROSS = """
     python-redis-lock walrus channels_redis arq fastapi-cache2 rq taskiq laravel bull bullmq launchdarkly django-cacheops
-    kombu saq throttled-py sidekiq"""
+    APScheduler celery-redbeat kombu saq throttled-py sidekiq"""
 NODE = """
     connect-redis rate-limit-redis redlock bull bullmq bee-queue bottleneck rate-limiter-flexible redis-semaphore socket.io"""
 

@@ -108,8 +108,8 @@ const scenarios = {
       await mutex.release();
     };
     await together(add, clients, 5);
-    const take = (client) => new Semaphore(client, "places", 2, { ...options, refreshInterval: 0 }).tryAcquire();
-    options.acquireAttemptsLimit = 1;
+    const once = { ...options, refreshInterval: 0, acquireAttemptsLimit: 1 };
+    const take = (client) => new Semaphore(client, "places", 2, once).tryAcquire();
     return { "under a lock": total, places: (await together(take, clients, 2)).filter(Boolean).length };
   },
 

@@ -1,15 +1,11 @@
 """Libraries that decide when a task runs."""
 
-import asyncio
-import threading
 from collections import Counter
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 
-from racing import gathered, together
+from racing import together
 from redis import ConnectionPool
-
-TASKS = 30
 
 
 def apscheduler(urls):
@@ -70,55 +66,3 @@ def celery_redbeat(urls):
         "due": len(due),
         "runs": sum(second.Entry.from_key(f"redbeat:{name}", apps[2]).total_run_count for name in due),
     }
-
-
-def kombu(urls):
-    """A consumer closes without acknowledging its messages, and the others get them."""
-    from kombu import Connection
-
-    with Connection(urls[0]) as connection, connection.SimpleQueue("work") as queue:
-        for number in range(TASKS):
-            queue.put(number)
-        for _ in range(3):
-            queue.get(timeout=30)
-    runs, lock = Counter(), threading.Lock()
-
-    def consume(url):
-        with Connection(url) as connection, connection.SimpleQueue("work") as queue, suppress(queue.Empty):
-            while message := queue.get(timeout=3):
-                with lock:
-                    runs[message.payload] += 1
-                message.ack()
-
-    together(consume, urls[:3])
-    return {"runs": [len(runs), runs.total()]}
-
-
-async def saq(urls):
-    from saq import Queue, Worker
-
-    runs = Counter()
-
-    async def echo(_context, *, number):
-        runs[number] += 1
-        return number
-
-    async def enqueue(queue):
-        return [await queue.enqueue("echo", number=number, key=f"job{number}") for number in range(1, TASKS + 1)]
-
-    queues = [Queue.from_url(url) for url in urls[:3]]
-    jobs = [job for each in await gathered(enqueue, queues) for job in each if job]
-    workers = [Worker(queue, [("echo", echo)], concurrency=2, dequeue_timeout=1) for queue in queues]
-    await queues[
-        0
-    ].sweep()  # the first sweep of a worker could abort a job that another one has just taken, on Redis too
-    running = asyncio.gather(*map(Worker.start, workers))
-    for job in jobs:
-        while not job.completed:
-            await asyncio.sleep(0.05)
-            await job.refresh()
-    for worker in workers:
-        worker.event.set()
-    await running
-    states, results = Counter(job.error or job.status for job in jobs), sum(job.result or 0 for job in jobs)
-    return {"states": states, "runs": [len(runs), runs.total()], "results": results}

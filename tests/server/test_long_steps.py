@@ -379,13 +379,12 @@ def test_many_short_steps_of_one_group_end_although_a_key_changes_during_each_of
     for module in (slices, *OF_A_GROUP):
         monkeypatch.setattr(module, "PACED_AT_ONCE", 5)
     cluster, sets = Sliced("tagged", 3), count()
-    holder, ticks = cluster.nodes[0], []
+    holder = cluster.nodes[0]
     monkeypatch.setattr(holder.slices, "clock_ms", float)  # each step is short
     steps = cluster.start([says(f"INCR {{k}}{number}") for number in range(20)], [holder])
-    setter = cluster.client(holder)
+    setter, began_ms = cluster.client(holder), cluster.now_ms
     while not cluster.busy.isdisjoint(steps):
-        ticks.append(cluster.now_ms)
-        assert ticks[-1] - ticks[0] < 1_000
+        assert cluster.now_ms - began_ms < 1_000
         if setter not in cluster.busy:
             setter.start(says(f"SET {{k}}0 {next(sets)}"))
         cluster.advance()
