@@ -21,3 +21,11 @@ def test_a_flush_into_a_full_cache_renews_what_was_read_and_pushes_nothing_out()
     cache.insert(0, read, b"old")
     cache.insert_flushed(0, [(read, b"new"), (written, b"unread")])
     assert (cache.get(0, read), cache.get(0, written), evicted) == (b"new", None, [written])
+
+
+def test_a_small_cache_of_large_records_keeps_the_latest_ones_of_any_slots():
+    cache, record = RecordCache(1024 * 1024, lambda _rkey: None), bytes(16_000)
+    rows = [(number * 7919 % 16_384, b"k%d" % number) for number in range(500)]
+    for slot, rkey in rows:
+        cache.insert(slot, rkey, record)
+    assert [cache.get(*row) for row in rows[-60:]] == [record] * 60

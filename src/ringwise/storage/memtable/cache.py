@@ -2,7 +2,7 @@
 
 The cache is cut into shards, because Python rebuilds a growing dictionary in one go: with a million records that would block
 the event loop for 0.3 s, with 4,000 for 0.5 ms. Each shard evicts its least recently used record. The shards rotate, which
-comes close to one LRU over all.
+comes close to one LRU over all if each has many records. So a small cache has fewer shards.
 """
 
 from __future__ import annotations
@@ -14,7 +14,8 @@ from ringwise.core.data.keys import BUCKET_BYTES, is_memory_row
 from ringwise.core.data.merging.linearizable import is_linearizable
 from ringwise.core.data.record import memory_size_of
 
-SHARDS = 256
+SHARDS = 256  # at most
+SHARD_BYTES = 2 * 1024 * 1024
 ENTRY_BYTES = 260  # what CPython spends on an entry: two objects' headers, the dictionary's cell and the list's node
 EXCESS_BYTES_MAX = 8 * 1024 * 1024  # within a turn
 SHRINK_BYTES_MAX = 1024 * 1024  # two milliseconds
@@ -25,7 +26,8 @@ class RecordCache:
 
     def __init__(self, bytes_max: int, on_evicted: Callable[[bytes], None]) -> None:
         """`on_evicted` gets the row key of each record, but not of absent rows."""
-        self._shards: list[OrderedDict[bytes, bytes]] = [OrderedDict() for _ in range(SHARDS)]
+        self.shard_count = min(SHARDS, 1 << (bytes_max // SHARD_BYTES).bit_length())  # it divides SHARDS
+        self._shards: list[OrderedDict[bytes, bytes]] = [OrderedDict() for _ in range(self.shard_count)]
         self.bytes_max = bytes_max
         self._on_evicted = on_evicted
         self._next_shard = 0
@@ -36,7 +38,7 @@ class RecordCache:
         ] = {}  # row keys that stay in memory, with their records once these are evicted
 
     def get(self, slot: int, rkey: bytes) -> bytes | None:
-        shard = self._shards[slot % SHARDS]
+        shard = self._shards[slot % self.shard_count]
         record = shard.get(rkey)
         if record is not None:
             shard.move_to_end(rkey)
@@ -46,16 +48,16 @@ class RecordCache:
 
     def peek_many(self, slots: Iterable[int], rkeys: Iterable[bytes]) -> list[bytes | None]:
         """As `get`, for background work: it does not keep a record from being evicted."""
-        shards = self._shards
-        return [shards[slot % SHARDS].get(rkey) for slot, rkey in zip(slots, rkeys, strict=True)]
+        shards, count = self._shards, self.shard_count
+        return [shards[slot % count].get(rkey) for slot, rkey in zip(slots, rkeys, strict=True)]
 
     def row_keys(self, slot: int) -> list[bytes]:
         """Those of a slot, among those of the other slots of its shard."""
-        return [*self._shards[slot % SHARDS], *self.pinned]
+        return [*self._shards[slot % self.shard_count], *self.pinned]
 
     def insert(self, slot: int, rkey: bytes, record: bytes) -> None:
         """The newest record always stays, whatever its size, because operations wait for it."""
-        shard = self._shards[slot % SHARDS]
+        shard = self._shards[slot % self.shard_count]
         self._remove(shard, rkey)
         shard[rkey] = record
         self.bytes += len(rkey) + memory_size_of(record) + ENTRY_BYTES
@@ -66,7 +68,7 @@ class RecordCache:
         """Adds a new entry, and evicts none: callers rely on records that they have just found. False if there is no room."""
         if self.bytes > self.bytes_max + EXCESS_BYTES_MAX:
             return False
-        self._shards[slot % SHARDS][rkey] = record
+        self._shards[slot % self.shard_count][rkey] = record
         self.bytes += len(rkey) + (len(record) if type(record) is bytes else memory_size_of(record)) + ENTRY_BYTES
         self.needs_trim = True
         return True
@@ -83,7 +85,7 @@ class RecordCache:
         """Records of one slot, which the engine has now. Removed ones (b"") leave the cache, because the engine knows of them.
         So do the entries of `memory` buckets, which are in memory already. In a full cache, a small record that nobody has read
         counts as evicted at once: a stream of writes must not push out what clients read."""
-        shard = self._shards[slot % SHARDS]
+        shard = self._shards[slot % self.shard_count]
         for rkey, record in records:
             is_wanted = rkey in shard
             if is_wanted:
@@ -104,7 +106,7 @@ class RecordCache:
 
     def pass_by(self, slot: int, records: Iterable[tuple[bytes, bytes]]) -> None:
         """As `insert_flushed`, for records that no client has asked for: they only replace entries, and count as evicted."""
-        shard, by_bucket, replacing = self._shards[slot % SHARDS], {}, []
+        shard, by_bucket, replacing = self._shards[slot % self.shard_count], {}, []
         for rkey, record in records:
             by_bucket[rkey[:BUCKET_BYTES]] = rkey
             if rkey in shard or rkey in self.pinned:
@@ -128,8 +130,8 @@ class RecordCache:
     def _evict(self, newest: OrderedDict[bytes, bytes] | None) -> None:
         """Until the size fits, or only the last record of shard `newest` is left."""
         empty_shards = 0
-        while self.bytes > self.bytes_max and empty_shards < SHARDS:
-            self._next_shard = (self._next_shard + 1) % SHARDS
+        while self.bytes > self.bytes_max and empty_shards < self.shard_count:
+            self._next_shard = (self._next_shard + 1) % self.shard_count
             shard = self._shards[self._next_shard]
             if len(shard) <= (shard is newest):
                 empty_shards += 1

@@ -399,9 +399,10 @@ class Records:
     def _rewrite_range(self, lost: LostRange) -> Iterator[None]:
         """The same for a range, in steps."""
         count = 0
-        for first in lost.slots[:SHARDS]:
+        for number, first in enumerate(lost.slots[:SHARDS]):
             of_buckets = [rkey for bucket in self._memory_buckets.values() for rkey in bucket.row_keys(first)]
-            for rkey in self._cache.row_keys(first) + of_buckets:
+            cached = self._cache.row_keys(first) if number < self._cache.shard_count else []
+            for rkey in cached + of_buckets:
                 slot, is_live = slot_of_row(rkey), self._live is None or rkey[:BUCKET_BYTES] in self._live
                 if is_live and lost.covers(storage_key(slot, rkey)):
                     self._rewrite(slot, rkey)
