@@ -66,7 +66,9 @@ def question(record: bytes, names: Collection[bytes] | None = None) -> bytes:
     It begins with the checksum of the record. Without a record, a question about names begins with UNKNOWN.
     """
     checksum = record[:CHECKSUM_BYTES]
-    if isinstance(record, IndexedCollection) and (names is None or len(names) >= len(record.rows)):
+    if isinstance(record, IndexedCollection) and (
+        names is None or _is_cold_and_small(record) or len(names) >= len(record.rows)
+    ):
         if not record.question:
             record.question = checksum + records.pack(AboutAll(*record.progress.lists()))
         return record.question
@@ -81,8 +83,13 @@ def question(record: bytes, names: Collection[bytes] | None = None) -> bytes:
     return (checksum or UNKNOWN) + records.pack(AboutNames(sorted(names), content_type, digest))
 
 
+def _is_cold_and_small(state: IndexedCollection) -> bool:
+    """Other owners then hardly ever differ, and have little to send if they do. So a digest of members would not pay."""
+    return state.encoded_size <= SENT_WHOLE_MAX and not state.revisions.size
+
+
 def _digest(versions: Iterable[Sibling]) -> bytes:
-    return xxh3_64_digest(b"".join(sorted(records.entries.pack(each.actor, each.counter) for each in versions)))
+    return xxh3_64_digest(b"".join(sorted([records.entries.pack(each.actor, each.counter) for each in versions])))
 
 
 def answer(record: bytes, question: bytes) -> bytes | None:

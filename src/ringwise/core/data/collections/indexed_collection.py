@@ -213,7 +213,10 @@ class IndexedCollection(Indexed):
 
     def versions_of(self, names: Iterable[bytes]) -> list[Sibling]:
         """The versions of these members, and those that belong to none."""
-        return [*(each for name in set(names) for each in self.rows.get(name, ())), *self.others]
+        versions: list[Sibling] = []
+        for name in set(names):
+            versions += self.rows.get(name, ())
+        return [*versions, *self.others]
 
     def has_version(self, version: Sibling) -> bool:
         return version in (self.rows.get(name_of(version), ()) if self.is_of_member(version) else self.others)
