@@ -3,6 +3,7 @@
 import pytest
 from tests.sim.day import Caller, Day
 
+from ringwise.core.data.collections import collection_changes, deltas
 from ringwise.sim.small_ring import small_ring
 from ringwise.sim.small_trees import small_trees
 from ringwise.sim.worker import VirtualWorker
@@ -68,3 +69,19 @@ def test_a_step_ends_although_its_record_is_evicted_during_each_read_of_a_page(m
         store._cache.trim()
         caller = Caller(first, "HDEL", "h", *range(0, 50, 10))
         assert day.scheduler.run_until(lambda: caller.replies, 3_000) and caller.replies == [5]
+
+
+def test_an_owner_applies_a_long_delta_once_and_in_a_worker(monkeypatch):
+    monkeypatch.setattr(deltas, "LONG_BYTES", 500)
+    with small_ring(), small_trees(20):
+        day = Day(memtable_bytes=1_000_000)
+        first, applied, workers = day.machines[0], [], []
+        day.call(first, "RW.AT", "all", "SADD", "s", *range(FIELDS))
+        run, apply = VirtualWorker._run, collection_changes.with_delta
+        monkeypatch.setattr(VirtualWorker, "_run", lambda *each: (workers.append(1), run(*each), workers.pop()))
+        monkeypatch.setattr(
+            collection_changes, "with_delta", lambda *each: applied.append(bool(workers)) or apply(*each)
+        )
+        assert day.call(first, "RW.AT", "all", "SADD", "s", *range(FIELDS, FIELDS + 30)) == 30
+        assert applied == [False, True, True]
+        assert [day.call(each, "RW.AT", "one", "SCARD", "s") for each in day.machines] == [FIELDS + 30] * 3

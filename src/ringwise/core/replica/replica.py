@@ -17,7 +17,7 @@ from functools import partial
 from operator import itemgetter
 from typing import Any, Protocol
 
-from msgspec import structs
+from msgspec import Struct, structs
 
 from ringwise.core.data.collections import collection_excerpts, collection_sync, deltas
 from ringwise.core.data.collections import indexed_collection as rows
@@ -55,6 +55,21 @@ class Hints(Protocol):
     def keep(self, owner: NodeId, rkeys: Sequence[bytes], counted: bool) -> None: ...
 
 
+class _Tried(Struct):
+    """A merge in a worker. Its result counts if this node's record is still the same."""
+
+    local: bytes
+    record: bytes
+    merged: bytes = b""
+
+    def merge(self) -> None:
+        self.merged = versions.merge(self.local, self.record)
+
+
+def _is_long_delta(record: bytes) -> bool:
+    return len(record) > deltas.LONG_BYTES and deltas.is_delta(record)
+
+
 class Replica(NodeProtocol):
     """Applies the writes and answers the reads of other nodes."""
 
@@ -76,7 +91,9 @@ class Replica(NodeProtocol):
         self._hints = hints
         self._large = LargeWrites(shared)
         self._cold_writes: Counter[bytes] = Counter()  # that wait for pages, by row key
-        self._has_waited = False  # the present write. It does so only once, because the cache may be too small for it
+        self._tried: _Tried | None = (
+            None  # of the present write. It waits only once, because the cache may be too small for it
+        )
         self._gap_limit = KeyRateLimit()
         # The node sends these when this turn's chunks are logged, and in sync mode `batch` synced.
         self.replies: list[tuple[Link, WriteReply | ReadReply]] = []
@@ -158,7 +175,7 @@ class Replica(NodeProtocol):
         fetches: int = PATCH_FETCHES,
     ) -> bool:
         """Returns False if the record is refused, or answered later."""
-        if self._cold_writes and chunk.rkeys[position] in self._cold_writes and not self._has_waited:
+        if self._cold_writes and chunk.rkeys[position] in self._cold_writes and self._tried is None:
             self._write_cold(link, message, chunk, position)
             return False
         try:
@@ -172,25 +189,28 @@ class Replica(NodeProtocol):
             return False
 
     def _write_cold(self, link: Link, message: Write, chunk: Chunk, position: int) -> None:
-        """B4: a worker tries the delta, which reads its pages. To all else, this is a frame that comes late."""
-        rkey, record = chunk.rkeys[position], chunk.records[position]
-        local = self._store.find(chunk.slots[position], rkey) or b""
+        """B4, B6: a worker tries the merge, which reads its pages. To all else, this is a frame that comes late."""
+        if not self._loader.has_room_for_pages:
+            self._late_write(link, message).refused.append((position, messages.OVERLOADED))
+            return
+        slot, rkey, record = chunk.slots[position], chunk.rkeys[position], chunk.records[position]
+        local = self._store.find(slot, rkey) or b""
+        is_long = _is_sifted(local, record) and not self._catch_up.is_long_join(rkey, local, record)
+        tried = _Tried(local, record if is_long or deltas.is_delta(record) else b"")
+        end_busy = self._long_steps.keep_busy(slot) if _is_long_delta(record) else None
 
         def write(_fault: PageUnreadable | None) -> None:
             self._cold_writes[rkey] -= 1
             if not self._cold_writes[rkey]:
                 del self._cold_writes[rkey]
-            self._has_waited = True
+            if end_busy is not None:
+                end_busy()
+            self._tried = tried
             self._write_loaded(link, message, chunk, position)
-            self._has_waited = False
+            self._tried = None
 
-        if self._loader.has_room_for_pages:
-            self._cold_writes[rkey] += 1
-            is_long = _is_sifted(local, record) and not self._catch_up.is_long_join(rkey, local, record)
-            tried = record if is_long or deltas.is_delta(record) else b""
-            self._loader.read_pages(partial(versions.merge, local, tried), write, is_long=is_long)
-        else:
-            self._late_write(link, message).refused.append((position, messages.OVERLOADED))
+        self._cold_writes[rkey] += 1
+        self._loader.read_pages(tried.merge, write, is_long=is_long)
 
     def _apply(self, link: Link, message: Write, chunk: Chunk, position: int, reply: WriteReply, fetches: int) -> bool:
         slot, rkey, record = chunk.slots[position], chunk.rkeys[position], chunk.records[position]
@@ -229,6 +249,8 @@ class Replica(NodeProtocol):
             return True
         elif type(local) is not bytes and self._catch_up.is_long_join(rkey, local, record):
             self._write_long(link, message, chunk, position)
+        elif type(local) is not bytes and self._tried is None and _is_long_delta(record):
+            self._write_cold(link, message, chunk, position)
         else:
             is_repair = not local and is_memory_row(rkey) and chunk.bases[position] == UNKNOWN
             if not (is_repair and self._eviction.may_be_overwritten(slot, record)):
@@ -321,10 +343,13 @@ class Replica(NodeProtocol):
             record = collection_excerpts.delta_from_excerpt(local, record)
             if not record:
                 return
-        may_be_cold = (
-            type(local) is not bytes and not self._has_waited and (deltas.is_delta(record) or _is_sifted(local, record))
-        )
-        state = without_waiting(versions.merge, local, record) if may_be_cold else versions.merge(local, record)
+        if (tried := self._tried) is not None:
+            is_known = tried.merged and tried.local is local and tried.record is record
+            state = tried.merged if is_known else versions.merge(local, record)
+        elif type(local) is not bytes and (deltas.is_delta(record) or _is_sifted(local, record)):
+            state = without_waiting(versions.merge, local, record)
+        else:
+            state = versions.merge(local, record)
         self._shared.late_writes.keep_replaced(rkey, state, local, record)
         if state != record and is_memory_row(rkey) and _overwrites(record, local):
             self._dots.retire(local)  # S7: the writer had evicted the key, so its context lacks these versions

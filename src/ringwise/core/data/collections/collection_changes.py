@@ -7,6 +7,7 @@ join of two complete states, would give: tests/core/data/test_collection_changes
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Container, Iterable, Sequence, Set
+from functools import partial
 from operator import attrgetter
 from typing import TypeAlias
 
@@ -33,6 +34,7 @@ from ringwise.core.data.collections.indexed_collection import (
     in_latest_snapshot,
     name_of,
 )
+from ringwise.core.data.collections.page_faults import PageCold
 from ringwise.core.data.collections.rows import Row, Rows, decode_row
 from ringwise.core.data.collections.tree import Tree
 from ringwise.core.data.record import (
@@ -102,7 +104,11 @@ def after_write(state: IndexedCollection, new: Sequence[Sibling], covered: Cover
 
 def after_delta(state: IndexedCollection, delta: Delta, generic: Join, encoded_delta: bytes = b"") -> bytes:
     encoded_delta = encoded_delta or deltas.encode_delta(delta)
-    return with_delta(state, delta, encoded_delta) or encode(
+    try:
+        after = with_delta(state, delta, encoded_delta)
+    except PageCold:  # the worker reads all its pages, in all trees, so the step has to begin again only once
+        raise PageCold(partial(with_delta, state, delta, encoded_delta)) from None
+    return after or encode(
         generic(state.state(), records.unpack(encoded_delta)), _missing_changes(state.progress, delta, delta.changes())
     )
 
@@ -110,7 +116,7 @@ def after_delta(state: IndexedCollection, delta: Delta, generic: Join, encoded_d
 def after_own_delta(state: IndexedCollection, base: bytes, record: bytes) -> IndexedCollection | None:
     """The state after a row of a chunk (`collection_sync.as_sent`), if that is a delta which was made from this state, and
     leaves nothing that could hide a write (V5). HOT"""
-    if base != state[CHECKSUM] + b"\1" or record[_FORM] != _DELTA_FORM:
+    if base != state[CHECKSUM] + b"\1" or record[_FORM] != _DELTA_FORM or len(record) > deltas.LONG_BYTES:
         return None
     if (progress := state.progress).cloud or progress.missing:  # the replica asks for what it lacks
         return None

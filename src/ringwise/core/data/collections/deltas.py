@@ -19,6 +19,7 @@ from ringwise.core.data.record import CHECKSUM, COUNT_AT, DELTA, FORM_AT, Delta,
 from ringwise.core.errors import RecordDamaged
 from ringwise.core.hybrid_clock import stamp_at
 
+LONG_BYTES = 256 * 1024  # of a delta that takes too long for the event loop of another owner
 REVISION_BYTES = 700  # of memory for a revision, beside its delta
 REVISIONS_SHARE = (
     3  # revisions take at most this part of the versions' size: the complete state costs little more to send
