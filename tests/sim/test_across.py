@@ -17,3 +17,8 @@ def test_a_history_passes(seed):
 def test_a_decision_that_is_not_agreed_is_found(module, commits, monkeypatch):
     monkeypatch.setattr(module, "decide", lambda _run, _bucket, _key, then, **_: then(commits))
     assert any(run_across(seed).violations for seed in range(1, 60))
+
+
+@pytest.mark.found_a_bug
+def test_a_step_across_groups_meets_the_local_steps_of_its_data_centre():
+    assert run_across(1200007).violations == []

@@ -255,8 +255,9 @@ class Attempt(NodeProtocol):
     # -- requests
 
     def _holder_of(self, key: bytes) -> NodeId | None:
+        """Only a holder in this data centre reserves a majority here, which the steps at local levels meet (R12)."""
         owners = [*filter(self._peers.is_up, self._topology.serving[self._bucket.slot_of(key)])]
-        return min(owners, key=self.avoided.__contains__, default=None)
+        return min(owners, key=lambda each: (each in self._topology.distant, each in self.avoided), default=None)
 
     def _failure_in(self, outcomes: Outcomes) -> Failure | None:
         for name, outcome in outcomes.items():

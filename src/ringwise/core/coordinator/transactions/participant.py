@@ -2,11 +2,13 @@
 
 All parts of a group go to its first live owner, which so knows who waits for whom. A step that holds other groups waits only for
 younger steps, and for those that wait for nobody. Otherwise it has to let go, and begins again with this group (*wait-die*). So
-there is no deadlock, and the oldest step is never given up.
+there is no deadlock, and the oldest step is never given up. Each data centre has a first owner of its own. A step that waits for
+another holder lets go after a while, which differs from step to step, so that two of them do not let go together.
 """
 
 from __future__ import annotations
 
+from binascii import crc32
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -37,7 +39,7 @@ from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 from ringwise.core.slices import Work
 
 Reply = Callable[[bytes | Failure], None]
-LONG_SHARE = 0.25  # of a request timeout
+LONG_SHARE, JITTER_SHARE = 0.25, 0.5  # of a request timeout
 ENDED_AT_ONCE = 64  # parts: a few milliseconds
 OLD_SHARE = 0.5  # of the time for which a tombstone is kept at least
 
@@ -121,6 +123,8 @@ class Participant(NodeProtocol):
         head, now_ms = (request.decision, request.began, bucket, bucket.slot_of(request.key)), self._now.now_ms
         part = Part(*head, commands, partial(self._forget, name), reply)
         part.asked_ms = inf if request.holds_nothing else now_ms
+        if self._topology.spans_datacenters:
+            part.asked_ms -= self._config.request_timeout_ms * JITTER_SHARE * crc32(request.decision) / 2**32
         self.steps.setdefault(request.decision, _Step(now_ms, now_ms)).parts[name] = part
         self._by_group.setdefault(name, []).append(part)
         step = PartStep(COMMANDS, (), request.key, True, part=part)
