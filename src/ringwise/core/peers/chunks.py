@@ -49,6 +49,8 @@ def encode_rows(rows: Sequence[Row], offered: Container[int] = ()) -> bytes:
     """Encodes a chunk from one or more rows (slot, row key, base, record). A record made from its base becomes a delta, and one
     at an `offered` position a stub."""
     slots, rkeys, bases, records = zip(*rows, strict=True)
+    if not offered and {bytes}.issuperset(map(type, records)):
+        return encode_chunk(slots, rkeys, bases, records)
     sent = [
         (OFFERED, stub(record)) if position in offered else as_sent(base, record)
         for position, (base, record) in enumerate(zip(bases, records, strict=True))

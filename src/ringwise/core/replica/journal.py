@@ -24,6 +24,7 @@ class Journal:
     def __init__(self, store: Store) -> None:
         self._store = store
         self.entries: list[bytes | list[Row]] = []  # chunks, encoded or not
+        self._votes: list[Row] = []  # the last of these with votes
         self.first: list[Row] = []  # one chunk, which the log has as a whole or not at all
         # A batch of writes is encoded once, for the log and for its frames. So it stages its rows, and logs them when it closes.
         self.stage_value, self.log_staged = store.put, self.entries.append  # nobody waits for a plain value
@@ -56,6 +57,15 @@ class Journal:
             last.append(row)
         else:
             entries.append(chunk or [row])
+
+    def store_vote(self, slot: int, rkey: bytes, base: bytes, row: bytes) -> None:
+        """The same for a row of step_rows.py, which is plain, and for which no command waits. HOT"""
+        self._store.put(slot, rkey, base, row)
+        votes, entries = self._votes, self.entries
+        if not entries or entries[-1] is not votes or len(votes) >= CHUNK_ROWS_MAX or len(row) > ROW_BYTES_MAX:
+            votes = self._votes = []
+            entries.append(votes)
+        votes.append((slot, rkey, base, row))
 
     def _as_logged(self, slot: int, rkey: bytes, base: bytes, record: bytes) -> bytes:
         """A large collection to which no delta leads is logged as its head, with the pages that are only in memory (S10)."""
@@ -96,6 +106,7 @@ class Journal:
             chunks.insert(0, encode_rows(self.first))
             self.first.clear()
         self.entries.clear()
+        self._votes.clear()
         if self.on_commit is not None:
             self.on_commit(chunks)
         try:

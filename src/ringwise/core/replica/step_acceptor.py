@@ -82,6 +82,7 @@ class GroupVotes(Struct, eq=False, gc=False):
     must_tell: bool = False  # all other owners, before it is forgotten
     is_known: bool = False  # all other owners have acknowledged that `settled` is
     row: bytes = b""  # the checksum of its row, if it has one
+    rkey: bytes = b""  # of that row
     is_row_old: bool = False  # the row has an earlier ballot, or changes that are settled
     is_row_open: bool = False
     may_change: bool = False  # the holder of an open step may propose changes
@@ -224,9 +225,11 @@ class StepAcceptor(NodeProtocol):
     def _vote_on_all(self, holder: NodeId, message: AcceptSteps, chunk: Chunk) -> StepVote:
         if self._store.failed or self._store.is_full:
             return StepVote(message.id, messages.NOT_WRITING)
+        # All are of one incarnation, so the slot that has moved last stands for the others.
+        latest = max(chunk.slots, key=self._topology.changed.__getitem__)
+        if refusal := self._refusal(holder, message.epoch, message.names[0], latest):
+            return StepVote(message.id, refusal)
         for name, ballot, slot, rkey in zip(message.names, message.ballots, chunk.slots, chunk.rkeys, strict=True):
-            if refusal := self._refusal(holder, message.epoch, name, slot):
-                return StepVote(message.id, refusal)
             if ballot < (promised := group.promised if (group := self.groups.get(name)) else self._floor):
                 return StepVote(message.id, messages.OUTBID, promised)
             if message.is_synced and (group is None or group.asked != ballot) and self._would_hide(slot, [rkey]):
@@ -301,15 +304,10 @@ class StepAcceptor(NodeProtocol):
             group.is_synced = True
             self._shared.synced_log.note()
         guarded = group.guarded = group.guarded or set()
-        for rkey in rkeys if group.is_open else ():
+        for rkey in rkeys if group.asked > group.settled else ():
             if rkey not in guarded:
                 guarded.add(rkey)
                 self._shared.guarded.add(rkey)
-
-    def _end_guard(self, group: GroupVotes) -> None:
-        if group.guarded:
-            self._shared.guarded.remove(group.guarded)
-            group.guarded = None
 
     def _look(self, message: PrepareStep) -> StepVote:
         accepted = NO_BALLOT
@@ -403,19 +401,20 @@ class StepAcceptor(NodeProtocol):
 
     # -- votes without a prepare of their own, for up to three owners in one data centre (updates/key_agreement.py)
 
-    def is_calm(self, name: bytes, slot: int, ballot: bytes, settled: bytes | None = None) -> bool:
+    def is_calm(self, name: bytes, ballot: bytes, settled: bytes | None = None) -> bool:
         """Whether it could promise the ballot, and would have nothing to tell: no open step, and none that has ended since the
         ballot `settled`. HOT"""
         if name in self.reservations.open_groups or name + LOCAL_LANE in self.groups:
             return False
-        group = self._group(name, slot, EVERYWHERE)
+        if (group := self.groups.get(name)) is None:
+            return ballot > self._floor
         return ballot > group.promised and (settled is None or group.accepted <= settled)
 
     def promise_with_grant(self, name: bytes, slot: int, ballot: bytes, guarded: bytes) -> bool:
         """It counts only `after_log`. `guarded`: the row key that the steps will use, if they are linearizable. HOT"""
-        if self._store.failed or self._store.waits_for_sync or not self.is_calm(name, slot, ballot):
+        if self._store.failed or self._store.waits_for_sync or not self.is_calm(name, ballot):
             return False
-        self._open_step(group := self.groups[name], ballot)
+        self._open_step(group := self._group(name, slot, EVERYWHERE), ballot)
         if guarded:
             self._guard(group, (guarded,))
         if not group.is_row_open:
@@ -427,15 +426,15 @@ class StepAcceptor(NodeProtocol):
         """The holder has proposed nothing under a ballot that came with its grant, and never will."""
         if (group := self.groups.get(name)) is not None and group.asked == ballot > group.accepted:
             group.asked = group.near = group.settled
-            self._end_guard(group)
-            self._note_end(name)
+            self._end_step(group)
 
     def accept_row(self, name: bytes, ballot: bytes, epoch: int, row: Row, is_synced: bool = False) -> None:
         """The caller has seen that no greater ballot is promised. HOT"""
         slot, rkey, base, record = row
-        self._open_step(group := self._group(name, slot, EVERYWHERE), ballot)
-        if is_synced:
-            self._guard(group, (rkey,))
+        if (group := self.groups.get(name)) is None or group.asked != ballot:  # else its grant has done this
+            self._open_step(group := self._group(name, slot, EVERYWHERE), ballot)
+            if is_synced:
+                self._guard(group, (rkey,))
         self._accept(group, ballot, epoch, encode_chunk((slot,), (rkey,), (base,), (record,)))
 
     # -- the end of a step
@@ -460,22 +459,28 @@ class StepAcceptor(NodeProtocol):
         return group
 
     def _settle(self, group: GroupVotes, ballot: bytes) -> None:
-        if ballot > group.settled:
-            group.settled, group.settled_ms, group.is_known = ballot, self._now.now_ms, False
+        """HOT"""
+        if ballot <= group.settled:
+            return
+        group.settled, group.is_known = ballot, False
+        group.settled_ms = group.used_ms = self._now.now_ms
+        if ballot > group.promised:
             self._promise(group, ballot)
-            self._note_end(group.name)
-            if group.guarded and not group.is_open:
-                self._end_guard(group)
-            group.may_change &= group.is_row_open or group.is_open
-            if ballot >= group.accepted:
-                group.accepted, group.changes, group.is_row_old = ballot, b"", bool(group.row)
-                self.pending.pop(group.lane, None)
+        if ballot >= group.asked:
+            self._end_step(group)
+            group.may_change &= group.is_row_open
+        if ballot >= group.accepted:
+            group.accepted, group.changes, group.is_row_old = ballot, b"", bool(group.row)
+            self.pending.pop(group.lane, None)
 
-    def _note_end(self, name: bytes) -> None:
-        if name in self._open:
-            wide, local = self.groups.get(name), self.groups.get(name + LOCAL_LANE)
-            if not ((wide and wide.is_open) or (local and local.is_open)):
-                self._open.remove(name)
+    def _end_step(self, group: GroupVotes) -> None:
+        """No step is open in this lane any more. HOT"""
+        other = self.groups.get(group.name if group.scope == LOCAL else group.name + LOCAL_LANE)
+        if other is None or not other.is_open:
+            self._open.discard(group.name)
+        if group.guarded:
+            self._shared.guarded.remove(group.guarded)
+            group.guarded = None
 
     def shrink(self, group: GroupVotes) -> None:
         """Settled changes leave the row."""
@@ -485,11 +490,10 @@ class StepAcceptor(NodeProtocol):
     def forget(self, group: GroupVotes) -> None:
         for each in (self.groups, self.logged_ms, self.pending):
             each.pop(group.lane, None)
-        self._note_end(group.name)
-        self._end_guard(group)
+        self._end_step(group)
         self._floor = max(self._floor, group.promised)
         if group.row:
-            self._journal.store(self._slot, HINTS.row_key(STEPS + group.lane), group.row, b"")
+            self._journal.store_vote(self._slot, group.rkey, group.row, b"")
 
     # -- rows
 
@@ -499,7 +503,8 @@ class StepAcceptor(NodeProtocol):
             row = encode_row(
                 StoredStep(group.slot, group.scope, group.epoch, epoch, group.accepted, group.changes, is_open)
             )
-            self._journal.store(self._slot, HINTS.row_key(STEPS + lane), group.row, row)
+            rkey = group.rkey = group.rkey or HINTS.row_key(STEPS + lane)
+            self._journal.store_vote(self._slot, rkey, group.row, row)
             group.row, group.is_row_old = row[records.CHECKSUM], False
             group.is_row_open = group.may_change = is_open
             if not lane or (group.is_synced and is_open):
@@ -574,7 +579,7 @@ class StepAcceptor(NodeProtocol):
         group = self._add(name, stored.slot, stored.scope) if name else self._ceiling
         group.accepted, group.changes, group.epoch = stored.ballot, stored.changes, stored.epoch
         group.asked, group.row, group.is_row_open = stored.ballot, row[: records.CHECKSUM_BYTES], stored.is_open
-        group.must_tell, group.may_change = True, stored.is_open
+        group.must_tell, group.may_change, group.rkey = True, stored.is_open, HINTS.row_key(STEPS + lane)
         if not stored.changes:
             group.settled = stored.ballot
             return

@@ -127,16 +127,17 @@ class GroupView(View):
     def run(self, function: Function | None, line: Request, protocol: int) -> bytes:
         """Returns the reply to a command. HOT"""
         self.arguments, self.protocol = line, protocol
+        values = None
         if function is not None and function.chooses_level:
             try:
-                self.is_conditional |= function.conditional_if(*function.parse(self))
+                self.is_conditional |= function.conditional_if(*(values := function.parse(self)))
             except Failure as failure:
                 return self.error_reply(failure)
         if self.announcement is not None:
             if self.node.events.tells_misses:
                 announce_misses(self.announcement, self, self.table)
-            return announce(self.announcement, self, partial(reply_to, self, function))
-        return reply_to(self, function)
+            return announce(self.announcement, self, partial(reply_to, self, function, values))
+        return reply_to(self, function, values)
 
     def error_reply(self, failure: Failure) -> bytes:
         """Raises OverLimit, also if the command met it after some of its writes. No script can catch that."""

@@ -51,7 +51,7 @@ class KeyAgreements(NodeProtocol):
     ) -> None:
         super().__init__(shared)
         self.holds, self.keys, self.store, self.dots = holds, keys, self._store, self._dots
-        self.late_writes = shared.late_writes
+        self.late_writes, self.topology = shared.late_writes, self._topology
         self._run_steps, self._acceptor = run_steps, keys.acceptor
         # Those that this node has accepted in this turn: by granting owner, set of owners, bucket, epoch and sync.
         self._unsent: defaultdict[tuple[NodeId, int, int, int, bool], list[_Proposal]] = defaultdict(list)
@@ -113,7 +113,7 @@ class KeyAgreements(NodeProtocol):
             return False  # a step may have ended here since, and be forgotten
         if self._topology.epoch != hold.epoch and keys.is_stale(hold):
             return False
-        return self._acceptor.is_calm(hold.rkey, hold.slot, prepare.ballot, prepare.settled)
+        return self._acceptor.is_calm(hold.rkey, prepare.ballot, prepare.settled)
 
     def _accept(self, proposal: _Proposal, after: bytes, row: Row, granter: NodeId) -> None:
         """HOT"""
@@ -180,6 +180,7 @@ class _Proposal(Struct, HeldKey, eq=False):
     after: bytes = b""
     row: Row = (0, b"", b"", b"")
     is_chosen: bool = False
+    has_third_vote: bool = False  # or it was asked for one
     floor: int = 0
     differs: bool = False
     all_answered: bool | None = None
@@ -223,7 +224,9 @@ class _Proposal(Struct, HeldKey, eq=False):
         agreements, hold = self._agreements, self.hold
         step = SettledStep(hold.rkey, self.slot, EVERYWHERE, self.ballot)
         agreements.keys.acceptor.settle(*step)
-        hold.reserving.tell_settled(step)
+        # The third owner needs it only if it has voted, or for a look at the other keys of the group.
+        is_for_all = self.has_third_vote or self.key != hold.key
+        hold.reserving.tell_settled(step, agreements.topology.serving[self.slot] if is_for_all else hold.owners)
         agreements.holds.end(hold)
 
     def give_up(self, needed: int = 2, acknowledged: int = 1) -> None:
@@ -263,7 +266,9 @@ class _Accept(Voting):
 
     def end(self, is_won: bool) -> None:
         stored_at = self.stored_at if self.stored_at in self._granters else b""  # the other one has compared nothing
+        has_third_vote = not self.awaited.union(self.answers).issubset(self._granters)
         for each in self._proposals:
+            each.has_third_vote = has_third_vote
             if is_won:
                 each.chosen(stored_at)
             else:

@@ -227,9 +227,9 @@ class Reserving(NodeProtocol):
             else:
                 request.released[rkey] = written
 
-    def tell_settled(self, step: SettledStep) -> None:
-        """Tells the other owners, just before the releases of this turn. HOT"""
-        for owner in self._topology.serving[step.slot]:
+    def tell_settled(self, step: SettledStep, owners: Sequence[NodeId]) -> None:
+        """Just before the releases of this turn. HOT"""
+        for owner in owners:
             if owner != self._me:
                 request = self.open.get(owner)
                 if request is None or len(request.settled) >= KEYS_MAX:
