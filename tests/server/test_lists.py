@@ -26,6 +26,7 @@ from ringwise.server.execute import long_replies
 @pytest.fixture
 def small_parts(monkeypatch):
     monkeypatch.setattr(tree, "LEAF_BYTES_MAX", 600)
+    monkeypatch.setattr("ringwise.server.execute.plan.WHOLE_MEMBERS_MAX", 3)
     for name, small in (("CHANGED_AT_ONCE", 3), ("READ_AT_ONCE", 3)):
         monkeypatch.setattr(lists, name, small)
     for module in (long_change, list_operations):

@@ -8,7 +8,6 @@ import pytest
 from tests.server.fake import Connection, FakeNode
 
 from ringwise.core.errors import UnknownOutcome
-from ringwise.server.execute import shapes
 from ringwise.server.execute.shapes import MEMBERS_AT_ONCE
 
 COUNT = 2 * MEMBERS_AT_ONCE + 100
@@ -17,7 +16,7 @@ NAMES = [b"m%d" % number for number in range(COUNT)]
 
 @pytest.fixture(autouse=True)
 def few_members_are_very_many(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(shapes, "WHOLE_MEMBERS_MAX", MEMBERS_AT_ONCE)
+    monkeypatch.setattr("ringwise.server.execute.plan.WHOLE_MEMBERS_MAX", MEMBERS_AT_ONCE)
 
 
 class Counting(FakeNode):

@@ -41,6 +41,7 @@ def small_parts(monkeypatch):
         monkeypatch.setattr(module, "AT_ONCE", 2)
     monkeypatch.setattr(stream_reads, "DELIVERED_AT_ONCE", 2)
     monkeypatch.setattr(streams, "TRIMMED_AT_ONCE", 3)
+    monkeypatch.setattr("ringwise.server.execute.plan.WHOLE_MEMBERS_MAX", 3)
 
 
 @pytest.mark.parametrize(("protocol", "form"), [(2, NEVER), (3, ALWAYS)])

@@ -48,3 +48,11 @@ def test_a_long_script_hides_no_set_while_a_clock_is_ahead(monkeypatch):
     assert {*map(after_a_race, range(16))} == {"new"}
     monkeypatch.setattr(HeldKeys, "raise_set", lambda *_: None)
     assert "old" in map(after_a_race, range(16))
+
+
+@pytest.mark.parametrize("line", ["LTRIM k 2500 -1", "LREM k 0 a"])
+def test_the_removal_of_thousands_of_elements_is_atomic(line):
+    cluster = Racing(5)
+    assert cluster.client()("RPUSH k" + " a" * 2_500 + " b") == 2_501
+    history = cluster.race([says(line), says(*["LLEN k"] * 30), says(*["LLEN k"] * 30)], cluster.owners)
+    assert {each.reply for each in history[1:]} <= {2_501, 1} and cluster.client()("LRANGE k 0 -1") == ["b"]

@@ -54,17 +54,18 @@ def beside_the_loop(work: Callable[[], T]) -> T:
         return Context().run(work)
 
 
-def paced(items: Iterable[T], at_once: int = 0) -> Iterator[T]:
-    """The same items, with a `pause` after each PACED_AT_ONCE or so many."""
+def parts(items: Iterable[T], at_once: int = 0) -> Iterator[Iterable[T]]:
+    """Divides long work: PACED_AT_ONCE or so many items at a time, with a `pause` in between. Each part has to be used up."""
     left, count = iter(items), at_once or PACED_AT_ONCE
+    yield islice(left, count)
+    for first in left:
+        pause()
+        yield chain((first,), islice(left, count - 1))
 
-    def parts() -> Iterator[Iterable[T]]:
-        yield islice(left, count)
-        for first in left:
-            pause()
-            yield chain((first,), islice(left, count - 1))
 
-    return chain.from_iterable(parts())
+def paced(items: Iterable[T], at_once: int = 0) -> Iterator[T]:
+    """The items of all `parts`."""
+    return chain.from_iterable(parts(items, at_once))
 
 
 def paced_if_many(items: Collection[T]) -> Iterable[T]:

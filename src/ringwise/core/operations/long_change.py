@@ -7,7 +7,7 @@ from typing import TypeVar
 
 from ringwise.core.errors import Failure, OverLimit
 from ringwise.core.operations.draft import Draft
-from ringwise.core.slices import pause
+from ringwise.core.slices import parts, pause
 
 T = TypeVar("T")
 
@@ -34,11 +34,11 @@ def in_parts(
     at_once: int = 0,
 ) -> int:
     """Returns the sum of the results. `first` takes the place of `change` for the first part. A Failure undoes all parts."""
-    before, total, size = draft.record, 0, at_once or AT_ONCE
+    before, total = draft.record, 0
+    pause()  # no part is worth a try outside slices
     try:
-        for at in range(0, len(items), size):
-            pause()
-            total += (first if first and not at else change)(items[at : at + size]) or 0
+        for at, part in enumerate(parts(items, at_once or AT_ONCE)):
+            total += (first if first and not at else change)(list(part)) or 0
     except Failure:
         draft.record = before
         raise

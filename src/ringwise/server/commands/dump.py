@@ -27,7 +27,7 @@ from ringwise.server.commands.whole_values import check_shown, is_of_large_colle
 from ringwise.server.errors import CommandError
 from ringwise.server.execute.call import Call
 from ringwise.server.execute.parser import Key
-from ringwise.server.execute.plan import PlanView, split
+from ringwise.server.execute.plan import PlanView
 from ringwise.server.execute.planned import planned
 from ringwise.server.execute.queries import ON_COPIES, ask_owner
 from ringwise.server.execute.shapes import read, step
@@ -75,9 +75,9 @@ def rw_xdump(view: View, key: Key) -> Plan[Value]:
     stream_of(view, key)  # raises WrongType
     check_shown(view.bucket, view.read(key), view.wall_ms)
     values, reply = copied_rows(stream) if (stream := stream_of(view, key)) else [], LongArray()
-    for part in split(view, len(values), READ_AT_ONCE):
+    for at in range(0, len(values), READ_AT_ONCE):
         yield from view.pause()
-        reply.add_strings(values[part.start : part.stop])
+        reply.add_strings(values[at : at + READ_AT_ONCE])
     return reply.reply()
 
 

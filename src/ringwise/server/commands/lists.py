@@ -15,7 +15,7 @@ from ringwise.server.execute.arguments import integer_of, limit_for
 from ringwise.server.execute.function import always
 from ringwise.server.execute.long_replies import STORED_BYTES_MIN, array_reply, check_reply_size
 from ringwise.server.execute.parser import ENDS_ARITY, Data, Key, Options, choice, integer
-from ringwise.server.execute.plan import after_writes, split
+from ringwise.server.execute.plan import after_writes, whole_members_max
 from ringwise.server.execute.shapes import Members, plan, read, step
 from ringwise.server.execute.view import DONE, Plan, View
 from ringwise.wire.replies import NULL_ARRAY, PIECE_BYTES, LongArray, Value, bulk
@@ -136,12 +136,11 @@ def _remove(
     view: View, key: bytes, left: bool, most: int, stretch: lists.Stretch | None, *equal: bytes, total: int = 0
 ) -> Plan[int]:
     """Returns how many there were, with the `total` so far."""
-    for part in split(view, _LONG_MAX, CHANGED_AT_ONCE):
-        if stretch is None or total == most:
-            break
+    while stretch is not None and total < most:
+        at_once = CHANGED_AT_ONCE if total or not equal else whole_members_max(view)
         with after_writes(total, "elements were removed"):
             count, stretch = yield from view.ask(
-                key, lists.list_remove, left, min(len(part), most - total), *stretch, *equal
+                key, lists.list_remove, left, min(at_once, most - total), *stretch, *equal
             )
         total += count
     return total
@@ -154,7 +153,7 @@ def lrem(view: View, key: Key, count: Annotated[int, _negatable], element: bytes
 
 @plan(long_if=always)
 def ltrim(view: View, key: Key, start: int, stop: int) -> Plan[Value]:
-    total, most = 0, len(next(split(view, _LONG_MAX, CHANGED_AT_ONCE)))
+    total, most = 0, whole_members_max(view)
     for left, stretch in (yield from view.ask(key, lists.list_trim, start, stop, most)):
         total = yield from _remove(view, key, left, _LONG_MAX, stretch, total=total)
     return DONE

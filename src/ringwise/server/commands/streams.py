@@ -23,7 +23,7 @@ from ringwise.server.errors import SYNTAX, CommandError, wrong_arity
 from ringwise.server.execute.arguments import check_value, limit_for
 from ringwise.server.execute.function import always
 from ringwise.server.execute.parser import ONCE, SIGNED, Key, Late, OneOf, Options
-from ringwise.server.execute.plan import after_writes, split
+from ringwise.server.execute.plan import after_writes, whole_members_max
 from ringwise.server.execute.shapes import plan, read, step
 from ringwise.server.execute.view import DONE, Plan, View
 from ringwise.wire.replies import NULL_ARRAY, Encoded, Value
@@ -101,13 +101,11 @@ def _trimmed(_view: View, key: Key, options: _TrimOptions) -> tuple[bytes, Trim 
 
 @plan(prepare=_trimmed, long_if=always)
 def xtrim(view: View, key: bytes, trim: Trim) -> Plan[int]:
-    total = 0
-    for part in split(view, COUNT_MAX, TRIMMED_AT_ONCE):
+    total, below = yield from view.ask(key, streams.stream_trim, whole_members_max(view), *trim)
+    while below:
         with after_writes(total, "entries were removed"):
-            count, below = yield from view.ask(key, streams.stream_trim, len(part), *trim)
-        total, trim = total + count, Trim(ANY, below)
-        if not below:
-            break
+            count, below = yield from view.ask(key, streams.stream_trim, TRIMMED_AT_ONCE, *Trim(ANY, below))
+        total += count
     return total
 
 

@@ -8,6 +8,7 @@ resumed, and would do so when the garbage collector finds it.
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
@@ -43,12 +44,13 @@ T = TypeVar("T")
 ANSWERED = Encoded(b"")  # in the place of a reply: the call gets one in another way
 KEYS_AT_ONCE = 2_000  # that a DEL begins, because the keys of a group wait in one queue
 READS_AT_ONCE = 1_000  # a few milliseconds
+# A step keeps its changed pages in memory, and each member may change another one. So a larger command is several steps.
+WHOLE_MEMBERS_MAX = 10_000
 
 
-def split(view: View, count: int, size: int) -> Iterator[range]:
-    """The parts of a command on `count` members, elements or keys, so that other clients do not wait. In a step, it has one."""
-    size = max(count, 1) if view.is_atomic else size
-    return (range(at, min(count, at + size)) for at in range(0, count, size))
+def whole_members_max(view: View) -> int:
+    """How many members a command changes in one step. In a transaction, only the limits of that count."""
+    return sys.maxsize if view.is_atomic else WHOLE_MEMBERS_MAX
 
 
 @contextmanager
@@ -290,8 +292,9 @@ class PlanView(View, Sink):
     def delete(self, keys: Sequence[bytes]) -> Plan[int]:
         """As an operation, a second owner can take it up if the first one dies (R1)."""
         total = 0
-        for part in split(self, len(keys), KEYS_AT_ONCE):
-            gather = yield from self._write([self.step(keys[at], DELETE) for at in part], len(keys), Outlines)
+        for at in range(0, len(keys), KEYS_AT_ONCE):
+            steps = [self.step(key, DELETE) for key in keys[at : at + KEYS_AT_ONCE]]
+            gather = yield from self._write(steps, len(keys), Outlines)
             total += sum(
                 versions.visible_version(head_of(record), self.wall_ms) is not None for record in gather.records
             )

@@ -38,14 +38,13 @@ from ringwise.server.execute.group_read import read_as_step, reads_here
 from ringwise.server.execute.key_step import ARGUMENTS_MAX, BYTES_MAX, KeyStep
 from ringwise.server.execute.long_replies import LongReply
 from ringwise.server.execute.paged_reads import reply_after, reply_at_once
-from ringwise.server.execute.plan import ANSWERED, READS_AT_ONCE, PlanView, after_writes, finished, split
+from ringwise.server.execute.plan import ANSWERED, READS_AT_ONCE, PlanView, after_writes, finished, whole_members_max
 from ringwise.server.execute.queries import ask_owner
 from ringwise.server.execute.view import NO_RECORDS, Ending, Plan, View
 from ringwise.wire.replies import Encoded, Pieces, Value
 from ringwise.wire.resp import Request
 
 MEMBERS_AT_ONCE = 500  # a few milliseconds of the event loop
-WHOLE_MEMBERS_MAX = 10_000  # of a command that is one step. The other owners apply its change in one turn
 _TICKET = TICKET[0]
 _OF_ABSENT_KEYS = tuple(each + b"\r\n" for each in b"$-1 _ *-1 *0 %0 ~0 :0 :-2 +none".split())  # replies
 
@@ -175,7 +174,9 @@ class StepFunction(Function):
             view.run(_read(self, view, values))
         elif len(line) > MEMBERS_AT_ONCE and self.splits and not (call.is_queued or keys_of_step(call)):
             view, first = PlanView.of(call), self.splits.first(view, *values)
-            is_whole = len(line) - first <= WHOLE_MEMBERS_MAX * self.splits.width and sum(map(len, line)) <= BYTES_MAX
+            is_whole = (
+                len(line) - first <= whole_members_max(view) * self.splits.width and sum(map(len, line)) <= BYTES_MAX
+            )
             if is_whole or view.bucket.rules.evicts:  # S7: after an eviction, the last parts would look like the whole
                 view.run(_as_long_step(view))
             else:
@@ -203,9 +204,9 @@ class StepFunction(Function):
         other clients may see the first members before the last ones are there."""
         line, width, total = view.arguments, members.width, 0
         key, count = line[1], (len(line) - first) // width
-        for part in split(view, count, MEMBERS_AT_ONCE):
-            shorter = line[:first] + line[first + part.start * width : first + part.stop * width]
-            with after_writes(part.start, f"of {count} members were written"):
+        for at in range(0, count, MEMBERS_AT_ONCE):
+            shorter = line[:first] + line[first + at * width : first + (at + MEMBERS_AT_ONCE) * width]
+            with after_writes(at, f"of {count} members were written"):
                 sent = View(view.node, shorter, view.protocol, view.bucket, view.wall_ms, view.now_ms, NO_RECORDS)
                 reply = yield view.step(key, KeyStep(COMMANDS, shorter, sent, self, None, self.decides(sent)))
                 if reply[:1] == b"-":
