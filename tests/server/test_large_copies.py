@@ -10,13 +10,17 @@ from tests.server.racing import Grouped, says
 
 from ringwise.core.config import NodeConfig
 from ringwise.core.coordinator import copying
+from ringwise.core.coordinator.transactions.coordinator import Attempt
+from ringwise.core.coordinator.transactions.participant import Participant
+from ringwise.core.coordinator.updates.exclusion import Exclusions
 from ringwise.core.coordinator.updates.group_hold import GroupHold
 from ringwise.core.data.collections import building, collection_sync, tree
 from ringwise.core.data.collections.head import collection_in
 from ringwise.core.data.collections.indexed_collection import index_state
 from ringwise.core.data.collections.pages import hash_of
 from ringwise.core.data.record import order
-from ringwise.core.errors import UnknownOutcome
+from ringwise.core.errors import Busy, UnknownOutcome
+from ringwise.core.peers.messages import PLACE
 from ringwise.server.commands import combined
 from ringwise.server.commands import copy as copy_commands
 from ringwise.server.execute import large_copies, long_replies, renaming, shapes
@@ -185,14 +189,77 @@ def test_the_old_target_serves_during_a_copy_that_outlasts_all_deadlines(kind):
     finish = cluster.begin_copy(
         "RENAME $a $b;SET $after 1", next(each for each in cluster.nodes if each not in cluster.owners_of("$b"))
     )
-    rival = cluster.client().start(says(cluster.line("RENAME $a $c"))) if kind != "grouped" else None
     cluster.wait(3_000)
     assert cluster.ask("ZRANGE $b 0 -1") == ["old"] and cluster.ask("DEL $b") == 1
     assert kind == "plain" or not cluster.ask("EXISTS $after")
     assert cluster.ask("ZINCRBY $a 7 m0") == "7"
     assert finish() == "OK"
     assert [cluster.ask(each) for each in ("ZCARD $b", "ZSCORE $b m0", "EXISTS $a")] == [COUNT, "7", 0]
-    assert rival is None or cluster.finish([rival])[0].reply == "-ERR no such key"
+
+
+@pytest.mark.parametrize("kind", ["plain", "tagged"])
+def test_one_of_two_renames_finds_the_source_without_an_exclusion(kind, monkeypatch):
+    monkeypatch.setattr(Exclusions, "enter", lambda *_: pytest.fail("an exclusion"))
+    cluster = Copies(kind)
+    cluster.ask(BOARD)
+    history = cluster.race([says(cluster.line(each)) for each in ("RENAME $a $b", "RENAME $a c")])
+    outcomes = [(each.reply, cluster.ask(f"ZCARD {key}")) for each, key in zip(history, ("$b", "c"), strict=True)]
+    assert sorted(outcomes) == [("-ERR no such key", 0), ("OK", COUNT)]
+
+
+@pytest.mark.parametrize("at", range(5))
+def test_a_rename_across_groups_is_one_step_among_busy_clients(at):
+    cluster, lengths = Copies("plain"), "WATCH w;MULTI;LLEN a;LLEN b;EXEC"
+    cluster.ask(f"RPUSH a {words('m{n}')}")
+    programs = [says("RENAME a b"), says(*["RPUSHX a x"] * 60), says(*[lengths] * 20)]
+    history = cluster.race(programs, [cluster.nodes[at]] * 2 + [cluster.nodes[at - 1]])
+    total = max(COUNT, *[each.reply for each in history if each.line == "RPUSHX a x"])
+    assert history[0].reply == "OK" and cluster.ask(lengths) == [0, total]
+    assert all(each.reply.count(0) == 1 for each in history if each.line == lengths)
+
+
+@pytest.mark.parametrize(
+    ("cut", "are_bodies_lost", "lengths"),
+    [
+        ("before the placement", False, [COUNT, 1]),
+        ("amid the placement", True, [COUNT, 1]),
+        ("amid the placement", False, [0, COUNT]),
+        ("before the decision", True, [0, COUNT]),
+    ],
+)
+def test_a_rename_whose_coordinator_dies_follows_its_placement(monkeypatch, cut, are_bodies_lost, lengths):
+    cluster, ended = Copies("plain"), []
+    cluster.ask(f"{BOARD};ZADD b 1 old")
+    with monkeypatch.context() as patch:
+        last = "_prepared" if cut == "before the placement" else "_decide"
+        patch.setattr(Attempt, last, lambda attempt, *_: ended.append(attempt._end()))
+        if cut == "amid the placement":
+            patch.setattr(GroupHold, "_store_chosen", lambda hold, _at: hold.not_agreed(UnknownOutcome(2, 1)))
+        cluster.client().start(says("RENAME a b"))
+        cluster.until(lambda: ended)
+    for node in cluster.nodes if are_bodies_lost else ():
+        node.copying.local._copies.clear()
+    assert cluster.ask("WATCH w;MULTI;ZCARD a;ZCARD b;EXEC") == lengths
+
+
+def test_a_rename_whose_last_request_is_lost_begins_again(monkeypatch):
+    cluster, serve, lost = Copies("plain"), Participant.serve, []
+
+    def serve_but_one(participant, request, reply):
+        if request.kind != PLACE or lost:
+            serve(participant, request, reply)
+        else:
+            lost.append(reply(Busy("lost")))
+
+    monkeypatch.setattr(Participant, "serve", serve_but_one)
+    assert cluster.ask(f"{BOARD};RENAME a b") == "OK" and lost
+    assert (cluster.ask("ZCARD a"), cluster.ask("ZCARD b")) == (0, COUNT)
+
+
+@pytest.fixture
+def in_several_steps(small_parts):
+    """As without a majority."""
+    small_parts.setattr(shapes, "moves_across", lambda _call: False)
 
 
 BUSY = {  # what clients do to each type, and what of that only takes away
@@ -208,7 +275,7 @@ BUSY = {  # what clients do to each type, and what of that only takes away
 
 
 def before_step(cluster, monkeypatch, name, line):
-    """Renames a to b. Another client sends a line just before the first step with this name."""
+    """Renames a to b in several steps. Another client sends a line just before the first step with this name."""
     held, step = [], PlanView.step
 
     def held_step(view, key, each, *rest):
@@ -217,6 +284,7 @@ def before_step(cluster, monkeypatch, name, line):
 
     with monkeypatch.context() as patch:
         patch.setattr(PlanView, "step", held_step)
+        patch.setattr(shapes, "moves_across", lambda _call: False)
         node = next(each for each in cluster.nodes if each not in cluster.owners_of("b"))
         client = cluster.client(node).start(says("RENAME a b"))
         cluster.until(lambda: held)
@@ -227,7 +295,9 @@ def before_step(cluster, monkeypatch, name, line):
 
 @pytest.mark.parametrize("level", ["quorum", "linearizable"])
 @pytest.mark.parametrize("name", TYPES)
-def test_the_changes_of_a_busy_source_follow_to_the_target(name, level):
+@pytest.mark.parametrize("is_one_step", [False, True])
+def test_the_changes_of_a_busy_source_follow_to_the_target(name, level, is_one_step, monkeypatch):
+    monkeypatch.setattr(shapes, "moves_across", lambda _call: is_one_step)
     cluster, (make, read, _) = Copies("plain"), TYPES[name]
     cluster.ask(f"RW.AT {level} {make}")
     finish = cluster.begin_copy("RENAME a b")
@@ -241,7 +311,6 @@ def test_the_changes_of_a_busy_source_follow_to_the_target(name, level):
 @pytest.mark.parametrize("name", TYPES)
 def test_what_is_taken_from_the_source_in_the_last_moment_does_not_come_back(monkeypatch, small_parts, name, last_step):
     if last_step == "move_out":
-        small_parts.setattr(shapes, "moves_across", lambda _call: False)  # as without a majority
         small_parts.setattr(large_copies, "FROM_BYTES", 10**6)
         small_parts.setattr(copy_commands, "RECORD_BYTES_MAX", 10**6)
     cluster, (make, read, _), removal = Copies("plain"), TYPES[name], BUSY[name][1]
@@ -287,6 +356,7 @@ def test_an_old_state_of_the_source_takes_nothing_from_the_target():
     assert finish() == "OK" and cluster.ask("RW.AT all LLEN b") == COUNT + 2
 
 
+@pytest.mark.usefixtures("in_several_steps")
 def test_a_source_that_was_emptied_and_collected_leaves_only_its_new_elements():
     cluster = Copies("plain", 3)
     cluster.ask(f"RPUSH a {words('m{n}')}")
@@ -298,6 +368,7 @@ def test_a_source_that_was_emptied_and_collected_leaves_only_its_new_elements():
     assert finish() == "OK" and cluster.ask("LRANGE b 0 -1") == ["x"]
 
 
+@pytest.mark.usefixtures("in_several_steps")
 def test_the_changes_of_a_source_at_its_limit_fit_into_the_target(monkeypatch):
     cluster = Copies("plain", 3)
     cluster.ask(f"RW.AT all SADD a {words('m{n}')}")

@@ -3,6 +3,7 @@
 import random
 from collections import deque
 from functools import partial
+from urllib.parse import quote
 
 import pytest
 from tests.server.racing import encoded, parsed
@@ -18,6 +19,7 @@ from ringwise.sim.small_ring import small_ring
 from ringwise.sim.small_trees import small_trees
 
 MEMBERS = [f"m{number}" for number in range(60)]
+BOTH = "return {redis.call('ZRANGE', KEYS[1], 0, -1), redis.call('ZRANGE', KEYS[2], 0, -1)}"
 
 
 class Caller:
@@ -49,7 +51,7 @@ def small_parts(monkeypatch):
 
 
 @pytest.mark.parametrize("seed", [*range(6), *(pytest.param(each, marks=pytest.mark.long) for each in range(6, 120))])
-def test_the_target_is_whole_or_untouched(seed):
+def test_a_rename_is_whole_or_absent(seed):
     rng, kind = random.Random(seed), ("tagged", "plain", "linearizable")[seed % 3]
     scenario = Scenario(
         nodes=rng.choice((3, 4)),
@@ -86,17 +88,19 @@ def test_the_target_is_whole_or_untouched(seed):
     if rng.random() < 0.8:  # the last steps are short
         assert scheduler.run_until(lambda: any(each.node.bucket.staged for each in machines), 5_000, 0.5)
     first = rng.choice(machines)
-    first.countdown = Countdown("send", rng.randint(1, 12), partial(cut_power, rng.choice(([first], machines))))
-    assert scheduler.run_until(lambda: renaming.replies and not first.up, 20_000)
+    first.countdown = Countdown(
+        "send", rng.randint(1, 12 if kind == "tagged" else 24), partial(cut_power, rng.choice(([first], machines)))
+    )
+    assert scheduler.run_until(lambda: renaming.replies and not first.up, 60_000)
     for machine in machines:
         machine.start()
     reads = [f"ZRANGE {key} 0 -1" for key in (source, target)]
-    found = ask(";".join(["RW.CONSISTENCY strong", "MULTI", *reads, "EXEC"])) if kind == "tagged" else None
+    found = ask(f"RW.AT strong EVAL_RO {quote(BOTH)} 2 {source} {target}")
     last = [ask(f"RW.AT all {each}") for each in reads]
     allowed = [[[], MEMBERS]]
     if renaming.replies != ["OK"]:
-        allowed += [[MEMBERS, ["old"]], *[[MEMBERS, MEMBERS]] * (kind != "tagged")]
-    assert last in allowed and found in (None, last) and not simulation.violations
+        allowed.append([MEMBERS, ["old"]])
+    assert last in allowed and found == last and not simulation.violations
 
 
 def rename_to_and_fro(day, names, level, is_enough):

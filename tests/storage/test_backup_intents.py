@@ -7,8 +7,11 @@ from tests.core.replacing import FAST
 from tests.core.transcript import Scene
 from tests.storage.snapshots import snapshot_of
 
+from ringwise.core.coordinator.transactions.coordinator import Attempt
+from ringwise.core.coordinator.transactions.part import Part
 from ringwise.core.data.keys import key_of
-from ringwise.core.data.merging.versions import value_of
+from ringwise.core.data.merging.versions import context_of, value_of
+from ringwise.core.replica.intents import Placement
 from ringwise.storage.backups.backup import Backup
 
 
@@ -26,6 +29,21 @@ def test_a_restore_finishes_an_intent_only_if_its_step_has_committed(tmp_path):
         has_intent = any(len(node.step_acceptor.pending) > 1 for node in scene.nodes)
         seen += [(restored(scene, tmp_path / str(len(seen))))] if has_intent else []
     assert seen[0] == [] and seen[-1] == [b"x", b"y"] and all(each in (seen[0], seen[-1]) for each in seen)
+
+
+@pytest.mark.parametrize("is_placed", [False, True])
+def test_a_restore_finishes_an_undecided_intent_if_its_copy_was_placed(is_placed, tmp_path, monkeypatch):
+    scene = Scene(3, FAST)
+    scene.send("c", "SET target 1")
+    scene.command("tick", "5")
+    node = scene.nodes[0]
+    ((actor, _),) = context_of(node.store.find(node.bucket.slot_of(b"target"), node.bucket.row_key(b"target"))).vector
+    placement, prepare = Placement(actor if is_placed else actor[::-1], b"target"), Part.prepare
+    monkeypatch.setattr(Part, "prepare", lambda part, _placement, is_last: prepare(part, placement, is_last))
+    monkeypatch.setattr(Attempt, "_decide", lambda *_: None)
+    scene.send("c", "MSETNX x 1 y 2")
+    scene.command("tick", "5")
+    assert restored(scene, tmp_path) == [b"target", *[b"x", b"y"] * is_placed]
 
 
 def test_the_pause_of_a_backup_begins_whatever_the_step_has_reached():

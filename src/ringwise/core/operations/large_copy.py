@@ -90,13 +90,18 @@ def is_absent(draft: Draft) -> bool:
     return not draft.exists()
 
 
+def has_placed(draft: Draft, actor: bytes) -> bool:
+    """Whether the key has ever got the body with this actor."""
+    return versions.seen_dots(draft.record).has_actor(actor)
+
+
 def place_staged(draft: Draft, actor: bytes, replaces: bool, expiry_ms: int) -> bool:
     """As `copy.place`, for the body with this actor."""
     if not replaces and draft.exists():
         return False
     pause()  # so no later step shares its write, which the other owners could not make from the body
     body, old = draft.bucket.staged.get(draft.bucket.row_key(actor)), draft.record
-    if body is None or versions.seen_dots(old).has_actor(actor):
+    if body is None or has_placed(draft, actor):
         raise Busy(NOT_STAGED)
     if not body.rows.size:
         delete(draft)

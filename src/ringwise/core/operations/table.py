@@ -44,7 +44,7 @@ READ_LATEST = "read"  # changes nothing
 COMMANDS = "commands"  # no operation, but commands of a client (server/execute/key_step.py)
 QUERY = "query"  # nor is a read for a node that lacks the collection (core/coordinator/reads/at_owner.py)
 MERGE_LATE, DROP_REMOVED, MARK = "merge_late", "drop_removed", "mark"  # of linearizable keys, not from clients (V10)
-DECIDE = "decide"  # on a step across groups (R17)
+DECIDE, HAS_PLACED = "decide", "has_placed"  # for the decision on a step across groups (R17)
 
 
 def read(_draft: Draft) -> None: ...
@@ -58,7 +58,8 @@ _REPLYING: Sequence[Callable[..., object]] = (
     *(lists.list_push, lists.list_pop, lists.list_trim, lists.list_set, lists.list_insert, lists.list_remove),
     *(lists.list_peek, lists.list_put, lists.list_drop, maps.score_take, maps.score_remove_part),
     *(large_copy.is_absent, large_copy.place_staged, source_changes.put_changes, source_changes.leave),
-    *(streams.stream_trim, stream_groups.group_read, field_expiry.drop_expired, decision.decide),
+    *(streams.stream_trim, stream_groups.group_read, field_expiry.drop_expired),
+    *(decision.decide, large_copy.has_placed),
 )
 REPLYING = {
     name_of(each) for each in _REPLYING
@@ -86,7 +87,8 @@ _DECIDING = {
     for each in (
         *(lists.list_pop, lists.list_drop, sets.set_pop, maps.score_pop, maps.score_take, stream_groups.group_read),
         *(strings.take, strings.put_if_current, strings.delete_if_current),
-        *(conditional.set_if, conditional.delete_if, conditional.hash_set_new, decision.decide),
+        *(conditional.set_if, conditional.delete_if, conditional.hash_set_new),
+        *(decision.decide, large_copy.has_placed),
     )
 }
 OPERATIONS = {name_of(each): each for each in _ALL}

@@ -721,9 +721,8 @@ class BackupStage(_Message, frozen=True, tag=76):
     stage: int | None = None
 
 
-BEGIN, RUN, PREPARE, COMMIT, ABORT, RELEASE, ALIVE = range(
-    7
-)  # RELEASE: the step has committed, and needs no part any more
+# RELEASE: the step has committed, and needs no part any more. PLACE: prepares and stores its last part at once.
+BEGIN, RUN, PREPARE, COMMIT, ABORT, RELEASE, ALIVE, PLACE = range(8)
 
 
 class PartRequest(_Message, frozen=True, tag=122):
@@ -737,7 +736,7 @@ class PartRequest(_Message, frozen=True, tag=122):
     bucket: int = 0
     key: bytes = b""  # of the group
     level: bytes = b""
-    commands: bytes = b""
+    commands: bytes = b""  # with PREPARE, the placement of the step, if it has one
     holds_nothing: bool = False  # so it may wait for any other step
 
 

@@ -1,28 +1,47 @@
 """An intent is the pending changes of one group in a step across groups (R17).
 
-Its first row names the key of the decision (core/operations/decision.py), and has no record.
+Its first row names the key of the decision (core/operations/decision.py), and has no record. In the place of the base, it has
+whether the intent is synced, and the placement on which the decision depends, if there is one.
 """
 
 from __future__ import annotations
 
 from typing import NamedTuple
 
+from ringwise.core.data.record import ACTOR_BYTES
 from ringwise.core.peers.chunks import Row, decode_chunk
 
-_SYNCED = b"s"  # in the place of the base
+_SYNCED, _UNSYNCED = b"s", b"-"
+
+
+class Placement(NamedTuple):
+    """Of a staged copy (V11). A restart loses such a copy, so no intent can promise it. Its part is stored when all others are
+    prepared, and the step commits if that has happened (the *last agent* of Samaras et al. 1993)."""
+
+    actor: bytes  # of the copy
+    key: bytes
+
+    def encode(self) -> bytes:
+        return self.actor + self.key
+
+
+def placement_in(encoded: bytes) -> Placement | None:
+    return Placement(encoded[:ACTOR_BYTES], encoded[ACTOR_BYTES:]) if encoded else None
 
 
 class Intent(NamedTuple):
     slot: int
     rkey: bytes  # of the decision
     is_synced: bool  # the changes are linearizable, so the decision has to survive a power cut, too
+    placement: Placement | None = None
 
     def as_row(self) -> Row:
-        return self.slot, self.rkey, _SYNCED * self.is_synced, b""
+        placement = self.placement.encode() if self.placement else b""
+        return self.slot, self.rkey, (_SYNCED if self.is_synced else _UNSYNCED) + placement, b""
 
 
 def intent_in(changes: bytes) -> Intent | None:
     chunk = decode_chunk(changes)
     if not chunk.records or chunk.records[0]:
         return None
-    return Intent(chunk.slots[0], chunk.rkeys[0], chunk.bases[0] == _SYNCED)
+    return Intent(chunk.slots[0], chunk.rkeys[0], chunk.bases[0][:1] == _SYNCED, placement_in(chunk.bases[0][1:]))

@@ -1,6 +1,6 @@
 """COPY, RENAME and MOVE: a read of one key, then a write of another (core/operations/copy.py).
 
-In one group, that is one step (R12), and so is a small RENAME with a majority (R17). Otherwise, writes to the source between the
+In one group, that is one step (R12), and so is any RENAME with a majority (R17). Otherwise, writes to the source between the
 two steps are not in the copy. RENAME then deletes what it has read, and nothing else; only after increments does it take
 everything, and write the target again. Removals follow to the target. The RENAMEs of one source exclude each other, so only one
 of them finds it. A large collection is staged first (V11).
@@ -62,7 +62,7 @@ def copy(view: View, source: Key, target: Key, options: _CopyOptions) -> Plan[Va
     return int((yield from _place(view, view.read(source), target, options.db, options.replace)))
 
 
-@plan(reads=True, copies=True, excludes=True, moves=True)
+@plan(reads=True, copies=True, moves=True)
 def rename(view: View, source: Key, target: Key, *, replaces: bool = True) -> Plan[Value]:
     """Outside a step, both keys exist in between."""
     yield from view.exclude(source, lasts=True)

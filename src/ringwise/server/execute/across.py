@@ -21,14 +21,15 @@ from ringwise.core.coordinator.transactions.coordinator import Attempt
 from ringwise.core.coordinator.transactions.part import ABORTED
 from ringwise.core.errors import Busy, Failure, OverLimit
 from ringwise.core.operations.group import Drafts, NeedsMore, NoStep
+from ringwise.core.operations.large_copy import NOT_STAGED, Unstaged
 from ringwise.server.commands.clock import time_of
+from ringwise.server.execute.across_copy import AcrossCopy
 from ringwise.server.execute.across_messages import AT_ONCE, StepExclusions
-from ringwise.server.execute.across_view import AcrossView, Replies
+from ringwise.server.execute.across_view import AcrossView, Replies, Unfetched
 from ringwise.server.execute.arguments import can_be
 from ringwise.server.execute.call import Call
 from ringwise.server.execute.function import function_of
 from ringwise.server.execute.group_step import REPLIES_BYTES_MAX, Discarded, Result, TooLong
-from ringwise.server.execute.key_step import BYTES_MAX
 from ringwise.server.execute.part_commands import NO_TASK
 from ringwise.server.execute.plan import PlanView, wait
 from ringwise.server.execute.view import NO_RECORDS, Plan
@@ -54,7 +55,7 @@ def moves_across(call: Call) -> bool:
     """The same for a command that can also do without, as it has to if its client has chosen speed or availability."""
     level = call.level
     has_majority = level.read_scope != LOCAL and level.write_scope != LOCAL and 1 not in (level.r, level.w)
-    return has_majority and call.node.bucket.rules.conditions == "agreed" and not call.is_queued and may_cross(call)
+    return has_majority and call.node.bucket.rules.conditions == "agreed" and may_cross(call)
 
 
 def run_across(
@@ -62,12 +63,12 @@ def run_across(
     lines: list[Request],
     level: Level,
     watched: dict[bytes, bytes] | None = None,
-    record_bytes_max: int = BYTES_MAX,
     *,
+    copies: bool = False,
     messages: Sequence[Request] = (),
     publish: Callable[[Result], object] = lambda _result: None,
 ) -> Plan[Result]:
-    """As `run_group`. A command on several groups reads no record above that size."""
+    """As `run_group`. `copies`: the one line may move a collection of any size."""
     call = view.call
     call.hold_back_others()
     yield from wait(partial(call.client.after_earlier, call.batch, call.index))
@@ -79,7 +80,7 @@ def run_across(
         view, {view.bucket.group_of(key) for key in islice(named, AT_ONCE) if can_be(call, key)}
     )
     try:
-        result = yield from _Step(view, lines, watched or {}, record_bytes_max, exclusions, bool(messages)).run(level)
+        result = yield from _Step(view, lines, watched or {}, copies, exclusions, bool(messages)).run(level)
     except Failure:
         exclusions.leave()
         raise
@@ -96,11 +97,11 @@ class _Step:
         view: PlanView,
         lines: list[Request],
         watched: dict[bytes, bytes],
-        record_bytes_max: int,
+        copies: bool,
         exclusions: StepExclusions,
         has_messages: bool,
     ) -> None:
-        self._record_bytes_max, self._exclusions, self._has_messages = record_bytes_max, exclusions, has_messages
+        self._copy, self._exclusions, self._has_messages = AcrossCopy(view), exclusions, has_messages
         self._view, self._node, self._lines, self._watched = view, view.node, lines, watched
         self._patience_ms = PATIENCE_TIMEOUTS * view.node.config.request_timeout_ms
         self._until_ms = view.node.now.now_ms + self._patience_ms
@@ -108,6 +109,7 @@ class _Step:
         self._named: Sequence[bytes] = view.call.table.keys_of(lines[0]) if self._script else ()
         self._written: set[bytes] = set()
         self._task = copy(NO_TASK).of_client(view.call.client)
+        self._task.lines = lines if copies else []
 
     def run(self, asked: Level) -> Plan[Result]:
         node, attempt, failed = self._node, None, 0
@@ -122,12 +124,12 @@ class _Step:
                 self._until_ms = node.now.now_ms + self._patience_ms
             attempt = node.transactions.attempt(node.bucket, level, attempt)
             try:
-                result = yield from self._try(attempt, first)
+                result = yield from self._try(attempt, first, level)
             except Failure as failure:
                 attempt.abort()
                 if attempt.yielded is not None or self._exclusions.are_wanted:  # its turn will come
                     self._until_ms = node.now.now_ms + self._patience_ms
-                if failure.code != Busy.code or node.now.now_ms > self._until_ms:
+                if failure.code != Busy.code or node.now.now_ms > self._until_ms + self._copy.spent_ms:
                     raise
             else:
                 for key in self._written:
@@ -142,7 +144,7 @@ class _Step:
             elif (failed := failed + 1) >= ATTEMPTS_AT_ONCE:
                 yield from wait(partial(node.after, PAUSE_MS * node.rng.random()))
 
-    def _try(self, attempt: Attempt, first: bytes | None) -> Plan[Result]:
+    def _try(self, attempt: Attempt, first: bytes | None, level: Level) -> Plan[Result]:
         """`first`: a key for whose group it waits before it takes any other one."""
         view, node = self._view, self._node
         replies = Replies(node.scripts.usual_replies(self._script) if self._script else {})
@@ -154,25 +156,33 @@ class _Step:
             if held < len(replies.groups) and times < TIMES_MAX:  # so it is later than that of the steps before it
                 held, times, time = len(replies.groups), times + 1, time_of(node)
             result = yield from view.at_length(partial(self._run_lines, replies, seed, time, wall_ms))
+            if isinstance(result, Unfetched | Unstaged):
+                yield from self._copy.provide(result, attempt, level)
+                continue
             changes, wanted = replies.changes(node.now.wall_ms), replies.wanted_listings()
             if not (changes or wanted):
                 break
-            if node.now.now_ms > until_ms:
+            if node.now.now_ms > until_ms + self._copy.spent_ms:
                 raise Busy(TOO_SLOW)
             replies.take((yield from wait(partial(attempt.run, changes))))
             until_ms = min(until_ms, node.now.now_ms + RUN_TIMEOUTS * node.config.request_timeout_ms)
             for pattern in wanted:
                 replies.listings[pattern] = yield from matching_keys(view.call, pattern)
         assert result is not None, "a run that has guessed has something to send"
+        if replies.placement is not None and not replies.is_placed:
+            attempt.avoid_holder_of(replies.placement.key)
+            raise Busy(NOT_STAGED)
         publishes = (self._has_messages and result.replies) or any(result.later)
         if publishes and not (yield from self._exclusions.take_rest(replies.used)):
             raise Busy(ABORTED)
-        yield from wait(partial(attempt.commit, [*replies.used]))
+        yield from wait(partial(attempt.commit, [*replies.used], replies.placement))
         if self._script:
             node.scripts.note_replies(self._script, replies.noted)
         return result
 
-    def _run_lines(self, replies: Replies, seed: int, time: Value, wall_ms: int) -> Result | None:
+    def _run_lines(
+        self, replies: Replies, seed: int, time: Value, wall_ms: int
+    ) -> Result | Unfetched | Unstaged | None:
         """Whatever goes wrong after a guess means nothing. Raises Later."""
         node, call = self._node, self._view.call
         replies.begin_run()
@@ -183,14 +193,16 @@ class _Step:
             chance=Random(seed),
             told_time=time,
             written=self._written,
-            record_bytes_max=self._record_bytes_max,
+            sources=self._copy.sources,
         )
         try:
             with node.slices:
                 return self._result(view)
-        except (NeedsMore, Failure) as error:
+        except (NeedsMore, Unstaged, Failure) as error:
             if replies.has_guessed:
                 return None
+            if isinstance(error, Unfetched | Unstaged):
+                return error.with_traceback(None)
             if isinstance(error, NeedsMore):
                 raise NoStep(NOT_ONE_BUCKET) from None
             if isinstance(error, OverLimit) and (len(self._lines) > 1 or self._watched):

@@ -16,12 +16,16 @@ from typing import Any, Concatenate, ParamSpec, TypeVar, cast
 from msgspec import msgpack
 
 from ringwise.core.data.collections.indexed_collection import indexed_if_large
+from ringwise.core.data.merging.outline import is_outline
+from ringwise.core.data.merging.versions import context_of
 from ringwise.core.errors import OverLimit
 from ringwise.core.operations import strings
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.group import NeedsMore
+from ringwise.core.operations.large_copy import place_staged
 from ringwise.core.operations.table import OPERATIONS, name_of
 from ringwise.core.peers.scripts import RunReplies
+from ringwise.core.replica.intents import Placement
 from ringwise.server.commands.key_events import kind_of_change
 from ringwise.server.errors import CommandError
 from ringwise.server.execute.arguments import can_be
@@ -37,6 +41,7 @@ from ringwise.server.execute.part_commands import (
     OUTLINE,
     OVER_LIMIT,
     RECORD,
+    SOURCE,
     VALUE,
     Change,
     Item,
@@ -51,10 +56,19 @@ T = TypeVar("T")
 GROUPS_MAX = 10_000
 GUESSES_MIN, GUESSES_FACTOR, GUESSES_MAX = 64, 4, 4 * GROUPS_MAX  # commands behind the first guess of a run
 NOTED_MAX, NOTED_BYTES_MAX = 64, 64  # replies that a run leaves for later guesses, and the size of each
+_PLACED = VALUE + msgpack.encode(True)
 
 
 class _NotKnown(NeedsMore):
     """Ends a command on several groups, which then gets a guess. Any other NeedsMore ends the run."""
+
+
+class Unfetched(NeedsMore):
+    """Ends a run that needs the large collection with this outline."""
+
+    def __init__(self, key: bytes, outline: bytes) -> None:
+        super().__init__(key)
+        self.outline = outline
 
 
 @dataclass(eq=False, slots=True)
@@ -76,13 +90,15 @@ class Replies:
         self.used: dict[bytes, _Group] = {}  # in the present run
         self.listings: dict[bytes, list[bytes] | None] = {}  # by pattern; None: it is wanted
         self.has_guessed = False
+        self.placement: Placement | None = None  # of the present run
+        self.is_placed = False  # else the holder of its key lacks the copy
         self._guesses: dict[object, bytes] = {}  # the last reply to each command, by its name and by its group, too
         self._guesses_max, self._guesses_left = GUESSES_MIN // GUESSES_FACTOR, 0
 
     def begin_run(self) -> None:
         for group in self.used.values():
             group.items, group.known = [], 0
-        self.used, self.has_guessed, self.noted, self._counts = {}, False, {}, {}
+        self.used, self.has_guessed, self.noted, self._counts, self.placement = {}, False, {}, {}, None
         self._guesses_left = self._guesses_max = min(GUESSES_FACTOR * self._guesses_max, GUESSES_MAX)
 
     def to(self, name: bytes, key: bytes, item: Item) -> bytes | None:
@@ -145,7 +161,7 @@ class AcrossView(GroupView, kw_only=True):
     chance: Random
     told_time: Value  # to each script
     written: set[bytes]  # keys, or so their commands say
-    record_bytes_max: int
+    sources: Mapping[bytes, bytes]  # the large collections that were fetched, by key
     _kinds: dict[bytes, int] = {}  # noqa: RUF012 - how the present command reads its keys, unless as outlines
     _records: dict[bytes, bytes] = {}  # noqa: RUF012 - that it has read
 
@@ -203,8 +219,13 @@ class AcrossView(GroupView, kw_only=True):
     def _read_all(self, keys: Sequence[bytes], kind: int) -> None:
         keys = [key for key in dict.fromkeys(keys) if can_be(self, key)]
         self._kinds.update(dict.fromkeys(keys, kind))
-        replies = _known([self._ask(kind, key, self.record_bytes_max) for key in keys])
+        replies = _known([self._ask(kind, key) for key in keys])
         self._records.update(zip(keys, map(indexed_if_large, replies), strict=True))
+        for key in keys if kind == SOURCE else ():
+            if is_outline(outline := self._records[key]):
+                if context_of(outline) != context_of(self.sources.get(key, b"")):
+                    raise Unfetched(key, outline)
+                self._records[key] = self.sources[key]
 
     def read(self, key: bytes) -> bytes:
         if key not in self._records:
@@ -213,7 +234,7 @@ class AcrossView(GroupView, kw_only=True):
 
     def fetch(self, keys: Sequence[bytes]) -> Plan[None]:
         yield from ()
-        self._read_all(keys, RECORD)
+        self._read_all(keys, SOURCE if self.is_by_itself else RECORD)
 
     def fetch_outlines(self, keys: Sequence[bytes]) -> Plan[None]:
         yield from ()
@@ -230,7 +251,10 @@ class AcrossView(GroupView, kw_only=True):
         self, key: bytes, operation: Callable[Concatenate[Draft, P], T], /, *given: P.args, **named: P.kwargs
     ) -> T:
         assert not named, "another node gets the arguments by their positions"
-        return cast("T", msgpack.decode(_known([self._operate(key, operation, *given)])[0]))
+        reply = self._operate(key, operation, *given)
+        if name_of(operation) == name_of(place_staged):
+            self.replies.placement, self.replies.is_placed = Placement(cast("bytes", given[0]), key), reply == _PLACED
+        return cast("T", msgpack.decode(_known([reply])[0]))
 
     def delete(self, keys: Sequence[bytes]) -> Plan[int]:
         yield from ()

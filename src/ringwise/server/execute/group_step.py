@@ -124,6 +124,10 @@ class GroupView(View):
     def sloppy(self) -> bool:
         return self.drafts.is_sloppy
 
+    @property
+    def is_by_itself(self) -> bool:
+        return len(self.task.lines) == 1 and self.arguments is self.task.lines[0]
+
     def run(self, function: Function | None, line: Request, protocol: int) -> bytes:
         """Returns the reply to a command. HOT"""
         self.arguments, self.protocol = line, protocol

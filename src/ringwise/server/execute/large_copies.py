@@ -38,9 +38,7 @@ def place_large(
     `moves`: the one source is read again before the copy is placed. Nothing is done if it has gone."""
     node = to or view.node
     bucket = (to or view).bucket
-    if size < FROM_BYTES or not (
-        bucket.has_pages and node.topology.allows(Format.STAGED_COPIES) and _is_by_itself(view)
-    ):
+    if size < FROM_BYTES or not (bucket.has_pages and node.topology.allows(Format.STAGED_COPIES) and view.is_by_itself):
         return None
     if isinstance(view, PlanView):
         level = view.call.level if replaces else bucket.conditional(view.call.level)
@@ -72,8 +70,3 @@ def place_large(
     if outcome is None:
         return None
     return outcome.size if view.apply(target, place_staged, outcome.actor, replaces, expiry_ms) else 0
-
-
-def _is_by_itself(view: View) -> bool:
-    """A later command of its step could change the result, which the owners have staged already."""
-    return not isinstance(view, GroupView) or (len(view.task.lines) == 1 and view.arguments is view.task.lines[0])

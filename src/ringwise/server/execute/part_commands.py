@@ -21,15 +21,18 @@ from ringwise.core.events.publisher import Announcement
 from ringwise.core.operations.group import Drafts
 from ringwise.core.operations.table import OPERATIONS, REPLYING
 from ringwise.server.commands.key_events import announce_operation
+from ringwise.server.execute import large_copies
 from ringwise.server.execute.call import CommandTable
 from ringwise.server.execute.function import function_of
 from ringwise.server.execute.group_step import REPLIES_BYTES_MAX, GroupView, Task, fingerprint_of
+from ringwise.server.execute.key_step import BYTES_MAX
 from ringwise.server.execute.view import NO_RECORDS
 from ringwise.server.node_interface import Node
 from ringwise.wire.replies import error
 
 # An item is its kind and its words. A command on one group is a line, and one on several groups is taken apart into the others.
-LINE_2, LINE_3, OPERATION, OUTLINE, RECORD, FINGERPRINT = range(6)
+# SOURCE is a RECORD for a command by itself. If that is a large collection, it gets the outline, and fetches the rest.
+LINE_2, LINE_3, OPERATION, OUTLINE, RECORD, FINGERPRINT, SOURCE = range(7)
 Item: TypeAlias = tuple[int, tuple[bytes | int, ...]]
 # The first byte of the reply to an item that is no line, unless that is an error. Any item may meet a limit.
 VALUE, OVER_LIMIT = b"=", b"?"
@@ -124,10 +127,10 @@ class PartCommands:
         record = view.read(key)
         if is_linearizable(record):  # R7: the clock of the coordinator may be ahead
             record = versions.with_agreed_expiry(record, self._sent_ms)
-        if kind == OUTLINE:
+        if kind == OUTLINE or (kind == SOURCE and size_of(record) >= large_copies.FROM_BYTES):
             return VALUE + encoded(outline(record, view.wall_ms))
-        if size_of(record) > int(words[1]):
-            raise OverLimit(TOO_LARGE.format(words[1]))
+        if size_of(record) > BYTES_MAX:
+            raise OverLimit(TOO_LARGE.format(BYTES_MAX))
         return VALUE + encoded(record)
 
 

@@ -26,7 +26,6 @@ from ringwise.core.sink import OWN_COPY
 from ringwise.core.slices import Later
 from ringwise.server.connection.reply_batch import LARGE_BYTES
 from ringwise.server.errors import CommandError
-from ringwise.server.execute import large_copies
 from ringwise.server.execute.across import may_cross, moves_across, run_across
 from ringwise.server.execute.arguments import can_be
 from ringwise.server.execute.blocking import Blocked, Wait
@@ -237,11 +236,8 @@ class PlanFunction(Function):
     reads: bool = False  # it begins with a read of its keys
     stores: bool = False  # it reads its other keys, and then changes the first one
     copies: bool = False  # as a store does, it may make a large copy, during which other steps pass it (V11)
-    excludes: bool = (
-        False  # as one step on a hash tag, too, it excludes the others that move something out of its first key
-    )
     crosses: bool = False  # on keys of different groups, it is a step across them (R17)
-    moves: bool = False  # so it is, unless its keys are large or lack a majority. Then it is several steps
+    moves: bool = False  # so it is, unless its keys lack a majority. Then it is several steps
     waits_for: Callable[..., Wait | None] | None = None  # it blocks while it finds nothing (R14)
 
     def __post_init__(self) -> None:
@@ -275,8 +271,8 @@ class PlanFunction(Function):
 
     def _in_group(self, view: PlanView, keys: list[bytes], values: Sequence[Any]) -> Plan[Value]:
         """Beside nodes of 0.4.0, the step is refused if a key is linearizable, or would become so."""
-        if self.excludes and not view.bucket.grouped:
-            yield from view.exclude(keys[0], lasts=self.copies)
+        if self.moves and self.copies and not (view.bucket.grouped or moves_across(view.call)):
+            yield from view.exclude(keys[0], lasts=True)  # a RENAME to another group is several steps then
         if self.copies or self.stores:  # no later command of its connection on the group may pass it
             view.call.begin_update([*keys, view.bucket.group_of(keys[0])])
         reply = yield from as_one_step(view, keys)
@@ -285,9 +281,8 @@ class PlanFunction(Function):
         return _send(view.call, reply) if reply[0] == _TICKET else Encoded(reply)
 
     def _move_across(self, view: PlanView, values: Sequence[Any]) -> Plan[Value]:
-        """V11: a large source is staged."""
         try:
-            return (yield from _across(view, large_copies.FROM_BYTES))
+            return (yield from _across(view, self.copies))
         except Failure as failure:
             if failure.code != QuorumNotReached.code and not isinstance(failure, OverLimit):
                 raise
@@ -326,8 +321,8 @@ def _is_across(call: Call) -> bool:
     return not is_one_group(call.node.bucket, keys_of(call)) and may_cross(call)
 
 
-def _across(view: PlanView, record_bytes_max: int = BYTES_MAX) -> Plan[Value]:
-    result = yield from run_across(view, [view.arguments], view.call.level, record_bytes_max=record_bytes_max)
+def _across(view: PlanView, copies: bool = False) -> Plan[Value]:
+    result = yield from run_across(view, [view.arguments], view.call.level, copies=copies)
     return Encoded(result.replies[0])
 
 

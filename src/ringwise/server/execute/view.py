@@ -71,6 +71,11 @@ class View(Struct, eq=False):
         return False
 
     @property
+    def is_by_itself(self) -> bool:
+        """Whether the command shares no step with others, which could change what it has read or made."""
+        return True
+
+    @property
     def collection_bytes_max(self) -> int:
         return self.node.config.collection_limit(self.bucket.has_pages)
 

@@ -35,6 +35,7 @@ from ringwise.core.data.keys import BUCKET_BYTES, HINTS, MEMORY, BucketIncarnati
 from ringwise.core.data.merging import register, versions
 from ringwise.core.data.merging.conversion import lasting
 from ringwise.core.data.merging.linearizable import has_mark, is_linearizable, is_set_aside, refuses
+from ringwise.core.data.merging.versions import seen_dots
 from ringwise.core.data.record import CHECKSUM_BYTES, UNDECODABLE, encoded, with_checksum
 from ringwise.core.operations.decision import is_commit
 from ringwise.core.operations.late import with_late
@@ -297,12 +298,22 @@ class Backup:
         """
         for each in self.snapshots.values():
             each.late_writes()  # it may open the engine, and LMDB lets a process have one open only once
-        decisions = {intent.rkey for changes in self._newest_changes() if (intent := intent_in(changes))}
-        earlier = self._records(()) if decisions else ()  # R17: few backups have an intent
-        yield from self._records({rkey for _, rkey, record in earlier if rkey in decisions and is_commit(record)})
+        yield from self._records(self._commits())
+
+    def _commits(self) -> set[bytes]:
+        """R17: the row keys of the decisions whose intents take effect. Few backups have an intent."""
+        intents = [*filter(None, map(intent_in, self._newest_changes()))]
+        decisions, commits = {each.rkey for each in intents}, set()
+        placements = [(each.rkey, each.placement) for each in intents if each.placement]
+        for _, rkey, record in self._records(()) if intents else ():
+            if rkey in decisions and is_commit(record):
+                commits.add(rkey)
+            for decision, (actor, key) in placements:
+                if key_of(rkey) == key and seen_dots(record).has_actor(actor):
+                    commits.add(decision)
+        return commits
 
     def _records(self, commits: Container[bytes]) -> Iterator[tuple[int, bytes, bytes]]:
-        """`commits`: the row keys of the decisions whose intents take effect."""
         with ExitStack() as stack:
             passes = {
                 node: each.rows_in(Verification(stack.enter_context(closing(each.open())), reads_pages=False))

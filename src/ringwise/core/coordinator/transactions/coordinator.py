@@ -2,8 +2,10 @@
 
     run ─▶ run ─▶ … ─▶ commit: all parts are prepared ─▶ the decision ─▶ all parts are stored
 
+A part that places a large copy is stored before the decision, which then follows from it (core/replica/intents.py).
+
 Invariants
-* It proposes a commit only when each part has an intent, or has confirmed that it changes nothing.
+* It proposes a commit only when each part has an intent, has placed its copy, or has confirmed that it changes nothing.
 * It tells a part to abort only if it will never propose a commit, or the decision is an abort.
 """
 
@@ -20,7 +22,7 @@ from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.formats import Format
 from ringwise.core.consistency import EACH, MAJORITY, STRONG, Level
 from ringwise.core.coordinator.routes import Routes
-from ringwise.core.coordinator.transactions.decisions import decide
+from ringwise.core.coordinator.transactions.decisions import decide, resolve
 from ringwise.core.coordinator.transactions.part import ABORTED, CONFIRMED, HAS_SYNCED_INTENT
 from ringwise.core.coordinator.transactions.participant import OLD_SHARE, MustYield, Participant
 from ringwise.core.errors import (
@@ -40,6 +42,7 @@ from ringwise.core.peers.messages import (
     ALIVE,
     BEGIN,
     COMMIT,
+    PLACE,
     PREPARE,
     RELEASE,
     RUN,
@@ -49,6 +52,7 @@ from ringwise.core.peers.messages import (
     PartRequest,
     encode,
 )
+from ringwise.core.replica.intents import Intent, Placement
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 from ringwise.core.sink import Then
 
@@ -129,6 +133,9 @@ class Attempt(NodeProtocol):
         self.phase, self.decision, self._prefix = RUNNING, self._new_decision(), bucket.prefix
         self.since_ms = self._used_ms = self._alive_ms = self._now.now_ms
         self._parts: dict[bytes, tuple[bytes, NodeId]] = {}  # by the name of the group: a key of it, and its holder
+        self.is_copying = False  # its command does, which may take any time
+        self._placement: Placement | None = None
+        self._is_silent = False  # so that its parts let go by themselves
         self._holders: set[NodeId] = set()
         self._due: deque[Callable[[], None]] = deque()
         self._under_way, self._is_sending = 0, False
@@ -166,37 +173,51 @@ class Attempt(NodeProtocol):
             requests[name] = BEGIN if is_new else RUN, packed
         self._ask_all(requests, lambda outcomes: then(self._failure_in(outcomes) or outcomes), holds_nothing)
 
-    def commit(self, used: Collection[bytes], then: Callable[[Failure | None], None]) -> None:
+    def commit(
+        self, used: Collection[bytes], placement: Placement | None, then: Callable[[Failure | None], None]
+    ) -> None:
         """`used`: the groups on which the result rests. The failure is UnknownOutcome, or else nothing was done."""
         if self.phase is not RUNNING:
             then(Busy(ABORTED))
             return
-        self.phase = PREPARING
-        self._ask_all(dict.fromkeys(used, (PREPARE, b"")), partial(self._prepared, then))
+        self.phase, self._placement = PREPARING, placement
+        requests = dict.fromkeys(used, (PREPARE, placement.encode() if placement else b""))
+        if placement is not None:
+            del requests[self._bucket.group_of(placement.key)]
+        self._ask_all(requests, partial(self._prepared, then))
 
     def _prepared(self, then: Callable[[Failure | None], None], outcomes: Outcomes) -> None:
         failure = self._failure_in(outcomes)
         if failure is None and self._prefix not in self._live:
             failure = Flushed()
         changed = [name for name, outcome in outcomes.items() if outcome != CONFIRMED]
-        if failure is not None or not changed:
+        if failure is not None or not (changed or self._placement):
             self.abort()
             then(Busy(ABORTED) if failure and failure.code == UnknownOutcome.code else failure)
+            return
+        self.phase, go_on = DECIDING, partial(self._decide, changed, HAS_SYNCED_INTENT in outcomes.values(), then)
+
+        def placed(outcome: Outcomes) -> None:
+            # A part that has not got the request would keep the group, of which the decision needs an answer.
+            self._is_silent = self._failure_in(outcome) is not None
+            go_on(int(self._is_silent))
+
+        if self._placement is None:
+            go_on(0)
         else:
-            self.phase = DECIDING
-            self._decide(changed, HAS_SYNCED_INTENT in outcomes.values(), then, 0)
+            self._ask_all({self._bucket.group_of(self._placement.key): (PLACE, b"")}, placed)
 
     def _decide(
         self, changed: list[bytes], is_synced: bool, then: Callable[[Failure | None], None], tries: int
     ) -> None:
-        """After a failure, it proposes an abort, which tells what has become of the commit."""
+        """After a failure, it does as anybody who finds an intent, which tells what has become of the commit."""
 
         def decided(decision: bool | Failure) -> None:
-            is_refused = not tries and isinstance(decision, Failure) and decision.code == QuorumNotReached.code
+            is_refused = isinstance(decision, Failure) and decision.code == QuorumNotReached.code
             if decision is True:
                 self.phase = STORING
                 self._ask_all(dict.fromkeys(changed, (COMMIT, b"")), partial(self._stored, then))
-            elif decision is False or is_refused:
+            elif decision is False or (is_refused and not (tries or self._placement)):
                 self.abort()
                 then(decision or Busy(ABORTED))
             elif tries + 1 < DECISION_TRIES:
@@ -205,14 +226,17 @@ class Attempt(NodeProtocol):
                 self._end()
                 then(UnknownOutcome(2, 1, WHOLE_OR_NOT))
 
-        run = self._transactions.routes.run
-        decide(run, self._bucket, self.decision, decided, commits=not tries, is_synced=is_synced)
+        run, bucket, key = self._transactions.routes.run, self._bucket, self.decision
+        if tries:
+            resolve(run, bucket, Intent(bucket.slot_of(key), bucket.row_key(key), is_synced, self._placement), decided)
+        else:
+            decide(run, bucket, key, decided, commits=True, is_synced=is_synced)
 
     def _stored(self, then: Callable[[Failure | None], None], outcomes: Outcomes) -> None:
         """Any other step on a group finishes the intent that its holder has not stored, but only on a majority."""
         self.abort()  # the parts that were not used
         left = [self._parts[name][0] for name, outcome in outcomes.items() if outcome != CONFIRMED]
-        if left and (self._level.w != MAJORITY or self._level.write_scope == EACH):
+        if (left or self._is_silent) and (self._level.w != MAJORITY or self._level.write_scope == EACH):
             then(UnknownOutcome(2, 1, WHOLE_OR_NOT))
             return
         errors: list[Failure | None] = []
@@ -245,10 +269,12 @@ class Attempt(NodeProtocol):
             is_busy = self._long_steps.since_ms(asked.slot, asked.started_ms) > asked.started_ms
             if is_busy and self._peers.is_up(asked.holder):
                 self._peers.renew(asked.holder, asked)
+        if self.is_copying:
+            self._used_ms = now_ms
         is_idle = now_ms - self._used_ms > config.script_ms_max + IDLE_TIMEOUTS * self._timeout_ms
         if is_idle and self.phase is RUNNING and not self._under_way:
             self.abort()
-        elif now_ms - self._alive_ms >= ALIVE_SHARE * config.request_timeout_ms:
+        elif now_ms - self._alive_ms >= ALIVE_SHARE * config.request_timeout_ms and not self._is_silent:
             self._alive_ms = now_ms
             self._tell_all(ALIVE)
 
@@ -258,6 +284,10 @@ class Attempt(NodeProtocol):
         """Only a holder in this data centre reserves a majority here, which the steps at local levels meet (R12)."""
         owners = [*filter(self._peers.is_up, self._topology.serving[self._bucket.slot_of(key)])]
         return min(owners, key=lambda each: (each in self._topology.distant, each in self.avoided), default=None)
+
+    def avoid_holder_of(self, key: bytes) -> None:
+        """In later attempts."""
+        self.avoided.add(self._parts[self._bucket.group_of(key)][1])
 
     def _failure_in(self, outcomes: Outcomes) -> Failure | None:
         for name, outcome in outcomes.items():

@@ -1,6 +1,7 @@
 """The part of a step across groups that lies in one group (R17). It has a hold of its own (updates/group_hold.py).
 
     QUEUED ─▶ RUNNING ⇄ RAN ─▶ PREPARING ─┬─ it changes nothing: the owners confirm their promise ─────────▶ ENDED
+                                          ├─ it places a copy: an ordinary accept and write ───────────────▶ ENDED
                                           └─ they accept its intent ─▶ PREPARED ─▶ STORING, or it is dropped ─▶ ENDED
 
 Invariants
@@ -18,7 +19,7 @@ from typing import Any, ClassVar, Protocol
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.errors import Busy, Failure
 from ringwise.core.operations.group import Drafts, WideStep
-from ringwise.core.replica.intents import Intent
+from ringwise.core.replica.intents import Intent, Placement
 from ringwise.core.sink import Sink
 
 Stage = Enum("Stage", "QUEUED RUNNING RAN PREPARING PREPARED STORING ENDED")
@@ -73,6 +74,8 @@ class Part(Sink):
     stage: Stage = QUEUED
     is_anew: bool = True  # its holder has dropped its drafts
     is_synced: bool = False
+    is_last: bool = False  # it places a copy, and is stored without an intent
+    placement: Placement | None = None  # of another part
     is_given_up: bool = False
     is_waiting: bool = True  # for the reservation of its group
     asked_ms: float = 0.0  # when the last request has come, if its step holds other groups
@@ -80,7 +83,8 @@ class Part(Sink):
 
     @property
     def intent(self) -> Intent:
-        return Intent(self.bucket.slot_of(self.decision), self.bucket.row_key(self.decision), self.is_synced)
+        bucket = self.bucket
+        return Intent(bucket.slot_of(self.decision), bucket.row_key(self.decision), self.is_synced, self.placement)
 
     @property
     def may_wait_for_others(self) -> bool:
@@ -99,9 +103,9 @@ class Part(Sink):
         self.commands.change(packed)
         self.holder.run_further()
 
-    def prepare(self) -> None:
+    def prepare(self, placement: Placement | None, is_last: bool) -> None:
         assert self.stage is RAN and self.holder is not None
-        self.stage = PREPARING
+        self.stage, self.placement, self.is_last = PREPARING, placement, is_last
         self.holder.prepare_part()
 
     def end(self, decision: bool | Failure) -> None:

@@ -18,7 +18,7 @@ from math import inf
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.consistency import level_named
 from ringwise.core.coordinator.routes import Routes
-from ringwise.core.coordinator.transactions.decisions import decide
+from ringwise.core.coordinator.transactions.decisions import resolve
 from ringwise.core.coordinator.transactions.part import ABORTED, PREPARED, RAN, STORING, Commands, Part, PartStep
 from ringwise.core.errors import Busy, Failure, Flushed
 from ringwise.core.operations.table import COMMANDS
@@ -28,6 +28,7 @@ from ringwise.core.peers.messages import (
     ALIVE,
     BEGIN,
     COMMIT,
+    PLACE,
     PREPARE,
     RELEASE,
     RUN,
@@ -35,6 +36,7 @@ from ringwise.core.peers.messages import (
     PartRequest,
     encode,
 )
+from ringwise.core.replica.intents import placement_in
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 from ringwise.core.slices import Work
 
@@ -107,8 +109,8 @@ class Participant(NodeProtocol):
             part.reply, part.asked_ms = reply, self._now.now_ms
             if request.kind == RUN:
                 part.run_further(request.commands)
-            elif request.kind == PREPARE:
-                part.prepare()
+            elif request.kind in (PREPARE, PLACE):
+                part.prepare(placement_in(request.commands), is_last=request.kind == PLACE)
             else:
                 part.end(True)
 
@@ -176,5 +178,6 @@ class Participant(NodeProtocol):
             )
             if prepared:
                 step.is_ending, first, is_synced = True, prepared[0], any(each.is_synced for each in prepared)
-                then = partial(self._end, step)
-                decide(self._routes.run, first.bucket, first.decision, then, commits=False, is_synced=is_synced)
+                resolve(
+                    self._routes.run, first.bucket, first.intent._replace(is_synced=is_synced), partial(self._end, step)
+                )

@@ -21,7 +21,7 @@ from collections.abc import Callable
 from functools import partial
 
 from ringwise.core.consistency import LOCAL, LOCAL_STRONG, STRONG
-from ringwise.core.coordinator.transactions.decisions import decide
+from ringwise.core.coordinator.transactions.decisions import resolve
 from ringwise.core.coordinator.transactions.part import PREPARING, Part
 from ringwise.core.coordinator.updates.agreement import Agreement, Promise
 from ringwise.core.coordinator.updates.group_fetch import GroupFetch
@@ -43,12 +43,12 @@ from ringwise.core.coordinator.updates.hold import (
 from ringwise.core.coordinator.updates.step_records import is_same_record
 from ringwise.core.coordinator.updates.used_key import Afters, Sharing, UsedKey
 from ringwise.core.data.collections.page_faults import COLD_RUNS_MAX, PageCold, PageUnreadable, without_waiting
-from ringwise.core.data.keys import BUCKET_BYTES, key_of
+from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.data.merging.lifetime import lifetime
 from ringwise.core.data.record import CHECKSUM_BYTES
 from ringwise.core.errors import Busy, Failure, Flushed, UnknownOutcome, as_unknown
 from ringwise.core.operations.large_copy import Unstaged
-from ringwise.core.operations.table import DECIDE
+from ringwise.core.operations.table import DECIDE, HAS_PLACED
 from ringwise.core.peers.chunks import encode_chunk
 from ringwise.core.peers.messages import NodeId
 from ringwise.core.replica.intents import intent_in
@@ -284,9 +284,9 @@ class GroupHold:
 
     def _may_look(self, used: list[UsedKey]) -> bool:
         """Whether a look could be enough for steps that have changed nothing. It is not for an expired key: a late holder may
-        have extended it in time, and only a ballot keeps that from taking effect."""
+        have extended it in time, and only a ballot keeps that from taking effect. The same holds for a late placement (R17)."""
         run = self._run
-        if run.own_part is not None:
+        if run.own_part is not None or any(each.step.name == HAS_PLACED for each in self._hold.running):
             return False
         if run.wants_list or run.ends_other_lane or run.unstaged or not self._held.may_look(self._hold):
             return False
@@ -315,8 +315,7 @@ class GroupHold:
             for held in run.used_keys.values():
                 held.is_read = False
         if intent is not None:  # its holder has lost the reservation, so nobody waits for its coordinator
-            key, run_step = key_of(intent.rkey), self._holds.run
-            decide(run_step, run.bucket, key, self._go_on_with_intent, commits=False, is_synced=intent.is_synced)
+            resolve(self._holds.run, run.bucket, intent, self._go_on_with_intent)
         elif promise.is_crossed and not (run.pending or run.ends_other_lane):
             self._end_other_lane()
         else:
@@ -439,7 +438,7 @@ class GroupHold:
         agreement.accept(changes, may_be_stored=self._is_proposed and is_alike)
 
     def chosen(self, stored_at: NodeId) -> None:
-        if self._is_proposed and (part := self._run.part) is not None:
+        if self._is_proposed and (part := self._run.part) is not None and not part.is_last:
             part.has_intent()
         else:
             self._store_chosen(stored_at)

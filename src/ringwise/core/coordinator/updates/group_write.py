@@ -47,7 +47,7 @@ def changes_of(run: GroupRun, keys: HeldKeys, used: list[UsedKey], is_agreed: bo
                 rows.append((held.slot, held.rkey, *collection_sync.as_sent(held.base_of(after), after)))
                 is_alike = is_alike and rows[-1][2] != OFFERED  # an owner without the copy would store the rest
             proposed[held.rkey], is_alike = after, is_alike and held.is_alike
-    if rows and (part := run.part) is not None:
+    if rows and (part := run.part) is not None and not part.is_last:
         part.is_synced, is_alike = run.is_linearizable, False
         rows.insert(0, part.intent.as_row())
     changes = encode_chunk(*zip(*rows, strict=True)) if rows else run.pending
