@@ -223,7 +223,7 @@ class Node:
         self.routes = self._event_routes.routes
         steps = partial(commands, self)
         self.forward_receiver = ForwardReceiver(shared, reads, self.writes, self.routes, steps)
-        self.participant = Participant(shared, self.routes, partial(part_commands, self))
+        self.participant = Participant(shared, self.routes, step_acceptor, partial(part_commands, self))
         self.transactions = Transactions(shared, self.routes, self.participant)
         self.kept_replies = KeptReplies(peers, config.request_timeout_ms, started_ms)
         self.merging = MergeFunctions(shared, self.reads, self.writes, merger or NoMerger())

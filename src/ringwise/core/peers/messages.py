@@ -722,7 +722,8 @@ class BackupStage(_Message, frozen=True, tag=76):
 
 
 # RELEASE: the step has committed, and needs no part any more. PLACE: prepares and stores its last part at once.
-BEGIN, RUN, PREPARE, COMMIT, ABORT, RELEASE, ALIVE, PLACE = range(8)
+# WATCH is about no part, but about the keys that match a pattern.
+BEGIN, RUN, PREPARE, COMMIT, ABORT, RELEASE, ALIVE, PLACE, WATCH = range(9)
 
 
 class PartRequest(_Message, frozen=True, tag=122):

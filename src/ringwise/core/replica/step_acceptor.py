@@ -22,7 +22,7 @@ from collections import deque
 from collections.abc import Callable, Iterable
 from enum import Enum
 from functools import partial
-from itertools import compress, takewhile
+from itertools import chain, compress, takewhile
 from math import inf
 
 from msgspec import Struct, structs
@@ -35,7 +35,7 @@ from ringwise.core.data.merging.linearizable import is_linearizable, is_set_asid
 from ringwise.core.data.merging.register import NO_BALLOT, ballot_of, node_in, stamp_of
 from ringwise.core.hybrid_clock import stamp_at
 from ringwise.core.peers import messages
-from ringwise.core.peers.chunks import Chunk, Row, decode_chunk, encode_chunk
+from ringwise.core.peers.chunks import Chunk, Row, decode_chunk, encode_chunk, rkeys_in
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import (
     AcceptStep,
@@ -49,6 +49,7 @@ from ringwise.core.peers.messages import (
     Write,
     encode,
 )
+from ringwise.core.replica.phantoms import Phantoms
 from ringwise.core.replica.replica import Replica
 from ringwise.core.replica.reservations import Reservations
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
@@ -88,6 +89,7 @@ class GroupVotes(Struct, eq=False, gc=False):
     may_change: bool = False  # the holder of an open step may propose changes
     is_synced: bool = False  # it has had a linearizable step
     guarded: set[bytes] | None = None  # the row keys that such steps have used, until none is open
+    used: tuple[list[bytes], ...] | None = ()  # the row keys in the prepares of the open step; None after a start
 
     @property
     def is_open(self) -> bool:
@@ -151,6 +153,7 @@ class StepAcceptor(NodeProtocol):
         self._early: list[Callable[[], None]] | None = []  # calls that wait until the rows are loaded
         self._loading = self._load_tries = 0
         self.waiting: deque[_AfterLog] = deque()
+        self.phantoms = Phantoms()
 
     @property
     def is_loaded(self) -> bool:
@@ -168,6 +171,14 @@ class StepAcceptor(NodeProtocol):
 
     def lanes(self, name: bytes) -> list[GroupVotes]:
         return [self.groups[lane] for lane in (name, name + LOCAL_LANE) if lane in self.groups]
+
+    def keys_in_use(self) -> list[bytes] | None:
+        """The row keys of the open steps, as far as their holders have told them; None if a start has lost some."""
+        groups = [each for name in sorted(self._open) for each in self.lanes(name)]
+        if not self.is_loaded or any(each.used is None for each in groups):
+            return None
+        pending = [rkeys_in(each.changes) for each in self.pending.values()]
+        return [*chain(*pending, *(rkeys for each in groups for rkeys in each.used or ()))]
 
     def settled(self, name: bytes, scope: int) -> bytes:
         return group.settled if (group := self.groups.get(lane_of(name, scope))) else NO_BALLOT
@@ -279,6 +290,10 @@ class StepAcceptor(NodeProtocol):
             group.must_tell |= message.must_tell
             self._accept(group, ballot, message.epoch, message.changes)
             return StepVote(message.id)
+        if message.rkeys and group.used is not None and message.rkeys not in group.used:
+            group.used += (message.rkeys,)
+        if self.phantoms.watches:
+            self.phantoms.note(message.rkeys)
         if not message.only_reads:
             if not (group.is_row_open or holder == self._peers.me):
                 self._log(group)
@@ -342,6 +357,8 @@ class StepAcceptor(NodeProtocol):
                 group.epoch, group.since_ms = epoch, self._now.now_ms
             group.accepted, group.changes = ballot, changes
             self.pending[group.lane] = group
+            if self.phantoms.watches:
+                self.phantoms.note(rkeys_in(changes))
         assert group.settled <= group.accepted <= group.promised, "it accepts only what it has promised"
         assert bool(group.changes) is (group.accepted > group.settled), "changes are pending until they are settled"
         self._log(group)
@@ -478,6 +495,7 @@ class StepAcceptor(NodeProtocol):
         other = self.groups.get(group.name if group.scope == LOCAL else group.name + LOCAL_LANE)
         if other is None or not other.is_open:
             self._open.discard(group.name)
+        group.used = ()
         if group.guarded:
             self._shared.guarded.remove(group.guarded)
             group.guarded = None
@@ -564,6 +582,7 @@ class StepAcceptor(NodeProtocol):
             group.promised = self._floor
             if group.is_row_open:  # the ballot may have been any below the ceiling
                 group.asked = group.near = max(group.asked, self._floor)
+                group.used = None
             if marked := [*_marked_in(group.changes)]:
                 self._guard(group, marked)
         self._open.update(group.name for group in self.groups.values() if group.is_open)

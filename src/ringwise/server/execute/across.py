@@ -16,8 +16,9 @@ from itertools import chain, islice
 from math import inf
 from random import Random
 
-from ringwise.core.consistency import LOCAL, STRONG, Level, covering
+from ringwise.core.consistency import LOCAL, QUORUM, STRONG, Level, covering, without_fallbacks
 from ringwise.core.coordinator.transactions.coordinator import Attempt
+from ringwise.core.coordinator.transactions.listings import Listing
 from ringwise.core.coordinator.transactions.part import ABORTED
 from ringwise.core.errors import Busy, Failure, OverLimit
 from ringwise.core.operations.group import Drafts, NeedsMore, NoStep
@@ -91,6 +92,14 @@ def run_across(
     return result
 
 
+def _has_phantoms(replies: Replies) -> Plan[bool]:
+    """Whether agreed steps have used further keys that the run may have listed or missed."""
+    is_new = False
+    for pattern in replies.patterns:
+        is_new |= yield from wait(replies.listings[pattern].ask)
+    return is_new
+
+
 class _Step:
     def __init__(
         self,
@@ -107,6 +116,7 @@ class _Step:
         self._until_ms = view.node.now.now_ms + self._patience_ms
         self._script = lines[0][1] if len(lines) == 1 and view.call.table.is_script(lines[0]) else b""
         self._named: Sequence[bytes] = view.call.table.keys_of(lines[0]) if self._script else ()
+        self._patterns: list[bytes] = []  # that an earlier attempt has wanted to list
         self._written: set[bytes] = set()
         self._task = copy(NO_TASK).of_client(view.call.client)
         self._task.lines = lines if copies else []
@@ -148,6 +158,7 @@ class _Step:
         """`first`: a key for whose group it waits before it takes any other one."""
         view, node = self._view, self._node
         replies = Replies(node.scripts.usual_replies(self._script) if self._script else {})
+        yield from self._list(attempt, replies, self._patterns)
         if first is not None:
             yield from wait(partial(attempt.run, replies.only_hold(node.bucket.group_of(first), first)))
         until_ms = inf
@@ -159,15 +170,19 @@ class _Step:
             if isinstance(result, Unfetched | Unstaged):
                 yield from self._copy.provide(result, attempt, level)
                 continue
-            changes, wanted = replies.changes(node.now.wall_ms), replies.wanted_listings()
-            if not (changes or wanted):
-                break
+            wanted = [each for each in replies.patterns if each not in replies.listings]
             if node.now.now_ms > until_ms + self._copy.spent_ms:
                 raise Busy(TOO_SLOW)
-            replies.take((yield from wait(partial(attempt.run, changes))))
+            if wanted and not replies.groups:
+                yield from self._list(attempt, replies, wanted)
+            elif changes := replies.changes(node.now.wall_ms):
+                replies.take((yield from wait(partial(attempt.run, changes))))
+            elif wanted:
+                self._patterns = [*replies.patterns]
+                raise Busy(ABORTED)
+            elif not (yield from _has_phantoms(replies)):
+                break
             until_ms = min(until_ms, node.now.now_ms + RUN_TIMEOUTS * node.config.request_timeout_ms)
-            for pattern in wanted:
-                replies.listings[pattern] = yield from matching_keys(view.call, pattern)
         assert result is not None, "a run that has guessed has something to send"
         if replies.placement is not None and not replies.is_placed:
             attempt.avoid_holder_of(replies.placement.key)
@@ -179,6 +194,15 @@ class _Step:
         if self._script:
             node.scripts.note_replies(self._script, replies.noted)
         return result
+
+    def _list(self, attempt: Attempt, replies: Replies, patterns: list[bytes]) -> Plan[None]:
+        """Before it holds any group: a scan takes long, and may have to wait for a step on any key."""
+        for pattern in patterns:
+            listing = replies.listings[pattern] = Listing(self._node.topology, self._node.bucket, attempt, pattern)
+            yield from wait(listing.ask)
+            attempt.is_working = True
+            listing.scanned = yield from matching_keys(self._view.call, pattern, without_fallbacks(QUORUM))
+            attempt.is_working = False
 
     def _run_lines(
         self, replies: Replies, seed: int, time: Value, wall_ms: int

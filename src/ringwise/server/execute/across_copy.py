@@ -30,7 +30,7 @@ class AcrossCopy:
 
     def provide(self, need: Unfetched | Unstaged, attempt: Attempt, level: Level) -> Plan[None]:
         """Raises Busy if the step needs another attempt."""
-        now, attempt.is_copying = self._view.node.now, True
+        now, attempt.is_working = self._view.node.now, True
         began_ms = now.now_ms
         if isinstance(need, Unstaged):
             if not self._keeps_groups:
@@ -38,7 +38,7 @@ class AcrossCopy:
             yield from wait(partial(need.stage, level))
         else:
             yield from self._fetch(need, attempt, level)
-        attempt.is_copying = False
+        attempt.is_working = False
         self.spent_ms += now.now_ms - began_ms
         if attempt.phase is ENDED:
             raise Busy(ABORTED)

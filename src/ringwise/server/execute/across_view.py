@@ -15,6 +15,7 @@ from typing import Any, Concatenate, ParamSpec, TypeVar, cast
 
 from msgspec import msgpack
 
+from ringwise.core.coordinator.transactions.listings import Listing
 from ringwise.core.data.collections.indexed_collection import indexed_if_large
 from ringwise.core.data.merging.outline import is_outline
 from ringwise.core.data.merging.versions import context_of
@@ -26,6 +27,7 @@ from ringwise.core.operations.large_copy import place_staged
 from ringwise.core.operations.table import OPERATIONS, name_of
 from ringwise.core.peers.scripts import RunReplies
 from ringwise.core.replica.intents import Placement
+from ringwise.core.slices import paced
 from ringwise.server.commands.key_events import kind_of_change
 from ringwise.server.errors import CommandError
 from ringwise.server.execute.arguments import can_be
@@ -88,7 +90,8 @@ class Replies:
         self._counts: dict[str, int] = {}  # of the commands of the present run, by name
         self.groups: dict[bytes, _Group] = {}  # by name
         self.used: dict[bytes, _Group] = {}  # in the present run
-        self.listings: dict[bytes, list[bytes] | None] = {}  # by pattern; None: it is wanted
+        self.listings: dict[bytes, Listing] = {}  # by pattern
+        self.patterns: dict[bytes, None] = {}  # that the present run has listed
         self.has_guessed = False
         self.placement: Placement | None = None  # of the present run
         self.is_placed = False  # else the holder of its key lacks the copy
@@ -98,8 +101,13 @@ class Replies:
     def begin_run(self) -> None:
         for group in self.used.values():
             group.items, group.known = [], 0
-        self.used, self.has_guessed, self.noted, self._counts, self.placement = {}, False, {}, {}, None
+        self.used, self.has_guessed, self.noted, self._counts = {}, False, {}, {}
+        self.patterns, self.placement = {}, None
         self._guesses_left = self._guesses_max = min(GUESSES_FACTOR * self._guesses_max, GUESSES_MAX)
+
+    def allow_guesses(self, count: int) -> None:
+        """For items that depend on no other reply."""
+        self._guesses_left += count
 
     def to(self, name: bytes, key: bytes, item: Item) -> bytes | None:
         """Adds an item to those of a group. Returns its reply, if that is known. Raises NeedsMore and OverLimit."""
@@ -139,9 +147,6 @@ class Replies:
                 changes[name] = group.key, msgpack.encode(Change(sent_ms, group.known, group.items[group.known :]))
                 self.groups[name], group.sent = group, group.items
         return changes
-
-    def wanted_listings(self) -> list[bytes]:
-        return [pattern for pattern, found in self.listings.items() if found is None]
 
     def only_hold(self, name: bytes, key: bytes) -> dict[bytes, tuple[bytes, bytes]]:
         """The same, for a part without commands."""
@@ -190,13 +195,19 @@ class AcrossView(GroupView, kw_only=True):
         return replies.or_guess(command.name, name, reply) or NULL[protocol]
 
     def listed(self, pattern: bytes) -> list[bytes]:
-        """No part holds the keys that might match, so these are what a scan has found, with the changes of the step."""
-        found = self.replies.listings.setdefault(pattern, None)
-        self.replies.has_guessed |= found is None
-        written = sorted(self.written)
-        exist = [self.replies.to(self.bucket.group_of(key), key, (LINE_2, (b"EXISTS", key))) for key in written]
-        others = [key for key in found or () if key not in self.written]
-        return others + [key for key, reply in zip(written, exist, strict=True) if reply == b":1\r\n"]
+        """What a scan has found. About the keys that this step or others have used since, their parts are asked."""
+        self.replies.patterns[pattern] = None
+        if (listing := self.replies.listings.get(pattern)) is None:
+            self.replies.has_guessed = True
+            return []
+        asked = sorted(doubted := self.written | listing.reported)
+        self.replies.allow_guesses(len(asked))
+        exist = [self.replies.to(self.bucket.group_of(key), key, (LINE_2, (b"EXISTS", key))) for key in paced(asked)]
+        scanned = {*listing.scanned}
+        present = [
+            key for key, reply in zip(asked, exist, strict=True) if (reply == b":1\r\n" if reply else key in scanned)
+        ]
+        return sorted((scanned - doubted).union(present))
 
     def fingerprint(self, key: bytes) -> bytes | None:
         reply = self._ask(FINGERPRINT, key)

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from functools import partial
 from math import inf
 
+from ringwise.core.consistency import Level
 from ringwise.core.coordinator.keyspace.scan import Page
 from ringwise.server.commands.pages import matcher_of
 from ringwise.server.errors import CommandError
@@ -26,6 +27,7 @@ class Walk:
     cursor: int = 0
     end: float = inf
     is_over: bool = False
+    level: Level | None = None  # in the place of the call's
 
     def page(self, names: int = 0, names_only: bool = True) -> Plan[Page | None]:
         """The next one, or None after the last. Each but the first of a command is read in a turn of its own."""
@@ -36,14 +38,16 @@ class Walk:
             yield from wait(call.client.in_next_turn)
         else:
             call.hold_back_others()
-        request = partial(call.node.scan, self.cursor, names or PAGE_NAMES, call.level, names_only=names_only)
+        request = partial(
+            call.node.scan, self.cursor, names or PAGE_NAMES, self.level or call.level, names_only=names_only
+        )
         page: Page = yield from wait(request)
         self.cursor, self.is_over = page.cursor, not 0 < page.cursor < self.end
         return page
 
 
-def matching_keys(call: Call, pattern: bytes) -> Plan[list[bytes]]:
-    matches, matching, walk = matcher_of(pattern), list[bytes](), Walk(call)
+def matching_keys(call: Call, pattern: bytes, level: Level | None = None) -> Plan[list[bytes]]:
+    matches, matching, walk = matcher_of(pattern), list[bytes](), Walk(call, level=level)
     size = 0
     while page := (yield from walk.page()):
         matching += (found := [key for key, _ in page.found if matches is None or matches(key)])

@@ -35,6 +35,7 @@ from ringwise.core.errors import (
     TooLate,
     UnknownOutcome,
 )
+from ringwise.core.operations.decision import decision_key
 from ringwise.core.operations.table import READ_LATEST, Step
 from ringwise.core.peers.link import Link, Request
 from ringwise.core.peers.messages import (
@@ -133,7 +134,7 @@ class Attempt(NodeProtocol):
         self.phase, self.decision, self._prefix = RUNNING, self._new_decision(), bucket.prefix
         self.since_ms = self._used_ms = self._alive_ms = self._now.now_ms
         self._parts: dict[bytes, tuple[bytes, NodeId]] = {}  # by the name of the group: a key of it, and its holder
-        self.is_copying = False  # its command does, which may take any time
+        self.is_working = False  # its command copies or scans, which may take any time
         self._placement: Placement | None = None
         self._is_silent = False  # so that its parts let go by themselves
         self._holders: set[NodeId] = set()
@@ -145,11 +146,7 @@ class Attempt(NodeProtocol):
     def _new_decision(self) -> bytes:
         """This node owns it if it can, which saves a round trip."""
         for _ in range(SLOT_TRIES):
-            key = b"decision:%b:%x:%x" % (
-                self._dots.prefix.hex().encode(),
-                self._clock.issue(),
-                self._rng.getrandbits(32),
-            )
+            key = decision_key(self._dots.prefix, self._clock.issue(), self._rng.getrandbits(32))
             if self._peers.me in self._topology.serving[self._bucket.slot_of(key)]:
                 break
         return key
@@ -269,7 +266,7 @@ class Attempt(NodeProtocol):
             is_busy = self._long_steps.since_ms(asked.slot, asked.started_ms) > asked.started_ms
             if is_busy and self._peers.is_up(asked.holder):
                 self._peers.renew(asked.holder, asked)
-        if self.is_copying:
+        if self.is_working:
             self._used_ms = now_ms
         is_idle = now_ms - self._used_ms > config.script_ms_max + IDLE_TIMEOUTS * self._timeout_ms
         if is_idle and self.phase is RUNNING and not self._under_way:
@@ -321,12 +318,28 @@ class Attempt(NodeProtocol):
             self._send_due()
 
         self._due += [
-            partial(self._ask, name, *each, holds_nothing, partial(note, name)) for name, each in requests.items()
+            partial(self._ask, *self._parts[name], *each, holds_nothing, partial(note, name))
+            for name, each in requests.items()
         ]
         if requests:
             self._send_due()
         else:
             then(outcomes)
+
+    def ask_members(self, members: list[NodeId], kind: int, packed: bytes, then: Callable[[Outcomes], None]) -> None:
+        """Those that are up. `then` gets all their answers, by node."""
+        asked, answers = [*filter(self._peers.is_up, members)], Outcomes()
+
+        def note(member: NodeId, answer: bytes | Failure) -> None:
+            answers[member] = answer
+            if len(answers) == len(asked):
+                then(answers)
+
+        self._holders.update(asked)
+        for member in asked:
+            self._ask(b"", member, kind, packed, False, partial(note, member))
+        if not asked:
+            then(answers)
 
     def _send_due(self) -> None:
         if not self._is_sending:
@@ -337,9 +350,15 @@ class Attempt(NodeProtocol):
             self._is_sending = False
 
     def _ask(
-        self, name: bytes, kind: int, packed: bytes, holds_nothing: bool, then: Callable[[bytes | Failure], None]
+        self,
+        key: bytes,
+        holder: NodeId,
+        kind: int,
+        packed: bytes,
+        holds_nothing: bool,
+        then: Callable[[bytes | Failure], None],
     ) -> None:
-        (key, holder), peers = self._parts[name], self._peers
+        peers = self._peers
         head = peers.next_id(), self._clock.last, kind, self.decision
         request = PartRequest(
             *head, self.began, self._bucket.number, key, self._level.name.encode(), packed, holds_nothing

@@ -14,6 +14,9 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
 from math import inf
+from typing import NamedTuple
+
+from msgspec import msgpack
 
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.consistency import level_named
@@ -32,18 +35,31 @@ from ringwise.core.peers.messages import (
     PREPARE,
     RELEASE,
     RUN,
+    WATCH,
     PartReply,
     PartRequest,
     encode,
 )
 from ringwise.core.replica.intents import placement_in
+from ringwise.core.replica.phantoms import NOTED_MAX
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
+from ringwise.core.replica.step_acceptor import StepAcceptor
 from ringwise.core.slices import Work
 
 Reply = Callable[[bytes | Failure], None]
 LONG_SHARE, JITTER_SHARE = 0.25, 0.5  # of a request timeout
 ENDED_AT_ONCE = 64  # parts: a few milliseconds
 OLD_SHARE = 0.5  # of the time for which a tombstone is kept at least
+SHARED_ROUNDS = 2  # of a watch. Each further one keeps other steps back, for LONG_SHARE at most
+NOT_WATCHED = "the owners have lost track of the keys that the script lists, nothing was done; try again"
+
+
+class WatchRound(NamedTuple):
+    """Asks for the keys that a watch has noted (listings.py)."""
+
+    pattern: bytes
+    epoch: int
+    number: int  # 0 begins the watch
 
 
 class MustYield(Busy):
@@ -63,9 +79,12 @@ class _Step:
 
 
 class Participant(NodeProtocol):
-    def __init__(self, shared: SharedState, routes: Routes, commands: Callable[[Bucket], Commands]) -> None:
+    def __init__(
+        self, shared: SharedState, routes: Routes, acceptor: StepAcceptor, commands: Callable[[Bucket], Commands]
+    ) -> None:
         super().__init__(shared)
         self._routes, self._commands = routes, commands
+        self._acceptor, self._phantoms = acceptor, acceptor.phantoms
         self.steps: dict[bytes, _Step] = {}  # by the key of their decision; the oldest come first
         self._by_group: dict[bytes, list[Part]] = {}
         self._ending: deque[Work] = deque()
@@ -92,12 +111,19 @@ class Participant(NodeProtocol):
         if step is not None:
             step.heard_ms = self._now.now_ms
         if request.kind in (ALIVE, ABORT, RELEASE):
-            if step is not None and request.kind != ALIVE:
+            if request.kind == ALIVE:
+                self._phantoms.renew(request.decision, self._now.now_ms)
+                return
+            self._phantoms.end(request.decision)
+            if step is not None:
                 self._end(step, request.kind == RELEASE)
             return
         bucket = self._buckets.get(request.bucket)
         if bucket is None:
             reply(Flushed())
+            return
+        if request.kind == WATCH:
+            reply(self._watch(request.decision, bucket, msgpack.decode(request.commands, type=WatchRound)))
             return
         name = bucket.row_key(bucket.group_of(request.key))
         part = step.parts.get(name) if step else None
@@ -113,6 +139,17 @@ class Participant(NodeProtocol):
                 part.prepare(placement_in(request.commands), is_last=request.kind == PLACE)
             else:
                 part.end(True)
+
+    def _watch(self, decision: bytes, bucket: Bucket, asked: WatchRound) -> bytes | Failure:
+        now_ms = self._now.now_ms
+        if not asked.number and (in_use := self._acceptor.keys_in_use()) is not None:
+            self._phantoms.begin(decision, asked.pattern, bucket.prefix, in_use, now_ms)
+        watch = self._phantoms.watches.get((decision, asked.pattern))
+        if watch is None or asked.epoch != self._topology.epoch or len(watch.keys) > NOTED_MAX:
+            return Busy(NOT_WATCHED)
+        if asked.number >= SHARED_ROUNDS:
+            watch.exclusive_until_ms = now_ms + LONG_SHARE * self._config.request_timeout_ms
+        return msgpack.encode(sorted(watch.keys))
 
     def _begin(self, request: PartRequest, bucket: Bucket, name: bytes, reply: Reply) -> None:
         others, age = self._by_group.get(name, ()), (request.began, request.decision)
@@ -166,6 +203,7 @@ class Participant(NodeProtocol):
         for _ in range(min(len(self._ending), ENDED_AT_ONCE)):
             self._ending.popleft()()
         silent_ms = self._now.now_ms - self._timeout_ms
+        self._phantoms.tick(silent_ms)
         long_ms = self._now.now_ms - LONG_SHARE * self._config.request_timeout_ms
         for step in [each for each in self.steps.values() if each.since_ms < long_ms]:
             self._keep_busy(step)

@@ -66,7 +66,7 @@ from ringwise.core.errors import (
 )
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.group import Drafts, NeedsMore, WideStep
-from ringwise.core.operations.table import COMMANDS, DELETE, MISTAKES, READ_LATEST, Step, failure_of
+from ringwise.core.operations.table import COMMANDS, DECIDE, DELETE, MISTAKES, READ_LATEST, Step, failure_of
 from ringwise.core.replica.reservations import EVICTED, IN_GROUP, IN_REGISTER, Reservations
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 from ringwise.core.sink import NullSink, Sink
@@ -211,12 +211,23 @@ class Updates(NodeProtocol):
 
     def _reserve(self, hold: Hold) -> None:
         """With a prepare, if the first step is on one key, and will be agreed. HOT"""
-        first, prepare = hold.waiting[0], None
+        first, prepare, phantoms = hold.waiting[0], None, self._keys.acceptor.phantoms
+        if phantoms.watches and self._is_kept_back(hold):
+            self.reserving.reserve(hold, first.level, only_chooses=True)
+            phantoms.waiting.append(partial(self.begin, hold))
+            return
         is_agreed = (first.decides or first.key != hold.key) and not (first.step.is_several or first.step.only_reads)
         if is_agreed and hold.needs == NOTHING and not (hold.bucket.grouped or self._store.waits_for_sync):
             settled = self._keys.acceptor.settled(hold.rkey, EVERYWHERE)
             prepare = Prepare(first.key, hold.bucket.row_key(first.key), settled, first.level.synced)
         self.reserving.reserve(hold, first.level, False, prepare)
+
+    def _is_kept_back(self, hold: Hold) -> bool:
+        """R17: by a script that lists keys. That may need any part or decision to end, and must cost no step its deadline."""
+        now_ms = self._now.now_ms
+        has_time = now_ms - hold.waiting[0].arrived_ms < self._config.request_timeout_ms / 2
+        is_needed = any(each.step.is_part or each.step.name == DECIDE for each in hold.waiting)
+        return has_time and not is_needed and self._keys.acceptor.phantoms.keeps_back(hold.rkey, now_ms)
 
     def _try_to_look(self, hold: Hold) -> None:
         """At the end of the turn, when it is known whether all of its steps only read."""
