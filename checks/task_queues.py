@@ -160,8 +160,8 @@ def _end(program: Process) -> None:
 
 def run(
     trial: Trial, library: str, tasks: int, kills: int, on_redis: bool, pauses: bool, grouped: bool
-) -> tuple[Counter[int], int]:
-    """How often each task has run, and how many faults there were."""
+) -> tuple[Counter[int], int, float]:
+    """How often each task has run, how many faults there were, and the tasks a second."""
     all_servers = (_redis if on_redis else _ringwise)(trial, trial.directory / "servers")
     used = all_servers[-2:]
     programs = Run(trial, tasks, ABANDONED_S if kills else NEVER_S, int(grouped))
@@ -174,12 +174,16 @@ def run(
     faults: list[tuple[str, Callable[[], None]]] = []
     for whose, server in victims:
         faults += [(f"{whose} is killed", server.kill), *[(f"{whose} is paused", server.pause)] * pauses]
+    programs.wait_for(partial(_has_run, 1))
+    began_s, before = time.monotonic(), len(programs.counts())
     happened = programs.disturb(faults) if faults else 0
-    if programs.wait_for(partial(_has_run, tasks)):
+    have_all_run = programs.wait_for(partial(_has_run, tasks))
+    rate = (len(programs.counts()) - before) / (time.monotonic() - began_s)
+    if have_all_run:
         if not programs.wait_for(lambda _: sender.popen.poll() == 0):
             raise BenchmarkError(f"the sender does not get its results:\n{sender.tail()}")
         time.sleep(REPEATS_S)
-    return programs.counts(), happened
+    return programs.counts(), happened, rate
 
 
 def check(trial: Trial, tasks: int, only: list[str], kills: int, redis: bool, pause: bool, grouped: bool) -> None:
@@ -189,13 +193,13 @@ def check(trial: Trial, tasks: int, only: list[str], kills: int, redis: bool, pa
         fault = "killed and paused" if pause else "killed"
         cluster = f"Redis, {fault}" if redis else f"nodes {fault}" if faults else "healthy"
         with trial.part(f"{library}, {cluster}") as part:
-            runs, happened = run(part, library, tasks, faults, redis, pause, grouped)
+            runs, happened, rate = run(part, library, tasks, faults, redis, pause, grouped)
             lost, repeats = tasks - len(runs), runs.total() - len(runs)
             part.expect(not lost, f"{lost:,} tasks are lost")
             part.expect(faults or not repeats, f"{repeats:,} tasks were repeated without a fault")
-        rows.append([library, cluster, tasks, happened, lost, repeats])
+        rows.append([library, cluster, tasks, happened, lost, repeats, round(rate)])
         report.say(f"{library}, {cluster}: {lost:,} lost, {repeats:,} repeats")
-    trial.table("Tasks", ("library", "cluster", "tasks", "faults", "lost", "repeats"), rows, 2)
+    trial.table("Tasks", ("library", "cluster", "tasks", "faults", "lost", "repeats", "tasks a second"), rows, 2)
 
 
 if __name__ == "__main__":

@@ -101,14 +101,13 @@ def _move(
 ) -> Plan[Value]:
     """Outside a step these are a read and two steps, and the moves from one source exclude each other. If another command
     takes the element meanwhile, the move takes its copy back and begins again."""
-    if source == target:
+    if view.is_atomic:
+        return _move_at_once(view, source, target, from_left, to_left)
+    yield from view.exclude(source)
+    yield from view.fetch_outlines((source, target))
+    end = view.decode(elements, view.read(source)).end(from_left)
+    if end and is_outline(view.read(source)):
         end = yield from view.ask(source, lists.list_peek, from_left)
-    else:
-        yield from view.exclude(source)
-        yield from view.fetch_outlines((source, target))
-        end = view.decode(elements, view.read(source)).end(from_left)
-        if end and is_outline(view.read(source)):
-            end = yield from view.ask(source, lists.list_peek, from_left)
     while end:
         position, element = end
         copy = yield from view.ask(target, lists.list_put, view.collection_bytes_max, to_left, element)
@@ -118,6 +117,15 @@ def _move(
                 return element
         end = yield from view.ask(source, lists.list_peek, from_left)
     return None
+
+
+def _move_at_once(view: View, source: bytes, target: bytes, from_left: bool, to_left: bool) -> Value:
+    if (end := view.apply(source, lists.list_peek, from_left)) is None:
+        return None
+    position, element = end
+    view.change(target, lists.list_put, view.collection_bytes_max, to_left, element)
+    view.change(source, lists.list_drop, position, element)
+    return element
 
 
 def _right_to_left(

@@ -267,6 +267,11 @@ class AcrossView(GroupView, kw_only=True):
             self.replies.placement, self.replies.is_placed = Placement(cast("bytes", given[0]), key), reply == _PLACED
         return cast("T", msgpack.decode(_known([reply])[0]))
 
+    def change(self, key: bytes, operation: Callable[..., object], *given: bytes | int) -> None:
+        """Until its reply is known, the guess is that it succeeds."""
+        if (reply := self._operate(key, operation, *given)) is not None:
+            _value_in(reply)
+
     def delete(self, keys: Sequence[bytes]) -> Plan[int]:
         yield from ()
         return sum(map(msgpack.decode, _known([self._operate(key, strings.delete) for key in keys])))

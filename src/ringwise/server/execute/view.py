@@ -118,6 +118,10 @@ class View(Struct, eq=False):
         """Changes a key by a function of core/operations."""
         raise AssertionError("only a step changes a key at once")
 
+    def change(self, key: bytes, operation: Callable[..., object], *given: bytes | int) -> None:
+        """As `apply`, for a command that needs no result. Across groups, that saves a round (R17)."""
+        self.apply(key, operation, *given)
+
     def error_reply(self, failure: Failure) -> bytes:
         """The encoded reply to a command that has failed."""
         return error(failure.reply())
