@@ -28,6 +28,8 @@ NOT_FUZZED = {
     "server/execute/plan.py": "reads the reply that a step has packed, from a frame with a checksum",
     "server/execute/across_view.py": "reads the results that parts have packed, from frames with a checksum",
     "core/coordinator/transactions/decisions.py": "has one typed decoder, for the reply that a step has packed",
+    "core/coordinator/transactions/listings.py": "has one typed decoder, for a reply in a frame with a checksum",
+    "core/coordinator/transactions/participant.py": "has one typed decoder, for a request in a frame with a checksum",
     "storage/pages/free_list.py": "has one typed decoder, for a row whose checksum RocksDB has checked",
     "runtime/merging.py": "reads the pipe from its own child process",
     "runtime/merge_subprocess.py": "reads the pipe from its parent process",

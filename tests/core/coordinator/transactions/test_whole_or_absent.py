@@ -108,13 +108,13 @@ def decides(commits):
 
 
 PLANTED = {
-    "the next holder finishes every intent": ("a holder", "dies", group_hold, "decide", decides(True)),
-    "the next holder drops every intent": ("a holder", "dies", group_hold, "decide", decides(False)),
+    "the next holder finishes every intent": ("a holder", "dies", group_hold, "resolve", decides(True)),
+    "the next holder drops every intent": ("a holder", "dies", group_hold, "resolve", decides(False)),
     "a part aborts when its coordinator is silent": (
         "the coordinator",
         "is paused",
         participant,
-        "decide",
+        "resolve",
         decides(False),
     ),
     "the coordinator decides alone": ("the coordinator", "is paused", coordinator, "decide", decides(True)),
