@@ -41,7 +41,7 @@ class Votes(Protocol):
     """On the steps of groups (step_acceptor.py)."""
 
     def new_ballot(self) -> bytes: ...
-    def promise_with_grant(self, name: bytes, slot: int, ballot: bytes, guarded: bytes) -> bool: ...
+    def promise_with_grant(self, name: bytes, slot: int, ballot: bytes, rkey: bytes, is_synced: bool) -> bool: ...
     def withdraw(self, name: bytes, ballot: bytes) -> None: ...
     def after_log(self, then: Callable[[], None], is_synced: bool = False) -> None: ...
 
@@ -234,7 +234,7 @@ class Reservations(NodeProtocol):
             record = None if grants.checksums[name] in _NO_PROMISE else self._store.find(slot, rkey)
             if record is None or (is_register if is_synced else is_linearizable)(record) or name in self._doubted:
                 continue
-            if not self.votes.promise_with_grant(name, slot, asker.ballot, rkey if is_synced else b""):
+            if not self.votes.promise_with_grant(name, slot, asker.ballot, rkey, is_synced):
                 continue
             if is_synced:
                 synced = synced or structs.replace(grants, checksums={}, promised={})

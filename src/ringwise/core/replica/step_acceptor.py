@@ -427,13 +427,16 @@ class StepAcceptor(NodeProtocol):
             return ballot > self._floor
         return ballot > group.promised and (settled is None or group.accepted <= settled)
 
-    def promise_with_grant(self, name: bytes, slot: int, ballot: bytes, guarded: bytes) -> bool:
-        """It counts only `after_log`. `guarded`: the row key that the steps will use, if they are linearizable. HOT"""
+    def promise_with_grant(self, name: bytes, slot: int, ballot: bytes, rkey: bytes, is_synced: bool) -> bool:
+        """It counts only `after_log`. `rkey`: of the key that the steps will use. HOT"""
         if self._store.failed or self._store.waits_for_sync or not self.is_calm(name, ballot):
             return False
         self._open_step(group := self._group(name, slot, EVERYWHERE), ballot)
-        if guarded:
-            self._guard(group, (guarded,))
+        group.used = ([rkey],)
+        if self.phantoms.watches:
+            self.phantoms.note([rkey])
+        if is_synced:
+            self._guard(group, (rkey,))
         if not group.is_row_open:
             self._log(group)
         group.may_change = True

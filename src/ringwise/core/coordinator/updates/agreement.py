@@ -39,7 +39,6 @@ from ringwise.core.peers.messages import (
     Answer,
     NodeId,
     PrepareStep,
-    Settled,
     SettledStep,
     StepVote,
     WriteReply,
@@ -211,8 +210,8 @@ class Agreement:
         self.acceptor.looking.add(self.hold.rkey)
         self.prepare(rkeys, checksums, only_reads=True)
 
-    def prepare(self, rkeys: list[bytes], checksums: list[bytes], only_reads: bool) -> None:
-        """It may be repeated, with other keys."""
+    def prepare(self, rkeys: list[bytes], checksums: list[bytes], only_reads: bool, promised_by: NodeId = b"") -> None:
+        """It may be repeated, with other keys. `promised_by`: an owner that has answered it with its grant."""
         acceptor, hold = self.acceptor, self.hold
         if not acceptor.is_loaded:
             acceptor.when_loaded(partial(self.prepare, rkeys, checksums, only_reads))
@@ -230,6 +229,8 @@ class Agreement:
             self._proposer.not_agreed(QuorumNotReached(poll.replicas.needed(MAJORITY), 1))
             return
         own = acceptor.vote(self._me, PrepareStep(*poll.head, settled, rkeys, [], only_reads, is_synced))
+        if promised_by:
+            poll.count(promised_by, StepVote(poll.id))
         poll.send()
         acceptor.tell(own, partial(poll.count, self._me), only_reads, is_synced)
 
@@ -387,16 +388,11 @@ class Agreement:
         hold = self.hold
         step = SettledStep(hold.rkey, hold.slot, self.scope, self._ballot)
         self.acceptor.settle(*step)
-        tell = partial(_tell_settled, self._shared, step)
+        replicas = self._replicas(self.scope)
+        tell = partial(
+            hold.reserving.tell_settled, step, [each for each in replicas.writers if each not in replicas.distant]
+        )
         if hold.keeps:  # its next prepare tells it, too
             hold.reserving.before_release[hold.rkey] = tell
         else:
             tell()
-
-
-def _tell_settled(shared: SharedState, step: SettledStep) -> None:
-    peers, topology, frame = shared.peers, shared.topology, encode(Settled(0, [step]))
-    replicas = topology.in_scope(topology.owner_set[step.slot], step.scope)
-    for owner in replicas.writers:
-        if (link := peers.links.get(owner)) and owner not in replicas.distant and peers.is_up(owner) and link.ready():
-            peers.post(link, frame)

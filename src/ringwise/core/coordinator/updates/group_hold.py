@@ -279,6 +279,12 @@ class GroupHold:
         rkeys, checksums = [each.rkey for each in compared], [each.record[:CHECKSUM_BYTES] for each in compared]
         if looks:
             self._agreement.look(rkeys, checksums)
+        elif (
+            (asked := hold.prepare)
+            and rkeys == [asked.rkey]
+            and self._held.is_promised(hold, asked, compared[0].record)
+        ):
+            self._agreement.prepare(rkeys, checksums, False, promised_by=asked.peer)
         else:
             self._agreement.prepare(rkeys, checksums, not writes)
 

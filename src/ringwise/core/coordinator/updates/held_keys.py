@@ -13,7 +13,9 @@ from ringwise.core.coordinator.linearizable.expiry import certain_ms
 from ringwise.core.coordinator.reads.read import ReadCoordinator
 from ringwise.core.coordinator.updates.hold import PROMISE, SECOND_READ, HeldKey, Hold
 from ringwise.core.coordinator.updates.poll import Polls
+from ringwise.core.coordinator.updates.reserving import Prepare
 from ringwise.core.coordinator.updates.roll_call import ROOM, RollCalls
+from ringwise.core.coordinator.updates.settling import FORGET_SHARE
 from ringwise.core.coordinator.updates.step_pause import StepPause
 from ringwise.core.coordinator.writes.batch import WriteBatch
 from ringwise.core.coordinator.writes.write import WriteCoordinator
@@ -23,7 +25,7 @@ from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.linearizable import is_linearizable
 from ringwise.core.data.merging.register import is_register
-from ringwise.core.data.record import head_of
+from ringwise.core.data.record import CHECKSUM, head_of
 from ringwise.core.hybrid_clock import stamp_at
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.marking import converted, has_expired, without_expired
@@ -55,6 +57,7 @@ class HeldKeys(NodeProtocol):
         self.roll_calls = RollCalls(shared, writes.floors)
         self.pause = StepPause(shared.long_steps)
         self._lag = stamp_at(self._config.update_lag_ms)
+        self._half_lag = self._lag // 2
         self.holding: set[object] = set()  # holds that keep records of other owners, and inquiries
 
     @property
@@ -86,6 +89,20 @@ class HeldKeys(NodeProtocol):
         )
         return are_enough and hold.needs != PROMISE and hold.prepare is None and not self.acceptor.is_open(hold.rkey)
 
+    def is_promised(self, hold: Hold, prepare: Prepare, record: bytes) -> bool:
+        """R12: whether its grant stands for a prepare that has found nothing open, and this very record of the key. HOT"""
+        if record[CHECKSUM] != prepare.checksum or None in hold.told or hold.is_doubted or hold.has_lapsed:
+            return False
+        if self._store.waits_for_sync or self._store.failed:
+            return False
+        if (is_register if prepare.is_synced else is_linearizable)(record):
+            return False
+        if self._now.now_ms - prepare.asked_ms >= self._config.request_timeout_ms * FORGET_SHARE:
+            return False  # a step may have ended here since, and be forgotten
+        if self._topology.epoch != hold.epoch and self.is_stale(hold):
+            return False
+        return self.acceptor.is_calm(hold.rkey, prepare.ballot, prepare.settled)
+
     def share_used(self, hold: Hold) -> float:
         """Of the time for which its reservation lasts."""
         return (self._now.now_ms - self._long_steps.since_ms(hold.slot, hold.began_ms)) / self._timeout_ms
@@ -106,7 +123,7 @@ class HeldKeys(NodeProtocol):
             else 0
         )
         held.record, held.floor = record, stamp  # type: ignore[misc]
-        late = self._clock.last - self._lag // 2 if hold.is_doubted else 0
+        late = self._clock.last - self._half_lag if hold.is_doubted else 0
         return Draft(record, wall_ms, wall_ms, self._dots, self._clock, held.bucket, evicted_stamp, True, stamp, late)
 
     def make_linearizable(self, draft: Draft, rkey: bytes) -> None:
@@ -123,11 +140,11 @@ class HeldKeys(NodeProtocol):
     def _stamp(self, hold: Hold, record: bytes) -> int:
         """R11: below the plain SETs that are under way, and above the write of a late holder that has read the same. HOT"""
         now = self._clock.issue()
-        if now > (latest := hold.renewed_stamp + self._lag // 2):  # another node may hold the key by now
+        if now > (latest := hold.renewed_stamp + self._half_lag):  # another node may hold the key by now
             now = latest
         stamp = now - self._lag if not hold.stamp else max(now - self._lag, min(hold.stamp, now))
         if hold.is_doubted:
-            return max(stamp, now - self._lag // 2, min(versions.max_stamp(record), now) + ROOM)
+            return max(stamp, now - self._half_lag, min(versions.max_stamp(record), now) + ROOM)
         return stamp
 
     def raise_set(self, held: HeldKey, record: bytes, written: bytes) -> None:

@@ -24,12 +24,10 @@ from ringwise.core.coordinator.updates.agreement import Voting
 from ringwise.core.coordinator.updates.held_keys import HeldKeys
 from ringwise.core.coordinator.updates.hold import WRITING, HeldKey, Hold, Holds, Undecided
 from ringwise.core.coordinator.updates.reserving import Prepare
-from ringwise.core.coordinator.updates.settling import FORGET_SHARE
 from ringwise.core.coordinator.updates.step_records import size_of_change, to_store
 from ringwise.core.data.collections.collection_sync import as_sent
 from ringwise.core.data.collections.page_faults import PageCold, PageUnreadable, without_waiting
-from ringwise.core.data.merging.linearizable import is_linearizable, refuses
-from ringwise.core.data.merging.register import is_register
+from ringwise.core.data.merging.linearizable import refuses
 from ringwise.core.data.record import CHECKSUM
 from ringwise.core.data.strings.large_string import LargeString
 from ringwise.core.errors import WHOLE_OR_NOT, Failure, UnknownOutcome
@@ -59,7 +57,9 @@ class KeyAgreements(NodeProtocol):
     def run(self, hold: Hold, prepare: Prepare) -> bool:
         """Returns False if the steps need group_hold.py. Then nothing has happened. HOT"""
         record = self._store.find(hold.slot, prepare.rkey)
-        if record is None or record[CHECKSUM] != prepare.checksum or not self._is_usual(hold, prepare, record):
+        if record is None or not (
+            self._is_usual(hold, prepare, record) and self.keys.is_promised(hold, prepare, record)
+        ):
             return False
         level = without_fallbacks(hold.level) if hold.level.sloppy else hold.level
         proposal = _Proposal(self, hold, prepare.ballot, prepare.key, hold.slot, prepare.rkey, hold.bucket, level)
@@ -99,21 +99,10 @@ class KeyAgreements(NodeProtocol):
 
     def _is_usual(self, hold: Hold, prepare: Prepare, record: bytes) -> bool:
         """HOT"""
-        keys, store = self.keys, self._store
-        if None in hold.told or hold.is_doubted or hold.has_lapsed or keys.pause.is_on or store.waits_for_sync:
-            return False
         for each in hold.running:
             if each.key != prepare.key or each.step.is_several:
                 return False
-        if (is_register if prepare.is_synced else is_linearizable)(record):
-            return False
-        if type(record) is LargeString or (not record and hold.bucket.rules.evicts) or store.failed:
-            return False
-        if self._now.now_ms - prepare.asked_ms >= self._config.request_timeout_ms * FORGET_SHARE:
-            return False  # a step may have ended here since, and be forgotten
-        if self._topology.epoch != hold.epoch and keys.is_stale(hold):
-            return False
-        return self._acceptor.is_calm(hold.rkey, prepare.ballot, prepare.settled)
+        return not (self.keys.pause.is_on or type(record) is LargeString or (not record and hold.bucket.rules.evicts))
 
     def _accept(self, proposal: _Proposal, after: bytes, row: Row, granter: NodeId) -> None:
         """HOT"""

@@ -210,14 +210,18 @@ class Updates(NodeProtocol):
             self.run_anew(each, hold.bucket)
 
     def _reserve(self, hold: Hold) -> None:
-        """With a prepare, if the first step is on one key, and will be agreed. HOT"""
+        """With a prepare, if the first step will be agreed, and is likely to use one key. HOT"""
         first, prepare, phantoms = hold.waiting[0], None, self._keys.acceptor.phantoms
         if phantoms.watches and self._is_kept_back(hold):
             self.reserving.reserve(hold, first.level, only_chooses=True)
             phantoms.waiting.append(partial(self.begin, hold))
             return
         is_agreed = (first.decides or first.key != hold.key) and not (first.step.is_several or first.step.only_reads)
-        if is_agreed and hold.needs == NOTHING and not (hold.bucket.grouped or self._store.waits_for_sync):
+        if (
+            (is_agreed or first.step.is_part)
+            and hold.needs == NOTHING
+            and not (hold.bucket.grouped or self._store.waits_for_sync)
+        ):
             settled = self._keys.acceptor.settled(hold.rkey, EVERYWHERE)
             prepare = Prepare(first.key, hold.bucket.row_key(first.key), settled, first.level.synced)
         self.reserving.reserve(hold, first.level, False, prepare)
@@ -459,7 +463,10 @@ class Updates(NodeProtocol):
             self.reserving.release(hold, b"" if hold.vouched and hold.agree and failure is None else hold.written)
         if failure is None:
             for each in running:
-                each.answer()
+                if type(reply := each.outcome) is bytes:  # as in `answer`, whose call takes half a percent of an INCR
+                    each.sink.replied(each.index, reply)
+                else:
+                    each.answer()
         else:
             self._fail(hold, running, as_unknown(failure) if hold.written else failure)
         if keeps:
