@@ -14,6 +14,7 @@ from ringwise.core.data.types import hyperloglog
 from ringwise.core.data.types.counter import (
     CONTRIBUTION,
     EXPIRY,
+    INTEGER_MAX,
     NO_CUT,
     Number,
     VisibleValue,
@@ -48,22 +49,24 @@ class _Sum(Struct, gc=False):
 
     def write(self, draft: Draft) -> None:
         total, counted = self.amount, self.counted
-        actor = draft.dots.last_actor(draft.written) if counted else b""
+        actor = draft.dots.last_actor(draft.whole()) if counted else b""
         for each in counted:
             if each.actor == actor:
                 is_whole_sum = self.base is None and len(counted) == 1 and type(self.number) is int
                 total = self.number if is_whole_sum else add(total, number_of(amount_in(each.value)))
                 self.replaced.append(each)
-        draft.contribute(self.tag + amount_text(total), self.replaced, draft.origin(actor, self.base, counted))
+        text = b"%d" % total if type(total) is int else amount_text(total)
+        draft.contribute(self.tag + text, self.replaced, draft.origin(actor, self.base, counted))
 
 
 def increment(draft: Draft, amount: bytes, is_decimal: bool = False) -> Number:
     """INCRBY and INCRBYFLOAT. Returns the sum, or raises a Failure if there is none. HOT"""
-    added, pending = decimal_of(amount) if is_decimal else int(amount), draft.sum
+    added, pending = decimal_of(amount) if is_decimal else 1 if amount == b"1" else int(amount), draft.sum
     if type(pending) is _Sum and type(pending.number) is int:
         pending.number, pending.amount = checked_sum(pending, added), add(pending.amount, added)
     elif (pending := _begun_at_zero(draft.whole(), draft.wall_ms, added)) is not None:
-        pending.number = checked_sum(pending, added)
+        is_in_range = type(added) is int and -INTEGER_MAX <= (total := pending.number + added) <= INTEGER_MAX
+        pending.number = total if is_in_range else checked_sum(pending, added)
     else:
         siblings, value = _number(draft)
         leftovers = _leftovers(siblings, value, draft.wall_ms)

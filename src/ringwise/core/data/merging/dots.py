@@ -400,7 +400,7 @@ class DotSource:
     def _new_actor(self) -> bytes:
         epoch = self.next_epoch
         self.next_epoch = epoch + 1
-        return self.prefix + epoch.to_bytes(6, "big")
+        return self.prefix + epoch.to_bytes(6)
 
 
 def _epoch_of(actor: bytes) -> int:
