@@ -1,6 +1,6 @@
 """A command on one key as a step (R11): it runs where its key is reserved, and that node makes the reply.
 
-This is the usual case of a step on a group (group_step.py). It has a path of its own, because that is a third cheaper.
+This is the usual case of a step on a group (group_step.py). It has a path of its own, because that is a seventh cheaper.
 """
 
 from __future__ import annotations

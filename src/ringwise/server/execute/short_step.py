@@ -1,6 +1,6 @@
 """Most transactions: a few commands on the keys of one group, of which one writes, and none needs anything else (R12).
 
-They are one step as in one_step.py. They have a path of their own, because that is an eighth cheaper.
+They are one step as in one_step.py. They have a path of their own, because that is a tenth cheaper.
 """
 
 from __future__ import annotations
