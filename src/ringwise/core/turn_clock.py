@@ -24,6 +24,7 @@ DELAY_MS_USUAL = 20.0  # of a tick: a long turn, and a slice of background work
 DELAY_MS_PER_TIMEOUT = 250.0  # so much recent delay adds one timeout: an update takes four turns on two nodes
 DELAY_HALF_LIFE_MS = 3_000.0  # of the time in which the node runs
 SLOWNESS_MAX = 10.0  # clients get an answer in the end, and what waits for one is limited
+GAP_MS = 100.0
 RESUMING_MS = (
     250.0  # after a pause: enough to read the answers that wait, and to get those to the frames that were not sent
 )
@@ -33,6 +34,7 @@ class TurnClock:
     """`wall_ms`: milliseconds since 1970, for stamps and expiry. `now_ms`: monotonic, for deadlines."""
 
     __slots__ = (
+        "_gap",
         "_greatest_offset_ms",
         "_majority_offset_ms",
         "_offset_ms",
@@ -55,6 +57,7 @@ class TurnClock:
         self.now_ms = 0.0
         self.slowness = 1.0
         self._ticked_ms = 0.0
+        self._gap = 0.0, 0.0  # the last two ticks that were more than GAP_MS apart
         self._was_paused, self._resumed_ms = False, -inf
         self.machine_ms = 0  # the time by the machine's clock
         self.jump_max_ms = jump_max_ms
@@ -86,8 +89,14 @@ class TurnClock:
                 self._greatest_offset_ms = offset_ms
             self.wall_ms = machine_ms
 
+    def was_paused_since(self, since_ms: float, for_ms: float) -> bool:
+        """Whether it has had no tick for so long."""
+        return any(end - max(start, since_ms) > for_ms for start, end in (self._gap, (self._ticked_ms, self.now_ms)))
+
     def tick(self, delay_ms: float) -> None:
         """A tick has come so long after it was due."""
+        if self.now_ms - self._ticked_ms > GAP_MS:
+            self._gap = self._ticked_ms, self.now_ms
         since_ms, self._ticked_ms = min(self.now_ms - self._ticked_ms, DELAY_MS_USUAL), self.now_ms
         before = (self.slowness - 1) * 0.5 ** (max(0.0, since_ms) / DELAY_HALF_LIFE_MS)
         self.slowness = min(SLOWNESS_MAX, 1 + before + max(0.0, delay_ms - DELAY_MS_USUAL) / DELAY_MS_PER_TIMEOUT)

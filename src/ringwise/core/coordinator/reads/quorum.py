@@ -21,7 +21,7 @@ from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.coordinator.linearizable.keys import LinearizableKeys
 from ringwise.core.coordinator.reads.at_owner import ReadsAtOwner
 from ringwise.core.coordinator.reads.batch import ReadBatch, ReadRequest
-from ringwise.core.coordinator.reads.repair import ReadRepair
+from ringwise.core.coordinator.reads.repair import ReadAgain, ReadRepair
 from ringwise.core.data.collections import collection_sync, deltas
 from ringwise.core.data.collections.collection_excerpts import is_excerpt, lacks_only_sums
 from ringwise.core.data.collections.collection_sync import is_stub
@@ -56,12 +56,13 @@ class ReadQuorum(NodeProtocol):
         fallbacks: Fallbacks,
         catch_up: CatchUp,
         at_owner: ReadsAtOwner,
+        read_again: ReadAgain,
     ) -> None:
         super().__init__(shared)
         self._at_owner = at_owner
         self._fallbacks = fallbacks
         self._catch_up = catch_up
-        self.repair = ReadRepair(shared, linearizable, catch_up)
+        self.repair = ReadRepair(shared, linearizable, catch_up, read_again)
         self.sent: dict[int, ReadBatch] = {}  # unanswered, by id: the oldest first
         # This node's own records count for these when the log is synced (R3). The end of the turn takes them.
         self.unsynced: list[ReadBatch] = []

@@ -60,7 +60,7 @@ class ReadCoordinator(NodeProtocol):
         self._writing = linearizable.writing
         self._fallbacks = fallbacks
         self.at_owner = ReadsAtOwner(shared, forwarding)
-        self.quorum = ReadQuorum(shared, linearizable, fallbacks, catch_up, self.at_owner)
+        self.quorum = ReadQuorum(shared, linearizable, fallbacks, catch_up, self.at_owner, self._read_again)
         self._remote_collections = self.quorum.repair.remote_collections
         self._home = self._buckets.home
         self._owner_set = self._topology.owner_set
@@ -227,8 +227,12 @@ class ReadCoordinator(NodeProtocol):
                 if batch.level is None:
                     self.quorum.fail(batch, i)
                 elif batch.state is OPEN or batch.tally.close(i):
-                    key, sink, index = key_of(batch.rkeys[i]), batch.sinks[i], batch.indexes[i]
-                    self.get(key, batch.level, sink, index, batch.bucket, ordered=False, raw=i in batch.raw)
+                    self._read_again(batch, i)
+
+    def _read_again(self, batch: ReadBatch, position: int) -> None:
+        assert batch.level is not None
+        key, sink, index = key_of(batch.rkeys[position]), batch.sinks[position], batch.indexes[position]
+        self.get(key, batch.level, sink, index, batch.bucket, ordered=False, raw=position in batch.raw)
 
     def _is_concerned(self, batch: ReadBatch, change: TopologyChange) -> bool:
         return change.moved or bool(batch.rkeys and batch.rkeys[0][:BUCKET_BYTES] in change.ended)

@@ -4,6 +4,9 @@
     strong, all   merge ─▶ send the merged record to the owners ─▶ enough have stored it ─▶ answer the client
 
 So reads at `strong` and `all` never go back to an older value.
+
+If this node was paused meanwhile, it reads again instead of answering. The record may have a SET that no majority had, and that
+updates have passed since (R11).
 """
 
 from __future__ import annotations
@@ -11,7 +14,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial, reduce
-from typing import NamedTuple
+from typing import NamedTuple, TypeAlias
 
 from ringwise.core.coordinator.linearizable.keys import LinearizableKeys
 from ringwise.core.coordinator.reads.batch import Names, ReadBatch
@@ -39,6 +42,8 @@ REPAIRED_MAX = 10_000
 REMOTE_COLLECTIONS_MAX = 16
 REMOTE_BYTES_MAX = 64 * 1024 * 1024  # memory for all remote collections but the last
 
+ReadAgain: TypeAlias = Callable[[ReadBatch, int], None]  # gets a position whose reader has no answer
+
 
 class MergedRecord(NamedTuple):
     """A merged record on its way to the owners: the arguments of `WriteCoordinator.repair`."""
@@ -58,9 +63,12 @@ class MergedRecord(NamedTuple):
 class ReadRepair(NodeProtocol):
     """Answers reads for which the owners have different records."""
 
-    def __init__(self, shared: SharedState, linearizable: LinearizableKeys, catch_up: CatchUp) -> None:
+    def __init__(
+        self, shared: SharedState, linearizable: LinearizableKeys, catch_up: CatchUp, read_again: ReadAgain
+    ) -> None:
         super().__init__(shared)
         self._linearizable, self._catch_up = linearizable, catch_up
+        self._read_again = read_again
         self.merged: list[MergedRecord] = []  # the write coordinator sends them at the end of the turn
         # Large strings and collections that this node has fetched without owning them. The next read asks only for changes.
         self.remote_collections: dict[bytes, Indexed] = {}
@@ -178,7 +186,7 @@ class ReadRepair(NodeProtocol):
         if (agree and others[0] == record and not moves) or not (others or record):
             sink.found(index, record)  # the owners agree, and at most this node has no copy
         elif batch.repair:
-            answer = _AnswerWhenStored(sink, index, record)
+            answer = _AnswerWhenStored(sink, index, partial(self._show, batch, position, record))
             scope = batch.replicas.scope
             self.merged.append(
                 MergedRecord(slot, rkey, record, batch.need, answer, index, names, scope, synced=is_synced)
@@ -186,9 +194,17 @@ class ReadRepair(NodeProtocol):
         else:
             if position in batch.raw:  # an update asks
                 sink.owners_differ(index)
-            sink.found(index, record)
+            self._show(batch, position, record)
             if self._is_due(batch, position, record) and self._topology.formed and not self._store.failed:
                 self.merged.append(MergedRecord(slot, rkey, record, 1, NULL_SINK, 0, names, batch.replicas.scope))
+
+    def _show(self, batch: ReadBatch, position: int, record: bytes) -> None:
+        """An update has its own protection from a pause (R11), and a large collection is no SET."""
+        was_paused = self._now.was_paused_since(batch.started_ms, self._config.update_lag_ms / 2)
+        if was_paused and batch.level and position not in batch.raw and not (is_excerpt(record) or as_indexed(record)):
+            self._read_again(batch, position)
+        else:
+            batch.sinks[position].found(batch.indexes[position], record)
 
     def _is_due(self, batch: ReadBatch, position: int, record: bytes) -> bool:
         if (
@@ -252,10 +268,10 @@ class _AnswerWhenStored(NullSink):
 
     _sink: Sink
     _index: int
-    _record: bytes
+    _answer: Callable[[], None]
 
     def stored(self, index: int, record: bytes) -> None:
-        self._sink.found(self._index, self._record)
+        self._answer()
 
     def failed(self, index: int, error: Failure) -> None:
         needed, acknowledged = getattr(error, "needed", 0), getattr(error, "acknowledged", 0)
