@@ -5,8 +5,9 @@
 
 So reads at `strong` and `all` never go back to an older value.
 
-If this node was paused meanwhile, it reads again instead of answering. The record may have a SET that no majority had, and that
-updates have passed since (R11).
+An update hides a SET that it has not seen, if that is old (R11). So the reader must not show such a SET as if it came later. If
+its node was paused meanwhile, it reads again. At `strong` and `all`, it shows an old value that an owner has lacked only through
+a step, which waits for the updates that are under way.
 """
 
 from __future__ import annotations
@@ -25,15 +26,18 @@ from ringwise.core.data.collections.page_faults import PageCold, PageUnreadable,
 from ringwise.core.data.keys import key_of
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.linearizable import has_mark, is_linearizable
+from ringwise.core.data.merging.outline import is_outline
 from ringwise.core.data.merging.register import NO_BALLOT, Register, decode, is_fast, is_register, votes_needed
-from ringwise.core.data.record import FORM_AT, ROWS, Indexed
+from ringwise.core.data.merging.validation import is_state
+from ringwise.core.data.record import FORM_AT, ROWS, Indexed, head_of
 from ringwise.core.data.strings.large_string import as_large
-from ringwise.core.errors import Failure, ReadNotAnswered
+from ringwise.core.errors import Failure, ReadNotAnswered, UnknownOutcome
 from ringwise.core.hybrid_clock import wall_of
 from ringwise.core.operations.marking import as_one_register
+from ringwise.core.operations.table import READ_LATEST, Step
 from ringwise.core.replica.catch_up import CatchUp
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
-from ringwise.core.sink import NULL_SINK, NullSink, Sink
+from ringwise.core.sink import NULL_SINK, NullSink, Sink, Then
 
 REPAIR_MS = (
     1_000.0  # between two repairs of a large collection, because most of its differences are writes on their way
@@ -186,7 +190,7 @@ class ReadRepair(NodeProtocol):
         if (agree and others[0] == record and not moves) or not (others or record):
             sink.found(index, record)  # the owners agree, and at most this node has no copy
         elif batch.repair:
-            answer = _AnswerWhenStored(sink, index, partial(self._show, batch, position, record))
+            answer = _AnswerWhenStored(sink, index, partial(self._show_stored, batch, position, record, others.copy()))
             scope = batch.replicas.scope
             self.merged.append(
                 MergedRecord(slot, rkey, record, batch.need, answer, index, names, scope, synced=is_synced)
@@ -197,6 +201,33 @@ class ReadRepair(NodeProtocol):
             self._show(batch, position, record)
             if self._is_due(batch, position, record) and self._topology.formed and not self._store.failed:
                 self.merged.append(MergedRecord(slot, rkey, record, 1, NULL_SINK, 0, names, batch.replicas.scope))
+
+    def _show_stored(self, batch: ReadBatch, position: int, record: bytes, others: list[bytes]) -> None:
+        level, bucket, sink, index = batch.level, batch.bucket, batch.sinks[position], batch.indexes[position]
+        copies = [*others, *[batch.records[position]] * (len(others) < batch.need)]
+        is_ordinary = position not in batch.raw and not is_linearizable(record)
+        if not (level and bucket and is_ordinary and not level.synced and self._has_old_news(record, copies)):
+            sink.found(index, record)
+            return
+
+        def show(latest: bytes) -> None:
+            if is_outline(latest) or is_linearizable(latest):
+                self._read_again(batch, position)
+            else:
+                sink.found(index, latest)
+
+        def fail(error: Failure) -> None:
+            sink.failed(index, ReadNotAnswered(batch.need, 0) if error.code == UnknownOutcome.code else error)
+
+        sink.reads_at_length(index)  # B1: or a forwarded step would wait for this read
+        self._linearizable.run(key_of(batch.rkeys[position]), Step(READ_LATEST), level, Then(show, fail), 0, bucket)
+
+    def _has_old_news(self, record: bytes, copies: list[bytes]) -> bool:
+        """Whether it has an old value that one of the copies has not seen."""
+        value = versions.newest(head_of(record)) if is_state(record) else None
+        if value is None or value.tombstone or wall_of(self._clock.last - value.stamp) < self._config.update_lag_ms / 2:
+            return False
+        return any(not each or (is_state(each) and not versions.seen_dots(each).has(*value.dot)) for each in copies)
 
     def _show(self, batch: ReadBatch, position: int, record: bytes) -> None:
         """An update has its own protection from a pause (R11), and a large collection is no SET."""
