@@ -10,7 +10,7 @@ import msgspec
 from ringwise.core.data import record as records
 from ringwise.core.data.collections import deltas
 from ringwise.core.data.collections.collection_sync import is_stub
-from ringwise.core.data.collections.indexed_collection import indexed_if_large
+from ringwise.core.data.collections.indexed_collection import as_indexed, indexed_if_large
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.linearizable import has_mark, is_set_aside
 from ringwise.core.data.strings import patches
@@ -48,12 +48,24 @@ def with_change(record: bytes, change: bytes) -> bytes:
     if is_stub(change):  # V11: the caller has to see whether the record has it
         return record
     if patches.is_patch(change):  # without its base, the record has the change, or a SET that counts as later
-        return versions.merge(record, patches.rebuilt(record, change))
+        return versions.merge(record, patches.rebuilt(record, change) or _as_replaced(record, change))
     if not record and deltas.is_delta(change):  # S7: the collection was evicted
         return record
     if has_mark(change) and is_set_aside(record):  # V10: a reader must not miss what the step has not seen
         return with_late(indexed_if_large(change), record)
     return versions.merge(record, indexed_if_large(change))
+
+
+def _as_replaced(record: bytes, patch: bytes) -> bytes:
+    """The record with the dots of a patch whose base a SET has replaced; else b"". By them, the holder finds out that its steps
+    were finished (inquiry.py)."""
+    seen, value = versions.seen_dots(head := patches.head_in(patch)), versions.newest(records.head_of(record))
+    if value is None or seen.has(*value.dot) or patches.is_in(record, patch) or as_indexed(record) is not None:
+        return b""
+    state, alive = records.decode(records.encoded(record)), records.dots_in(versions.living_versions(head))
+    kept = [each for each in state.siblings if each.dot in alive or not seen.has(*each.dot)]
+    seen.update(versions.seen_dots(record))
+    return indexed_if_large(records.encode(records.Record(*seen.lists(), kept, state.world, state.partial)))
 
 
 def as_late_write(change: bytes) -> bytes:
