@@ -89,3 +89,9 @@ def test_a_node_that_was_paused_does_not_go_on_without_the_owners_whose_answers_
 @pytest.mark.found_a_bug
 def test_steps_whose_records_leave_the_cache_while_they_pause_come_to_an_end():
     assert not run_races(920236).violations
+
+
+@pytest.mark.long
+@pytest.mark.found_a_bug
+def test_a_set_that_comes_while_steps_on_few_keys_pause_is_kept():
+    assert not run_races(1330125).violations

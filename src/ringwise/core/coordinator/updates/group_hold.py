@@ -74,7 +74,7 @@ class GroupHold:
         self._run = GroupRun(self, holds, held, shared, hold, is_read)
         self.awaited = 0  # reads, loads or writes
         self._rounds = self._long_runs = self._cold_runs = 0
-        self.has_changes = self._is_proposed = False
+        self.has_changes = self._is_proposed = self._has_paused = False
         self._agreement: Agreement | None = None
         self._compared: list[UsedKey] = []  # in the last prepare
         self._found = b""  # pending changes as the owners have told them, even if they are dropped
@@ -121,6 +121,7 @@ class GroupHold:
             action = choose()
         except Later:
             self._run.pin()
+            self._has_paused = True
             chosen: list[Work] = []
             then = partial(self._shared.long_steps.in_next_tick, self._hold.slot, lambda: chosen.pop()())
             self._in_slices(lambda: chosen.append(choose()), then)
@@ -399,7 +400,7 @@ class GroupHold:
             run.pin()
             run.unstaged.stage(self._hold.level, self.run)
         elif not writes or self._is_decision or self._held.pause.admits(self, self._hold.slot, self._end_long_run):
-            self._decide(partial(self._gather_changes, used))
+            self._decide(partial(self._gather_changes, used, writes))
 
     @property
     def _is_decision(self) -> bool:
@@ -415,9 +416,10 @@ class GroupHold:
             self._hold.failure = Busy(NOT_FINISHED)
             self._end()
 
-    def _gather_changes(self, used: list[UsedKey]) -> Work:
-        propose = partial(self._propose, *changes_of(self._run, self._held, used, self._agreement is not None))
-        return propose if len(used) <= PACED_AT_ONCE else partial(self._check_again, used, propose)
+    def _gather_changes(self, used: list[UsedKey], writes: bool) -> Work:
+        changes = changes_of(self._run, self._held, used, self._agreement is not None)
+        propose, may_have_paused = partial(self._propose, *changes), writes and self._has_paused
+        return partial(self._check_again, used, propose) if may_have_paused or len(used) > PACED_AT_ONCE else propose
 
     def _check_again(self, used: list[UsedKey], propose: Work) -> None:
         """Others have had turns. V2: a plain SET may have issued the same dot as a step, and cannot once that is `proposed`."""
