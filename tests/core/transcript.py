@@ -16,6 +16,7 @@ means both ways between these nodes and all others.
     crash a, start a [FIELD=…]    a node ends, and starts again on its disk
     pause a, resume a             a node stands still, and what is sent to it waits
     disk a STATE                  slow (it does not sync), overloaded, failed, unlistable or ok
+    unload a, load a              the copy of k is only on the disk, whose reads wait, and end
     move abd                      plans these owners for the slot of k
     tick MS                       time passes
     settle [a]                    time passes until no slot moves, and no hint or surplus copy is left; or only until a knows
@@ -216,6 +217,15 @@ class Scene(Moves):
         store = self.node(name).store
         vars(store).update(DISKS[state])
         store.sync()
+
+    def do_unload(self, name):
+        node = self.node(name)
+        node.store.cold.add(node.bucket.row_key(b"k"))
+
+    def do_load(self, name):
+        self.begin(node := self.node(name))
+        node.store.loaded()
+        node.end_turn()
 
     def do_move(self, names):
         self.move(*map(self.node, names))

@@ -26,6 +26,10 @@ class Sink:
         """Whether it reports to another node, which chooses the next owner if this one cannot run the operation."""
         return False
 
+    def takes_back(self, index: int) -> bool:
+        """A write has had to wait before it could begin. True: the sink goes on with it in another way (R1)."""
+        return False
+
     def reads_at_length(self, index: int) -> None:
         """A read goes on at an owner, or waits for a large collection. This comes before the outcome, perhaps repeatedly."""
         return
@@ -85,6 +89,11 @@ class Sink:
     def failed(self, index: int, error: Failure) -> None:
         """An operation was refused, or its outcome is unknown."""
         raise NotImplementedError
+
+
+def resume_write(sink: Sink, index: int, write: Callable[..., None], /, *given: object, **named: object) -> None:
+    if not sink.takes_back(index):
+        write(*given, **named)
 
 
 class Collector(Sink):

@@ -11,7 +11,7 @@ Invariant: nothing of a round is coordinated after its first refusal, so no oper
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import dataclass, field
 from math import inf
 
@@ -61,6 +61,8 @@ class _Outcomes(Sink):
     _receiver: ForwardReceiver
     link: Link
     id: int
+    _operations: Sequence[Operation]
+    _sent_ms: float  # by the monotonic clock of this node
     _names: dict[int, Collection[bytes] | None] = field(default_factory=dict)  # None: all members
     outcomes: list[Outcome] = field(default_factory=list)
     size: int = 0  # of these, in bytes
@@ -82,6 +84,9 @@ class _Outcomes(Sink):
 
     def is_forwarded(self) -> bool:
         return True
+
+    def takes_back(self, index: int) -> bool:
+        return self._receiver.repeats_if_late(self._operations[index], self._sent_ms, self, index)
 
     def fallback_counted(self, index: int) -> None:
         self._sloppy.add(index)
@@ -190,7 +195,7 @@ class ForwardReceiver(NodeProtocol):
             sender.forgotten_id = max(sender.forgotten_id, oldest)
         is_given_up |= message.stamp < self._clock.floor
         self._clock.follow(message.stamp, self._now.wall_ms)  # V5: updates get stamps after the time of their request
-        outcomes = _Outcomes(self, link, message.id)
+        outcomes = _Outcomes(self, link, message.id, message.operations, now_ms - max(0.0, age_ms))
         self._unanswered, self._heard_ms = self._unanswered + len(message.operations), self._now.now_ms
         for position, operation in enumerate(message.operations):
             key, level, bucket = operation.key, level_named(operation.level), self._buckets.get(operation.bucket)
@@ -221,6 +226,19 @@ class ForwardReceiver(NodeProtocol):
                     self._routes.propose_here(key, step, outcomes, position, bucket, link.peer)
                 else:
                     self._routes.run_here(key, step, level, outcomes, position, bucket)
+
+    def repeats_if_late(self, operation: Operation, sent_ms: float, sink: Sink, index: int) -> bool:
+        """For a write that has waited here, as for the disk. Its sender may have given it to another owner meanwhile."""
+        bucket, is_late = (
+            self._buckets.get(operation.bucket),
+            self._now.now_ms - sent_ms > self._config.request_timeout_ms,
+        )
+        if bucket is None or not (is_late and _may_be_taken_over(operation)):
+            return False
+        self._routes.run_here(
+            operation.key, _repetition_of(operation), level_named(operation.level), sink, index, bucket
+        )
+        return True
 
     def _read(self, query: ForwardedUpdate, level: Level, sink: Sink, index: int, bucket: Bucket) -> None:
         if query.arguments[0] and not level.repair:

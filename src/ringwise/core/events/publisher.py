@@ -83,6 +83,11 @@ class Announcement(Sink):
     def is_forwarded(self) -> bool:
         return self._sink.is_forwarded()
 
+    def takes_back(self, index: int) -> bool:
+        if is_taken := self._sink.takes_back(index):
+            self._publisher.drop(self)
+        return is_taken
+
     def fallback_counted(self, index: int) -> None:
         self._sink.fallback_counted(index)
 

@@ -29,7 +29,7 @@ from ringwise.core.operations.group import WideStep
 from ringwise.core.operations.table import COMMANDS, Step, step_of
 from ringwise.core.peers.messages import ForwardedWrite, NodeId
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
-from ringwise.core.sink import Sink
+from ringwise.core.sink import Sink, resume_write
 
 
 class _AnnouncedOperation(Step, kw_only=True):
@@ -152,7 +152,20 @@ class EventRoutes(NodeProtocol):
         record = self._store.find(slot, rkey) if is_owner else b""
         announcement = Announcement(self._events, bucket, sink, is_write=True)
         if record is None:
-            again = partial(self._write_here, key, write, level, sink, index, bucket, stamp=stamp, blind=blind)
+            again = partial(
+                resume_write,
+                sink,
+                index,
+                self._write_here,
+                key,
+                write,
+                level,
+                sink,
+                index,
+                bucket,
+                stamp=stamp,
+                blind=blind,
+            )
             self._loader.load(slot, rkey, again, partial(sink.failed, index))
         elif level.linearizable or is_linearizable(record) or (rkey in self._shared.guarded and not write.derived):
             step = _announced(key, step_of(write), announcement)

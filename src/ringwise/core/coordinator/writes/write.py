@@ -52,7 +52,7 @@ from ringwise.core.peers import messages
 from ringwise.core.peers.chunks import OFFERED
 from ringwise.core.replica.reservations import Reservations
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState, TopologyChange
-from ringwise.core.sink import Sink
+from ringwise.core.sink import Sink, resume_write
 
 
 class Put(Protocol):
@@ -123,14 +123,18 @@ class WriteCoordinator(NodeProtocol):
             if level.linearizable:
                 self._linearizable.write(key, Write(value, "", 0, expiry_ms), level, sink, index, bucket)
                 return
-            again = partial(self.put, key, value, level, sink, index, expiry_ms, bucket, stamp)
+            again = partial(
+                resume_write, sink, index, self.put, key, value, level, sink, index, expiry_ms, bucket, stamp
+            )
             batch = self._open_batch(slot, level, True, again, sink, index, bucket)
             if batch is None:
                 return
         if not batch.local:
             self._forward(key, slot, Write(value, "", 0, expiry_ms), level, True, sink, index, bucket)
         elif (old := self._store.find(slot, rkey)) is None:
-            again = partial(self.put, key, value, level, sink, index, expiry_ms, bucket, stamp)
+            again = partial(
+                resume_write, sink, index, self.put, key, value, level, sink, index, expiry_ms, bucket, stamp
+            )
             self._loader.load(slot, rkey, again, partial(sink.failed, index))
         elif rkey in self._guarded or (old and (old[FORM_AT] != PLAIN or old[COUNT_AT] > 1) and is_linearizable(old)):
             self._linearizable.write(key, Write(value, "", 0, expiry_ms), level, sink, index, bucket)
@@ -174,7 +178,9 @@ class WriteCoordinator(NodeProtocol):
         slot = bucket.slot_of(key)
         rkey = bucket.row_key(key)
         blind = blind or (write.context is None and not write.tombstone)
-        again = partial(self.write, key, write, level, sink, index, bucket, stamp=stamp, blind=blind)
+        again = partial(
+            resume_write, sink, index, self.write, key, write, level, sink, index, bucket, stamp=stamp, blind=blind
+        )
         batch = self.batch_for(slot, rkey, level, blind, again, sink, index, bucket)
         if batch is None:
             return
