@@ -1,11 +1,12 @@
-"""Redis's own tests of streams, messages, users and tracking, against real nodes.
+"""Redis's own tests of streams, messages, users, tracking, transactions and scripts, against real nodes.
 
-    python -m checks.redis_suite FOLDER [--only stream,stream-cgroups,pubsub,acl,acl-v2,tracking]
+    python -m checks.redis_suite FOLDER [--only stream,stream-cgroups,pubsub,acl,acl-v2,tracking,multi,scripting]
 
 FOLDER has the source of Redis 7.2.6, which need not be built. The tests need `tclsh`. Those that need DEBUG, replicas or a server
 of their own are left out. Redis does not run its tests of users against an external server, so a copy of them loses that tag.
 Ends with 1 if a test fails that `EXPECTED_FAILURES` does not list, or if a listed one
-does not fail in the listed way.
+does not fail in the listed way. The tests of transactions and scripts run twice on five nodes instead: one may fail in
+database 0 only if it fails in a grouped bucket, too.
 """
 
 from __future__ import annotations
@@ -24,7 +25,9 @@ from harness.servers import BenchmarkError
 from harness.trials import Parser, Trial
 
 FILES = {"stream": "unit/type/stream", "stream-cgroups": "unit/type/stream-cgroups"}
-FILES |= {name: f"unit/{name}" for name in ("pubsub", "acl", "acl-v2", "tracking")}
+FILES |= {name: f"unit/{name}" for name in ("pubsub", "acl", "acl-v2", "tracking", "multi", "scripting")}
+IN_BOTH_BUCKETS = {"multi", "scripting"}
+USUAL_DATABASE = "9"  # of the tests, unless they get --singledb
 ONLY_OWN_SERVER, ANY_SERVER = 'start_server {tags {"acl external:skip"}}', 'start_server {tags {"acl"}}'
 SILENT_S_MAX = 200  # some tests send 10,000 commands one by one
 
@@ -38,6 +41,7 @@ _BLOCKS = "`~` trims in blocks of 100 entries, whatever `stream-node-max-entries
 _NO_RESTORE = Expected("Redis's own format for values", "DUMP and RESTORE are not served")
 _NO_DOCTOR = Expected("DOCTOR is not served", "MEMORY DOCTOR is not served")
 _EVICTION = "eviction is a rule of a bucket, which CONFIG SET does not change"
+_NOT_BUSY = "a long script does not make its node reply BUSY"
 # By file and title.
 EXPECTED_FAILURES = {
     "stream": {
@@ -73,8 +77,19 @@ EXPECTED_FAILURES = {
         ),
     },
 }
-# These fail, too. But they would leave unread messages, on which the later tests of their file fail.
+# These fail, too. But they would leave unread messages or an open MULTI, on which the later tests of their file fail.
+# A title that begins with / is a pattern.
 SKIPPED = {
+    "multi": {
+        "/OOM|use-memory|queueing commands #2": _EVICTION,
+        "/script timeout": _NOT_BUSY,
+        "WATCH is able to remember the DB a key belongs to": "a watched transaction can use only one bucket",
+    },
+    "scripting": {
+        "/OOM": _EVICTION,
+        "/Timedout|SHUTDOWN": _NOT_BUSY,
+        "Script return recursive object": "a reply that is nested too deep is refused as a whole",
+    },
     "tracking": {
         "Invalid keys should not be tracked for scripts in NOLOOP mode": "NOLOOP hides only SET and DEL",
         "Tracking only occurs for scripts when a command calls a read-only command": "a script tracks the keys that it declares",
@@ -102,10 +117,10 @@ def surprises(failures: list[tuple[str, str]], expected: dict[str, Expected]) ->
     return unexpected + [f"{title}: it is listed as a failure, but has passed or has not run" for title in missing]
 
 
-def output_of(source: Path, file: str, port: int, skipped: Iterable[str] = ()) -> str:
+def output_of(source: Path, file: str, port: int, skipped: Iterable[str] = (), options: Iterable[str] = ()) -> str:
     """Raises BenchmarkError if the file has not run to its end."""
     words = f"tclsh tests/test_helper.tcl --host 127.0.0.1 --port {port} --single {file} --durable".split()
-    words += ["--timeout", str(SILENT_S_MAX), "--baseport", str(servers.free_ports([0]) + 100)]
+    words += ["--timeout", str(SILENT_S_MAX), "--baseport", str(servers.free_ports([0]) + 100), *options]
     words += ["--tags", "-needs:debug -needs:repl", *(word for title in skipped for word in ("--skiptest", title))]
     done = subprocess.run(
         words, cwd=source, env=os.environ | {"TERM": "dumb"}, capture_output=True, text=True, check=False
@@ -113,6 +128,25 @@ def output_of(source: Path, file: str, port: int, skipped: Iterable[str] = ()) -
     if "[1/1 done]" not in done.stdout:
         raise BenchmarkError(f"{file} has not run to its end:\n{done.stdout[-1000:]}{done.stderr[-1000:]}")
     return done.stdout
+
+
+def compare_buckets(trial: Trial, source: Path, name: str) -> list[list[object]]:
+    """Returns a row for each kind of bucket."""
+    rows, failures = [], []
+    for bucket, options in ("database 0", ["--singledb"]), ("grouped", []):
+        with ExitStack() as stack:
+            port = servers.serve(stack, trial.directory / name / bucket, "--membership", "lan", count=5)[0].port
+            subprocess.check_output([servers.RINGWISE, "bucket", "set", USUAL_DATABASE, "--grouped", f"--port={port}"])
+            passed, failed = results_in(output_of(source, FILES[name], port, SKIPPED[name], options))
+        trial.expect(passed > 0, f"{name}, {bucket}: no test passes")
+        rows.append([f"{name}, {bucket}", passed, len(failed), "by pattern"])
+        failures.append(dict(failed))
+    for title, message in failures[0].items():
+        if title in failures[1]:
+            trial.note(f"{name}: fails in both buckets: {title}: {message[:200]}")
+        else:
+            trial.expect(False, f"{name}: fails only in database 0: {title}: {message[:200]}")
+    return rows
 
 
 def check(trial: Trial, source: Path, only: list[str]) -> None:
@@ -124,11 +158,14 @@ def check(trial: Trial, source: Path, only: list[str]) -> None:
         file = copy / "tests" / f"{FILES[name]}.tcl"
         file.write_text(file.read_text().replace(ONLY_OWN_SERVER, ANY_SERVER, 1))
         count, skipped = 1 if name in ON_ONE_NODE else 3, SKIPPED.get(name, {})
+        for title, reason in skipped.items():
+            trial.note(f"{name}: left out: {title}: {reason}")
+        if name in IN_BOTH_BUCKETS:
+            rows += compare_buckets(trial, copy, name)
+            continue
         with ExitStack() as stack:  # users and settings would stay for the next file
             nodes = servers.serve(stack, trial.directory / name, "--membership", "lan", count=count)
             passed, failed = results_in(output_of(copy, FILES[name], nodes[0].port, skipped))
-        for title, reason in skipped.items():
-            trial.note(f"{name}: left out: {title}: {reason}")
         for title, expected in EXPECTED_FAILURES[name].items():
             trial.note(f"{name}: expected to fail: {title}: {expected.reason}")
         trial.expect(passed > 0, f"{name}: no test passes")
