@@ -6,6 +6,7 @@ import pytest
 from tests.core.replacing import FAST
 from tests.core.transcript import Scene
 
+from ringwise.core.coordinator.reads.repair import ReadRepair
 from ringwise.core.coordinator.updates.hold import Hold
 from ringwise.core.coordinator.updates.key_agreement import KeyAgreements
 
@@ -84,6 +85,7 @@ def test_no_read_shows_the_write_of_a_holder_that_was_overtaken(race, key):
 def test_a_fence_is_not_enough(race, monkeypatch):
     monkeypatch.setattr(KeyAgreements, "run", lambda *_: False)
     monkeypatch.setattr(Hold, "must_agree", lambda _: False)
+    monkeypatch.setattr(ReadRepair, "_has_old_news", lambda *_: False)  # R3 would keep some late values from the reader
     assert not (has_serial_order(race, "k", 1) and has_serial_order(race, "k", 2))
 
 
