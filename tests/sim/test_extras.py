@@ -108,7 +108,7 @@ FAULTS = [
     (an_edit_ends_with_its_page, "patches", "patched"),
     (a_reader_ignores_a_patch, "patches", "appended serial"),
 ]
-SEEDS_MAX = 12
+SEEDS_MAX = 24
 
 
 def small_seeds(*extras):
