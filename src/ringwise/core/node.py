@@ -239,7 +239,7 @@ class Node:
         self.given_up = GivenUpSlots(shared, self.hints, linearizable.settle)
         background: list[Background] = [self.writes.quorum, self.repair, self.hints, self.merging, self.catch_up]
         background += [self.surplus_copies, held, settling, self.reads.quorum.repair]
-        background += [self.participant, self.transactions]
+        background += [self.participant, self.transactions, forwarding.receipts, self.forward_receiver]
         self._barrier = QuiescenceBarrier(shared, background)
         self.rebalancing = Rebalancing(shared, paxos, self.bootstrap, self.given_up, self._barrier.ask)
         self._tombstones = LocalTombstones(shared, self._barrier, linearizable)

@@ -26,6 +26,10 @@ class Sink:
         """Whether it reports to another node, which chooses the next owner if this one cannot run the operation."""
         return False
 
+    def may_carry_job(self) -> bool:
+        """Whether task queues use such a command to move a job, which an unknown outcome would lose (R19)."""
+        return False
+
     def takes_back(self, index: int) -> bool:
         """A write has had to wait before it could begin. True: the sink goes on with it in another way (R1)."""
         return False

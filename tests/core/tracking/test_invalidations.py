@@ -88,6 +88,12 @@ def test_broadcast_tells_of_each_change_under_a_prefix(site):
         assert sorted(invalidated(site, client)) == ["a:1", "b:1"]
 
 
+def test_broadcast_tells_of_no_decision_and_no_receipt(site):
+    client = tracking(site, "BCAST")
+    site.open(site.others[0], line="MSETNX a 1 b 1; RPUSH k x; BLPOP k 1")
+    assert set(invalidated(site, client)) == {"a", "b", "k"}
+
+
 @pytest.mark.parametrize("options", ["NOLOOP", "BCAST NOLOOP"])
 def test_noloop_hides_only_the_own_write(site, options):
     client = tracking(site, options)

@@ -32,6 +32,7 @@ class Format(IntEnum):
     LAST_ENTRY = 13  # 0.5.0: an owner runs the query of `XREAD +` (V4)
     USERS = 13  # 0.5.0: the document has users, and a script is sent with the name of its user (P5)
     QUOTAS = 13  # 0.5.0: a bucket may have a quota, and a member tells the others when that is reached (S11)
+    RECEIPTS = 13  # 0.5.0: a forwarded step may leave a receipt, so that it can be repeated (R19)
     TRACKING = 13  # 0.5.0: owners tell a node when keys change that its clients have cached (R18)
 
 

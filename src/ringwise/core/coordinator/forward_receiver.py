@@ -29,6 +29,7 @@ from ringwise.core.data.merging.outline import outline
 from ringwise.core.data.record import encoded, size_of
 from ringwise.core.errors import Failure, NoSuchBucket, OwnersChanged, TooLate, UnknownOutcome, as_unknown
 from ringwise.core.hybrid_clock import stamp_at
+from ringwise.core.operations.receipt import ONCE, Once
 from ringwise.core.operations.strings import write_arguments
 from ringwise.core.operations.table import COMMANDS, QUERY, Arguments, LabelledStep, Step, names_in
 from ringwise.core.peers import messages
@@ -159,6 +160,13 @@ class ForwardReceiver(NodeProtocol):
         self._paused_until_ms = 0.0
         self._unanswered = 0  # operations
         self._heard_ms = 0.0  # when the last of them came
+        self._with_receipts: dict[tuple[_Outcomes, int], float] = {}  # those of R19, and when they came
+
+    @property
+    def is_quiescent(self) -> bool:
+        """V8: another owner may have run a step that is late here. Without its receipt, it would run twice."""
+        oldest_ms = next(iter(self._with_receipts.values()), inf)
+        return self._now.now_ms - oldest_ms < self._config.update_lag_ms
 
     def is_drained(self, left_ms: float) -> bool:
         """Whether no operation is under way, and none is to be expected since this node has said that it stops."""
@@ -218,6 +226,10 @@ class ForwardReceiver(NodeProtocol):
                     self._routes.write_here(key, write, level, outcomes, position, bucket, stamp=stamp, blind=blind)
             elif operation.operation == QUERY:
                 self._read(operation, level, outcomes, position, bucket)
+            elif operation.operation == ONCE:
+                self._with_receipts[outcomes, position] = now_ms
+                once = Once.forwarded(key, operation.arguments, self._commands)
+                self._routes.run_here(key, once, level, outcomes, position, bucket)
             else:
                 outcomes.about(position, operation)
                 name, arguments = operation.operation, operation.arguments
@@ -273,6 +285,8 @@ class ForwardReceiver(NodeProtocol):
             outcomes, reply.outcomes = reply.outcomes, []
             size, reply.size = reply.size, 0
             self._unanswered -= len(outcomes)
+            for outcome in outcomes if self._with_receipts else ():
+                self._with_receipts.pop((reply, outcome.position), None)
             for part in [outcomes] if size <= self._config.frame_bytes_max else self._parts(outcomes):
                 self._peers.post(reply.link, encode(ForwardReply(reply.id, part, 0)))
 

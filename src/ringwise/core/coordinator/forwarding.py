@@ -3,7 +3,8 @@
     this node ─ Forward(operations) ─▶ an owner coordinates them (forward_receiver.py) ─ ForwardReply(outcomes) ─▶ this node
 
 If an owner refuses for a reason of its own, it has applied nothing, and another owner gets the operation. If an owner dies, or is
-silent past its deadline, another owner gets the plain SETs and deletes, with the same stamps. The outcome of others is unknown.
+silent past its deadline, another owner gets the plain SETs and deletes, with the same stamps. The outcome of others is unknown,
+unless they have a receipt (receipts.py).
 
 The Forwards to an owner have a *round*. An owner that gets one late refuses the rest of that round. Then this node resends its
 unanswered batches in the next round, in their order, and with their ids, by which the owner recognises those that it has taken.
@@ -23,6 +24,7 @@ from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.formats import Format
 from ringwise.core.cluster.ring import GROUPED, OWN_NUMBERS, slot_in, tag_of
 from ringwise.core.consistency import LINEARIZABLE, LOCAL, Level, level_named
+from ringwise.core.coordinator.receipts import Receipts
 from ringwise.core.errors import (
     Busy,
     ClockSkewed,
@@ -164,6 +166,7 @@ class Forwarding(NodeProtocol):
 
     def __init__(self, shared: SharedState) -> None:
         super().__init__(shared)
+        self.receipts = Receipts(shared, self._send_step)
         self.open: dict[tuple[NodeId, Tried], ForwardBatch] = {}
         self._full: list[ForwardBatch] = []  # batches of this turn that fill a frame
         self._sent: dict[int, ForwardBatch] = {}  # unanswered, by id
@@ -175,6 +178,13 @@ class Forwarding(NodeProtocol):
         self._coordinators: dict[tuple[int, bool], tuple[NodeId, float]] = {}
 
     def send_step(
+        self, key: bytes, step: Step, level: Level, sink: Sink, index: int, bucket: Bucket, ordered: bool = True
+    ) -> None:
+        receipts = self.receipts
+        if not (bucket.number in receipts.consumed_ms and receipts.send(key, step, level, sink, index, bucket)):
+            self._send_step(key, step, level, sink, index, bucket, ordered)
+
+    def _send_step(
         self, key: bytes, step: Step, level: Level, sink: Sink, index: int, bucket: Bucket, ordered: bool = True
     ) -> None:
         try:

@@ -6,20 +6,12 @@ pending that is so old (V8), which is just as long as anybody may ask for it.
 
 from __future__ import annotations
 
-import re
-
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.versions import Write
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.strings import DELETE
 
 _COMMIT = Write(b"c", tombstone=True)  # any other tombstone is an abort, also that of an eviction (S7)
-is_decision_key = re.compile(rb"decision:[0-9a-f]{20}:[0-9a-f]+:[0-9a-f]+").fullmatch
-
-
-def decision_key(run: bytes, stamp: int, chance: int) -> bytes:
-    """`run`: the id and the incarnation of the coordinator."""
-    return b"decision:%b:%x:%x" % (run.hex().encode(), stamp, chance)
 
 
 def is_commit(record: bytes) -> bool:

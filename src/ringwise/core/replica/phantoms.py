@@ -15,7 +15,7 @@ from math import inf
 
 from ringwise.core.data.keys import key_of
 from ringwise.core.glob import Matches, matcher
-from ringwise.core.operations.decision import is_decision_key
+from ringwise.core.operations.internal_keys import is_internal_key
 from ringwise.core.slices import Work
 
 NOTED_MAX = 10_000  # keys of a watch, whose step has to hold their groups
@@ -31,7 +31,7 @@ class PatternWatch:
 
     def note(self, rkeys: Iterable[bytes]) -> None:
         for rkey in rkeys if len(self.keys) <= NOTED_MAX else ():
-            if rkey.startswith(self.prefix) and self.matches(key := key_of(rkey)) and not is_decision_key(key):
+            if rkey.startswith(self.prefix) and self.matches(key := key_of(rkey)) and not is_internal_key(key):
                 self.keys.add(key)
 
 

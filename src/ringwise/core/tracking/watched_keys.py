@@ -17,6 +17,7 @@ from ringwise.core.data.keys import BUCKET_BYTES, BUCKET_NUMBER_BYTES, is_memory
 from ringwise.core.data.merging.field_times import Expired, expiries_around
 from ringwise.core.data.merging.lifetime import NEVER, lifetime
 from ringwise.core.data.record import CHECKSUM
+from ringwise.core.operations.internal_keys import is_internal_key
 from ringwise.core.peers.chunks import rkeys_in
 from ringwise.core.peers.messages import ANY_BUCKET, Changed, KeyChange, NodeId, Watch
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
@@ -59,7 +60,8 @@ class _Watcher:
 
     def has_prefix_of(self, rkey: bytes) -> bool:
         of_bucket = self.prefixes.get(int.from_bytes(rkey[:BUCKET_NUMBER_BYTES]), ())
-        return key_of(rkey).startswith((*of_bucket, *self.prefixes.get(ANY_BUCKET, ())))
+        key = key_of(rkey)
+        return key.startswith((*of_bucket, *self.prefixes.get(ANY_BUCKET, ()))) and not is_internal_key(key)
 
 
 class WatchedKeys(NodeProtocol):

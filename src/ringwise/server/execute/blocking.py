@@ -71,6 +71,9 @@ class _Try(Call):
         """It has an order of its own only because its command holds back the connection."""
         return False
 
+    def may_carry_job(self) -> bool:
+        return self.batch.takes or super().may_carry_job()
+
     def for_long_reply(self) -> Call:
         return self.batch.leave()
 
@@ -117,6 +120,7 @@ class Blocked(ReplyBatch):
         self.read_bytes = 0  # of later commands (server/connection/session.py)
         call.hold_back_others()
         self.client.blocked = self
+        self._note_consumer()
         waiters = call.node.waiters
         self._asks_for_ends = False
         if wait.timeout_ms >= QUIET_MS and call.level.sloppy and self._joins_quiet_lines():
@@ -129,6 +133,11 @@ class Blocked(ReplyBatch):
             self._wait()
         else:
             self.wake()
+
+    def _note_consumer(self) -> None:
+        """R19. The reader of a stream takes nothing that it could lose."""
+        if self._wait_for.wanted is None:
+            self._call.node.forwarding.receipts.note_consumer(self.bucket)
 
     def _joins_quiet_lines(self) -> bool:
         wait, node = self._wait_for, self._call.node
@@ -168,6 +177,7 @@ class Blocked(ReplyBatch):
             self._try()
 
     def _try(self) -> None:
+        self._note_consumer()
         first = self._call
         call = _Try(
             self.client, self.client.node, first.table, first.command, first.arguments, first.level, self, 0, Order()

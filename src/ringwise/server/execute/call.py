@@ -44,6 +44,9 @@ class Call(Struct, Sink, eq=False):
         """Whether it is part of a MULTI."""
         return self.order is not self.client.order
 
+    def may_carry_job(self) -> bool:
+        return self.is_queued or self.command.name == "exec" or self.command.group == "list"
+
     def begin_update(self, keys: Sequence[bytes]) -> None:
         """B2: later commands on these keys wait until this one is answered."""
         self.updating = [*self.updating, *keys] if self.updating else keys

@@ -156,6 +156,9 @@ class PlanView(View, Sink):
     def failed(self, index: int, error: Failure) -> None:
         self.resume(None, error)
 
+    def may_carry_job(self) -> bool:
+        return self.call.may_carry_job()
+
     def holds_on(self, index: int, deliver: Callable[[], None]) -> bool:
         return self.call.holds_on(index, deliver)
 

@@ -37,6 +37,9 @@ class ShortStep(Struct, Sink):
     _key: bytes
     _names: list[str]
 
+    def may_carry_job(self) -> bool:
+        return True
+
     def replied(self, index: int, reply: bytes) -> None:
         client = self._call.client
         try:

@@ -35,7 +35,7 @@ from ringwise.core.errors import (
     TooLate,
     UnknownOutcome,
 )
-from ringwise.core.operations.decision import decision_key
+from ringwise.core.operations.internal_keys import decision_key
 from ringwise.core.operations.table import READ_LATEST, Step
 from ringwise.core.peers.link import Link, Request
 from ringwise.core.peers.messages import (

@@ -1,0 +1,16 @@
+"""The keys of the tombstones that nodes write for each other: decisions (R17) and receipts (R19). No client hears of them."""
+
+from __future__ import annotations
+
+import re
+
+is_internal_key = re.compile(rb"(?:decision|\{[^}]+\}receipt):[0-9a-f]{20}:[0-9a-f]+:[0-9a-f]+").fullmatch
+
+
+def decision_key(run: bytes, stamp: int, chance: int) -> bytes:
+    """`run`: the id and the incarnation of the client's node."""
+    return b"decision:%b:%x:%x" % (run.hex().encode(), stamp, chance)
+
+
+def receipt_key(group: bytes, run: bytes, stamp: int, chance: int) -> bytes:
+    return b"{%b}receipt:%b:%x:%x" % (group, run.hex().encode(), stamp, chance)

@@ -1,0 +1,127 @@
+"""R19: the step of a task queue takes effect once and gets its reply, after whichever message its owner fails."""
+
+from dataclasses import replace
+from itertools import count
+from urllib.parse import quote
+
+import pytest
+from tests.core.replacing import FAST
+from tests.core.transcript import Scene
+
+from ringwise.core.coordinator import receipts
+from ringwise.core.operations import receipt
+
+TIMEOUT_MS = 100
+FAULTS = {"dies": ("crash", "start"), "is paused": ("pause", "resume"), "is cut off": ("cut", "heal")}
+LIST = "LRANGE k 0 -1"
+ACROSS = quote("redis.call('INCR', 'other') return redis.call('INCR', KEYS[1])")
+STEPS = {  # what is there, the step, its reply, a read, and its reply
+    "a pop": ("RPUSH k x y z", "BRPOP k 1", "[k, z]", LIST, "[x, y]"),
+    "a pop of several keys": ("RPUSH k x y z", "BRPOP none k 1", "[k, z]", LIST, "[x, y]"),
+    "a pop by score": ("ZADD k 1 x 2 y", "BZPOPMIN k 1", "[k, x, 1]", "ZRANGE k 0 -1", "[y]"),
+    "a push": ("RPUSH k x", "LPUSH k y", "2", LIST, "[y, x]"),
+    "a linearizable push": ("RW.AT linearizable RPUSH k x", "LPUSH k y", "2", LIST, "[y, x]"),
+    "a batch": ("SET k 1", "MULTI; INCR k; HSET other f v; EXEC", "[2, 1]", "GET k", "2"),
+    "a transaction": ("SET k 1", "MULTI; INCR k; INCR {k}b; EXEC", "[2, 1]", "MGET k {k}b", "[2, 1]"),
+    "a script that finds more keys": ("SET k 1", f"MULTI; EVAL {ACROSS} 1 k; EXEC", "[2]", "MGET k other", "[2, 1]"),
+}
+
+
+class Queue(Scene):
+    """d has served a consumer, and forwards to a."""
+
+    def __init__(self, first, **settings):
+        super().__init__(5, replace(FAST, request_timeout_ms=TIMEOUT_MS, **settings))
+        self.command("a>", first)
+        assert self.command("d>", "RPUSH jobs j; BLPOP jobs 1") == ["d< [jobs, j]"]
+
+    def after_hops(self, line, hops):
+        """False if it has its reply by then."""
+        self.send("d", line)
+        for _ in range(hops):
+            self.hop()
+        self.step(self.node("a"))
+        return not self.output
+
+    def strike(self, fault):
+        if fault == "is paused":
+            self.do_hold("a>*")
+        output = self.command(FAULTS[fault][0], "a")
+        for _ in range(6 * TIMEOUT_MS // 10):
+            output = output or self.command("tick", "10")
+        return output
+
+    def mend(self, fault):
+        return self.command(FAULTS[fault][1], "a") + self.command("deliver") + self.command("tick", str(3 * TIMEOUT_MS))
+
+
+def problems(fault, first, line, reply, read, value, meanwhile="PING"):
+    for hops in count():
+        queue = Queue(first)
+        if not queue.after_hops(line, hops):
+            assert hops > 3
+            return
+        told = queue.strike(fault)
+        queue.command("b>", meanwhile)
+        told += queue.mend(fault) + queue.command("c>", f"RW.AT all {read}")
+        if told != [f"d< {reply}", f"c< {value}"]:
+            yield hops, told
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("fault", FAULTS)
+@pytest.mark.parametrize("step", STEPS)
+def test_a_step_takes_effect_once(step, fault):
+    assert [*problems(fault, *STEPS[step])] == []
+
+
+def test_a_job_survives_the_owner_that_has_popped_it():
+    assert [*problems("dies", *STEPS["a pop"])] == []
+
+
+EMPTY_POP = "is cut off", "PING", "RPOP k", "nil", LIST, "[x]", "RPUSH k x"
+
+
+def test_a_late_owner_takes_nothing_for_a_client_that_has_got_nothing():
+    assert [*problems(*EMPTY_POP)] == []
+
+
+def test_without_receipts_a_job_is_lost(monkeypatch):
+    monkeypatch.setattr(receipts.Receipts, "note_consumer", lambda *_: None)
+    assert ["d< -UNKNOWN", "c< [x, y]"] in (told for _, told in problems("dies", *STEPS["a pop"]))
+
+
+def test_the_outcome_is_unknown_if_the_reply_is_too_long_to_keep(monkeypatch):
+    monkeypatch.setattr(receipt, "REPLY_BYTES_MAX", 5)
+    assert {(*told,) for _, told in problems("dies", *STEPS["a pop"])} == {("d< -UNKNOWN", "c< [x, y]")}
+
+
+def test_a_large_job_fits_into_a_receipt():
+    queue = Queue("PING")
+    queue.command("a>", "EVAL", quote("redis.call('RPUSH', KEYS[1], 'x', string.rep('j', 900000))"), "1 k")
+    queue.command("hold", "a>d")
+    (reply,) = queue.command("d>", "RPOP k") + queue.strike("dies")
+    assert reply.startswith("d< jjj")
+    assert queue.command("c>", LIST) == ["c< [x]"]
+
+
+def test_without_a_majority_a_step_goes_on_at_quorum():
+    queue = Queue("RPUSH k x")
+    queue.command("cut", "a>bc")
+    assert queue.command("d>", "LPUSH k y") + queue.command("tick", str(3 * TIMEOUT_MS)) == ["d< 2"]
+
+
+def test_no_command_sees_a_receipt():
+    queue = Queue("PING")
+    queue.command("d>", "LPUSH k y")
+    assert queue.command("d>", "KEYS *") == ["d< [k]"]
+
+
+def test_a_receipt_is_not_collected_while_its_step_is_repeated_or_late():
+    queue = Queue("RPUSH k x")
+    sender, owner = queue.node("d").forwarding.receipts, queue.node("a").forward_receiver
+    queue.command("hold", "abc>abc")
+    assert queue.command("d>", "RPOP k") + queue.command("cut", "a>d") + queue.command("tick", str(TIMEOUT_MS)) == []
+    assert not sender.is_quiescent and not owner.is_quiescent
+    assert queue.command("deliver") + queue.command("tick", str(3 * TIMEOUT_MS)) == ["d< x"]
+    assert sender.is_quiescent and owner.is_quiescent
