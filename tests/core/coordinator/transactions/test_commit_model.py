@@ -3,6 +3,8 @@
 That the agreed steps of one group run one after another is the result of test_late_holder_model.py, and is taken for granted
 here. A group's value is the writes that it has. Any client may stop for ever between two actions, and a part may lose its
 promise at any moment: its holder is late or dead, or its slot has moved.
+
+A large RENAME stores its last part without an intent, and its decision follows from that.
 """
 
 from typing import NamedTuple
@@ -18,7 +20,7 @@ HALF, LOST, SKEW = "half a step", "a write rests on an old state", "two steps ha
 class Group(NamedTuple):
     writes: tuple = ()
     promised: int | None = None  # to this step
-    intent: tuple | None = None  # the step, and the writes that it has read
+    intent: tuple | None = None  # the step, the writes that it has read, and where it places a copy
 
 
 class Step(NamedTuple):
@@ -27,6 +29,7 @@ class Step(NamedTuple):
     phase: int = RUNNING
     done: int = 0
     read: tuple = (None, None)
+    places: int | None = None  # the last group in `order`, if that gets a large copy
 
 
 def stored(group, step, read):
@@ -39,13 +42,23 @@ def stored(group, step, read):
     return group._replace(writes=(*read, step, *unseen))
 
 
+def has_placed(shared, step, at, fault):
+    """The question is an agreed step, so the copy cannot be placed afterwards."""
+    if at is None or fault == "nobody asks for a placed copy":
+        return shared, False
+    if fault != "the question for a copy has no ballot":
+        shared = finished(shared, at, fault)
+    return shared, step in shared[at].writes
+
+
 def finished(shared, at, fault):
     """What any agreed step on a group does first. `shared`: both groups, and then the decision on each step."""
     group = shared[at]
     if group.intent is not None:
-        step, read = group.intent
+        step, read, places = group.intent
         if shared[2 + step] is None and fault != "an intent is dropped without a decision":
-            shared = put(shared, 2 + step, False)
+            shared, commits = has_placed(shared, step, places, fault)
+            shared = put(shared, 2 + step, commits)
         if shared[2 + step] or fault == "every intent is finished":
             group = stored(group, step, read)
     return put(shared, at, group._replace(promised=None, intent=None))
@@ -54,7 +67,7 @@ def finished(shared, at, fault):
 def step_moves(number, me, shared, fault):
     at = me.order[me.done] if me.done < 2 else None
     if me.phase == DECIDING:
-        commits = shared[2 + number] is None or fault == "the coordinator decides alone"
+        commits = shared[2 + number] is not False or fault == "the coordinator decides alone"
         yield me._replace(phase=STORING if commits else ENDED), put(shared, 2 + number, True) if commits else shared
     elif me.phase == ENDED:
         return
@@ -67,7 +80,11 @@ def step_moves(number, me, shared, fault):
     elif me.phase == PREPARING:
         is_unchecked = fault == ("a prepare needs no promise" if at in me.changes else "a read is not confirmed")
         if shared[at].promised == number or is_unchecked:
-            group = shared[at]._replace(intent=(number, me.read[at])) if at in me.changes else shared[at]
+            group = shared[at]
+            if at == me.places:
+                group = stored(group, number, me.read[at])
+            elif at in me.changes:
+                group = group._replace(intent=(number, me.read[at], me.places))
             yield me._replace(done=me.done + 1), put(shared, at, group)
     else:
         group = stored(shared[at], number, me.read[at]) if at in me.changes else shared[at]
@@ -105,8 +122,11 @@ def check(clients, shared):
     taken = []
     for number, step in steps:
         has = [number in shared[at].writes for at in step.changes]
+        commits = shared[2 + number]
+        if commits is None and step.places is not None:
+            commits = number in shared[step.places].writes
         will_have = [
-            number in shared[at].writes or (shared[2 + number] and (shared[at].intent or (None,))[0] == number)
+            number in shared[at].writes or (commits and (shared[at].intent or (None,))[0] == number)
             for at in step.changes
         ]
         if any(has) and not all(will_have):
@@ -128,11 +148,17 @@ def explore_steps(clients, fault=""):
 
 
 TRANSFERS = [Step((0, 1)), Step((0, 1), order=(1, 0)), SET, INCREMENT, CLEANER, MOVE]
+LARGE_RENAME = [Step((0, 1), places=1), *TRANSFERS[1:]]
 EACH_WRITES_ONE = [Step((0,), order=(1, 0)), Step((1,)), CLEANER]
 
 
 @pytest.mark.parametrize(
-    "clients", [TRANSFERS[:2] + TRANSFERS[4:], EACH_WRITES_ONE, pytest.param(TRANSFERS, marks=pytest.mark.long)]
+    "clients",
+    [
+        TRANSFERS[:2] + TRANSFERS[4:],
+        EACH_WRITES_ONE,
+        *(pytest.param(each, marks=pytest.mark.long) for each in (TRANSFERS, LARGE_RENAME)),
+    ],
 )
 def test_steps_are_whole_and_have_an_order(clients):
     assert explore_steps(clients) > 100
@@ -150,6 +176,8 @@ def test_steps_are_whole_and_have_an_order(clients):
         ("a decision goes before its coordinator has ended", TRANSFERS, f"{HALF}|{LOST}"),
         ("a move leaves an intent behind", TRANSFERS, f"{HALF}|{LOST}"),
         ("an update passes an intent", TRANSFERS, LOST),
+        ("nobody asks for a placed copy", LARGE_RENAME, HALF),
+        ("the question for a copy has no ballot", LARGE_RENAME, HALF),
     ],
 )
 def test_each_rule_is_needed(fault, clients, found):
