@@ -1,17 +1,18 @@
 """Celery, dramatiq, RQ and BullMQ, unmodified, on five nodes: each task runs once, and none is lost when nodes fail.
 
-    python -m checks.task_queues [--tasks 10000] [--only rq,bullmq] [--kills 1] [--pause] [--redis] [--grouped]
+    python -m checks.task_queues [--tasks N] [--only rq] [--victims others] [--kills 1] [--pause] [--redis] [--grouped]
 
 Two workers are connected to different nodes, and the sender to that of the second worker. Each task appends its number to a file,
-so the count does not rest on the cluster. In the run with faults, nodes get SIGKILL and are started again:
+so the count does not rest on the cluster. Each run has its victims, which get SIGKILL and start again:
 
-1. The node without clients. It has the lowest id, so the others reserve there. No task may be lost.
-2. The node of the first worker (`--kills` times). No task may be lost here either. But Celery takes a task with BRPOP, and notes
-   it with a second command. If the kill falls between them, this check fails.
+    none     no task may be lost or repeated
+    others   each of the three nodes without clients, so the owners to which commands are forwarded. No task may be lost
+    own      the node of the first worker. No task may be lost here either. But Celery takes a task with BRPOP, and notes it
+             with a second command. If the kill falls between them, this check fails
 
 With `--pause`, each also gets SIGSTOP and SIGCONT. The faults are spread over the first half of the tasks, so that abandoned ones
 come back while the others run.
-`--redis` shows the same for Redis: it runs the second part on a redis-server that syncs each write, with one worker.
+`--redis` shows the same for Redis: it has the last run on a redis-server that syncs each write, with one worker.
 """
 
 from __future__ import annotations
@@ -44,8 +45,9 @@ WORKERS = {
     "rq": "rq_app",
     "bullmq": "bullmq_app",
 }
-# Until the unfinished tasks of a worker go back into the queue: with faults, and without.
+VICTIMS = {"none": "no node", "others": "a node without clients", "own": "a worker's server"}
 NODES = 5
+# Until the unfinished tasks of a worker go back into the queue: with faults, and without.
 ABANDONED_S, NEVER_S = 5, 3_600
 DOWN_S = ABANDONED_S + 1.0
 SILENT_S_MAX = 90.0  # without a new task; RQ needs more than a minute to find an abandoned one
@@ -159,20 +161,18 @@ def _end(program: Process) -> None:
 
 
 def run(
-    trial: Trial, library: str, tasks: int, kills: int, on_redis: bool, pauses: bool, grouped: bool
+    trial: Trial, library: str, tasks: int, victims: str, kills: int, on_redis: bool, pauses: bool, grouped: bool
 ) -> tuple[Counter[int], int, float]:
     """How often each task has run, how many faults there were, and the tasks a second."""
     all_servers = (_redis if on_redis else _ringwise)(trial, trial.directory / "servers")
     used = all_servers[-2:]
-    programs = Run(trial, tasks, ABANDONED_S if kills else NEVER_S, int(grouped))
+    programs = Run(trial, tasks, NEVER_S if victims == "none" else ABANDONED_S, int(grouped))
     for at, server in enumerate(used):
         programs.start(f"worker{at}", server, WORKERS[library].format(number=at))
     sender = programs.start("sender", used[-1], f"{library}_app {tasks}")
-    victims = [("a worker's server", used[0])] * kills
-    if kills and not on_redis:
-        victims.insert(0, ("the node without clients", all_servers[0]))
+    whose, struck = VICTIMS[victims], {"none": [], "others": all_servers[:-2], "own": used[:1]}[victims]
     faults: list[tuple[str, Callable[[], None]]] = []
-    for whose, server in victims:
+    for server in struck * kills:
         faults += [(f"{whose} is killed", server.kill), *[(f"{whose} is paused", server.pause)] * pauses]
     programs.wait_for(partial(_has_run, 1))
     began_s, before = time.monotonic(), len(programs.counts())
@@ -186,17 +186,19 @@ def run(
     return programs.counts(), happened, rate
 
 
-def check(trial: Trial, tasks: int, only: list[str], kills: int, redis: bool, pause: bool, grouped: bool) -> None:
+def check(
+    trial: Trial, tasks: int, only: list[str], victims: list[str], kills: int, redis: bool, pause: bool, grouped: bool
+) -> None:
     install()
     rows = []
-    for library, faults in product(only, [kills] if redis else sorted({0, kills})):
+    for library, kind in product(only, ["own"] if redis else victims if kills else ["none"]):
         fault = "killed and paused" if pause else "killed"
-        cluster = f"Redis, {fault}" if redis else f"nodes {fault}" if faults else "healthy"
+        cluster = f"Redis, {fault}" if redis else f"{VICTIMS[kind]} {fault}"
         with trial.part(f"{library}, {cluster}") as part:
-            runs, happened, rate = run(part, library, tasks, faults, redis, pause, grouped)
+            runs, happened, rate = run(part, library, tasks, kind, kills, redis, pause, grouped)
             lost, repeats = tasks - len(runs), runs.total() - len(runs)
             part.expect(not lost, f"{lost:,} tasks are lost")
-            part.expect(faults or not repeats, f"{repeats:,} tasks were repeated without a fault")
+            part.expect(kind != "none" or not repeats, f"{repeats:,} tasks were repeated without a fault")
         rows.append([library, cluster, tasks, happened, lost, repeats, round(rate)])
         report.say(f"{library}, {cluster}: {lost:,} lost, {repeats:,} repeats")
     trial.table("Tasks", ("library", "cluster", "tasks", "faults", "lost", "repeats", "tasks a second"), rows, 2)
@@ -206,7 +208,8 @@ if __name__ == "__main__":
     parser = Parser(__doc__)
     parser.add_argument("--tasks", type=int, default=10_000)
     parser.add_some_of("--only", WORKERS)
-    parser.add_argument("--kills", type=int, default=1, help="of the node of a worker; 0: only the healthy run")
+    parser.add_some_of("--victims", VICTIMS)
+    parser.add_argument("--kills", type=int, default=1, help="of each victim; 0: only the healthy run")
     parser.add_argument("--pause", action="store_true", help="also pause each node that is killed")
     parser.add_argument("--redis", action="store_true", help="kill a redis-server in the place of the cluster")
     parser.add_argument("--grouped", action="store_true", help="use a grouped bucket")
