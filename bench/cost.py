@@ -349,6 +349,8 @@ def cases(only: Collection[str] = ()) -> dict[str, Case]:
         "SET, 12 nodes": Case("key", put, nodes=LARGE),
         "GET, 12 nodes": Case("key", get, nodes=LARGE),
         "INCR, 12 nodes": Case("counter", command("INCR"), nodes=LARGE),
+        "LPOP, forwarded": Case("queue", command("LPOP"), command("RPUSH", *[value] * 6), nodes=LARGE, owned=False),
+        "BLPOP, receipt": Case("queue", command("BLPOP", 1), command("RPUSH", *[value] * 6), nodes=LARGE, owned=False),
         "SET, forwarded": Case("key", put, nodes=LARGE, owned=False),
         "GET, no copy": Case("key", get, nodes=LARGE, owned=False),
         "SET + summary": Case("key", put, before=put, summarizes=True),

@@ -89,7 +89,7 @@ class Bucket:
     def apply_rules(self, rules: BucketRules, default: Level = QUORUM) -> None:
         """Takes over new rules, or a new incarnation."""
         incarnation = BucketIncarnation(rules.number, rules.incarnation)
-        self.rules, self.label = rules, rules.label
+        self.rules, self.label, self.evicts = rules, rules.label, rules.evicts
         self.merge = rules.policy.removeprefix(MERGE) if rules.policy.startswith(MERGE) else ""  # its merge function
         self.prefix = incarnation.prefix  # of its row keys
         self.row_key = incarnation.row_key

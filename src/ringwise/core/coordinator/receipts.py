@@ -43,7 +43,7 @@ class Receipts(NodeProtocol):
         self.repeated: set[_Forwarded] = set()
 
     def note_consumer(self, bucket: Bucket) -> None:
-        if not (bucket.grouped or bucket.rules.evicts) and self._topology.allows(Format.RECEIPTS):
+        if not (bucket.grouped or bucket.evicts) and self._topology.allows(Format.RECEIPTS):
             self.consumed_ms[bucket.number] = self._now.now_ms
 
     @property

@@ -157,7 +157,7 @@ class GroupHold:
         run, hold, find = self._run, self._hold, self._shared.store.find
         used, unsure, uncompared, lone = [], [], [], []
         writes, is_same, may_share = bool(run.pending), True, self._agreement is not None and not run.pending
-        evicts = run.bucket.rules.evicts
+        evicts = run.bucket.evicts
         for key, draft in paced_if_many(run.drafts.items()):
             used.append(held := run.used_keys[key])
             record = find(held.slot, held.rkey)

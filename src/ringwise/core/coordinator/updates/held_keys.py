@@ -194,7 +194,7 @@ class HeldKeys(NodeProtocol):
 
     def evicted_upto(self, hold: Hold) -> int:
         """S7: pending changes up to this stamp may have been stored, replaced and evicted since. 0: its bucket evicts nothing."""
-        if not hold.bucket.rules.evicts:
+        if not hold.bucket.evicts:
             return 0
         old = self._clock.last - stamp_at(PASSED_TIMEOUTS * self._config.request_timeout_ms)
         return max(old, self._eviction.may_lack_upto(hold.slot))

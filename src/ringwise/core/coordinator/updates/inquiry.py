@@ -42,7 +42,7 @@ class _Question(Step, kw_only=True):
             return _UNTOLD
         if _has_seen(draft.record, self.dot):
             return _TAKEN
-        return _UNTOLD if draft.bucket.rules.evicts else _DROPPED
+        return _UNTOLD if draft.bucket.evicts else _DROPPED
 
 
 class Inquiry(NodeProtocol, Sink):

@@ -102,7 +102,7 @@ class KeyAgreements(NodeProtocol):
         for each in hold.running:
             if each.key != prepare.key or each.step.is_several:
                 return False
-        return not (self.keys.pause.is_on or type(record) is LargeString or (not record and hold.bucket.rules.evicts))
+        return not (self.keys.pause.is_on or type(record) is LargeString or (not record and hold.bucket.evicts))
 
     def _accept(self, proposal: _Proposal, after: bytes, row: Row, granter: NodeId) -> None:
         """HOT"""

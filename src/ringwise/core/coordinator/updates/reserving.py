@@ -258,18 +258,22 @@ class Reserving(NodeProtocol):
         if not (request.slots or request.released or request.withdrawn):
             return
         request.id, request.started_ms = peers.next_id(), self._now.now_ms
+        message = Reserve(request.id, self._topology.epoch, request.slots, request.released, self._clock.last)
+        frame = encode(self._with_ballots(message, request) if request.prepares or request.withdrawn else message)
+        if request.slots:
+            peers.ask(request.peer, request, frame)
+        elif link is not None:
+            peers.post(link, frame)
+
+    def _with_ballots(self, message: Reserve, request: _Request) -> Reserve:
         ballot, compared, synced = self._local.votes.new_ballot() if request.prepares else b"", {}, []
         for name, prepare in request.prepares.items():
             prepare.peer, prepare.ballot, prepare.asked_ms = request.peer, ballot, request.started_ms
             compared[name] = prepare.rkey
             if prepare.is_synced:
                 synced.append(name)
-        head = request.id, self._topology.epoch, request.slots, request.released, self._clock.last
-        frame = encode(Reserve(*head, ballot, compared, request.withdrawn, synced))
-        if request.slots:
-            peers.ask(request.peer, request, frame)
-        elif link is not None:
-            peers.post(link, frame)
+        head = message.id, message.epoch, message.slots, message.released, self._clock.last
+        return Reserve(*head, ballot, compared, request.withdrawn, synced)
 
     def receive(self, link: Link, message: Granted) -> None:
         """HOT"""

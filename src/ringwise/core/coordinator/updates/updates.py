@@ -308,7 +308,7 @@ class Updates(NodeProtocol):
             self._loader.load(hold.slot, hold.rkey, partial(self.read, hold), partial(hold.failed, 0))
         elif checksum == IN_REGISTER or IN_REGISTER in hold.told:
             self._begin_linearizable(hold)
-        elif hold.bucket.rules.evicts and {b"", EVICTED} & {checksum, *told} and self._may_ask_all(hold):
+        elif hold.bucket.evicts and {b"", EVICTED} & {checksum, *told} and self._may_ask_all(hold):
             self._ask_all(hold)  # at once, because a read of fewer would spread an old copy
         else:
             self._keys.ask_owners(hold)
@@ -334,7 +334,7 @@ class Updates(NodeProtocol):
         except PageUnreadable as fault:
             self._recover(hold, fault)
             return
-        if bucket.rules.evicts:
+        if bucket.evicts:
             if hold.all_answered is None and not record:
                 self._ask_all(hold)
                 return

@@ -49,7 +49,7 @@ class UsedKey(Struct, HeldKey, eq=False):
 
     @property
     def may_be_evicted(self) -> bool:
-        return self.is_target and not self.record and self.bucket.rules.evicts and self.all_answered is None
+        return self.is_target and not self.record and self.bucket.evicts and self.all_answered is None
 
     @property
     def is_sure(self) -> bool:
