@@ -125,3 +125,13 @@ def test_a_receipt_is_not_collected_while_its_step_is_repeated_or_late():
     assert not sender.is_quiescent and not owner.is_quiescent
     assert queue.command("deliver") + queue.command("tick", str(3 * TIMEOUT_MS)) == ["d< x"]
     assert sender.is_quiescent and owner.is_quiescent
+
+
+@pytest.mark.parametrize(
+    "line", ["INCR k", f"MULTI; INCR k; {'INCR other; ' * 32}EXEC", f"MULTI; INCR other; {'INCR k; ' * 32}EXEC"]
+)
+def test_other_updates_need_no_agreement(line):
+    queue = Queue("PING")
+    queue.command("trace", "AcceptStep")
+    (reply,) = queue.command("d>", line)
+    assert reply.startswith(("d< 1", "d< [1, 1, 2"))

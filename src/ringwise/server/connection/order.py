@@ -35,6 +35,8 @@ class Row(Protocol):
 class Order:
     """The plain GET and SET of a session use `reading` directly."""
 
+    is_of_long_multi = False  # it goes without receipts, so that bulk loads keep their speed (R19)
+
     def __init__(self) -> None:
         self.reading: dict[bytes, Batch] = {}  # by key: the last batch that reads it
         self.updating: set[bytes] = set()  # keys of unfinished steps and plans

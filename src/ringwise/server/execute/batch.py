@@ -23,7 +23,7 @@ from ringwise.server.execute.function import Function
 from ringwise.server.execute.long_replies import REPLY_BYTES_MAX
 from ringwise.server.execute.one_step import CHANGE_THE_MEANING, Known, OneStep
 from ringwise.server.execute.plan import ANSWERED, PlanView
-from ringwise.server.execute.short_step import begin_short_step
+from ringwise.server.execute.short_step import COMMANDS_MAX, begin_short_step
 from ringwise.server.execute.view import Plan
 from ringwise.wire.replies import Value, error
 from ringwise.wire.resp import Request
@@ -118,6 +118,7 @@ class Batch(ReplyBatch):
     def begin_at_length(self, watch: Watch | None = None) -> None:
         self._next = self._under_way = 0
         self._order = TransactionOrder()
+        self._order.is_of_long_multi = self._call.order.is_of_long_multi or len(self._commands) > COMMANDS_MAX
         self._stage = _Stage(len(self._commands))
         self._running = False
         self._resumes = False  # in a coming turn
@@ -269,6 +270,7 @@ class _Part(Batch):
         self._whole, self._positions = whole, positions
         client = call.client
         own = Call(client, client.node, call.table, call.command, call.arguments, client.level, self, -1, Order())
+        own.order.is_of_long_multi = whole._order.is_of_long_multi
         super().__init__(own, [whole.requests[at] for at in positions])
 
     def fill(self, index: int, reply: bytes) -> None:

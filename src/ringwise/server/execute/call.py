@@ -45,7 +45,9 @@ class Call(Struct, Sink, eq=False):
         return self.order is not self.client.order
 
     def may_carry_job(self) -> bool:
-        return self.is_queued or self.command.name == "exec" or self.command.group == "list"
+        if self.is_queued:
+            return not self.order.is_of_long_multi
+        return self.command.name == "exec" or self.command.group == "list"
 
     def begin_update(self, keys: Sequence[bytes]) -> None:
         """B2: later commands on these keys wait until this one is answered."""

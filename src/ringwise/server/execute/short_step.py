@@ -38,7 +38,7 @@ class ShortStep(Struct, Sink):
     _names: list[str]
 
     def may_carry_job(self) -> bool:
-        return True
+        return self._call.may_carry_job()
 
     def replied(self, index: int, reply: bytes) -> None:
         client = self._call.client
