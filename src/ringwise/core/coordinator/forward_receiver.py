@@ -29,7 +29,7 @@ from ringwise.core.data.merging.outline import outline
 from ringwise.core.data.record import encoded, size_of
 from ringwise.core.errors import Failure, NoSuchBucket, OwnersChanged, TooLate, UnknownOutcome, as_unknown
 from ringwise.core.hybrid_clock import stamp_at
-from ringwise.core.operations.receipt import ONCE, Once
+from ringwise.core.operations.receipt import WITH_RECEIPT, StepWithReceipt
 from ringwise.core.operations.strings import write_arguments
 from ringwise.core.operations.table import COMMANDS, QUERY, Arguments, LabelledStep, Step, names_in
 from ringwise.core.peers import messages
@@ -226,9 +226,9 @@ class ForwardReceiver(NodeProtocol):
                     self._routes.write_here(key, write, level, outcomes, position, bucket, stamp=stamp, blind=blind)
             elif operation.operation == QUERY:
                 self._read(operation, level, outcomes, position, bucket)
-            elif operation.operation == ONCE:
+            elif operation.operation == WITH_RECEIPT:
                 self._with_receipts[outcomes, position] = now_ms
-                once = Once.forwarded(key, operation.arguments, self._commands)
+                once = StepWithReceipt.forwarded(key, operation.arguments, self._commands)
                 self._routes.run_here(key, once, level, outcomes, position, bucket)
             else:
                 outcomes.about(position, operation)

@@ -23,7 +23,7 @@ from ringwise.core.errors import Busy, Failure, QuorumNotReached, Relayed, Unkno
 from ringwise.core.operations.internal_keys import receipt_key
 from ringwise.core.operations.lists import list_pop
 from ringwise.core.operations.maps import score_take
-from ringwise.core.operations.receipt import Once, decode_receipt
+from ringwise.core.operations.receipt import StepWithReceipt, decode_receipt
 from ringwise.core.operations.table import COMMANDS, Step, name_of
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 from ringwise.core.sink import Sink
@@ -63,10 +63,10 @@ class Receipts(NodeProtocol):
         if strict is None or bucket.group_of(name) != group or len(name) > self._config.key_bytes_max:
             return False
 
-        def forward(once: Once, outcome: Sink) -> None:
+        def forward(once: StepWithReceipt, outcome: Sink) -> None:
             self._forward(key, once, strict, outcome, index, bucket)
 
-        first = Once.of(key, step, name, bucket.prefix, False)
+        first = StepWithReceipt.of(key, step, name, bucket.prefix, False)
         without_receipt = partial(self._forward, key, step, level, sink, index, bucket)
         forward(first, _Forwarded(self, first, sink, forward, without_receipt))
         return True
@@ -86,9 +86,9 @@ class _Forwarded(Sink):
     """The sink of all tries of a step. B1: its connection holds later commands on its keys back meanwhile."""
 
     _receipts: Receipts
-    _step: Once
+    _step: StepWithReceipt
     _sink: Sink
-    _forward: Callable[[Once, Sink], None]
+    _forward: Callable[[StepWithReceipt, Sink], None]
     _without_receipt: Callable[[], None]
     _repeats: int = 0
 

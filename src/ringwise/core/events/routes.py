@@ -26,7 +26,7 @@ from ringwise.core.events.kinds import KINDS, OF_OPERATIONS, Look
 from ringwise.core.events.publisher import Announcement, KeyEvents
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.group import WideStep
-from ringwise.core.operations.receipt import Once
+from ringwise.core.operations.receipt import StepWithReceipt
 from ringwise.core.operations.table import COMMANDS, Step, step_of
 from ringwise.core.peers.messages import ForwardedWrite, NodeId
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
@@ -201,8 +201,8 @@ def _announced(key: bytes, step: Step, announcement: Announcement) -> Step:
     """Steps of commands have a field for it (server/commands/key_events.py)."""
     if step.name == COMMANDS:
         return structs.replace(step, announcement=announcement)
-    if isinstance(step, Once):
-        return structs.replace(step, step=_announced(key, step.step, announcement), announcement=announcement)
+    if isinstance(step, StepWithReceipt):
+        return structs.replace(step, step=_announced(key, step.step, announcement), forget_events=announcement.begin)
     kind = step.kind or OF_OPERATIONS.get(step.name, "")
     if kind not in KINDS:
         return step

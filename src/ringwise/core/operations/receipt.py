@@ -7,7 +7,7 @@ other one, so the agreement (R12) makes the receipt and the changes whole or abs
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 from msgspec import msgpack
 
@@ -18,10 +18,7 @@ from ringwise.core.errors import Busy, Failure, UnknownOutcome
 from ringwise.core.operations.group import Drafts, NeedsMore, WideStep
 from ringwise.core.operations.table import COMMANDS, Arguments, LabelledStep, Step
 
-if TYPE_CHECKING:
-    from ringwise.core.events.publisher import Announcement
-
-ONCE = "once"  # the name under which such a step is forwarded
+WITH_RECEIPT = "with_receipt"  # the name under which such a step is forwarded
 REPLY_BYTES_MAX = 1024 * 1024  # in a receipt
 EMPTIED = "the bucket was emptied meanwhile, nothing was done; try again"
 
@@ -29,9 +26,9 @@ EMPTIED = "the bucket was emptied meanwhile, nothing was done; try again"
 class Receipt(NamedTuple):
     """A reply, or the code and the text of an error."""
 
-    reply: bytes = b""
-    code: str = ""
-    text: str = ""
+    reply: bytes
+    code: str
+    text: str
 
     @staticmethod
     def of(failure: Failure) -> Receipt:
@@ -42,26 +39,33 @@ decode_receipt = msgpack.Decoder(Receipt).decode
 _TOO_LONG = msgpack.encode(Receipt.of(UnknownOutcome(1, 0, "its coordinator died, and its reply was too long to keep")))
 
 
-class Once(WideStep, kw_only=True):
+class StepWithReceipt(WideStep, kw_only=True):
     """Its outcome is the encoded receipt of `step`, which has to be one that replies."""
 
     step: Step
     receipt_key: bytes
     prefix: bytes  # of the bucket. A flush takes the receipt away, so the step must not run afterwards
     is_repeated: bool
-    announcement: Announcement | None = None  # that of `step` (R13)
+    forget_events: Callable[[], None] = lambda: None  # those of the earlier runs of `step` (R13)
 
     @staticmethod
-    def of(key: bytes, step: Step, receipt_key: bytes, prefix: bytes, is_repeated: bool) -> Once:
-        return Once(
-            ONCE, (), key, step.is_several, step=step, receipt_key=receipt_key, prefix=prefix, is_repeated=is_repeated
+    def of(key: bytes, step: Step, receipt_key: bytes, prefix: bytes, is_repeated: bool) -> StepWithReceipt:
+        return StepWithReceipt(
+            WITH_RECEIPT,
+            (),
+            key,
+            step.is_several,
+            step=step,
+            receipt_key=receipt_key,
+            prefix=prefix,
+            is_repeated=is_repeated,
         )
 
     @staticmethod
-    def forwarded(key: bytes, arguments: Sequence[Any], commands: Callable[[Arguments], Step]) -> Once:
+    def forwarded(key: bytes, arguments: Sequence[Any], commands: Callable[[Arguments], Step]) -> StepWithReceipt:
         receipt_key, prefix, is_repeated, name, kind, *given = arguments
         step = commands(given) if name.decode() == COMMANDS else LabelledStep(name.decode(), given, kind.decode())
-        return Once.of(key, step, receipt_key, prefix, bool(is_repeated))
+        return StepWithReceipt.of(key, step, receipt_key, prefix, bool(is_repeated))
 
     def arguments(self) -> Arguments:
         name, kind = self.step.name.encode(), self.step.kind.encode()
@@ -76,16 +80,16 @@ class Once(WideStep, kw_only=True):
             raise Busy(EMPTIED)
         stored = drafts.open(self.receipt_key, True)
         if (earlier := versions.newest(stored.record)) is not None:
-            self._forget_events()
+            self.forget_events()
             return earlier.value
         mark = drafts.mark()
         try:
-            receipt = msgpack.encode(Receipt(self._reply(drafts)))
+            receipt = msgpack.encode(Receipt(self._reply(drafts), "", ""))
         except (Failure, NeedsMore) as error:
             if not self.is_repeated or (isinstance(error, NeedsMore) and error.is_linearizable):
                 raise
             drafts.undo(mark)
-            self._forget_events()
+            self.forget_events()
             receipt = msgpack.encode(Receipt.of(_failure_of(error, drafts.bucket)))
         if self.is_repeated or any(after is not before for before, after in drafts.used(mark).values()):
             write = Write(receipt if len(receipt) <= REPLY_BYTES_MAX else _TOO_LONG, tombstone=True)
@@ -97,10 +101,6 @@ class Once(WideStep, kw_only=True):
         reply = step.run_in(drafts) if isinstance(step, WideStep) else step.run(drafts.draft(self.key, True))
         assert reply is not None
         return reply
-
-    def _forget_events(self) -> None:
-        if self.announcement is not None:
-            self.announcement.begin()
 
 
 def _failure_of(error: Failure | NeedsMore, bucket: Bucket) -> Failure:
