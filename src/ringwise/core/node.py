@@ -222,7 +222,7 @@ class Node:
         )
         self.routes = self._event_routes.routes
         steps = partial(commands, self)
-        self.forward_receiver = ForwardReceiver(shared, reads, self.writes, self.routes, steps)
+        self.forward_receiver = ForwardReceiver(shared, reads, self.writes, self.routes, forwarding.receipts, steps)
         self.participant = Participant(shared, self.routes, step_acceptor, partial(part_commands, self))
         self.transactions = Transactions(shared, self.routes, self.participant)
         self.kept_replies = KeptReplies(peers, config.request_timeout_ms, started_ms)
@@ -239,8 +239,8 @@ class Node:
         self.given_up = GivenUpSlots(shared, self.hints, linearizable.settle)
         background: list[Background] = [self.writes.quorum, self.repair, self.hints, self.merging, self.catch_up]
         background += [self.surplus_copies, held, settling, self.reads.quorum.repair]
-        background += [self.participant, self.transactions, forwarding.receipts, self.forward_receiver]
-        self._barrier = QuiescenceBarrier(shared, background)
+        background += [self.participant, self.transactions]
+        self._barrier = QuiescenceBarrier(shared, background, forwarding.receipts.has_pending)
         self.rebalancing = Rebalancing(shared, paxos, self.bootstrap, self.given_up, self._barrier.ask)
         self._tombstones = LocalTombstones(shared, self._barrier, linearizable)
         expired_fields = ExpiredFields(shared, self.updates)

@@ -117,14 +117,19 @@ def test_no_command_sees_a_receipt():
     assert queue.command("d>", "KEYS *") == ["d< [k]"]
 
 
-def test_a_receipt_is_not_collected_while_its_step_is_repeated_or_late():
-    queue = Queue("RPUSH k x")
-    sender, owner = queue.node("d").forwarding.receipts, queue.node("a").forward_receiver
-    queue.command("hold", "abc>abc")
-    assert queue.command("d>", "RPOP k") + queue.command("cut", "a>d") + queue.command("tick", str(TIMEOUT_MS)) == []
-    assert not sender.is_quiescent and not owner.is_quiescent
-    assert queue.command("deliver") + queue.command("tick", str(3 * TIMEOUT_MS)) == ["d< x"]
-    assert sender.is_quiescent and owner.is_quiescent
+def test_no_receipt_is_collected_while_its_sender_may_repeat_the_step():
+    """After a pause, the sender may have forgotten the request, and still wait for its step."""
+    queue, quiescent = Queue("RPUSH k x y"), []
+    peers, owner = queue.node("d").peers, queue.ids["a"]
+    queue.command("drop", "a>d", "ForwardReply")
+    assert queue.command("d>", "RPOP k") == []
+    for request in [*peers.unanswered(owner)]:
+        peers.answered(owner, request.id)
+    barrier = queue.node("d")._barrier
+    barrier._background = ()  # which does not run in a scene
+    barrier.ask(lambda: quiescent.append(True))
+    assert queue.command("heal") + queue.command("tick", str(TIMEOUT_MS)) == quiescent == []
+    assert queue.command("tick", str(2 * TIMEOUT_MS)) == ["d< y"] and quiescent
 
 
 @pytest.mark.parametrize(

@@ -21,6 +21,7 @@ from ringwise.core.consistency import Level, level_named
 from ringwise.core.coordinator.forwarding import SILENT_TIMEOUTS, Operation, is_repeatable
 from ringwise.core.coordinator.reads.at_owner import OutlineQuery, Query
 from ringwise.core.coordinator.reads.read import ReadCoordinator
+from ringwise.core.coordinator.receipts import Receipts
 from ringwise.core.coordinator.routes import Routes
 from ringwise.core.coordinator.writes.write import WriteCoordinator
 from ringwise.core.data.collections import collection_sync
@@ -67,6 +68,7 @@ class _Outcomes(Sink):
     _names: dict[int, Collection[bytes] | None] = field(default_factory=dict)  # None: all members
     outcomes: list[Outcome] = field(default_factory=list)
     size: int = 0  # of these, in bytes
+    has_receipts: bool = False  # some of its steps do (R19)
     _sloppy: set[int] = field(default_factory=set)
     _promises: dict[int, bytes] = field(default_factory=dict)
 
@@ -148,25 +150,19 @@ class ForwardReceiver(NodeProtocol):
         reads: ReadCoordinator,
         writes: WriteCoordinator,
         routes: Routes,
+        receipts: Receipts,
         commands: Callable[[Arguments], Step],
     ) -> None:
         super().__init__(shared)
         self._age_max = stamp_at(self._config.update_lag_ms // 2)  # of the stamp of a write
         self._commands = commands
         self._reads, self._writes = reads, writes
-        self._routes = routes
+        self._routes, self._receipts = routes, receipts
         self.replies: list[_Outcomes] = []  # for the end of the turn
         self._senders: dict[bytes, _Sender] = {}
         self._paused_until_ms = 0.0
         self._unanswered = 0  # operations
         self._heard_ms = 0.0  # when the last of them came
-        self._with_receipts: dict[tuple[_Outcomes, int], float] = {}  # those of R19, and when they came
-
-    @property
-    def is_quiescent(self) -> bool:
-        """V8: another owner may have run a step that is late here. Without its receipt, it would run twice."""
-        oldest_ms = next(iter(self._with_receipts.values()), inf)
-        return self._now.now_ms - oldest_ms < self._config.update_lag_ms
 
     def is_drained(self, left_ms: float) -> bool:
         """Whether no operation is under way, and none is to be expected since this node has said that it stops."""
@@ -227,7 +223,8 @@ class ForwardReceiver(NodeProtocol):
             elif operation.operation == QUERY:
                 self._read(operation, level, outcomes, position, bucket)
             elif operation.operation == WITH_RECEIPT:
-                self._with_receipts[outcomes, position] = now_ms
+                outcomes.has_receipts = True
+                self._receipts.begin((outcomes, position))
                 once = StepWithReceipt.forwarded(key, operation.arguments, self._commands)
                 self._routes.run_here(key, once, level, outcomes, position, bucket)
             else:
@@ -285,8 +282,8 @@ class ForwardReceiver(NodeProtocol):
             outcomes, reply.outcomes = reply.outcomes, []
             size, reply.size = reply.size, 0
             self._unanswered -= len(outcomes)
-            for outcome in outcomes if self._with_receipts else ():
-                self._with_receipts.pop((reply, outcome.position), None)
+            for outcome in outcomes if reply.has_receipts else ():
+                self._receipts.end((reply, outcome.position))
             for part in [outcomes] if size <= self._config.frame_bytes_max else self._parts(outcomes):
                 self._peers.post(reply.link, encode(ForwardReply(reply.id, part, 0)))
 

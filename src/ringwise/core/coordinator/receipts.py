@@ -40,16 +40,23 @@ class Receipts(NodeProtocol):
         super().__init__(shared)
         self._forward = forward
         self.consumed_ms: dict[int, float] = {}  # by bucket: when a blocking pop has last begun or tried
-        self.repeated: set[_Forwarded] = set()
+        self._unfinished: dict[
+            object, int
+        ] = {}  # steps that it has sent or got, each with a request id. The oldest is first
 
     def note_consumer(self, bucket: Bucket) -> None:
         if not (bucket.grouped or bucket.evicts) and self._topology.allows(Format.RECEIPTS):
             self.consumed_ms[bucket.number] = self._now.now_ms
 
-    @property
-    def is_quiescent(self) -> bool:
-        """V8: a repetition has to find the receipt. The first try is a request, for which the barrier waits anyway."""
-        return not self.repeated
+    def begin(self, step: object) -> None:
+        self._unfinished[step] = self._peers.next_id()
+
+    def end(self, step: object) -> None:
+        self._unfinished.pop(step, None)
+
+    def has_pending(self, last_id: int) -> bool:
+        """V8: until a step has ended, its sender may repeat it and a late owner may run it. Both have to find its receipt."""
+        return next(iter(self._unfinished.values()), last_id + 1) <= last_id
 
     def send(self, key: bytes, step: Step, level: Level, sink: Sink, index: int, bucket: Bucket) -> bool:
         """Of a bucket in `consumed_ms`. Returns False if the step gets no receipt, and was not sent."""
@@ -68,7 +75,8 @@ class Receipts(NodeProtocol):
 
         first = StepWithReceipt.of(key, step, name, bucket.prefix, False)
         without_receipt = partial(self._forward, key, step, level, sink, index, bucket)
-        forward(first, _Forwarded(self, first, sink, forward, without_receipt))
+        self.begin(tries := _Forwarded(self, first, sink, forward, without_receipt))
+        forward(first, tries)
         return True
 
     def _strict(self, level: Level, slot: int) -> Level | None:
@@ -93,20 +101,20 @@ class _Forwarded(Sink):
     _repeats: int = 0
 
     def replied(self, index: int, reply: bytes) -> None:
-        self._receipts.repeated.discard(self)
+        self._receipts.end(self)
         if (receipt := decode_receipt(reply)).code:
             self._sink.failed(index, Relayed(receipt.code, receipt.text, unknown=receipt.code == UnknownOutcome.code))
         else:
             self._sink.replied(index, receipt.reply)
 
     def failed(self, index: int, error: Failure) -> None:
-        if self._repeats == REPEATS_MAX:
-            self._receipts.repeated.discard(self)
-            self._sink.failed(index, as_unknown(error))
-        elif self._repeats or error.code == UnknownOutcome.code:
+        if (self._repeats or error.code == UnknownOutcome.code) and self._repeats < REPEATS_MAX:
             self._repeats += 1
-            self._receipts.repeated.add(self)
             self._forward(structs.replace(self._step, is_repeated=True), self)
+            return
+        self._receipts.end(self)
+        if self._repeats:
+            self._sink.failed(index, as_unknown(error))
         elif error.code in (QuorumNotReached.code, Busy.code):
             self._without_receipt()
         else:

@@ -43,9 +43,10 @@ class _Question:
 class QuiescenceBarrier(NodeProtocol):
     """Tells when this node is quiescent. Questions are few: each member asks one at a time."""
 
-    def __init__(self, shared: SharedState, background: Sequence[Background]) -> None:
+    def __init__(self, shared: SharedState, background: Sequence[Background], has_steps: Callable[[int], bool]) -> None:
+        """`has_steps`: whether a step with a receipt is under way that had begun by this request id (R19)."""
         super().__init__(shared)
-        self._background = background
+        self._background, self._has_steps = background, has_steps
         self._new: dict[Hashable, Callable[[], None]] = {}  # questions of this turn
         self._questions: dict[Hashable, _Question] = {}  # by asker
 
@@ -65,6 +66,8 @@ class QuiescenceBarrier(NodeProtocol):
     def _answer(self, question: _Question) -> bool:
         """Answers a question if it is time. Returns whether it was."""
         if self._peers.has_pending(question.last_request) or self._loader.has_pending(question.last_load):
+            return False
+        if self._has_steps(question.last_request):
             return False
         if question.generation < GENERATIONS:
             question.generation += 1
