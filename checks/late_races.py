@@ -64,6 +64,23 @@ RACES = {
     ),
 }
 
+# These need keys with a hash tag, or a late node whose clock is ahead. A semicolon separates the commands of a connection.
+READ_BOTH = "MULTI; GET {KEY}a; GET {KEY}b; EXEC"
+APPENDS = script("for _ = 1, 1100 do redis.call('APPEND', KEYS[1], 'x') end return redis.call('STRLEN', KEYS[1])")
+WITH_CLOCK_AHEAD = "a long script and a SET"
+# V5: a SET whose stamp is below that of the paused holder's write has to wait for that holder, and may end at its deadline.
+UNACKNOWLEDGED = ("1101", "-UNKNOWN", "new"), ("1101", "-UNKNOWN", "oxxx")
+FURTHER_RACES = {
+    "a linearizable key in a group": (
+        ("SETNX {KEY}a 0; SET {KEY}b 0", "MULTI; DECR {KEY}a; INCR {KEY}b; EXEC", READ_BOTH, READ_BOTH),
+        [("[-1, 1]", "[0, 0]", "[-1, 1]"), ("[-1, 1]", "[-1, 1]", "[-1, 1]"), (REFUSED, "[0, 0]", "[0, 0]")],
+    ),
+    WITH_CLOCK_AHEAD: (
+        ("SET KEY o", APPENDS, "SET KEY new", "GETRANGE KEY 0 3"),
+        [("1101", "OK", "new"), ("1103", "OK", "newx"), (REFUSED, "OK", "new"), *UNACKNOWLEDGED],
+    ),
+}
+
 
 def lines_of(steps: Iterable[str], key: str) -> list[str]:
     return [each.replace("KEY", key).replace(f"{key}S", "KEYS") for each in steps]

@@ -4,7 +4,7 @@
 
 Five nodes have default settings, and the late one is 10 ms away. It is paused for two seconds when the first, second, … packet
 of its step is on its way, and that packet waits, too. The races are in checks/late_races.py. It needs user namespaces
-(harness/network.py).
+(harness/network.py), and libfaketime for the last race, in which the clock of the late node is two seconds ahead.
 
 Ends with 1 if the replies of a race fit no serial order.
 """
@@ -16,19 +16,22 @@ import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from itertools import count
+from pathlib import Path
 from urllib.parse import unquote
 
 import redis
 from harness.clients import client_of
 from harness.hosts import PORT, Cluster
 from harness.network import Detour, address_of
+from harness.servers import BenchmarkError
 from harness.trials import Parser, Trial
 
-from checks.late_races import RACES, REFUSED, lines_of
+from checks.late_races import FURTHER_RACES, RACES, REFUSED, WITH_CLOCK_AHEAD, lines_of
 
 LATE, AWAY_MS, PAUSE_S = 5, 10.0, 2.0
 QUIET_S = 0.3  # before a step, so that the packets that follow are its own
 PAUSES_MIN = 3  # of a race
+ALL_RACES = RACES | FURTHER_RACES
 
 
 def shown(reply: object) -> str:
@@ -38,11 +41,11 @@ def shown(reply: object) -> str:
 
 
 def ask(node: int, line: str) -> str:
-    """Of an error, only its code."""
+    """The last reply. Of an error, only its code."""
     with client_of(PORT, host=address_of(node), protocol=2) as client:
         client.response_callbacks.clear()
         try:
-            return shown(client.execute_command(*map(unquote, line.split())))
+            return [shown(client.execute_command(*map(unquote, each.split()))) for each in line.split(";")][-1]
         except redis.exceptions.TryAgainError:
             return REFUSED
         except redis.ResponseError as error:
@@ -79,13 +82,23 @@ def race(cluster: Cluster, detour: Detour, lines: list[str], other: int, passing
     return None if meanwhile is None else [late.result(), meanwhile.result(), ask(other, read)]
 
 
+def set_clock_ahead(cluster: Cluster) -> None:
+    if (library := next(Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1"), None)) is None:
+        raise BenchmarkError("libfaketime is not installed: scripts/debian-packages libfaketime")
+    cluster.restart(
+        LATE, ("env", f"LD_PRELOAD={library}", "FAKETIME=+2s", "FAKETIME_DONT_FAKE_MONOTONIC=1", "NO_FAKE_STAT=1")
+    )
+
+
 def check(trial: Trial, races: list[str]) -> None:
     cluster = Cluster(trial)
     cluster.form()
     detour, keys = cluster.network.move_away(LATE, AWAY_MS), keys_of_the_late_node(cluster)
     rows: list[list[object]] = []
     for name in races:
-        steps, orders = RACES[name]
+        steps, orders = ALL_RACES[name]
+        if name == WITH_CLOCK_AHEAD:
+            set_clock_ahead(cluster)
         for passing, (key, other) in enumerate(keys):
             if (replies := race(cluster, detour, lines_of(steps, key), other, passing)) is None:
                 trial.expect(passing >= PAUSES_MIN, f"{name}: only {passing} pauses have hit the step")
@@ -100,5 +113,5 @@ def check(trial: Trial, races: list[str]) -> None:
 
 if __name__ == "__main__":
     parser = Parser(__doc__)
-    parser.add_some_of("--races", RACES)
+    parser.add_some_of("--races", ALL_RACES)
     parser.run(check)

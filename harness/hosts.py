@@ -36,10 +36,10 @@ class Cluster:
     def ask(self, node: int, *words: str) -> Any:
         return call(PORT, *words, timeout_s=TIMEOUT_S, host=address_of(node))
 
-    def start(self, *nodes: int) -> None:
-        """The nodes get requests as soon as they answer."""
+    def start(self, *nodes: int, behind: tuple[str, ...] = ()) -> None:
+        """The nodes get requests as soon as they answer. `behind`: a command that runs them."""
         for node in nodes:
-            command = [*self.network.inside(node), sys.executable, "-m", "ringwise.cli", "serve", "--insecure"]
+            command = [*self.network.inside(node), *behind, sys.executable, "-m", "ringwise.cli", "serve", "--insecure"]
             command += ["--name", f"n{node}", "--host", address_of(node), "--data-dir", str(self._data / f"n{node}")]
             command += ["--expect", str(self.nodes), *(("--join", f"{address_of(1)}:{PEER_PORT}") if node > 1 else ())]
             self._processes[node] = servers.Process(command, self._data / f"n{node}.log")
@@ -47,6 +47,12 @@ class Cluster:
         for node in nodes:
             servers.wait_until_ready(lambda node=node: self._answers(node), self._processes[node], f"n{node}")
             self.serving = [*self.serving, node]
+
+    def restart(self, node: int, behind: tuple[str, ...]) -> None:
+        self.kill(node)
+        self._processes[node].popen.wait()
+        self.start(node, behind=behind)
+        self.wait_for_links()
 
     def form(self) -> None:
         self.start(1)

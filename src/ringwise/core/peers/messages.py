@@ -635,6 +635,9 @@ class StepVote(Answer, frozen=True, tag=95):
     has_doubt: bool = False  # it has not heard how an earlier ballot has ended
     crossing: bytes = NO_BALLOT  # of an open step in the other lane, whose holder is in the same data centre
     is_logged: bool = True
+    passed: tuple[
+        tuple[bytes, bytes], ...
+    ] = ()  # the row keys and records of plain SETs that an accept has not seen (R11)
 
 
 class SettledStep(NamedTuple):

@@ -16,6 +16,7 @@ from collections.abc import Callable, Container, Sequence
 from dataclasses import dataclass
 from functools import partial
 from itertools import takewhile
+from math import inf
 from typing import Protocol
 
 from msgspec import structs
@@ -24,6 +25,7 @@ from ringwise.core.cluster.ring import group_row, slot_of_row
 from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.data.merging.linearizable import is_linearizable
 from ringwise.core.data.merging.register import is_register
+from ringwise.core.data.merging.versions import max_stamp
 from ringwise.core.data.record import CHECKSUM, UNKNOWN
 from ringwise.core.peers import messages
 from ringwise.core.peers.link import Link
@@ -97,6 +99,7 @@ class Reservations(NodeProtocol):
         self._kept: dict[int, Callable[[], None]] = {}  # by slot
         # By row key, the oldest first: the last plain SET that came while it was reserved, and when.
         self._sets: dict[bytes, tuple[bytes, float]] = {}
+        self.with_sets = self._sets.keys()
         self.ended_early = 0
         self.open_groups: Container[bytes] = ()  # their names (step_acceptor.py)
 
@@ -115,9 +118,16 @@ class Reservations(NodeProtocol):
                 self._sets.pop(rkey, None)
                 self._sets[rkey] = record, self._now.now_ms
 
-    def overlapping_set(self, rkey: bytes) -> bytes:
+    def note_set_elsewhere(self, rkey: bytes, record: bytes) -> None:
+        """Another owner has told this holder of it. A later one may have come here meanwhile."""
+        if (known := self._sets.get(rkey)) is None or max_stamp(known[0]) <= max_stamp(record):
+            self._sets.pop(rkey, None)
+            self._sets[rkey] = record, self._now.now_ms
+
+    def overlapping_set(self, rkey: bytes, since_ms: float = -inf) -> bytes:
         """The record of such a SET, if there was one."""
-        return self._sets[rkey][0] if rkey in self._sets else b""
+        record, at_ms = self._sets.get(rkey, (b"", since_ms))
+        return record if at_ms >= since_ms else b""
 
     def is_held_by_other(self, peer: NodeId, name: bytes) -> bool:
         return name in self._holders and self._holders[name][0].peer != peer

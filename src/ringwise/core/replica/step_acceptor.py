@@ -208,7 +208,9 @@ class StepAcceptor(NodeProtocol):
             if message.changes and not message.is_chosen:
                 decode_chunk(message.changes)  # bad bytes close the link now, and do not wait in the log
             vote, only_reads = self.vote(link.peer, message), False
-            if message.is_chosen and not vote.refused:
+            if self.reservations.with_sets and message.changes and not vote.refused:
+                vote = self._with_passed_sets(vote, decode_chunk(message.changes))
+            if message.is_chosen and not (vote.refused or vote.passed):
                 kind = SyncedWrite if message.is_synced else Write
                 self._replica.write(link, kind(message.id, message.epoch, message.stamp, message.changes))
         if message.keeps:
@@ -229,9 +231,21 @@ class StepAcceptor(NodeProtocol):
         if not vote.refused:
             for name, ballot, row in steps:
                 self.accept_row(name, ballot, epoch, row, message.is_synced)
+            vote = self._with_passed_sets(vote, chunk) if self.reservations.with_sets else vote
+        if not (vote.refused or vote.passed):
             kind = SyncedWrite if message.is_synced else Write
             self._replica.write(link, kind(message.id, epoch, message.stamp, message.chunk))
         self.tell(vote, lambda told: self._peers.post(link, encode(told)), False, message.is_synced)
+
+    def _with_passed_sets(self, vote: StepVote, chunk: Chunk) -> StepVote:
+        """R11: the changes may hide these, and their holder may die. So it has to know of them before anybody stores a change."""
+        rows, passed = zip(chunk.slots, chunk.rkeys, chunk.bases, strict=True), []
+        room = self._config.frame_bytes_max
+        for slot, rkey, base in compress(rows, map(self.reservations.with_sets.__contains__, chunk.rkeys)):
+            if room > 0 and (self._store.find(slot, rkey) or b"")[records.CHECKSUM] != base[records.CHECKSUM]:
+                passed.append((rkey, record := records.encoded(self.reservations.overlapping_set(rkey))))
+                room -= len(record)
+        return structs.replace(vote, passed=tuple(passed))
 
     def _vote_on_all(self, holder: NodeId, message: AcceptSteps, chunk: Chunk) -> StepVote:
         if self._store.failed or self._store.is_full:

@@ -150,6 +150,8 @@ class Voting(Poll):
             self._acceptor.note_ballot(vote.ballot)
         elif not vote.refused:
             self.votes.append(vote)
+            for rkey, record in vote.passed:
+                self._acceptor.reservations.note_set_elsewhere(rkey, record)
         self.note(owner, not vote.refused)
 
 

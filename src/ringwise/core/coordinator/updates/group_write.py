@@ -131,8 +131,10 @@ class GroupWrite:
                 keys.writes.confirm(held.key, after, held.level, held, 0, held.bucket)
         if batch is not None:
             batch.joined = batch.joined.union(range(first + 1, len(batch.rows)))
-        for held, after in afters if others else ():
-            if held in others and (overlapping := keys.acceptor.reservations.overlapping_set(held.rkey)):
+        for held, after in afters if keys.acceptor.reservations.with_sets else ():
+            if held in present and (
+                overlapping := keys.acceptor.reservations.overlapping_set(held.rkey, hold.began_ms)
+            ):
                 keys.raise_set(held, overlapping, after)
         for held, after in afters if self._run.pending and hold.level.read_scope != LOCAL else ():
             if held.rkey in self._run.passed:

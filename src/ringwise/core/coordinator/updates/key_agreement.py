@@ -195,7 +195,8 @@ class _Proposal(Struct, HeldKey, eq=False):
         batches.proposed.pop(self.rkey, None)
         if not stored_at and self.rkey == self.hold.rkey:
             self.hold.written = after[CHECKSUM]
-        if present is not self.record and (overlapping := keys.acceptor.reservations.overlapping_set(self.rkey)):
+        reservations = keys.acceptor.reservations
+        if reservations.with_sets and (overlapping := reservations.overlapping_set(self.rkey, self.hold.began_ms)):
             keys.raise_set(self, overlapping, after)
 
     def hides(self, record: bytes, written: bytes) -> None:
