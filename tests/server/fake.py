@@ -221,6 +221,7 @@ class FakeNode:
         self.publishing_order = PublishingOrder(self.exclusions.enter, self.pubsub)
         self.member = MEMBERS[me]
         self.sentinel = Sentinel(peers, self.topology, self.now, self.pubsub, self.readiness)
+        self.forwarding: Any = SimpleNamespace(receipts=SimpleNamespace(note_consumer=lambda _bucket: None))
         self.waiters: Any = SimpleNamespace(
             is_late=lambda _: False, add_if_quiet=lambda _: False, add=lambda _: None, remove=lambda _: None
         )
