@@ -193,9 +193,11 @@ class Participant(NodeProtocol):
             part.end(decision)
 
     def _keep_busy(self, step: _Step) -> None:
-        """So that other steps wait for it without a deadline."""
+        """So that other steps wait for it without a deadline. A part that has lost its group may need a grant to lapse."""
+        for part in [each for each in step.busy if each.is_waiting]:
+            step.busy.pop(part)()
         for part in step.parts.values() if len(step.busy) < len(step.parts) else ():
-            if part.holder is not None and part not in step.busy:
+            if part.holder is not None and not part.is_waiting and part not in step.busy:
                 step.busy[part] = self._long_steps.keep_busy(part.slot)
 
     def tick(self) -> None:

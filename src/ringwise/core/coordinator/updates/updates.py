@@ -586,7 +586,7 @@ class Updates(NodeProtocol):
     def is_late(self, slot: int, waiting: Waiting) -> bool:
         """A slow node waits longer (B3), and so does a step behind a long one (B6). But a forwarded DEL does not: its sender
         may have given it to another owner (R1)."""
-        if waiting.step.name == DELETE.name and waiting.step is not DELETE:
+        if waiting.step.name == DELETE.name and waiting.sink.is_forwarded():
             since_ms, timeout_ms = waiting.arrived_ms, float(self._config.request_timeout_ms)
         else:
             since_ms, timeout_ms = self._long_steps.since_ms(slot, waiting.arrived_ms), self._timeout_ms

@@ -1,0 +1,38 @@
+"""B6: deadlines stand still while a slot is busy, but only for those who may wait, and only while its step can go on."""
+
+from dataclasses import replace
+
+from tests.core.rebalancing.moves import SLOT
+from tests.core.replacing import FAST
+from tests.core.transcript import Scene
+
+TIMEOUT_MS = 100
+CONFIG = replace(FAST, request_timeout_ms=TIMEOUT_MS)
+
+
+def test_a_del_with_key_events_waits_for_a_long_step():
+    scene = Scene(3, CONFIG)
+    for line in "SET k 1", "CONFIG SET notify-keyspace-events KEA", "PSUBSCRIBE __key*":
+        scene.command("a>", line)
+        scene.command("tick", TIMEOUT_MS)
+    assert scene.node("a").bucket.has_events
+    end = scene.node("a")._shared.long_steps.keep_busy(SLOT)
+    scene.command("drop", "a>*", "Reserve")
+    assert scene.command("a>", "DEL k") + scene.command("tick", 1.5 * TIMEOUT_MS) == []
+    assert scene.command("heal") + scene.command("tick", 4 * TIMEOUT_MS) == ["a< 1"]
+    end()
+
+
+def test_a_part_that_has_lost_its_group_keeps_no_slot_busy():
+    """Otherwise a grant whose release was lost would never lapse, and the part would wait for it for ever."""
+    scene = Scene(5, CONFIG)
+    owner = scene.node("a")
+    scene.command("drop", "a>d", "PartReply")
+    scene.command("d>", "MSETNX k 1 other 1")
+    scene.command("tick", TIMEOUT_MS // 2)
+    assert SLOT in owner._shared.long_steps._running
+    (part,) = (each for step in owner.participant.steps.values() for each in step.parts.values() if each.slot == SLOT)
+    scene.command("hold", "a>bc")
+    part.holder._begin_again()
+    scene.command("tick", 0.6 * TIMEOUT_MS)  # a step that has just ended gives the others half a timeout
+    assert SLOT not in owner._shared.long_steps._running
