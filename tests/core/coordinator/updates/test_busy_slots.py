@@ -1,6 +1,7 @@
 """B6: deadlines stand still while a slot is busy, but only for those who may wait, and only while its step can go on."""
 
 from dataclasses import replace
+from types import SimpleNamespace
 
 from tests.core.rebalancing.moves import SLOT
 from tests.core.replacing import FAST
@@ -12,15 +13,17 @@ CONFIG = replace(FAST, request_timeout_ms=TIMEOUT_MS)
 
 def test_a_del_with_key_events_waits_for_a_long_step():
     scene = Scene(3, CONFIG)
-    for line in "SET k 1", "CONFIG SET notify-keyspace-events KEA", "PSUBSCRIBE __key*":
+    for line in "SET k 1", "CONFIG SET notify-keyspace-events KEA", "SUBSCRIBE __keyspace@0__:other":
         scene.command("a>", line)
         scene.command("tick", TIMEOUT_MS)
-    assert scene.node("a").bucket.has_events
-    end = scene.node("a")._shared.long_steps.keep_busy(SLOT)
-    scene.command("drop", "a>*", "Reserve")
-    assert scene.command("a>", "DEL k") + scene.command("tick", 1.5 * TIMEOUT_MS) == []
-    assert scene.command("heal") + scene.command("tick", 4 * TIMEOUT_MS) == ["a< 1"]
-    end()
+    owner, holder = scene.node("a"), SimpleNamespace(peer=scene.ids["c"], id=0)
+    assert owner.bucket.has_events
+    owner._shared.long_steps.keep_busy(SLOT)
+    rkey = owner.bucket.row_key(b"k")
+    assert owner.reservations.reserve(holder, SLOT, rkey)
+    assert scene.command("a>", "DEL k") + scene.command("tick", 3 * TIMEOUT_MS) == []
+    owner.reservations.release(holder.peer, 0, rkey, b"")
+    assert scene.command("tick", 10) == ["a< 1"]
 
 
 def test_a_part_that_has_lost_its_group_keeps_no_slot_busy():
