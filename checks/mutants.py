@@ -69,7 +69,15 @@ FILES = (
     "storage/pages/reader.py",
     "storage/pages/free_list.py",
 )
-TESTS = "tests/core", "tests/storage/pages", "tests/storage/test_store.py", "tests/storage/test_store_rows.py"
+OF_STEPS = "core/coordinator/updates/", "core/replica/step_"  # only racing steps reach most of these files
+TESTS = (
+    "tests/core",
+    "tests/server/test_groups.py",
+    "tests/server/test_across_groups.py",
+    "tests/storage/pages",
+    "tests/storage/test_store.py",
+    "tests/storage/test_store_rows.py",
+)
 TEST_S_MAX = 2.0  # of processor time: a test that takes longer is too slow to be run for each mutant
 EXAMPLES = 30  # of a property, where its test does not say how many
 EXAMPLES_AGAIN = 100
@@ -331,11 +339,13 @@ class Trials:
         return SURVIVED
 
     def _simulate(self, file: str, mutant: Mutant, seed: int) -> int:
+        from ringwise.sim.mixed import run_races
         from ringwise.sim.simulator import run
 
         Children.limit(HISTORY_S_MAX)
         self._replace(file, mutant)
-        return FOUND if run(seed).violations else SURVIVED
+        history = run_races if file.startswith(OF_STEPS) else run
+        return FOUND if history(seed).violations else SURVIVED
 
 
 def _limit_examples(test: Any) -> None:
