@@ -79,3 +79,13 @@ def test_a_set_does_not_get_the_dot_of_a_step_that_may_still_be_finished(scene):
     assert scene.command("cut", "a") + scene.command("tick", 2 * TIMEOUT_MS) == ["a< -UNKNOWN"]
     assert scene.command("a>", "RW.AT one SET k 5") == ["a< OK"]
     assert not proposed.has(*versions.newest(node.store.find(SLOT, rkey)).dot)
+
+
+def test_a_look_ignores_the_late_acknowledgement_of_an_earlier_write(scene):
+    """Its hold has never had a grant if that write went on without a reservation."""
+    scene.command("hold", "a>*")
+    assert scene.command("a>", "MGET {k}a {k}b") == []
+    (hold,) = scene.node("a").updates._holds.values()
+    assert hold.only_looks
+    hold.acknowledged(scene.ids["b"], 1, 1)
+    assert scene.command("deliver") == ["a< [nil, nil]"]

@@ -173,7 +173,7 @@ class Hold(Claim, HeldKey):
         self.failure: Failure | None = None
         self.keeps = False  # the reservation after these steps
         # Whether the acknowledgement of the write has shown that the other owner's grant stood; None until it comes.
-        self.vouched: bool | None = None if len(self.owners) == 2 else False
+        self.vouched: bool | None = None if self.asked == 2 else False
         call = self.running[-1].call if self.running else None
         if call is not None and call.epoch != self.epoch:  # it may have asked other owners
             call = self.running[-1].call = self._updates.roll_calls.join(self.slot, self.level, self.bucket)
