@@ -190,7 +190,7 @@ def wrong_clock(seconds: int) -> Fault:
 
     @contextmanager
     def fault(site: Site) -> Iterator[None]:
-        library = next(Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1"), None)
+        library = servers.faketime_library()
         if library is None:
             raise SkippedError("libfaketime is not installed: scripts/debian-packages libfaketime")
         clock = set_clock(site, seconds)

@@ -16,14 +16,13 @@ import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from itertools import count
-from pathlib import Path
 from urllib.parse import unquote
 
 import redis
 from harness.clients import client_of
 from harness.hosts import PORT, Cluster
 from harness.network import Detour, address_of
-from harness.servers import BenchmarkError
+from harness.servers import BenchmarkError, faketime_library
 from harness.trials import Parser, Trial
 
 from checks.late_races import FURTHER_RACES, RACES, REFUSED, WITH_CLOCK_AHEAD, lines_of
@@ -83,7 +82,7 @@ def race(cluster: Cluster, detour: Detour, lines: list[str], other: int, passing
 
 
 def set_clock_ahead(cluster: Cluster) -> None:
-    if (library := next(Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1"), None)) is None:
+    if (library := faketime_library()) is None:
         raise BenchmarkError("libfaketime is not installed: scripts/debian-packages libfaketime")
     cluster.restart(
         LATE, ("env", f"LD_PRELOAD={library}", "FAKETIME=+2s", "FAKETIME_DONT_FAKE_MONOTONIC=1", "NO_FAKE_STAT=1")

@@ -201,7 +201,7 @@ def pack(directory: Path, file: Path) -> None:
 
 
 def work(release: str) -> None:
-    library = next(Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1"), None)
+    library = servers.faketime_library()
     if library is None:
         raise BenchmarkError("libfaketime is missing: scripts/debian-packages libfaketime")
     with ExitStack() as stack:

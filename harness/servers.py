@@ -415,3 +415,7 @@ def run_to_the_end(work: Callable[[], None]) -> int:
         print("stopped", file=sys.stderr)
         return 130
     return 0
+
+
+def faketime_library() -> Path | None:
+    return next(Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1"), None)

@@ -15,6 +15,7 @@ from typing import Any
 
 import pytest
 import redis
+from harness import servers
 from harness.ports import free_base
 from redis.backoff import NoBackoff
 from redis.retry import Retry
@@ -55,7 +56,7 @@ def run_program(name: str, figures: Path, *options: str) -> tuple[Any, str]:
 
 def behind_a_false_clock(offset: Path) -> list[str]:
     """The words before a command whose wall clock differs by what this file says, such as `+2s`."""
-    library = next(Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1"), None)
+    library = servers.faketime_library()
     assert library, "run scripts/debian-packages libfaketime"
     words = ["env", f"LD_PRELOAD={library}", f"FAKETIME_TIMESTAMP_FILE={offset}", "FAKETIME_CACHE_DURATION=1"]
     return [*words, "FAKETIME_DONT_FAKE_MONOTONIC=1", "NO_FAKE_STAT=1", "FAKETIME_FORCE_MONOTONIC_FIX=0"]

@@ -30,8 +30,8 @@ STEPS = {  # what is there, the step, its reply, a read, and its reply
 class Queue(Scene):
     """d has served a consumer, and forwards to a."""
 
-    def __init__(self, first, **settings):
-        super().__init__(5, replace(FAST, request_timeout_ms=TIMEOUT_MS, **settings))
+    def __init__(self, first):
+        super().__init__(5, replace(FAST, request_timeout_ms=TIMEOUT_MS))
         self.command("a>", first)
         assert self.command("d>", "RPUSH jobs j; BLPOP jobs 1") == ["d< [jobs, j]"]
 
@@ -64,6 +64,7 @@ def problems(fault, first, line, reply, read, value, meanwhile="PING"):
         told = queue.strike(fault)
         queue.command("b>", meanwhile)
         told += queue.mend(fault) + queue.command("c>", f"RW.AT all {read}")
+        told = [each for each in told if not each.startswith("b<")]  # b may have had to wait for a
         if told != [f"d< {reply}", f"c< {value}"]:
             yield hops, told
 
@@ -79,11 +80,20 @@ def test_a_job_survives_the_owner_that_has_popped_it():
     assert [*problems("dies", *STEPS["a pop"])] == []
 
 
-EMPTY_POP = "is cut off", "PING", "RPOP k", "nil", LIST, "[x]", "RPUSH k x"
+@pytest.mark.parametrize("fault", ["is cut off", "is paused"])
+def test_a_late_owner_takes_nothing_for_a_client_that_has_got_nothing(fault):
+    assert [*problems(fault, "PING", "RPOP k", "nil", LIST, "[x]", "RPUSH k x")] == []
 
 
-def test_a_late_owner_takes_nothing_for_a_client_that_has_got_nothing():
-    assert [*problems(*EMPTY_POP)] == []
+def test_a_repetition_that_finds_nothing_keeps_the_first_owner_from_popping():
+    queue = Queue("PING")
+    queue.command("hold", "a>bc")
+    assert queue.command("d>", "RPOP k") + queue.command("cut", "a>d") == []
+    queue.command("pause", "a")
+    assert queue.command("tick", "60") == ["d< nil"]
+    queue.command("b>", "RPUSH k x")
+    queue.mend("is paused")
+    assert queue.command("c>", LIST) == ["c< [x]"]
 
 
 def test_without_receipts_a_job_is_lost(monkeypatch):

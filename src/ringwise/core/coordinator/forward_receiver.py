@@ -225,8 +225,8 @@ class ForwardReceiver(NodeProtocol):
             elif operation.operation == WITH_RECEIPT:
                 outcomes.has_receipts = True
                 self._receipts.begin((outcomes, position))
-                once = StepWithReceipt.forwarded(key, operation.arguments, self._commands)
-                self._routes.run_here(key, once, level, outcomes, position, bucket)
+                with_receipt = StepWithReceipt.forwarded(key, operation.arguments, self._commands)
+                self._routes.run_here(key, with_receipt, level, outcomes, position, bucket)
             else:
                 outcomes.about(position, operation)
                 name, arguments = operation.operation, operation.arguments

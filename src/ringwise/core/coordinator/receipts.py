@@ -34,15 +34,14 @@ _REPLYING = frozenset((COMMANDS, name_of(list_pop), name_of(score_take)))
 
 
 class Receipts(NodeProtocol):
-    """`forward` sends a step to an owner as it is."""
+    """Chooses the steps that get a receipt, and knows which are under way. `forward` sends a step to an owner as it is."""
 
     def __init__(self, shared: SharedState, forward: Run) -> None:
         super().__init__(shared)
         self._forward = forward
         self.consumed_ms: dict[int, float] = {}  # by bucket: when a blocking pop has last begun or tried
-        self._unfinished: dict[
-            object, int
-        ] = {}  # steps that it has sent or got, each with a request id. The oldest is first
+        # The steps that this node has sent or got, each with a request id. The oldest is first.
+        self._unfinished: dict[object, int] = {}
 
     def note_consumer(self, bucket: Bucket) -> None:
         if not (bucket.grouped or bucket.evicts) and self._topology.allows(Format.RECEIPTS):
@@ -59,7 +58,7 @@ class Receipts(NodeProtocol):
         return next(iter(self._unfinished.values()), last_id + 1) <= last_id
 
     def send(self, key: bytes, step: Step, level: Level, sink: Sink, index: int, bucket: Bucket) -> bool:
-        """Of a bucket in `consumed_ms`. Returns False if the step gets no receipt, and was not sent."""
+        """The bucket has to be in `consumed_ms`. Returns False if the step gets no receipt, and was not sent."""
         if self._now.now_ms - self.consumed_ms[bucket.number] > CONSUMER_MS:
             del self.consumed_ms[bucket.number]
             return False
@@ -70,8 +69,8 @@ class Receipts(NodeProtocol):
         if strict is None or bucket.group_of(name) != group or len(name) > self._config.key_bytes_max:
             return False
 
-        def forward(once: StepWithReceipt, outcome: Sink) -> None:
-            self._forward(key, once, strict, outcome, index, bucket)
+        def forward(attempt: StepWithReceipt, outcome: Sink) -> None:
+            self._forward(key, attempt, strict, outcome, index, bucket)
 
         first = StepWithReceipt.of(key, step, name, bucket.prefix, False)
         without_receipt = partial(self._forward, key, step, level, sink, index, bucket)
@@ -80,7 +79,7 @@ class Receipts(NodeProtocol):
         return True
 
     def _strict(self, level: Level, slot: int) -> Level | None:
-        """The same without fallback nodes, at which no step runs unless it is agreed; None if there is no such majority."""
+        """Returns the level without fallback nodes, at which a step is agreed or refused; None if it has no majority."""
         if level.linearizable or not (level.r == level.w == MAJORITY and level.read_scope == level.write_scope != EACH):
             return None
         replicas = self._topology.in_scope(self._topology.owner_set[slot], level.read_scope)

@@ -635,9 +635,8 @@ class StepVote(Answer, frozen=True, tag=95):
     has_doubt: bool = False  # it has not heard how an earlier ballot has ended
     crossing: bytes = NO_BALLOT  # of an open step in the other lane, whose holder is in the same data centre
     is_logged: bool = True
-    passed: tuple[
-        tuple[bytes, bytes], ...
-    ] = ()  # the row keys and records of plain SETs that an accept has not seen (R11)
+    # The row keys and the records of plain SETs that the accepted changes have not seen (R11).
+    passed: tuple[tuple[bytes, bytes], ...] = ()
 
 
 class SettledStep(NamedTuple):

@@ -99,7 +99,7 @@ class Reservations(NodeProtocol):
         self._kept: dict[int, Callable[[], None]] = {}  # by slot
         # By row key, the oldest first: the last plain SET that came while it was reserved, and when.
         self._sets: dict[bytes, tuple[bytes, float]] = {}
-        self.with_sets = self._sets.keys()
+        self.with_sets = self._sets.keys()  # the row keys that have such a SET
         self.ended_early = 0
         self.open_groups: Container[bytes] = ()  # their names (step_acceptor.py)
 
@@ -119,7 +119,7 @@ class Reservations(NodeProtocol):
                 self._sets[rkey] = record, self._now.now_ms
 
     def note_set_elsewhere(self, rkey: bytes, record: bytes) -> None:
-        """Another owner has told this holder of it. A later one may have come here meanwhile."""
+        """Notes a SET that another owner has named in its vote, unless a later SET has come here."""
         if (known := self._sets.get(rkey)) is None or max_stamp(known[0]) <= max_stamp(record):
             self._sets.pop(rkey, None)
             self._sets[rkey] = record, self._now.now_ms

@@ -238,7 +238,7 @@ class StepAcceptor(NodeProtocol):
         self.tell(vote, lambda told: self._peers.post(link, encode(told)), False, message.is_synced)
 
     def _with_passed_sets(self, vote: StepVote, chunk: Chunk) -> StepVote:
-        """R11: the changes may hide these, and their holder may die. So it has to know of them before anybody stores a change."""
+        """R11: adds the SETs that the changes may hide. The holder has to know of them before any owner stores a change."""
         rows, passed = zip(chunk.slots, chunk.rkeys, chunk.bases, strict=True), []
         room = self._config.frame_bytes_max
         for slot, rkey, base in compress(rows, map(self.reservations.with_sets.__contains__, chunk.rkeys)):

@@ -1,4 +1,4 @@
-"""R11: a plain SET passes the step of a holder whose clock is ahead. It is not lost, whenever that holder stops."""
+"""R11: a plain SET passes the step of a holder whose clock is two request timeouts ahead, and that holder stops."""
 
 from dataclasses import replace
 from itertools import count
