@@ -2,8 +2,10 @@
 
     client bytes ─▶ Session ─▶ n1 ─ frames ─▶ n2, n3 ─ frames ─▶ n1 ─▶ reply bytes      all nodes in one process, no sockets
 
-valgrind's callgrind counts the instructions of a whole process. Calls of `getppid`, which nothing else makes, separate the
-operations: callgrind writes a count at each. Hash seed, clocks and random numbers are fixed, so two runs differ by less than 1%.
+valgrind's cachegrind counts the instructions of a whole process, and writes the count when that ends. So before and after the
+operations of a row, the process forks a child that ends at once.
+
+Hash seed, clocks and random numbers are fixed, so two runs differ by less than 1%.
 
 The cluster has three nodes, unless the row says 12. There, n1 owns the keys, unless the row says otherwise. Keys
 "on disk" are in an SSTable that the page cache has, and in no cache of records. A store updates its summaries (S9) by the
@@ -27,7 +29,7 @@ import tempfile
 import time
 import tomllib
 from collections import deque
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection
 from functools import partial
 from itertools import count, islice
 from pathlib import Path
@@ -386,8 +388,16 @@ def _without_timers(make_options: Callable[..., Any], *arguments: Any) -> Any:
     return options
 
 
-def run_inside(only: Collection[str], mark: Callable[[], object] = os.getppid) -> None:
-    """Under callgrind: every case, with a call of `getppid` before and after what is to be counted."""
+def write_count() -> None:
+    """A child inherits the count. Prints its process id, which names the file."""
+    if (child := os.fork()) == 0:
+        os._exit(0)
+    os.waitpid(child, 0)
+    print(child)
+
+
+def run_inside(only: Collection[str], mark: Callable[[], object] = write_count) -> None:
+    """Under cachegrind: every case, with a `mark` before and after what is to be counted."""
     stop_clocks()
     with tempfile.TemporaryDirectory() as directory:
         clusters: dict[tuple[int, bool, bool, bool], Cluster] = {}
@@ -425,34 +435,31 @@ def _run_case(cluster: Cluster, case: Case, mark: Callable[[], object]) -> None:
 def measure(only: Collection[str] = (), python: str = PYTHON) -> dict[str, int]:
     """Instructions of an operation, by case, on all nodes together."""
     with tempfile.TemporaryDirectory() as directory:
-        output = Path(directory) / "counts"
-        valgrind = ["valgrind", "--tool=callgrind", "--dump-before=getppid", f"--callgrind-out-file={output}"]
+        valgrind = ["valgrind", "--tool=cachegrind", "--cache-sim=no", f"--cachegrind-out-file={directory}/%p"]
         paths = [path for path in sys.path if path]
         environment = {"PATH": os.defpath, "PYTHONPATH": os.pathsep.join(paths), "PYTHONHASHSEED": "0"}
         # Compiles the modules of a fresh clone, which would take fifty times as long under valgrind.
-        subprocess.run([python, __file__, "--inside", "GET"], env=environment, check=True)
+        subprocess.run([python, __file__, "--inside", "GET"], env=environment, stdout=subprocess.DEVNULL, check=True)
         done = subprocess.run(
             [*valgrind, python, __file__, "--inside", *only],
             env=environment,
-            stderr=subprocess.PIPE,
+            capture_output=True,
             text=True,
             check=False,
         )
         if done.returncode:
             raise SystemExit(f"valgrind ended with {done.returncode}:\n{done.stderr[-3000:]}")
-        counts = list(_counts(output, len(cases(only))))
+        counts = [_count(Path(directory, child)) for child in done.stdout.split()]
     return {
-        name: round(total / ROUNDS / CLIENTS / case.operations)
-        for (name, case), total in zip(cases(only).items(), counts[1::2], strict=True)
+        name: round((after - before) / ROUNDS / CLIENTS / case.operations)
+        for (name, case), before, after in zip(cases(only).items(), counts[::2], counts[1::2], strict=True)
     }
 
 
-def _counts(output: Path, rows: int) -> Iterator[int]:
-    for number in range(1, 2 * rows + 1):
-        text = output.with_name(f"{output.name}.{number}").read_text()
-        found = re.search(r"^(?:totals|summary): (\d+)", text, re.MULTILINE)
-        assert found is not None, "callgrind writes a total at the end of each file"
-        yield int(found[1])
+def _count(file: Path) -> int:
+    found = re.search(r"^summary: (\d+)", file.read_text(), re.MULTILINE)
+    assert found is not None, "cachegrind writes a total at the end of each file"
+    return int(found[1])
 
 
 def python_version(python: str) -> str:
