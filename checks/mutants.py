@@ -54,6 +54,7 @@ FILES = (
     "core/coordinator/updates/key_agreement.py",
     "core/coordinator/updates/group_hold.py",
     "core/coordinator/updates/group_write.py",
+    "core/coordinator/updates/racing_sets.py",
     "core/coordinator/updates/settling.py",
     "core/coordinator/updates/inquiry.py",
     "core/replica/step_acceptor.py",

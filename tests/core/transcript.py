@@ -103,7 +103,7 @@ class Scene(Moves):
         """In the first document, the key has the same owners whatever the placement is."""
         if not self.ids:
             owners = list(document.owners())
-            owners[SLOT] = tuple(each.id for each in document.members[:3])
+            owners[SLOT] = tuple(each.id for each in document.members[: len(owners[SLOT])])
             document = structs.replace(document, table=make_table(document.members, owners, document.changed()))
         return super()._start(member, document, store)
 

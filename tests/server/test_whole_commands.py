@@ -5,7 +5,7 @@ from urllib.parse import quote
 import pytest
 from tests.server.racing import Racing, says
 
-from ringwise.core.coordinator.updates.held_keys import HeldKeys
+from ringwise.core.coordinator.updates.racing_sets import RacingSets
 
 APPENDS = "EVAL " + quote("for _ = 1, 1100 do redis.call('APPEND', KEYS[1], 'x') end") + " 1 k"
 
@@ -46,7 +46,7 @@ def after_a_race(seed):
 
 def test_a_long_script_hides_no_set_while_a_clock_is_ahead(monkeypatch):
     assert {*map(after_a_race, range(16))} == {"new"}
-    monkeypatch.setattr(HeldKeys, "raise_set", lambda *_: None)
+    monkeypatch.setattr(RacingSets, "raise_set", lambda *_: None)
     assert "old" in map(after_a_race, range(16))
 
 

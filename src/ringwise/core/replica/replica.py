@@ -258,6 +258,8 @@ class Replica(NodeProtocol):
             overlapping = type(message) is not messages.Sets and self._reservations.overlapping_set(rkey)
             if overlapping and versions.is_hidden(overlapping, self._store.find(slot, rkey) or b""):
                 reply.hidden.append((position, overlapping))
+                if not versions.is_hidden(overlapping, local):
+                    self._reservations.on_hidden_set(slot, rkey, overlapping, record)
             return True
         return False
 

@@ -84,6 +84,7 @@ class Reservations(NodeProtocol):
     """The keys that are reserved at this owner."""
 
     votes: Votes
+    on_hidden_set: Callable[[int, bytes, bytes, bytes], None]  # gets slot, row key, the SET, and what has hidden it
 
     def __init__(self, shared: SharedState, started_ms: int, eviction: Eviction) -> None:
         super().__init__(shared)
@@ -101,6 +102,7 @@ class Reservations(NodeProtocol):
         self._sets: dict[bytes, tuple[bytes, float]] = {}
         self.with_sets = self._sets.keys()  # the row keys that have such a SET
         self.ended_early = 0
+        self._lapsing = b""  # the name whose reservation is just ending early
         self.open_groups: Container[bytes] = ()  # their names (step_acceptor.py)
 
     def is_held(self, rkey: bytes) -> bool:
@@ -136,6 +138,11 @@ class Reservations(NodeProtocol):
         """Calls `then` between the present holder of the key and the next one."""
         self._between.setdefault(group_row(rkey), []).append(then)
         self._want(slot_of_row(rkey))
+
+    def if_holder_lapses(self, rkey: bytes, then: Callable[[], None]) -> None:
+        """The same, unless the holder releases the key itself."""
+        name = group_row(rkey)
+        self.after_holder(rkey, lambda: then() if name == self._lapsing else None)
 
     def when_wanted(self, peer: NodeId, slot: int, name: bytes, then: Callable[[], None]) -> None:
         """Calls `then`, now or later, when the node should not keep the reservation of a grouped bucket any longer (R12)."""
@@ -327,4 +334,6 @@ class Reservations(NodeProtocol):
                 self.ended_early += 1
                 holder[0].lapse()
                 self._doubted.setdefault(rkey, self._now.now_ms)
+                self._lapsing = rkey
                 self._end(rkey)
+                self._lapsing = b""

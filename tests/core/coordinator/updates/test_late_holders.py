@@ -9,6 +9,7 @@ from tests.core.transcript import Scene, plays_as_written
 from ringwise.core.coordinator.updates.agreement import Agreement
 from ringwise.core.coordinator.updates.group_hold import GroupHold
 from ringwise.core.coordinator.updates.held_keys import HeldKeys
+from ringwise.core.coordinator.updates.racing_sets import RacingSets
 from ringwise.core.coordinator.updates.roll_call import RollCalls
 from ringwise.core.coordinator.updates.settling import Settling
 from ringwise.core.coordinator.updates.updates import Updates
@@ -54,7 +55,7 @@ PLANTED = {
     "a forwarded SET keeps its stamp": ("reservations/forwarded_set_after_a_roll_call", RollCalls, "receive", no_floor),
     "no SET is raised": (
         "reservations/set_of_an_owner_that_misses_the_roll_call",
-        HeldKeys,
+        RacingSets,
         "raise_set",
         lambda *_: None,
     ),
@@ -86,7 +87,7 @@ PLANTED = {
 def test_a_planted_fault_is_found(fault, monkeypatch):
     transcript, *patch = PLANTED[fault]
     if not fault.endswith("raised"):  # that would mend some faults, by a second write
-        monkeypatch.setattr(HeldKeys, "raise_set", lambda *_: None)
+        monkeypatch.setattr(RacingSets, "raise_set", lambda *_: None)
         assert plays_as_written(transcript)
     monkeypatch.setattr(*patch, raising=fault != "a reader has no doubt")
     assert not plays_as_written(transcript)

@@ -13,6 +13,7 @@ from ringwise.core.coordinator.linearizable.expiry import certain_ms
 from ringwise.core.coordinator.reads.read import ReadCoordinator
 from ringwise.core.coordinator.updates.hold import PROMISE, SECOND_READ, HeldKey, Hold
 from ringwise.core.coordinator.updates.poll import Polls
+from ringwise.core.coordinator.updates.racing_sets import PASSED_TIMEOUTS, RacingSets
 from ringwise.core.coordinator.updates.reserving import Prepare
 from ringwise.core.coordinator.updates.roll_call import ROOM, RollCalls
 from ringwise.core.coordinator.updates.settling import FORGET_SHARE
@@ -20,12 +21,11 @@ from ringwise.core.coordinator.updates.step_pause import StepPause
 from ringwise.core.coordinator.writes.batch import WriteBatch
 from ringwise.core.coordinator.writes.write import WriteCoordinator
 from ringwise.core.data.causal_context import Context
-from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.linearizable import is_linearizable
 from ringwise.core.data.merging.register import is_register
-from ringwise.core.data.record import CHECKSUM, head_of
+from ringwise.core.data.record import CHECKSUM
 from ringwise.core.hybrid_clock import stamp_at
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.marking import converted, has_expired, without_expired
@@ -33,9 +33,6 @@ from ringwise.core.operations.strings import DELETE_KEY
 from ringwise.core.replica.eviction import Eviction
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 from ringwise.core.replica.step_acceptor import StepAcceptor
-from ringwise.core.sink import NULL_SINK
-
-PASSED_TIMEOUTS = 4  # request timeouts
 
 
 class HeldKeys(NodeProtocol):
@@ -59,6 +56,7 @@ class HeldKeys(NodeProtocol):
         self._lag = stamp_at(self._config.update_lag_ms)
         self._half_lag = self._lag // 2
         self.holding: set[object] = set()  # holds that keep records of other owners, and inquiries
+        self.sets = RacingSets(shared, writes, acceptor)
 
     @property
     def is_quiescent(self) -> bool:
@@ -146,41 +144,6 @@ class HeldKeys(NodeProtocol):
         if hold.is_doubted:
             return max(stamp, now - self._half_lag, min(versions.max_stamp(record), now) + ROOM)
         return stamp
-
-    def raise_set(self, held: HeldKey, record: bytes, written: bytes) -> None:
-        """R11: the steps have not seen this SET, so it comes after them. But its stamp is below theirs: its node was late, or
-        both nodes follow a clock that is ahead, so their stamps are only a few ticks apart. So the SET is written again just
-        above the steps, unless a later write has come. `written`: the record that the steps have left."""
-        version, read_stamp = versions.newest(record), versions.max_stamp(held.record)
-        if version is None or version.stamp <= read_stamp:
-            return
-        # Each write of the steps adds a tick. A DEL has the stamp of the clock instead, and may hide an earlier SET.
-        ticks = ROOM + versions.unseen_dots(versions.context_of(held.record), written)
-        if versions.max_stamp(written) <= max(held.floor, read_stamp) + ticks:
-            self._write_above(held, record, written)
-
-    def raise_passed_set(self, held: HeldKey, written: bytes) -> None:
-        """R12: the same for a pending change that this node has finished. A read may have shown the SET without it. One that is
-        much older has ended out of sight, on a fallback node."""
-        version = versions.newest(head_of(held.record))
-        if version is None or version.tombstone or is_linearizable(held.record):
-            return
-        if versions.max_stamp(written) - version.stamp < stamp_at(PASSED_TIMEOUTS * self._config.request_timeout_ms):
-            self._write_above(held, held.record, written)
-
-    def _write_above(self, held: HeldKey, record: bytes, written: bytes) -> None:
-        version, local = versions.newest(record), self._store.find(held.slot, held.rkey)
-        if version is None or not local:
-            return
-        try:
-            state, seen = versions.merge(local, record), versions.seen_dots(written)
-            is_hidden = versions.is_hidden(record, state)
-        except PageUnreadable:  # as without a record here
-            return
-        has_later = any(each.stamp > version.stamp and not seen.has(*each.dot) for each in versions.values(state))
-        if not has_later and is_hidden and versions.max_stamp(state) <= versions.max_stamp(written):
-            write = versions.repetition_of(version, versions.context_of(state), derived=True)
-            self.writes.write(held.key, write, held.level, NULL_SINK, 0, held.bucket)
 
     def with_tombstone(self, draft: Draft) -> bytes:
         """The record of the draft. S7: a tombstone replaces the copy that another owner may have of an evicted key, but no newer
