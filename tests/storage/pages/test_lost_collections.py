@@ -138,3 +138,16 @@ def test_an_idle_store_gives_back_the_space_of_pages(paged, change, monkeypatch)
     paged.apply(*change)
     paged.work(60)
     assert reclaimed[0] == paged.used_pages() < before / 4
+
+
+def test_a_damaged_page_goes_at_once_if_its_record_is_replaced_before_the_flush(paged):
+    record = paged.find()
+    page = paged.medium.pages(storage_key(paged.slot, paged.rkey))[100]
+    paged.medium.damage(page)
+    meet_damage(record)
+    assert paged.store.has_lost(paged.slot, paged.rkey)
+    tombstone = paged.dots.write(b"", strings.DELETE_KEY, 1)
+    paged.store.put(paged.slot, paged.rkey, None, tombstone)
+    paged.store.append([encode_rows([(paged.slot, paged.rkey, b"", tombstone)])])
+    paged.flush()
+    assert paged.row() == tombstone and page not in paged.medium.records

@@ -5,12 +5,17 @@ from contextlib import closing
 import pytest
 from tests.storage.pages.paged_store import PagedStore
 
-from ringwise.core.data.collections.head import is_head
+from ringwise.core import slices
+from ringwise.core.data.collections import indexed_collection
+from ringwise.core.data.collections.head import gets_head, is_head
 from ringwise.core.data.collections.pages import hash_of, hash_of_entries
+from ringwise.core.data.record import unpack
 from ringwise.core.data.types.or_map import score_bytes
 from ringwise.core.operations import maps
 from ringwise.storage import store
 from ringwise.storage.memtable.cold_reads import COMPARED_HEADS
+from ringwise.storage.pages.flush import PageFlush
+from ringwise.storage.pages.reader import PageReader
 
 
 @pytest.fixture
@@ -81,3 +86,34 @@ def test_a_head_that_is_only_compared_is_not_decoded_until_it_is_hot(tmp_path):
         key.store.end_turn()
         *compared, hot = [key.store.find(key.slot, key.rkey, checksum + b"names") for _ in range(COMPARED_HEADS)]
         assert set(compared) == {checksum} and hot.rows.size == 50
+
+
+def test_the_flush_of_a_small_change_is_prepared_without_a_worker(key, monkeypatch):
+    set_fields(key, range(300))
+    key.flush()
+    key.crash()
+    set_fields(key, [0], b"new")
+    prepare, were_prepared = PageFlush.prepare, []
+    monkeypatch.setattr(PageFlush, "prepare", lambda flush: were_prepared.append(flush.is_prepared) or prepare(flush))
+    key.flush()
+    assert key.used_pages() > 1 and all(were_prepared)
+
+
+def test_long_work_lets_others_go_first_before_each_read_from_the_disk(key, monkeypatch):
+    set_fields(key, range(300))
+    key.flush()
+    key.crash()
+    pages, rows, pauses = key.used_pages(), key.find().rows, []
+    monkeypatch.setattr(PageReader, "row_now", lambda *_: None)
+    monkeypatch.setattr(slices, "is_in_slices", lambda: True)
+    monkeypatch.setattr(slices, "pause", lambda: pauses.append(1))
+    assert sum(len(keys) for keys, _ in rows.runs(0, 300)) == 300 and len(pauses) >= pages > 1
+
+
+def test_a_collection_without_members_gets_no_head(key, monkeypatch):
+    monkeypatch.setattr(indexed_collection, "INDEX_FROM_BYTES", 1)
+    set_fields(key, range(50))
+    full = key.find()
+    key.apply(maps.hash_remove, *(b"%d" % number for number in range(50)))
+    empty = indexed_collection.index_state(unpack(key.find()), missing={(next(iter(full.vector)), 1)})
+    assert gets_head(full) and not gets_head(empty)

@@ -1,0 +1,67 @@
+"""What the holder of an agreed step (R12) does with its records, between the run and the write."""
+
+import pytest
+from tests.core.replacing import FAST, LIVE
+from tests.core.transcript import Scene
+
+from ringwise.core.coordinator.updates.key_agreement import KeyAgreements
+from ringwise.core.data.collections import collection_sync, deltas
+from ringwise.core.data.collections.deltas import Revisions
+from ringwise.core.data.collections.page_faults import PageUnreadable
+from ringwise.core.peers.chunks import decode_chunk
+
+JOBS = " ".join(f"{number:0100}" for number in range(300))
+
+
+@pytest.fixture
+def scene():
+    return Scene(3, FAST)
+
+
+def test_its_records_stay_in_memory_while_the_owners_vote(scene):
+    store, pinned = scene.node("a").store, set()
+    store.pin, store.unpin = pinned.add, pinned.discard
+    scene.command("drop", "a>b", "PrepareStep")
+    assert not scene.command("a>", "MSET {k}a 1 {k}b 1")
+    assert pinned >= {LIVE.row_key(b"{k}a"), LIVE.row_key(b"{k}b")}
+    assert scene.command("tick", 200) == ["a< OK"] and not pinned
+
+
+def test_only_the_change_is_proposed_if_the_revisions_do_not_reach_back(scene, monkeypatch):
+    scene.command("a>", f"RPUSH k {JOBS}")
+    and_then = Revisions.and_then
+    monkeypatch.setattr(Revisions, "and_then", lambda _, *given: and_then(Revisions(), *given))
+    monkeypatch.setattr(KeyAgreements, "run", lambda *_: False)
+    scene.command("drop", "a>*", "AcceptStep")
+    scene.send("a", "LPOP k")
+    scene.command("a>", "LPOP k")
+    (votes,) = scene.node("a").step_acceptor.pending.values()
+    (change,) = decode_chunk(votes.changes).records
+    assert deltas.is_delta(change) and len(change) < 1000
+
+
+def test_a_chosen_change_that_meets_an_unreadable_page_is_finished_later(scene, monkeypatch):
+    scene.command("a>", f"RPUSH k first {JOBS}")
+    faults, ready_to_send = [PageUnreadable("a page cannot be read", b"", False)], collection_sync.ready_to_send
+
+    def fail_once(*given):
+        if faults:
+            raise faults.pop()
+        return ready_to_send(*given)
+
+    monkeypatch.setattr(collection_sync, "ready_to_send", fail_once)
+    assert scene.command("a>", "LPOP k") + scene.command("tick", 200) == ["a< first"]
+    assert not faults and scene.command("c>", "LLEN k") == ["c< 300"]
+
+
+def test_a_set_that_a_linearizable_step_has_not_seen_is_kept_as_a_late_write(scene):
+    """It has come to the holder alone, by repair, while the owners voted."""
+    scene.command("cut", "c")
+    scene.command("c>", "RW.AT one SET {k}a late")
+    scene.send("a", "RW.AT linearizable MSET {k}a 1 {k}b 1")
+    holder, rkey = scene.node("a"), LIVE.row_key(b"{k}a")
+    while not holder.step_acceptor.pending:
+        scene.hop()
+    holder.store.records[rkey] = scene.node("c").store.records[rkey]
+    scene.run()
+    assert scene.output == ["a< OK"] and len(holder.late_writes.keys) == 1
