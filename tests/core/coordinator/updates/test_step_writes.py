@@ -5,7 +5,7 @@ from tests.core.replacing import FAST, LIVE
 from tests.core.transcript import Scene
 
 from ringwise.core.coordinator.updates.key_agreement import KeyAgreements
-from ringwise.core.data.collections import collection_sync, deltas
+from ringwise.core.data.collections import collection_sync, deltas, reconciliation
 from ringwise.core.data.collections.deltas import Revisions
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.peers.chunks import decode_chunk
@@ -30,11 +30,12 @@ def test_its_records_stay_in_memory_while_the_owners_vote(scene):
 def test_only_the_change_is_proposed_if_the_revisions_do_not_reach_back(scene, monkeypatch):
     scene.command("a>", f"RPUSH k {JOBS}")
     and_then = Revisions.and_then
+    monkeypatch.setattr(reconciliation, "FROM_BYTES", 1000)
     monkeypatch.setattr(Revisions, "and_then", lambda _, *given: and_then(Revisions(), *given))
     monkeypatch.setattr(KeyAgreements, "run", lambda *_: False)
     scene.command("drop", "a>*", "AcceptStep")
     scene.send("a", "LPOP k")
-    scene.command("a>", "LPOP k")
+    scene.command("a>", "LSET k 5 y")
     (votes,) = scene.node("a").step_acceptor.pending.values()
     (change,) = decode_chunk(votes.changes).records
     assert deltas.is_delta(change) and len(change) < 1000
