@@ -6,6 +6,9 @@ from itertools import pairwise
 
 import pytest
 from msgspec import structs
+from tests.core.rebalancing.moves import SLOT
+from tests.core.replacing import FAST
+from tests.core.transcript import Scene
 from tests.server.racing import Racing, says
 
 from ringwise.core.coordinator import forward_receiver, forwarding
@@ -174,3 +177,17 @@ def test_the_third_owner_gets_a_write_that_two_refuse(monkeypatch):
     clients = cluster.start([says("SET k v", "GET k")], cluster.others)
     pause(cluster, cluster.owners[:2], 700)
     assert [each.reply for each in cluster.finish(clients)] == ["OK", "v"]
+
+
+# Found by seed 1430099 of --races.
+def test_a_step_whose_reply_was_missed_in_a_pause_is_not_resent_on_a_new_link():
+    """Long steps in its slot would keep it waiting, and the owner recognises no frame of an earlier link."""
+    scene = Scene(5, FAST)
+    node, told = scene.node("d"), []
+    for line in ("drop", "a>d", "ForwardReply"), ("d>", "INCR k"), ("pause", "d"), ("tick", 2_500), ("heal",):
+        told += scene.command(*line)
+    node._shared.long_steps.busy_ms[SLOT] = scene.now_ms
+    for line in ("resume", "d"), ("tick", 20), ("cut", "d"), ("heal",):
+        told += scene.command(*line)
+    node.forwarding._begin_round(scene.ids["a"], 2)
+    assert told + scene.command("tick", 20) + scene.command("b>", "GET k") == ["d< -UNKNOWN", "b< 1"]

@@ -92,6 +92,9 @@ class ForwardBatch(Request):
     def lost(self, peer: NodeId) -> None:
         self.forwarding.lost(self, peer)
 
+    # It would not hear of the end of its link any more, and on a new link the owner would not recognise it.
+    forgotten = lost
+
 
 def is_repeatable(operation: Operation) -> bool:
     """Whether a second owner may coordinate it, although the first one may have applied it."""
