@@ -303,9 +303,9 @@ class Agreement:
         """T4: the present owners are asked to accept the same. They have the votes of the earlier ones (settling.py)."""
         topology = self._shared.topology
         writers = topology.sets[topology.owner_set[self.hold.slot]].writers
-        if not isinstance(poll.question, AcceptStep) or not self._is_sent or self._is_flushed:
+        if not isinstance(poll.question, AcceptStep) or not self._is_sent:
             self._proposer.not_agreed(None)
-        elif self._me in writers or {*writers} <= {*self._writers}:
+        elif not self._is_flushed and (self._me in writers or {*writers} <= {*self._writers}):
             # No other node knows of all ballots that were forgotten.
             self.accept(poll.question.changes)
         else:
@@ -314,6 +314,8 @@ class Agreement:
     def ended(self, poll: _Round, is_won: bool) -> None:
         if is_won and isinstance(poll.question, PrepareStep):
             (self._looked if self.is_look else self._promised)(poll, poll.question)
+        elif self._is_flushed and self._is_sent:  # T5: a reader may have seen the changes before the flush
+            self._unknown(poll)
         elif self._is_flushed:
             self._proposer.not_agreed(None)
         elif is_won:
