@@ -12,6 +12,8 @@ from ringwise.core import slices
 from ringwise.core.data.collections import deltas, sifting
 from ringwise.core.data.collections.indexed_collection import Totals
 from ringwise.core.data.merging import long_join, versions
+from ringwise.core.data.merging.validation import is_state
+from ringwise.core.replica.catch_up import CatchUp
 
 FEW = 10
 MEMBERS = {"HSET": "{} 1", "SADD": "{}", "ZADD": "1 {}"}
@@ -112,3 +114,21 @@ def test_one_side_begins_anew_and_the_other_adds_to_the_old_collection(race, com
         race.pass_time(20)
     count, shown = max(sides)[:2]
     assert race.merge(f"{LENGTHS[shown]} k") == [here + there if command == "HSET" else count] * 3
+
+
+def test_a_hint_is_acknowledged_after_one_join_although_it_still_looks_long(monkeypatch):
+    """So does one that only fills a missing change: the checksum stays, and nothing is stored. Seed 1461006 of --datacenters."""
+    race, joins, join = Race("hints", monkeypatch), [], CatchUp.join
+    race.add("HSET", "new", COUNT, race.first)
+    assert race.ask("RW.AT one DEL k", race.last) == 1
+
+    def counted(*arguments):
+        joins.append(1)
+        assert len(joins) < 10
+        join(*arguments)
+
+    monkeypatch.setattr(CatchUp, "join", counted)
+    monkeypatch.setattr(long_join, "may_be_long", lambda local, record: type(local) is not bytes and is_state(record))
+    race.heal()
+    race.until(lambda: race.last.hints.is_quiescent)
+    assert joins and race.ask("RW.AT one HLEN k", race.first) == COUNT

@@ -65,6 +65,9 @@ class _Tried(Struct):
     def merge(self) -> None:
         self.merged = versions.merge(self.local, self.record)
 
+    def has_result(self, local: bytes, record: bytes) -> bool:
+        return bool(self.merged) and self.local is local and self.record is record
+
 
 def _is_long_delta(record: bytes) -> bool:
     return len(record) > deltas.LONG_BYTES and deltas.is_delta(record)
@@ -247,7 +250,7 @@ class Replica(NodeProtocol):
         elif local and record and local[:8] == chunk.bases[position] and not is_register(record):
             self._journal.store(slot, rkey, local[:8], record)  # V1: it was made from this one, which was on the disk
             return True
-        elif type(local) is not bytes and self._catch_up.is_long_join(rkey, local, record):
+        elif type(local) is not bytes and self._needs_long_join(rkey, local, record):
             self._write_long(link, message, chunk, position)
         elif type(local) is not bytes and self._tried is None and _is_long_delta(record):
             self._write_cold(link, message, chunk, position)
@@ -312,16 +315,25 @@ class Replica(NodeProtocol):
         else:
             self._catch_up.bring(link.peer, slot, rkey, caught_up, peer_waits=True)
 
+    def _needs_long_join(self, rkey: bytes, local: bytes, record: bytes) -> bool:
+        is_joined = self._tried is not None and self._tried.has_result(local, record)
+        return not is_joined and self._catch_up.is_long_join(rkey, local, record)
+
     def _write_long(self, link: Link, message: Write, chunk: Chunk, position: int) -> None:
         """V4: the record is joined in parts. Then it is written again, which changes nothing, and makes its reply."""
+        slot, rkey, record = chunk.slots[position], chunk.rkeys[position], chunk.records[position]
 
         def joined(state: bytes | None) -> None:
             if state is None:
                 self._late_write(link, message).refused.append((position, messages.LACKING))
-            else:
-                self._write_loaded(link, message, chunk, position)
+                return
+            # A join that only fills missing changes has the same checksum, and is not stored. So it would look necessary again.
+            if (local := self._store.find(slot, rkey)) and local == state:
+                self._tried = _Tried(local, record, local)
+            self._write_loaded(link, message, chunk, position)
+            self._tried = None
 
-        self._catch_up.join(chunk.slots[position], chunk.rkeys[position], chunk.records[position], joined)
+        self._catch_up.join(slot, rkey, record, joined)
 
     def _merge(
         self,
@@ -346,8 +358,7 @@ class Replica(NodeProtocol):
             if not record:
                 return
         if (tried := self._tried) is not None:
-            is_known = tried.merged and tried.local is local and tried.record is record
-            state = tried.merged if is_known else versions.merge(local, record)
+            state = tried.merged if tried.has_result(local, record) else versions.merge(local, record)
         elif type(local) is not bytes and (deltas.is_delta(record) or _is_sifted(local, record)):
             state = without_waiting(versions.merge, local, record)
         else:
