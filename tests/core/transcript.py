@@ -87,6 +87,8 @@ def settings(words):
 class Scene(Moves):
     """a, b and c own the key k, in the order of their ids. d, e, … are its fallback nodes, in their order."""
 
+    owner_count = 3
+
     def __init__(self, count, config, datacenters=("",)):
         self.ids = {}  # by name
         super().__init__(count, config, datacenters)
@@ -103,7 +105,7 @@ class Scene(Moves):
         """In the first document, the key has the same owners whatever the placement is."""
         if not self.ids:
             owners = list(document.owners())
-            owners[SLOT] = tuple(each.id for each in document.members[: len(owners[SLOT])])
+            owners[SLOT] = tuple(each.id for each in document.members[: self.owner_count])
             document = structs.replace(document, table=make_table(document.members, owners, document.changed()))
         return super()._start(member, document, store)
 
