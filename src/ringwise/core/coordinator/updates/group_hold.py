@@ -536,6 +536,9 @@ class GroupHold:
         run, hold, is_agreed = self._run, self._hold, self._agreement is not None
         self._let_go()
         if run.pending or run.ends_other_lane:  # the steps have not run
+            has_time = hold.running and not self._holds.is_late(hold.slot, hold.running[0])
+            if has_time and hold.state is WRITING and isinstance(hold.failure, UnknownOutcome):
+                hold.failure = None  # the other owners may only have to fetch a collection first
             hold.state, hold.written = HELD, b""
             if hold.failure is None:
                 self._holds.begin_again(hold)
