@@ -88,6 +88,6 @@ def test_a_step_that_was_seen_before_a_flush_does_not_run_again_after_it(scene, 
 def test_a_step_waits_if_owners_cannot_store_the_one_before_it_yet(scene, monkeypatch):
     for line in ("drop", "c>*", "Write"), ("drop", "*>c", "StepVote"), ("c>", "APPEND k x"), ("crash", "c"):
         scene.command(*line)
-    refusals = [messages.LACKING] * 3
+    refusals = [messages.OVERLOADED] * 3
     monkeypatch.setattr(Replica, "_refusal", lambda *_: refusals.pop() if refusals else 0)
     assert scene.command("a>", "APPEND k y") + scene.command("tick", 200) == ["a< 2"] and not refusals
