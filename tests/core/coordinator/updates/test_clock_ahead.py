@@ -1,7 +1,7 @@
 """R11: a plain SET passes the step of a holder whose clock is many request timeouts ahead, and that holder stops."""
 
 from dataclasses import replace
-from functools import partial
+from functools import cache, partial
 from itertools import count
 
 import pytest
@@ -58,6 +58,7 @@ def test_an_acknowledged_set_is_not_hidden(step, fault, further_rounds):
 def test_a_set_between_the_vote_and_the_write_is_not_hidden(fault, monkeypatch):
     """With five owners, those are two round trips. Only a and b hear of c, and c never hears that its write hides the SET."""
     monkeypatch.setattr(nodes, "first_document", partial(nodes.first_document, buckets=[BucketRules(n=5)]))
+    monkeypatch.setattr(nodes, "_document", cache(nodes._document.__wrapped__))  # other tests share the usual cache
     monkeypatch.setattr(Ahead, "owner_count", 5)
     found = set()
     for rounds in count():
