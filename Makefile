@@ -10,7 +10,7 @@ ROTATION ?= $(shell git rev-parse --short=7 HEAD 2>/dev/null || echo 0)
 INSTALL := $(BIN)/python scripts/install.py
 # One worker runs a whole file, so that the file starts its cluster once. Tests of real nodes often wait, hence the extra worker.
 WORKERS ?= $(shell $(PYTHON) -c 'import os; print(min(os.cpu_count() + 1, 12))')
-# The history of a simulator seed depends on the hash seed, which `python -m ringwise.sim` sets to the same.
+# Simulator histories depend on Python's hash seed. `python -m ringwise.sim` uses 0, too.
 PYTEST  = PYTHONHASHSEED=0 $(BIN)/pytest -n $(WORKERS) --dist loadfile --no-loadscope-reorder --max-worker-restart=0
 
 # Python compiles a module when it is first imported, and has to keep the result.

@@ -389,7 +389,7 @@ def _without_timers(make_options: Callable[..., Any], *arguments: Any) -> Any:
 
 
 def write_count() -> None:
-    """A child inherits the count. Prints its process id, which names the file."""
+    """Forks a child, for which cachegrind writes the count so far. Prints the child's id, which names that file."""
     if (child := os.fork()) == 0:
         os._exit(0)
     os.waitpid(child, 0)
@@ -438,7 +438,7 @@ def measure(only: Collection[str] = (), python: str = PYTHON) -> dict[str, int]:
         valgrind = ["valgrind", "--tool=cachegrind", "--cache-sim=no", f"--cachegrind-out-file={directory}/%p"]
         paths = [path for path in sys.path if path]
         environment = {"PATH": os.defpath, "PYTHONPATH": os.pathsep.join(paths), "PYTHONHASHSEED": "0"}
-        # Compiles the modules of a fresh clone, which would take fifty times as long under valgrind.
+        # Compiles the modules of a fresh clone, which would take many times as long under valgrind.
         subprocess.run([python, __file__, "--inside", "GET"], env=environment, stdout=subprocess.DEVNULL, check=True)
         done = subprocess.run(
             [*valgrind, python, __file__, "--inside", *only],

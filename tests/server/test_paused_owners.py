@@ -179,7 +179,7 @@ def test_the_third_owner_gets_a_write_that_two_refuse(monkeypatch):
     assert [each.reply for each in cluster.finish(clients)] == ["OK", "v"]
 
 
-# Found by seed 1430099 of --races.
+@pytest.mark.found_a_bug  # seed 1430099 of --races
 def test_a_step_whose_reply_was_missed_in_a_pause_is_not_resent_on_a_new_link():
     """Long steps in its slot would keep it waiting, and the owner recognises no frame of an earlier link."""
     scene = Scene(5, FAST)

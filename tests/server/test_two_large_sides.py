@@ -116,8 +116,9 @@ def test_one_side_begins_anew_and_the_other_adds_to_the_old_collection(race, com
     assert race.merge(f"{LENGTHS[shown]} k") == [here + there if command == "HSET" else count] * 3
 
 
+@pytest.mark.found_a_bug  # seed 1461006 of --datacenters
 def test_a_hint_is_acknowledged_after_one_join_although_it_still_looks_long(monkeypatch):
-    """So does one that only fills a missing change: the checksum stays, and nothing is stored. Seed 1461006 of --datacenters."""
+    """A hint that only fills a missing change keeps looking long: the checksum stays, so its join is not stored."""
     race, joins, join = Race("hints", monkeypatch), [], CatchUp.join
     race.add("HSET", "new", COUNT, race.first)
     assert race.ask("RW.AT one DEL k", race.last) == 1

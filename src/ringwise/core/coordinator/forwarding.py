@@ -92,7 +92,7 @@ class ForwardBatch(Request):
     def lost(self, peer: NodeId) -> None:
         self.forwarding.lost(self, peer)
 
-    # It would not hear of the end of its link any more, and on a new link the owner would not recognise it.
+    # A forgotten batch misses the end of its link. If it were resent on a new link, the owner would run it twice.
     forgotten = lost
 
 

@@ -140,7 +140,7 @@ class Reservations(NodeProtocol):
         self._want(slot_of_row(rkey))
 
     def if_holder_lapses(self, rkey: bytes, then: Callable[[], None]) -> None:
-        """The same, unless the holder releases the key itself."""
+        """Calls `then` before the next holder, but only if the present reservation ends without a release."""
         name = group_row(rkey)
         self.after_holder(rkey, lambda: then() if name == self._lapsing else None)
 

@@ -70,9 +70,9 @@ def test_a_set_that_a_linearizable_step_has_not_seen_is_kept_as_a_late_write(sce
     assert scene.output == ["a< OK"] and len(holder.late_writes.keys) == 1
 
 
+@pytest.mark.found_a_bug  # seed 1453005
 @pytest.mark.parametrize("is_vote_lost", [False, True])
 def test_a_step_that_was_seen_before_a_flush_does_not_run_again_after_it(scene, is_vote_lost):
-    """Seed 1453005 found this."""
     scene.send("a", "MULTI; INCR {k}a; INCR {k}b; EXEC")
     while not scene.node("b").step_acceptor.pending:
         scene.hop()

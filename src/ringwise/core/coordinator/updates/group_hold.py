@@ -499,7 +499,7 @@ class GroupHold:
     # -- the end
 
     def raise_set(self, held: HeldKey, record: bytes, written: bytes) -> None:
-        self._held.sets.raise_set(held, record, written)
+        self._held.racing_sets.raise_set(held, record, written)
 
     def failed(self, error: Failure) -> None:
         self._hold.failure = as_unknown(error) if self.has_changes else error

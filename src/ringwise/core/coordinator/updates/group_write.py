@@ -135,10 +135,10 @@ class GroupWrite:
             if held in present and (
                 overlapping := keys.acceptor.reservations.overlapping_set(held.rkey, hold.began_ms)
             ):
-                keys.sets.raise_set(held, overlapping, after)
+                keys.racing_sets.raise_set(held, overlapping, after)
         for held, after in afters if self._run.pending and hold.level.read_scope != LOCAL else ():
             if held.rkey in self._run.passed:
-                keys.sets.raise_passed_set(held, after)
+                keys.racing_sets.raise_passed_set(held, after)
         if end < len(self._afters):
             self._shared.long_steps.in_next_tick(hold.slot, partial(self.store, b"", end))
         else:

@@ -197,10 +197,10 @@ class _Proposal(Struct, HeldKey, eq=False):
             self.hold.written = after[CHECKSUM]
         reservations = keys.acceptor.reservations
         if reservations.with_sets and (overlapping := reservations.overlapping_set(self.rkey, self.hold.began_ms)):
-            keys.sets.raise_set(self, overlapping, after)
+            keys.racing_sets.raise_set(self, overlapping, after)
 
     def hides(self, record: bytes, written: bytes) -> None:
-        self._agreements.keys.sets.raise_set(self, record, written)
+        self._agreements.keys.racing_sets.raise_set(self, record, written)
 
     def stored(self, index: int, record: bytes) -> None:
         self._agreements.keys.pause.leave(self)

@@ -1,6 +1,6 @@
 """A plain SET that a step has not seen comes after that step (R11). If its stamp is smaller, it is written again.
 
-The holder does so. If it fails, the next holder does, or an owner at which its write has hidden the SET.
+The holder writes it. If the holder dies, the next holder writes it, or an owner that has seen the step hide the SET.
 """
 
 from __future__ import annotations
@@ -57,15 +57,11 @@ class RacingSets(NodeProtocol):
     def _watch_hidden_set(self, slot: int, rkey: bytes, record: bytes, written: bytes) -> None:
         """R11: a SET has come to this owner between its vote and the holder's write. The holder is told, but may die first."""
         votes, reservations = self._acceptor.pending.get(group_row(rkey)), self._acceptor.reservations
-        if (
-            votes is None
-            or written[CHECKSUM] not in votes.changes
-            or not (reservations.is_held(rkey) and is_state(written))
-        ):
+        is_voted = votes is not None and written[CHECKSUM] in votes.changes
+        if not (is_voted and reservations.is_held(rkey) and is_state(written)):
             return
-        if (version := versions.newest(head_of(written))) is not None and not (
-            version.tombstone or is_linearizable(written)
-        ):
+        version = versions.newest(head_of(written))
+        if version is not None and not (version.tombstone or is_linearizable(written)):
             reservations.if_holder_lapses(rkey, partial(self._write_above, slot, rkey, QUORUM, record, written))
 
     def _write_above(self, slot: int, rkey: bytes, level: Level, record: bytes, written: bytes) -> None:

@@ -113,7 +113,7 @@ class Updates(NodeProtocol):
         self._forwarding = forwarding
         self._linearizable, self.registers = linearizable, linearizable.registers
         self._keys, self._writes, self.roll_calls = keys, keys.writes, keys.roll_calls
-        self._reservations, self.raise_set = reservations, keys.sets.raise_set
+        self._reservations, self.raise_set = reservations, keys.racing_sets.raise_set
         self.reserving = Reserving(shared, reservations)
         self._agreements = KeyAgreements(shared, self, keys, self._run_steps)
         self._holds: dict[bytes, Hold] = {}  # by the row key of their name
