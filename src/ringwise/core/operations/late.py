@@ -90,7 +90,7 @@ def _kept(
     value = newest_of(kept)
     if value is not None:
         kept = [each for each in kept if each == value or _is_after(each, value)]
-        if value in new and any(each.stamp >= value.stamp for each in agreed if _replaces(each)):
+        if value in new and any(_replaces(each, value) for each in agreed):
             kept.remove(value)  # later members stay, and the earlier ones are gone
     kept = _of_last_type(kept)
     if any(each.content_type == EXPIRY for each in new) and not any(map(is_in_late, filter(_type_of, kept))):
@@ -106,9 +106,11 @@ def _is_after(version: Sibling, value: Sibling) -> bool:
     return not is_value(version) and version.stamp >= value.stamp
 
 
-def _replaces(version: Sibling) -> bool:
-    """Whether it takes the place of an earlier value."""
-    return version.content_type not in (EXPIRY, CONTRIBUTION)
+def _replaces(version: Sibling, value: Sibling) -> bool:
+    """Whether it takes the place of a value. Between two values with one stamp, the actor decides (V6)."""
+    if is_value(version):
+        return age_key(version) > age_key(value)
+    return version.stamp >= value.stamp and version.content_type not in (EXPIRY, CONTRIBUTION)
 
 
 def _type_of(version: Sibling) -> str:

@@ -129,3 +129,9 @@ def test_pages_are_what_bytes_are_after_any_race(seed):
         with opening(NEVER):
             expected = shown(plain(node.state), wall_ms)
         assert shown(node.state, wall_ms) == expected
+
+
+@pytest.mark.parametrize("nodes", [b"ab", b"ba"])
+def test_of_an_agreed_and_a_late_value_with_one_stamp_the_greater_actor_stays(nodes):
+    agreed, late = (DotSource(b"%6c" % node, bytes(4)).put(b"", b"%c" % node, stamp_at(NOW_MS), 0) for node in nodes)
+    assert [each.value for each in versions.values(with_late(versions.with_mark(agreed), late))] == [b"b"]
