@@ -5,10 +5,10 @@ from __future__ import annotations
 from ringwise.core.data.causal_context import Context
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.versions import Write
-from ringwise.core.data.record import head_of
+from ringwise.core.data.record import head_of, is_row
 from ringwise.core.data.types.counter import DELETES_EARLIER, VisibleValue, cut_tag
 from ringwise.core.data.types.or_map import HASH, Fields
-from ringwise.core.errors import ContextOvertaken
+from ringwise.core.errors import Busy, ContextOvertaken
 from ringwise.core.operations.draft import Draft
 
 DELETE = Write(value=b"", tombstone=True)  # of the versions in a context
@@ -66,9 +66,16 @@ def put_unless_seen(
     draft: Draft, value: bytes, content_type: bytes, flags: int, expiry_ms: int, actor: bytes, counter: int
 ) -> None:
     """The same for a version that was stored before. If the record has seen its dot, it has taken effect already, unless a
-    greater stamp hides it (V5). Afterwards it has, so the version is no late write (V10)."""
+    greater stamp hides it (V5). Afterwards it has, so the version is no late write (V10).
+
+    Raises Busy if a collection has taken its place. As a late write, it may have lost to members that did not know of it.
+    """
     version = versions.version_at(head := head_of(draft.record), actor, counter)
-    if not versions.seen_dots(head).has(actor, counter) or version not in (None, versions.newest(head)):
+    is_seen, shown = versions.seen_dots(head).has(actor, counter), draft.visible()
+    is_collection = shown is not None and is_row(shown)
+    if is_seen and version is None and is_collection:
+        raise Busy("a collection was written at the same time")
+    if not is_seen or is_collection or version not in (None, versions.newest(head)):
         context = versions.context_with_record(Context([(actor, counter)]), draft.record)
         draft.write(Write(value, content_type.decode("ascii"), flags, expiry_ms, context=context))
 

@@ -231,7 +231,10 @@ class Replica(NodeProtocol):
         elif type(message) is messages.Sets and rkey in self._guarded:
             reply.refused.append((position, messages.LINEARIZABLE))
         elif patches.is_patch(record):
-            if self._write_patch(slot, rkey, local, record, position, reply):
+            is_written = self._write_patch(slot, rkey, local, record, position, reply)
+            if rkey in self._reservations.with_sets and local[:8] != chunk.bases[position][:8]:
+                self._meet_set(link, chunk, position, local, reply if is_written else None)
+            if is_written:
                 return True
             if fetches and (local or self._topology.stores(self._peers.me, slot)):
                 retry = partial(self._write_loaded, link, message, chunk, position)
@@ -244,7 +247,7 @@ class Replica(NodeProtocol):
             if (state := self._catch_up.staged.resolve(rkey, record)) is not None:
                 self._merge(link, slot, rkey, local, state, position, reply)
                 return True
-            self._write_large(link, message, position, slot, rkey, local, record)
+            self._write_large(link, message, chunk, position, local)
         elif self._catch_up.is_backlogged(rkey, local) and deltas.is_delta(record):
             reply.refused.append((position, messages.LACKING))
         elif local and record and local[:8] == chunk.bases[position] and not is_register(record):
@@ -258,13 +261,22 @@ class Replica(NodeProtocol):
             is_repair = not local and is_memory_row(rkey) and chunk.bases[position] == UNKNOWN
             if not (is_repair and self._eviction.may_be_overwritten(slot, record)):
                 self._merge(link, slot, rkey, local, record, position, reply)
-            overlapping = type(message) is not messages.Sets and self._reservations.overlapping_set(rkey)
-            if overlapping and versions.is_hidden(overlapping, self._store.find(slot, rkey) or b""):
-                reply.hidden.append((position, overlapping))
-                if not versions.is_hidden(overlapping, local):
-                    self._reservations.on_hidden_set(slot, rkey, overlapping, record)
+            if rkey in self._reservations.with_sets and type(message) is not messages.Sets:
+                self._meet_set(link, chunk, position, local, reply)
             return True
         return False
+
+    def _meet_set(self, link: Link, chunk: Chunk, position: int, before: bytes, reply: WriteReply | None) -> None:
+        """R11: a write comes to a key that got a plain SET while it was reserved. Without a reply, it is still to be merged."""
+        slot, rkey, reservations = chunk.slots[position], chunk.rkeys[position], self._reservations
+        overlapping = reservations.overlapping_set(rkey)
+        if reply is not None:
+            if not versions.is_hidden(overlapping, self._store.find(slot, rkey) or b""):
+                return
+            reply.hidden.append((position, overlapping))
+        is_update = chunk.bases[position] != UNKNOWN and reservations.has_held_since_set(link.peer, rkey)
+        if is_update and not versions.is_hidden(overlapping, before):
+            reservations.on_hidden_set(slot, rkey, overlapping, chunk.records[position])
 
     def _write_patch(
         self, slot: int, rkey: bytes, local: bytes, patch: bytes, position: int, reply: WriteReply
@@ -295,10 +307,9 @@ class Replica(NodeProtocol):
             self._dots.retire(register.state)
             self._journal.store(slot, rkey, local[:8], register._replace(state=b"").encode())
 
-    def _write_large(
-        self, link: Link, message: Write, position: int, slot: int, rkey: bytes, local: bytes, stub: bytes
-    ) -> None:
+    def _write_large(self, link: Link, message: Write, chunk: Chunk, position: int, local: bytes) -> None:
         """The sender has a large collection (V4). The write is acknowledged when this node has all changes in it."""
+        slot, rkey, stub = chunk.slots[position], chunk.rkeys[position], chunk.records[position]
 
         def caught_up(state: bytes | None) -> None:
             reply = self._late_write(link, message)
@@ -307,6 +318,8 @@ class Replica(NodeProtocol):
                 reply.refused.append((position, messages.LINEARIZABLE))
             elif state is not None and collection_sync.has_all(state, stub):
                 reply.positions.append(position)
+                if rkey in self._reservations.with_sets:
+                    self._meet_set(link, chunk, position, local, reply)
             else:
                 reply.refused.append((position, messages.LACKING))
 

@@ -98,8 +98,8 @@ class Reservations(NodeProtocol):
         self._doubted: dict[bytes, float] = {}
         self._between: dict[bytes, list[Callable[[], None]]] = {}
         self._kept: dict[int, Callable[[], None]] = {}  # by slot
-        # By row key, the oldest first: the last plain SET that came while it was reserved, and when.
-        self._sets: dict[bytes, tuple[bytes, float]] = {}
+        # By row key, the oldest first: the last plain SET that came while it was reserved, when, and who held it.
+        self._sets: dict[bytes, tuple[bytes, float, Asker | None]] = {}
         self.with_sets = self._sets.keys()  # the row keys that have such a SET
         self.ended_early = 0
         self._lapsing = b""  # the name whose reservation is just ending early
@@ -116,20 +116,25 @@ class Reservations(NodeProtocol):
 
     def note_sets(self, rkeys: Sequence[bytes], records: Sequence[bytes]) -> None:
         for rkey, record in zip(rkeys, records, strict=True):
-            if self.is_held(rkey):
+            if holder := self._holders.get(group_row(rkey)):
                 self._sets.pop(rkey, None)
-                self._sets[rkey] = record, self._now.now_ms
+                self._sets[rkey] = record, self._now.now_ms, holder[0]
 
     def note_set_elsewhere(self, rkey: bytes, record: bytes) -> None:
         """Notes a SET that another owner has named in its vote, unless a later SET has come here."""
         if (known := self._sets.get(rkey)) is None or max_stamp(known[0]) <= max_stamp(record):
             self._sets.pop(rkey, None)
-            self._sets[rkey] = record, self._now.now_ms
+            self._sets[rkey] = record, self._now.now_ms, None
 
     def overlapping_set(self, rkey: bytes, since_ms: float = -inf) -> bytes:
         """The record of such a SET, if there was one."""
-        record, at_ms = self._sets.get(rkey, (b"", since_ms))
+        record, at_ms, _ = self._sets.get(rkey, (b"", since_ms, None))
         return record if at_ms >= since_ms else b""
+
+    def has_held_since_set(self, peer: NodeId, rkey: bytes) -> bool:
+        """Whether the node holds a key of `with_sets`, and got it before that SET came."""
+        holder = self._holders.get(group_row(rkey))
+        return holder is not None and holder[0].peer == peer and holder[0] is self._sets[rkey][2]
 
     def is_held_by_other(self, peer: NodeId, name: bytes) -> bool:
         return name in self._holders and self._holders[name][0].peer != peer

@@ -2,7 +2,7 @@
 
 from dataclasses import replace
 from functools import cache, partial
-from itertools import count
+from itertools import count, product
 
 import pytest
 from tests.core import nodes
@@ -12,6 +12,7 @@ from tests.core.transcript import Scene
 from ringwise.core.cluster.document import BucketRules
 
 AHEAD_MS, TIMEOUT_MS = 2_000, 100
+ROUNDS_MAX = 6  # round trips of a step
 FAULTS = {"crash": "start", "pause": "resume"}
 STEPS = "APPEND k x", "MULTI; SET {k}b 1; APPEND k x; EXEC"
 
@@ -54,25 +55,62 @@ def test_an_acknowledged_set_is_not_hidden(step, fault, further_rounds):
     assert {*values(step, fault, further_rounds)} - {"a< newx"} == {"a< new"}
 
 
-@pytest.mark.parametrize("fault", FAULTS)
-def test_a_set_between_the_vote_and_the_write_is_not_hidden(fault, monkeypatch):
-    """With five owners, those are two round trips. Only a and b hear of c, and c never hears that its write hides the SET."""
-    monkeypatch.setattr(nodes, "first_document", partial(nodes.first_document, buckets=[BucketRules(n=5)]))
+LARGE = "o" * 5_000
+# The first write of the key, and the step.
+FORMS = {
+    "record": ("SET k old", "APPEND k x"),
+    "patch": (f"SET k {LARGE}", "APPEND k x"),
+    "list": ("RPUSH k old", "LSET k 0 x"),
+    "large list": (f"RPUSH k old {LARGE}", "LSET k 0 x"),
+    "lock": ("DEL k", "SETNX k x"),
+    "condition": ("HSET k f old", "HSETNX k g x"),
+    "large condition": (f"HSET k f {LARGE}", "HSETNX k g x"),
+    "fenced": ("HSET k f old", "HSET k g x"),
+    "large fenced": (f"HSET k f {LARGE}", "HSET k g x"),
+}
+# The data centres of the owners, the level, the owners that hear of c, and the node of the SET.
+LAYOUTS = {
+    "three": ([""] * 3, "quorum", "a", "b"),
+    "five": ([""] * 5, "quorum", "ab", "d"),
+    "local": ([*"xxxy"], "local_quorum", "a", "b"),
+    "local five": ([*"xxxxxy"], "local_quorum", "ab", "d"),
+}
+AGREED = [form for form in FORMS if "fenced" not in form]
+CASES = [
+    *product(AGREED, ["five", "local"], ["crash"]),
+    ("record", "five", "pause"),
+    ("record", "local five", "crash"),
+    ("patch", "five", None),
+    ("large condition", "five", "pause"),
+    ("fenced", "three", "crash"),
+    ("large fenced", "three", None),
+]
+
+
+@pytest.mark.parametrize(("form", "layout", "fault"), CASES)
+def test_a_set_that_only_the_voters_know_of_is_not_hidden(form, layout, fault, monkeypatch):
+    """The SET comes after each round trip of c in turn. With a fault, c never hears that its next message has met it."""
+    (first, step), (datacenters, level, voters, setter) = FORMS[form], LAYOUTS[layout]
+    n = len(datacenters)
+    rules = BucketRules(n=n)
+    monkeypatch.setattr(nodes, "first_document", partial(nodes.first_document, buckets=[rules]))
     monkeypatch.setattr(nodes, "_document", cache(nodes._document.__wrapped__))  # other tests share the usual cache
-    monkeypatch.setattr(Ahead, "owner_count", 5)
-    found = set()
-    for rounds in count():
-        scene = Ahead(5, replace(FAST, request_timeout_ms=TIMEOUT_MS))
-        for line in ("d>", "SET k old"), ("hold", "c>*"), ("hold", "de>c"), ("c>", STEPS[0]):
+    monkeypatch.setattr(Ahead, "owner_count", n)
+    found = []
+    for rounds in range(ROUNDS_MAX):
+        scene = Ahead(n, replace(FAST, request_timeout_ms=TIMEOUT_MS), tuple(datacenters))
+        for line in ("a>", first), ("hold", "c>*"), ("c>", f"RW.AT {level} {step}"):
             scene.command(*line)
         for _ in range(rounds):
-            scene.pass_messages_of_c("ab")
+            scene.pass_messages_of_c(voters if level == "quorum" else "*")
         if scene.output:
             break
-        told = scene.command("d>", "SET k new")
-        lines = [("hold", "*>c"), ("deliver", "c>ab"), (fault, "c"), ("tick", 4 * TIMEOUT_MS)]
-        for line in *lines, ("deliver",), (FAULTS[fault], "c"), ("tick", 3 * TIMEOUT_MS):
+        scene.do_hold(f"{setter}>c")
+        told = scene.command(f"{setter}>", f"RW.AT {level} SET k new")
+        stop = [("hold", "*>c"), ("deliver", f"c>{voters}"), (fault, "c")] if fault else [("deliver", f"c>{voters}")]
+        start = [(FAULTS[fault], "c")] if fault else []
+        for line in *stop, ("tick", 4 * TIMEOUT_MS), ("deliver",), *start, ("tick", 3 * TIMEOUT_MS):
             told += scene.command(*line)
-        assert "d< OK" in told
-        found.update(scene.command("a>", "RW.AT all GET k"))
-    assert found - {"a< newx"} == {"a< new"}
+        if f"{setter}< OK" in told:
+            found += [each[:12] for each in scene.command("a>", "RW.AT all GET k")]
+    assert set(found) - {"a< newx"} == {"a< new"}, found

@@ -22,6 +22,7 @@ from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.consistency import MAJORITY
 from ringwise.core.coordinator.updates.hold import PROMISE, Hold
 from ringwise.core.coordinator.updates.poll import Poll, Polls
+from ringwise.core.data.collections import deltas
 from ringwise.core.data.collections.collection_sync import has_all, is_stub
 from ringwise.core.data.keys import BUCKET_BYTES, key_of
 from ringwise.core.data.merging import versions
@@ -114,7 +115,9 @@ def _is_evictable(change: bytes, upto: int) -> bool:
 
 
 def _has_passed(change: bytes, record: bytes) -> bool:
-    if not is_state(change) or (value := versions.newest(head_of(record))) is None:
+    if deltas.is_delta(change) and versions.is_hidden(record, record):  # an earlier race has left that value
+        return False
+    if not (is_state(change) or deltas.is_delta(change)) or (value := versions.newest(head_of(record))) is None:
         return False
     return not (versions.seen_dots(change).has(*value.dot) or versions.has_seen_all(record, change))
 

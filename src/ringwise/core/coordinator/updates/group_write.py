@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 from typing import NamedTuple, Protocol
 
-from ringwise.core.consistency import LOCAL, SYNCED, without_fallbacks
+from ringwise.core.consistency import SYNCED, without_fallbacks
 from ringwise.core.coordinator.updates.group_run import GroupRun
 from ringwise.core.coordinator.updates.held_keys import HeldKeys
 from ringwise.core.coordinator.updates.hold import WRITING, Hold
@@ -136,7 +136,7 @@ class GroupWrite:
                 overlapping := keys.acceptor.reservations.overlapping_set(held.rkey, hold.began_ms)
             ):
                 keys.racing_sets.raise_set(held, overlapping, after)
-        for held, after in afters if self._run.pending and hold.level.read_scope != LOCAL else ():
+        for held, after in afters if self._run.pending else ():
             if held.rkey in self._run.passed:
                 keys.racing_sets.raise_passed_set(held, after)
         if end < len(self._afters):

@@ -8,16 +8,19 @@ from __future__ import annotations
 from functools import partial
 
 from ringwise.core.cluster.ring import group_row
-from ringwise.core.consistency import QUORUM, Level
+from ringwise.core.consistency import LOCAL, LOCAL_QUORUM, Level
 from ringwise.core.coordinator.updates.hold import HeldKey
 from ringwise.core.coordinator.updates.roll_call import ROOM
 from ringwise.core.coordinator.writes.write import WriteCoordinator
+from ringwise.core.data.collections import collection_sync
+from ringwise.core.data.collections.deltas import is_delta
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import BUCKET_NUMBER_BYTES, key_of
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.linearizable import is_linearizable
 from ringwise.core.data.merging.validation import is_state
 from ringwise.core.data.record import CHECKSUM, head_of
+from ringwise.core.data.strings import patches
 from ringwise.core.hybrid_clock import stamp_at
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 from ringwise.core.replica.step_acceptor import StepAcceptor
@@ -46,23 +49,29 @@ class RacingSets(NodeProtocol):
 
     def raise_passed_set(self, held: HeldKey, written: bytes) -> None:
         """R12: the same for a pending change that this node has finished. A read may have shown the SET without it. One that is
-        much older has ended out of sight, on a fallback node."""
+        much older has ended out of sight, on a fallback node. At a local level, so has one of another data centre."""
         version = versions.newest(head_of(held.record))
         if version is None or version.tombstone or is_linearizable(held.record):
+            return
+        if held.level.read_scope == LOCAL and version.actor.startswith(tuple(self._topology.distant)):
             return
         age_ms_max = PASSED_TIMEOUTS * self._config.request_timeout_ms + self._now.uncertainty_ms
         if versions.max_stamp(written) - version.stamp < stamp_at(age_ms_max):
             self._write_above(held.slot, held.rkey, held.level, held.record, written)
 
-    def _watch_hidden_set(self, slot: int, rkey: bytes, record: bytes, written: bytes) -> None:
-        """R11: a SET has come to this owner between its vote and the holder's write. The holder is told, but may die first."""
-        votes, reservations = self._acceptor.pending.get(group_row(rkey)), self._acceptor.reservations
-        is_voted = votes is not None and written[CHECKSUM] in votes.changes
-        if not (is_voted and reservations.is_held(rkey) and is_state(written)):
+    def _watch_hidden_set(self, slot: int, rkey: bytes, record: bytes, change: bytes) -> None:
+        """R11: a SET has come to this owner between its grant and the holder's write. The holder is told, but may die first."""
+        written = _without_content(change)
+        if not (is_state(written) or is_delta(written)) or is_linearizable(written):
             return
-        version = versions.newest(head_of(written))
-        if version is not None and not (version.tombstone or is_linearizable(written)):
-            reservations.if_holder_lapses(rkey, partial(self._write_above, slot, rkey, QUORUM, record, written))
+        hidden, value = versions.newest(record), versions.newest(written)
+        if hidden is None or versions.seen_dots(written).has(*hidden.dot):
+            return
+        # A value without a vote is no step's, but may be a later SET of the holder's node.
+        is_voted = any(change[CHECKSUM] in lane.changes for lane in self._acceptor.lanes(group_row(rkey)))
+        if value is None or (is_voted and not value.tombstone):
+            repeat = partial(self._write_above, slot, rkey, LOCAL_QUORUM, record, written)
+            self._acceptor.reservations.if_holder_lapses(rkey, repeat)
 
     def _write_above(self, slot: int, rkey: bytes, level: Level, record: bytes, written: bytes) -> None:
         version, local = versions.newest(record), self._store.find(slot, rkey)
@@ -78,3 +87,9 @@ class RacingSets(NodeProtocol):
         if not has_later and is_hidden and versions.max_stamp(state) <= versions.max_stamp(written):
             write = versions.repetition_of(version, versions.context_of(state), derived=True)
             self._writes.write(key_of(rkey), write, level, NULL_SINK, 0, bucket)
+
+
+def _without_content(change: bytes) -> bytes:
+    if collection_sync.is_stub(change):
+        return collection_sync.head_in(change)
+    return patches.head_in(change) if patches.is_patch(change) else head_of(change)
