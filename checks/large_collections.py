@@ -7,6 +7,7 @@
     copy      each collection is renamed, and gets its name back: the leaderboard by a `ZUNIONSTORE`
     repair    an owner misses 100 changes of the leaderboard, half of them removals. The others keep no hints, and restart, so
               that they remember no revisions. All bytes on the loopback count, so the machine has to be quiet
+    race      one owner alone adds 400,000 players to another leaderboard, which expires at another halfway through
     join      a fourth node copies all collections
     backup    `ringwise backup`
     restore   `ringwise restore`, into three new nodes
@@ -45,11 +46,12 @@ from ringwise.core.cluster.ring import slot_of
 
 OPTIONS = "--memtable-mb=16", "--cache-mb=32", "--membership=lan"
 WITHOUT_HINTS = "env", "RINGWISE_SERVE_HINTS_MAX=0"
-PHASES = "kill", "copy", "repair", "join", "backup", "restore"
+PHASES = "kill", "copy", "repair", "race", "join", "backup", "restore"
 LIMITS = {"peak_mb": 300, "command_mb": 300, "start_s": 10, "slowest_ms": 250, "traffic_mb": 5}
 PLAYERS, INCREMENTS, MISSED = 5_000_000, 5_000, 100
 BYTES, JOB_BYTES, EVENT_BYTES = 10**9, 1_000, 4_000
 PLAYERS_AT_ONCE, JOBS_AT_ONCE, EVENTS_AT_ONCE = 500, 250, 64
+RACED_SHARE = 0.08  # of the players
 SAMPLES = 50
 PHASE_S_MAX = 1800.0
 LOOK_S = 0.05
@@ -99,9 +101,12 @@ class Leaderboard:
         send(port, (("ZINCRBY", self.key, 0.5, self._name(place)) for place in places))
         self._raised.update(places)
 
+    def additions(self, key: str, places: range) -> Iterator[Sequence[Any]]:
+        for part in ranges(len(places), PLAYERS_AT_ONCE):
+            yield "ZADD", key, *(word for at in places[part.start : part.stop] for word in (at, self._name(at)))
+
     def load(self, port: int) -> None:
-        parts = ranges(self.size, PLAYERS_AT_ONCE)
-        send(port, (("ZADD", self.key, *(word for at in part for word in (at, self._name(at)))) for part in parts))
+        send(port, self.additions(self.key, range(self.size)))
         self._raise(port, self._chosen[MISSED:])
 
     def change(self, port: int) -> None:
@@ -266,6 +271,32 @@ class Run:
             self._await(partial(self._is_repaired, behind, board.key), "the owner is repaired")
             figures["traffic_mb"] = round((loopback_bytes() - before) / 1e6, 3)
             self.verify("repair", "one")
+
+    def race(self) -> None:
+        board = next((each for each in self.collections if isinstance(each, Leaderboard)), None)
+        if board is None:
+            return
+        (*others, alone), raced = self.nodes, Leaderboard(RACED_SHARE * board.size / PLAYERS)
+        half = raced.size // 2
+
+        def send_apart(only: Node, commands: Iterable[Sequence[Any]]) -> None:
+            for node in self.nodes:
+                node.stop()
+            only.start(WITHOUT_HINTS)
+            self._await(only.answers, f"{only.name} starts")
+            send(only.port, (("RW.AT", "one", *command) for command in commands))
+
+        send_apart(alone, raced.additions("raced", range(half)))
+        send_apart(others[0], [("ZADD", "raced", 0, "first"), ("PEXPIRE", "raced", 1)])
+        send_apart(alone, raced.additions("raced", range(half, raced.size)))
+        self._start(others)
+        with self.measured("race"):
+            self._await(partial(self._is_repaired, alone, "raced"), "the copies are equal")
+            for node in self.nodes:
+                send(node.port, [("RW.AT", "one", "ZCARD", "raced")])  # until the node has purged its copy
+                with connect(node.port) as client:
+                    found = client.execute_command("RW.AT", "one", "ZCARD", "raced")
+                self.trial.expect(found == raced.size - half, f"{node.name} has {found} players after the race")
 
     def join(self) -> None:
         port, directory = servers.free_ports([0, 1, 2, 3]), self.trial.directory / "old"

@@ -257,6 +257,9 @@ class DictStore:
         number=0, to_refill=(), is_salvaging=False, is_healing=False, covers=lambda _slot, _rkey: False
     )
 
+    def take_unpurged(self):
+        return []
+
     def scrub(self, _wall_ms):
         return []
 

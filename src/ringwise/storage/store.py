@@ -140,6 +140,7 @@ class Store(Records, StoreLog):
         self._reclaimer = SpaceReclaimer(engine, worker, self._free_list, clock_ms, self._space_kept)
 
         engine.pages.loop_thread = get_ident()
+        self._unpurged = engine.pages.unpurged
 
         replay = Replay(engine, self.tables, replayed)
         self._log = CommitLog(disk, worker, engine.position, replay.apply, self._log_failed, config.segment_bytes)
@@ -214,6 +215,10 @@ class Store(Records, StoreLog):
         """After a PageUnreadable: whether the record is a damaged one now (S4)."""
         self._collections.judge_faults()
         return storage_key(slot, rkey) in self._lost and rkey not in self.tables[slot]
+
+    def take_unpurged(self) -> list[tuple[int, bytes]]:
+        keys = self._unpurged
+        return [split_storage_key(keys.popleft()) for _ in range(len(keys))] if keys else []
 
     def scrub(self, wall_ms: int) -> list[tuple[int, bytes]]:
         """Tells the scrub the time, and returns the damaged rows that other owners have to repair (S4)."""

@@ -4,7 +4,7 @@
                                    └▶ a stub: too much has changed ─▶ Fetch, page by page ─▶ a supplement: merged by a worker
 
 If either state is very large, the reader makes a mirror of the peer's instead (transfer.py). fetch_responder.py answers.
-A record that has come whole takes a transfer, too, if its join with this node's collection may be long.
+A record that has come whole takes a transfer, too, if its join with this node's collection may be long. So does a purge (S10).
 
 Hints, repairs and strong reads send a stub in place of a large state, and the receiver asks for what it lacks. So a few different
 members never cost a whole collection, and no step holds the event loop for long.
@@ -42,6 +42,7 @@ BACKLOG_DOTS_MAX, BACKLOG_BYTES_MAX = 512, 64 * 1024
 # A peer that makes a supplement refuses at once, and is asked again. If it waited with its answer, it would count as late.
 RETRY_MS_MIN, RETRY_MS = 5.0, 50.0
 TRIES_MAX = 200
+PURGE = b"purge"  # in the place of a peer
 
 Callback = Callable[[bytes | None], None]  # gets the merged state, or None if the peer could not be asked
 
@@ -221,6 +222,9 @@ class CatchUp(NodeProtocol):
             if question.whole:
                 question.transfer.begin_join(question.whole, partial(self._transferred, question))
                 continue
+            if question.peer == PURGE:
+                question.transfer.begin_purge(partial(self._transferred, question))
+                continue
             like = (self._store.find(slot, rkey) if question.stored else question.like) or question.local
             like = self.staged.next_body(rkey, like) or like
             local = None if question.stored else question.local
@@ -360,6 +364,10 @@ class CatchUp(NodeProtocol):
             self._retries = [(at_ms, question) for at_ms, question in self._retries if at_ms > now_ms]
             for question in due:
                 self._ask_for_page(question)
+        for slot, rkey in self._store.take_unpurged():
+            new = MissingChanges(self, PURGE, slot, rkey, b"", stored=True)
+            if self._questions.setdefault((PURGE, rkey, True), new) is new:
+                self._queue(new)
         if self._queued:
             self._begin_transfers()
         self._responder.tick()

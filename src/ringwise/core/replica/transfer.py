@@ -4,6 +4,7 @@
     └─────────────── whenever its changed pages take too much memory, they are staged ───────────────┘
 
 A record that has come whole, such as a tombstone, needs no mirror. Its join with a large collection may still be long.
+Neither does a purge: the record without its ended members takes the place of the mirror.
 
 Invariant: nothing of it shows before the end, when the caller puts root and context in the place of the record together.
 """
@@ -15,11 +16,18 @@ from functools import partial
 from typing import Any, NamedTuple, TypeAlias, TypeVar
 
 from ringwise.core.data.collections.head import collection_in, with_collection
-from ringwise.core.data.collections.indexed_collection import indexed_if_large, with_trees
+from ringwise.core.data.collections.indexed_collection import IndexedCollection, indexed_if_large, with_trees
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.collections.reconciliation import Reconciliation, is_answer
 from ringwise.core.data.collections.tree import Tree
-from ringwise.core.data.merging.long_join import Part, after_deltas, is_behind, missed_deltas, parts_of_join
+from ringwise.core.data.merging.long_join import (
+    Part,
+    after_deltas,
+    is_behind,
+    missed_deltas,
+    parts_of_join,
+    parts_of_purge,
+)
 from ringwise.core.errors import Failure, RecordDamaged
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 
@@ -62,6 +70,11 @@ class Transfer(NodeProtocol):
         self._running = self._join_whole(record), then
         self.resume(None)
 
+    def begin_purge(self, then: Callable[[Transferred | None], None]) -> None:
+        """As `begin`, for the record that the store has."""
+        self._running = self._purge(), then
+        self.resume(None)
+
     def cancel(self) -> None:
         self._running = None
 
@@ -99,12 +112,17 @@ class Transfer(NodeProtocol):
         state = yield partial(self._store.compute, partial(indexed_if_large, record))
         return (yield from self._join(state, (yield from self._local(None)), None))
 
+    def _purge(self) -> Work[Transferred]:
+        state = local = yield from self._local(None)
+        if type(local) is IndexedCollection:
+            slowest_ms = min(self._now.certain_ms, self._now.wall_ms - self._now.lag_ms(0))
+            state = yield from self._after(parts_of_purge(local, self._dots.new_actor(), slowest_ms), local, local)
+        return (yield from self._join(state, local, None))
+
     def _join(self, theirs: bytes, local: bytes, given: bytes | None) -> Work[Transferred]:
         state = theirs
         for _ in range(JOINS_MAX):
-            parts = parts_of_join(state, local)
-            while (following := (yield partial(self._store.compute, partial(_next_part, parts, state)))) is not None:
-                state = following if following is local else (yield from self._within(following, self._bytes_max()))
+            state = yield from self._after(parts_of_join(state, local), state, local)
             if given is None and state != local:
                 state = yield from self._within(state, LOGGED_BYTES_MAX)
             joined, local = local, (yield from self._local(given))
@@ -112,6 +130,11 @@ class Transfer(NodeProtocol):
             if missed is not None and len(missed) <= LAST_DELTAS_MAX:
                 return Transferred(theirs, after_deltas(missed, state))
         raise RecordDamaged("it changes faster than it can be joined")
+
+    def _after(self, parts: Iterator[Part], state: bytes, local: bytes) -> Work[bytes]:
+        while (following := (yield partial(self._store.compute, partial(_next_part, parts, state)))) is not None:
+            state = following if following is local else (yield from self._within(following, self._bytes_max()))
+        return state
 
     def _send(self, question: bytes, _resume: Resume) -> None:
         self._ask(question)

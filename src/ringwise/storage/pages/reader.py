@@ -85,6 +85,14 @@ class StoredSnapshot(Snapshot):
     def generation_of(self, key: bytes) -> Generation | None:
         return self.generation if key == self.key else None
 
+    @property
+    def is_in_store(self) -> bool:
+        return bool(self.reader.loop_thread)
+
+    def ask_for_purge(self) -> bytes:
+        self.reader.unpurged.append(self.key)
+        return self.key
+
     def load(self, reference: Reference) -> Page:
         """HOT"""
         key, cache = self.prefix + reference[:NUMBER_BYTES], self.reader.cache
@@ -141,6 +149,7 @@ class PageReader:
         self.unfinished: dict[bytes, bytes] = {}  # the rows of `Engine.unfinished`, until the next flush has ended
         self.faults: deque[PageFault] = deque()  # until the store has judged them (losses.py)
         self.lost: set[bytes] = set()  # storage keys of records, until a flush begins with their replacement
+        self.unpurged: deque[bytes] = deque()  # storage keys, until the node has taken them
         self.reads = 0  # of pages
         self._engine = engine
         self._snapshots: WeakValueDictionary[Generation, StoredSnapshot] = WeakValueDictionary()

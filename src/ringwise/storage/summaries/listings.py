@@ -17,7 +17,7 @@ from typing import NamedTuple, TypeAlias
 
 from ringwise.core.cluster.ring import slot_of_row
 from ringwise.core.data.keys import BUCKET_BYTES, POSITION_BITS, is_memory_row, key_of, position_of, storage_key
-from ringwise.core.data.merging.lifetime import NEVER, lifetime
+from ringwise.core.data.merging.lifetime import NEVER, lifetime, quick_lifetime
 from ringwise.core.data.record import CHECKSUM_BYTES, UNDECODABLE, is_intact
 from ringwise.core.replica import counts
 from ringwise.core.replica.merkle_tree import LEAF_BITS, LEAF_SHIFT, LEAVES, leaf_of, term
@@ -126,6 +126,8 @@ class Listings:
             record = next((layer[slot][rkey] for layer in frozen if rkey in layer[slot]), None)
             if record is None:
                 cold.append((slot, rkey))
+            elif self._waits_for_pages(listing, record):
+                return
             else:  # it may leave memory before the listing ends, after a flush that is counted already
                 listing.older[rkey] = _entry(slot, rkey, record, listing.counted)
         if cold:
@@ -154,8 +156,22 @@ class Listings:
         entries: list[Entry] = []
         for slot, rkey in rows:
             record = next((layer[slot][rkey] for layer in layers if rkey in layer[slot]), None)
+            if record is not None and self._waits_for_pages(listing, record):
+                return
             entries.append(listing.older[rkey] if record is None else _entry(slot, rkey, record, listing.counted))
         self._end(listing, [entry for entry in entries if entry.digest])
+
+    def _waits_for_pages(self, listing: Listing, record: bytes) -> bool:
+        """If so, the listing begins again when a worker has found the lifetime of this collection (S10)."""
+        if not listing.counted or type(record) is bytes or quick_lifetime(record) is not None:
+            return False
+        self._worker.submit(partial(lifetime, record), partial(self._begin_again, listing))
+        return True
+
+    def _begin_again(self, listing: Listing, found: object) -> None:
+        if isinstance(found, BaseException):
+            raise found  # a bug: `lifetime` raises nothing
+        self._begin(listing)
 
     def _end(self, listing: Listing, entries: list[Entry] | None) -> None:
         self.is_busy, self._summaries.folded = False, None

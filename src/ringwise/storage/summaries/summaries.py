@@ -32,7 +32,7 @@ from xxhash import xxh3_64_intdigest
 from ringwise.core.cluster.ring import ALL_SLOTS
 from ringwise.core.data.collections.head import has_pages
 from ringwise.core.data.keys import BUCKET_BYTES, HINTS, KEY_AT, POSITION_BITS, is_memory_row, key_of, position_of
-from ringwise.core.data.merging.lifetime import NEVER, Lifetime, lifetime
+from ringwise.core.data.merging.lifetime import FOR_EVER, NEVER, Lifetime, lifetime, quick_lifetime
 from ringwise.core.data.record import CHECKSUM, FORM_AT, PLAIN, size_of
 from ringwise.core.replica import counts
 from ringwise.core.replica.counts import PLAIN_KEY, SIZE_AT, Counts
@@ -258,7 +258,7 @@ class Summaries:
                     if self.expired.count:
                         self.expired.mark(slot, rkey, False)
                 else:
-                    life = lifetime(before)
+                    life = lifetime(before) if type(before) is bytes else self._lifetime_or_guess(slot, before)
                     unsettled[rkey] = slot, counts.pack(before, life), life.due_ms, max(size_of(before), len(record))
                     if type(before) is not bytes and has_pages(before):
                         self.paged[rkey] = slot
@@ -302,7 +302,7 @@ class Summaries:
         record = self._layers()[0][slot][rkey]
         if type(record) is not bytes and has_pages(record):
             self.paged[rkey] = slot
-        life = lifetime(record)
+        life = lifetime(record) if type(record) is bytes else self._lifetime_or_guess(slot, record)
         change = counts.pack(record, life) - counted
         if size > 2 * (left := counted + change >> SIZE_AT) or rkey in self.paged:
             self.shrunk_bytes += max(0, size - left)
@@ -316,6 +316,12 @@ class Summaries:
         if slot == self.scrubbed_upto >> POSITION_BITS:
             self._add_scrubbed(slot, rkey, SlotSummary(0, 0, change))
         return len(record)
+
+    def _lifetime_or_guess(self, slot: int, record: bytes) -> Lifetime:
+        """The scrub corrects a guess, and has a worker read the pages for that."""
+        if (life := quick_lifetime(record)) is None:
+            self.doubt(slot)
+        return life or FOR_EVER
 
     def _add_scrubbed(self, slot: int, rkey: bytes, change: SlotSummary) -> None:
         if position_of(slot, key_of(rkey)) < self.scrubbed_upto:

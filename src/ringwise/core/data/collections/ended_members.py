@@ -2,11 +2,14 @@
 
 Races and partitions leave such states, and the next write that adds something ends them. Until then, commands see exactly what
 `Members` and `Fields` would make of all versions, but only the few that differ from the rest are in memory (sifting.py).
+If many have ended and many are left, the node does not wait for that write, but *purges* the collection
+(core/replica/transfer.py).
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 from itertools import chain
 
 from msgspec import Struct, structs
@@ -21,11 +24,14 @@ from ringwise.core.data.collections.indexed_collection import (
     encode,
     name_of,
 )
-from ringwise.core.data.collections.sifting import Sieve, sift
+from ringwise.core.data.collections.page_faults import Unpurged
+from ringwise.core.data.collections.sifting import LargeSides, Sieve, large_sides, memory_of, sift
 from ringwise.core.data.record import Sibling
 from ringwise.core.data.types.counter import EXPIRY, age_key
 from ringwise.core.data.types.or_map import HASH, Fields, Kind, cut_of
 from ringwise.core.data.types.or_set import MARK, MEMBER, Members, deleted_below, expired_stamp
+
+PURGED_FROM_BYTES = 16 * 1024 * 1024  # of memory for all versions. A smaller collection is served as it is
 
 
 class Ended(Struct, frozen=True):
@@ -69,10 +75,12 @@ class Bulk(Sibling, frozen=True, gc=False):
 
 
 def members_of(kind: Kind | None, state: IndexedCollection, wall_ms: int) -> Members:
-    """The `Fields` of a kind, or the `Members` of a set, where `of_rows` does not give them."""
+    """The `Fields` of a kind, or the `Members` of a set, where `of_rows` does not give them. Raises Unpurged."""
     if state.content_type != (kind.entry if kind else MEMBER):
         return _listed(kind, beside_members(state), wall_ms)
     ended = Ended.at(state, wall_ms)
+    if (snapshot := state.rows.snapshot).is_in_store and (sides := sides_beyond_memory(state, ended)):
+        raise Unpurged(snapshot.ask_for_purge(), partial(_shows_any, state, sides.some_left, wall_ms))
     few, are_left = sift(state, ended)
     if are_left:
         return _listed(kind, [*few, *state.others, Bulk.of(state, ended)], wall_ms)
@@ -92,12 +100,25 @@ def members_of(kind: Kind | None, state: IndexedCollection, wall_ms: int) -> Mem
     return members
 
 
+def sides_beyond_memory(state: IndexedCollection, sieve: Ended) -> LargeSides | None:
+    return large_sides(state, sieve) if memory_of(state.totals) >= PURGED_FROM_BYTES else None
+
+
+def _shows_any(state: IndexedCollection, sample: Sequence[Sibling], wall_ms: int) -> bool:
+    return _listed(state.kind, state.versions_of(map(name_of, sample)), wall_ms).exists()
+
+
 def _listed(kind: Kind | None, versions: Sequence[Sibling], wall_ms: int) -> Members:
     return Fields(kind, versions, wall_ms) if kind else Members(versions, wall_ms)
 
 
 def _raise_limits(totals: Totals, stamp: int, cut: int) -> None:
     totals.oldest_stamp, totals.oldest_cut = max(totals.oldest_stamp, stamp), max(totals.oldest_cut, cut)
+
+
+def note_purged(state: IndexedCollection, ended: Ended) -> None:
+    """The sieve takes nothing of this new state, so no command has to read all pages to find that out."""
+    _raise_limits(state.totals, ended.deleted, ended.cut)
 
 
 def beside_members(state: IndexedCollection) -> list[Sibling]:
@@ -107,8 +128,9 @@ def beside_members(state: IndexedCollection) -> list[Sibling]:
 
 def has_newer(state: IndexedCollection, members: Members, rival: Sibling) -> bool:
     """Whether one of its members shows a version that was written after this one of another type."""
-    few, are_left = sift(state, Ended(rival.stamp))
-    for each in few if are_left else chain.from_iterable(members.by_name.values()):
+    sides = sides_beyond_memory(state, older := Ended(rival.stamp))
+    few, are_left = (sides.some_left, False) if sides else sift(state, older)
+    for each in few if are_left else chain(few, chain.from_iterable(members.by_name.values())):
         if age_key(each) > age_key(rival):
             field = members.of(name_of(each)) if isinstance(members, Fields) else None
             if each in (members.by_name.get(each.value, ()) if field is None else (field.base, *field.counted)):

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from contextvars import ContextVar
 from typing import TypeVar, TypeVarTuple
 
-from ringwise.core.errors import RecordDamaged
+from ringwise.core.errors import Busy, Failure, RecordDamaged
 from ringwise.core.slices import Later
 
 T = TypeVar("T")
@@ -45,6 +45,20 @@ class PageUnreadable(Exception):
         self.is_lasting = is_lasting  # else the disk may still give the right bytes
 
     @property
-    def failure(self) -> RecordDamaged:
+    def failure(self) -> Failure:
         """For a client."""
         return RecordDamaged(str(self))
+
+
+class Unpurged(PageUnreadable):
+    """The pages are intact, but cannot be shown in bounded memory until the node has dropped the ended members (S10)."""
+
+    def __init__(self, head_key: bytes, has_members: Callable[[], bool]) -> None:
+        super().__init__(
+            "the members that a concurrent DEL or expiry has ended are being removed; try again", head_key, False
+        )
+        self.has_members = has_members  # False if a sample shows none
+
+    @property
+    def failure(self) -> Failure:
+        return Busy(str(self))

@@ -78,6 +78,15 @@ class Snapshot:
         """For a head under this storage key (head.py). None if it has no stored pages of that key."""
         return None
 
+    @property
+    def is_in_store(self) -> bool:
+        """Whether a running node has these pages, as opposed to a backup."""
+        return False
+
+    def ask_for_purge(self) -> bytes:
+        """Has that node drop the members that have ended (ended_members.py). Returns the storage key of the head."""
+        raise AssertionError("no node has stored this tree")
+
 
 class SharedSnapshot(Snapshot):
     """Of a state that several keys may use. Each change or flush of it goes on with a snapshot of its own."""

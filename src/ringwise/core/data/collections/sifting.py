@@ -2,7 +2,7 @@
 
 Mostly these are nearly all or nearly none, so only the smaller side is in memory. It follows from the totals of the state, or
 from those of a recent state and the revisions since. Otherwise all pages are read, once for this state and those that follow it.
-A join in which both sides are large goes in parts instead (core/data/merging/long_join.py).
+If both sides are large, a join or a purge goes in parts instead (core/data/merging/long_join.py).
 """
 
 from __future__ import annotations
@@ -22,6 +22,7 @@ from ringwise.core.data.record import Sibling, order
 
 FEW_BYTES = 1024 * 1024  # if both sides take more memory, a second pass collects the smaller one
 VERSION_BYTES = 200  # of memory, beside the value
+SAMPLE_VERSIONS = 16
 NOTES_MAX = 4  # of one state
 
 
@@ -62,6 +63,13 @@ class Sifted(NamedTuple):
     are_left: bool  # else these are taken
 
 
+class LargeSides(NamedTuple):
+    """What is kept in the place of either side."""
+
+    fewer_are_left: bool
+    some_left: list[Sibling]
+
+
 class AllPagesNeeded(PageCold):
     """Its `read` does nothing, so a command goes on in slices, and does not hold up the loads of single pages."""
 
@@ -74,37 +82,56 @@ class _Noted(Totals, dict=True, gc=True):
         notes: list[tuple[Sieve, Sifted]] = self.__dict__.setdefault("found", [])
         return notes
 
+    @property
+    def large(self) -> list[tuple[Sieve, LargeSides]]:
+        large: list[tuple[Sieve, LargeSides]] = self.__dict__.setdefault("found_large", [])
+        return large
+
 
 def sift(state: IndexedCollection, sieve: Sieve) -> Sifted:
     """Raises PageCold and PageUnreadable."""
     if (found := _known(sieve, state.progress, state.totals)) is not None:
         return found
-    if (found := _by_revisions(state, sieve)) is None:
-        few, are_left = _by_pages(state, sieve)
-        found = Sifted(_side(all_versions(state), sieve, are_left) if few is None else few, are_left)
-    return _note(state, sieve, found)
+    sides = _by_revisions(state, sieve) or _by_pages(state, sieve)
+    if isinstance(sides, LargeSides):
+        sides = Sifted(_side(all_versions(state), sieve, sides.fewer_are_left), sides.fewer_are_left)
+    return _note(state, sieve, sides)
+
+
+def memory_of(totals: Totals) -> int:
+    """The bytes that all versions would take if they were decoded."""
+    return totals.size + totals.count * VERSION_BYTES
 
 
 def may_have_two_large_sides(state: IndexedCollection, sieve: Sieve) -> bool:
     """Whether only a look at all pages could rule that out. This reads none."""
-    if state.totals.size + state.totals.count * VERSION_BYTES <= 2 * FEW_BYTES:
+    if memory_of(state.totals) <= 2 * FEW_BYTES:
         return False
     return all(_known(sieve, each.progress, each.totals) is None for each in (state, *state.revisions))
 
 
-def has_two_large_sides(state: IndexedCollection, sieve: Sieve) -> bool:
-    """Whether `sift` would need much memory. If not, that need not read the pages again. Raises as `sift` does."""
+def large_sides(state: IndexedCollection, sieve: Sieve) -> LargeSides | None:
+    """None unless `sift` would need much memory; then that need not read the pages again. Raises as `sift` does."""
     if not may_have_two_large_sides(state, sieve):
-        return False
-    few, are_left = _by_pages(state, sieve)
-    if few is not None:
-        _note(state, sieve, Sifted(few, are_left))
-    return few is None
+        return None
+    noted = [each.totals.large for each in (state, *state.revisions) if isinstance(each.totals, _Noted)]
+    sides = next((found for each, found in chain(*noted) if each == sieve), None) or _by_pages(state, sieve)
+    if isinstance(sides, Sifted):
+        _note(state, sieve, sides)
+        return None
+    if (sieve, sides) not in (large := _noted(state).large):
+        large[:] = [(sieve, sides), *large][:NOTES_MAX]
+    return sides
+
+
+def _noted(state: IndexedCollection) -> _Noted:
+    if not isinstance(totals := state.totals, _Noted):
+        totals = state.totals = _Noted(*structs.astuple(totals))
+    return totals
 
 
 def _note(state: IndexedCollection, sieve: Sieve, found: Sifted) -> Sifted:
-    if not isinstance(totals := state.totals, _Noted):
-        totals = state.totals = _Noted(*structs.astuple(totals))
+    totals = _noted(state)
     if found.are_left and len(found.few) == totals.count - len(state.others):
         found = Sifted([], False)
     totals.notes[:] = [(sieve, found), *totals.notes][:NOTES_MAX]
@@ -138,8 +165,7 @@ def _by_revisions(state: IndexedCollection, sieve: Sieve) -> Sifted | None:
     return None
 
 
-def _by_pages(state: IndexedCollection, sieve: Sieve) -> tuple[list[Sibling] | None, bool]:
-    """The smaller side, or None if even that is large; and whether it is the one that is left."""
+def _by_pages(state: IndexedCollection, sieve: Sieve) -> Sifted | LargeSides:
     sides: list[list[Sibling]] = [[], []]  # by whether they are left
     sizes = [0, 0]
     for each in all_versions(state):
@@ -148,7 +174,9 @@ def _by_pages(state: IndexedCollection, sieve: Sieve) -> tuple[list[Sibling] | N
         if sizes[is_left] <= FEW_BYTES:
             sides[is_left].append(each)
     are_left = sizes[True] < sizes[False]
-    return sides[are_left] if sizes[are_left] <= FEW_BYTES else None, are_left
+    if sizes[are_left] > FEW_BYTES:
+        return LargeSides(are_left, sides[True][:SAMPLE_VERSIONS])
+    return Sifted(sides[are_left], are_left)
 
 
 def _side(versions: Iterable[Sibling], sieve: Sieve, are_left: bool) -> list[Sibling]:

@@ -10,7 +10,8 @@ from typing import NamedTuple
 
 from ringwise.core.data import record as records
 from ringwise.core.data.collections.indexed_collection import IndexedCollection, as_indexed
-from ringwise.core.data.collections.page_faults import PageUnreadable
+from ringwise.core.data.collections.page_faults import PageCold, PageUnreadable, without_waiting
+from ringwise.core.data.collections.sifting import AllPagesNeeded
 from ringwise.core.data.merging import versions
 from ringwise.core.data.record import COUNT_AT, FORM_AT, GENERAL, PAGED, PLAIN, REGISTER, Sibling, is_row
 from ringwise.core.data.types import or_map as maps
@@ -20,6 +21,7 @@ from ringwise.core.hybrid_clock import wall_of
 
 NEVER = 1 << 64  # behind every expiry
 LINGER_MS = 10_000
+ROWS_AT_ONCE = 2_000  # that the event loop may look at
 
 _COUNTER_ROLES = frozenset(["", CONTRIBUTION, EXPIRY])
 _new = tuple.__new__  # the constructor of a named tuple is a function in Python
@@ -91,6 +93,18 @@ def lifetime(record: bytes) -> Lifetime:
         return _by_trial(record) if expiring is None else lifetime(expiring)
     evident = _of_counter(siblings) if roles <= _COUNTER_ROLES else _of_small_collection(siblings, roles)
     return evident or _by_trial(record)
+
+
+def quick_lifetime(record: bytes) -> Lifetime | None:
+    """For the event loop. None if it takes all pages of a large collection, until a worker has called `lifetime`."""
+    if type(record) is not IndexedCollection or not record.others or record.rows.size <= ROWS_AT_ONCE:
+        return lifetime(record)
+    try:
+        return without_waiting(lifetime, record) if record.rows.snapshot.is_in_store else lifetime(record)
+    except AllPagesNeeded:
+        return None
+    except PageCold:
+        return lifetime(record)
 
 
 def _with_fields(life: Lifetime, first_ms: int) -> Lifetime:

@@ -4,30 +4,36 @@
     one, and anything else             the parts take away the members that the other record has ended, unless nearly all or
                                        nearly none have (sifting.py). The last part joins the rest
 
-No other code can see the result, so the caller may stage it between two parts. Until the last part, it has the context of the
-state that it is made from: no context could describe half a join.
+A *purge* takes away the members that have ended by their stamps, in the same kind of parts.
+
+No other code can see the result, so the caller may stage it between two parts. Its context means nothing until the last part:
+none could describe half a join.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Container, Iterator, Sequence
 from functools import partial
-from itertools import islice
+from itertools import filterfalse, islice
 from typing import TypeAlias
+
+from msgspec import structs
 
 from ringwise.core.data import record as records
 from ringwise.core.data.causal_context import Progress
 from ringwise.core.data.collections import deltas
 from ringwise.core.data.collections.collection_supplement import StateHead, with_versions
 from ringwise.core.data.collections.comparison import differing_keys
+from ringwise.core.data.collections.ended_members import Ended, note_purged, sides_beyond_memory
 from ringwise.core.data.collections.indexed_collection import IndexedCollection, as_indexed
 from ringwise.core.data.collections.reconciliation import is_worth_ranges
-from ringwise.core.data.collections.sifting import Seen, has_two_large_sides, may_have_two_large_sides
+from ringwise.core.data.collections.sifting import LargeSides, Seen, all_versions, large_sides, may_have_two_large_sides
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.linearizable import has_mark
 from ringwise.core.data.merging.register import is_register
 from ringwise.core.data.merging.validation import is_state
 from ringwise.core.data.record import CHECKSUM, Dot, Sibling
+from ringwise.core.data.types.or_set import MARK, expired_stamp, mark_of
 
 PART_MEMBERS = 64  # each may change three pages
 PART_DELTAS = 32
@@ -97,15 +103,51 @@ def _parts_by_sifting(mirror: bytes, local: bytes) -> Iterator[Part]:
     for state, other in (mirror, local), (local, mirror):
         if type(state) is not IndexedCollection or not _may_end_members(other, state):
             continue
-        if has_two_large_sides(state, seen := Seen.by(versions.seen_dots(other))):
-            yield partial(_instead, state)
-            kept = _dots_to_keep(other)
-            ended = (each for row in state.rows.values() for each in row if seen.takes(each) and each.dot not in kept)
-            while some := set(islice(ended, PART_MEMBERS)):
-                yield partial(_without, some, StateHead.of(state))
+        if sides := large_sides(state, seen := Seen.by(versions.seen_dots(other))):
+            yield from _parts_without(state, partial(_is_replaced, seen, _dots_to_keep(other)), sides)
             yield partial(versions.merge, other)
             return
     yield partial(versions.merge, local)
+
+
+def parts_of_purge(state: IndexedCollection, actor: bytes, wall_ms: int) -> Iterator[Part]:
+    """None unless commands wait for it. The purge is the first write of the actor, so other owners can tell that they lack it."""
+    ended = Ended.at(state, wall_ms)
+    if sides := sides_beyond_memory(state, ended):
+        # An owner that learns first that an expiry has gone must not show its members again. So the mark deletes them.
+        ended = Ended(max(ended.deleted, ended.expired), 0, ended.cut)
+        mark = Sibling(actor, 1, state.totals.stamp, 0, 0, MARK, False, mark_of(ended.cut, ended.deleted))
+        passed = {each for each in state.others if expired_stamp([each], wall_ms)}
+        head = StateHead.of(state)
+        yield from _parts_without(state, ended.takes, sides)
+        yield partial(_changed, [mark], passed, structs.replace(head, vector=sorted([*head.vector, mark.dot])))
+        yield partial(_as_purged, ended)
+
+
+def _as_purged(ended: Ended, result: bytes) -> bytes:
+    if isinstance(result, IndexedCollection):
+        note_purged(result, ended)
+    return result
+
+
+def _parts_without(state: IndexedCollection, is_gone: Callable[[Sibling], bool], sides: LargeSides) -> Iterator[Part]:
+    """They lead to the state without these members. They write only the smaller side: if that is left, into new trees."""
+    head = StateHead.of(state)
+    if sides.fewer_are_left:
+        left, unseen = filterfalse(is_gone, all_versions(state)), StateHead([], [], [], state.world, state.partial)
+        yield partial(_instead, b"")
+        while some := list(islice(left, PART_MEMBERS)):
+            yield partial(_changed, some, set(), unseen)
+        yield partial(_changed, list(state.others), set(), head)
+    else:
+        gone = filter(is_gone, all_versions(state))
+        yield partial(_instead, state)
+        while some := list(islice(gone, PART_MEMBERS)):
+            yield partial(_changed, [], set(some), head)
+
+
+def _is_replaced(seen: Seen, kept: Container[Dot], version: Sibling) -> bool:
+    return seen.takes(version) and version.dot not in kept
 
 
 def _dots_to_keep(record: bytes) -> Container[Dot]:
@@ -119,8 +161,8 @@ def _instead(state: bytes, _result: bytes) -> bytes:
     return state
 
 
-def _without(ended: set[Sibling], head: StateHead, result: bytes) -> bytes:
-    return with_versions(as_indexed(result) or records.unpack(result), [], ended, head)
+def _changed(added: list[Sibling], lost: set[Sibling], head: StateHead, result: bytes) -> bytes:
+    return with_versions(as_indexed(result) or records.unpack(result), added, lost, head)
 
 
 def after_deltas(missed: Sequence[bytes], result: bytes) -> bytes:
@@ -141,4 +183,4 @@ def _joined(
         head = StateHead(joined.vector, joined.cloud, missing, joined.world, joined.partial)
     elif not (added or lost):
         return result
-    return with_versions(as_indexed(result) or records.unpack(result), added, lost, head)
+    return _changed(added, lost, head, result)

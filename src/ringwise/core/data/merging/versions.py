@@ -44,6 +44,7 @@ from ringwise.core.data.collections import (
 from ringwise.core.data.collections.collection_supplement import merge_supplement
 from ringwise.core.data.collections.head import collection_in, is_inline
 from ringwise.core.data.collections.indexed_collection import IndexedCollection, as_indexed
+from ringwise.core.data.collections.page_faults import Unpurged
 from ringwise.core.data.merging.linearizable import (
     MARK_ACTOR,
     MARK_DOT,
@@ -284,8 +285,12 @@ def visible_version(record: bytes, wall_ms: int) -> Sibling | None:
 def _visible_collection(indexed: IndexedCollection, wall_ms: int) -> Sibling | None:
     """A large collection as one version, without the dot, which nobody uses."""
     kind = indexed.kind
-    if not (members_in(indexed, wall_ms) if kind is None else fields_in(kind, indexed, wall_ms)).exists():
-        return None
+    try:
+        if not (members_in(indexed, wall_ms) if kind is None else fields_in(kind, indexed, wall_ms)).exists():
+            return None
+    except Unpurged as fault:
+        if not fault.has_members():
+            raise
     expiry_ms = counters.collection_expiry(indexed.others, wall_ms)
     return Sibling(b"", 0, indexed.totals.stamp, expiry_ms, 0, indexed.content_type, False, b"")
 

@@ -177,7 +177,12 @@ def mark_value(replaced: Sequence[Sibling], cut: int = 0, agreed_ms: int = 0) ->
             agreed_ms = max(agreed_ms, int.from_bytes(each.value[_AGREED]))
     if agreed_ms:
         return b"".join(each.to_bytes(_STAMP_BYTES) for each in (cut, deleted_below(replaced), agreed_ms))
-    if deleted := deleted_below(replaced):
+    return mark_of(cut, deleted_below(replaced))
+
+
+def mark_of(cut: int, deleted: int) -> bytes:
+    """The value of a mark with these stamps."""
+    if deleted:
         return cut.to_bytes(_STAMP_BYTES, "big") + deleted.to_bytes(_STAMP_BYTES, "big")
     return cut.to_bytes(_STAMP_BYTES, "big") if cut else b""
 

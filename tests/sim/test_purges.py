@@ -1,0 +1,98 @@
+"""S10: one side of a partition ends a collection, while the other adds many members, both before and afterwards."""
+
+import pytest
+from tests.sim.day import KEYS, Day
+
+from ringwise.core.data.collections import collection_sync, ended_members, sifting
+from ringwise.core.data.merging import lifetime, long_join
+from ringwise.sim.nemesis import Nemesis
+from ringwise.sim.small_ring import small_ring
+from ringwise.sim.small_trees import small_trees
+
+FEW, MANY = 30, 60
+# How to add a member, and how to read all.
+TYPES = {
+    "set": ("SADD k {}", "SMEMBERS k"),
+    "hash": ("HSET k {} 1", "HKEYS k"),
+    "leaderboard": ("ZINCRBY k 1 {}", "ZRANGE k 0 -1"),
+    "list": ("RPUSH k {}", "LRANGE k 0 -1"),
+}
+
+
+@pytest.fixture(autouse=True)
+def no_side_in_memory(monkeypatch):
+    def side(*arguments, side=sifting._side):
+        found = side(*arguments)
+        assert len(found) < FEW // 2
+        return found
+
+    with small_ring(), small_trees(20), monkeypatch.context() as patch:
+        patch.setattr(sifting, "_side", side)
+        patch.setattr(sifting, "FEW_BYTES", 2_000)
+        patch.setattr(ended_members, "PURGED_FROM_BYTES", 0)
+        patch.setattr(lifetime, "ROWS_AT_ONCE", 0)
+        patch.setattr(long_join, "PART_MEMBERS", 7)
+        patch.setattr(collection_sync, "SENT_WHOLE_MAX", 1_000)
+        patch.setattr("ringwise.core.slices.PACED_AT_ONCE", 10)
+        patch.setattr("ringwise.core.data.collections.deltas.RECENT_BYTES", 0)
+        yield
+
+
+class Race(Day):
+    def __init__(self, seed, kind, end, before, after):
+        super().__init__(seed=seed, memtable_bytes=10_000, cache_bytes=5_000, repairs=True, hints=bool(seed % 2))
+        self.adding, self.reading = TYPES[kind]
+        first, second, _ = self.machines
+        self.add(first, "first", 1, "all")
+        self.cut_off(second)
+        self.add(second, "before", before, "one")
+        self.wait(3_000)
+        assert self.call(first, *end.split()) == 1
+        self.wait(3_000)
+        self.left = self.add(second, "after", after, "one")
+        Nemesis(self.cluster, self.rng, False, ()).mend()
+
+    def add(self, machine, prefix, count, level):
+        names = [f"{prefix}{number}" for number in range(count)]
+        for name in names:
+            reply = self.call(machine, "RW.AT", level, *self.adding.format(name).split())
+            assert isinstance(reply, int | bytes), reply
+            self.wait(30)
+        return {name.encode() for name in names}
+
+    def read(self, machine, level):
+        for _ in range(200):
+            if isinstance(reply := self.call(machine, "RW.AT", level, *self.reading.split()), list):
+                return set(reply)
+            assert "DAMAGED" not in str(reply)
+            self.wait(50)
+        pytest.fail(f"the key is never served: {reply}")
+
+    def check(self):
+        for machine in self.machines:
+            assert self.read(machine, "all") == self.left
+        self.settle()
+        self.wait(2_000)
+        self.left |= self.add(self.machines[0], "last", 1, "all")
+        for machine in self.machines:
+            assert self.read(machine, "one") == self.left
+            assert (self.call(machine, "TTL", "k"), self.call(machine, "DBSIZE")) == (-1, len(KEYS) + 1)
+
+
+@pytest.mark.parametrize(("seed", "before", "after"), [(1, FEW, MANY), (2, MANY, FEW)])
+@pytest.mark.parametrize("end", ["DEL k", "PEXPIRE k 100"])
+@pytest.mark.parametrize("kind", TYPES)
+def test_only_the_later_members_stay(seed, kind, end, before, after):
+    Race(seed, kind, end, before, after).check()
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_a_purge_that_a_power_cut_interrupts_begins_again(seed, monkeypatch):
+    race = Race(seed, "leaderboard", "PEXPIRE k 100", MANY, FEW + 20 * seed)
+    begun, mark_of = [], long_join.mark_of
+    monkeypatch.setattr(long_join, "mark_of", lambda *stamps: begun.append(1) or mark_of(*stamps))
+    race.until(lambda: begun)
+    for machine in race.machines:
+        machine.crash(power=machine is not race.machines[1])
+        machine.start()
+    race.check()
