@@ -42,6 +42,7 @@ from ringwise.core.slices import paced
 from ringwise.wire.frame import MALFORMED
 
 CHECKSUM_BYTES = 8
+AFTER_FORM = slice(CHECKSUM_BYTES + 1, None)
 CHECKSUM = slice(CHECKSUM_BYTES)  # for hot code: `[:8]` makes a new slice each time
 UNKNOWN = bytes(CHECKSUM_BYTES)  # in the place of a checksum: the receiver has to merge
 ACTOR_BYTES = 16

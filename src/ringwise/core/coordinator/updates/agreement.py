@@ -335,10 +335,14 @@ class Agreement:
     def _looked(self, poll: _Round, question: PrepareStep) -> None:
         """As in `_promised`, this node's own state counts as it is now."""
         own = self.acceptor.groups.get(lane_of(self.hold.rkey, self.scope))
-        newest = max([own.accepted if own else NO_BALLOT, *[vote.ballot for vote in poll.votes]])
-        if any(vote.has_doubt for vote in poll.votes) or not self._is_read(poll, question, newest):
+        newest, has_doubt, differs = own.accepted if own else NO_BALLOT, False, False
+        for vote in poll.votes:
+            if vote.ballot > newest:
+                newest = vote.ballot
+            has_doubt, differs = has_doubt or vote.has_doubt, differs or bool(vote.differing)
+        if has_doubt or not self._is_read(poll, question, newest):
             self._proposer.not_agreed(None)
-        elif any(vote.differing for vote in poll.votes):
+        elif differs:
             self.hold.needs = PROMISE
             self._proposer.not_agreed(None)
         else:

@@ -19,6 +19,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
+from operator import attrgetter
 
 from ringwise.core.consistency import LOCAL, LOCAL_STRONG, STRONG
 from ringwise.core.coordinator.transactions.decisions import resolve
@@ -64,6 +65,8 @@ PAUSED = "a backup is being made, nothing was done; try again"
 LONG_RUNS_MAX = 10  # no deadline ends a long step, and plain SETs could make it begin again for ever
 TOO_OFTEN = f"the transaction has had to begin again {LONG_RUNS_MAX} times, nothing was done; try again"
 TOO_SLOW = "the transaction has not found all its keys while they were reserved, nothing was done; try again"
+
+_name_of_step = attrgetter("step.name")
 
 
 class GroupHold:
@@ -179,8 +182,11 @@ class GroupHold:
             return self._begin_with_waiting
         if self._held.is_stale(hold) or (run.is_sloppy and self._agreement is not None):
             return self._begin_again
-        if self._agreement is not None and self._agreement.is_look and not (is_final and is_same):
-            return self._begin_again
+        if self._agreement is not None and self._agreement.is_look:
+            if not (is_final and is_same):
+                return self._begin_again
+            if not (run.is_outdated or uncompared):  # a majority has all that the replies rest on
+                return self._end
         if not (is_final or is_same) and is_in_slices():
             return self._run_fewer
         if run.is_outdated or not (is_final or is_same):
@@ -250,10 +256,12 @@ class GroupHold:
         """An update of the key that has the name of the group is only fenced (R11), unless it decides, or a step is open."""
         run, hold, agreement = self._run, self._hold, self._agreement
         if agreement is None:
+            if hold.only_looks:
+                return hold.is_exact
             is_group = run.wants_list or any(hold.bucket.grouped or each.key != hold.key for each in used)
             is_open = IN_GROUP in hold.told or self._held.acceptor.is_open(hold.rkey)
             is_group |= run.own_part is not None and bool(used)
-            return hold.is_exact and (is_group or is_open or hold.only_looks or (bool(used) and hold.must_agree()))
+            return hold.is_exact and (is_group or is_open or (bool(used) and hold.must_agree()))
         if (part := run.part) is not None and part.stage is not PREPARING:
             return has_uncompared
         return has_uncompared or (is_read and not (agreement.may_change if writes else run.is_confirmed))
@@ -293,7 +301,7 @@ class GroupHold:
         """Whether a look could be enough for steps that have changed nothing. It is not for an expired key: a late holder may
         have extended it in time, and only a ballot keeps that from taking effect. The same holds for a late placement (R17)."""
         run = self._run
-        if run.own_part is not None or any(each.step.name == HAS_PLACED for each in self._hold.running):
+        if run.own_part is not None or HAS_PLACED in map(_name_of_step, self._hold.running):
             return False
         if run.wants_list or run.ends_other_lane or run.unstaged or not self._held.may_look(self._hold):
             return False
@@ -392,9 +400,7 @@ class GroupHold:
         run = self._run
         if (part := run.part) is not None and not self._part_goes_on(part, writes):
             return
-        if self._agreement is not None and self._agreement.is_look:  # a majority has all that the replies rest on
-            self._end()
-        elif run.pending and run.lacking:
+        if run.pending and run.lacking:
             self._held.copying.ask_if_lost(self._hold.slot, *run.lacking.popitem(), self._drop_pending)
         elif run.unstaged and not (writes or run.unstaged.is_first) and len(run.outcomes) == 1:
             run.pin()

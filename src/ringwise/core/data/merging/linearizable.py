@@ -31,7 +31,7 @@ ONLY_MARK = records.encode(Record([MARK_DOT], [], []))  # what collection leaves
 _ENCODED = b"\x92\xc4\x10" + MARK_ACTOR
 _LONG_ARRAY = 0xDC
 _VECTOR_AT = COUNT_AT + 1
-_ACTOR_START, _MARK_START = slice(_VECTOR_AT + 4, _VECTOR_AT + 5), MARK_ACTOR[:1]  # to compare these first is quicker
+_ACTOR_AT = _VECTOR_AT + 4  # the mark begins with a zero, which is quicker to see
 
 
 def is_linearizable(record: bytes) -> bool:
@@ -42,7 +42,7 @@ def is_linearizable(record: bytes) -> bool:
     if form == GENERAL:
         if record[_VECTOR_AT] == _LONG_ARRAY:
             return record.startswith(_ENCODED, _VECTOR_AT + 3)
-        return record[_ACTOR_START] == _MARK_START and record.startswith(_ENCODED, _VECTOR_AT + 1)
+        return len(record) > _ACTOR_AT and not record[_ACTOR_AT] and record.startswith(_ENCODED, _VECTOR_AT + 1)
     if form == PLAIN:
         return record[COUNT_AT] > 1 and record.startswith(MARK_ACTOR, OTHERS_AT)
     if type(record) is IndexedCollection:

@@ -54,6 +54,7 @@ from ringwise.core.data.merging.linearizable import (
 )
 from ringwise.core.data.merging.register import NO_BALLOT, Register, decode, is_register, newer, taken_over
 from ringwise.core.data.record import (
+    AFTER_FORM,
     CHECKSUM_BYTES,
     COUNT_AT,
     DELTA,
@@ -74,6 +75,7 @@ from ringwise.core.data.record import (
     dots_in,
     entries,
     head_of,
+    unpack_general,
 )
 from ringwise.core.data.strings import large_string
 from ringwise.core.data.types import collection_json, hyperloglog
@@ -252,12 +254,12 @@ def value_of(record: bytes, wall_ms: int) -> bytes | None:
     """The reply of `GET` (V6), or None if the key is absent. Raises WrongType. HOT."""
     if not record:
         return None
-    if record[FORM_AT] == PLAIN:
+    if (form := record[FORM_AT]) == PLAIN:
         return record[DOT_AT + record[COUNT_AT] * ENTRY_BYTES :]
-    if record[FORM_AT] == GENERAL:
-        siblings = records.unpack_general(record[COUNT_AT:]).siblings
+    if form == GENERAL:
+        siblings = unpack_general(record[AFTER_FORM]).siblings
         if len(siblings) == 1 and not (only := siblings[0]).content_type:  # as a SET with an expiry or a DEL leaves it
-            return None if only.tombstone or 0 < only.expiry_ms <= wall_ms else only.value
+            return None if only.tombstone or wall_ms >= only.expiry_ms > 0 else only.value
     sibling = visible_version(record, wall_ms)
     if sibling is None:
         return None
