@@ -311,7 +311,8 @@ class Machine:
             receiver = world.machine(packet.address.host.removesuffix(".sim"))
             world.network.datagram(self, receiver, packet.payload)
         topology = node.topology
-        if topology.epoch != self._epoch:
+        # A founder that dies before its first save has told nobody, and founds another cluster (runtime/admission.py).
+        if topology.epoch != self._epoch and (topology.saved_epoch or self.seed != self.name):
             self._epoch = topology.epoch
             world.topology_installed(self, topology)
             if node.replaced is not None:  # T4: the process ends, and its data directory is of no use any more
