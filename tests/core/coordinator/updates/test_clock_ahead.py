@@ -114,3 +114,17 @@ def test_a_set_that_only_the_voters_know_of_is_not_hidden(form, layout, fault, m
         if f"{setter}< OK" in told:
             found += [each[:12] for each in scene.command("a>", "RW.AT all GET k")]
     assert set(found) - {"a< newx"} == {"a< new"}, found
+
+
+@pytest.mark.found_a_bug  # seed 1515013 of --datacenters
+@pytest.mark.parametrize(
+    ("level", "reply", "value"), [("local_quorum", "-UNKNOWN", "early"), ("local_one", "OK", "last")]
+)
+def test_a_set_for_all_owners_is_not_acknowledged_while_an_earlier_one_hides_its_replacement(level, reply, value):
+    scene = Ahead(3, FAST, tuple("xxy"))
+    scene.do_hold("c")
+    assert scene.command("c>", "RW.AT local_quorum SET k early") == ["c< OK"]
+    assert scene.command("a>", "RW.AT all SET k later") == []
+    assert scene.command("a>", f"RW.AT {level} SET k last") == ["a< OK"]
+    assert scene.command("deliver") == [f"a< {reply}"]
+    assert scene.command("b>", "RW.AT all GET k") == [f"b< {value}"]

@@ -40,6 +40,7 @@ class IssuedWrite(NamedTuple):
 
     record: bytes
     blind: bool  # a plain SET: it replaces all that its coordinator had
+    has_ended_locally: bool = False  # with a majority of its own data centre alone
 
 
 class AnswerCounter(Protocol):

@@ -371,6 +371,8 @@ class WriteQuorum(NodeProtocol):
         for i in sorted(batch.by_fallback.intersection(reached)) if batch.by_fallback else ():
             self._fallbacks.counted(batch.rkeys[i], reading=False)
             sinks[i].fallback_counted(indexes[i])
+        if batch.replicas.distant:
+            self._shadowed_writes.remember_local(batch, reached)
         if batch.below_majority or batch.greater_stamps:
             reached = self._shadowed_writes.complete(batch, reached)
         for i in reached:

@@ -6,6 +6,9 @@ If the coordinator has replaced the SET meanwhile, the replacement keeps its pla
 that stamp can hide it. Other replacements must stay as they are, because a later write may be above them already. So the
 coordinator remembers the writes that a greater stamp can hide: those that are under way, and for a while those that ended before
 more than half of the owners had answered.
+
+A replacement that has ended at a local majority is both: an earlier write of another data centre can hide it, and a later one may
+be above it. A stamp does not tell which, so a SET that needs that data centre gets UNKNOWN.
 """
 
 from __future__ import annotations
@@ -73,10 +76,16 @@ class ShadowedWrites(NodeProtocol):
         context = versions.context_of_version(record, version)
         # A fallback node may have handed its copy over, and have no record any more.
         if local_record and versions.version_at(local_record, version.actor, version.counter) is None:
-            replacement = find_replacement(local_record, version, partial(self._find_write, rkey))
+            find_write = partial(self._find_write, batch, rkey)
+            replacement = find_replacement(local_record, version, find_write)
             if replacement is None or replacement.stamp > greater_stamp:
                 same = self._batches.open_internal(slot, rkey, batch.need, False, batch)
                 self._batches.add(same, slot, rkey, local_record, local_record, sink, index)
+                return
+            if (issued := find_write(replacement.dot)) and issued.has_ended_locally:
+                self._fail(
+                    batch, position, Failure("a write at a local level has replaced it, and is hidden by another")
+                )
                 return
             version = replacement
             context = versions.context_with_version(context, version, local_record)
@@ -98,9 +107,17 @@ class ShadowedWrites(NodeProtocol):
         self._loading -= 1
         self._fail(batch, position, error)
 
-    def _find_write(self, rkey: bytes, dot: Dot) -> IssuedWrite | None:
+    def _find_write(self, replaced: WriteBatch, rkey: bytes, dot: Dot) -> IssuedWrite | None:
         write_id = rkey, dot
-        return self._batches.find_write(rkey, dot) or self._ended.get(write_id) or self._ended_before.get(write_id)
+        write = self._batches.find_write(rkey, dot) or self._ended.get(write_id) or self._ended_before.get(write_id)
+        return None if write and write.has_ended_locally and replaced.replicas.distant else write
+
+    def remember_local(self, batch: WriteBatch, positions: Sequence[int]) -> None:
+        """These writes have reached a local level. That matters for the SETs under way that wait for other data centres."""
+        if self._loading or any(sent.blind and not sent.replicas.distant for sent in self._batches.sent.values()):
+            for position in () if batch.below_majority else positions:
+                for write_id, write in batch.writes_at(position, self._dots.prefix):
+                    self._ended[write_id] = write._replace(has_ended_locally=True)
 
     def remember(self, batch: WriteBatch, positions: Sequence[int]) -> None:
         """These writes have ended, and a greater stamp can hide them. That matters for the SETs under way that they replaced."""
