@@ -7,7 +7,7 @@
     copy      each collection is renamed, and gets its name back: the leaderboard by a `ZUNIONSTORE`
     repair    an owner misses 100 changes of the leaderboard, half of them removals. The others keep no hints, and restart, so
               that they remember no revisions. All bytes on the loopback count, so the machine has to be quiet
-    race      one owner alone adds 400,000 players to another leaderboard, which expires at another halfway through
+    race      one owner alone adds 400,000 players to a second leaderboard. Halfway through, it expires at another owner
     join      a fourth node copies all collections
     backup    `ringwise backup`
     restore   `ringwise restore`, into three new nodes

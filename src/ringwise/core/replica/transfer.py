@@ -4,7 +4,7 @@
     └─────────────── whenever its changed pages take too much memory, they are staged ───────────────┘
 
 A record that has come whole, such as a tombstone, needs no mirror. Its join with a large collection may still be long.
-Neither does a purge: the record without its ended members takes the place of the mirror.
+A purge needs no mirror either: the record without its ended members takes the place of the mirror.
 
 Invariant: nothing of it shows before the end, when the caller puts root and context in the place of the record together.
 """

@@ -111,6 +111,7 @@ def test_a_set_that_only_the_voters_know_of_is_not_hidden(form, layout, fault, m
         start = [(FAULTS[fault], "c")] if fault else []
         for line in *stop, ("tick", 4 * TIMEOUT_MS), ("deliver",), *start, ("tick", 3 * TIMEOUT_MS):
             told += scene.command(*line)
+        assert f"{setter}< OK" in told or (form != "record" and f"{setter}< -UNKNOWN" in told), told
         if f"{setter}< OK" in told:
             found += [each[:12] for each in scene.command("a>", "RW.AT all GET k")]
     assert set(found) - {"a< newx"} == {"a< new"}, found

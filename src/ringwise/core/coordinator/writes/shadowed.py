@@ -7,8 +7,8 @@ that stamp can hide it. Other replacements must stay as they are, because a late
 coordinator remembers the writes that a greater stamp can hide: those that are under way, and for a while those that ended before
 more than half of the owners had answered.
 
-A replacement that has ended at a local majority is both: an earlier write of another data centre can hide it, and a later one may
-be above it. A stamp does not tell which, so a SET that needs that data centre gets UNKNOWN.
+If a replacement has ended at a local majority, the greater stamp may be that of a later write, or of an earlier one in another
+data centre. A stamp does not tell which, so a SET that needs other data centres gets UNKNOWN.
 """
 
 from __future__ import annotations

@@ -64,7 +64,7 @@ class Sifted(NamedTuple):
 
 
 class LargeSides(NamedTuple):
-    """What is kept in the place of either side."""
+    """The result of a pass that has found both sides too large to keep in memory."""
 
     fewer_are_left: bool
     some_left: list[Sibling]
@@ -111,7 +111,7 @@ def may_have_two_large_sides(state: IndexedCollection, sieve: Sieve) -> bool:
 
 
 def large_sides(state: IndexedCollection, sieve: Sieve) -> LargeSides | None:
-    """None unless `sift` would need much memory; then that need not read the pages again. Raises as `sift` does."""
+    """Returns None if one side is small. In that case, `sift` need not read the pages again. Raises as `sift` does."""
     if not may_have_two_large_sides(state, sieve):
         return None
     noted = [each.totals.large for each in (state, *state.revisions) if isinstance(each.totals, _Noted)]

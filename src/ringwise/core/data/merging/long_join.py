@@ -111,7 +111,7 @@ def _parts_by_sifting(mirror: bytes, local: bytes) -> Iterator[Part]:
 
 
 def parts_of_purge(state: IndexedCollection, actor: bytes, wall_ms: int) -> Iterator[Part]:
-    """None unless commands wait for it. The purge is the first write of the actor, so other owners can tell that they lack it."""
+    """Yields nothing if one side fits into memory. The purge has a dot of its own, so other owners see that they lack it."""
     ended = Ended.at(state, wall_ms)
     if sides := sides_beyond_memory(state, ended):
         # An owner that learns first that an expiry has gone must not show its members again. So the mark deletes them.
@@ -131,7 +131,7 @@ def _as_purged(ended: Ended, result: bytes) -> bytes:
 
 
 def _parts_without(state: IndexedCollection, is_gone: Callable[[Sibling], bool], sides: LargeSides) -> Iterator[Part]:
-    """They lead to the state without these members. They write only the smaller side: if that is left, into new trees."""
+    """The parts remove the members that are gone. If fewer members are left, they copy those into new trees instead."""
     head = StateHead.of(state)
     if sides.fewer_are_left:
         left, unseen = filterfalse(is_gone, all_versions(state)), StateHead([], [], [], state.world, state.partial)
