@@ -51,6 +51,7 @@ class Waiting(Struct, eq=False):
     decides: bool  # as its step says, or because it is linearizable
     asked: Level  # by its client, or by a condition. At `linearizable`, it marks the keys that it changes
     outcome: Outcome | Failure = b""  # of its last run
+    was_queued: bool = False  # for long, behind another holder
 
     def answer(self) -> None:
         """With its outcome. HOT"""

@@ -356,6 +356,12 @@ class Reserving(NodeProtocol):
         if claim.request is not None:
             self.go_on(claim)
 
+    def is_queued(self, claim: Claim) -> bool:
+        """Whether it waits for another holder, at an owner that answers."""
+        if self._claims.get(claim.rkey) is not claim:
+            return False
+        return claim.request is None or 0 < claim.request.id <= self._answered.get(claim.request.peer, 0)
+
     def _silent_ms(self, request: _Request) -> float:
         if request.id <= self._answered.get(request.peer, 0):
             return 0.0

@@ -17,7 +17,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from itertools import filterfalse
+from itertools import filterfalse, takewhile
 from math import inf
 
 from ringwise.core.cluster.bucket_catalog import Bucket
@@ -574,6 +574,9 @@ class Updates(NodeProtocol):
         before, self._changes = self._changes, {}
         for hold in self._holds.values():
             waited_ms = now_ms - hold.waiting[0].arrived_ms if hold.waiting else 0.0
+            if timeout_ms / 2 < waited_ms and self.reserving.is_queued(hold):
+                for each in takewhile(lambda step: not step.was_queued, reversed(hold.waiting)):
+                    each.was_queued = True
             if timeout_ms / 4 < waited_ms < QUEUED_TIMEOUTS * timeout_ms:
                 checksum = (self._store.find(hold.slot, hold.rkey) or b"")[CHECKSUM]
                 last, changed_ms = before.get(hold, (checksum, -inf))
@@ -590,4 +593,8 @@ class Updates(NodeProtocol):
             since_ms, timeout_ms = waiting.arrived_ms, float(self._config.request_timeout_ms)
         else:
             since_ms, timeout_ms = self._long_steps.since_ms(slot, waiting.arrived_ms), self._timeout_ms
+        if (
+            waiting.was_queued and not waiting.sink.is_forwarded()
+        ):  # a holder may have renewed its grant, and then stopped
+            since_ms = max(since_ms, waiting.arrived_ms + timeout_ms)
         return since_ms + DEADLINE_TIMEOUTS * timeout_ms <= self._now.now_ms
