@@ -21,6 +21,7 @@ _HEADER_BYTES, _pack_header, _unpack_header = _HEADER.size, _HEADER.pack, _HEADE
 FRAME_BYTES_MAX = 64 * 1024 * 1024  # of a sender that is not known to be a node
 # A record travels in one frame, with the siblings that each of its owners has added. More would be a bug.
 MEMBER_FRAME_BYTES_MAX = 1024 * 1024 * 1024
+COPIED_BYTES_MAX = 2_048  # to copy so little takes less time than to make a view of it
 # What a decoder of msgspec raises for bad bytes: its own errors, and those for invalid UTF-8 and for deep nesting.
 MALFORMED = (msgspec.MsgspecError, UnicodeError, RecursionError)
 
@@ -58,7 +59,7 @@ Frame: TypeAlias = bytes | LargeFrame
 class FrameReader(Generic[T]):
     """Cuts a stream of bytes into messages. `decode` raises one of MALFORMED for an invalid body."""
 
-    def __init__(self, decode: Callable[[memoryview], T], frame_bytes_max: int = FRAME_BYTES_MAX) -> None:
+    def __init__(self, decode: Callable[[bytes | memoryview], T], frame_bytes_max: int = FRAME_BYTES_MAX) -> None:
         self._decode = decode
         self.frame_bytes_max = frame_bytes_max
         self._begun: BytesIO | None = None  # a frame. It grows with each read, so a large one is never copied at once
@@ -71,7 +72,8 @@ class FrameReader(Generic[T]):
             if self._missing > 0:
                 return []
             data, self._begun = self._begun.getvalue(), None
-        view, at, size = memoryview(data), 0, len(data)
+        at, size = 0, len(data)
+        view = data if size <= COPIED_BYTES_MAX else memoryview(data)
         messages: list[T] = []
         while at < size:
             start = at + _HEADER_BYTES

@@ -132,6 +132,14 @@ class Record(msgspec.Struct, array_like=True, frozen=True):
     partial: Annotated[int, Meta(ge=0, le=1)] = 0  # 1 if it is only a part of the key's state (V3)
 
 
+class _Living(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """A `Record` whose dots are not decoded."""
+
+    vector: msgspec.Raw
+    cloud: msgspec.Raw
+    siblings: list[Sibling]
+
+
 class Delta(msgspec.Struct, array_like=True, frozen=True):
     """The effects of some changes to a collection. All lists are sorted. A change is named by its dot."""
 
@@ -216,6 +224,7 @@ _rows_decoder = msgspec.msgpack.Decoder(_Rows)
 _piece_decoder = msgspec.msgpack.Decoder(list[Sibling])
 pack = _encoder.encode
 unpack_general = _decoder.decode  # the bytes behind the form; as `unpack`, for a caller that needs the state once
+unpack_living = msgspec.msgpack.Decoder(_Living).decode  # the same, for a caller that needs only `siblings`
 _dot_of = attrgetter("actor", "counter")
 
 

@@ -75,7 +75,7 @@ from ringwise.core.data.record import (
     dots_in,
     entries,
     head_of,
-    unpack_general,
+    unpack_living,
 )
 from ringwise.core.data.strings import large_string
 from ringwise.core.data.types import collection_json, hyperloglog
@@ -257,7 +257,7 @@ def value_of(record: bytes, wall_ms: int) -> bytes | None:
     if (form := record[FORM_AT]) == PLAIN:
         return record[DOT_AT + record[COUNT_AT] * ENTRY_BYTES :]
     if form == GENERAL:
-        siblings = unpack_general(record[AFTER_FORM]).siblings
+        siblings = unpack_living(record[AFTER_FORM]).siblings
         if len(siblings) == 1 and not (only := siblings[0]).content_type:  # as a SET with an expiry or a DEL leaves it
             return None if only.tombstone or wall_ms >= only.expiry_ms > 0 else only.value
     sibling = visible_version(record, wall_ms)
