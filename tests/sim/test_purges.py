@@ -16,6 +16,7 @@ TYPES = {
     "hash": ("HSET k {} 1", "HKEYS k"),
     "leaderboard": ("ZINCRBY k 1 {}", "ZRANGE k 0 -1"),
     "list": ("RPUSH k {}", "LRANGE k 0 -1"),
+    "stream": ("XADD k * f {}", "XRANGE k - +"),
 }
 
 
@@ -39,7 +40,7 @@ def no_side_in_memory(monkeypatch):
 
 
 class Race(Day):
-    def __init__(self, seed, kind, end, before, after):
+    def __init__(self, seed, kind, end, before, after, level="quorum"):
         super().__init__(seed=seed, memtable_bytes=10_000, cache_bytes=5_000, repairs=True, hints=bool(seed % 2))
         self.adding, self.reading = TYPES[kind]
         first, second, _ = self.machines
@@ -47,7 +48,7 @@ class Race(Day):
         self.cut_off(second)
         self.add(second, "before", before, "one")
         self.wait(3_000)
-        assert self.call(first, *end.split()) == 1
+        assert self.call(first, "RW.AT", level, *end.split()) == 1
         self.wait(3_000)
         self.left = self.add(second, "after", after, "one")
         Nemesis(self.cluster, self.rng, False, ()).mend()
@@ -63,7 +64,7 @@ class Race(Day):
     def read(self, machine, level):
         for _ in range(200):
             if isinstance(reply := self.call(machine, "RW.AT", level, *self.reading.split()), list):
-                return set(reply)
+                return {each[1][1] if isinstance(each, list) else each for each in reply}
             assert "DAMAGED" not in str(reply)
             self.wait(50)
         pytest.fail(f"the key is never served: {reply}")
@@ -86,6 +87,13 @@ def test_only_the_later_members_stay(seed, kind, end, before, after):
     Race(seed, kind, end, before, after).check()
 
 
+@pytest.mark.parametrize("kind", ["set", "leaderboard"])
+def test_the_same_holds_if_the_end_has_made_the_key_linearizable(kind):
+    race = Race(1, kind, "DEL k", FEW, MANY, "linearizable")
+    race.wait(10_000)  # V10: reads show late writes only when they have been handed over
+    race.check()
+
+
 @pytest.mark.parametrize("seed", range(4))
 def test_a_purge_that_a_power_cut_interrupts_begins_again(seed, monkeypatch):
     race = Race(seed, "leaderboard", "PEXPIRE k 100", MANY, FEW + 20 * seed)
@@ -96,3 +104,37 @@ def test_a_purge_that_a_power_cut_interrupts_begins_again(seed, monkeypatch):
         machine.crash(power=machine is not race.machines[1])
         machine.start()
     race.check()
+
+
+@pytest.mark.parametrize("is_answered", [True, False])
+def test_an_owner_that_has_missed_a_persist_purges_nothing(is_answered, monkeypatch):
+    day = Day(seed=1, memtable_bytes=10_000, cache_bytes=5_000, repairs=False, hints=False)
+    first, second, stale = day.machines
+    heal = Nemesis(day.cluster, day.rng, False, ()).mend
+
+    def add(machine, level, numbers):
+        for number in numbers:
+            assert day.call(machine, "RW.AT", level, "SADD", "k", number) == 1
+            day.wait(30)
+
+    add(first, "all", range(MANY))
+    assert day.call(first, "RW.AT", "all", "PEXPIRE", "k", 3_000) == 1
+    day.cut_off(stale)
+    day.wait(500)
+    assert day.call(first, "PERSIST", "k") == 1
+    day.wait(5_000)
+    # The later members reach it as deltas. They are too few to make it ask for the change that it lacks.
+    heal()
+    day.until(lambda: first.node.is_up(stale.node.id) and stale.node.is_up(first.node.id))
+    add(first, "quorum", range(MANY, 2 * MANY))
+    if not is_answered:
+        day.cut_off(stale)
+    bucket = stale.node.bucket
+    wanted = [[(bucket.slot_of(b"k"), bucket.row_key(b"k"))]]
+    monkeypatch.setattr(stale.node.store, "take_unpurged", lambda: wanted.pop() if wanted else [])
+    monkeypatch.setattr(sifting, "may_have_two_large_sides", lambda *_: True)  # as if it had not sifted each delta
+    day.wait(3_000)
+    assert not wanted
+    heal()
+    day.wait(3_000)
+    assert [day.call(each, "RW.AT", "all", "SCARD", "k") for each in (stale, second)] == [2 * MANY] * 2

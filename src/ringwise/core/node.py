@@ -83,6 +83,7 @@ from ringwise.core.repair.bootstrap import Bootstrap
 from ringwise.core.repair.refill import Refill
 from ringwise.core.replica.catch_up import CatchUp
 from ringwise.core.replica.eviction import Eviction
+from ringwise.core.replica.purges import Purges
 from ringwise.core.replica.replica import Replica
 from ringwise.core.replica.reservations import Reservations
 from ringwise.core.replica.restore import RestoreReceiver
@@ -183,6 +184,7 @@ class Node:
         )
         self.copying = Copying(shared, staged)
         self.catch_up = CatchUp(shared, staged)
+        self._purges = Purges(shared, self.catch_up)
         self.reservations = reservations = Reservations(shared, started_ms, self.eviction)
         self._forming = forming = Forming(paxos, topology, config, self.now)
         self.forwarding = forwarding = Forwarding(shared)
@@ -473,6 +475,7 @@ class Node:
         self.linearizable.tick()
         self.hints.tick()
         self._late_handover.tick()
+        self._purges.tick()
         self.catch_up.tick()
         self.copying.tick()
         self.eviction.tick()

@@ -117,6 +117,11 @@ class TurnClock:
         """A time that has come by the clocks of all members."""
         return self.wall_ms - self.uncertainty_ms
 
+    @property
+    def slowest_ms(self) -> int:
+        """A time that has come on all clocks, also on those that were slow, and were set right since."""
+        return self.wall_ms - (self.lag_ms(0) if self.slow_clocks else self.uncertainty_ms)
+
     def lag_ms(self, written_ms: int) -> int:
         """How far a clock that computed an expiry at this time may be behind, if it had not been set since."""
         return max([self.uncertainty_ms, *(lag_ms for lag_ms, until_ms in self.slow_clocks if written_ms <= until_ms)])

@@ -34,7 +34,7 @@ from ringwise.core.peers.messages import Answer, Fetch, FetchReply, NodeId, Read
 from ringwise.core.replica.fetch_responder import FetchResponder
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 from ringwise.core.replica.staged_copies import StagedCopies
-from ringwise.core.replica.transfer import Transfer, Transferred
+from ringwise.core.replica.transfer import Transfer, Transferred, Work
 
 TRANSFERS_MAX = 4  # for records, and as many for readers: a damaged record must not wait for a transfer that needs it
 # While it copies a collection, a node takes only so many changes beyond the gap, because each makes the next one slower.
@@ -42,7 +42,6 @@ BACKLOG_DOTS_MAX, BACKLOG_BYTES_MAX = 512, 64 * 1024
 # A peer that makes a supplement refuses at once, and is asked again. If it waited with its answer, it would count as late.
 RETRY_MS_MIN, RETRY_MS = 5.0, 50.0
 TRIES_MAX = 200
-PURGE = b"purge"  # in the place of a peer
 
 Callback = Callable[[bytes | None], None]  # gets the merged state, or None if the peer could not be asked
 
@@ -52,7 +51,7 @@ class MissingChanges(Request):
     """The question to one peer for the changes of one key."""
 
     catch_up: CatchUp
-    peer: NodeId  # or the checksum of a record that has come whole, for which nobody is asked
+    peer: NodeId  # if nobody is asked, a name for the work
     slot: int
     rkey: bytes
     local: bytes  # the state that this node asked with
@@ -69,7 +68,7 @@ class MissingChanges(Request):
     asked: bytes = b""  # what the pages answer
     queued_ms: float = 0.0  # for its transfer
     transfer: Transfer | None = None
-    whole: bytes = b""  # the peer's record, if its transfer has only to join it
+    work: Callable[[Transfer], Work[Transferred]] | None = None  # of a transfer that asks nobody
     like: bytes = b""  # the result of the transfer of this key that it has waited for
 
     def answer(self, link: Link, message: Answer) -> None:
@@ -139,8 +138,16 @@ class CatchUp(NodeProtocol):
 
     def join(self, slot: int, rkey: bytes, record: bytes, then: Callback) -> None:
         """As `bring`, for a record that has come whole. Hints, repairs and reads that bring the same one share the work."""
-        local = self._store.find(slot, rkey) or b""
-        new = MissingChanges(self, record[:CHECKSUM_BYTES], slot, rkey, local, stored=True, whole=record)
+        self._rewrite(record[:CHECKSUM_BYTES], slot, rkey, lambda transfer: transfer.join_whole(record), then)
+
+    def purge(self, slot: int, rkey: bytes, wall_ms: int, then: Callback) -> None:
+        """Drops the members that have ended by that time (purges.py)."""
+        self._rewrite(b"", slot, rkey, lambda transfer: transfer.purge(wall_ms), then)
+
+    def _rewrite(
+        self, name: bytes, slot: int, rkey: bytes, work: Callable[[Transfer], Work[Transferred]], then: Callback
+    ) -> None:
+        new = MissingChanges(self, name, slot, rkey, self._store.find(slot, rkey) or b"", stored=True, work=work)
         question = self._questions.setdefault((new.peer, rkey, True), new)
         question.callbacks.append(then)
         if question is new:
@@ -219,16 +226,13 @@ class CatchUp(NodeProtocol):
             self._transfers.append(question)
             slot, rkey, ask = question.slot, question.rkey, partial(self._fetch_answer, question)
             question.transfer = Transfer(self._shared, slot, rkey, ask, self._bytes_for_each)
-            if question.whole:
-                question.transfer.begin_join(question.whole, partial(self._transferred, question))
-                continue
-            if question.peer == PURGE:
-                question.transfer.begin_purge(partial(self._transferred, question))
-                continue
-            like = (self._store.find(slot, rkey) if question.stored else question.like) or question.local
-            like = self.staged.next_body(rkey, like) or like
-            local = None if question.stored else question.local
-            question.transfer.begin(like, local, partial(self._transferred, question))
+            work = question.work or partial(self._mirror, question)
+            question.transfer.begin(work(question.transfer), partial(self._transferred, question))
+
+    def _mirror(self, question: MissingChanges, transfer: Transfer) -> Work[Transferred]:
+        like = (self._store.find(question.slot, question.rkey) if question.stored else question.like) or question.local
+        like = self.staged.next_body(question.rkey, like) or like
+        return transfer.join_mirror(like, None if question.stored else question.local)
 
     def _has_room(self, question: MissingChanges) -> bool:
         """Those of one key run one after another, so that each can go on from the one before."""
@@ -364,10 +368,6 @@ class CatchUp(NodeProtocol):
             self._retries = [(at_ms, question) for at_ms, question in self._retries if at_ms > now_ms]
             for question in due:
                 self._ask_for_page(question)
-        for slot, rkey in self._store.take_unpurged():
-            new = MissingChanges(self, PURGE, slot, rkey, b"", stored=True)
-            if self._questions.setdefault((PURGE, rkey, True), new) is new:
-                self._queue(new)
         if self._queued:
             self._begin_transfers()
         self._responder.tick()

@@ -59,20 +59,9 @@ class Transfer(NodeProtocol):
         self.has_staged = False
         self._running: tuple[Work[Transferred], Callable[[Transferred | None], None]] | None = None
 
-    def begin(self, like: bytes, local: bytes | None, then: Callable[[Transferred | None], None]) -> None:
-        """The mirror is made from `like`, and joined with `local`; if that is None, with the record that the store has when
-        `then` is called. That gets None if a disk has failed."""
-        self._running = self._transfer(like, local), then
-        self.resume(None)
-
-    def begin_join(self, record: bytes, then: Callable[[Transferred | None], None]) -> None:
-        """As `begin`, for the record that the store has and one that has come whole."""
-        self._running = self._join_whole(record), then
-        self.resume(None)
-
-    def begin_purge(self, then: Callable[[Transferred | None], None]) -> None:
-        """As `begin`, for the record that the store has."""
-        self._running = self._purge(), then
+    def begin(self, work: Work[Transferred], then: Callable[[Transferred | None], None]) -> None:
+        """Runs `join_mirror`, `join_whole` or `purge`. `then` gets None if a disk has failed."""
+        self._running = work, then
         self.resume(None)
 
     def cancel(self) -> None:
@@ -93,7 +82,9 @@ class Transfer(NodeProtocol):
         else:
             wait(self.resume)
 
-    def _transfer(self, state: bytes, given: bytes | None) -> Work[Transferred]:
+    def join_mirror(self, state: bytes, given: bytes | None) -> Work[Transferred]:
+        """The mirror is made from `state`, and joined with `given`; if that is None, with the record that the store has at the
+        end."""
         for _ in range(MIRRORS_MAX):
             ranges = Reconciliation(state)
             while not ranges.is_done:
@@ -108,15 +99,14 @@ class Transfer(NodeProtocol):
                 break
         return (yield from self._join(state, local, given))
 
-    def _join_whole(self, record: bytes) -> Work[Transferred]:
+    def join_whole(self, record: bytes) -> Work[Transferred]:
         state = yield partial(self._store.compute, partial(indexed_if_large, record))
         return (yield from self._join(state, (yield from self._local(None)), None))
 
-    def _purge(self) -> Work[Transferred]:
+    def purge(self, wall_ms: int) -> Work[Transferred]:
         state = local = yield from self._local(None)
         if type(local) is IndexedCollection:
-            slowest_ms = min(self._now.certain_ms, self._now.wall_ms - self._now.lag_ms(0))
-            state = yield from self._after(parts_of_purge(local, self._dots.new_actor(), slowest_ms), local, local)
+            state = yield from self._after(parts_of_purge(local, self._dots.single_use_actor(), wall_ms), local, local)
         return (yield from self._join(state, local, None))
 
     def _join(self, theirs: bytes, local: bytes, given: bytes | None) -> Work[Transferred]:

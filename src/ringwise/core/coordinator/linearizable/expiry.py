@@ -11,15 +11,10 @@ from ringwise.core.operations.marking import has_expired
 from ringwise.core.turn_clock import TurnClock
 
 
-def slowest_ms(now: TurnClock) -> int:
-    """A time that has come on all clocks, also on those that were slow, and were set right since."""
-    return now.wall_ms - now.lag_ms(0) if now.slow_clocks else now.certain_ms
-
-
 def certain_ms(now: TurnClock, state: bytes) -> int:
-    """The same, but of the slow clocks only those count that may have computed the expiry of this state."""
+    """As `now.slowest_ms`, but of the slow clocks only those count that may have computed the expiry of this state."""
     if state and state[FORM_AT] == ROWS and (expiring := versions.expiring_hash(state)) is not None:
-        return max(slowest_ms(now), agreed_time(expiring.others))
+        return max(now.slowest_ms, agreed_time(expiring.others))
     if not now.slow_clocks or versions.has_no_expiry(state):
         return now.certain_ms
     stamps = [each.stamp for each in versions.living_versions(state) if each.expiry_ms]

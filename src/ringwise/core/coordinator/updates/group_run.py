@@ -6,7 +6,6 @@ Changes of an earlier holder that are still pending take the place of the steps.
 
 from __future__ import annotations
 
-from ringwise.core.coordinator.linearizable.expiry import slowest_ms
 from ringwise.core.coordinator.transactions.part import Part, PartStep
 from ringwise.core.coordinator.updates.agreement import merge_pending
 from ringwise.core.coordinator.updates.held_keys import HeldKeys
@@ -121,7 +120,7 @@ class GroupRun(Drafts):
     def run_steps(self) -> None:
         hold, wall_ms = self._hold, self._shared.now.wall_ms
         assert hold.state is HELD
-        Drafts.__init__(self, hold.bucket, slowest_ms(self._shared.now) if self.is_linearizable else wall_ms, wall_ms)
+        Drafts.__init__(self, hold.bucket, self._shared.now.slowest_ms if self.is_linearizable else wall_ms, wall_ms)
         self.drafts: dict[bytes, Draft] = {}
         self.is_outdated = self.wants_list = False
         if self.own_part is not None:

@@ -91,7 +91,7 @@ class DotSource:
     def single_use_actor(self) -> bytes:
         """One whose dots the caller numbers, without a record. No write goes on with it."""
         self._retire(self.next_epoch)
-        return self.new_actor()
+        return self._new_actor()
 
     def may_use(self, actor: bytes) -> bool:
         """Whether this node may issue further dots of the actor."""
@@ -151,7 +151,7 @@ class DotSource:
             if old[COUNT_AT] == PLAIN_ACTORS_MAX:
                 return self.write(old, Write(value), stamp)
             count = old[COUNT_AT] + 1
-            dot = self.new_actor() + _FIRST
+            dot = self._new_actor() + _FIRST
             others = old[OTHERS_AT:end]
         else:
             counter_at = own_at + 16
@@ -180,7 +180,7 @@ class DotSource:
             vector, stamp = state.vector.copy(), stamp_above(state.siblings[0].stamp, stamp)
             vector[vector.index(dot)] = actor, last + 1
         else:
-            actor, last, state = self.new_actor(), 0, records.NOTHING
+            actor, last, state = self._new_actor(), 0, records.NOTHING
             vector = [(actor, 1)]
         version = actor, last + 1, stamp, expiry_ms, 0, "", False, value
         body = b"\x02" + records.pack((vector, (), (version,), state.world, state.partial))
@@ -210,7 +210,7 @@ class DotSource:
     ) -> bytes:
         """`replace` by one tombstone, contribution or expiry. Mostly, the record is no collection. HOT"""
         if not old and stamp:
-            actor = self.new_actor()
+            actor = self._new_actor()
             first = actor, 1, stamp, expiry_ms, flags, role, tombstone, value
             body = b"\x02" + records.pack((((actor, 1),), (), (first,), 0, 0))
             return xxh3_64_digest(body) + body
@@ -260,7 +260,7 @@ class DotSource:
             context = None if replaced is None else covering(replaced)
             return self.write_each(old, new, context, stamp, flags, expiry_ms, tombstone)
         while not last and (not actor or (old and actor in dict(state.vector))):
-            actor = self.new_actor()
+            actor = self._new_actor()
         siblings, greatest = state.siblings, 0
         for each in siblings:
             if each.stamp > greatest:
@@ -379,9 +379,9 @@ class DotSource:
         actor, last = self._last_dot(own.items())
         if intact and last:
             return actor, last + 1
-        actor = self.new_actor()
+        actor = self._new_actor()
         while record.has_actor(actor) or client.has_actor(actor):
-            actor = self.new_actor()
+            actor = self._new_actor()
         return actor, 1
 
     def _next_dots(self, record: DotSet, client: DotSet, count: int) -> list[Dot]:
@@ -397,7 +397,7 @@ class DotSource:
             dots.sort()
         return dots
 
-    def new_actor(self) -> bytes:
+    def _new_actor(self) -> bytes:
         epoch = self.next_epoch
         self.next_epoch = epoch + 1
         return self.prefix + epoch.to_bytes(6)

@@ -1,0 +1,60 @@
+"""Drops the ended members of a large collection, if many have ended and many are left (S10).
+
+    the store asks for it ─▶ this node catches up with the other owners ─▶ transfer.py writes the rest, in staged parts
+
+A purge deletes members at all owners. So it must not rest on an expiry that a write has extended or removed elsewhere.
+
+Invariant: it judges expiry by a time at which it had not yet asked a majority of the owners for their changes.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from functools import partial
+
+from ringwise.core.peers.messages import NodeId
+from ringwise.core.replica.catch_up import CatchUp
+from ringwise.core.replica.shared_state import NodeProtocol, SharedState
+
+
+@dataclass(slots=True)
+class _Purge:
+    slot: int
+    rkey: bytes
+    wall_ms: int
+    unasked: list[NodeId]
+    answered: list[NodeId]
+
+
+class Purges(NodeProtocol):
+    """The purges of this node. If one fails, the store asks again at the next use of the key."""
+
+    def __init__(self, shared: SharedState, catch_up: CatchUp) -> None:
+        super().__init__(shared)
+        self._catch_up = catch_up
+        self._running: set[bytes] = set()  # row keys
+
+    def tick(self) -> None:
+        me = self._peers.me
+        for slot, rkey in self._store.take_unpurged():
+            if rkey not in self._running and self._topology.stores(me, slot):
+                self._running.add(rkey)
+                others = self._peers.up(self._topology.sets[self._topology.owner_set[slot]].writers)
+                self._go_on(_Purge(slot, rkey, self._now.slowest_ms, others, [me]))
+
+    def _go_on(self, purge: _Purge) -> None:
+        slot, rkey = purge.slot, purge.rkey
+        if purge.unasked:
+            owner = purge.unasked.pop()
+            bring = partial(self._catch_up.bring, owner, slot, rkey)
+            # Twice, because the first call may only join a question that was sent before the purge began.
+            bring(lambda _state: bring(partial(self._brought, purge, owner)))
+        elif self._topology.sets[self._topology.owner_set[slot]].is_majority(purge.answered):
+            self._catch_up.purge(slot, rkey, purge.wall_ms, lambda _state: self._running.remove(rkey))
+        else:
+            self._running.remove(rkey)
+
+    def _brought(self, purge: _Purge, owner: NodeId, state: bytes | None) -> None:
+        if state is not None:
+            purge.answered.append(owner)
+        self._go_on(purge)
