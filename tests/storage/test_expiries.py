@@ -12,6 +12,7 @@ from ringwise.core.data.keys import MEMORY, BucketIncarnation, first_incarnation
 from ringwise.core.data.merging.lifetime import lifetime
 from ringwise.core.data.merging.versions import Write
 from ringwise.storage.store import StoreConfig
+from ringwise.storage.summaries.expiries import Expiries
 
 TICK_MS = 50
 
@@ -87,3 +88,32 @@ def test_a_key_of_a_memory_bucket_that_lives_longer_than_the_index_looks_ahead()
         machine.wall_ms += 450
         machine.tick()
         assert not machine.overdue()
+
+
+@pytest.mark.found_a_bug  # seed 1572003 of --mixed
+def test_a_key_that_leaves_the_memory_while_others_are_read(monkeypatch):
+    machine, expiring = Watched(StoreConfig(sync_mode="off", cache_bytes=0)), Write(b"v", expiry_ms=NOW_MS + 2_900)
+    machine.write(b"cold", write=expiring)
+    machine.flush_memtable()
+    machine.open()
+    machine.store.watch_expiries(frozenset([bytes(2)]))
+    for _ in range(30):
+        machine.tick()
+    machine.write(b"warm", write=expiring)
+    machine.worker.drain()
+    judge, (slot, rkey), seen = Expiries._judge, machine.row(b"warm"), []
+
+    def judge_after_a_flush(*arguments):
+        if machine.wall_ms >= expiring.expiry_ms and not seen:
+            seen.extend(machine.store.peek_many([slot], [rkey]))
+            machine.flush_memtable()
+            machine.write(b"other")  # takes its place in the cache
+            machine.worker.drain()
+            seen.extend(machine.store.peek_many([slot], [rkey]))
+        judge(*arguments)
+
+    monkeypatch.setattr(Expiries, "_judge", judge_after_a_flush)
+    for _ in range(40):
+        machine.tick()
+    assert seen[0] and seen[1] is None
+    assert len(machine.found) == 2

@@ -114,7 +114,7 @@ class Expiries:
     def _read(self, rkeys: list[bytes], until_ms: int) -> dict[bytes, field_times.Expiries]:
         """In a worker: the expiries of these keys."""
         records = map(checked, read_each(self._engine, [storage_key(slot_of_row(rkey), rkey) for rkey in rkeys]))
-        return {rkey: _expiries_of(record, until_ms) for rkey, record in zip(rkeys, records, strict=True) if record}
+        return dict(zip(rkeys, (_expiries_of(each, until_ms) if each else _NONE for each in records), strict=True))
 
     def _judge(
         self, until_ms: int, then: ExpiredCallback, rkeys: list[bytes], on_disk: dict[bytes, field_times.Expiries]
@@ -122,7 +122,10 @@ class Expiries:
         """A record in memory is newer than what the worker has read."""
         expired = []
         for rkey, record in zip(rkeys, self._peek(list(map(slot_of_row, rkeys)), rkeys), strict=True):
-            last_ms, what, next_ms = on_disk.get(rkey, _NONE) if record is None else _expiries_of(record, until_ms)
+            if record is None and rkey not in on_disk:  # it has left the memory while the worker read the others
+                self._due.append(rkey)
+                continue
+            last_ms, what, next_ms = on_disk[rkey] if record is None else _expiries_of(record, until_ms)
             if last_ms:
                 expired.append((last_ms, rkey, what))
             if next_ms < NEVER:
