@@ -99,6 +99,8 @@ class WriteBatch(QuorumBatch[WriteRequest]):
     apart: int = field(init=False, default=_NO_CODE)  # the code of the batch that `open_apart` has made of it
     sent_again: frozenset[int] = field(init=False, default=frozenset())  # positions that later batches have (T4)
     greater_stamps: dict[int, int] = field(init=False, default_factory=dict)  # that owners know, by position (V5)
+    # Those of these SETs that an update may have found: the position, and the number of acknowledgements without such a stamp.
+    contested: tuple[tuple[int, int], ...] = field(init=False, default=())
     # Acknowledgements with such stamps that do not count yet, each with the positions of these writes.
     objections: tuple[tuple[WriteRequest, WriteReply, list[int]], ...] = field(init=False, default=())
     # Set when the batch is sent:

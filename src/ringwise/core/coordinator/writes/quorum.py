@@ -57,7 +57,7 @@ class WriteQuorum(NodeProtocol):
         self._linearizable, self._holder_of = linearizable, reservations.holder_of
         self._hints = hints
         self._fallbacks = fallbacks
-        self._shadowed_writes = ShadowedWrites(shared, batches)
+        self._shadowed_writes = ShadowedWrites(shared, batches, linearizable)
         self.relays = RelaySender(shared, self)
         self.unlogged: list[WriteBatch] = []  # the end of the turn takes them, and calls `count_logged` when it is time
         self.unsynced: list[WriteBatch] = []  # the same, for those that wait for the disk in every mode
@@ -276,7 +276,8 @@ class WriteQuorum(NodeProtocol):
         if shadowed:
             batch.objections += ((request, reply, [i for i in fresh if i in shadowed]),)
         self._count(batch, request.owner, [i for i in fresh if i not in shadowed])
-        if not (batch.blind and batch.is_healthy and {each.peer for each in batch.pending} - self._topology.distant):
+        voters = {each.peer for each in batch.pending}.difference(batch.replicas.distant and self._topology.distant)
+        if not (batch.blind and batch.is_healthy and voters):
             self._count_objections(batch, () if batch.is_healthy else self._contested(batch))
 
     def _count_objections(self, batch: WriteBatch, spared: Container[int] = ()) -> None:
@@ -286,6 +287,12 @@ class WriteQuorum(NodeProtocol):
             for at, stamp in reply.higher:
                 if (position := request.positions[at]) not in spared:
                     stamps[position] = max(stamp, stamps.get(position, 0))
+                    if (
+                        batch.blind
+                        and batch.need > 2
+                        and (at in reply.contested or self._holder_of(batch.rkeys[position]))
+                    ):
+                        batch.contested += ((position, batch.tally.acknowledged(position)),)
             if left := [i for i in positions if i in spared]:
                 batch.objections += ((request, reply, left),)
         for request, _, positions in objections:

@@ -9,6 +9,9 @@ more than half of the owners had answered.
 
 If a replacement has ended at a local majority, the greater stamp may be that of a later write, or of an earlier one in another
 data centre. A stamp does not tell which, so a SET that needs other data centres gets UNKNOWN.
+
+If W is above two, an update may have found the SET before W owners have acknowledged it. A second write would then take effect
+again. So while the key is reserved, the coordinator first waits for the updates that are under way.
 """
 
 from __future__ import annotations
@@ -16,24 +19,28 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from functools import partial
 
+from ringwise.core.consistency import LOCAL_QUORUM, STRONG
+from ringwise.core.coordinator.linearizable.keys import LinearizableKeys
 from ringwise.core.coordinator.writes.batch import IssuedWrite, WriteBatch, WriteBatches, WriteId
 from ringwise.core.data.collections.page_faults import PageUnreadable
-from ringwise.core.data.keys import BUCKET_BYTES
+from ringwise.core.data.keys import BUCKET_BYTES, BUCKET_NUMBER_BYTES, key_of
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.linearizable import is_linearizable
-from ringwise.core.data.record import Dot, Sibling
+from ringwise.core.data.record import Dot, Sibling, head_of
 from ringwise.core.errors import Failure, Flushed, UnknownOutcome
 from ringwise.core.hybrid_clock import stamp_above
+from ringwise.core.operations.table import READ_LATEST, Step
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
+from ringwise.core.sink import Then
 
 
 class ShadowedWrites(NodeProtocol):
     """Writes again what an earlier write would hide."""
 
-    def __init__(self, shared: SharedState, batches: WriteBatches) -> None:
+    def __init__(self, shared: SharedState, batches: WriteBatches, linearizable: LinearizableKeys) -> None:
         super().__init__(shared)
-        self._batches = batches
-        self._loading = 0  # SETs that wait for their record
+        self._batches, self._linearizable = batches, linearizable
+        self._loading = 0  # SETs that wait for their record, or for updates
         # Ended writes that a greater stamp can hide, in two generations.
         self._ended: dict[WriteId, IssuedWrite] = {}
         self._ended_before: dict[WriteId, IssuedWrite] = {}
@@ -47,9 +54,41 @@ class ShadowedWrites(NodeProtocol):
         if not (shadowed and batch.blind):
             return reached
         # Of two SETs of a key, the later one first, so that the earlier one finds it raised.
+        contested = dict(reversed(batch.contested))
         for i in reversed(shadowed):
-            self._write_again(batch, i)
+            if i in contested and i not in batch.by_fallback and not self._is_replaced(batch, i):
+                self._wait_for_updates(batch, i, 2 * contested[i] < len(batch.sets[i].owners))
+            else:
+                self._write_again(batch, i)
         return [i for i in reached if i not in batch.greater_stamps]
+
+    def _is_replaced(self, batch: WriteBatch, position: int) -> bool:
+        local = self._store.find(batch.slots[position], batch.rkeys[position])
+        return bool(local and versions.is_replaced(batch.records[position], local))
+
+    def _wait_for_updates(self, batch: WriteBatch, position: int, may_be_earlier: bool) -> None:
+        """`may_be_earlier`: a majority may have had the greater stamp before the SET began."""
+        rkey, greater_stamp = batch.rkeys[position], batch.greater_stamps[position]
+        if (bucket := self._buckets.get(int.from_bytes(rkey[:BUCKET_NUMBER_BYTES]))) is None:
+            self._fail(batch, position, Flushed())
+            return
+
+        def go_on(latest: bytes) -> None:
+            # An update that has replaced both may have found either one.
+            is_alive = any(each.stamp == greater_stamp for each in versions.values(head_of(latest)))
+            if may_be_earlier and not is_alive and self._is_replaced(batch, position):
+                self._lost(batch, position, Failure("an update has replaced it, together with a write that hid it"))
+            elif self._now.now_ms > batch.started_ms + self._timeout_ms:  # R1: another owner may have got it by now
+                self._lost(batch, position, Failure("another write hides it, and updates have held the key too long"))
+            else:
+                self._loaded(batch, position)
+
+        self._loading += 1
+        level, sink = (
+            LOCAL_QUORUM if batch.replicas.distant else STRONG,
+            Then(go_on, partial(self._lost, batch, position)),
+        )
+        self._linearizable.run(key_of(rkey), Step(READ_LATEST), level, sink, 0, bucket)
 
     def _write_again(self, batch: WriteBatch, position: int) -> None:
         try:
