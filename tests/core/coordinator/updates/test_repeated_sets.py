@@ -12,9 +12,9 @@ from ringwise.core.cluster.document import BucketRules
 
 
 @pytest.mark.found_a_bug  # seed 1595078 of --races
-@pytest.mark.parametrize("is_hidden_at_all", [False, True])
+@pytest.mark.parametrize(("is_hidden_at_all", "before"), [(False, ""), (True, ""), (True, "SET k replaced; ")])
 @pytest.mark.parametrize("datacenters", ["xxxx", "xxxxx", "xxyy", "xxyyy"])
-def test_a_set_that_an_update_has_found_is_not_written_again(datacenters, is_hidden_at_all, monkeypatch):
+def test_a_set_that_an_update_has_found_is_not_written_again(datacenters, is_hidden_at_all, before, monkeypatch):
     """The SET of a reaches only b, which shares it. After each round trip of b in turn, a second SET hides it at the others."""
     n = len(datacenters)
     monkeypatch.setattr(nodes, "first_document", partial(nodes.first_document, buckets=[BucketRules(n=n)]))
@@ -27,7 +27,7 @@ def test_a_set_that_an_update_has_found_is_not_written_again(datacenters, is_hid
             lines = [
                 ("a>", "RW.AT quorum SET k old"),
                 ("hold", f"a>{others}"),
-                ("a>", "RW.AT quorum SET k first"),
+                ("a>", f"RW.CONSISTENCY quorum; {before}SET k first"),
                 ("hold", "b>*"),
             ]
             for line in *lines, ("b>", "RW.AT quorum GETSET k step"):

@@ -56,7 +56,7 @@ class ShadowedWrites(NodeProtocol):
         # Of two SETs of a key, the later one first, so that the earlier one finds it raised.
         contested = dict(reversed(batch.contested))
         for i in reversed(shadowed):
-            if i in contested and i not in batch.by_fallback and not self._is_replaced(batch, i):
+            if i in contested and i not in batch.by_fallback and self._has_value_to_raise(batch, i):
                 self._wait_for_updates(batch, i, 2 * contested[i] < len(batch.sets[i].owners))
             else:
                 self._write_again(batch, i)
@@ -65,6 +65,14 @@ class ShadowedWrites(NodeProtocol):
     def _is_replaced(self, batch: WriteBatch, position: int) -> bool:
         local = self._store.find(batch.slots[position], batch.rkeys[position])
         return bool(local and versions.is_replaced(batch.records[position], local))
+
+    def _has_value_to_raise(self, batch: WriteBatch, position: int) -> bool:
+        """Its own, or that of a replacement."""
+        rkey, version = batch.rkeys[position], versions.newest(batch.records[position])
+        local = self._store.find(batch.slots[position], rkey)
+        if not (local and version and self._is_replaced(batch, position)):
+            return True
+        return find_replacement(head_of(local), version, partial(self._find_write, batch, rkey)) is not None
 
     def _wait_for_updates(self, batch: WriteBatch, position: int, may_be_earlier: bool) -> None:
         """`may_be_earlier`: a majority may have had the greater stamp before the SET began."""
@@ -84,10 +92,9 @@ class ShadowedWrites(NodeProtocol):
                 self._loaded(batch, position)
 
         self._loading += 1
-        level, sink = (
-            LOCAL_QUORUM if batch.replicas.distant else STRONG,
-            Then(go_on, partial(self._lost, batch, position)),
-        )
+        self.remember(batch, [position])
+        level = LOCAL_QUORUM if batch.replicas.distant else STRONG
+        sink = Then(go_on, partial(self._lost, batch, position))
         self._linearizable.run(key_of(rkey), Step(READ_LATEST), level, sink, 0, bucket)
 
     def _write_again(self, batch: WriteBatch, position: int) -> None:
