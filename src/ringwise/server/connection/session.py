@@ -16,7 +16,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Container
-from functools import lru_cache, partial
+from functools import partial
 
 from ringwise.core.errors import Failure
 from ringwise.core.peers.kept_replies import Source
@@ -64,12 +64,6 @@ _COMMAND_UNITS_MS = {b"SETEX": 1000, b"setex": 1000, b"PSETEX": 1, b"psetex": 1}
 _SETS: list[Container[bytes]] = [(), (), (), _SET, _COMMAND_UNITS_MS, _SET]  # their names, by the number of words
 
 
-@lru_cache(maxsize=256)
-def _positive_number(text: bytes) -> int:
-    """0 for any other text, or with a zero in front. Most programs use only a few lifetimes."""
-    return int(text) if text.isdigit() and text >= b"1" else 0
-
-
 def _expiring_set(arguments: Request, wall_ms: int) -> tuple[bytes, bytes, bytes, int]:
     """Name, key, value and expiry of `SET key value EX time` and its kin. The expiry is -1 for anything else. HOT"""
     if len(arguments) == 5:
@@ -78,8 +72,8 @@ def _expiring_set(arguments: Request, wall_ms: int) -> tuple[bytes, bytes, bytes
     else:
         name, key, time, value = arguments
         unit_ms = _COMMAND_UNITS_MS.get(name)
-    if unit_ms and len(time) < 13 and (units := _positive_number(time)):
-        return name, key, value, wall_ms + units * unit_ms
+    if unit_ms and time.isdigit() and len(time) < 13 and time >= b"1":  # no zero, and none in front
+        return name, key, value, wall_ms + int(time) * unit_ms
     return name, key, value, -1
 
 
