@@ -4,7 +4,7 @@
 
 A purge deletes members at all owners. So it must not rest on an expiry that a write has extended or removed elsewhere.
 
-Invariant: it judges expiry by a time at which it had not yet asked a majority of the owners for their changes.
+Invariant: a purge first fixes the time by which it judges expiry, and then gets the changes of a majority of the owners.
 """
 
 from __future__ import annotations

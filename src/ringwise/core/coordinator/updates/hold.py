@@ -51,7 +51,7 @@ class Waiting(Struct, eq=False):
     decides: bool  # as its step says, or because it is linearizable
     asked: Level  # by its client, or by a condition. At `linearizable`, it marks the keys that it changes
     outcome: Outcome | Failure = b""  # of its last run
-    was_queued: bool = False  # for long, behind another holder
+    was_queued: bool = False  # its hold has waited for another holder, so its deadline is later
 
     def answer(self) -> None:
         """With its outcome. HOT"""

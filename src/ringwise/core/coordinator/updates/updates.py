@@ -593,8 +593,7 @@ class Updates(NodeProtocol):
             since_ms, timeout_ms = waiting.arrived_ms, float(self._config.request_timeout_ms)
         else:
             since_ms, timeout_ms = self._long_steps.since_ms(slot, waiting.arrived_ms), self._timeout_ms
-        if (
-            waiting.was_queued and not waiting.sink.is_forwarded()
-        ):  # a holder may have renewed its grant, and then stopped
+        # The holder may have renewed its reservation after this step arrived, and then stopped.
+        if waiting.was_queued and not waiting.sink.is_forwarded():
             since_ms = max(since_ms, waiting.arrived_ms + timeout_ms)
         return since_ms + DEADLINE_TIMEOUTS * timeout_ms <= self._now.now_ms

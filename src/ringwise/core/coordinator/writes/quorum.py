@@ -276,7 +276,9 @@ class WriteQuorum(NodeProtocol):
         if shadowed:
             batch.objections += ((request, reply, [i for i in fresh if i in shadowed]),)
         self._count(batch, request.owner, [i for i in fresh if i not in shadowed])
-        voters = {each.peer for each in batch.pending}.difference(batch.replicas.distant and self._topology.distant)
+        voters = {each.peer for each in batch.pending}
+        if batch.replicas.distant:  # a local level
+            voters -= self._topology.distant
         if not (batch.blind and batch.is_healthy and voters):
             self._count_objections(batch, () if batch.is_healthy else self._contested(batch))
 

@@ -53,8 +53,8 @@ class ShadowedWrites(NodeProtocol):
             self.remember(batch, reached if batch.below_majority else shadowed)
         if not (shadowed and batch.blind):
             return reached
+        contested = dict(reversed(batch.contested))  # only the first count of a position has no objection in it
         # Of two SETs of a key, the later one first, so that the earlier one finds it raised.
-        contested = dict(reversed(batch.contested))
         for i in reversed(shadowed):
             if i in contested and i not in batch.by_fallback and self._has_value_to_raise(batch, i):
                 self._wait_for_updates(batch, i, 2 * contested[i] < len(batch.sets[i].owners))
@@ -67,7 +67,7 @@ class ShadowedWrites(NodeProtocol):
         return bool(local and versions.is_replaced(batch.records[position], local))
 
     def _has_value_to_raise(self, batch: WriteBatch, position: int) -> bool:
-        """Its own, or that of a replacement."""
+        """Whether the SET, or a write that has replaced it, may have to be written again."""
         rkey, version = batch.rkeys[position], versions.newest(batch.records[position])
         local = self._store.find(batch.slots[position], rkey)
         if not (local and version and self._is_replaced(batch, position)):
