@@ -43,14 +43,22 @@ class Race(Day):
     def __init__(self, seed, kind, end, before, after, level="quorum"):
         super().__init__(seed=seed, memtable_bytes=10_000, cache_bytes=5_000, repairs=True, hints=bool(seed % 2))
         self.adding, self.reading = TYPES[kind]
+        self.added = set()
         first, second, _ = self.machines
         self.add(first, "first", 1, "all")
         self.cut_off(second)
         self.add(second, "before", before, "one")
         self.wait(3_000)
         assert self.call(first, "RW.AT", level, *end.split()) == 1
+        self.after_the_end()
         self.wait(3_000)
         self.left = self.add(second, "after", after, "one")
+        self.heal()
+
+    def after_the_end(self):
+        """For further faults."""
+
+    def heal(self):
         Nemesis(self.cluster, self.rng, False, ()).mend()
 
     def add(self, machine, prefix, count, level):
@@ -58,6 +66,7 @@ class Race(Day):
         for name in names:
             reply = self.call(machine, "RW.AT", level, *self.adding.format(name).split())
             assert isinstance(reply, int | bytes), reply
+            self.added.add(name.encode())
             self.wait(30)
         return {name.encode() for name in names}
 
@@ -106,35 +115,31 @@ def test_a_purge_that_a_power_cut_interrupts_begins_again(seed, monkeypatch):
     race.check()
 
 
-@pytest.mark.parametrize("is_answered", [True, False])
-def test_an_owner_that_has_missed_a_persist_purges_nothing(is_answered, monkeypatch):
-    day = Day(seed=1, memtable_bytes=10_000, cache_bytes=5_000, repairs=False, hints=False)
-    first, second, stale = day.machines
-    heal = Nemesis(day.cluster, day.rng, False, ()).mend
+@pytest.mark.parametrize("kind", ["set", "leaderboard"])
+def test_a_del_is_purged_while_an_owner_is_away(kind):
+    race = Race(1, kind, "DEL k", FEW, MANY)
+    first, _, away = race.machines
+    race.cut_off(away)
+    assert race.read(first, "quorum") == race.left
 
-    def add(machine, level, numbers):
-        for number in numbers:
-            assert day.call(machine, "RW.AT", level, "SADD", "k", number) == 1
-            day.wait(30)
 
-    add(first, "all", range(MANY))
-    assert day.call(first, "RW.AT", "all", "PEXPIRE", "k", 3_000) == 1
-    day.cut_off(stale)
-    day.wait(500)
-    assert day.call(first, "PERSIST", "k") == 1
-    day.wait(5_000)
-    # The later members reach it as deltas. They are too few to make it ask for the change that it lacks.
-    heal()
-    day.until(lambda: first.node.is_up(stale.node.id) and stale.node.is_up(first.node.id))
-    add(first, "quorum", range(MANY, 2 * MANY))
-    if not is_answered:
-        day.cut_off(stale)
-    bucket = stale.node.bucket
-    wanted = [[(bucket.slot_of(b"k"), bucket.row_key(b"k"))]]
-    monkeypatch.setattr(stale.node.store, "take_unpurged", lambda: wanted.pop() if wanted else [])
-    monkeypatch.setattr(sifting, "may_have_two_large_sides", lambda *_: True)  # as if it had not sifted each delta
-    day.wait(3_000)
-    assert not wanted
-    heal()
-    day.wait(3_000)
-    assert [day.call(each, "RW.AT", "all", "SCARD", "k") for each in (stale, second)] == [2 * MANY] * 2
+@pytest.mark.parametrize("seed", [1, 2])
+@pytest.mark.parametrize("kind", ["set", "leaderboard"])
+def test_an_expiry_is_not_purged_while_an_owner_that_is_away_has_removed_it(seed, kind):
+    class Persisted(Race):
+        def after_the_end(self):
+            self.wait(500)
+            self.cut_off(self.machines[2])
+            assert self.call(self.machines[2], "RW.AT", "one", "PERSIST", "k") == 1
+
+    race = Persisted(seed, kind, "PEXPIRE k 2000", FEW, MANY)
+    first, _, away = race.machines
+    race.cut_off(away)
+    replies = []
+    for _ in range(20):
+        race.wait(500)
+        replies.append(race.call(first, *race.reading.split()))
+    race.heal()
+    race.left = race.added
+    race.check()
+    assert "TRYAGAIN" in str(replies[-1])

@@ -4,11 +4,13 @@
 
 A purge deletes members at all owners. So it must not rest on an expiry that a write has extended or removed elsewhere.
 
-Invariant: a purge first fixes the time by which it judges expiry, and then gets the changes of a majority of the owners.
+Invariant: a purge first fixes the time by which it judges expiry, and then gets the changes of all owners, since one may have
+acknowledged such a write alone. If an owner does not answer, it drops only what a DEL has ended.
 """
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import partial
 
@@ -39,7 +41,7 @@ class Purges(NodeProtocol):
         for slot, rkey in self._store.take_unpurged():
             if rkey not in self._running and self._topology.stores(me, slot):
                 self._running.add(rkey)
-                others = self._peers.up(self._topology.sets[self._topology.owner_set[slot]].writers)
+                others = self._peers.up(self._writers(slot))
                 self._go_on(_Purge(slot, rkey, self._now.slowest_ms, others, [me]))
 
     def _go_on(self, purge: _Purge) -> None:
@@ -49,10 +51,14 @@ class Purges(NodeProtocol):
             bring = partial(self._catch_up.bring, owner, slot, rkey)
             # Twice, because the first call may only join a question that was sent before the purge began.
             bring(lambda _state: bring(partial(self._brought, purge, owner)))
-        elif self._topology.sets[self._topology.owner_set[slot]].is_majority(purge.answered):
-            self._catch_up.purge(slot, rkey, purge.wall_ms, lambda _state: self._running.remove(rkey))
         else:
-            self._running.remove(rkey)
+            knows_all = all(owner in purge.answered for owner in self._writers(slot))
+            self._catch_up.purge(
+                slot, rkey, purge.wall_ms if knows_all else 0, lambda _state: self._running.remove(rkey)
+            )
+
+    def _writers(self, slot: int) -> Sequence[NodeId]:
+        return self._topology.sets[self._topology.owner_set[slot]].writers
 
     def _brought(self, purge: _Purge, owner: NodeId, state: bytes | None) -> None:
         if state is not None:

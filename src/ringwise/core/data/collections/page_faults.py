@@ -54,9 +54,11 @@ class Unpurged(PageUnreadable):
     """The pages are intact, but cannot be shown in bounded memory until the node has dropped the ended members (S10)."""
 
     def __init__(self, head_key: bytes, has_members: Callable[[], bool]) -> None:
-        super().__init__(
-            "the members that a concurrent DEL or expiry has ended are being removed; try again", head_key, False
+        message = (
+            "the members that a concurrent DEL or expiry has ended are being removed, which needs all owners after an expiry; "
+            "try again"
         )
+        super().__init__(message, head_key, False)
         self.has_members = has_members  # False if a sample shows none
 
     @property
