@@ -8,6 +8,7 @@
     repair    an owner misses 100 changes of the leaderboard, half of them removals. The others keep no hints, and restart, so
               that they remember no revisions. All bytes on the loopback count, so the machine has to be quiet
     race      one owner alone adds 400,000 players to a second leaderboard. Halfway through, it expires at another owner
+    types     one owner alone makes a key a list of 200 MB, and another one makes it a leaderboard of 400,000 players
     join      a fourth node copies all collections
     backup    `ringwise backup`
     restore   `ringwise restore`, into three new nodes
@@ -46,12 +47,13 @@ from ringwise.core.cluster.ring import slot_of
 
 OPTIONS = "--memtable-mb=16", "--cache-mb=32", "--membership=lan"
 WITHOUT_HINTS = "env", "RINGWISE_SERVE_HINTS_MAX=0"
-PHASES = "kill", "copy", "repair", "race", "join", "backup", "restore"
+PHASES = "kill", "copy", "repair", "race", "types", "join", "backup", "restore"
 LIMITS = {"peak_mb": 300, "command_mb": 300, "start_s": 10, "slowest_ms": 250, "traffic_mb": 5}
 PLAYERS, INCREMENTS, MISSED = 5_000_000, 5_000, 100
 BYTES, JOB_BYTES, EVENT_BYTES = 10**9, 1_000, 4_000
 PLAYERS_AT_ONCE, JOBS_AT_ONCE, EVENTS_AT_ONCE = 500, 250, 64
 RACED_SHARE = 0.08  # of the players
+HIDDEN_SHARE = 0.2  # of the list
 SAMPLES = 50
 PHASE_S_MAX = 1800.0
 LOOK_S = 0.05
@@ -129,9 +131,12 @@ class Queue:
     def __init__(self, share: float) -> None:
         self.size = max(1, int(BYTES * share) // JOB_BYTES)
 
+    def additions(self, key: str) -> Iterator[Sequence[Any]]:
+        for part in ranges(self.size, JOBS_AT_ONCE):
+            yield "RPUSH", key, *(value_of(at, JOB_BYTES) for at in part)
+
     def load(self, port: int) -> None:
-        parts = ranges(self.size, JOBS_AT_ONCE)
-        send(port, (("RPUSH", self.key, *(value_of(at, JOB_BYTES) for at in part)) for part in parts))
+        send(port, self.additions(self.key))
 
     def compare(self, client: Any) -> Iterator[tuple[object, object]]:
         yield client.llen(self.key), self.size
@@ -191,8 +196,8 @@ def stand_by(port: int, stop: Event, writes: bool) -> tuple[int, list[str]]:
 class Run:
     """Each phase is a method."""
 
-    def __init__(self, trial: Trial, collections: list[Any]) -> None:
-        self.trial, self.collections = trial, collections
+    def __init__(self, trial: Trial, collections: list[Any], share: float) -> None:
+        self.trial, self.collections, self.share = trial, collections, share
         self.nodes = servers.serve(trial, trial.directory / "old", *OPTIONS)
 
     @contextmanager
@@ -278,17 +283,9 @@ class Run:
             return
         (*others, alone), raced = self.nodes, Leaderboard(RACED_SHARE * board.size / PLAYERS)
         half = raced.size // 2
-
-        def send_apart(only: Node, commands: Iterable[Sequence[Any]]) -> None:
-            for node in self.nodes:
-                node.stop()
-            only.start(WITHOUT_HINTS)
-            self._await(only.answers, f"{only.name} starts")
-            send(only.port, (("RW.AT", "one", *command) for command in commands))
-
-        send_apart(alone, raced.additions("raced", range(half)))
-        send_apart(others[0], [("ZADD", "raced", 0, "first"), ("PEXPIRE", "raced", 1)])
-        send_apart(alone, raced.additions("raced", range(half, raced.size)))
+        self._send_apart(alone, raced.additions("raced", range(half)))
+        self._send_apart(others[0], [("ZADD", "raced", 0, "first"), ("PEXPIRE", "raced", 1)])
+        self._send_apart(alone, raced.additions("raced", range(half, raced.size)))
         self._start(others)
         with self.measured("race"):
             self._await(partial(self._is_repaired, alone, "raced"), "the copies are equal")
@@ -297,6 +294,21 @@ class Run:
                 with connect(node.port) as client:
                     found = client.execute_command("RW.AT", "one", "ZCARD", "raced")
                 self.trial.expect(found == raced.size - half, f"{node.name} has {found} players after the race")
+
+    def types(self) -> None:
+        (*others, alone), key = self.nodes, "two types"
+        hidden, shown = Queue(HIDDEN_SHARE * self.share), Leaderboard(RACED_SHARE * self.share)
+        self._send_apart(others[0], hidden.additions(key))
+        self._send_apart(alone, shown.additions(key, range(shown.size)))
+        self._start(others)
+        for added, name in enumerate(("two types", "the write that ends one")):
+            with self.measured(name):
+                send(alone.port, [("ZADD", key, 0, "next")] * added)
+                for node in self.nodes:
+                    self._await(partial(self._is_repaired, node, key), "the copies are equal")
+                    with connect(node.port) as client:
+                        found = client.execute_command("RW.AT", "one", "ZCARD", key)
+                    self.trial.expect(found == shown.size + added, f"{name}: {node.name} has {found} players")
 
     def join(self) -> None:
         port, directory = servers.free_ports([0, 1, 2, 3]), self.trial.directory / "old"
@@ -334,6 +346,13 @@ class Run:
         with self.measured("restore", writes=False) as figures:
             figures["command_mb"] = self._command("restore")
             self.verify("restore", "one")
+
+    def _send_apart(self, only: Node, commands: Iterable[Sequence[Any]]) -> None:
+        for node in self.nodes:
+            node.stop()
+        only.start(WITHOUT_HINTS)
+        self._await(only.answers, f"{only.name} starts")
+        send(only.port, (("RW.AT", "one", *command) for command in commands))
 
     def _command(self, action: str) -> int:
         """Returns its peak of memory."""
@@ -377,7 +396,7 @@ def check(trial: Trial, share: float, types: Sequence[str], phases: Sequence[str
         raise BenchmarkError("--share must be above 0, and at most 100")
     if "restore" in phases and "backup" not in phases:
         raise BenchmarkError("the phase restore needs the phase backup")
-    run = Run(trial, [TYPES[name](share) for name in types])
+    run = Run(trial, [TYPES[name](share) for name in types], share)
     run.load()
     for phase in PHASES:
         if phase in phases:

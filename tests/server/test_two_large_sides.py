@@ -10,7 +10,7 @@ from tests.server.racing import Grouped
 
 from ringwise.core import slices
 from ringwise.core.data.collections import deltas, sifting
-from ringwise.core.data.collections.indexed_collection import Totals
+from ringwise.core.data.collections.totals import Totals
 from ringwise.core.data.merging import long_join, versions
 from ringwise.core.data.merging.validation import is_state
 from ringwise.core.replica.catch_up import CatchUp

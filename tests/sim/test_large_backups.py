@@ -13,6 +13,7 @@ from ringwise.core.data.keys import key_of
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.linearizable import is_linearizable
 from ringwise.core.data.record import encoded
+from ringwise.core.data.types.or_map import SORTED
 from ringwise.core.replica import restore, restored_parts
 from ringwise.sim import backups
 from ringwise.sim.scenario import Scenario
@@ -70,6 +71,7 @@ def diverge(day):
             ("ZINCRBY", "zset", 500, 2),
             ("RPUSH", "list", *NAMES),
             ("XADD", "stream", "*", "side", side),
+            (["HSET", "ZADD"][side], "two types", *PAIRS),
         ):
             assert not isinstance(reply := day.call(machine, "RW.AT", "one", *words), Exception), reply
     assert day.call(day.machines[1], "HSET", "register", "last", 1) == 1
@@ -100,9 +102,13 @@ def test_copies_that_differ_are_joined_and_restored_without_being_read_whole(day
             if state := collection_in(record):
                 assert encoded(record) == encoded(reduce(versions.copy_merge, copies[key]))
                 anew = collection_in(indexed_if_large(encoded(record)))
-                assert all(hash_of(a.root) == hash_of(b.root) for a, b in zip(state.trees, anew.trees, strict=False))
+                if sorted_set := anew.by_type.get(SORTED.entry):
+                    sorted_set.in_order()
+                assert all(hash_of(a.root) == hash_of(b.root) for a, b in zip(state.trees, anew.trees, strict=True))
+                assert state.totals.first_expiry_ms == anew.totals.first_expiry_ms
+                assert state.totals.last_expiry_ms == anew.totals.last_expiry_ms
                 found.append((key_of(rkey).decode(), is_linearizable(record), len(state.trees)))
-    trees = {"set": 2, "hash": 3, "zset": 3, "list": 2, "stream": 3, "register": 2}
+    trees = {"set": 2, "hash": 3, "zset": 3, "list": 2, "stream": 3, "register": 2, "two types": 6}
     assert sorted(found) == sorted(3 * [(key, key == "register", count) for key, count in trees.items()])
 
 

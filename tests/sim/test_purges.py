@@ -1,9 +1,12 @@
 """S10: one side of a partition ends a collection, while the other adds many members, both before and afterwards."""
 
+from itertools import permutations
+
 import pytest
 from tests.sim.day import KEYS, Day
 
-from ringwise.core.data.collections import collection_sync, ended_members, sifting
+from ringwise.core.data.collections import collection_sync, differences, ended_members, sifting
+from ringwise.core.data.collections.indexed_collection import IndexedCollection
 from ringwise.core.data.merging import lifetime, long_join
 from ringwise.sim.nemesis import Nemesis
 from ringwise.sim.small_ring import small_ring
@@ -143,3 +146,51 @@ def test_an_expiry_is_not_purged_while_an_owner_that_is_away_has_removed_it(seed
     race.left = race.added
     race.check()
     assert "TRYAGAIN" in str(replies[-1])
+
+
+class TwoTypes(Race):
+    """Each side of a partition gives the key another type."""
+
+    def __init__(self, seed, hidden, shown):
+        Day.__init__(self, seed=seed, memtable_bytes=10_000, cache_bytes=5_000, repairs=True, hints=bool(seed % 2))
+        self.added = set()
+        self.cut_off(self.machines[1])
+        for machine, kind, count in zip(self.machines, (hidden, shown), self.rng.sample([FEW, MANY], 2), strict=False):
+            self.adding, self.reading = TYPES[kind]
+            self.left = self.add(machine, kind, count, "one")
+            self.wait(3_000)
+        self.heal()
+
+    def types(self):
+        bucket = self.machines[0].node.bucket
+        found = [each.node.store.find(bucket.slot_of(b"k"), bucket.row_key(b"k")) for each in self.machines]
+        return {len(each.by_type) for each in found if each}
+
+
+@pytest.mark.parametrize(("seed", "kinds"), list(enumerate(permutations(TYPES, 2))))
+def test_two_types_stay_in_pages_until_a_write_ends_the_hidden_one(seed, kinds, monkeypatch):
+    monkeypatch.setattr("ringwise.core.data.collections.indexed_collection.OTHERS_MAX", 5)
+    race = TwoTypes(seed, *kinds)
+
+    def versions(state, versions=IndexedCollection.versions):
+        assert state.rows.size < FEW, "a collection is read whole"
+        return versions(state)
+
+    monkeypatch.setattr(IndexedCollection, "versions", versions)
+    monkeypatch.setattr(differences, "difference", lambda *_: pytest.fail("a delta names all hidden members"))
+    race.wait(5_000)
+    race.settle()
+    for machine in race.machines:
+        assert race.read(machine, "all") == race.left
+        assert "WRONGTYPE" in str(race.call(machine, *TYPES[kinds[0]][1].split()))
+        assert race.types() == {2}
+        machine.crash(power=False)
+        machine.start()
+        race.wait(1_000)
+    for _ in range(20):
+        if "TRYAGAIN" not in str(race.call(race.machines[2], *race.adding.format("next").split())):
+            break
+        race.wait(100)
+    race.left.add(b"next")
+    race.check()
+    assert race.types() == {1}

@@ -216,9 +216,12 @@ class Store(Records, StoreLog):
         self._collections.judge_faults()
         return storage_key(slot, rkey) in self._lost and rkey not in self.tables[slot]
 
-    def take_unpurged(self) -> list[tuple[int, bytes]]:
-        keys = self._unpurged
-        return [split_storage_key(keys.popleft()) for _ in range(len(keys))] if keys else []
+    def take_unpurged(self) -> list[tuple[int, bytes, Collection[str]]]:
+        taken = []
+        while self._unpurged:
+            key, hidden = self._unpurged.popleft()
+            taken.append((*split_storage_key(key), hidden))
+        return taken
 
     def scrub(self, wall_ms: int) -> list[tuple[int, bytes]]:
         """Tells the scrub the time, and returns the damaged rows that other owners have to repair (S4)."""

@@ -1,6 +1,7 @@
 """An owner takes the parts of a large collection only if they are what a node would have stored (S8)."""
 
 import pytest
+from tests.core.replica.restoring import assembled
 from tests.core.tombstones.deletions import ROW
 
 from ringwise.core.data.collections.indexed_collection import index_state, with_trees
@@ -26,13 +27,6 @@ def board(seen=30, first_score=1.0):
     state = index_state(Record([(ACTOR, seen)], [], siblings), [(ACTOR, 3)])
     state.in_order()
     return state
-
-
-def assembled(parts):
-    assembly = None
-    for part in parts:
-        assembly, _ = restore._checked(bytearray(part), assembly)
-    return assembly.record()
 
 
 def test_the_whole_record_of_an_earlier_release_goes_in_parts():

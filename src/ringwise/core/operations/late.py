@@ -16,13 +16,15 @@ from msgspec import structs
 from ringwise.core.data import record as records
 from ringwise.core.data.causal_context import DotSet
 from ringwise.core.data.collections import indexed_collection
+from ringwise.core.data.collections.bodies import with_types
 from ringwise.core.data.collections.ended_members import Ended, without
 from ringwise.core.data.collections.head import is_inline
-from ringwise.core.data.collections.indexed_collection import as_indexed
+from ringwise.core.data.collections.indexed_collection import as_indexed, type_of
 from ringwise.core.data.collections.sifting import all_versions
+from ringwise.core.data.collections.totals import Totals
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.linearizable import has_mark, is_set_aside
-from ringwise.core.data.record import Sibling
+from ringwise.core.data.record import Sibling, is_row
 from ringwise.core.data.types.counter import CONTRIBUTION, EXPIRY, age_key, base_tag, is_value, newest_of, register_of
 from ringwise.core.data.types.or_set import MARK
 from ringwise.core.errors import Flushed
@@ -56,14 +58,15 @@ def _with_late_in_pages(state: bytes, late: bytes) -> bytes:
 
     def is_in_late(version: Sibling) -> bool:
         theirs = records.unpack(late).siblings if in_late is None else in_late.versions()
-        if large is not None and large.is_of_member(version):
-            return any(large.is_of_member(each) and large.has_version(each) for each in theirs)
+        if large is not None and is_row(version):
+            return any(type_of(each) == type_of(version) and large.has_version(each) for each in theirs)
         return version in theirs if in_late is None else in_late.has_version(version)
 
     kept = _kept(some, agreed, versions.seen_dots(state), is_in_late)
-    if large is not None and any(map(large.is_of_member, kept)):
-        others = [each for each in kept if not large.is_of_member(each)]
-        return large if kept == some else indexed_collection.with_others(large, others)
+    roles = {type_of(each) for each in kept if is_row(each)}
+    if large is not None and roles and (left := as_indexed(with_types(large, roles))) is not None:
+        others = [each for each in kept if not is_row(each)]
+        return large if kept == some else indexed_collection.with_others(left, others)
     return indexed_collection.encode(
         structs.replace(records.unpack(merged), siblings=kept) if large is None else large.with_siblings(kept)
     )
@@ -71,15 +74,14 @@ def _with_late_in_pages(state: bytes, late: bytes) -> bytes:
 
 def _hash_of_versions(record: bytes) -> int:
     large = as_indexed(record)
-    return (
-        indexed_collection.Totals().after(records.unpack(record).siblings, ()) if large is None else large.totals
-    ).hash
+    return (Totals().after(records.unpack(record).siblings, ()) if large is None else large.totals).hash
 
 
 def _with_one_member(record: bytes, is_newest: bool) -> list[Sibling]:
     if (large := as_indexed(record)) is None or not large.rows.size:
         return list(versions.living_versions(record))
-    return [*large.others, max(all_versions(large) if is_newest else large.any_row()[1], key=age_key)]
+    members = (all_versions(each) if is_newest else each.any_row()[1] for each in large.by_type.values())
+    return [*large.others, *(max(each, key=age_key) for each in members)]
 
 
 def _kept(

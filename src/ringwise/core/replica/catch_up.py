@@ -14,7 +14,7 @@ Invariant: a merged state is in the log in the same turn as in the memtable.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from dataclasses import dataclass, field
 from functools import partial
 
@@ -140,9 +140,9 @@ class CatchUp(NodeProtocol):
         """As `bring`, for a record that has come whole. Hints, repairs and reads that bring the same one share the work."""
         self._rewrite(record[:CHECKSUM_BYTES], slot, rkey, lambda transfer: transfer.join_whole(record), then)
 
-    def purge(self, slot: int, rkey: bytes, wall_ms: int, then: Callback) -> None:
-        """Drops the members that have ended by that time (purges.py)."""
-        self._rewrite(b"", slot, rkey, lambda transfer: transfer.purge(wall_ms), then)
+    def purge(self, slot: int, rkey: bytes, wall_ms: int, hidden: Collection[str], then: Callback) -> None:
+        """Drops the members that have ended by that time, or those of hidden types (purges.py)."""
+        self._rewrite(b"", slot, rkey, lambda transfer: transfer.purge(wall_ms, hidden), then)
 
     def _rewrite(
         self, name: bytes, slot: int, rkey: bytes, work: Callable[[Transfer], Work[Transferred]], then: Callback

@@ -2,6 +2,8 @@
 
     the store asks for it ─▶ this node catches up with the other owners ─▶ transfer.py writes the rest, in staged parts
 
+It also drops a large collection that one of another type hides, ahead of the write that would replace it.
+
 A purge deletes members at all owners. So it must not rest on an expiry that a write has extended or removed elsewhere.
 
 Invariant: a purge first fixes the time by which it judges expiry, and then gets the changes of all owners, since one may have
@@ -10,7 +12,7 @@ acknowledged such a write alone. If an owner does not answer, it drops only what
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from functools import partial
 
@@ -24,6 +26,7 @@ class _Purge:
     slot: int
     rkey: bytes
     wall_ms: int
+    hidden: Collection[str]
     unasked: list[NodeId]
     answered: list[NodeId]
 
@@ -38,11 +41,11 @@ class Purges(NodeProtocol):
 
     def tick(self) -> None:
         me = self._peers.me
-        for slot, rkey in self._store.take_unpurged():
+        for slot, rkey, hidden in self._store.take_unpurged():
             if rkey not in self._running and self._topology.stores(me, slot):
                 self._running.add(rkey)
                 others = self._peers.up(self._writers(slot))
-                self._go_on(_Purge(slot, rkey, self._now.slowest_ms, others, [me]))
+                self._go_on(_Purge(slot, rkey, self._now.slowest_ms, hidden, others, [me]))
 
     def _go_on(self, purge: _Purge) -> None:
         slot, rkey = purge.slot, purge.rkey
@@ -54,7 +57,7 @@ class Purges(NodeProtocol):
         else:
             knows_all = all(owner in purge.answered for owner in self._writers(slot))
             self._catch_up.purge(
-                slot, rkey, purge.wall_ms if knows_all else 0, lambda _state: self._running.remove(rkey)
+                slot, rkey, purge.wall_ms if knows_all else 0, purge.hidden, lambda _state: self._running.remove(rkey)
             )
 
     def _writers(self, slot: int) -> Sequence[NodeId]:

@@ -1,6 +1,6 @@
 """A restore sends a large collection in parts, which an owner checks and puts together (S8).
 
-    the head | the entries of each tree, ascending: rows, removed fields, the derived tree
+    the head | the entries of each tree, ascending: rows, removed fields, the derived tree | the same for further types
 
 The two last trees follow from the rows, but to derive them would touch their pages in no order. So they are sent, and the owner
 compares their hash with that of the entries that its rows demand.
@@ -14,7 +14,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from functools import reduce
 from itertools import chain, repeat
 from operator import lt, xor
-from typing import Literal, Self, cast
+from typing import Self, cast
 
 from msgspec import Struct, msgpack, structs
 from xxhash import xxh3_64_digest, xxh3_64_intdigest
@@ -26,18 +26,21 @@ from ringwise.core.data.collections.derived import DERIVATIONS
 from ringwise.core.data.collections.head import collection_in
 from ringwise.core.data.collections.indexed_collection import (
     IN_ORDER,
+    TREES,
     IndexedCollection,
-    Totals,
+    derived_class,
     following,
     name_of,
+    of_bodies,
     without_content,
 )
 from ringwise.core.data.collections.pages import Leaf, Snapshot
 from ringwise.core.data.collections.rows import ListRows, Row, Rows
+from ringwise.core.data.collections.totals import Totals
 from ringwise.core.data.collections.tree import Tree
 from ringwise.core.data.merging import register
 from ringwise.core.data.merging.validation import check_record, check_versions
-from ringwise.core.data.record import CHECKSUM, ROW_TYPES, Dot, Record, pack
+from ringwise.core.data.record import CHECKSUM, ROW_TYPES, Dot, Record, is_row, pack
 from ringwise.core.data.types.or_map import SORTED
 from ringwise.core.errors import RecordDamaged
 
@@ -49,14 +52,14 @@ _decode_row = msgpack.Decoder(Row).decode
 class _Head(Struct, array_like=True, frozen=True):
     rkey: bytes
     checksum: bytes  # of the whole record
-    content_type: str
+    content_types: list[str]
     rest: bytes  # the record without the members
     missing: list[Dot]
 
 
 class Part(Struct, frozen=True):
     head: _Head | None  # in the first one
-    runs: list[tuple[Literal[0, 1, 2], list[bytes], list[bytes]]]  # a tree, and its next keys and values
+    runs: list[tuple[int, list[bytes], list[bytes]]]  # a tree, and its next keys and values
     is_last: bool
 
 
@@ -64,10 +67,10 @@ def parts_of(rkey: bytes, record: bytes) -> Iterator[bytes]:
     """Of a record with a large collection. Raises PageUnreadable."""
     state = collection_in(record)
     assert state is not None
-    if state.kind is SORTED:
-        state.in_order()
+    if sorted_set := state.by_type.get(SORTED.entry):
+        sorted_set.in_order()
     rest = _with_state(record, records.encode(state.with_siblings(list(state.others))))
-    head: _Head | None = _Head(rkey, record[CHECKSUM], state.content_type, rest, sorted(state.progress.missing))
+    head: _Head | None = _Head(rkey, record[CHECKSUM], list(state.by_type), rest, sorted(state.progress.missing))
     part, size = Part(head, [], False), 0
     for number, tree in enumerate(state.trees):
         for keys, values in tree.runs(0, tree.size):
@@ -75,7 +78,7 @@ def parts_of(rkey: bytes, record: bytes) -> Iterator[bytes]:
                 yield pack(part)
                 part, size = Part(None, [], False), 0
             if not part.runs or part.runs[-1][0] != number:
-                part.runs.append((cast("Literal[0, 1, 2]", number), [], []))
+                part.runs.append((number, [], []))
             part.runs[-1][1].extend(keys)
             part.runs[-1][2].extend(values)
             size += sum(map(len, keys)) + sum(map(len, values))
@@ -88,27 +91,29 @@ class Assembly(Struct, frozen=True):
     head: _Head
     rest: Record
     ballots_stamp: int
-    totals: Totals
+    totals: Sequence[Totals]  # of each type
     trees: Sequence[Tree]
     lacking: int = 0  # the hash of the entries that the rows demand of the other trees, and that these lack
 
     @classmethod
     def of(cls, head: _Head) -> Self:
-        stamp, role = check_record(head.rest), head.content_type
+        stamp, roles = check_record(head.rest), head.content_types
         rest = records.unpack(head.rest)
-        if role not in ROW_TYPES or any(each.content_type.startswith(role) for each in rest.siblings):
+        if not 0 < len(roles) == len({*roles} & {*ROW_TYPES}) or any(map(is_row, rest.siblings)):
             raise RecordDamaged("its head has members, or no type")
         if register.has_base(head.rest) or (not register.is_register(head.rest) and records.encode(rest) != head.rest):
             raise RecordDamaged("its head has no form that a large collection has")
-        kinds = ListRows if role in IN_ORDER else Rows, Tree, DERIVATIONS[role].tree if role in DERIVATIONS else Tree
+        kinds = [kind for role in roles for kind in (ListRows if role in IN_ORDER else Rows, Tree, derived_class(role))]
         snapshot = Snapshot()
         trees = [kind.with_root(Leaf([], [], 0), snapshot) for kind in kinds]
-        return cls(head, rest, stamp, Totals().after(rest.siblings, ()), trees)
+        return cls(head, rest, stamp, [Totals() for _ in roles], trees)
 
     @property
     def stamp(self) -> int:
         """The greatest one."""
-        return max(self.ballots_stamp, self.totals.stamp)
+        return max(
+            self.ballots_stamp, *(each.stamp for each in self.totals), *(each.stamp for each in self.rest.siblings)
+        )
 
     @property
     def memory_bytes(self) -> int:
@@ -116,37 +121,46 @@ class Assembly(Struct, frozen=True):
 
     def with_part(self, part: Part) -> Self:
         """For a worker. Also raises PageUnreadable."""
-        trees, totals, lacking = list(self.trees), self.totals, self.lacking
+        trees, totals, lacking = list(self.trees), list(self.totals), self.lacking
         for number, keys, values in part.runs:
-            tree = trees[number]
+            if not 0 <= number < len(trees):
+                raise RecordDamaged("its entries belong to no tree")
+            tree, (body, is_index) = trees[number], divmod(number, TREES)
             is_run = keys and len(keys) == len(values) and all(map(lt, keys, keys[1:]))
             if not is_run or tree.count_before(keys[0]) != tree.size:
                 raise RecordDamaged("its entries are out of order")
-            if number:
+            if is_index:
                 lacking ^= _hash_of(number, zip(keys, values, strict=True))
-            for at in () if number else range(0, len(keys), records.PIECE):
-                names, rows = self._rows_in(keys[at : at + records.PIECE], values[at : at + records.PIECE])
-                totals, lacking = totals.after([*chain.from_iterable(rows)], ()), lacking ^ self._demanded(names, rows)
+            for at in () if is_index else range(0, len(keys), records.PIECE):
+                names, rows = self._rows_in(body, keys[at : at + records.PIECE], values[at : at + records.PIECE])
+                totals[body] = totals[body].after([*chain.from_iterable(rows)], ())
+                lacking ^= self._demanded(body, names, rows)
             trees[number] = tree.with_entries(dict(zip(keys, values, strict=True)))
+        for body in range(len(totals)) if part.is_last else ():
+            totals[body] = structs.replace(totals[body])
+            totals[body].note_ends(trees[body * TREES + 2] or None)
         return structs.replace(self, trees=trees, totals=totals, lacking=lacking)
 
     def record(self) -> bytes:
         """After the last part."""
-        (rows, removed, derived), others = self.trees, tuple(self.rest.siblings)
-        empty, progress = self._empty(), Progress.of(self.rest, self.head.missing)
-        index = derived if derived.size or empty.kind is SORTED else None
-        state = following(empty, cast("Rows", rows), others, self.totals, progress, Revisions(), removed, index)
+        bodies, rest = list(map(self._body, range(len(self.totals)))), self.rest
+        state = of_bodies(bodies, rest.siblings, Progress.of(rest, self.head.missing), rest.world, rest.partial)
         record = _with_state(self.head.rest, state)
-        if self.lacking or not rows.size or record[CHECKSUM] != self.head.checksum:
+        if self.lacking or not all(body.rows.size for body in bodies) or record[CHECKSUM] != self.head.checksum:
             raise RecordDamaged("its parts do not add up")
         return record
 
-    def _empty(self) -> IndexedCollection:
-        return without_content(self.head.content_type, self.rest.world, self.rest.partial)
+    def _body(self, at: int) -> IndexedCollection:
+        empty, (rows, removed, derived) = self._empty(at), self.trees[at * TREES : (at + 1) * TREES]
+        index = derived if derived.size or empty.kind is SORTED else None
+        return following(empty, cast("Rows", rows), (), self.totals[at], Progress({}), Revisions(), removed, index)
 
-    def _rows_in(self, keys: list[bytes], values: list[bytes]) -> tuple[list[bytes], list[Row]]:
+    def _empty(self, body: int) -> IndexedCollection:
+        return without_content(self.head.content_types[body], 0, 0)
+
+    def _rows_in(self, body: int, keys: list[bytes], values: list[bytes]) -> tuple[list[bytes], list[Row]]:
         """The names of members, and their versions."""
-        role, rows, context = self.head.content_type, list(map(_decode_row, values)), Progress.of(self.rest)
+        role, rows, context = self.head.content_types[body], list(map(_decode_row, values)), Progress.of(self.rest)
         names = keys if role in IN_ORDER else [key[Rows.hash_bytes :] for key in keys]
         if names is not keys and [xxh3_64_digest(name) + name for name in names] != keys:
             raise RecordDamaged("a member is not under its hash")
@@ -163,11 +177,12 @@ class Assembly(Struct, frozen=True):
                 raise RecordDamaged("the versions of a member are out of order")
         return names, rows
 
-    def _demanded(self, names: list[bytes], rows: list[Row]) -> int:
-        stamps = zip(names, map(self._empty().removal_stamp, rows), strict=True)
-        derivation = DERIVATIONS.get(self.head.content_type)
+    def _demanded(self, body: int, names: list[bytes], rows: list[Row]) -> int:
+        stamps = zip(names, map(self._empty(body).removal_stamp, rows), strict=True)
+        derivation = DERIVATIONS.get(self.head.content_types[body])
         derived = filter(None, map(derivation.entry_of, names, rows)) if derivation else ()
-        return _hash_of(1, [(name, stamp) for name, stamp in stamps if stamp]) ^ _hash_of(2, derived)
+        removed = [(name, stamp) for name, stamp in stamps if stamp]
+        return _hash_of(body * TREES + 1, removed) ^ _hash_of(body * TREES + 2, derived)
 
 
 def _hash_of(tree: int, entries: Iterable[tuple[bytes, bytes]]) -> int:

@@ -101,7 +101,7 @@ def dumped(
             shown = outlined_versions(bucket, record, wall_ms)
             if any(map(is_of_large_collection, shown[1:])):
                 shown = shown_versions(bucket, record, wall_ms)
-            is_first = is_large_collection(record) and not visible.actor  # an indexed collection is shown without a dot
+            is_first = is_large_collection(record) and not versions.is_plain(visible)  # its dot differs in an outline
             reply += [_string(each) for each in shown[is_first:] if each.dot != visible.dot]
     return reply
 

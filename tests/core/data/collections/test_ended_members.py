@@ -6,19 +6,27 @@ import pytest
 from tests.core.changes import Change
 from tests.core.data.replicas import LIMIT, NOW_MS, replicas
 from tests.core.forms import NEVER, opening
+from tests.core.replica.restoring import assembled
+from tests.core.tombstones.deletions import ROW
 
 from ringwise.core.data import record as records
-from ringwise.core.data.collections import collection_changes, indexed_collection
-from ringwise.core.data.collections.indexed_collection import indexed_if_large
+from ringwise.core.data.collections import collection_changes, collection_sync, indexed_collection, reconciliation
+from ringwise.core.data.collections.collection_excerpts import excerpt, shows_type
+from ringwise.core.data.collections.deltas import encode_delta
+from ringwise.core.data.collections.differences import difference
+from ringwise.core.data.collections.head import decode_head, encode_head
+from ringwise.core.data.collections.indexed_collection import IndexedCollection, indexed_if_large
 from ringwise.core.data.merging import long_join, versions
 from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.data.merging.lifetime import lifetime
+from ringwise.core.data.merging.outline import outline
 from ringwise.core.data.types.or_list import elements
 from ringwise.core.data.types.or_map import score_bytes
 from ringwise.core.errors import Failure
 from ringwise.core.hybrid_clock import stamp_at
 from ringwise.core.operations import counters, expiry, lists, maps, sets, strings
 from ringwise.core.operations.late import with_late
+from ringwise.core.replica.restored_parts import parts_of
 from ringwise.sim.small_trees import small_trees
 
 TYPES = [
@@ -40,6 +48,7 @@ TYPES = [
 @pytest.fixture(autouse=True)
 def tiny(monkeypatch):
     monkeypatch.setattr(long_join, "PART_MEMBERS", 2)
+    monkeypatch.setattr(collection_sync, "SENT_WHOLE_MAX", 0)
     for module in (indexed_collection, collection_changes):
         monkeypatch.setattr(module, "OTHERS_MAX", 3)
     with small_trees(100):
@@ -85,12 +94,38 @@ def put_with(draft, context):
     draft.write(versions.Write(b"put", context=context))
 
 
-@pytest.mark.parametrize("seed", range(12))
-def test_pages_are_what_bytes_are_after_any_race(seed):
+def copies_of(state, like):
+    """As a disk, a backup and a transfer give it back."""
+    ranges = reconciliation.Reconciliation(like)
+    while not ranges.is_done:
+        ranges.take(reconciliation.answer(state, reconciliation.ranges_in(ranges.question())))
+    return decode_head(encode_head(state, state.trees, None), None), assembled(parts_of(ROW, state)), ranges.mirror()
+
+
+def type_in(record, wall_ms):
+    return getattr(versions.visible_version(record, wall_ms), "content_type", None)
+
+
+def check_what_peers_get(state, other, wall_ms):
+    assert not any(map(records.is_row, state.others))
+    assert type_in(outline(state, wall_ms), wall_ms) == type_in(state, wall_ms)
+    if shows_type(state):
+        assert type_in(excerpt(state, [b"1"]), wall_ms) in (type_in(state, wall_ms), None)
+    if isinstance(other, IndexedCollection):
+        joined = records.unpack(versions.merge(other, state))
+        assert records.unpack(versions.merge(other, encode_delta(difference(state, other)))) == joined
+        kept = {*other.versions()} & {*joined.siblings}
+        assert kept <= {*records.unpack(versions.merge(other, excerpt(state, [b"1"]))).siblings}
+
+
+@pytest.mark.parametrize("types", [1, 3])
+@pytest.mark.parametrize("seed", range(20))
+def test_pages_are_what_bytes_are_after_any_race(seed, types):
     rng, nodes, wall_ms = Random(seed), replicas(), NOW_MS
-    own, earlier = TYPES[seed % len(TYPES)], [b""]
+    earlier = [b""]
     for _ in range(60):
         node, other, wall_ms = rng.choice(nodes), rng.choice(nodes), wall_ms + 1
+        own = TYPES[(seed + rng.randrange(types)) % len(TYPES)]
         rare = [
             Change(strings.delete),
             Change(strings.set_, b"7", rng.choice([0, wall_ms + 2])),
@@ -126,6 +161,12 @@ def test_pages_are_what_bytes_are_after_any_race(seed):
             assert records.decode(records.encoded(node.state)) == joined
         if rng.random() < 0.2:
             node.state = indexed_if_large(records.encoded(node.state))  # without its revisions
+        if isinstance(node.state, IndexedCollection) and node.state.rows:
+            check_what_peers_get(node.state, other.state, wall_ms)
+            if rng.random() < 0.3:
+                copies = copies_of(node.state, other.state)
+                assert all(each == node.state and each.state() == node.state.state() for each in copies)
+                node.state = rng.choice(copies)
         with opening(NEVER):
             expected = shown(plain(node.state), wall_ms)
         assert shown(node.state, wall_ms) == expected

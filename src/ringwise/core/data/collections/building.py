@@ -21,9 +21,10 @@ from ringwise.core.data.causal_context import Progress
 from ringwise.core.data.collections import indexed_collection as indexed
 from ringwise.core.data.collections.deltas import Revisions
 from ringwise.core.data.collections.derived import DERIVATIONS, Entry
-from ringwise.core.data.collections.indexed_collection import IN_ORDER, IndexedCollection, Totals, name_of
+from ringwise.core.data.collections.indexed_collection import IN_ORDER, IndexedCollection, name_of
 from ringwise.core.data.collections.pages import ENTRY_BYTES, Snapshot
 from ringwise.core.data.collections.rows import ListRows, Row, Rows, columns_of
+from ringwise.core.data.collections.totals import Totals
 from ringwise.core.data.collections.tree import Tree
 from ringwise.core.data.record import Sibling, pack
 from ringwise.core.data.types.or_map import KINDS

@@ -16,26 +16,29 @@ from xxhash import xxh3_64_digest
 from ringwise.core.data import record as records
 from ringwise.core.data.causal_context import Context, DotSet, Progress
 from ringwise.core.data.collections import deltas
+from ringwise.core.data.collections.bodies import bodies_of
 from ringwise.core.data.collections.deltas import Revision
 from ringwise.core.data.collections.derived import DERIVATIONS
 from ringwise.core.data.collections.expiry_index import ExpiryIndex
 from ringwise.core.data.collections.indexed_collection import (
-    CONTRIBUTIONS,
     NAME_LENGTH,
     OTHERS_MAX,
     ROLE_CHARS,
     UNSORTED_BYTES_MAX,
     IndexedCollection,
-    Totals,
-    are_few,
     as_indexed,
     encode,
     following,
     in_latest_snapshot,
+    is_too_mixed,
     name_of,
+    new_body,
+    of_bodies,
+    type_of,
 )
 from ringwise.core.data.collections.page_faults import PageCold
 from ringwise.core.data.collections.rows import Row, Rows, decode_row
+from ringwise.core.data.collections.totals import CONTRIBUTIONS, Totals
 from ringwise.core.data.collections.tree import Tree
 from ringwise.core.data.record import (
     CHECKSUM,
@@ -124,7 +127,7 @@ def after_own_delta(state: IndexedCollection, base: bytes, record: bytes) -> Ind
         after = with_delta(state, deltas.decode_delta(record), record)
     except records.UNDECODABLE:  # the merge raises it again, when the other rows of the chunk are stored
         return None
-    return after if after is not None and (not after.others or after.is_pure) else None
+    return after if after is not None and (after.is_pure if after.others else not after.bodies) else None
 
 
 def merge_delta(record: bytes, encoded_delta: bytes, generic: Join) -> bytes:
@@ -160,20 +163,50 @@ def with_delta(state: IndexedCollection, delta: Delta, encoded_delta: bytes) -> 
         if each.content_type != role:
             may_derive = role in DERIVATIONS
             new_rows = [each for each in added if each.content_type.startswith(role)]
-            new_others = [each for each in added if not each.content_type.startswith(role)]
+            new_others = [each for each in added if not each.content_type.startswith(ROW_TYPES)]
             break
     if new_others or (others and covered):
         others = _joined(others, new_others, covered, removed)
-    rows, changed = _rows_after(state, names, new_rows, covered, removed)
-    may_derive = may_derive or (state.kind is HASH and state.totals.count > state.rows.size + len(state.others))
-    if not rows.size or (rows.size <= max(OTHERS_MAX, len(others)) and not are_few(others)):
-        return None
     totals = state.totals
     revision = Revision(state[CHECKSUM], before, changes, encoded_delta, totals)
-    revisions = state.revisions.and_then(revision, totals.size)
+    if state.bodies or len(new_rows) + len(new_others) < len(added):
+        bodies = _bodies_after(state, names, added, covered)
+        if not bodies or is_too_mixed(sum(body.totals.count for body in bodies), len(bodies), others):
+            return None
+        after = of_bodies(bodies, others, progress, state.world, state.partial)
+        after.revisions = state.revisions.and_then(revision, totals.size)
+        after.memory_size += after.revisions.size
+        return after
+    rows, changed = _rows_after(state, names, new_rows, covered, removed)
+    may_derive = may_derive or (state.kind is HASH and totals.count > state.rows.size + len(state.others))
     totals = totals.after(added, removed)
+    if not rows.size or (others and is_too_mixed(totals.count - len(others), 1, others)):
+        return None
+    revisions = state.revisions.and_then(revision, state.totals.size)
     index = _derived_after(state, changed, totals) if state.derived is not None or may_derive else None
     return following(state, rows, others, totals, progress, revisions, _removed_after(state, changed), index)
+
+
+def _bodies_after(
+    state: IndexedCollection, names: Sequence[bytes], added: Sequence[Sibling], covered: Set[Dot]
+) -> list[IndexedCollection]:
+    """Those that still have members. A delta does not say of which type its names are, so each body looks for all."""
+    bodies, after = {body.content_type: body for body in bodies_of(state)}, []
+    for role in ROW_TYPES:
+        new = [each for each in added if type_of(each) == role]
+        if (body := bodies.get(role)) is None:
+            body = new_body(role, new, state.rows.snapshot)
+        elif new or not covered.isdisjoint(dots_in(body.versions_of(names))):
+            removed: list[Sibling] = []
+            rows, changed = _rows_after(body, list(filter(body.rows.__contains__, names)), new, covered, removed)
+            totals = body.totals.after(new, removed)
+            index = _derived_after(body, changed, totals) if role in DERIVATIONS else None
+            body = following(
+                body, rows, (), totals, body.progress, body.revisions, _removed_after(body, changed), index
+            )
+        if body.rows.size:
+            after.append(body)
+    return after
 
 
 def _after_few(state: IndexedCollection, delta: Delta, encoded_delta: bytes) -> IndexedCollection | None:
@@ -182,7 +215,7 @@ def _after_few(state: IndexedCollection, delta: Delta, encoded_delta: bytes) -> 
     covered, before, rows = delta.covered, state.progress, state.rows
     if before.cloud or before.missing or delta.overwritten or delta.repeated or len(covered) > FEW:
         return None
-    if rows.snapshot.flushed or not (rows.size and delta.siblings):
+    if rows.snapshot.flushed or state.bodies or not (rows.size and delta.siblings):
         return None
     own_role, kind, absent = state.content_type, state.kind, state.removed
     vector, others, may_be_removed = {**before.vector}, state.others, absent.size
@@ -268,7 +301,7 @@ def _in_any_order(state: IndexedCollection, delta: Delta) -> _News:
 
 def _collides(state: IndexedCollection, version: Sibling) -> bool:
     """A state that has seen a version has it, or has covered it. Or else it has the dot with another content, and keeps both."""
-    mine = state.rows.get(name_of(version), ()) if state.is_of_member(version) else state.others
+    mine = state.versions_beside(version)
     if version in mine or version.dot not in dots_in(mine):
         return False
     alarms["dot_collision"] += not is_session(version.actor)
@@ -310,7 +343,9 @@ def _rows_after(
     if longer:
         rows = rows.with_rows(longer)[0]
     if state.kind is STREAM:
-        return rows, [(name, before.get(name, ()), by_name[name]) for name in by_name if name[0] == PENDING_SECTION]
+        return rows, [
+            (name, before.get(name, ()), by_name[name]) for name in by_name if name and name[0] == PENDING_SECTION
+        ]
     return rows, [(name, before.get(name, ()), row) for name, row in by_name.items()] if rows.hash_bytes else ()
 
 

@@ -13,38 +13,44 @@ from ringwise.core.data.collections.collection_changes import (
     after_delta,
     covering,
 )
-from ringwise.core.data.collections.indexed_collection import (
-    CONTRIBUTIONS,
-    IndexedCollection,
-    as_indexed,
-    copy_of,
-)
+from ringwise.core.data.collections.indexed_collection import IndexedCollection, as_indexed, copy_of
+from ringwise.core.data.collections.totals import CONTRIBUTIONS
 from ringwise.core.data.record import (
     EXCERPT,
     FORM_AT,
     Excerpt,
     Record,
+    Sibling,
 )
+from ringwise.core.data.types.counter import EXPIRY
 from ringwise.core.data.types.or_map import HASH, Field
+from ringwise.core.data.types.or_set import MARK
 
 SEARCHED_MAX = 32  # fields: about a page
 
 
 def excerpt(state: IndexedCollection, names: Collection[bytes]) -> bytes:
     """If the state has none of these members, another one is added, so that the reader learns the type."""
-    versions = state.versions_of(names)
+    versions, asked = state.versions_of(names), names
     if len(versions) == len(state.others) and state.rows:
-        name, row = state.any_row()
-        names, versions = [*names, name], [*versions, *row]
+        names = [*names, state.any_row()[0]]
     if _has_absent_fields(state) and (lasting := _lasting_field(state)) is not None and lasting not in names:
-        names, versions = [*names, lasting], [*versions, *state.rows[lasting]]
+        names = [*names, lasting]
+    if names is not asked:
+        versions = state.versions_of(names)
     versions.sort(key=records.order)
     return _encode_excerpt(list(names), state.with_siblings(versions))
 
 
 def shows_type(state: IndexedCollection) -> bool:
     """Whether a reader that has only an excerpt sees the key for as long as it exists."""
+    if not state.is_pure and (state.bodies or not all(map(_is_of_any_type, state.others))):
+        return False  # the newest member decides which type is shown
     return not _has_absent_fields(state) or _lasting_field(state) is not None
+
+
+def _is_of_any_type(version: Sibling) -> bool:
+    return version.tombstone or version.content_type in (MARK, EXPIRY)
 
 
 def _has_absent_fields(state: IndexedCollection) -> bool:
@@ -76,7 +82,7 @@ def with_confirmation(record: bytes, names: Collection[bytes]) -> bytes:
     state = as_indexed(record)
     if state is None or not names:
         return record
-    siblings = sorted((each for name in set(names) for each in state.rows.get(name, ())), key=records.order)
+    siblings = sorted(filter(records.is_row, state.versions_of(names)), key=records.order)
     same = copy_of(state)
     same.unconfirmed = state.unconfirmed or state
     same.confirmation = deltas.repetition(siblings) if siblings else excerpt(state, sorted(names))

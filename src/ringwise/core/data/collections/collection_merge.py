@@ -8,6 +8,7 @@ from itertools import filterfalse
 from ringwise.core.data import record as records
 from ringwise.core.data.causal_context import DotSet, Progress
 from ringwise.core.data.collections import deltas
+from ringwise.core.data.collections.bodies import differing_rows, share_a_type
 from ringwise.core.data.collections.collection_changes import (
     Join,
     after_delta,
@@ -21,7 +22,6 @@ from ringwise.core.data.collections.collection_excerpts import (
     merge_excerpt,
 )
 from ringwise.core.data.collections.collection_supplement import StateHead, with_versions
-from ringwise.core.data.collections.comparison import differing_keys
 from ringwise.core.data.collections.deltas import Revision
 from ringwise.core.data.collections.head import is_inline
 from ringwise.core.data.collections.indexed_collection import (
@@ -94,15 +94,19 @@ def _merge_by_pages(mine: IndexedCollection, theirs: IndexedCollection, generic:
     """The join of the members that differ."""
     missing = mine.progress.missing_in_join(theirs.progress)
     small, large = sorted((mine, theirs), key=records.size_of)
-    if mine.content_type != theirs.content_type and not is_inline(small):
+    is_shared = share_a_type(mine, theirs)
+    if not is_shared and not is_inline(small):
         for ended, other in (small, large), (large, small):  # mostly one side has deleted the collection of the other
             few, are_left = sift(ended, Seen.by(other))
             if are_left:
                 return _merge_by_sifting(other, _remains(ended, few, other.others), missing, generic)
-    if mine.content_type != theirs.content_type or small.encoded_size * SMALL_SHARE < large.encoded_size:
+    if not is_shared or small.encoded_size * SMALL_SHARE < large.encoded_size:
         return _merge_by_sifting(large, small.state(), missing, generic)
-    names = [key[mine.rows.hash_bytes :] for key in differing_keys(mine.rows, theirs.rows)]
-    return _merge_some(mine, mine.versions_of(names), theirs.with_siblings(theirs.versions_of(names)), missing, generic)
+    here, there = list(mine.others), list(theirs.others)
+    for my_row, their_row in differing_rows(mine, theirs):
+        here += my_row
+        there += their_row
+    return _merge_some(mine, here, theirs.with_siblings(there), missing, generic)
 
 
 def _merge_by_sifting(large: IndexedCollection, small: Record, missing: Collection[Dot], generic: Join) -> bytes:

@@ -68,7 +68,7 @@ def question(record: bytes, names: Collection[bytes] | None = None) -> bytes:
     """
     checksum = record[:CHECKSUM_BYTES]
     if isinstance(record, IndexedCollection) and (
-        names is None or _is_cold_and_small(record) or len(names) >= len(record.rows)
+        names is None or _is_cold_and_small(record) or len(names) >= len(record.rows) or record.bodies
     ):
         if not record.question:
             record.question = checksum + records.pack(AboutAll(*record.progress.lists()))
@@ -107,7 +107,8 @@ def answer(record: bytes, question: bytes) -> bytes | None:
         content = _question_decoder.decode(memoryview(question)[CHECKSUM_BYTES:])
         if isinstance(content, AboutAll):
             return _changes_for(record, Progress.of(content, content.missing))
-        if content.content_type == record.content_type or (not content.content_type and shows_type(record)):
+        is_alike = content.content_type == record.content_type and not record.bodies
+        if is_alike or (not content.content_type and shows_type(record)):
             is_same = content.content_type and _digest(record.versions_of(content.names)) == content.digest
             return None if is_same else excerpt(record, content.names)
     return encoded_or_stub(record)

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator
 from ringwise.core import slices
 from ringwise.core.data import record as records
 from ringwise.core.data.causal_context import Progress
-from ringwise.core.data.collections.comparison import differing_keys
+from ringwise.core.data.collections.bodies import differing_rows, share_a_type
 from ringwise.core.data.collections.deltas import Revision, Revisions, encode_delta
 from ringwise.core.data.collections.indexed_collection import IndexedCollection, as_indexed, name_of
 from ringwise.core.data.collections.reconciliation import is_worth_ranges
@@ -24,7 +24,7 @@ def bridge(before: bytes, after: bytes) -> None:
         return
     if before == after or after.is_placed or after.revisions.after(before[CHECKSUM]) is not None:
         return
-    is_continued = after.content_type == before.content_type and before.totals.stamp >= after.totals.oldest_stamp
+    is_continued = share_a_type(after, before) and before.totals.stamp >= after.totals.oldest_stamp
     if not (is_continued and after.partial == before.partial and after.progress.includes(before.progress)):
         return
     written = sum(after.vector.values()) - sum(before.vector.values())
@@ -60,11 +60,10 @@ def _differing(
     state: IndexedCollection, other: IndexedCollection | records.Record
 ) -> Iterator[tuple[Iterable[Sibling], Iterable[Sibling]]]:
     """Part by part: versions of the state among which are all that the other has not seen, and those that only the other has."""
-    if isinstance(other, IndexedCollection) and other.content_type == state.content_type:
-        keys = differing_keys(state.rows, other.rows)
-        for key in slices.paced(keys) if slices.is_in_slices() else keys:
-            here, there = (set(each.rows.get(key[state.rows.hash_bytes :], ())) for each in (state, other))
-            yield here, there - here
+    if isinstance(other, IndexedCollection) and share_a_type(state, other):
+        rows = differing_rows(state, other)
+        for here, there in slices.paced(rows) if slices.is_in_slices() else rows:
+            yield here, set(there).difference(here)
         yield state.others, set(other.others).difference(state.others)
         return
     few, are_left = sift(state, Seen.by(other))

@@ -11,21 +11,27 @@ from __future__ import annotations
 from collections.abc import Sequence
 from functools import partial
 from itertools import chain
+from typing import cast
 
 from msgspec import Struct, structs
 
 from ringwise.core.data.causal_context import Progress
+from ringwise.core.data.collections.bodies import with_types
 from ringwise.core.data.collections.collection_supplement import StateHead, with_versions
-from ringwise.core.data.collections.indexed_collection import (
-    CONTRIBUTIONS,
-    IndexedCollection,
-    Totals,
-    copy_of,
-    encode,
-    name_of,
-)
+from ringwise.core.data.collections.head import is_inline
+from ringwise.core.data.collections.indexed_collection import IndexedCollection, copy_of, encode, name_of
 from ringwise.core.data.collections.page_faults import Unpurged
-from ringwise.core.data.collections.sifting import LargeSides, Sieve, large_sides, memory_of, sift
+from ringwise.core.data.collections.reconciliation import is_worth_ranges
+from ringwise.core.data.collections.sifting import (
+    LargeSides,
+    Sieve,
+    in_one_pass,
+    large_sides,
+    memory_of,
+    remembered,
+    sift,
+)
+from ringwise.core.data.collections.totals import CONTRIBUTIONS, Totals
 from ringwise.core.data.record import Sibling
 from ringwise.core.data.types.counter import EXPIRY, age_key
 from ringwise.core.data.types.or_map import HASH, Fields, Kind, cut_of
@@ -44,7 +50,7 @@ class Ended(Struct, frozen=True):
     @classmethod
     def at(cls, state: IndexedCollection, wall_ms: int) -> Ended:
         others = state.others
-        cut = Fields(HASH, others, wall_ms).cut if state.kind else 0
+        cut = Fields(HASH, others, wall_ms).cut if state.kind or state.bodies else 0
         return cls(deleted_below(others), expired_stamp(others, wall_ms), cut)
 
     def takes(self, version: Sibling) -> bool:
@@ -64,7 +70,10 @@ EVERY_MEMBER = Ended(1 << 64)
 
 
 class Bulk(Sibling, frozen=True, gc=False):
-    """Among the versions that a write replaces, it stands for all those of a collection that a sieve takes."""
+    """Among the versions that a write replaces, it stands for all those of a collection that a sieve takes.
+
+    With EVERY_MEMBER, it stands for the members of one type. Any other sieve takes members of all types.
+    """
 
     role: str  # the content type of that collection
     sieve: Ended
@@ -76,7 +85,7 @@ class Bulk(Sibling, frozen=True, gc=False):
 
 def members_of(kind: Kind | None, state: IndexedCollection, wall_ms: int) -> Members:
     """The `Fields` of a kind, or the `Members` of a set, where `of_rows` does not give them. Raises Unpurged."""
-    if state.content_type != (kind.entry if kind else MEMBER):
+    if (role := kind.entry if kind else MEMBER) not in state.by_type:
         return _listed(kind, beside_members(state), wall_ms)
     ended = Ended.at(state, wall_ms)
     if (snapshot := state.rows.snapshot).is_in_store and (sides := sides_beyond_memory(state, ended)):
@@ -87,16 +96,22 @@ def members_of(kind: Kind | None, state: IndexedCollection, wall_ms: int) -> Mem
     if not few:  # so `of_rows` serves the states that follow
         _raise_limits(state.totals, max(ended.deleted, 0 if state.totals.baseless else ended.expired), ended.cut)
     rest = without(state, ended)
-    if not isinstance(rest, IndexedCollection) or rest.content_type != state.content_type:
+    if not isinstance(rest, IndexedCollection):
         return _listed(kind, state.state().siblings, wall_ms)  # it has hardly more than `few`
-    rest = copy_of(rest)
+    for body in rest.by_type.values():
+        if body.content_type != role:  # a small one goes member by member, so that the write has a delta
+            few = [*few, *(chain.from_iterable(body.all_rows()) if is_inline(body) else [Bulk.of(body)])]
+    if role not in rest.by_type:
+        return _listed(kind, [*few, *state.others], wall_ms)
+    rest = copy_of(cast("IndexedCollection", with_types(rest, [role])))
+    rest.fields_ms = state.fields_ms
     rest.others = tuple(each for each in state.others if each.content_type in (MARK, EXPIRY))
     rest.totals = structs.replace(rest.totals)
     _raise_limits(rest.totals, max(ended.deleted, ended.expired), ended.cut)
     members = (Fields if kind else Members).of_rows(rest, wall_ms)
     assert members is not None
     members.obsolete = [*members.obsolete, *few, *(each for each in state.others if each not in rest.others)]
-    members.cut = ended.cut
+    members.cut = ended.cut if kind else 0
     return members
 
 
@@ -105,7 +120,8 @@ def sides_beyond_memory(state: IndexedCollection, sieve: Ended) -> LargeSides | 
 
 
 def _shows_any(state: IndexedCollection, sample: Sequence[Sibling], wall_ms: int) -> bool:
-    return _listed(state.kind, state.versions_of(map(name_of, sample)), wall_ms).exists()
+    versions = state.versions_of(map(name_of, sample))
+    return any(_listed(each.kind, versions, wall_ms).exists() for each in state.by_type.values())
 
 
 def _listed(kind: Kind | None, versions: Sequence[Sibling], wall_ms: int) -> Members:
@@ -123,7 +139,7 @@ def note_purged(state: IndexedCollection, ended: Ended) -> None:
 
 def beside_members(state: IndexedCollection) -> list[Sibling]:
     """All versions, for a command on another type."""
-    return [*state.others, *([Bulk.of(state)] if state.rows.size else [])]
+    return [*state.others, *(Bulk.of(each) for each in state.by_type.values() if each.rows.size)]
 
 
 def has_newer(state: IndexedCollection, members: Members, rival: Sibling) -> bool:
@@ -131,11 +147,43 @@ def has_newer(state: IndexedCollection, members: Members, rival: Sibling) -> boo
     sides = sides_beyond_memory(state, older := Ended(rival.stamp))
     few, are_left = (sides.some_left, False) if sides else sift(state, older)
     for each in few if are_left else chain(few, chain.from_iterable(members.by_name.values())):
-        if age_key(each) > age_key(rival):
-            field = members.of(name_of(each)) if isinstance(members, Fields) else None
-            if each in (members.by_name.get(each.value, ()) if field is None else (field.base, *field.counted)):
-                return True
+        if age_key(each) > age_key(rival) and each in _shown_versions(members, name_of(each)):
+            return True
     return False
+
+
+def newest_shown(state: IndexedCollection, body: IndexedCollection, wall_ms: int) -> Sibling | None:
+    """The newest version that the members of one body show. It reads all pages of the body, once."""
+
+    def find() -> Sibling | None:
+        members = members_of(body.kind, state, wall_ms)
+        shown = (_shown_versions(members, name) for name in in_one_pass(members.by_name, len(members.by_name)))
+        return max(chain.from_iterable(shown), key=age_key, default=None)
+
+    return remembered(body, (Ended.at(state, wall_ms), body.count_expired(wall_ms)), find)
+
+
+def _shown_versions(members: Members, name: bytes) -> Sequence[Sibling]:
+    if not isinstance(members, Fields):
+        return members.by_name.get(name, ())
+    field = members.of(name)
+    return field.counted if field.base is None else [field.base, *field.counted]
+
+
+def without_bulks(state: IndexedCollection, bulks: Sequence[Bulk]) -> bytes:
+    """The record on which a write goes on that replaces these.
+
+    Raises Unpurged if the write would be large, both as a delta and as a state.
+    """
+    roles = {each.role for each in bulks if each.sieve == EVERY_MEMBER}
+    rest = with_types(state, state.by_type.keys() - roles)
+    is_large = any(memory_of(each.totals) >= PURGED_FROM_BYTES for each in state.bodies if each.content_type in roles)
+    if is_large and is_worth_ranges(rest) and (snapshot := state.rows.snapshot).is_in_store:
+        raise Unpurged(snapshot.ask_for_purge(roles), lambda: True)
+    for each in bulks:
+        if each.sieve != EVERY_MEMBER and isinstance(rest, IndexedCollection):
+            rest = without(rest, each.sieve)
+    return rest
 
 
 def without(state: IndexedCollection, sieve: Sieve) -> bytes:

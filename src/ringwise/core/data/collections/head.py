@@ -21,9 +21,10 @@ from ringwise.core.data.causal_context import Progress
 from ringwise.core.data.collections import indexed_collection as indexed
 from ringwise.core.data.collections.deltas import Revisions
 from ringwise.core.data.collections.derived import DERIVATIONS
-from ringwise.core.data.collections.indexed_collection import IN_ORDER, IndexedCollection, Totals
+from ringwise.core.data.collections.indexed_collection import IN_ORDER, IndexedCollection
 from ringwise.core.data.collections.pages import Page, Snapshot, as_lists
 from ringwise.core.data.collections.rows import ListRows, Rows
+from ringwise.core.data.collections.totals import Totals
 from ringwise.core.data.collections.tree import Tree
 from ringwise.core.data.record import CHECKSUM, FORM_AT, HEAD, REGISTER, ROWS_BODY_AT, Dot, LargeRegister, Sibling
 from ringwise.core.data.types.or_map import SORTED
@@ -39,7 +40,7 @@ class Generation(Struct, array_like=True, frozen=True, gc=False):
     pages: int = 0  # that were ever written: the number of the next one
 
 
-class Head(Struct, array_like=True, frozen=True, gc=False):
+class Head(Struct, array_like=True, omit_defaults=True, frozen=True, gc=False):
     content_type: str
     vector: list[Dot]
     cloud: list[Dot]
@@ -50,6 +51,7 @@ class Head(Struct, array_like=True, frozen=True, gc=False):
     totals: tuple[int, ...]
     trees: list[tuple[Page, int, int]]  # of each of `IndexedCollection.trees`: its root, its size, its bytes of memory
     generation: Generation | None  # None: all pages are here
+    bodies: tuple[tuple[str, tuple[int, ...]], ...] = ()  # the type and the totals of each, if the key has several
 
 
 _decode = msgpack.Decoder(Head).decode
@@ -104,8 +106,9 @@ def encode_head(record: bytes, trees: Sequence[Tree], generation: Generation | N
     assert state is not None
     context = *state.progress.lists(), state.world, state.partial
     roots = [(as_lists(tree.root), tree.size, tree.memory_bytes) for tree in trees]
+    bodies = tuple((each.content_type, structs.astuple(each.totals)) for each in state.bodies) if state.bodies else ()
     body = records.pack(
-        Head(state.content_type, *context, state.others, structs.astuple(state.totals), roots, generation)
+        Head(state.content_type, *context, state.others, structs.astuple(state.totals), roots, generation, bodies)
     )
     ballots = b"" if record is state else bytes(record)
     return b"%b%b%c%b%b" % (ballots, state[CHECKSUM], HEAD, xxh3_64_digest(state[CHECKSUM] + body), body)
@@ -131,6 +134,25 @@ def decode_head(stored: bytes, snapshot_of: Callable[[Generation, Sequence[Page]
         Progress.of(head, head.missing) if head.cloud or head.missing else Progress(dict(head.vector)),
         Revisions(),
         Tree(*trees[1], snapshot),
-        DERIVATIONS[role].tree(*trees[2], snapshot) if len(trees) > 2 else None,
+        DERIVATIONS[role].tree(*trees[2], snapshot) if len(trees) > 2 and (not head.bodies or trees[2][1]) else None,
     )
+    if head.bodies:
+        indexed.having_bodies(state, [_decode_body(head, at, snapshot) for at in range(len(head.bodies))])
     return state if inner is stored else records.with_collection(stored[: len(stored) - len(inner)], state)
+
+
+def _decode_body(head: Head, at: int, snapshot: Snapshot) -> IndexedCollection:
+    (role, totals), (rows, removed, derived) = (
+        head.bodies[at],
+        head.trees[at * indexed.TREES : (at + 1) * indexed.TREES],
+    )
+    return indexed.following(
+        _without_content(role, 0, 0),
+        (ListRows if role in IN_ORDER else Rows)(*rows, snapshot),
+        (),
+        Totals(*totals),
+        Progress({}),
+        Revisions(),
+        Tree(*removed, snapshot),
+        indexed.derived_class(role)(*derived, snapshot) or None,
+    )

@@ -1,13 +1,16 @@
 """Large collections, indexed by member (V3, V4). So the cost of a change does not depend on the size of the collection.
 
 A record of 4 KiB or more with members or fields is kept as an `IndexedCollection`: a B+tree with the versions of each member
-(), whose pages may be on the disk. A write is a *delta* (deltas.py), which copies the pages that
+(rows.py), whose pages may be on the disk. A write is a *delta* (deltas.py), which copies the pages that
 it changes. Whoever holds the state before still sees that, in any thread. The log and the other owners get only the delta:
 
     SADD k m   state ──▶ state'   delta: dot 7, m          the hash of the new version is added to the checksum (record.py)
     SREM k m   state' ─▶ state''  delta: dot 7, dot 8, m   the version with dot 7 goes; dot 8 is the mark of the removal
 
 If a change arrives before one that it covers, the earlier one is *missing* until it comes, too (core/data/causal_context.py).
+
+Concurrent writes can give a key members of several types. Each type then has its own trees, in a *body*: a state that has
+nothing but these members (bodies.py).
 
 collection_changes.py applies deltas, collection_merge.py joins states, and collection_excerpts.py sends single members.
 
@@ -17,15 +20,13 @@ behaves as the bytes of the same state do: tests/core/data/test_indexed_collecti
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from functools import lru_cache
+from functools import lru_cache, reduce
 from itertools import chain
 from operator import itemgetter, methodcaller
 from struct import Struct
 from typing import Any
 
-import msgspec
 from xxhash import xxh3_64_intdigest
 
 from ringwise.core.data import record as records
@@ -33,9 +34,10 @@ from ringwise.core.data.causal_context import Progress
 from ringwise.core.data.collections.deltas import Revisions
 from ringwise.core.data.collections.derived import DERIVATIONS
 from ringwise.core.data.collections.expiry_index import ExpiryIndex
-from ringwise.core.data.collections.pages import SharedSnapshot, Snapshot
+from ringwise.core.data.collections.pages import Leaf, SharedSnapshot, Snapshot
 from ringwise.core.data.collections.rows import ListRows, Row, Rows, columns_of
 from ringwise.core.data.collections.score_index import ScoreIndex
+from ringwise.core.data.collections.totals import Totals
 from ringwise.core.data.collections.tree import Tree
 from ringwise.core.data.record import (
     CHECKSUM_BYTES,
@@ -43,6 +45,7 @@ from ringwise.core.data.record import (
     PAGED,
     REGISTER,
     REGISTER_BASE_AT,
+    ROW_TYPES,
     ROWS,
     ROWS_BODY_AT,
     WITH_MISSING,
@@ -65,17 +68,16 @@ INDEX_FROM_BYTES = INDEX_FROM_BYTES_DEFAULT  # the simulator and the tests chang
 SORTED_SHARE = 4  # the store indexes sorted sets from this part of that size on, since each range needs their order
 OTHERS_MAX = 64  # versions that belong to no member: marks, registers, values that were written at the same time
 ROLE_CHARS = 2  # of the content type of a member or an entry; contributions and removals have a third (core/data/types/or_map.py)
+TREES = 3  # of one type: its rows, its removed fields, and its derived tree
 STATE_BYTES = 1500  # of memory for a collection without members
 UNSORTED_BYTES_MAX = 32 * 1024  # of a sorted set that may lack its score index: to make it takes a millisecond or two
 ENCODED_MAX = 4  # encoded states that are kept
 DECODED_MAX = 4  # indexed collections that are kept, of records that the store has as bytes
 _WITH_MISSING = WITH_MISSING[0]
-_NEVER = (1 << 64) - 1  # above any stamp
 _VERSION_BYTES_MIN, _HEAD_BYTES = 40, 56
 NAME_LENGTH = slice(4)  # in the value of a version
 _as_int = int.from_bytes
 _as_bytes = Struct(">QB").pack
-CONTRIBUTIONS = {kind.contribution for kind in maps.KINDS.values()}
 IN_ORDER = maps.LIST.entry, maps.STREAM.entry  # their rows are a `ListRows`
 _SORTED_ROLE = maps.SORTED.entry.encode()  # the content types of a sorted set begin with it
 # The end of a record tells a sorted set. One with longer members has too few of them to need an index early, and
@@ -84,58 +86,6 @@ _find_sorted_role = methodcaller("rfind", _SORTED_ROLE, -192)
 _form_of = itemgetter(slice(FORM_AT, FORM_AT + 1))
 _PAGED_FORM = bytes([PAGED])
 _INDEXED_FORMS = frozenset([bytes([ROWS]), bytes([REGISTER]), _PAGED_FORM])
-
-
-class Totals(msgspec.Struct, gc=False):
-    """Sums and limits over all versions of a collection, which a change updates without a look at the other versions."""
-
-    hash: int = 0  # XOR of the hashes of all versions
-    size: int = 0  # of all versions as bytes
-    stamp: int = 0  # the greatest stamp, which is also the greatest ever seen
-    oldest_stamp: int = _NEVER  # no member has a smaller one
-    baseless: int = 0  # contributions that name a cut (core/data/types/or_map.py)
-    oldest_cut: int = _NEVER  # up to this cut of the key, they all count
-    newest_cut: int = 0  # nor a greater one
-    count: int = 0  # of all versions
-    # The ends of the expiry index of a hash, so that EXISTS and the like read no page; 0 without one.
-    first_expiry_ms: int = 0
-    last_expiry_ms: int = 0
-
-    def note_ends(self, derived: Tree | None) -> None:
-        """For new totals, with the derived tree of their state."""
-        if type(derived) is ExpiryIndex:
-            self.first_expiry_ms, self.last_expiry_ms = derived.expiry_at(0), derived.expiry_at(derived.size - 1)
-
-    def after(self, added: Sequence[Sibling], removed: Sequence[Sibling]) -> Totals:
-        """HOT"""
-        checksum, size, stamp, oldest = self.hash, self.size, self.stamp, self.oldest_stamp
-        baseless, oldest_cut, newest_cut = self.baseless, self.oldest_cut, self.newest_cut
-        for each in added:
-            checksum ^= xxh3_64_intdigest(code := pack(each))
-            size += len(code)
-            if each.stamp > stamp:
-                stamp = each.stamp
-            if each.stamp < oldest and is_row(each):
-                oldest = each.stamp
-            if each.content_type in CONTRIBUTIONS and (cut := maps.cut_of(each)) is not None:
-                baseless, oldest_cut, newest_cut = baseless + 1, min(oldest_cut, cut), max(newest_cut, cut)
-        for each in removed:
-            checksum ^= xxh3_64_intdigest(code := pack(each))
-            size -= len(code)
-            if each.content_type in CONTRIBUTIONS and maps.cut_of(each) is not None:
-                baseless -= 1
-        return Totals(
-            checksum,
-            size,
-            stamp,
-            oldest,
-            baseless,
-            oldest_cut,
-            newest_cut,
-            self.count + len(added) - len(removed),
-            self.first_expiry_ms,
-            self.last_expiry_ms,
-        )
 
 
 class IndexedCollection(Indexed):
@@ -156,6 +106,8 @@ class IndexedCollection(Indexed):
     fields_ms: int | None = (
         None  # in a reader's copy: fields have expired up to this time, whatever its clock says (R7)
     )
+    # Empty unless the key has members of several types. The first is the largest, and the type and trees above are its own.
+    bodies: tuple[IndexedCollection, ...] = ()
     revisions: Revisions
     whole: bytes = b""  # its bytes, in a copy that waits for the log or a frame (`collection_sync.ready_to_send`)
     sent: tuple[bytes, bytes] = (b"", b"")  # a base, and the delta since (`collection_sync.as_sent`)
@@ -179,14 +131,21 @@ class IndexedCollection(Indexed):
     @property
     def is_pure(self) -> bool:
         """Whether the key has nothing but this collection. HOT"""
-        for each in self.others:  # noqa: SIM110 - a generator takes twice as long
+        for each in self.others:
             if each.content_type != MARK and each.content_type != EXPIRY:
                 return False
-        return True
+        return not self.bodies
+
+    @property
+    def by_type(self) -> dict[str, IndexedCollection]:
+        """For each content type, the state or the body that has the trees of its members."""
+        return {each.content_type: each for each in self.bodies or (self,)}
 
     @property
     def trees(self) -> list[Tree]:
         """They have one snapshot."""
+        if self.bodies:
+            return [tree for body in self.bodies for tree in all_trees_of(body)]
         return [self.rows, self.removed, *([] if self.derived is None else [self.derived])]
 
     @property
@@ -208,22 +167,29 @@ class IndexedCollection(Indexed):
         """Of a collection that has rows."""
         return self.rows.at(0)
 
+    def all_rows(self) -> Iterator[Row]:
+        return chain.from_iterable(each.rows.values() for each in self.bodies or (self,))
+
     def versions(self) -> Iterator[Sibling]:
-        return chain(chain.from_iterable(self.rows.values()), self.others)
+        return chain(chain.from_iterable(self.all_rows()), self.others)
 
     def versions_of(self, names: Iterable[bytes]) -> list[Sibling]:
         """The versions of these members, and those that belong to none."""
         versions: list[Sibling] = []
         for name in set(names):
-            versions += self.rows.get(name, ())
+            for each in self.bodies or (self,):
+                versions += each.rows.get(name, ())
         return [*versions, *self.others]
 
-    def has_version(self, version: Sibling) -> bool:
-        return version in (self.rows.get(name_of(version), ()) if self.is_of_member(version) else self.others)
+    def versions_beside(self, version: Sibling) -> Sequence[Sibling]:
+        """Those among which a version would be kept."""
+        if not is_row(version):
+            return self.others
+        body = self.by_type.get(type_of(version))
+        return () if body is None else body.rows.get(name_of(version), ())
 
-    def is_of_member(self, version: Sibling) -> bool:
-        """Whether a version would be among its rows."""
-        return is_row(version) and version.content_type[:ROLE_CHARS] == self.content_type
+    def has_version(self, version: Sibling) -> bool:
+        return version in self.versions_beside(version)
 
     def state(self, may_pause: bool = False) -> Record:
         siblings = [*self.versions()]
@@ -277,6 +243,11 @@ def name_of(row: Sibling) -> bytes:
     """The member or field that a version belongs to."""
     value = row.value
     return value if row.content_type == MEMBER else value[4 : 4 + _as_int(value[NAME_LENGTH])]
+
+
+def type_of(row: Sibling) -> str:
+    """The content type of the collection that a version belongs to."""
+    return row.content_type[:ROLE_CHARS]
 
 
 def as_indexed(record: bytes) -> IndexedCollection | None:
@@ -344,38 +315,66 @@ def indexed_if_large(record: bytes) -> bytes:
 def index_state(state: Record, missing: Iterable[Dot] = ()) -> IndexedCollection | None:
     """The state as an indexed collection; None if it has none, or too much else. If changes are missing, it may have no
     members yet: as bytes, such a state could not list them."""
-    types = Counter(each.content_type[:ROLE_CHARS] for each in state.siblings if is_row(each))
-    if not (types or missing):
-        return None
-    role, others = max(types, key=types.__getitem__, default=""), []
-    rows: dict[bytes, tuple[Sibling, ...]] = {}
-    totals = Totals().after(state.siblings, ())
+    types: dict[str, list[Sibling]] = {}
     for each in state.siblings:
-        if role and each.content_type.startswith(role):
-            name = name_of(each)
-            rows[name] = tuple(sorted((*rows[name], each), key=records.order)) if name in rows else (each,)
-        else:
-            others.append(each)
-    if len(rows) <= max(OTHERS_MAX, len(others)) and not are_few(others):
+        types.setdefault(each.content_type[:ROLE_CHARS], []).append(each)
+    members, snapshot = {role: types.pop(role) for role in ROW_TYPES if role in types}, Snapshot()
+    others = sorted(chain.from_iterable(types.values()), key=records.order)
+    if not (members or missing) or is_too_mixed(sum(map(len, members.values())), len(members), others):
         return None
-    others.sort(key=records.order)
-    progress = Progress.of(state, missing)
-    empty, snapshot = without_content(role, state.world, state.partial), Snapshot()
+    bodies = [new_body(role, versions, snapshot) for role, versions in members.items() or [("", [])]]
+    return of_bodies(bodies, others, Progress.of(state, missing), state.world, state.partial)
+
+
+def new_body(role: str, versions: Sequence[Sibling], snapshot: Snapshot) -> IndexedCollection:
+    rows: dict[bytes, tuple[Sibling, ...]] = {}
+    for each in versions:
+        name = name_of(each)
+        rows[name] = tuple(sorted((*rows[name], each), key=records.order)) if name in rows else (each,)
+    empty, totals = without_content(role, 0, 0), Totals().after(versions, ())
     empty.rows = (ListRows if role in IN_ORDER else Rows).of(rows, snapshot)
     stamps = zip(rows, map(empty.removal_stamp, rows.values()), strict=True)
     empty.removed = Tree.of_sorted(*columns_of((name, stamp) for name, stamp in stamps if stamp), snapshot)
     index: Tree | None = None
     if empty.kind is maps.SORTED:
         index = empty.in_order() if totals.size > UNSORTED_BYTES_MAX else None
-    elif role in DERIVATIONS and (empty.kind is not maps.HASH or totals.count > len(rows) + len(others)):
+    elif role in DERIVATIONS and (empty.kind is not maps.HASH or totals.count > len(rows)):
         index = DERIVATIONS[role].tree_of(rows.items(), snapshot) or None
         totals.note_ends(index)
-    return following(empty, empty.rows, tuple(others), totals, progress, Revisions(), empty.removed, index)
+    return following(empty, empty.rows, (), totals, Progress({}), Revisions(), empty.removed, index)
 
 
-def are_few(others: Sequence[Sibling]) -> bool:
-    """Whether even a small collection keeps its index beside these. A large one does if it has more members than that."""
-    return not others or (len(others) <= OTHERS_MAX and not any(map(is_row, others)))
+def of_bodies(
+    bodies: Iterable[IndexedCollection], others: Sequence[Sibling], progress: Progress, world: int, partial: int
+) -> IndexedCollection:
+    """The state with the members of one or more bodies, which share a snapshot."""
+    first, *rest = bodies = sorted(bodies, key=lambda body: (-body.rows.size, body.content_type))
+    totals = reduce(Totals.plus, [body.totals for body in bodies]).after(others, ())
+    empty = without_content(first.content_type, world, partial)
+    state = following(empty, first.rows, tuple(others), totals, progress, Revisions(), first.removed, first.derived)
+    return having_bodies(state, bodies) if rest else state
+
+
+def having_bodies(state: IndexedCollection, bodies: Sequence[IndexedCollection]) -> IndexedCollection:
+    """Completes a new state, which has the trees of the first of several bodies."""
+    state.bodies = tuple(bodies)
+    state.memory_size += sum(body.memory_size for body in bodies[1:])
+    return state
+
+
+def is_too_mixed(count: int, types: int, others: Sequence[Sibling]) -> bool:
+    """Whether an index does not pay for so few versions of members, because the key has too much else."""
+    return (types > 1 or len(others) > OTHERS_MAX) and count <= max(OTHERS_MAX, len(others))
+
+
+def derived_class(role: str) -> type[Tree]:
+    return DERIVATIONS[role].tree if role in DERIVATIONS else Tree
+
+
+def all_trees_of(body: IndexedCollection) -> tuple[Tree, Tree, Tree]:
+    """An empty tree stands for a derived tree that it lacks."""
+    empty = derived_class(body.content_type).with_root(Leaf([], [], 0), body.rows.snapshot)
+    return body.rows, body.removed, body.derived or empty
 
 
 def without_content(role: str, world: int, partial: int) -> IndexedCollection:
@@ -430,8 +429,15 @@ def copy_of(state: IndexedCollection) -> IndexedCollection:
 
 def with_trees(state: IndexedCollection, trees: Sequence[Any]) -> IndexedCollection:
     """The same state in other pages. `trees` are in the order of `state.trees`."""
-    rows, removed, index = (*trees, None)[:3]
-    return following(state, rows, state.others, state.totals, state.progress, state.revisions, removed, index)
+    bodies = [
+        with_trees(body, [*trees[at * TREES : at * TREES + 2], trees[at * TREES + 2] or None])
+        for at, body in enumerate(state.bodies)
+    ]
+    rows, removed, index = (*trees, None)[:TREES]
+    if bodies:
+        index = bodies[0].derived
+    same = following(state, rows, state.others, state.totals, state.progress, state.revisions, removed, index)
+    return having_bodies(same, bodies) if bodies else same
 
 
 def with_others(state: IndexedCollection, others: Sequence[Sibling]) -> IndexedCollection:

@@ -5,12 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from ringwise.core.data.causal_context import Context, Progress
+from ringwise.core.data.collections.bodies import rows_of
 from ringwise.core.data.collections.comparison import differing_keys
 from ringwise.core.data.collections.deltas import combine_encoded
 from ringwise.core.data.collections.head import is_inline
-from ringwise.core.data.collections.indexed_collection import IN_ORDER, as_indexed, name_of
+from ringwise.core.data.collections.indexed_collection import as_indexed, new_body, type_of
 from ringwise.core.data.collections.pages import Snapshot
-from ringwise.core.data.collections.rows import ListRows, Row, Rows
+from ringwise.core.data.collections.rows import Rows
 from ringwise.core.data.merging.linearizable import MARK_DOT, has_mark
 from ringwise.core.data.record import encoded, unpack
 
@@ -31,14 +32,10 @@ def changed_members(earlier: bytes, later: bytes, content_type: str) -> Iterator
 
 
 def _rows_of(record: bytes, content_type: str) -> Rows:
-    state = as_indexed(record)
-    if state is not None and state.content_type == content_type:
-        return state.rows
-    rows: dict[bytes, Row] = {}
-    for each in unpack(record).siblings if state is None else state.others:
-        if each.content_type.startswith(content_type):
-            rows[name_of(each)] = (*rows.get(name_of(each), ()), each)
-    return (ListRows if content_type in IN_ORDER else Rows).of(rows, Snapshot())
+    if (state := as_indexed(record)) is not None:
+        return rows_of(state, content_type)
+    versions = [each for each in unpack(record).siblings if type_of(each) == content_type]
+    return new_body(content_type, versions, Snapshot()).rows
 
 
 def changes_unseen_by(context: Context, record: bytes) -> bytes | None:

@@ -17,15 +17,16 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import cache, partial
-from itertools import islice, pairwise
+from itertools import islice, pairwise, product
 from typing import NamedTuple
 
 from msgspec import Struct, msgpack
 
 from ringwise.core.data import record as records
+from ringwise.core.data.collections.bodies import share_a_type
 from ringwise.core.data.collections.comparison import before
 from ringwise.core.data.collections.head import collection_in, decode_head, encode_head, with_collection
-from ringwise.core.data.collections.indexed_collection import IndexedCollection, with_trees
+from ringwise.core.data.collections.indexed_collection import TREES, IndexedCollection, with_trees
 from ringwise.core.data.collections.pages import Leaf, Snapshot, hash_of, leaf_of
 from ringwise.core.data.collections.tree import Run, Tree
 from ringwise.core.data.record import CHECKSUM, CHECKSUM_BYTES, COUNT_AT, FORM_AT, RANGES, UNKNOWN
@@ -152,10 +153,11 @@ class Reconciliation:
     def _begin(self, answered: _Answer) -> None:
         self.head = decode_head(answered.head, lambda *_: Snapshot())
         like, self._like = self._like, (theirs := _collection_of(self.head))
-        if like is None or like.content_type != theirs.content_type or like.totals.stamp < theirs.totals.oldest_stamp:
-            self.trees = [_empty(Snapshot())]  # they share no member
-        count = len(answered.totals)
-        self.trees = [*self.trees, *[_empty(self.trees[0].snapshot)] * count][:count]
+        mine: dict[tuple[str, int], Tree] = {}
+        if like is not None and share_a_type(like, theirs) and like.totals.stamp >= theirs.totals.oldest_stamp:
+            mine = dict(zip(product(like.by_type, range(TREES)), self.trees, strict=False))
+        empty = _empty(self.trees[0].snapshot if mine else Snapshot())
+        self.trees = [mine.get(each, empty) for each in product(theirs.by_type, range(TREES))][: len(answered.totals)]
         self._totals, self._tree, self._waiting = answered.totals, 0, []
 
     def _change_tree(self, answered: _Answer) -> None:

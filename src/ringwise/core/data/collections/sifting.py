@@ -7,23 +7,26 @@ If both sides are large, a join or a purge goes in parts instead (core/data/merg
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Hashable, Iterable, Iterator
 from itertools import chain
-from typing import NamedTuple, Protocol
+from typing import NamedTuple, Protocol, TypeVar
 
 from msgspec import Struct, structs
 
 from ringwise.core import slices
 from ringwise.core.data.causal_context import HasDots, Progress
 from ringwise.core.data.collections.deltas import decode_delta
-from ringwise.core.data.collections.indexed_collection import IndexedCollection, Totals
+from ringwise.core.data.collections.indexed_collection import IndexedCollection
 from ringwise.core.data.collections.page_faults import PageCold, may_wait
-from ringwise.core.data.record import Sibling, order
+from ringwise.core.data.collections.totals import Totals
+from ringwise.core.data.record import Sibling, is_row, order
 
 FEW_BYTES = 1024 * 1024  # if both sides take more memory, a second pass collects the smaller one
 VERSION_BYTES = 200  # of memory, beside the value
 SAMPLE_VERSIONS = 16
 NOTES_MAX = 4  # of one state
+
+T = TypeVar("T")
 
 
 class Sieve(Protocol):
@@ -139,13 +142,26 @@ def _note(state: IndexedCollection, sieve: Sieve, found: Sifted) -> Sifted:
 
 
 def all_versions(state: IndexedCollection) -> Iterator[Sibling]:
-    """Of its members. In slices, it pauses. Raises AllPagesNeeded where it must not hold the event loop."""
-    rows = state.rows.values()
+    """Of its members, whatever their type. Raises as `in_one_pass` does."""
+    return chain.from_iterable(in_one_pass(state.all_rows(), state.rows.size))
+
+
+def in_one_pass(rows: Iterable[T], count: int) -> Iterable[T]:
+    """In slices, it pauses. Raises AllPagesNeeded where it must not hold the event loop."""
     if slices.is_in_slices():
-        rows = slices.paced(rows)
-    elif state.rows.size > slices.PACED_AT_ONCE and not may_wait.get():
+        return slices.paced(rows)
+    if count > slices.PACED_AT_ONCE and not may_wait.get():
         raise AllPagesNeeded(lambda: None)
-    return chain.from_iterable(rows)
+    return rows
+
+
+def remembered(state: IndexedCollection, question: Hashable, find: Callable[[], T]) -> T:
+    """The result of a pass, which is kept for as long as the state has the same members."""
+    noted = _noted(state).__dict__
+    answers: dict[Hashable, T] = noted.get("answers", {})
+    if question not in answers:
+        answers = noted["answers"] = dict([(question, find()), *answers.items()][:NOTES_MAX])
+    return answers[question]
 
 
 def _known(sieve: Sieve, progress: Progress, totals: Totals) -> Sifted | None:
@@ -160,7 +176,7 @@ def _by_revisions(state: IndexedCollection, sieve: Sieve) -> Sifted | None:
     for at in reversed(range(len(revisions))):
         if (earlier := _known(sieve, revisions[at].progress, revisions[at].totals)) is not None:
             since = chain.from_iterable(decode_delta(each.delta).siblings for each in revisions[at:])
-            few = {*earlier.few, *_side(filter(state.is_of_member, since), sieve, earlier.are_left)}
+            few = {*earlier.few, *_side(filter(is_row, since), sieve, earlier.are_left)}
             return Sifted(list(filter(state.has_version, sorted(few, key=order))), earlier.are_left)
     return None
 

@@ -26,7 +26,7 @@ from ringwise.core.data.causal_context import Context, DotSet
 from ringwise.core.data.collections import collection_changes, collection_merge, indexed_collection
 from ringwise.core.data.collections.collection_changes import Covered, covering
 from ringwise.core.data.collections.deltas import Revisions
-from ringwise.core.data.collections.ended_members import Bulk, without
+from ringwise.core.data.collections.ended_members import Bulk, without_bulks
 from ringwise.core.data.collections.head import collection_in
 from ringwise.core.data.collections.indexed_collection import IndexedCollection, as_indexed
 from ringwise.core.data.merging import versions
@@ -300,8 +300,8 @@ class DotSource:
         """HOT"""
         for each in replaced or ():
             if type(each) is Bulk:
-                rest = without(old, each.sieve) if each.role == old.content_type else old
-                single = [other for other in replaced or () if other is not each]
+                rest = without_bulks(old, [other for other in replaced or () if type(other) is Bulk])
+                single = [other for other in replaced or () if type(other) is not Bulk]
                 stamp = stamp_above(old.totals.stamp, stamp)
                 after = self.replace(rest, new, single, stamp, flags, expiry_ms, tombstone)
                 if isinstance(after, IndexedCollection) and rest is not old:

@@ -97,7 +97,11 @@ def lifetime(record: bytes) -> Lifetime:
 
 def quick_lifetime(record: bytes) -> Lifetime | None:
     """For the event loop. None if it takes all pages of a large collection, until a worker has called `lifetime`."""
-    if type(record) is not IndexedCollection or not record.others or record.rows.size <= ROWS_AT_ONCE:
+    if (
+        type(record) is not IndexedCollection
+        or not (record.others or record.bodies)
+        or record.rows.size <= ROWS_AT_ONCE
+    ):
         return lifetime(record)
     try:
         return without_waiting(lifetime, record) if record.rows.snapshot.is_in_store else lifetime(record)
@@ -175,7 +179,8 @@ def _by_trial(record: bytes) -> Lifetime:
 def _at_expiries(record: bytes) -> Lifetime:
     expiries = sorted({each.expiry_ms for each in versions.living_versions(record)} - {0})
     expiring, living = versions.expiring_hash(record), versions.living_versions(record)
-    if expiring is not None or any(each.content_type == maps.FIELD_EXPIRY for each in living):
+    in_body = (indexed := as_indexed(record)) is not None and any(each.expiries for each in indexed.bodies)
+    if expiring is not None or in_body or any(each.content_type == maps.FIELD_EXPIRY for each in living):
         last = [versions.fields_in(maps.HASH, record, ms).last_expiry_ms() for ms in (0, *expiries)]
         expiries = sorted({*expiries, *last} - {0})
     ends_ms = next((ms for ms in (NEVER, *reversed(expiries)) if versions.visible_version(record, ms - 1)), 0)

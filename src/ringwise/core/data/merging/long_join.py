@@ -1,10 +1,10 @@
 """The join of a node's record and the mirror of another owner's, in parts that each change only some pages (V4).
 
-    two collections of one type        the parts join the members that differ
+    two collections that live on       the parts join the members that differ
     one, and anything else             the parts take away the members that the other record has ended, unless nearly all or
                                        nearly none have (sifting.py). The last part joins the rest
 
-A *purge* takes away the members that have ended by their stamps, in the same kind of parts.
+A *purge* takes away the members that have ended by their stamps, in the same kind of parts, or those of a hidden type.
 
 No other code can see the result, so the caller may stage it between two parts. Its context means nothing until the last part:
 none could describe half a join.
@@ -12,9 +12,9 @@ none could describe half a join.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Iterator, Sequence
+from collections.abc import Callable, Collection, Container, Iterator, Sequence
 from functools import partial
-from itertools import filterfalse, islice
+from itertools import chain, filterfalse, islice
 from typing import TypeAlias
 
 from msgspec import structs
@@ -22,12 +22,19 @@ from msgspec import structs
 from ringwise.core.data import record as records
 from ringwise.core.data.causal_context import Progress
 from ringwise.core.data.collections import deltas
+from ringwise.core.data.collections.bodies import differing_rows, share_a_type, with_types
 from ringwise.core.data.collections.collection_supplement import StateHead, with_versions
-from ringwise.core.data.collections.comparison import differing_keys
 from ringwise.core.data.collections.ended_members import Ended, note_purged, sides_beyond_memory
 from ringwise.core.data.collections.indexed_collection import IndexedCollection, as_indexed
 from ringwise.core.data.collections.reconciliation import is_worth_ranges
-from ringwise.core.data.collections.sifting import LargeSides, Seen, all_versions, large_sides, may_have_two_large_sides
+from ringwise.core.data.collections.sifting import (
+    LargeSides,
+    Seen,
+    all_versions,
+    large_sides,
+    may_have_two_large_sides,
+    sift,
+)
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.linearizable import has_mark
 from ringwise.core.data.merging.register import is_register
@@ -85,10 +92,9 @@ def parts_of_join(mirror: bytes, local: bytes) -> Iterator[Part]:
         for at in range(0, len(missed), PART_DELTAS):
             yield partial(after_deltas, missed[at : at + PART_DELTAS])
     elif type(mirror) is IndexedCollection and type(local) is IndexedCollection and _are_alike(mirror, local):
-        names = (key[mirror.rows.hash_bytes :] for key in differing_keys(mirror.rows, local.rows))
-        while some := list(islice(names, PART_MEMBERS)):
-            rows = ([each for name in some for each in state.rows.get(name, ())] for state in (mirror, local))
-            yield partial(_joined, mirror, local, list(rows), False)
+        rows = differing_rows(mirror, local)
+        while some := list(islice(rows, PART_MEMBERS)):
+            yield partial(_joined, mirror, local, [list(chain(*side)) for side in zip(*some, strict=True)], False)
         yield partial(_joined, mirror, local, [list(mirror.others), list(local.others)], True)
     else:
         yield from _parts_by_sifting(mirror, local)
@@ -96,7 +102,15 @@ def parts_of_join(mirror: bytes, local: bytes) -> Iterator[Part]:
 
 def _are_alike(one: IndexedCollection, other: IndexedCollection) -> bool:
     """Whether to compare their pages. A small state shares too few with a large one."""
-    return one.kind is other.kind and is_worth_ranges(one) == is_worth_ranges(other)
+    if share_a_type(one, other):
+        return is_worth_ranges(one) == is_worth_ranges(other)
+    return _outlives(one, other) and _outlives(other, one)
+
+
+def _outlives(state: IndexedCollection, other: IndexedCollection) -> bool:
+    """Whether a state is large, and the other one has not ended nearly all of its members."""
+    seen = Seen.by(other)
+    return is_worth_ranges(state) and (large_sides(state, seen) is not None or not sift(state, seen).are_left)
 
 
 def _parts_by_sifting(mirror: bytes, local: bytes) -> Iterator[Part]:
@@ -110,18 +124,30 @@ def _parts_by_sifting(mirror: bytes, local: bytes) -> Iterator[Part]:
     yield partial(versions.merge, local)
 
 
-def parts_of_purge(state: IndexedCollection, actor: bytes, wall_ms: int) -> Iterator[Part]:
-    """Yields nothing if one side fits into memory. The purge has a dot of its own, so other owners see that they lack it."""
-    ended = Ended.at(state, wall_ms)
+def parts_of_purge(state: IndexedCollection, actor: bytes, wall_ms: int, hidden: Collection[str]) -> Iterator[Part]:
+    """Yields nothing if there is no need. The purge has a dot of its own, so other owners see that they lack it.
+
+    `hidden`: the types that a write wants to replace.
+    """
+    ended, head = Ended.at(state, wall_ms), StateHead.of(state)
+    head = structs.replace(head, vector=sorted([*head.vector, (actor, 1)]))
     if sides := sides_beyond_memory(state, ended):
         # An owner that learns first that an expiry has gone must not show its members again. So the mark deletes them.
         ended = Ended(max(ended.deleted, ended.expired), 0, ended.cut)
         mark = Sibling(actor, 1, state.totals.stamp, 0, 0, MARK, False, mark_of(ended.cut, ended.deleted))
         passed = {each for each in state.others if expired_stamp([each], wall_ms)}
-        head = StateHead.of(state)
         yield from _parts_without(state, ended.takes, sides)
-        yield partial(_changed, [mark], passed, structs.replace(head, vector=sorted([*head.vector, mark.dot])))
+        yield partial(_changed, [mark], passed, head)
         yield partial(_as_purged, ended)
+    elif hidden and _hides(state, hidden, wall_ms):
+        yield partial(_instead, with_types(state, state.by_type.keys() - hidden))
+        yield partial(_changed, [Sibling(actor, 1, state.totals.stamp, 0, 0, MARK, False, b"")], set(), head)
+
+
+def _hides(state: IndexedCollection, roles: Collection[str], wall_ms: int) -> bool:
+    """Whether it still has members of these types, and shows none of them."""
+    shown = versions.visible_version(state, wall_ms)
+    return not state.by_type.keys().isdisjoint(roles) and (shown is None or shown.content_type not in roles)
 
 
 def _as_purged(ended: Ended, result: bytes) -> bytes:

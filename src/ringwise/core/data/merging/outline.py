@@ -13,6 +13,7 @@ from msgspec import Struct, msgpack
 
 from ringwise.core.data import record as records
 from ringwise.core.data.collections import collection_sync
+from ringwise.core.data.collections.head import is_inline
 from ringwise.core.data.collections.indexed_collection import IndexedCollection
 from ringwise.core.data.merging import versions
 from ringwise.core.data.record import CHECKSUM, COUNT_AT, COUNTER_MAX, EXCERPT, FORM_AT, Record, Sibling
@@ -36,21 +37,28 @@ def outline(record: bytes, wall_ms: int) -> bytes:
     """Any record but a large collection is returned as it is. Raises PageUnreadable."""
     if type(record) is not IndexedCollection or record.encoded_size <= collection_sync.SENT_WHOLE_MAX:
         return record
+    siblings = [*record.others, *_placeholder(record, record, wall_ms)]
+    for body in record.bodies[1:]:
+        siblings += body.versions() if is_inline(body) else _placeholder(record, body, wall_ms)
+    return encode_outline(record.with_siblings(siblings), record.encoded_size)
+
+
+def _placeholder(record: IndexedCollection, body: IndexedCollection, wall_ms: int) -> list[Sibling]:
+    """The versions that stand for the members of one type."""
     # If all members have expired, so has the placeholder. A reader may judge that by another clock.
     has_expired = expired_stamp(record.others, wall_ms) > max(record.totals.stamp, record.totals.newest_cut)
-    at_ms, kind, siblings = 0 if has_expired else wall_ms, record.kind, list(record.others)
-    ends_ms = record.totals.last_expiry_ms if record.has_only_expiring_fields and record.fields_ms is None else 0
+    at_ms, kind = 0 if has_expired else wall_ms, body.kind
+    ends_ms = body.totals.last_expiry_ms if body.has_only_expiring_fields and record.fields_ms is None else 0
     at_ms = min(at_ms, ends_ms - 1) if ends_ms else at_ms
     count = versions.fields_in(kind, record, at_ms).count if kind else len(versions.members_in(record, at_ms).by_name)
-    if count:
-        shown, stamp = versions.visible_version(record, at_ms), record.totals.stamp
-        if shown is not None and shown.content_type != record.content_type:
-            stamp = shown.stamp - 1
-        dot = record[CHECKSUM] * 2, min(count, COUNTER_MAX)
-        siblings.append(Sibling(*dot, stamp, 0, 0, record.content_type, False, _PLACEHOLDER))
-        if ends_ms:
-            siblings.append(Sibling(*dot, stamp, 0, 0, FIELD_EXPIRY, False, expiry_value(b"", ends_ms)))
-    return encode_outline(record.with_siblings(siblings), record.encoded_size)
+    if not count:
+        return []
+    shown, stamp = versions.visible_version(record, at_ms), record.totals.stamp
+    if shown is not None and shown.content_type != body.content_type:
+        stamp = shown.stamp - 1
+    dot = body[CHECKSUM] * 2, min(count, COUNTER_MAX)
+    expiry = [Sibling(*dot, stamp, 0, 0, FIELD_EXPIRY, False, expiry_value(b"", ends_ms))] if ends_ms else []
+    return [Sibling(*dot, stamp, 0, 0, body.content_type, False, _PLACEHOLDER), *expiry]
 
 
 def encode_outline(state: Record, size: int) -> bytes:

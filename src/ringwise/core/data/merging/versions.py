@@ -300,6 +300,11 @@ def _visible_collection(indexed: IndexedCollection, wall_ms: int) -> Sibling | N
 def _visible_of_mixed(indexed: IndexedCollection, wall_ms: int) -> Sibling | None:
     """`_visible_of` for a large collection whose key has something else, too."""
     own, rival = _visible_collection(indexed, wall_ms), _visible_of(list(indexed.others), wall_ms)
+    for body in indexed.bodies[1:]:
+        last = ended_members.newest_shown(indexed, body, wall_ms)
+        if last is not None and (rival is None or age_key(last) > age_key(rival)):
+            expiry_ms = counters.collection_expiry(indexed.others, wall_ms)
+            rival = Sibling(*last.dot, last.stamp, expiry_ms, 0, body.content_type, False, b"")
     if own is None or rival is None:
         return own or rival
     members = ended_members.members_of(indexed.kind, indexed, wall_ms)
@@ -574,7 +579,7 @@ def is_dead(record: bytes, wall_ms: int) -> bool:
         return is_dead(inner, wall_ms)
     elif form == PAGED:
         return is_dead(head_of(record), wall_ms)
-    elif (indexed := as_indexed(record)) is not None and _visible_collection(indexed, wall_ms) is not None:
+    elif (indexed := as_indexed(record)) is not None and visible_version(indexed, wall_ms) is not None:
         return False
     else:
         state = records.unpack(record) if indexed is None else indexed.with_siblings(list(indexed.others))

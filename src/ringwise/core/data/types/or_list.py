@@ -72,7 +72,7 @@ class Elements:
                 return cls._by_fields(record, wall_ms)
             others = siblings[: len(siblings) - len(entries)]  # if one has a value, an entry may be here in its place
             found = cls(DecodedListRows(entries, len(entries), _NONE), False, others)
-        elif type(rows := indexed.rows) is ListRows and indexed.kind is cls.kind:
+        elif type(rows := indexed.rows) is ListRows and indexed.kind is cls.kind and not indexed.bodies:
             others = indexed.others
             found = cls(rows, indexed.totals.count > rows.size + len(others), others)
         else:

@@ -42,6 +42,10 @@ class Rows(Protocol):
 
     @property
     def totals(self) -> Limits: ...
+    @property
+    def bodies(self) -> Sequence[object]:
+        """Empty unless the key has members of several types."""
+        ...
 
 
 class Limits(Protocol):
@@ -116,7 +120,7 @@ class Members:
             else:
                 return None
         members.cut = 0 if cls is Members else cut
-        return members if ended <= rows.totals.oldest_stamp else None
+        return members if ended <= rows.totals.oldest_stamp and not rows.bodies else None
 
     def mark(self, cut: int = 0, *, always: bool = False) -> tuple[list[tuple[str, bytes]], list[Sibling]]:
         """(a version that keeps the cut and the last DEL, the marks that it replaces); nothing if a mark has them already."""
