@@ -1,5 +1,6 @@
 """S10: one side of a partition ends a collection, while the other adds many members, both before and afterwards."""
 
+from functools import partial
 from itertools import permutations
 
 import pytest
@@ -194,3 +195,17 @@ def test_two_types_stay_in_pages_until_a_write_ends_the_hidden_one(seed, kinds, 
     race.left.add(b"next")
     race.check()
     assert race.types() == {1}
+
+
+def test_a_hidden_type_is_not_purged_while_an_owner_is_away():
+    race = TwoTypes(1, "set", "hash")
+    first, _, away = race.machines
+    race.wait(5_000)
+    assert race.read(first, "all") == race.left
+    race.ask(first, partial(first.node.store.checkpoint, lambda *_: None))
+    race.cut_off(away)
+    for _ in range(3):
+        race.wait(1_000)
+        assert "needs all owners" in str(race.call(first, "HSET", "k", "f", 1))
+    assert race.types() == {2}
+    assert race.call(first, "DEL", "k") == 1

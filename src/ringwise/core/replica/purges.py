@@ -4,7 +4,8 @@
 
 It also drops a large collection that one of another type hides, ahead of the write that would replace it.
 
-A purge deletes members at all owners. So it must not rest on an expiry that a write has extended or removed elsewhere.
+A purge deletes members at all owners. So it must not rest on an expiry that a write has extended or removed elsewhere,
+nor drop a type that a later write shows there.
 
 Invariant: a purge first fixes the time by which it judges expiry, and then gets the changes of all owners, since one may have
 acknowledged such a write alone. If an owner does not answer, it drops only what a DEL has ended.
@@ -56,9 +57,8 @@ class Purges(NodeProtocol):
             bring(lambda _state: bring(partial(self._brought, purge, owner)))
         else:
             knows_all = all(owner in purge.answered for owner in self._writers(slot))
-            self._catch_up.purge(
-                slot, rkey, purge.wall_ms if knows_all else 0, purge.hidden, lambda _state: self._running.remove(rkey)
-            )
+            wall_ms, hidden = (purge.wall_ms, purge.hidden) if knows_all else (0, ())
+            self._catch_up.purge(slot, rkey, wall_ms, hidden, lambda _state: self._running.remove(rkey))
 
     def _writers(self, slot: int) -> Sequence[NodeId]:
         return self._topology.sets[self._topology.owner_set[slot]].writers

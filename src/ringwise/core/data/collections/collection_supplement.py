@@ -93,7 +93,9 @@ def with_versions(
     state: IndexedCollection | Record, added: list[Sibling], lost: set[Sibling], head: StateHead
 ) -> bytes:
     """The result of a join, from what it changes of one state. It has no revisions, because no delta leads to it."""
-    if isinstance(state, IndexedCollection) and len(added) + len(lost) <= max(DELTA_VERSIONS_MAX, state.rows.size // 2):
+    if isinstance(state, IndexedCollection) and len(added) + len(lost) <= max(
+        DELTA_VERSIONS_MAX, state.count_rows() // 2
+    ):
         own = copy_of(state)
         own.revisions = Revisions()  # the event loop may be adding to those of the record
         changed = with_delta(own, delta_of(added, lost), b"")

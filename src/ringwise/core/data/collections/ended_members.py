@@ -8,7 +8,7 @@ If many have ended and many are left, the node does not wait for that write, but
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from functools import partial
 from itertools import chain
 from typing import cast
@@ -22,6 +22,7 @@ from ringwise.core.data.collections.head import is_inline
 from ringwise.core.data.collections.indexed_collection import IndexedCollection, copy_of, encode, name_of
 from ringwise.core.data.collections.page_faults import Unpurged
 from ringwise.core.data.collections.reconciliation import is_worth_ranges
+from ringwise.core.data.collections.rows import Row
 from ringwise.core.data.collections.sifting import (
     LargeSides,
     Sieve,
@@ -34,7 +35,7 @@ from ringwise.core.data.collections.sifting import (
 from ringwise.core.data.collections.totals import CONTRIBUTIONS, Totals
 from ringwise.core.data.record import Sibling
 from ringwise.core.data.types.counter import EXPIRY, age_key
-from ringwise.core.data.types.or_map import HASH, Fields, Kind, cut_of
+from ringwise.core.data.types.or_map import HASH, Field, Fields, Kind, cut_of
 from ringwise.core.data.types.or_set import MARK, MEMBER, Members, deleted_below, expired_stamp
 
 PURGED_FROM_BYTES = 16 * 1024 * 1024  # of memory for all versions. A smaller collection is served as it is
@@ -142,32 +143,43 @@ def beside_members(state: IndexedCollection) -> list[Sibling]:
     return [*state.others, *(Bulk.of(each) for each in state.by_type.values() if each.rows.size)]
 
 
-def has_newer(state: IndexedCollection, members: Members, rival: Sibling) -> bool:
-    """Whether one of its members shows a version that was written after this one of another type."""
+def has_newer(state: IndexedCollection, rival: Sibling, wall_ms: int) -> bool:
+    """Whether a member of its first type shows a version that was written after this one of another type."""
     sides = sides_beyond_memory(state, older := Ended(rival.stamp))
     few, are_left = (sides.some_left, False) if sides else sift(state, older)
-    for each in few if are_left else chain(few, chain.from_iterable(members.by_name.values())):
-        if age_key(each) > age_key(rival) and each in _shown_versions(members, name_of(each)):
-            return True
-    return False
+    some = (state.rows.get(name_of(each), ()) for each in few if age_key(each) > age_key(rival))
+    rows = some if are_left else chain(some, state.rows.values())
+    return any(age_key(each) > age_key(rival) for each in _shown(state, state.kind, rows, wall_ms))
 
 
 def newest_shown(state: IndexedCollection, body: IndexedCollection, wall_ms: int) -> Sibling | None:
-    """The newest version that the members of one body show. It reads all pages of the body, once."""
+    """The newest version that the members of one body show, or one that is newer than all else in the key.
+
+    Unless its first or its last member has such a version, it reads all pages of the body, once.
+    """
+    stamps = [each.totals.stamp for each in state.bodies if each is not body]
+    stamps += [each.stamp for each in state.others if each.content_type not in (MARK, EXPIRY)]
+    for each in _shown(state, body.kind, (body.rows.at(rank)[1] for rank in (0, body.rows.size - 1)), wall_ms):
+        if each.stamp > max(stamps):
+            return each
 
     def find() -> Sibling | None:
-        members = members_of(body.kind, state, wall_ms)
-        shown = (_shown_versions(members, name) for name in in_one_pass(members.by_name, len(members.by_name)))
-        return max(chain.from_iterable(shown), key=age_key, default=None)
+        rows = in_one_pass(body.rows.values(), body.rows.size)
+        return max(_shown(state, body.kind, rows, wall_ms), key=age_key, default=None)
 
-    return remembered(body, (Ended.at(state, wall_ms), body.count_expired(wall_ms)), find)
+    return remembered(body, Ended.at(state, wall_ms), find)
 
 
-def _shown_versions(members: Members, name: bytes) -> Sequence[Sibling]:
-    if not isinstance(members, Fields):
-        return members.by_name.get(name, ())
-    field = members.of(name)
-    return field.counted if field.base is None else [field.base, *field.counted]
+def _shown(state: IndexedCollection, kind: Kind | None, rows: Iterable[Row], wall_ms: int) -> Iterator[Sibling]:
+    """Those versions of some members that count."""
+    ended, fields_ms = Ended.at(state, wall_ms), wall_ms if state.fields_ms is None else state.fields_ms
+    for row in rows:
+        left = [each for each in row if not ended.takes(each)]
+        if kind is None or (len(left) == 1 and left[0].content_type == kind.entry):
+            yield from left
+        else:
+            field = Field(kind, left, ended.cut, fields_ms)
+            yield from field.counted if field.base is None else [field.base, *field.counted]
 
 
 def without_bulks(state: IndexedCollection, bulks: Sequence[Bulk]) -> bytes:

@@ -40,7 +40,7 @@ class Generation(Struct, array_like=True, frozen=True, gc=False):
     pages: int = 0  # that were ever written: the number of the next one
 
 
-class Head(Struct, array_like=True, omit_defaults=True, frozen=True, gc=False):
+class Head(Struct, array_like=True, frozen=True, gc=False):
     content_type: str
     vector: list[Dot]
     cloud: list[Dot]

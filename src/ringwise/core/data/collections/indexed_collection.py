@@ -106,7 +106,8 @@ class IndexedCollection(Indexed):
     fields_ms: int | None = (
         None  # in a reader's copy: fields have expired up to this time, whatever its clock says (R7)
     )
-    # Empty unless the key has members of several types. The first is the largest, and the type and trees above are its own.
+    # Empty unless the key has members of several types. The type and the trees above are those of the first body,
+    # which is a hash whose fields expire, or else the largest.
     bodies: tuple[IndexedCollection, ...] = ()
     revisions: Revisions
     whole: bytes = b""  # its bytes, in a copy that waits for the log or a frame (`collection_sync.ready_to_send`)
@@ -166,6 +167,9 @@ class IndexedCollection(Indexed):
     def any_row(self) -> tuple[bytes, Row]:
         """Of a collection that has rows."""
         return self.rows.at(0)
+
+    def count_rows(self) -> int:
+        return sum(each.rows.size for each in self.bodies) if self.bodies else self.rows.size
 
     def all_rows(self) -> Iterator[Row]:
         return chain.from_iterable(each.rows.values() for each in self.bodies or (self,))
@@ -348,7 +352,7 @@ def of_bodies(
     bodies: Iterable[IndexedCollection], others: Sequence[Sibling], progress: Progress, world: int, partial: int
 ) -> IndexedCollection:
     """The state with the members of one or more bodies, which share a snapshot."""
-    first, *rest = bodies = sorted(bodies, key=lambda body: (-body.rows.size, body.content_type))
+    first, *rest = bodies = sorted(bodies, key=lambda body: (not body.expiries, -body.rows.size, body.content_type))
     totals = reduce(Totals.plus, [body.totals for body in bodies]).after(others, ())
     empty = without_content(first.content_type, world, partial)
     state = following(empty, first.rows, tuple(others), totals, progress, Revisions(), first.removed, first.derived)

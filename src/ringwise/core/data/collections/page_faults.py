@@ -56,7 +56,7 @@ class Unpurged(PageUnreadable):
     def __init__(self, head_key: bytes, has_members: Callable[[], bool]) -> None:
         message = (
             "the members that a concurrent write or an expiry has ended are being removed; try again. "
-            "After an expiry, this needs all owners of the key"
+            "Except after a DEL, this needs all owners of the key"
         )
         super().__init__(message, head_key, False)
         self.has_members = has_members  # False if a sample shows none

@@ -143,7 +143,7 @@ def _note(state: IndexedCollection, sieve: Sieve, found: Sifted) -> Sifted:
 
 def all_versions(state: IndexedCollection) -> Iterator[Sibling]:
     """Of its members, whatever their type. Raises as `in_one_pass` does."""
-    return chain.from_iterable(in_one_pass(state.all_rows(), state.rows.size))
+    return chain.from_iterable(in_one_pass(state.all_rows(), state.count_rows()))
 
 
 def in_one_pass(rows: Iterable[T], count: int) -> Iterable[T]:

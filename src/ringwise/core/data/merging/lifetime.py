@@ -100,7 +100,7 @@ def quick_lifetime(record: bytes) -> Lifetime | None:
     if (
         type(record) is not IndexedCollection
         or not (record.others or record.bodies)
-        or record.rows.size <= ROWS_AT_ONCE
+        or record.count_rows() <= ROWS_AT_ONCE
     ):
         return lifetime(record)
     try:
@@ -179,8 +179,7 @@ def _by_trial(record: bytes) -> Lifetime:
 def _at_expiries(record: bytes) -> Lifetime:
     expiries = sorted({each.expiry_ms for each in versions.living_versions(record)} - {0})
     expiring, living = versions.expiring_hash(record), versions.living_versions(record)
-    in_body = (indexed := as_indexed(record)) is not None and any(each.expiries for each in indexed.bodies)
-    if expiring is not None or in_body or any(each.content_type == maps.FIELD_EXPIRY for each in living):
+    if expiring is not None or any(each.content_type == maps.FIELD_EXPIRY for each in living):
         last = [versions.fields_in(maps.HASH, record, ms).last_expiry_ms() for ms in (0, *expiries)]
         expiries = sorted({*expiries, *last} - {0})
     ends_ms = next((ms for ms in (NEVER, *reversed(expiries)) if versions.visible_version(record, ms - 1)), 0)

@@ -37,9 +37,9 @@ def outline(record: bytes, wall_ms: int) -> bytes:
     """Any record but a large collection is returned as it is. Raises PageUnreadable."""
     if type(record) is not IndexedCollection or record.encoded_size <= collection_sync.SENT_WHOLE_MAX:
         return record
-    siblings = [*record.others, *_placeholder(record, record, wall_ms)]
-    for body in record.bodies[1:]:
-        siblings += body.versions() if is_inline(body) else _placeholder(record, body, wall_ms)
+    siblings = list(record.others)
+    for body in record.by_type.values():
+        siblings += body.versions() if record.bodies and is_inline(body) else _placeholder(record, body, wall_ms)
     return encode_outline(record.with_siblings(siblings), record.encoded_size)
 
 

@@ -307,8 +307,7 @@ def _visible_of_mixed(indexed: IndexedCollection, wall_ms: int) -> Sibling | Non
             rival = Sibling(*last.dot, last.stamp, expiry_ms, 0, body.content_type, False, b"")
     if own is None or rival is None:
         return own or rival
-    members = ended_members.members_of(indexed.kind, indexed, wall_ms)
-    return own if ended_members.has_newer(indexed, members, rival) else rival
+    return own if ended_members.has_newer(indexed, rival, wall_ms) else rival
 
 
 def _visible_of(siblings: list[Sibling], wall_ms: int) -> Sibling | None:

@@ -190,7 +190,10 @@ class Stream(Elements):
     def _by_consumer(self) -> Tree | None:
         """The derived tree, unless the stream is small, or only some rows of its record count."""
         indexed = as_indexed(self._record)
-        return indexed.derived if indexed is not None and self._rows is indexed.rows else None
+        for each in () if indexed is None else indexed.bodies or (indexed,):
+            if self._rows is each.rows:
+                return each.derived
+        return None
 
     def epoch(self) -> bytes:
         """Of a cursor. A head may have come before the one that it replaces, whose entries can still follow (V3)."""
