@@ -75,7 +75,7 @@ def test_a_set_does_not_get_the_dot_of_a_step_that_may_still_be_finished(scene):
     scene.command("drop", "a>*", "AcceptStep")
     scene.command("a>", TRANSFER)
     node, rkey = scene.node("a"), scene.node("a").bucket.row_key(b"k")
-    proposed = versions.seen_dots(node.writes.batches.proposed[rkey])
+    proposed = versions.seen_dots(node.writes.batches.proposed[rkey][1])
     assert scene.command("cut", "a") + scene.command("tick", 2 * TIMEOUT_MS) == ["a< -UNKNOWN"]
     assert not node.writes.batches.proposed
     assert scene.command("a>", "RW.AT one SET k 5") == ["a< OK"]

@@ -101,7 +101,7 @@ class WriteReply(Answer, frozen=True, tag=3):
     refused: list[tuple[int, int]]
     term: int = 0  # as in Granted, when it stored them; 0 if nothing was reserved there
     contested: list[int] = []  # positions of `higher` whose key is reserved there, or whose write is replaced
-    holders: list[NodeId] = []  # of their keys; b"": the write is replaced
+    holders: list[NodeId] = []  # of their keys; b"": the write is replaced, or a step that has read it is proposed
     hidden: list[tuple[int, bytes]] = []  # (position, a SET that came while its key was reserved, and does not show)
 
 

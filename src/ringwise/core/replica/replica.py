@@ -39,6 +39,7 @@ from ringwise.core.rate_limit import KeyRateLimit
 from ringwise.core.replica.catch_up import BACKLOG_BYTES_MAX, CatchUp
 from ringwise.core.replica.eviction import Eviction
 from ringwise.core.replica.large_writes import LARGE_BYTES, LargeWrites
+from ringwise.core.replica.proposals import has_found
 from ringwise.core.replica.reservations import Reservations
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 
@@ -388,6 +389,7 @@ class Replica(NodeProtocol):
         if stamp:
             reply.higher.append((position, stamp))
             holder, is_replaced = self._reservations.holder_of(rkey), versions.is_replaced(record, state)
+            is_replaced = is_replaced or has_found(self._shared.proposals, rkey, record, stamp)
             if holder or is_replaced:
                 reply.contested.append(position)
                 reply.holders.append(b"" if is_replaced else holder)

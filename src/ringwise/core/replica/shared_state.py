@@ -21,6 +21,7 @@ from ringwise.core.replica.guarded_keys import GuardedKeys
 from ringwise.core.replica.journal import Journal
 from ringwise.core.replica.late_writes import LateWrites
 from ringwise.core.replica.long_steps import LongSteps
+from ringwise.core.replica.proposals import Proposals
 from ringwise.core.replica.record_loader import RecordLoader
 from ringwise.core.replica.store_interface import Store
 from ringwise.core.replica.synced_log import SyncedLog
@@ -55,6 +56,7 @@ class SharedState:
         self.journal = Journal(self.store)
         self.loader = RecordLoader(self.store, self.dots, self.config, self.conditions, self.rng, self.journal)
         self.synced_log, self.guarded = SyncedLog(self.store), GuardedKeys()
+        self.proposals: Proposals = {}
         self.expiry_search = ExpirySearch(self.store)
         self.late_writes = LateWrites(self.store, self.journal, self.dots, self.synced_log)
         self.long_steps = LongSteps(self.slices, self.peers, self.topology, self.config)

@@ -217,3 +217,17 @@ def test_a_step_that_needs_a_lost_owner_ends_after_its_replacement(level, holder
     scene.ask_to_join(new, scene.node("a"))
     scene.until(lambda: all(new.id in node.topology.serving[SLOT] for node in scene.nodes))
     assert scene.command("b>", f"RW.AT {level} MGET {{k}}a {{k}}b") + scene.command("tick", "100") == [f"b< {shown}"]
+
+
+@pytest.mark.found_a_bug  # seed 1640404 of --mixed
+@pytest.mark.parametrize("step", ["APPEND k x", "MULTI; APPEND k x; APPEND {k}b x; EXEC"])
+def test_a_step_that_is_proposed_is_stored_although_new_writes_are_refused(step, monkeypatch):
+    scene = Scene(3, FAST)
+    monkeypatch.setattr(type(scene.node("a").store), "is_full", False)
+    told = scene.command("hold", "*>*") + scene.command("a>", step)
+    while not scene.node("a").writes.batches.proposed:
+        for link in "a>*", "*>a":
+            told += scene.command("deliver", link) + scene.command("hold", link)
+    told += scene.command("disk", "a", "overloaded") + scene.command("deliver")
+    assert "1" in told[-1] and "-" not in told[-1], told
+    assert scene.command("a>", "SET other 1") == ["a< -TRYAGAIN"]

@@ -1,7 +1,8 @@
-"""V5: with more than three owners, an update may find a SET before enough owners have acknowledged it."""
+"""V5: an update may find a SET before enough owners have acknowledged it."""
 
 from functools import cache, partial
-from itertools import count
+from itertools import count, permutations
+from random import Random
 
 import pytest
 from tests.core import nodes
@@ -54,4 +55,55 @@ def test_a_set_that_an_update_has_found_is_not_written_again(datacenters, is_hid
             assert "a< OK" in told or (n == 5 and {"a< -UNKNOWN", "b< second"} <= {*told}), (second, rounds, told)
             if "b< first" in told:
                 found += scene.command("a>", "RW.AT all GET k")
+    assert found and "a< first" not in found
+
+
+def replies_in_random_order(seed, level, up):
+    """Some SETs and GETSETs of one key overlap, and each link delivers at random times. A read follows."""
+    rng, scene = Random(seed), Scene(3, FAST)
+    if "c" not in up:
+        scene.command("crash", "c")
+        scene.command("tick", 10)
+    key, links = rng.choice(["k", "{k}x"]), [">".join(each) for each in permutations(up, 2)]
+    commands = [f"{name} {key} v{at}" for at, name in enumerate(rng.sample(["SET", "GETSET"], 5, counts=[3, 3]))]
+    told = scene.command("hold", "*>*")
+    for _ in range(10 * len(links)):
+        if commands and rng.random() < 1 / len(links):
+            told += scene.command(f"{rng.choice(up)}>", f"RW.AT {level} {commands.pop()}")
+        else:
+            told += scene.command("deliver", link := rng.choice(links)) + scene.command("hold", link)
+    for line in ("deliver",), ("tick", 200), ("a>", f"RW.AT {level} GET {key}"):
+        told += scene.command(*line)
+    assert len(told) == 6 - len(commands)
+    return [each.partition("< ")[2] for each in told]
+
+
+@pytest.mark.parametrize(("level", "up"), [("quorum", "ab"), ("quorum", "abc"), ("all", "abc")])
+def test_no_value_is_found_twice_in_any_order_of_messages(level, up):
+    for seed in range(25):
+        replies = replies_in_random_order(seed, level, up)
+        values = [each for each in replies if each.startswith("v")]
+        assert len(values) == len(set(values)), (seed, replies)
+        assert not any(each.startswith("-") for each in replies), (seed, replies)
+
+
+@pytest.mark.found_a_bug  # seed 1640402 of --mixed
+@pytest.mark.parametrize(("holder", "other"), ["ab", "ba"])
+def test_a_set_that_a_proposed_step_has_read_is_not_written_again(holder, other):
+    """After each round trip of the step in turn, its node gets a SET, and the other owner a later one."""
+    found = []
+    for rounds in range(4):
+        scene = Scene(3, FAST)
+        there, back = ([("deliver", link), ("hold", link)] for link in (f"{holder}>{other}", f"{other}>{holder}"))
+        lines = [
+            ("hold", "*>*"),
+            ("crash", "c"),
+            ("tick", 10),
+            (f"{other}>", "SET k old"),
+            (f"{holder}>", "GETSET k step"),
+        ]
+        lines += [*(there + back) * rounds, *there, (f"{holder}>", "SET k first"), *back, ("tick", 2)]
+        lines += [(f"{other}>", "SET k second"), *there, ("deliver",), ("tick", 100)]
+        if f"{holder}< first" in [reply for line in lines for reply in scene.command(*line)]:
+            found += scene.command("a>", "GET k")
     assert found and "a< first" not in found

@@ -53,6 +53,7 @@ from ringwise.core.operations.table import DECIDE, HAS_PLACED
 from ringwise.core.peers.chunks import encode_chunk
 from ringwise.core.peers.messages import NodeId
 from ringwise.core.replica.intents import intent_in
+from ringwise.core.replica.proposals import Proposals
 from ringwise.core.replica.reservations import IN_GROUP
 from ringwise.core.replica.shared_state import SharedState
 from ringwise.core.slices import PACED_AT_ONCE, Later, Work, is_in_slices, paced_if_many
@@ -438,14 +439,16 @@ class GroupHold:
         else:
             self._run_fewer()
 
-    def _propose(self, afters: Afters, changes: bytes, proposed: dict[bytes, bytes], is_alike: bool) -> None:
+    def _propose(self, afters: Afters, changes: bytes, proposed: Proposals, is_alike: bool) -> None:
         """`is_alike`: the other owners can store the changes at once."""
         keys, agreement, self._afters, self.awaited = self._held, self._agreement, afters, 1
         if agreement is None or not (changes or (agreement.has_doubt and agreement.may_accept)):
             self._new_write().store(b"")
             return
         first = next((held for held, after in afters if after is not held.record), None)
-        if first is not None and keys.batch_for(first, self._go_on) is None:  # afterwards it is too late to refuse
+        if (
+            first is not None and keys.batch_for(first, self._go_on, is_chosen=False) is None
+        ):  # afterwards it is too late to refuse
             return
         self._is_proposed |= bool(proposed)
         keys.writes.batches.proposed.update(proposed)
@@ -529,7 +532,7 @@ class GroupHold:
         for held in run.used_keys.values() if run.is_pinned else ():
             self._shared.store.unpin(held.rkey)
             if self._is_proposed and held.rkey in proposed:  # V2: another holder may still store these dots
-                self._shared.dots.retire(proposed.pop(held.rkey))
+                self._shared.dots.retire(proposed.pop(held.rkey)[1])
         if self._agreement is not None:
             is_written = self._hold.state is WRITING and self._hold.failure is None
             self._agreement.end(is_written)

@@ -20,6 +20,7 @@ from ringwise.core.data.record import CHECKSUM_BYTES
 from ringwise.core.errors import Busy, Flushed
 from ringwise.core.peers.chunks import OFFERED, encode_chunk
 from ringwise.core.peers.messages import NodeId
+from ringwise.core.replica.proposals import Proposals
 from ringwise.core.replica.shared_state import SharedState
 from ringwise.core.slices import PACED_AT_ONCE, paced_if_many
 
@@ -29,7 +30,7 @@ NOT_STORED = "a key has changed its kind meanwhile; try again"
 class Changes(NamedTuple):
     afters: Afters
     chunk: bytes  # for the accept; b"" if there is nothing to agree on
-    proposed: dict[bytes, bytes]  # the records that it leads to, by row key, unless they are those of an earlier holder
+    proposed: Proposals  # empty if the changes are those of an earlier holder
     is_alike: bool  # the other owners can store it at once
 
 
@@ -46,7 +47,7 @@ def changes_of(run: GroupRun, keys: HeldKeys, used: list[UsedKey], is_agreed: bo
                 bridge(held.record, after)
                 rows.append((held.slot, held.rkey, *collection_sync.as_sent(held.base_of(after), after)))
                 is_alike = is_alike and rows[-1][2] != OFFERED  # an owner without the copy would store the rest
-            proposed[held.rkey], is_alike = after, is_alike and held.is_alike
+            proposed[held.rkey], is_alike = (held.record, after), is_alike and held.is_alike
     if rows and (part := run.part) is not None and not part.is_last:
         part.is_synced, is_alike = run.is_linearizable, False
         rows.insert(0, part.intent.as_row())
@@ -108,7 +109,7 @@ class GroupWrite:
         except PageUnreadable as fault:
             self._group.failed(fault.failure)
             return
-        if present and (batch := keys.batch_for_all(present, again)) is None:
+        if present and (batch := keys.batch_for_all(present, again, is_chosen=hold.state is WRITING)) is None:
             return
         if batch is not None and stored_at and batch.local and batch.need > 1:
             batch = keys.writes.batches.open_apart(batch, stored_at)

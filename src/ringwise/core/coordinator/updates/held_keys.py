@@ -166,14 +166,14 @@ class HeldKeys(NodeProtocol):
         """S7: other owners may have evicted a later write. So the key begins anew, and its old copies stay hidden."""
         return self._dots.write(record, DELETE_KEY, versions.max_stamp(record) + 1)
 
-    def batch_for(self, held: HeldKey, again: Callable[[], None]) -> WriteBatch | None:
-        return self.writes.batch_for(held.slot, held.rkey, held.level, False, again, held, 0, held.bucket)
+    def batch_for(self, held: HeldKey, again: Callable[[], None], is_chosen: bool) -> WriteBatch | None:
+        return self.writes.batch_for(held.slot, held.rkey, held.level, False, again, held, 0, held.bucket, is_chosen)
 
-    def batch_for_all(self, held: Collection[HeldKey], again: Callable[[], None]) -> WriteBatch | None:
+    def batch_for_all(self, held: Collection[HeldKey], again: Callable[[], None], is_chosen: bool) -> WriteBatch | None:
         """Of keys with one slot and level. The open reads of any of them leave first."""
         open_reads = self._reads.open_keys
         being_read = (each for each in (held if open_reads else ()) if each.rkey in open_reads)
-        return self.batch_for(next(being_read, None) or next(iter(held)), again)
+        return self.batch_for(next(being_read, None) or next(iter(held)), again, is_chosen)
 
     def is_on_too_few(self, held: HeldKey) -> bool:
         """Whether fewer owners than a write needs may have the record that was read."""

@@ -109,7 +109,7 @@ class KeyAgreements(NodeProtocol):
         hold, topology = proposal.hold, self._topology
         hold.prepare, hold.state, proposal.after, proposal.row = None, WRITING, after, row
         self.keys.pause.enter(proposal)
-        self.keys.writes.batches.proposed[proposal.rkey] = after
+        self.keys.writes.batches.proposed[proposal.rkey] = proposal.record, after
         self._acceptor.accept_row(hold.rkey, proposal.ballot, topology.epoch, row, is_synced := hold.level.synced)
         if not self._unsent:
             self._acceptor.after_log(self._send)
@@ -181,7 +181,7 @@ class _Proposal(Struct, HeldKey, eq=False):
         if present is None or (present is not self.record and refuses(present, after)) or keys.is_stale(self.hold):
             self.give_up()
             return
-        if (batch := keys.batch_for(self, self.give_up)) is None:
+        if (batch := keys.batch_for(self, self.give_up, is_chosen=True)) is None:
             return
         try:
             state = after if present is self.record and type(after) is bytes else to_store(self.record, present, after)

@@ -99,8 +99,8 @@ class WriteBatch(QuorumBatch[WriteRequest]):
     apart: int = field(init=False, default=_NO_CODE)  # the code of the batch that `open_apart` has made of it
     sent_again: frozenset[int] = field(init=False, default=frozenset())  # positions that later batches have (T4)
     greater_stamps: dict[int, int] = field(init=False, default_factory=dict)  # that owners know, by position (V5)
-    # Those of these SETs that an update may have found: the position, and the number of acknowledgements without such a stamp.
-    contested: tuple[tuple[int, int], ...] = field(init=False, default=())
+    # Those of these SETs that an update may have found: the position, and whether a majority may have had that stamp first.
+    contested: tuple[tuple[int, bool], ...] = field(init=False, default=())
     # Acknowledgements with such stamps that do not count yet, each with the positions of these writes.
     objections: tuple[tuple[WriteRequest, WriteReply, list[int]], ...] = field(init=False, default=())
     # Set when the batch is sent:
@@ -176,13 +176,12 @@ class WriteBatches(NodeProtocol):
         super().__init__(shared)
         self.open: dict[int, WriteBatch] = {}  # by bucket, group of owners and level
         self.sent: dict[int, WriteBatch] = {}  # unanswered, by id: the oldest first
-        # V2: records that wait for the agreement of their group (R12). Their dots are issued, but not yet in the store.
-        self.proposed: dict[bytes, bytes] = {}
+        self.proposed = shared.proposals  # V2: their dots are issued
 
     def avoid_proposed(self, rkey: bytes) -> None:
         """Before a write that does not replace a proposed record: it gets a new actor."""
         if rkey in self.proposed:
-            self._dots.retire(self.proposed[rkey])
+            self._dots.retire(self.proposed[rkey][1])
 
     def open_apart(self, like: WriteBatch, stored_at: NodeId) -> WriteBatch:
         """In the place of an open batch, for changes of groups that this node stores, and that `stored_at` has already."""

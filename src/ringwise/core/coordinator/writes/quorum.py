@@ -33,6 +33,7 @@ from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import NodeId, WriteReply, encode
 from ringwise.core.peers.topology_sync import sync_topology
 from ringwise.core.replica.large_writes import LARGE_BYTES
+from ringwise.core.replica.proposals import has_found
 from ringwise.core.replica.reservations import Reservations
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 from ringwise.wire.frame import Frame
@@ -289,16 +290,27 @@ class WriteQuorum(NodeProtocol):
             for at, stamp in reply.higher:
                 if (position := request.positions[at]) not in spared:
                     stamps[position] = max(stamp, stamps.get(position, 0))
-                    if (
-                        batch.blind
-                        and batch.need > 2
-                        and (at in reply.contested or self._holder_of(batch.rkeys[position]))
-                    ):
-                        batch.contested += ((position, batch.tally.acknowledged(position)),)
+                    if batch.blind:
+                        objectors = sum(position in each for _, _, each in objections)
+                        self._note_contest(batch, position, reply, at, objectors)
             if left := [i for i in positions if i in spared]:
                 batch.objections += ((request, reply, left),)
         for request, _, positions in objections:
             self._count(batch, request.owner, [i for i in positions if i not in spared])
+
+    def _note_contest(self, batch: WriteBatch, position: int, reply: WriteReply, at: int, objectors: int) -> None:
+        """V5: notes a SET that an update may have read, although the result of that update is not stored here yet."""
+        rkey, replicas = batch.rkeys[position], batch.sets[position]
+        if batch.need > 2 and objectors < len(replicas.writers) - 1:
+            if at in reply.contested or self._holder_of(rkey):
+                batch.contested += ((position, 2 * batch.tally.acknowledged(position) < len(replicas.owners)),)
+        elif not batch.below_majority:
+            # The holder is this node or an owner that objects, so it can tell.
+            is_told = (at, b"") in zip(reply.contested, reply.holders, strict=False)
+            if is_told or has_found(
+                self._batches.proposed, rkey, batch.records[position], batch.greater_stamps[position]
+            ):
+                batch.contested += ((position, False),)
 
     def _contested(self, batch: WriteBatch) -> set[int]:
         """V5: the SETs that an update may have found at a slow owner. They wait for it, or until they are replaced here. For

@@ -10,8 +10,8 @@ more than half of the owners had answered.
 If a replacement has ended at a local majority, the greater stamp may be that of a later write, or of an earlier one in another
 data centre. A stamp does not tell which, so a SET that needs other data centres gets UNKNOWN.
 
-If W is above two, an update may have found the SET before W owners have acknowledged it. A second write would then take effect
-again. So while the key is reserved, the coordinator first waits for the updates that are under way.
+An update may have found the SET before W owners have acknowledged it. A second write would then take effect again, so the
+coordinator first waits for the updates that are under way (`WriteQuorum._note_contest`).
 """
 
 from __future__ import annotations
@@ -57,7 +57,7 @@ class ShadowedWrites(NodeProtocol):
         # Of two SETs of a key, the later one first, so that the earlier one finds it raised.
         for i in reversed(shadowed):
             if i in contested and i not in batch.by_fallback and self._has_value_to_raise(batch, i):
-                self._wait_for_updates(batch, i, 2 * contested[i] < len(batch.sets[i].owners))
+                self._wait_for_updates(batch, i, contested[i])
             else:
                 self._write_again(batch, i)
         return [i for i in reached if i not in batch.greater_stamps]

@@ -142,7 +142,7 @@ class WriteCoordinator(NodeProtocol):
             base = old[CHECKSUM]
             try:
                 if self._proposed and rkey in self._proposed:  # it comes after that step, if the step takes effect
-                    old = versions.merge(old, self._proposed[rkey])
+                    old = versions.merge(old, self._proposed[rkey][1])
                     del self._proposed[rkey]  # the store has its dots from now on
                 if not stamp or stamp <= versions.max_stamp(old) or stamp <= self.floors.get(slot, 0):
                     stamp = self._clock.issue()
@@ -304,12 +304,16 @@ class WriteCoordinator(NodeProtocol):
         sink: Sink,
         index: int,
         bucket: Bucket,
+        is_chosen: bool = False,
     ) -> WriteBatch | None:
-        """The batch for a write; None if the write was refused, or `again` will begin it once more."""
+        """The batch for a write; None if the write was refused, or `again` will begin it once more.
+
+        `is_chosen`: it is too late to refuse it (R12), so it may fill the memtable as far as the write of a peer may.
+        """
         if rkey in self._open_reads:
             self.seal()
         code = bucket.code | self._groups[self._owner_set[slot]] | level.code | NOT_BLIND * (not blind)
-        return self.open.get(code) or self._open_batch(slot, level, blind, again, sink, index, bucket)
+        return self.open.get(code) or self._open_batch(slot, level, blind, again, sink, index, bucket, is_chosen)
 
     def _local_record(self, slot: int, rkey: bytes, again: Callable[[], None], sink: Sink, index: int) -> bytes | None:
         """This node's record; None if it has to be loaded, and `again` will run."""
@@ -326,7 +330,15 @@ class WriteCoordinator(NodeProtocol):
         return record
 
     def _open_batch(
-        self, slot: int, level: Level, blind: bool, again: Callable[[], None], sink: Sink, index: int, bucket: Bucket
+        self,
+        slot: int,
+        level: Level,
+        blind: bool,
+        again: Callable[[], None],
+        sink: Sink,
+        index: int,
+        bucket: Bucket,
+        is_chosen: bool = False,
     ) -> WriteBatch | None:
         """None if the write was refused, or waits until the cluster has formed. A batch that is not `local` only says that its
         writes are forwarded."""
@@ -336,13 +348,15 @@ class WriteCoordinator(NodeProtocol):
         try:
             self._topology.check_member(self._me)
             group = self._groups.present(self._owner_set[slot])
-            batch = self._new_batch(slot, level, blind, bucket, bool(group & HEALTHY))
+            batch = self._new_batch(slot, level, blind, bucket, bool(group & HEALTHY), is_chosen)
         except Failure as error:
             sink.failed(index, error)
             return None
         return self.open.setdefault(bucket.code | group | level.code | NOT_BLIND * (not blind), batch)
 
-    def _new_batch(self, slot: int, level: Level, blind: bool, bucket: Bucket, is_healthy: bool) -> WriteBatch:
+    def _new_batch(
+        self, slot: int, level: Level, blind: bool, bucket: Bucket, is_healthy: bool, is_chosen: bool
+    ) -> WriteBatch:
         """Raises the reason why the writes cannot reach their level, or must not be taken now."""
         if self._now.skew_ms:
             raise ClockSkewed(self._now.skew_ms)
@@ -361,7 +375,7 @@ class WriteCoordinator(NodeProtocol):
         if batch.local:
             if self._store.failed:
                 raise WritesStopped(self._store.failure)
-            if self._store.overloaded:
+            if self._store.is_full if is_chosen else self._store.overloaded:
                 raise Overloaded("memtable", self._config.memtable_bytes)
             if up < need:
                 raise QuorumNotReached(needed=need, acknowledged=up)

@@ -1,0 +1,23 @@
+"""The changes of this node's steps that wait for the agreement of the owners (R12). The store does not have them yet."""
+
+from __future__ import annotations
+
+from typing import TypeAlias
+
+from ringwise.core.data.merging import versions
+from ringwise.core.data.record import head_of
+
+Proposals: TypeAlias = dict[
+    bytes, tuple[bytes, bytes]
+]  # by row key: the record that the steps have read, and their result
+
+
+def has_found(proposals: Proposals, rkey: bytes, record: bytes, greater_stamp: int) -> bool:
+    """V5: whether a proposed step has read a SET or its replacement, before a greater stamp could hide that."""
+    if rkey not in proposals:
+        return False
+    read = proposals[rkey][0]
+    written, found = versions.newest(head_of(record)), versions.newest(head_of(read))
+    if written is None or found is None:
+        return False
+    return found.dot == written.dot or (found.stamp < greater_stamp and versions.seen_dots(read).has(*written.dot))
