@@ -9,7 +9,7 @@ from tests.server.in_pages import COUNT, never_whole  # noqa: F401
 from tests.server.racing import Grouped
 
 from ringwise.core import slices
-from ringwise.core.data.collections import deltas, sifting
+from ringwise.core.data.collections import deltas, indexed_collection, sifting
 from ringwise.core.data.collections.totals import Totals
 from ringwise.core.data.merging import long_join, versions
 from ringwise.core.data.merging.validation import is_state
@@ -46,6 +46,7 @@ def few_at_once(monkeypatch):
     watch(sifting, "_side", lambda *arguments: len(arguments[-1]))
     monkeypatch.setattr(slices, "PACED_AT_ONCE", FEW)
     monkeypatch.setattr(long_join, "PART_MEMBERS", FEW)
+    monkeypatch.setattr(indexed_collection, "OTHERS_MAX", FEW)
     monkeypatch.setattr(deltas, "RECENT_BYTES", 0)
     yield
     assert max(counts) < COUNT // 3

@@ -93,17 +93,11 @@ def test_a_set_that_a_proposed_step_has_read_is_not_written_again(holder, other)
     """After each round trip of the step in turn, its node gets a SET, and the other owner a later one."""
     found = []
     for rounds in range(4):
-        scene = Scene(3, FAST)
+        scene, at = Scene(3, FAST, tuple("xxy")), "RW.AT local_quorum"
         there, back = ([("deliver", link), ("hold", link)] for link in (f"{holder}>{other}", f"{other}>{holder}"))
-        lines = [
-            ("hold", "*>*"),
-            ("crash", "c"),
-            ("tick", 10),
-            (f"{other}>", "SET k old"),
-            (f"{holder}>", "GETSET k step"),
-        ]
-        lines += [*(there + back) * rounds, *there, (f"{holder}>", "SET k first"), *back, ("tick", 2)]
-        lines += [(f"{other}>", "SET k second"), *there, ("deliver",), ("tick", 100)]
+        lines = [("hold", "*>*"), (f"{holder}>", f"{at} GETSET k step"), *(there + back) * rounds]
+        lines += [*there, (f"{holder}>", f"{at} SET k first"), *back, ("tick", 10)]
+        lines += [(f"{other}>", f"{at} SET k second"), *there, ("deliver",), ("tick", 100)]
         if f"{holder}< first" in [reply for line in lines for reply in scene.command(*line)]:
-            found += scene.command("a>", "GET k")
+            found += scene.command("a>", "RW.AT all GET k")
     assert found and "a< first" not in found
