@@ -110,6 +110,12 @@ def test_slots_are_given_up_with_a_tiny_cache():
     assert not run_mixed(231).violations
 
 
+@pytest.mark.found_a_bug
+@pytest.mark.parametrize("seed", [1650090, 1660086], ids=["a repeated SET", "an old copy in a cache"])
+def test_agreed_steps_bring_no_replaced_value_back(seed):
+    assert not run_mixed(seed).violations
+
+
 def test_a_history_leaves_nothing_behind_in_its_process():
     first, other, again = (run_mixed(seed).digest for seed in (1, 2, 1))
     assert first == again != other

@@ -12,7 +12,7 @@ from tests.core.replacing import FAST
 
 from ringwise.core.bucket_view import BucketView
 from ringwise.core.cluster import bucket_rules
-from ringwise.core.consistency import ALL, LINEARIZABLE, LOCAL_QUORUM, ONE, QUORUM, Level
+from ringwise.core.consistency import ALL, LINEARIZABLE, LOCAL_QUORUM, ONE, QUORUM, STRONG, Level
 from ringwise.core.data.merging import register, versions
 from ringwise.core.data.record import alarms
 from ringwise.core.node import Node
@@ -388,3 +388,22 @@ def test_a_late_write_does_not_fill_a_register_that_began_after_an_eviction():
     a._shared.late_writes.keep(cache.rkey, old)
     cache.until(lambda: not a._shared.late_writes.keys)
     assert not cache.read(a, LINEARIZABLE)
+
+
+@pytest.mark.found_a_bug  # seed 1660086 of --mixed
+@pytest.mark.parametrize("level", [QUORUM, STRONG])
+@pytest.mark.parametrize("through", [0, 2])
+def test_an_agreed_step_does_not_use_an_old_copy_that_most_owners_lack(through, level):
+    cache = Cache(3, FORGETFUL)
+    a, b, c = cache.owners
+    cache.set(a, OLD)
+    cache.read(a)
+    cache.split(c)
+    cache.set(a, NEW)
+    cache.evict(a, b)
+    a.hints.tick = lambda: None
+    cache.pass_time(3000)
+    cache.heal()
+    cache.level = level
+    cache.update(cache.owners[through], "append", b"x", BYTES_MAX)
+    assert versions.value_of(cache.read(a), cache.wall_ms) == b"x"

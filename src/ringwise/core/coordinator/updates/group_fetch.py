@@ -27,13 +27,22 @@ class GroupFetch:
             if held.is_sure:
                 self._shared.loader.load(held.slot, held.rkey, self._group.ended, self._group.failed)
             else:
-                self._held.ask_owners(held, again=held.is_read)
+                self._held.ask_owners(held, again=held.is_read or self._asks_all_first(held))
         if end < len(unsure):
             self._shared.long_steps.in_next_tick(self._hold.slot, partial(self.read, unsure, end))
             return
         if self._run.wants_list:
             self._list([], 0, 0)
         self._group.ended()
+
+    def _asks_all_first(self, held: UsedKey) -> bool:
+        """S7: a read of fewer owners would spread an old copy, whose successor the others have evicted."""
+        if not (held.bucket.evicts and self._hold.is_exact and held.all_answered is None) or held.level.synced:
+            return False
+        topology = self._shared.topology
+        owners = topology.owners[held.slot]
+        is_settled = not topology.sets[topology.owner_set[held.slot]].moves
+        return is_settled and topology.distant.isdisjoint(owners) and all(map(self._shared.peers.is_up, owners))
 
     def _list(self, keys: list[bytes], cursor: int, count: int) -> None:
         done = partial(self._add_page, keys, count + PAGE_NAMES)

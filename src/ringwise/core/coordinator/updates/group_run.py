@@ -87,9 +87,13 @@ class GroupRun(Drafts):
             draft = self._held.draft_of(held, record, held.others != b"", hold)
             if self.own_part is not None:  # its commands come in several turns
                 draft.wall_ms = draft.now_ms = self.now_ms
+            if (
+                held.is_remnant
+                and not is_linearizable(record)
+                and (not self.pending if self.is_linearizable else record)
+            ):
+                draft.record = self._held.without_remnant(record)
             if self.is_linearizable and not self.pending:
-                if held.is_remnant and not is_linearizable(record):
-                    draft.record = self._held.without_remnant(record)
                 self._held.make_linearizable(draft, held.rkey)
             self.drafts[key] = draft
         if self._marks:

@@ -164,6 +164,7 @@ class HeldKeys(NodeProtocol):
 
     def without_remnant(self, record: bytes) -> bytes:
         """S7: other owners may have evicted a later write. So the key begins anew, and its old copies stay hidden."""
+        self._dots.retire(record)  # V2: a plain SET may come before this tombstone is stored
         return self._dots.write(record, DELETE_KEY, versions.max_stamp(record) + 1)
 
     def batch_for(self, held: HeldKey, again: Callable[[], None], is_chosen: bool) -> WriteBatch | None:

@@ -68,7 +68,7 @@ class UsedKey(Struct, HeldKey, eq=False):
         self.has_votes = True
 
     def most_owners_lack(self, index: int) -> None:
-        self.is_remnant = self.level.synced
+        self.is_remnant = self.level.synced or index == SECOND_READ
 
     def found(self, index: int, record: bytes) -> None:
         self._group.found(self, record, index == SECOND_READ)
@@ -84,11 +84,14 @@ class UsedKey(Struct, HeldKey, eq=False):
         self._group.ended()
 
     def failed(self, index: int, error: Failure) -> None:
-        if index == SECOND_READ:  # the first one had its quorum, so one more owner must not fail the steps
-            self.all_answered = False
-            self.found(index, b"")
-        else:
+        if index != SECOND_READ:
             self._group.failed(error)
+            return
+        self.all_answered = False  # one owner beyond the quorum must not fail the steps
+        if self.is_read:
+            self.found(index, b"")
+        else:  # the next round reads at the level of the steps
+            self._group.ended()
 
 
 Afters: TypeAlias = list[tuple[UsedKey, bytes]]  # the used keys, with the records that the steps have left
