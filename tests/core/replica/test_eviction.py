@@ -16,6 +16,7 @@ from ringwise.core.consistency import ALL, LINEARIZABLE, LOCAL_QUORUM, ONE, QUOR
 from ringwise.core.data.merging import register, versions
 from ringwise.core.data.record import alarms
 from ringwise.core.node import Node
+from ringwise.core.operations.table import Step
 
 BYTES_MAX = 1 << 25
 
@@ -393,7 +394,8 @@ def test_a_late_write_does_not_fill_a_register_that_began_after_an_eviction():
 @pytest.mark.found_a_bug  # seed 1660086 of --mixed
 @pytest.mark.parametrize("level", [QUORUM, STRONG])
 @pytest.mark.parametrize("through", [0, 2])
-def test_an_agreed_step_does_not_use_an_old_copy_that_most_owners_lack(through, level):
+def test_an_agreed_step_does_not_use_an_old_copy_that_most_owners_lack(through, level, monkeypatch):
+    monkeypatch.setattr(Step, "decides", True)  # as the command APPEND does
     cache = Cache(3, FORGETFUL)
     a, b, c = cache.owners
     cache.set(a, OLD)
