@@ -8,7 +8,9 @@ from tests.sim.day import KEYS, Day
 
 from ringwise.core.data.collections import collection_sync, differences, ended_members, sifting
 from ringwise.core.data.collections.indexed_collection import IndexedCollection
+from ringwise.core.data.collections.page_faults import PageCold, may_wait
 from ringwise.core.data.merging import lifetime, long_join
+from ringwise.core.data.merging.versions import is_dead
 from ringwise.sim.nemesis import Nemesis
 from ringwise.sim.small_ring import small_ring
 from ringwise.sim.small_trees import small_trees
@@ -209,3 +211,25 @@ def test_a_hidden_type_is_not_purged_while_an_owner_is_away():
         assert "needs all owners" in str(race.call(first, "HSET", "k", "f", 1))
     assert race.types() == {2}
     assert race.call(first, "DEL", "k") == 1
+
+
+def test_the_counts_of_a_slot_wait_for_no_pass_over_two_types(monkeypatch):
+    race, one_pass = TwoTypes(1, "list", "leaderboard"), sifting.in_one_pass
+    race.wait(5_000)
+    race.ask(machine := race.machines[0], partial(machine.node.store.checkpoint, lambda *_: None))
+    assert race.read(machine, "all") == race.left
+    bucket = machine.node.bucket
+    state = machine.node.store.find(bucket.slot_of(b"k"), bucket.row_key(b"k"))
+    for each in state, *state.bodies:
+        each.totals = each.totals.after((), ())  # without the results of earlier passes
+
+    def cold_load(snapshot, reference, load=type(state.rows.snapshot).load):  # noqa: B008
+        if not may_wait.get():
+            raise PageCold(lambda: None)
+        return load(snapshot, reference)
+
+    monkeypatch.setattr(type(state.rows.snapshot), "load", cold_load)
+    for module in sifting, ended_members:
+        monkeypatch.setattr(module, "in_one_pass", lambda *rows: one_pass(*rows) and pytest.fail("it reads all pages"))
+    assert lifetime.quick_lifetime(state) == lifetime.FOR_EVER
+    assert not is_dead(state, 0)

@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from ringwise.core.data import record as records
 from ringwise.core.data.collections.indexed_collection import IndexedCollection, as_indexed
-from ringwise.core.data.collections.page_faults import PageCold, PageUnreadable, without_waiting
+from ringwise.core.data.collections.page_faults import COLD_RUNS_MAX, PageCold, PageUnreadable, without_waiting
 from ringwise.core.data.collections.sifting import AllPagesNeeded
 from ringwise.core.data.merging import versions
 from ringwise.core.data.record import COUNT_AT, FORM_AT, GENERAL, PAGED, PLAIN, REGISTER, Sibling, is_row
@@ -103,12 +103,17 @@ def quick_lifetime(record: bytes) -> Lifetime | None:
         or record.count_rows() <= ROWS_AT_ONCE
     ):
         return lifetime(record)
-    try:
-        return without_waiting(lifetime, record) if record.rows.snapshot.is_in_store else lifetime(record)
-    except AllPagesNeeded:
-        return None
-    except PageCold:
-        return lifetime(record)
+    for _ in range(COLD_RUNS_MAX if record.rows.snapshot.is_in_store else 0):
+        try:
+            return without_waiting(lifetime, record)
+        except AllPagesNeeded:
+            return None
+        except PageCold as cold:  # only this page is read here, because a pass over all may follow
+            try:
+                cold.read()
+            except PageUnreadable:
+                return FOR_EVER  # as in `_by_trial`
+    return lifetime(record)
 
 
 def _with_fields(life: Lifetime, first_ms: int) -> Lifetime:
@@ -182,7 +187,7 @@ def _at_expiries(record: bytes) -> Lifetime:
     if expiring is not None or any(each.content_type == maps.FIELD_EXPIRY for each in living):
         last = [versions.fields_in(maps.HASH, record, ms).last_expiry_ms() for ms in (0, *expiries)]
         expiries = sorted({*expiries, *last} - {0})
-    ends_ms = next((ms for ms in (NEVER, *reversed(expiries)) if versions.visible_version(record, ms - 1)), 0)
+    ends_ms = next((ms for ms in (NEVER, *reversed(expiries)) if versions.shows_anything(record, ms - 1)), 0)
     found = FOR_EVER
     if ends_ms < NEVER:
         earliest_ms = max(ends_ms, wall_of(versions.max_stamp(record)) + 1)

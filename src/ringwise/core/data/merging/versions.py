@@ -284,6 +284,13 @@ def visible_version(record: bytes, wall_ms: int) -> Sibling | None:
     return _visible_of(siblings, wall_ms)
 
 
+def shows_anything(record: bytes, wall_ms: int) -> bool:
+    """Whether the key exists. Of several types, it need not find the newest one, which may take all their pages."""
+    if type(record) is IndexedCollection and record.bodies and _visible_collection(record, wall_ms) is not None:
+        return True
+    return visible_version(record, wall_ms) is not None
+
+
 def _visible_collection(indexed: IndexedCollection, wall_ms: int) -> Sibling | None:
     """A large collection as one version, without the dot, which nobody uses."""
     kind = indexed.kind
@@ -578,7 +585,7 @@ def is_dead(record: bytes, wall_ms: int) -> bool:
         return is_dead(inner, wall_ms)
     elif form == PAGED:
         return is_dead(head_of(record), wall_ms)
-    elif (indexed := as_indexed(record)) is not None and visible_version(indexed, wall_ms) is not None:
+    elif (indexed := as_indexed(record)) is not None and shows_anything(indexed, wall_ms):
         return False
     else:
         state = records.unpack(record) if indexed is None else indexed.with_siblings(list(indexed.others))
