@@ -233,3 +233,37 @@ def test_the_counts_of_a_slot_wait_for_no_pass_over_two_types(monkeypatch):
         monkeypatch.setattr(module, "in_one_pass", lambda *rows: one_pass(*rows) and pytest.fail("it reads all pages"))
     assert lifetime.quick_lifetime(state) == lifetime.FOR_EVER
     assert not is_dead(state, 0)
+
+
+@pytest.mark.parametrize("is_answered", [True, False])
+def test_an_owner_that_has_missed_a_persist_purges_nothing(is_answered, monkeypatch):
+    day = Day(seed=1, memtable_bytes=10_000, cache_bytes=5_000, repairs=False, hints=False)
+    first, second, stale = day.machines
+    heal = Nemesis(day.cluster, day.rng, False, ()).mend
+
+    def add(machine, level, numbers):
+        for number in numbers:
+            assert day.call(machine, "RW.AT", level, "SADD", "k", number) == 1
+            day.wait(30)
+
+    add(first, "all", range(MANY))
+    assert day.call(first, "RW.AT", "all", "PEXPIRE", "k", 3_000) == 1
+    day.cut_off(stale)
+    day.wait(500)
+    assert day.call(first, "PERSIST", "k") == 1
+    day.wait(5_000)
+    # The later members reach it as deltas. They are too few to make it ask for the change that it lacks.
+    heal()
+    day.until(lambda: first.node.is_up(stale.node.id) and stale.node.is_up(first.node.id))
+    add(first, "quorum", range(MANY, 2 * MANY))
+    if not is_answered:
+        day.cut_off(stale)
+    bucket = stale.node.bucket
+    wanted = [[(bucket.slot_of(b"k"), bucket.row_key(b"k"), ())]]
+    monkeypatch.setattr(stale.node.store, "take_unpurged", lambda: wanted.pop() if wanted else [])
+    monkeypatch.setattr(sifting, "may_have_two_large_sides", lambda *_: True)  # as if it had not sifted each delta
+    day.wait(3_000)
+    assert not wanted
+    heal()
+    day.wait(3_000)
+    assert [day.call(each, "RW.AT", "all", "SCARD", "k") for each in (stale, second)] == [2 * MANY] * 2

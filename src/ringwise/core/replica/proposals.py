@@ -7,9 +7,8 @@ from typing import TypeAlias
 from ringwise.core.data.merging import versions
 from ringwise.core.data.record import head_of
 
-Proposals: TypeAlias = dict[
-    bytes, tuple[bytes, bytes]
-]  # by row key: the record that the steps have read, and their result
+# By row key: the record that the steps have read, and their result.
+Proposals: TypeAlias = dict[bytes, tuple[bytes, bytes]]
 
 
 def has_found(proposals: Proposals, rkey: bytes, record: bytes, greater_stamp: int) -> bool:

@@ -446,9 +446,8 @@ class GroupHold:
             self._new_write().store(b"")
             return
         first = next((held for held, after in afters if after is not held.record), None)
-        if (
-            first is not None and keys.batch_for(first, self._go_on, is_chosen=False) is None
-        ):  # afterwards it is too late to refuse
+        # After the accept, it is too late to refuse the write.
+        if first is not None and keys.batch_for(first, self._go_on, is_chosen=False) is None:
             return
         self._is_proposed |= bool(proposed)
         keys.writes.batches.proposed.update(proposed)

@@ -9,6 +9,7 @@ Invariant: nothing is sent, and no own acknowledgement counts, before the batch 
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Container, Sequence
 from itertools import takewhile
 
@@ -286,13 +287,13 @@ class WriteQuorum(NodeProtocol):
     def _count_objections(self, batch: WriteBatch, spared: Container[int] = ()) -> None:
         """Those at the `spared` positions go on waiting."""
         objections, batch.objections, stamps = batch.objections, (), batch.greater_stamps
+        objectors = Counter(position for _, _, positions in objections for position in positions)
         for request, reply, positions in objections:
             for at, stamp in reply.higher:
                 if (position := request.positions[at]) not in spared:
                     stamps[position] = max(stamp, stamps.get(position, 0))
                     if batch.blind:
-                        objectors = sum(position in each for _, _, each in objections)
-                        self._note_contest(batch, position, reply, at, objectors)
+                        self._note_contest(batch, position, reply, at, objectors[position])
             if left := [i for i in positions if i in spared]:
                 batch.objections += ((request, reply, left),)
         for request, _, positions in objections:

@@ -44,7 +44,7 @@ def excerpt(state: IndexedCollection, names: Collection[bytes]) -> bytes:
 
 def shows_type(state: IndexedCollection) -> bool:
     """Whether a reader that has only an excerpt sees the key for as long as it exists."""
-    if not state.is_pure and (state.bodies or not all(map(_is_of_any_type, state.others))):
+    if state.bodies or not all(map(_is_of_any_type, state.others)):
         return False  # the newest member decides which type is shown
     return not _has_absent_fields(state) or _lasting_field(state) is not None
 

@@ -171,7 +171,7 @@ def newest_shown(state: IndexedCollection, body: IndexedCollection, wall_ms: int
 
 
 def _shown(state: IndexedCollection, kind: Kind | None, rows: Iterable[Row], wall_ms: int) -> Iterator[Sibling]:
-    """Those versions of some members that count."""
+    """Yields the versions in these rows that a reader would see."""
     ended, fields_ms = Ended.at(state, wall_ms), wall_ms if state.fields_ms is None else state.fields_ms
     for row in rows:
         left = [each for each in row if not ended.takes(each)]
@@ -183,7 +183,7 @@ def _shown(state: IndexedCollection, kind: Kind | None, rows: Iterable[Row], wal
 
 
 def without_bulks(state: IndexedCollection, bulks: Sequence[Bulk]) -> bytes:
-    """The record on which a write goes on that replaces these.
+    """Removes the members that these bulks stand for, ahead of the write that replaces them.
 
     Raises Unpurged if the write would be large, both as a delta and as a state.
     """
