@@ -7,6 +7,7 @@ measured next.
 """
 
 import os
+import re
 import shutil
 import signal
 import socket
@@ -22,6 +23,7 @@ import hiredis
 
 from harness.generator import command
 from harness.ports import free_base, free_ports
+from harness.preloaded import RINGWISE
 
 START_SECONDS_MAX = 60.0
 STOP_SECONDS_MAX = 30.0
@@ -31,7 +33,6 @@ QUIET_CPU_SHARE = 0.15  # of one core, all servers of a system together: timers 
 TICKS_PER_SECOND = os.sysconf("SC_CLK_TCK")
 PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
 NODES = 3
-RINGWISE = Path(sys.executable).with_name("ringwise")
 AOF_BYTES_MAX = 1 << 30  # past this it is rewritten before the next run, so that the table fits on a disk
 
 
@@ -399,7 +400,7 @@ def _end_leftovers(pids: Sequence[int]) -> None:
     for pid in pids:
         with suppress(ProcessLookupError, FileNotFoundError):
             # The number may belong to somebody else by now.
-            if b"ringwise" in Path(f"/proc/{pid}/cmdline").read_bytes():
+            if re.search(rb"ringwise|preloaded\.py", Path(f"/proc/{pid}/cmdline").read_bytes()):
                 os.kill(pid, signal.SIGKILL)
 
 

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from harness import ports
+from harness import ports, preloaded
 from hypothesis import settings
 from tests.rotation import due_cases
 
@@ -100,6 +100,19 @@ def limit_examples(item: pytest.Function) -> None:
         own = getattr(holder, attribute, None)
         if isinstance(own, settings) and own.max_examples > limit:
             setattr(holder, attribute, settings(own, max_examples=limit))
+
+
+@pytest.fixture(autouse=True, scope="session")
+def forked_nodes() -> Iterator[None]:
+    with preloaded.switched(True):
+        yield
+
+
+@pytest.fixture
+def fresh_interpreters() -> Iterator[None]:
+    """For a test that is about starting: each `ringwise` imports its code itself."""
+    with preloaded.switched(False):
+        yield
 
 
 @pytest.fixture(autouse=True)
