@@ -15,9 +15,6 @@ from harness import ports, preloaded
 from hypothesis import settings
 from tests.rotation import due_cases
 
-from ringwise.core.cluster.document import Document
-from ringwise.core.cluster.formats import FORMAT_BEFORE
-from ringwise.core.cluster.topology import Topology
 from ringwise.core.data.record import alarms
 
 # Without cached bytecode, each of the many hundred processes that tests start would compile Ringwise again.
@@ -123,10 +120,9 @@ def reserved_ports() -> Iterator[None]:
 
 
 @pytest.fixture
-def beside_0_4(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Nodes in this process use only what release 0.4.0 knows, as they do during an upgrade."""
-    for each in (Topology, Document):
-        monkeypatch.setattr(each, "allows", lambda _self, feature: feature <= FORMAT_BEFORE)
+def no_steps_across_groups(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Clients in this process count as those of the cluster port, but are not redirected."""
+    monkeypatch.setattr("ringwise.server.connection.session.Session.on_cluster_port", True)
 
 
 @pytest.fixture(autouse=True)

@@ -41,7 +41,7 @@ CORE = [
     "events",
     "tracking",
 ]
-COORDINATOR = ["linearizable", "release_0_4", "reads", "writes", "keyspace", "transactions", "updates"]  # the same
+COORDINATOR = ["linearizable", "reads", "writes", "keyspace", "transactions", "updates"]  # the same
 ABOVE_THE_PACKAGES = {"bucket_view", "node", "topology_requests", "turn_end"}
 
 

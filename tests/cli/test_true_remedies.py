@@ -114,7 +114,7 @@ def script(text, *keys):
     return " ".join(("EVAL", quote(text), str(len(keys)), *keys))
 
 
-@pytest.mark.usefixtures("beside_0_4")
+@pytest.mark.usefixtures("no_steps_across_groups")
 def test_commands_across_keys_get_the_grouped_bucket_as_their_remedy(site):
     both = "return redis.call('incr', KEYS[1]) + redis.call('incr', KEYS[2])"
     lines = [f"EVALSHA {site.ask(f'SCRIPT LOAD {quote(both)}')} 2 a b", "WATCH a b", "WATCH a; MULTI; SET b 1; EXEC"]

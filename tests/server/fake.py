@@ -27,11 +27,12 @@ from ringwise.core.data.keys import position_of
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.data.merging.versions import Write
-from ringwise.core.errors import Failure, Refused
+from ringwise.core.errors import Failure, QuorumNotReached, Refused
 from ringwise.core.gossip.packets import State
 from ringwise.core.gossip.readiness import Readiness
 from ringwise.core.hybrid_clock import HybridClock
 from ringwise.core.operations.draft import Draft
+from ringwise.core.operations.group import NeedsMore, WideStep, _OneDraft
 from ringwise.core.operations.table import Step, step_of
 from ringwise.core.peers.kept_replies import KeptReplies
 from ringwise.core.peers.requests import Peers
@@ -169,6 +170,19 @@ class FakeLiveness:
         return {"health": 0, "suspicions": 2}
 
 
+def _no_majority(*_):
+    """For steps across groups. So commands that move a value take several steps."""
+    raise QuorumNotReached(2, 1)
+
+
+def _run_on_one_key(step, draft):
+    """A fake node holds no groups."""
+    try:
+        return step.run_in(_OneDraft(step.key, draft)) if isinstance(step, WideStep) else step.run(draft)
+    except NeedsMore as needs:
+        raise needs.refusal(draft.bucket) from None
+
+
 class FakeNode:
     """`delay`: operations are applied at once, and answered by `release`."""
 
@@ -183,7 +197,6 @@ class FakeNode:
         self.dirty: list[Session] = []
         self.records: dict[bytes, bytes] = {}
         self.merging: Any = NoMerging()
-        self.transactions = SimpleNamespace(is_in_force=False)  # it holds no groups
         self.conditions = Conditions()
         self.quotas = SimpleNamespace(full=set())
         self.tracking = SimpleNamespace(trackers={}, entries={}, items=0, items_max=1, prefixes=set(), restarts=0)
@@ -209,6 +222,7 @@ class FakeNode:
         self.liveness: Any = FakeLiveness()
         self.exclusions: Any = SimpleNamespace(enter=lambda _key, _level, _bucket, start: start(lambda: None))
         self.peers = peers = Peers(self.id, self.config)
+        self.transactions = SimpleNamespace(attempt=_no_majority)
         peers.set_dead(member.id for member in (*MEMBERS, FOURTH) if member.id != self.id)  # so nothing waits for them
         self.slices = Slices()
         self.kept_replies = KeptReplies(peers, self.config.request_timeout_ms, 1)
@@ -269,7 +283,7 @@ class FakeNode:
             wall_ms = self.now.wall_ms
             draft = Draft(before, wall_ms, wall_ms, self._dots, self._clock, self.bucket)
             try:
-                reply = self._to_its_end(partial(step.run, draft), draft)
+                reply = self._to_its_end(partial(_run_on_one_key, step, draft), draft)
             except Failure as refusal:
                 sink.failed(index, refusal)
                 return

@@ -5,8 +5,6 @@ from tests.server.fake import Connection, FakeNode, request
 from tests.server.racing import Racing, encoded, parsed, says
 
 from ringwise.core.coordinator.updates import group_run, updates
-from ringwise.core.data.merging.register import decode
-from ringwise.core.data.merging.versions import value_of
 from ringwise.core.errors import QuorumNotReached
 from ringwise.server.execute import short_step
 
@@ -149,14 +147,6 @@ def test_a_group_that_a_command_without_keys_divides_is_counted(bucket, lines, c
     assert f"transactions_in_parts:{count}\r" in client("INFO ringwise")
 
 
-@pytest.mark.usefixtures("beside_0_4")
-def test_a_group_with_a_linearizable_key_is_counted_and_logged():
-    client, warnings = Racing(5).client(), []
-    client.session.clients.warn_of_parts = lambda **fields: warnings.append(fields)
-    assert client("SET {k}a 1 NX; MULTI; INCR {k}a; INCR x; INCR {k}b; MGET x {k}b; EXEC") == [2, 1, 1, ["1", "1"]]
-    assert "transactions_in_parts:1\r" in client("INFO ringwise") and len(warnings) == 1
-
-
 @pytest.mark.parametrize(
     "commands",
     [
@@ -176,24 +166,6 @@ def test_beside_linearizable_keys_the_others_are_one_step_and_so_is_each_of_thes
 def test_commands_on_one_linearizable_key_that_are_no_step_are_not_divided_again():
     line = "RW.CONSISTENCY linearizable; MULTI; INCR {k}a; COPY {k}a {k}a DB 1; INCR {k}b; INCR {k}a; EXEC"
     assert Racing(3).client()(line) == [1, 1, 1, 2]
-
-
-@pytest.mark.parametrize("seed", range(3))
-@pytest.mark.parametrize("first", ["", "GET {k}lock; "])
-@pytest.mark.usefixtures("beside_0_4")
-def test_a_lock_is_released_after_the_writes_before_it(seed, first):
-    cluster = Racing(5, seed)
-    cluster.client()("SET {k}lock mine NX")
-    cluster.run()
-
-    def owners_with(key):
-        records = [node.store.records.get(node.bucket.row_key(key), b"") for node in cluster.owners]
-        return sum(bool(value_of(decode(record).state, 0)) for record in records)
-
-    assert owners_with(b"{k}lock") == 3
-    cluster.start([says("MULTI; " + first + "SET {k}a 1; SET {k}b 1; DEL {k}lock; EXEC")])
-    cluster.until(lambda: owners_with(b"{k}lock") < 3)
-    assert owners_with(b"{k}b") >= 2
 
 
 def test_one_that_changes_too_much_is_refused(monkeypatch):

@@ -159,6 +159,7 @@ def test_a_version_is_never_there_again() -> None:
     assert client("RW.CAS k v x NX").startswith("ERR syntax error")
 
 
+@pytest.mark.usefixtures("no_steps_across_groups")
 def test_msetnx_takes_one_group() -> None:
     client = Client()
     assert client("MSETNX a 1 b 2").startswith("CROSSSLOT MSETNX needs keys with the same")

@@ -3,8 +3,6 @@
 import pytest
 from tests.server.key_events import Listener, rest, with_events
 
-from ringwise.core.cluster.formats import Format
-from ringwise.core.cluster.topology import Topology
 from ringwise.core.events.expiries import CATCH_UP_MS
 from ringwise.core.handoff.hints import HintedHandoff
 from ringwise.core.pubsub.delivered_expiries import REMEMBERED_MS, DeliveredExpiries
@@ -97,18 +95,6 @@ def test_it_never_gets_the_key_of_a_cache():
     for _ in range(CATCH_UP_MS // 200):
         owners.cluster.pass_time(200)
     assert owners.events_after(2000) == ["k expired"]
-
-
-def test_no_owner_repeats_an_expiry_while_a_member_would_deliver_it_twice(monkeypatch):
-    monkeypatch.setattr(Topology, "allows", lambda _, feature: feature < Format.REPEATED_EXPIRIES)
-    monkeypatch.setattr(DeliveredExpiries, "add", lambda *_: True)
-    owners = Owners()
-    owners.client("SET k 1 PX 100")
-    assert owners.events_after(1200) == ["k expired"]
-    owners.stop()
-    assert not owners.events_after(600)
-    owners.start()
-    assert not owners.events_after(1500)
 
 
 def test_a_delivered_expiry_is_forgotten_after_its_last_repetition():

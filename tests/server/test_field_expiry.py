@@ -11,8 +11,6 @@ from tests.server.key_events import Listener, rest, with_events
 from tests.server.racing import Grouped, Racing
 from tests.server.redis_client import Client
 
-from ringwise.core.cluster.formats import Format
-from ringwise.core.cluster.topology import Topology
 from ringwise.core.data.record import size_of
 
 COLLECTING = replace(FAST, collect_after_ms=100, collect_interval_ms=50)
@@ -172,20 +170,6 @@ def test_times_to_live_count_from_now_and_seconds_are_rounded_up():
     ):
         client(line)
     assert [client(f"{name} k {many(4, '')}") for name in ("HPTTL", "HTTL")] == [[5000, 6000, 1, 1001], [5, 6, 1, 2]]
-
-
-def test_no_expiry_is_written_beside_an_earlier_release(monkeypatch):
-    monkeypatch.setattr(Topology, "allows", lambda _, feature: feature < Format.FIELD_EXPIRY)
-    client = Client()
-    client("HSET k f 1")
-    for line in (
-        "HEXPIRE k 9 FIELDS 1 f",
-        "HSETEX k EX 9 FIELDS 1 f 2",
-        "HGETEX k EX 9 FIELDS 1 f",
-        "HGETDEL k FIELDS 1 f",
-    ):
-        assert "finish the upgrade" in client(line)
-    assert client("HTTL k FIELDS 1 f") == [-1]
 
 
 def test_one_field_is_found_among_thousands_that_have_expired():

@@ -175,13 +175,6 @@ def test_the_changes_of_a_step_are_one_frame(monkeypatch):
     assert set(sizes) == {6}
 
 
-@pytest.mark.usefixtures("beside_0_4")
-def test_beside_0_4_a_refusal_names_the_grouped_bucket_only_where_that_helps(cluster):
-    cluster.ask("RW.AT linearizable SET {k}a 1")
-    reply = cluster.ask("MSETNX {k}a 1 {k}b 2")
-    assert reply.startswith("-CROSSSLOT") and ("--grouped" in reply) == (cluster.kind != "grouped")
-
-
 def test_keys_on_disk_take_one_round(cluster):
     assert cluster.ask("MSET " + " ".join(f"{{k}}{n} {n}" for n in range(20))) == "OK"
     cluster.run()
@@ -202,18 +195,6 @@ def test_a_cache_has_groups_too(kind):
     assert totals(Grouped(kind, rules="ENGINE memory")) == {200}
 
 
-@pytest.mark.usefixtures("beside_0_4")
-def test_beside_0_4_a_lock_keeps_its_register():
-    cluster = Grouped("tagged")
-    assert cluster.ask("SETNX {k}a 1; MULTI; SETNX {k}a 2; INCR {k}b; EXEC") == [0, 1]
-    assert cluster.ask("INCR {k}a") == 2
-    assert cluster.ask(f"MSET {{k}}a 5 {{k}}b 6; MGET {PAIR}") == ["5", "6"]
-    assert cluster.ask(f"RENAME {PAIR}; MGET {PAIR}") == [None, "5"]
-    assert "bucket set 1 --grouped" in cluster.ask(f"WATCH {PAIR}")
-    assert cluster.ask("MSETNX {k}a 1 {k}c 1").startswith("-CROSSSLOT")
-    assert cluster.ask("WATCH {k}a; MULTI; INCR {k}a; EXEC") == [1]
-
-
 @pytest.mark.parametrize(
     "line",
     [
@@ -221,7 +202,7 @@ def test_beside_0_4_a_lock_keeps_its_register():
         "EVAL return%20redis.call('mget','a','b') 2 a b",
     ],
 )
-@pytest.mark.usefixtures("beside_0_4")
+@pytest.mark.usefixtures("no_steps_across_groups")
 def test_the_refusal_names_the_remedy(line):
     remedy = "grouped bucket, with /1 at the end of the client's URL: ringwise bucket set 1 --grouped"
     assert Racing(3).client()(line).endswith(remedy)
@@ -282,7 +263,7 @@ def test_no_command_leaves_its_connection_waiting():
     ],
     ids=["keys", "watched keys", "buckets", "watched buckets"],
 )
-@pytest.mark.usefixtures("beside_0_4")
+@pytest.mark.usefixtures("no_steps_across_groups")
 def test_after_watch_a_grouped_bucket_is_advised_only_for_keys_of_different_groups(lines, reason):
     reply = Grouped("tagged", 3).client()(lines)
     assert (reason_in(reply.encode()), "--grouped" in reply) == (reason, reason == "across_keys")

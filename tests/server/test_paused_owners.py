@@ -5,14 +5,12 @@ from __future__ import annotations
 from itertools import pairwise
 
 import pytest
-from msgspec import structs
 from tests.core.rebalancing.moves import SLOT
 from tests.core.replacing import FAST
 from tests.core.transcript import Scene
 from tests.server.racing import Racing, says
 
 from ringwise.core.coordinator import forward_receiver, forwarding
-from ringwise.core.peers.messages import encode
 
 
 def wait(cluster, ms):
@@ -170,9 +168,7 @@ def test_a_slow_node_sends_a_refused_delete_again_before_the_next_command(line, 
     assert client("GET k") == left
 
 
-def test_the_third_owner_gets_a_write_that_two_refuse(monkeypatch):
-    """Frames without a round, as beside release 0.4.0, are refused operation by operation."""
-    monkeypatch.setattr(forwarding, "encode", lambda message: encode(structs.replace(message, round=0)))
+def test_a_write_succeeds_although_two_owners_get_it_late():
     cluster = Racing(5)
     clients = cluster.start([says("SET k v", "GET k")], cluster.others)
     pause(cluster, cluster.owners[:2], 700)

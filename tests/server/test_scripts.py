@@ -85,8 +85,8 @@ def test_a_lock_in_a_hash_can_be_released_together_with_another_key(cluster):
     assert cluster.client()(line(release, "2 k released:{k}")) == 1
 
 
-@pytest.mark.usefixtures("beside_0_4")
-def test_beside_0_4_a_script_uses_the_keys_of_one_group(cluster):
+@pytest.mark.usefixtures("no_steps_across_groups")
+def test_on_the_cluster_port_a_script_uses_the_keys_of_one_group(cluster):
     client = cluster.client()
     assert client(line("redis.call('set', '{k}x', 1) return redis.call('incr', '{k}y')")) == 1
     assert "--grouped" in client(line(TRANSFER, "2 a b 1"))
@@ -112,7 +112,7 @@ def test_a_script_may_name_keys_that_it_does_not_use(cluster, before, keys, used
     assert client(f"MULTI; {script}; {script}; EXEC") == [3, 4]
 
 
-@pytest.mark.usefixtures("beside_0_4")
+@pytest.mark.usefixtures("no_steps_across_groups")
 def test_a_watched_transaction_may_name_keys_that_its_script_does_not_use(cluster):
     client, script = cluster.client(), line("return redis.call('append', KEYS[1], 1)", "2 a 60")
     assert client(f"WATCH a; MULTI; {script}; EXEC") == [1]

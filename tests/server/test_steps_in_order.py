@@ -271,7 +271,7 @@ def test_a_subscriber_on_a_hung_node_holds_up_only_steps_that_publish_and_not_fo
     assert subscriber == list("1345")
 
 
-@pytest.mark.usefixtures("beside_0_4")
+@pytest.mark.usefixtures("no_steps_across_groups")
 def test_a_step_that_fails_ends_its_exclusion():
     cluster = Grouped("tagged", 3)
     ask = cluster.client()

@@ -142,6 +142,7 @@ def test_a_batch_of_25000_commands_is_run_in_parts(monkeypatch: pytest.MonkeyPat
     assert len(parts) == count // UNDER_WAY_MAX
 
 
+@pytest.mark.usefixtures("no_steps_across_groups")
 def test_watch_of_several_keys_is_refused() -> None:
     assert b"the same {hashtag}" in Connection(FakeNode()).run("WATCH", "k", "other")
 

@@ -8,7 +8,6 @@ from pathlib import Path
 
 import pytest
 
-from ringwise.core.coordinator.release_0_4 import handover as linearizable_handover
 from ringwise.core.data.collections import indexed_collection
 from ringwise.sim import __main__ as command
 from ringwise.sim import quorum_pairs
@@ -24,11 +23,11 @@ from ringwise.sim.workload import FLUSHES, LEVELS
     [*((seed, {}) for seed in range(1, 6)), (6, {"linearizable": True}), (7, {"datacenters": True})],
 )
 def test_each_kind_of_history_passes_on_the_small_ring(seed, options):
-    usual = indexed_collection.INDEX_FROM_BYTES, linearizable_handover.OPERATIONS_COUNTED
+    usual = indexed_collection.INDEX_FROM_BYTES
     with small_ring():
         report = run(seed, **options)
     assert not report.violations and report.counts, str(report)
-    assert usual == (indexed_collection.INDEX_FROM_BYTES, linearizable_handover.OPERATIONS_COUNTED)
+    assert usual == indexed_collection.INDEX_FROM_BYTES
 
 
 @pytest.mark.parametrize("seed", range(1, 7))

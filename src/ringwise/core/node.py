@@ -34,7 +34,6 @@ from ringwise.core.coordinator.linearizable.late_handover import LateHandover
 from ringwise.core.coordinator.merge_functions import MergeFunctions, Merger, NoMerger
 from ringwise.core.coordinator.reads.explain import Explanations
 from ringwise.core.coordinator.reads.read import Get, ReadCoordinator
-from ringwise.core.coordinator.release_0_4.registers import Registers
 from ringwise.core.coordinator.transactions.coordinator import Transactions
 from ringwise.core.coordinator.transactions.part import Commands, no_commands
 from ringwise.core.coordinator.transactions.participant import Participant
@@ -188,8 +187,7 @@ class Node:
         self.reservations = reservations = Reservations(shared, started_ms, self.eviction)
         self._forming = forming = Forming(paxos, topology, config, self.now)
         self.forwarding = forwarding = Forwarding(shared)
-        self.registers = registers = Registers(shared, forming, forwarding, reservations)
-        self.replica = Replica(shared, self.catch_up, self.hints, reservations, self.eviction, registers.note_merged)
+        self.replica = Replica(shared, self.catch_up, self.hints, reservations, self.eviction)
         self.step_acceptor = step_acceptor = StepAcceptor(shared, reservations, self.replica)
         self.restore = RestoreReceiver(shared)
         self._relay = Relay(shared, self.replica)
@@ -197,7 +195,7 @@ class Node:
         self.set_dialing = forming.set_dialing
         handshake = Handshake(member, started_ms, topology, paxos, forming, clock, self.now)
         self.hello, self.check_hello = handshake.hello, handshake.check_hello
-        self.linearizable = linearizable = LinearizableKeys(shared, registers)
+        self.linearizable = linearizable = LinearizableKeys(shared)
         self.late_writes = shared.late_writes
         self._late_handover = LateHandover(shared, linearizable)
         self.reads = reads = ReadCoordinator(shared, forming, forwarding, linearizable, self.fallbacks, self.catch_up)
@@ -211,7 +209,6 @@ class Node:
         self._roll_calls = held.roll_calls
         self.updates = Updates(shared, forming, forwarding, linearizable, held, reservations)
         linearizable.get, linearizable.run = reads.get, self.updates.run
-        registers.run_step = self.updates.run
         self._settling = settling = Settling(shared, step_acceptor, reservations, held.pause, self.updates.finish)
         self.step_pause = held.pause
         self.reserving = self.updates.reserving
@@ -220,7 +217,7 @@ class Node:
         self._audience = Audience(shared, self.pubsub, forwarding, self.updates, self._choose_routes)
         self.events = KeyEvents(shared, self.pubsub, ExpiryReads(shared, reads, self.updates, reservations), started_ms)
         self._event_routes = EventRoutes(
-            shared, self.events, self._audience, forwarding, self.writes, self.updates, linearizable, registers.run
+            shared, self.events, self._audience, forwarding, self.writes, self.updates, linearizable
         )
         self.routes = self._event_routes.routes
         steps = partial(commands, self)
@@ -266,7 +263,6 @@ class Node:
             self.forwarding,
             self.forward_receiver,
             self.hints,
-            registers,
             step_acceptor,
             self.reserving,
             self._roll_calls,
@@ -320,7 +316,6 @@ class Node:
             messages.StagePart: staged.receive,
             messages.FindStaged: staged.receive,
             messages.Fetch: self.catch_up.serve,
-            **registers.receivers,
             messages.Forward: self.forward_receiver.receive,
             messages.GetPiece: self.kept_replies.serve,
             messages.Scan: self.scans.name_keys,
@@ -471,7 +466,6 @@ class Node:
         self._settling.tick()
         self.transactions.tick()
         self.waiters.tick()
-        self.registers.tick()
         self.linearizable.tick()
         self.hints.tick()
         self._late_handover.tick()
@@ -571,7 +565,7 @@ class Node:
     def _apply_topology(self) -> None:
         """T5: tells all protocols of a newer document, before any operation can belong to both documents.
 
-        In this order: buckets, the store, key events, writes, hints, reads, scans, registers; then the operations that wait
+        In this order: buckets, the store, key events, writes, hints, reads, scans; then the operations that wait
         for the cluster to form.
         """
         topology, buckets = self.topology, self.buckets
@@ -594,7 +588,6 @@ class Node:
             self.hints,
             self.reads,
             self.scans,
-            self.registers,
             self.eviction,
             self.reserving,
             self.quotas,

@@ -42,10 +42,6 @@ class Sink:
         """A fallback node has counted towards the level (R2). This comes before the outcome."""
         return
 
-    def promised(self, index: int, ballot: bytes) -> None:
-        """A majority has promised this ballot to the node that the sink reports to (R7). This comes before the outcome."""
-        return
-
     def owners_differ(self, index: int) -> None:
         """The record that a read finds is merged: fewer owners than answered have all of it. This comes before the outcome."""
         return

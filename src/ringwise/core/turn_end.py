@@ -15,7 +15,6 @@ from typing import NamedTuple, TypeAlias
 from ringwise.core.coordinator.forward_receiver import ForwardReceiver
 from ringwise.core.coordinator.forwarding import Forwarding
 from ringwise.core.coordinator.reads.read import ReadCoordinator
-from ringwise.core.coordinator.release_0_4.registers import Registers
 from ringwise.core.coordinator.updates.reserving import Reserving
 from ringwise.core.coordinator.updates.roll_call import RollCalls
 from ringwise.core.coordinator.writes.batch import WriteBatch
@@ -51,7 +50,6 @@ class TurnEnd(NodeProtocol):
         forwarding: Forwarding,
         forward_receiver: ForwardReceiver,
         hints: HintedHandoff,
-        registers: Registers,
         step_acceptor: StepAcceptor,
         reserving: Reserving,
         roll_calls: RollCalls,
@@ -64,7 +62,6 @@ class TurnEnd(NodeProtocol):
         self._forwarding = forwarding
         self._forward_receiver = forward_receiver
         self._hints = hints
-        self._registers = registers
         self._synced_log = shared.synced_log
         self._step_acceptor = step_acceptor
         self._reserving = reserving
@@ -82,11 +79,9 @@ class TurnEnd(NodeProtocol):
         writes, reads, replica, store = self._writes, self._reads, self._replica, self._store
         if self._unsynced:
             self._release_synced()
-        registers, roll_calls, synced_log = self._registers, self._roll_calls, self._synced_log
+        roll_calls, synced_log = self._roll_calls, self._synced_log
         if roll_calls.open:
             roll_calls.send(roll_calls.open)
-        if registers.has_work:
-            registers.before_log()
         if self._loader.to_fetch:
             reads.fetch_lost()
         if replica.late_writes or replica.late_reads:
@@ -108,8 +103,6 @@ class TurnEnd(NodeProtocol):
             self._hints.drop_copies()
         if self._journal.entries or self._journal.first:
             self._journal.commit()
-        if registers.has_work:
-            registers.after_log()
         own_writes = self._write_quorum.unlogged
         is_answered = False  # an operation may have ended, which may start anything
         if own_writes or replica.replies:
@@ -133,7 +126,6 @@ class TurnEnd(NodeProtocol):
             is_answered
             or writes.open
             or reads.open
-            or (registers.has_work and registers.may_go_on())
             or roll_calls.open
             or repair.merged
             or self._forwarding.open

@@ -17,7 +17,6 @@ from pathlib import Path
 from typing import TypeVar
 
 from ringwise.core.cluster.document import Document
-from ringwise.core.cluster.formats import Format
 from ringwise.core.cluster.ring import ALL_SLOTS
 from ringwise.core.errors import Busy, Failure, Refused
 from ringwise.core.node import Node
@@ -261,9 +260,9 @@ class NodeJobs:
         return snapshot
 
     @asynccontextmanager
-    async def _paused(self, backup: str, document: Document) -> AsyncIterator[None]:
+    async def _paused(self, backup: str) -> AsyncIterator[None]:
         """If the command has not paused the steps, the members do it, until all have cut their snapshots. Raises Refused."""
-        if (self._pause is not None and self._pause[0] == backup) or not document.allows(Format.BACKUP_STAGES):
+        if self._pause is not None and self._pause[0] == backup:
             yield
             return
 
@@ -290,7 +289,7 @@ class NodeJobs:
         raise Refused(f"the snapshots have not all begun in {PAUSE_S:.0f} s: try again")
 
     async def _take_snapshot(self, backup: str, document: Document, snapshot: Path, previous: Path | None) -> None:
-        async with self._paused(backup, document):
+        async with self._paused(backup):
             self._store.when_cut.append(partial(asyncio.get_running_loop().call_soon, self._tell_cut))
             await self._run(partial(self._engine.snapshot, snapshot, previous), after_flush=True)
         self._release()

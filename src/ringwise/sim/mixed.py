@@ -13,7 +13,6 @@ from unittest.mock import patch
 from msgspec import structs
 
 from ringwise.core.cluster.bucket_rules import EVICTIONS, Settings, create
-from ringwise.core.coordinator.release_0_4 import handover as linearizable_handover
 from ringwise.core.data.collections import indexed_collection
 from ringwise.core.data.keys import BTREE, MEMORY
 from ringwise.core.events.setting import with_key_events
@@ -106,11 +105,10 @@ class MixedSimulation(Simulation):
 
     def run(self) -> None:
         indexed_bytes = self._rng.choice((INDEXED_BYTES_MIN, indexed_collection.INDEX_FROM_BYTES_DEFAULT))
-        counted = self._rng.choice((1, linearizable_handover.OPERATIONS_COUNTED_DEFAULT))
+        self._rng.randrange(2)  # without this draw, the seeds that tests name would have other histories
         with (
             small_ring(self._grouped),
             small_trees(indexed_bytes),
-            patch.object(linearizable_handover, "OPERATIONS_COUNTED", counted),
             patch.object(memory, "ENTRY_BYTES", 100_000 if self._evicts else memory.ENTRY_BYTES),  # room for ten keys
             small_pages() if "patches" in self._extras else nullcontext(),
             frequent_pauses() if self.scenario.slices else nullcontext(),

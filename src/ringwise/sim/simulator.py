@@ -10,10 +10,8 @@ import traceback
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from functools import partial
-from unittest.mock import patch
 
 from ringwise.core.cluster import bucket_rules
-from ringwise.core.coordinator.release_0_4 import handover as linearizable_handover
 from ringwise.core.data.collections import indexed_collection
 from ringwise.sim.checks.anti_entropy import check_repairs
 from ringwise.sim.checks.bootstrap import check_bootstrap
@@ -254,15 +252,11 @@ def run(
     rng = random.Random(seed)
     drawn = Scenario.draw(seed, rng, nodes)
     indexed_bytes = INDEXED_BYTES_MIN if is_indexed(seed) else indexed_collection.INDEX_FROM_BYTES_DEFAULT
-    counted = 1 if seed % 2 else linearizable_handover.OPERATIONS_COUNTED_DEFAULT
     drawn = replace(drawn, mix=REGISTERS, collection=False) if linearizable else drawn
     drawn = drawn.in_datacenters(seed) if datacenters else drawn
     simulation = Simulation(seed, scenario or drawn, rng, write)
     simulation.command += f" --nodes {nodes}" if nodes else ""
     simulation.command += " --linearizable" if linearizable else ""
     simulation.command += " --datacenters" if datacenters else ""
-    with (
-        small_trees(indexed_bytes),
-        patch.object(linearizable_handover, "OPERATIONS_COUNTED", counted),
-    ):
+    with small_trees(indexed_bytes):
         return simulation.run_and_report()

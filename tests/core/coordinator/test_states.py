@@ -6,7 +6,6 @@ from tests.core.replacing import FAST
 from tests.core.transcript import Scene
 
 from ringwise.core.consistency import QUORUM
-from ringwise.core.coordinator.release_0_4.rounds import ENDED, LOADING, READY, VOTING
 from ringwise.core.coordinator.updates.agreement import Agreement
 from ringwise.core.peers.batch import OPEN, SENT
 
@@ -23,36 +22,6 @@ def test_a_write_batch_is_sent_once_and_counts_its_own_log_once():
         node.writes.quorum.send(batch)
     with pytest.raises(AssertionError, match="answers once"):
         node.writes.quorum.count_logged([batch])
-
-
-@pytest.mark.usefixtures("beside_0_4")
-def test_a_linearizable_key_that_has_ended_begins_no_round():
-    cluster = Cluster()
-    node = cluster.nodes[0]
-    node.registers.settle(node.bucket.row_key(b"k"))
-    (key,) = node.registers.proposer.keys.values()
-    assert key.state is READY
-    node.registers.seal()
-    assert key.state is VOTING
-    cluster.run()
-    assert key.state is ENDED
-    with pytest.raises(AssertionError, match="ENDED cannot become PAUSED"):
-        node.registers.proposer.retry(key)
-
-
-def test_a_linearizable_key_that_is_tried_again_waits_for_one_load(monkeypatch):
-    cluster, loads = Cluster(), []
-    node = cluster.nodes[0]
-    node.registers.settle(node.bucket.row_key(b"k"))
-    node.registers.seal()
-    (key,) = node.registers.proposer.keys.values()
-    node.registers.proposer.retry(key, at_once=True)
-    monkeypatch.setattr(node.store, "find", lambda *_: None)
-    monkeypatch.setattr(node.store, "load", lambda *arguments: loads.append(arguments) or True)
-    for _ in range(3):
-        node.registers.seal()
-        node.registers.tick()
-    assert len(loads) == 1 and key.state is LOADING
 
 
 def test_a_proposer_goes_through_its_phases_once(monkeypatch):

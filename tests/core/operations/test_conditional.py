@@ -49,31 +49,6 @@ def test_of_two_writes_with_the_same_context_one_succeeds(before: Level, level: 
     assert "after this context was read" in str(heard.outcomes[refused][1])
 
 
-@pytest.mark.usefixtures("beside_0_4")
-def test_a_change_whose_votes_are_lost_is_made_once() -> None:
-    """A second run would find that the condition is not met any more."""
-    cluster, heard = Cluster(), Heard()
-    proposer = first_of(cluster)
-    proposer.put(b"k", b"old", LINEARIZABLE, heard, 0)
-    cluster.run()
-    others = [node for node in cluster.nodes if node is not proposer]
-    proposer.update(b"k", "set_if", (EQUAL, b"old", b"new", 0, 0, 0), LINEARIZABLE, heard, 1)
-    cluster.step(proposer)
-    cluster.deliver()
-    for node in others:
-        cluster.step(node)
-        cluster.cut(proposer, node)
-    assert [versions.value_of(record, 0) for record in held(cluster)] == [b"new"] * 3
-    assert 1 not in heard.outcomes
-    for node in others:
-        cluster.connect(proposer, node)
-        cluster.connect(node, proposer)
-    until(cluster, lambda: 1 in heard.outcomes)
-    kind, states = heard.outcomes[1]
-    assert kind == "updated" and isinstance(states, tuple)
-    assert [versions.value_of(state, 0) for state in states] == [b"old", b"new"]
-
-
 def test_a_late_message_does_not_bring_a_deleted_register_back() -> None:
     cluster, heard = cluster_of(), Heard()
     cluster.nodes[0].put(b"k", b"v", LINEARIZABLE, heard, 0)

@@ -11,7 +11,6 @@ from ringwise.core.consistency import LINEARIZABLE, ONE, QUORUM
 from ringwise.core.data import record as records
 from ringwise.core.data.merging import versions
 from ringwise.core.operations.draft import NX
-from ringwise.core.operations.table import Step
 
 SIZE = 1 << 25
 
@@ -110,7 +109,7 @@ def test_the_only_copy_survives_an_accept(restarts):
     scene.run_at(far, ONE, "set_add", SIZE, b"late")
     scene.heal()
     scene.cut(far, scene.owners[1])
-    far.registers.run(KEY, Step("set_add", (SIZE, b"next")), Heard(), 0, far.bucket)  # with no dot of the late write
+    far.update(KEY, "set_add", (SIZE, b"next"), LINEARIZABLE, Heard(), 0)  # with no dot of the late write
     scene.run()
     assert b"late" not in far.store.find(SLOT, far.bucket.row_key(KEY))
     if restarts:

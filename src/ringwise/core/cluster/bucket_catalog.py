@@ -19,7 +19,6 @@ from itertools import count as count_from
 
 from ringwise.core.cluster.bucket_rules import LWW, MERGE, level_of
 from ringwise.core.cluster.document import NUMBERED_BUCKETS, BucketRules
-from ringwise.core.cluster.formats import Format
 from ringwise.core.cluster.ring import (
     GROUPED,
     OWN_NUMBERS,
@@ -152,7 +151,7 @@ class BucketCatalog:
                 bucket = self._buckets[each.number] = Bucket(each, default)
             elif bucket.rules != each or bucket.default is not default:
                 bucket.apply_rules(each, default)
-            bucket.has_pages = not each.evicts and self._topology.allows(Format.COLLECTION_PAGES)
+            bucket.has_pages = not each.evicts
         for number in self._buckets.keys() - {each.number for each in rules}:
             bucket = self._buckets.pop(number)
             bucket.dropped = True

@@ -28,7 +28,6 @@ from ringwise.core.cluster.document_changes import (
     with_planned_table,
     with_rules,
 )
-from ringwise.core.cluster.formats import Format
 from ringwise.core.cluster.placement import plan
 from ringwise.core.cluster.ring import (
     GROUPED,
@@ -107,7 +106,6 @@ def create(document: Document, name: str, settings: Settings) -> Document | None
             f"the numbers 0 to {NUMBERED_BUCKETS - 1} are there already"
         )
     _check_datacenters(document, settings.n)
-    _check_format(document, settings)
     present = find(document, name)
     if present is not None:
         if _new_rules(present, settings) == present and settings.grouped in (None, is_grouped(present.number)):
@@ -171,7 +169,6 @@ def change(document: Document, label: str, settings: Settings, is_empty: bool = 
     """Changes the rules of a bucket. None if it has them already. Raises NeedsEmpty, unless the caller has found it empty."""
     rules = _existing(document, label)
     _check_datacenters(document, settings.n)
-    _check_format(document, settings)
     changed = _new_rules(rules, settings)
     grouped = is_grouped(rules.number) if settings.grouped is None else settings.grouped
     regroups = grouped != is_grouped(rules.number)
@@ -294,13 +291,6 @@ def with_settings(rules: BucketRules, settings: Settings) -> BucketRules:
     if not 0 <= changed.quota_mb <= QUOTA_MB_MAX:
         raise ChangeRefused(f"a quota is 0 (none) to {QUOTA_MB_MAX:,} MiB")
     return changed
-
-
-def _check_format(document: Document, settings: Settings) -> None:
-    if settings.atomic and document.format < Format.STEPS_ACROSS_GROUPS:
-        raise ChangeRefused("a bucket can be atomic when all members run this version: see 'ringwise status'")
-    if settings.quota_mb and document.format < Format.QUOTAS:
-        raise ChangeRefused("a bucket can have a quota when all members run this version: see 'ringwise status'")
 
 
 def _check_engine(rules: BucketRules) -> None:

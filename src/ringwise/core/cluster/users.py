@@ -6,7 +6,6 @@ from collections.abc import Mapping, Sequence
 
 from ringwise.core.cluster.document import Document, User
 from ringwise.core.cluster.document_changes import ChangeRefused
-from ringwise.core.cluster.formats import Format
 
 USERS_MAX = 1_000
 RULES_BYTES_MAX = 256 * 1024  # together. Every change of the topology carries them to all members
@@ -22,8 +21,6 @@ def with_users(document: Document, rules: Mapping[bytes, tuple[bytes, ...] | Non
             users[name] = User(name, each, users[name].since if name in users else document.epoch + 1)
     if users == document.users_by_name:
         return None
-    if not document.allows(Format.USERS):
-        raise ChangeRefused("a cluster can have users when all members run this version: see 'ringwise status'")
     changed = [users[name] for name in sorted(users)]
     check_users(changed)
     return document.successor(users=changed)

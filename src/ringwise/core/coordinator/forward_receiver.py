@@ -16,7 +16,6 @@ from dataclasses import dataclass, field
 from math import inf
 
 from ringwise.core.cluster.bucket_catalog import Bucket
-from ringwise.core.cluster.formats import Format
 from ringwise.core.consistency import Level, level_named
 from ringwise.core.coordinator.forwarding import SILENT_TIMEOUTS, Operation, is_repeatable
 from ringwise.core.coordinator.reads.at_owner import OutlineQuery, Query
@@ -70,7 +69,6 @@ class _Outcomes(Sink):
     size: int = 0  # of these, in bytes
     has_receipts: bool = False  # some of its steps do (R19)
     _sloppy: set[int] = field(default_factory=set)
-    _promises: dict[int, bytes] = field(default_factory=dict)
 
     def about(self, index: int, operation: ForwardedUpdate) -> None:
         """Notes the members that an operation is about. Of a large collection, its client needs only these, or else its
@@ -94,9 +92,6 @@ class _Outcomes(Sink):
     def fallback_counted(self, index: int) -> None:
         self._sloppy.add(index)
 
-    def promised(self, index: int, ballot: bytes) -> None:
-        self._promises[index] = ballot
-
     def _add(self, outcome: Outcome, size: int = 0) -> None:
         if not self.outcomes:
             self._receiver.replies.append(self)
@@ -118,13 +113,11 @@ class _Outcomes(Sink):
         except PageUnreadable as fault:
             self.failed(index, as_unknown(fault.failure))
             return
-        outcome = Outcome(index, before, after, "", "", index in self._sloppy, self._promises.pop(index, b""))
+        outcome = Outcome(index, before, after, "", "", index in self._sloppy)
         self._add(outcome, size_of(before) + size_of(after))
 
     def replied(self, index: int, reply: bytes) -> None:
-        self._add(
-            Outcome(index, b"", b"", "", "", index in self._sloppy, self._promises.pop(index, b""), reply), len(reply)
-        )
+        self._add(Outcome(index, b"", b"", "", "", index in self._sloppy, b"", reply), len(reply))
 
     def failed(self, index: int, error: Failure) -> None:
         unknown = error.code == UnknownOutcome.code  # it may be that of another node
@@ -190,14 +183,14 @@ class ForwardReceiver(NodeProtocol):
         # Its clients have got `UNKNOWN`, and may have written the keys again since.
         is_given_up = is_late and age_ms > SILENT_TIMEOUTS * self._timeout_ms
         is_doubtful = is_given_up or (is_late and any(map(_may_be_taken_over, message.operations)))
-        if message.round and (is_doubtful or message.round <= sender.refused_round):
+        if is_doubtful or message.round <= sender.refused_round:
             self._refuse_round(sender, message)
             return
         sender.ids[message.id] = None
         if len(sender.ids) > IDS_MAX:
             del sender.ids[oldest := next(iter(sender.ids))]
             sender.forgotten_id = max(sender.forgotten_id, oldest)
-        is_given_up |= message.stamp < self._clock.floor
+        is_below_floor = message.stamp < self._clock.floor
         self._clock.follow(message.stamp, self._now.wall_ms)  # V5: updates get stamps after the time of their request
         outcomes = _Outcomes(self, link, message.id, message.operations, now_ms - max(0.0, age_ms))
         self._unanswered, self._heard_ms = self._unanswered + len(message.operations), self._now.now_ms
@@ -207,7 +200,7 @@ class ForwardReceiver(NodeProtocol):
                 outcomes.failed(position, NoSuchBucket(str(operation.bucket)))
             elif self._peers.me not in self._topology.serving[bucket.slot_of(key)]:
                 outcomes.failed(position, OwnersChanged())  # the sender gives it to another owner
-            elif is_given_up or (is_late and _may_be_taken_over(operation)):
+            elif is_below_floor:
                 outcomes.failed(position, TooLate())
             elif operation.again and (isinstance(operation, ForwardedWrite) or not level.linearizable):
                 self._routes.run_here(key, _repetition_of(operation), level, outcomes, position, bucket)
@@ -231,10 +224,7 @@ class ForwardReceiver(NodeProtocol):
                 outcomes.about(position, operation)
                 name, arguments = operation.operation, operation.arguments
                 step = self._commands(arguments) if name == COMMANDS else LabelledStep(name, arguments, operation.kind)
-                if level.linearizable and not self._topology.allows(Format.ONE_AGREEMENT):
-                    self._routes.propose_here(key, step, outcomes, position, bucket, link.peer)
-                else:
-                    self._routes.run_here(key, step, level, outcomes, position, bucket)
+                self._routes.run_here(key, step, level, outcomes, position, bucket)
 
     def repeats_if_late(self, operation: Operation, sent_ms: float, sink: Sink, index: int) -> bool:
         """For a write that has waited here, as for the disk. Its sender may have given it to another owner meanwhile."""
@@ -258,7 +248,7 @@ class ForwardReceiver(NodeProtocol):
             self._reads.get(query.key, level, OutlineQuery(sink), index, bucket)
 
     def outline_of(self, record: bytes) -> bytes:
-        return outline(record, self._now.wall_ms) if self._topology.allows(Format.READS_AT_OWNER) else record
+        return outline(record, self._now.wall_ms)
 
     def _is_new(self, sender: _Sender, message: Forward) -> bool:
         """R1: a frame that comes twice is coordinated once."""

@@ -21,7 +21,6 @@ from typing import TypeAlias
 from msgspec import structs
 
 from ringwise.core.cluster.bucket_catalog import Bucket
-from ringwise.core.cluster.formats import Format
 from ringwise.core.cluster.ring import GROUPED, OWN_NUMBERS, slot_in, tag_of
 from ringwise.core.consistency import LINEARIZABLE, LOCAL, Level, level_named
 from ringwise.core.coordinator.receipts import Receipts
@@ -137,9 +136,6 @@ class _InOrder(Sink):
     def fallback_counted(self, index: int) -> None:
         self._sink.fallback_counted(index)
 
-    def promised(self, index: int, ballot: bytes) -> None:
-        self._sink.promised(index, ballot)
-
     def found_linearizable(self, index: int) -> None:
         self._sink.found_linearizable(index)
 
@@ -180,16 +176,12 @@ class Forwarding(NodeProtocol):
         # While key events are on, by slot and whether W was 1: the owner that has coordinated the last change, and when.
         self._coordinators: dict[tuple[int, bool], tuple[NodeId, float]] = {}
 
-    def send_step(
-        self, key: bytes, step: Step, level: Level, sink: Sink, index: int, bucket: Bucket, ordered: bool = True
-    ) -> None:
+    def send_step(self, key: bytes, step: Step, level: Level, sink: Sink, index: int, bucket: Bucket) -> None:
         receipts = self.receipts
         if not (bucket.number in receipts.consumed_ms and receipts.send(key, step, level, sink, index, bucket)):
-            self._send_step(key, step, level, sink, index, bucket, ordered)
+            self._send_step(key, step, level, sink, index, bucket)
 
-    def _send_step(
-        self, key: bytes, step: Step, level: Level, sink: Sink, index: int, bucket: Bucket, ordered: bool = True
-    ) -> None:
+    def _send_step(self, key: bytes, step: Step, level: Level, sink: Sink, index: int, bucket: Bucket) -> None:
         try:
             self._topology.check_member(self._peers.me)
             bucket.check()
@@ -200,13 +192,13 @@ class Forwarding(NodeProtocol):
             return
         arguments, stamp = list(step.arguments()), self._clock.issue()
         update = ForwardedUpdate(key, level.name.encode(), step.name, arguments, stamp, False, bucket.number, step.kind)
-        if self._waiting and ordered and isinstance(step, WideStep):
+        if self._waiting and isinstance(step, WideStep):
             name = bucket.group_of(key)
             others = [each for each in self._waiting if tag_of(each) == name]
             self._behind(others, partial(self.send, update, bucket.slot_of(key), sink, index))
         else:
             # R7: a read may need this step, which would wait for that read for ever.
-            self.send(update, bucket.slot_of(key), sink, index, ordered=ordered and step.name != MARK)
+            self.send(update, bucket.slot_of(key), sink, index, ordered=step.name != MARK)
 
     def _behind(self, keys: list[bytes], then: Callable[[], None]) -> None:
         """B1: calls `then` when the operations that wait for these keys have started."""
@@ -291,8 +283,7 @@ class Forwarding(NodeProtocol):
         if topology.spans_datacenters:
             level = level_named(operation.level)
             if LOCAL not in (level.read_scope, level.write_scope):
-                has_proposer = level.linearizable and not topology.allows(Format.ONE_AGREEMENT)
-                owners = owners if has_proposer else self._nearest(owners)
+                owners = self._nearest(owners)
             elif tried and operation.again:  # R1: only there, a read shows what the first one did
                 datacenter = topology.datacenter_of.get(tried[-1])
                 owners = [owner for owner in owners if topology.datacenter_of[owner] == datacenter]
@@ -415,8 +406,6 @@ class Forwarding(NodeProtocol):
             operation, sink, index = batch.operations[position], batch.sinks[position], batch.indexes[position]
             if outcome.sloppy:
                 sink.fallback_counted(index)
-            if outcome.promise:
-                sink.promised(index, outcome.promise)
             if not outcome.code and isinstance(operation, ForwardedWrite):
                 sink.stored(index, outcome.after)
             elif outcome.reply:

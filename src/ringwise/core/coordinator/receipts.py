@@ -16,7 +16,6 @@ from functools import partial
 from msgspec import structs
 
 from ringwise.core.cluster.bucket_catalog import Bucket
-from ringwise.core.cluster.formats import Format
 from ringwise.core.consistency import EACH, LOCAL, LOCAL_STRONG, MAJORITY, STRONG, Level
 from ringwise.core.coordinator.routes import Run
 from ringwise.core.errors import Busy, Failure, QuorumNotReached, Relayed, UnknownOutcome, as_unknown
@@ -44,7 +43,7 @@ class Receipts(NodeProtocol):
         self._unfinished: dict[object, int] = {}
 
     def note_consumer(self, bucket: Bucket) -> None:
-        if not (bucket.grouped or bucket.evicts) and self._topology.allows(Format.RECEIPTS):
+        if not (bucket.grouped or bucket.evicts):
             self.consumed_ms[bucket.number] = self._now.now_ms
 
     def begin(self, step: object) -> None:

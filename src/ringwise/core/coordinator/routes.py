@@ -14,11 +14,9 @@ from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.consistency import Level
 from ringwise.core.data.merging.versions import Write
 from ringwise.core.operations.table import Step
-from ringwise.core.peers.messages import NodeId
 from ringwise.core.sink import Sink
 
 Run: TypeAlias = Callable[[bytes, Step, Level, Sink, int, Bucket], None]  # `Updates.run`
-Propose: TypeAlias = Callable[[bytes, Step, Sink, int, Bucket, NodeId], None]  # `Registers.run`, for nodes of 0.4.0
 
 
 class WriteIn(Protocol):
@@ -47,4 +45,3 @@ class Routes:
     # For what other nodes have forwarded.
     write_here: WriteIn
     run_here: Run
-    propose_here: Propose

@@ -16,7 +16,6 @@ from operator import itemgetter
 from typing import NamedTuple, TypeAlias
 
 from ringwise.core.cluster.bucket_catalog import Bucket
-from ringwise.core.cluster.formats import Format
 from ringwise.core.cluster.ring import slot_of_row
 from ringwise.core.data.keys import BUCKET_BYTES, BUCKET_NUMBER_BYTES, is_memory_row, key_of
 from ringwise.core.data.merging.field_times import Expired, field_expires_between
@@ -65,12 +64,8 @@ class ExpiryEvents(NodeProtocol):
         # By the owner that has to publish them, each with the monotonic time since when.
         self._kept: defaultdict[NodeId, OrderedDict[Expiry, float]] = defaultdict(OrderedDict)
         self._reading: dict[Expiry, float] = {}
-        if restarted_ms and self._may_repeat:  # it may be the only owner
+        if restarted_ms:  # it may be the only owner
             self.known.begin(restarted_ms - KEPT_MS)
-
-    @property
-    def _may_repeat(self) -> bool:
-        return self._topology.allows(Format.REPEATED_EXPIRIES)
 
     def tick(self) -> None:
         for member in self._topology.members:
@@ -97,9 +92,9 @@ class ExpiryEvents(NodeProtocol):
         if not (bucket := bucket_of(self._shared, expiry.rkey)) or not self._is_news(expiry) or me not in owners:
             return
         first = next(filter(self._peers.is_up, owners))
-        if first == me and not (self._may_repeat and self._has_doubt(bucket, expiry)):
+        if first == me and not self._has_doubt(bucket, expiry):
             self._publish(bucket, expiry, False)
-        elif self._may_repeat:
+        else:
             may_never_have_it = is_memory_row(expiry.rkey) and not bucket.rules.log and first in self.away_ms
             self._kept[me if may_never_have_it else first][expiry] = self._now.now_ms
 
@@ -113,9 +108,6 @@ class ExpiryEvents(NodeProtocol):
 
     def note_before_change(self, expiry: Expiry) -> None:
         """This node is about to replace the expired record. Afterwards no owner could find or confirm its expiry."""
-        if not self._may_repeat:
-            self.note(expiry)
-            return
         # Other owners have found an older one, unless this node has missed a change that put it off.
         if expiry.ends_ms > self._restarted_ms - FOUND_WITHIN_MS and (bucket := bucket_of(self._shared, expiry.rkey)):
             was_kept = any(each.pop(expiry, None) is not None for each in (self._reading, *self._kept.values()))

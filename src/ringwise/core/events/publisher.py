@@ -91,9 +91,6 @@ class Announcement(Sink):
     def fallback_counted(self, index: int) -> None:
         self._sink.fallback_counted(index)
 
-    def promised(self, index: int, ballot: bytes) -> None:
-        self._sink.promised(index, ballot)
-
     def found_linearizable(self, index: int) -> None:
         self._sink.found_linearizable(index)
 

@@ -15,7 +15,7 @@ from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.consistency import Level
 from ringwise.core.coordinator.forwarding import Forwarding
 from ringwise.core.coordinator.linearizable.keys import LinearizableKeys
-from ringwise.core.coordinator.routes import Propose, Routes
+from ringwise.core.coordinator.routes import Routes
 from ringwise.core.coordinator.updates.updates import Updates
 from ringwise.core.coordinator.writes.write import WriteCoordinator
 from ringwise.core.data.keys import key_of
@@ -28,7 +28,7 @@ from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.group import WideStep
 from ringwise.core.operations.receipt import StepWithReceipt
 from ringwise.core.operations.table import COMMANDS, Step, step_of
-from ringwise.core.peers.messages import ForwardedWrite, NodeId
+from ringwise.core.peers.messages import ForwardedWrite
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 from ringwise.core.sink import Sink, resume_write
 
@@ -64,11 +64,10 @@ class EventRoutes(NodeProtocol):
         writes: WriteCoordinator,
         updates: Updates,
         linearizable: LinearizableKeys,
-        propose: Propose,
     ) -> None:
         super().__init__(shared)
         self._events, self._audience, self._forwarding = events, audience, forwarding
-        self._writes, self._updates, self._linearizable, self._propose = writes, updates, linearizable, propose
+        self._writes, self._updates, self._linearizable = writes, updates, linearizable
         self.routes = Routes()
         self.choose()
 
@@ -76,16 +75,15 @@ class EventRoutes(NodeProtocol):
         routes = self.routes
         if self._events.letters:
             routes.write, routes.write_here = self._write, self._write_here
-            routes.run, routes.run_here, routes.propose_here = self._run, self._run_here, self._propose_here
+            routes.run, routes.run_here = self._run, self._run_here
         else:
             routes.write = routes.write_here = self._writes.write
             routes.run = routes.run_here = self._updates.run
-            routes.propose_here = self._propose
 
     # -- at the node of the client
 
-    def _is_for_another(self, key: bytes, level: Level, bucket: Bucket, is_wide: bool = False) -> bool:
-        """Whether forwarding chooses an owner that comes before this node. Registers find their first owner themselves.
+    def _is_for_another(self, key: bytes, bucket: Bucket, is_wide: bool = False) -> bool:
+        """Whether forwarding chooses an owner that comes before this node.
         `is_wide`: the step may use any key of the group."""
         if bucket in self._audience.ending:
             is_busy = self._forwarding.is_group_busy if is_wide else self._forwarding.is_busy
@@ -95,15 +93,14 @@ class EventRoutes(NodeProtocol):
         if self._loader.has_pending(last) and bucket.row_key(key) in self._loader.rows(last):
             return False  # B1: it must not overtake a change from before the events
         owners = topology.local[slot] if topology.spans_datacenters else topology.serving[slot]
-        has_proposer = level.linearizable and self._linearizable.registers.is_in_force
-        return not has_proposer and next(filter(self._peers.is_up, owners), None) not in (None, self._peers.me)
+        return next(filter(self._peers.is_up, owners), None) not in (None, self._peers.me)
 
     def _write(self, key: bytes, write: Write, level: Level, sink: Sink, index: int, bucket: Bucket) -> None:
         if not bucket.has_events:
             self._writes.write(key, write, level, sink, index, bucket)
             return
         slot, blind = bucket.slot_of(key), write.context is None and not write.tombstone
-        if not self._is_for_another(key, level, bucket):
+        if not self._is_for_another(key, bucket):
             self._write_here(key, write, level, sink, index, bucket, blind=blind)
             return
         again = partial(self._write, key, write, level, sink, index, bucket)
@@ -119,7 +116,7 @@ class EventRoutes(NodeProtocol):
         elif (is_wide := isinstance(step, WideStep)) and (rkey := self._earlier_load_in_group(key, bucket)):
             again = partial(self._run, key, step, level, sink, index, bucket)
             self._loader.load(bucket.slot_of(key), rkey, again, partial(sink.failed, index))
-        elif self._is_for_another(key, level, bucket, is_wide):
+        elif self._is_for_another(key, bucket, is_wide):
             self._forwarding.send_step(key, step, level, sink, index, bucket)
         else:
             self._run_here(key, step, level, sink, index, bucket)
@@ -187,14 +184,6 @@ class EventRoutes(NodeProtocol):
         if bucket.has_events:
             step = _announced(key, step, sink := Announcement(self._events, bucket, sink))
         self._updates.run(key, step, level, sink, index, bucket)
-
-    def _propose_here(self, key: bytes, step: Step, sink: Sink, index: int, bucket: Bucket, origin: NodeId) -> None:
-        """Without the origin, the key is not handed over to it."""
-        if not bucket.has_events:
-            self._propose(key, step, sink, index, bucket, origin)
-            return
-        announcement = Announcement(self._events, bucket, sink)
-        self._propose(key, _announced(key, step, announcement), announcement, index, bucket, b"")
 
 
 def _announced(key: bytes, step: Step, announcement: Announcement) -> Step:

@@ -44,7 +44,6 @@ class Draft(Struct, eq=False):
     clock: HybridClock
     bucket: Bucket
     evicted_stamp: int | None = None  # of an absent key, if an owner that was not asked may have a copy up to it (S7)
-    is_held: bool = False  # this node holds the key (updates.py). False: it is in a register of release 0.4.0
     # Of its writes, unless the record has a greater one. A SET that it has not seen is later (R11). 0: that of the clock.
     stamp: int = 0
     late_stamp: int = 0  # the write of an earlier holder may still come, with up to this stamp (R11)

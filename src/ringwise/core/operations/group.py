@@ -27,9 +27,6 @@ class NeedsMore(BaseException):
         self.is_linearizable = is_linearizable or marks  # or it is so
 
     def refusal(self, bucket: Bucket) -> Refused:
-        if self.is_linearizable:
-            reason = "a linearizable key cannot be in a transaction with other keys until all nodes are upgraded"
-            return no_step(bucket, reason)
         return no_step(bucket, "the keys of a script or of a watched transaction need the same {hashtag}")
 
 
@@ -96,7 +93,7 @@ class Drafts:
 
 
 class _OneDraft(Drafts):
-    """Gives a step one key and no other, as a register of release 0.4.0 does."""
+    """Gives a step one key and no other."""
 
     def __init__(self, key: bytes, draft: Draft) -> None:
         self.bucket, self.wall_ms, self.now_ms, self._uses = draft.bucket, draft.wall_ms, draft.now_ms, [{}]
@@ -148,13 +145,11 @@ class WideStep(Step):
         raise NotImplementedError
 
     def run(self, draft: Draft) -> bytes:
-        """On `key` alone. If that is not enough, it raises NeedsMore on a held key, and is refused in a register."""
+        """On `key` alone. If that is not enough, it raises NeedsMore."""
         draft.is_unbounded = True
-        drafts = (_Attempt if draft.is_held else _OneDraft)(self.key, draft)
+        drafts = _Attempt(self.key, draft)
         try:
             return self.run_in(drafts)
-        except BaseException as error:
+        except BaseException:
             drafts.undo(0)
-            if draft.is_held or not isinstance(error, NeedsMore):
-                raise
-            raise NeedsMore(self.key, True).refusal(draft.bucket) from None
+            raise

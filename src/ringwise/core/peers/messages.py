@@ -169,7 +169,7 @@ class Forward(_Request, frozen=True, tag=6):
     operations: list[ForwardedWrite | ForwardedUpdate]
     wall_ms: int = 0  # the sender's clock: compared with other frames of the link, it shows how late this one is
     stamp: int = 0  # the sender's greatest stamp then (V8)
-    round: int = 0  # rises when the receiver has refused one as LATE. Release 0.4.0 sends none, and does not know LATE
+    round: int = 1  # rises when the receiver has refused one as LATE
     is_resent: bool = False  # it was sent in an earlier round, too
 
 
@@ -182,7 +182,7 @@ class Outcome(msgspec.Struct, array_like=True, frozen=True):
     code: str
     text: str
     sloppy: bool = False  # a fallback counted (R2)
-    promise: bytes = b""  # the ballot with which the receiver may change this key next (R7)
+    unused: bytes = b""  # keeps the position of the next field (T6)
     reply: bytes = b""  # of a step of commands, in the place of the states
 
 
@@ -474,64 +474,6 @@ class StagedReply(Answer, frozen=True, tag=87):
     refused: int
 
 
-class Question(NamedTuple):
-    """What a proposer asks an owner about a linearizable key (R7)."""
-
-    slot: int
-    rkey: bytes
-    ballot: bytes  # to be promised; b"": the owner only tells the state that it has accepted
-    next_ballot: bytes = b""  # promised together with a state: the proposer may use it without asking again
-    known: bytes = NO_BALLOT  # the owner need not send the state of this ballot
-    state: bytes | None = None  # to be accepted
-    base: bytes = (
-        b""  # with a fast ballot: the digest of the ordinary record that the state was made from, or UNKNOWN for none
-    )
-
-
-class Vote(NamedTuple):
-    """An owner's answer."""
-
-    promised: bytes  # greater than the ballot of the question: then the owner refuses
-    accepted: bytes = NO_BALLOT
-    state: bytes | None = None  # None: the proposer knows it
-    refused: int = 0  # another reason for a refusal
-    base: bytes = b""  # if the accepted ballot is a fast one
-
-
-class AskRegisters(_Request, frozen=True, tag=24):
-    """Questions of a proposer."""
-
-    stamp: int
-    questions: list[Question]
-
-
-class RegisterVotes(Answer, frozen=True, tag=25):
-    """Votes with the positions of their questions."""
-
-    votes: list[tuple[int, Vote]]
-
-
-class AcceptStates(_Request, frozen=True, tag=26):
-    """New records of linearizable keys (R7). An owner stores each one if its present record is that of the proposer.
-
-    The answer is a WriteReply, whose refused positions need a Question.
-    """
-
-    stamp: int
-    chunk: bytes
-    digests: bytes  # in one string
-
-
-class CompareStates(_Request, frozen=True, tag=27):
-    """Asks whether an owner has the same states of linearizable keys on its disk (R7). The answer is a WriteReply, which refuses
-    the others."""
-
-    stamp: int
-    slots: list[int]
-    rkeys: list[bytes]
-    checksums: bytes  # in one string
-
-
 class Reserve(_Request, frozen=True, tag=30):
     """Releases the keys that the sender has reserved with a smaller id, and then reserves keys (R11). Both by row key."""
 
@@ -706,7 +648,7 @@ class KeyCounts(_Message, frozen=True, tag=75):
     buckets: dict[int, tuple[int, int, int]] | None = None  # None in a question, and empty in an answer
     id: int = 0
     epoch: int = 0
-    # Release 0.4.0 asks and answers in these three. It takes an answer without `counts` for "cannot count".
+    # These three are unused, and keep the positions of the later fields (T6).
     down: list[bytes] = []
     numbers: list[int] = []
     counts: dict[int, tuple[int, int, int, int, int]] = {}

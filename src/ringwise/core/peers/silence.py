@@ -13,7 +13,6 @@ from __future__ import annotations
 from dataclasses import dataclass
 from math import inf
 
-from ringwise.core.cluster.formats import Format
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.config import NodeConfig
 from ringwise.core.peers.link import Link, Receiver
@@ -79,7 +78,6 @@ class SilentPeers:
             self._tell(peer)
 
     def _tell(self, peer: NodeId) -> None:
-        if self._topology.allows(Format.SILENT_PEERS):
-            for member in self._peers.up(self._topology.members):
-                if member != peer:
-                    self._peers.post_over_any_link(member, Silent(peer))
+        for member in self._peers.up(self._topology.members):
+            if member != peer:
+                self._peers.post_over_any_link(member, Silent(peer))

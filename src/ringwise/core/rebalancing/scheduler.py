@@ -22,7 +22,6 @@ from msgspec import structs
 
 from ringwise.core.cluster.document import Document
 from ringwise.core.cluster.document_changes import bootstrapped, plan_owners
-from ringwise.core.cluster.formats import Format
 from ringwise.core.cluster.paxos import Paxos, ProposalFailed
 from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.cluster.ring import slot_of_row
@@ -150,7 +149,7 @@ class Rebalancing(NodeProtocol):
         """A node that misses it leaves the step to a later document."""
         move = NextMove(document.epoch, step.__name__)
         is_new = self._next_moves.get(self._peers.me) != move
-        if is_new and move.step in JOINT_STEPS and document.allows(Format.JOINT_MOVES):
+        if is_new and move.step in JOINT_STEPS:
             self._next_moves[self._peers.me] = move
             for node in self._part_in(document).new_owners:
                 self._peers.post_over_any_link(node, move)

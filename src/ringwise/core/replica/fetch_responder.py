@@ -9,7 +9,6 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 
-from ringwise.core.cluster.formats import Format
 from ringwise.core.data.collections import collection_sync, reconciliation
 from ringwise.core.data.collections import indexed_collection as rows
 from ringwise.core.data.collections.collection_supplement import supplement
@@ -48,8 +47,7 @@ class FetchResponder(NodeProtocol):
 
     def goes_by_ranges(self, rkey: bytes, record: bytes) -> bool:
         """If the record of either node says so."""
-        is_allowed = self._topology.allows(Format.RANGE_RECONCILIATION) and may_have_pages(rkey)
-        return is_allowed and reconciliation.is_worth_ranges(record)
+        return may_have_pages(rkey) and reconciliation.is_worth_ranges(record)
 
     def serve(self, link: Link, message: Fetch) -> None:
         """Sends a page of the changes that the peer lacks."""

@@ -84,12 +84,10 @@ class Replica(NodeProtocol):
         hints: Hints,
         reservations: Reservations,
         eviction: Eviction,
-        note_register: Callable[[bytes], None],
     ) -> None:
-        """`note_register` gets the row key of a register that a merge has changed."""
         super().__init__(shared)
         self._eviction = eviction
-        self._note_register, self._guarded = note_register, shared.guarded
+        self._guarded = shared.guarded
         self._reservations, self._reserved = reservations, reservations.names
         self._catch_up = catch_up
         self._hints = hints
@@ -384,8 +382,6 @@ class Replica(NodeProtocol):
         stamp = versions.shadowing_stamp(state, record) if state != record else 0
         if state != local:
             self._journal.store(slot, rkey, local[:8], state)
-            if is_register(state):
-                self._note_register(rkey)
         if stamp:
             reply.higher.append((position, stamp))
             holder, is_replaced = self._reservations.holder_of(rkey), versions.is_replaced(record, state)

@@ -8,7 +8,6 @@ from functools import partial
 import msgspec
 
 from ringwise.core.cluster.document import Document, User
-from ringwise.core.cluster.formats import Format
 from ringwise.core.cluster.restoring import SavedBuckets, begin_restore, end_restore
 from ringwise.core.errors import Busy, Failure, Refused
 from ringwise.core.events.setting import normalized
@@ -107,12 +106,10 @@ def _for_command_line(document: Document, known: int = OLDEST_COMMAND_FORMAT) ->
     """A command line refuses a format above the `known` one, although it needs only members, owners and buckets.
 
     Later formats have added fields at the end, which it skips. But with a lower format, `ringwise backup` of 0.4.0 pauses no
-    steps. So it gets the true one until all members can pause them by themselves.
+    steps. The members then pause them by themselves (runtime/jobs.py).
 
     It gets no users, since any client may ask, and their rules have the hashes of passwords.
     """
-    if not document.allows(Format.BACKUP_STAGES):
-        return document.encode()
     return msgspec.structs.replace(document, format=min(document.format, known), users=[]).encode()
 
 

@@ -11,7 +11,6 @@ from __future__ import annotations
 from functools import partial
 from typing import Annotated
 
-from ringwise.core.cluster.formats import Format
 from ringwise.core.config import WHOLE_BYTES
 from ringwise.core.data.collections.collection_sync import RECORD_BYTES_MAX
 from ringwise.core.data.merging import versions
@@ -88,7 +87,7 @@ def _move(view: View, source: bytes, target: bytes, bucket: Node | None, replace
     if (shown := view.visible(source)) is None:
         return False
     size = yield from _place_large(view, source, target, bucket, replaces, moves=True)
-    may_follow = not (view.is_atomic or versions.is_plain(shown)) and to.topology.allows(Format.STAGED_COPIES)
+    may_follow = not (view.is_atomic or versions.is_plain(shown))
     if not ((yield from _place(view, record, target, bucket, replaces, may_follow)) if size is None else size):
         return False
     if not isinstance(view, PlanView):

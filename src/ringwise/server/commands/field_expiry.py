@@ -5,10 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from typing import NamedTuple
 
-from ringwise.core.cluster.formats import RELEASE_BEFORE, Format
 from ringwise.core.data.merging import versions
 from ringwise.core.data.types.or_map import FIELD_EXPIRY_MS_MAX, HASH
-from ringwise.core.errors import OverLimit, WrongType
+from ringwise.core.errors import WrongType
 from ringwise.core.operations import maps
 from ringwise.core.operations.draft import GT, LT, NX, XX
 from ringwise.core.operations.field_expiry import KEEP, NO_EXPIRY, NO_FIELD, fields_expire, fields_set
@@ -53,22 +52,12 @@ _NEVER = _Time(0)
 # -- arguments
 
 
-def _check_format(view: View) -> None:
-    if not view.node.topology.allows(Format.FIELD_EXPIRY):
-        raise OverLimit(f"{view.name.upper()} needs all members to be newer than {RELEASE_BEFORE}; finish the upgrade")
-
-
 def _only_fields(_view: View, key: bytes, word: bytes, count: bytes, *names: bytes) -> tuple[bytes, ...]:
     if word.upper() != b"FIELDS":
         raise CommandError("ERR Mandatory argument FIELDS is missing or not at the right position")
     if integer_of(count, "ERR Number of fields must be a positive integer", 1) != len(names):
         raise CommandError("ERR The `numfields` parameter must match the number of arguments")
     return key, *names
-
-
-def _changed_fields(view: View, key: Key, *words: bytes) -> tuple[bytes, ...]:
-    _check_format(view)
-    return _only_fields(view, key, *words)
 
 
 class _Line:
@@ -107,7 +96,6 @@ class _Line:
 
 
 def _for_expire(view: View, key: Key, text: bytes, *words: bytes, unit: Unit = EX) -> tuple[object, ...]:
-    _check_format(view)
     time = _Time.of(view, unit, text)
     line = _Line(
         words,
@@ -122,7 +110,6 @@ def _for_expire(view: View, key: Key, text: bytes, *words: bytes, unit: Unit = E
 
 def _with_options(view: View, words: Sequence[bytes], sets: bool) -> tuple[_Time | None, int, Sequence[bytes]]:
     """Of HSETEX or HGETEX: the time, the condition, and the fields."""
-    _check_format(view)
     line = _Line(words, 1 + sets, "ERR invalid number of fields", wrong_arity(view.name))
     timeless, meaning = (b"KEEPTTL", _Time(KEEP)) if sets else (b"PERSIST", _NEVER)
     time, condition = None, 0
@@ -161,7 +148,7 @@ def hexpire(view: View, key: bytes, time: _Time, condition: int, *names: Member)
     return list(view.apply(key, fields_expire, view.collection_bytes_max, time.expiry_ms(view), condition, names))
 
 
-@step(prepare=_changed_fields)
+@step(prepare=_only_fields)
 def hpersist(view: View, key: bytes, *names: Member) -> Value:
     return list(view.apply(key, fields_expire, 0, 0, 0, names))
 
@@ -203,7 +190,7 @@ def hgetex(view: View, key: bytes, time: _Time | None, *names: Member) -> Value:
     return [None if reply == NO_FIELD else value for value, reply in zip(values, replies, strict=True)]
 
 
-@step(prepare=_changed_fields, decides_if=always)
+@step(prepare=_only_fields, decides_if=always)
 def hgetdel(view: View, key: bytes, *names: Member) -> Value:
     values = dict(zip(names, _values(view, key, paced_if_many(names)), strict=True))
     view.apply(key, maps.hash_remove, *values)

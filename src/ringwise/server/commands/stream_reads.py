@@ -9,7 +9,6 @@ from functools import partial
 from math import inf
 from typing import Annotated, Any, TypeAlias
 
-from ringwise.core.cluster.formats import Format
 from ringwise.core.data.types.or_map import STREAM
 from ringwise.core.data.types.or_stream import id_wanted, wanted_after, wanted_by
 from ringwise.core.data.types.stream_rows import BEYOND, COUNT_MAX, ENTRY_ID, GREATEST_ID, Id, shifted
@@ -130,7 +129,7 @@ def _after(view: View, key: bytes, word: bytes) -> Plan[Id]:
     stream_of(view, key)  # raises WrongType
     if word == b">":
         raise CommandError(_NEW_WITHOUT_GROUP)
-    if word == b"$" or (word == b"+" and view.node.topology.allows(Format.LAST_ENTRY)):
+    if word in (b"$", b"+"):
         return (yield from run_query(view, last_id if word == b"$" else before_last_entry, key))[1:]
     return id_in(word)
 

@@ -7,7 +7,6 @@ from functools import partial
 from itertools import chain, combinations, product
 from typing import Annotated
 
-from ringwise.core.cluster.formats import Format
 from ringwise.core.errors import Refused
 from ringwise.server.connection.clients import Client
 from ringwise.server.connection.tracker import Tracker
@@ -17,7 +16,6 @@ from ringwise.server.execute.parser import REPEATED, Options, choice, integer
 from ringwise.server.execute.plan import wait
 from ringwise.server.execute.planned import planned
 from ringwise.server.execute.view import DONE, Plan
-from ringwise.server.node_interface import document_of
 from ringwise.wire.replies import OK, Encoded, Value, bulk
 
 PREFIXES_MAX = 256  # of a node. Each owner compares every written key with all of them
@@ -40,8 +38,6 @@ def tracking(call: Call, _name: bytes, is_on: Annotated[int, choice(ON=True, OFF
         client.stop_tracking()
         return DONE
     _refuse_in_transaction(call)
-    if not document_of(call.node).allows(Format.TRACKING):
-        raise Refused("CLIENT TRACKING needs all members to be newer than 0.4.0; finish the upgrade")
     target, tracker = _target_of(client, options.redirect), client.tracker or Tracker(client, options.bcast)
     _check_modes(tracker, options)
     wanted = options.prefix or ([b""] if options.bcast and not tracker.prefixes else [])

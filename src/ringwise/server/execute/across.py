@@ -49,7 +49,7 @@ NOT_ONE_BUCKET = "a script or a watched transaction can use only one bucket"
 
 def may_cross(call: Call) -> bool:
     """Whether its client can have a step across groups. A client of Redis Cluster expects the error."""
-    return call.node.transactions.is_in_force and not (call.node.bucket.grouped or call.client.on_cluster_port)
+    return not (call.node.bucket.grouped or call.client.on_cluster_port)
 
 
 def moves_across(call: Call) -> bool:

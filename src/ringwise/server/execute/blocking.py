@@ -16,7 +16,6 @@ from math import inf
 from msgspec import Struct
 
 from ringwise.core.cluster.bucket_catalog import Bucket
-from ringwise.core.cluster.formats import Format
 from ringwise.core.coordinator.updates.waiters import QUIET_MS
 from ringwise.core.data.types.or_map import Kind
 from ringwise.core.data.types.sorted_ranges import score_of
@@ -141,8 +140,6 @@ class Blocked(ReplyBatch):
 
     def _joins_quiet_lines(self) -> bool:
         wait, node = self._wait_for, self._call.node
-        if wait.wanted is not None and not node.topology.allows(Format.QUIET_STREAMS):
-            return False
         if wait.set_ends is not None:
             self._asks_for_ends = node.waiters.add_at_ends(self, partial(self._take_ends, wait.set_ends))
             return self._asks_for_ends

@@ -10,10 +10,7 @@ from collections.abc import Callable, Collection, Sequence
 from functools import partial
 from itertools import chain
 
-from msgspec import msgpack
-
 from ringwise.core.cluster.bucket_catalog import Bucket
-from ringwise.core.cluster.formats import Format
 from ringwise.core.cluster.ring import HASHTAG
 from ringwise.core.consistency import LOCAL, LOCAL_QUORUM, QUORUM, STRONG, Level
 from ringwise.core.errors import Busy, Failure, QuorumNotReached
@@ -27,7 +24,6 @@ from ringwise.server.execute.group_read import NOT_READ
 from ringwise.server.execute.group_step import (
     AMONG_ALL,
     AMONG_LOCAL,
-    HAS_LINEARIZABLE,
     NEEDS_EXCLUSION,
     NO_EXCLUSION,
     GroupStep,
@@ -48,22 +44,12 @@ def is_one_group(bucket: Bucket, keys: Collection[bytes]) -> bool:
     return len(keys) < 2 or len({*map(bucket.group_of, keys)}) == 1
 
 
-def needs_register(node: Node, level: Level) -> bool:
-    """Whether each key needs a step of its own at this level, because nodes of 0.4.0 may be members (T6)."""
-    return level.linearizable and not node.topology.allows(Format.ONE_AGREEMENT)
-
-
 def keys_of_step(call: Call) -> list[bytes]:
     """The keys of a command, if it runs as one step on their group; else none."""
     bucket, command, line = call.node.bucket, call.command, call.arguments
     if not (bucket.grouped or (command.keys[1] != 1 and HASHTAG in b"".join(command.keys_of(line)))):
         return []
-    if (
-        len(line) > ARGUMENTS_MAX
-        or needs_register(call.node, call.level)
-        or bucket.merge
-        or command.group == "ringwise"
-    ):
+    if len(line) > ARGUMENTS_MAX or bucket.merge or command.group == "ringwise":
         return []
     keys = keys_of(call)
     is_step = (bucket.grouped or len(keys) > 1) and is_one_group(bucket, keys) and sum(map(len, line)) <= BYTES_MAX
@@ -90,18 +76,15 @@ def run_group(
     level: Level | None = None,
     writes: bool | None = None,
     is_optional: bool = False,
-    has_other_way: bool = False,
     watched: dict[bytes, bytes] | None = None,
     messages: Sequence[Request] = (),
     publish: Callable[[Result], object] | None = None,
     needed: int = NO_EXCLUSION,
     scripts_may_write: bool = True,
-    note_linearizable: Callable[[set[bytes]], object] = lambda _: None,
 ) -> Plan[Result]:
     """`is_optional`: the lines can also run one after another, so fallback nodes may serve them. If they are not one step, it
-    returns NOT_ONE then, and with `has_other_way`; otherwise that is an error.
-    `publish` sends the `messages`, and those of the result. `needed`: the exclusion that it is known to need.
-    `note_linearizable` gets such keys, if they keep optional lines from being one step."""
+    returns NOT_ONE then; otherwise that is an error.
+    `publish` sends the `messages`, and those of the result. `needed`: the exclusion that it is known to need."""
     call, node, level = view.call, view.node, level or view.call.level
     level = STRONG if level.linearizable and not keys else level  # there is no key to agree on
     key, needed = keys[0] if keys else b"", AMONG_LOCAL if messages else needed
@@ -132,20 +115,13 @@ def run_group(
                 continue
             if leave is not None:
                 leave(())
-            if (
-                may_run_apart(node, key, level, failure)
-                if is_optional
-                else has_other_way and failure.code == NoStep.code
-            ):
+            if is_optional and may_run_apart(node, key, level, failure):
                 return NOT_ONE
             raise (failure if writes or is_refusal(failure) else Busy(NOT_READ)) from None
-        if not outcome.startswith((NEEDS_EXCLUSION, HAS_LINEARIZABLE)):
+        if not outcome.startswith(NEEDS_EXCLUSION):
             break
         if leave is not None:
             leave(())
-        if outcome.startswith(HAS_LINEARIZABLE):
-            note_linearizable(msgpack.decode(outcome[1:], type=set[bytes]))
-            return NOT_ONE
         leave, task.exclusion = None, exclusion_for(call, level, outcome[1])
     result = result_of(outcome)
     try:  # it does not wait, so `finally` is safe

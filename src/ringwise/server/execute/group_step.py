@@ -10,7 +10,6 @@ from typing import Any, Concatenate, NamedTuple, ParamSpec, TypeVar
 from msgspec import Struct, msgpack
 from xxhash import xxh3_128_digest
 
-from ringwise.core.cluster.formats import Format
 from ringwise.core.data.collections.large import is_large_collection
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.linearizable import ONLY_MARK, is_linearizable
@@ -29,7 +28,7 @@ from ringwise.server.execute.arguments import can_be
 from ringwise.server.execute.call import CommandTable
 from ringwise.server.execute.function import Function, function_of
 from ringwise.server.execute.key_step import ARGUMENTS_MAX, KeyStep, reply_to
-from ringwise.server.execute.long_replies import REPLY_BYTES_MAX, joined, ticket_for
+from ringwise.server.execute.long_replies import REPLY_BYTES_MAX, ticket_for
 from ringwise.server.execute.queries import ForwardedQuery
 from ringwise.server.execute.view import NO_RECORDS, Plan, View, view_of
 from ringwise.server.node_interface import Node
@@ -49,8 +48,6 @@ NO_EXCLUSION, AMONG_LOCAL, AMONG_ALL = range(3)
 NEEDS_EXCLUSION = (
     b"?"  # begins the outcome of a step that has done nothing, because it needs the exclusion in the next byte
 )
-
-HAS_LINEARIZABLE = b"/"  # begins that of a transaction that has done nothing, because of the keys behind it
 
 
 class Task(Struct, array_like=True, gc=False):
@@ -210,7 +207,7 @@ class GroupView(View):
 
     def listed(self, pattern: bytes) -> list[bytes]:
         """All keys that match the pattern, and perhaps others."""
-        if not self.bucket.grouped and self.node.transactions.is_in_force:
+        if not self.bucket.grouped:
             raise NeedsMore(b"")
         return self.drafts.keys()
 
@@ -294,8 +291,6 @@ class GroupStep(WideStep):
                 view.later = []
                 try:
                     replies.append(view.run(function_of(self._table, line), line, task.protocol))
-                except NeedsMore as needs:
-                    return self._name_linearizable(view, mark, needs)
                 except OverLimit as limit:
                     if len(task.lines) > 1 or task.watched or task.publishes:
                         raise Discarded(limit) from None
@@ -316,29 +311,10 @@ class GroupStep(WideStep):
         return replies[0] if later == [[]] and not fingerprints else msgpack.encode((fingerprints, replies, later))
 
     def _keep(self, reply: Pieces) -> bytes:
-        if not self._node.topology.allows(Format.READS_AT_OWNER):
-            return joined(reply)
         if self._ticket:
             self._node.kept_replies.drop(self._ticket)
         self._ticket = ticket_for(self._node, reply)
         return self._ticket
-
-    def _name_linearizable(self, view: GroupView, mark: int, needs: NeedsMore) -> bytes:
-        """Beside nodes of 0.4.0, so that the node of the client can make a step of the other keys."""
-        task, linearizable = self.task, {}
-        is_transaction = task.is_optional and task.is_several and len(task.lines) > 1
-        if self._node.topology.allows(Format.ONE_AGREEMENT) or not (needs.is_linearizable and is_transaction):
-            raise needs
-        view.drafts.undo(mark)
-        if self.announcement is not None:
-            self.announcement.begin()
-        for key in chain.from_iterable(map(self._table.keys_of, task.lines)):
-            self._node.slices.check()
-            try:
-                view.read(key)
-            except NeedsMore as other:
-                linearizable[key] = other.is_linearizable
-        return HAS_LINEARIZABLE + msgpack.encode([*filter(linearizable.get, linearizable)])
 
     def _ask_for_agreement(self, drafts: Drafts, mark: int) -> None:
         """A condition makes its key linearizable, unless it shares a script or a transaction with other keys."""

@@ -7,7 +7,6 @@ from functools import partial
 
 from msgspec import msgpack
 
-from ringwise.core.cluster.formats import Format
 from ringwise.core.data.collections.building import Content
 from ringwise.core.data.record import CHECKSUM
 from ringwise.core.errors import Failure
@@ -38,7 +37,7 @@ def place_large(
     `moves`: the one source is read again before the copy is placed. Nothing is done if it has gone."""
     node = to or view.node
     bucket = (to or view).bucket
-    if size < FROM_BYTES or not (bucket.has_pages and node.topology.allows(Format.STAGED_COPIES) and view.is_by_itself):
+    if size < FROM_BYTES or not (bucket.has_pages and view.is_by_itself):
         return None
     if isinstance(view, PlanView):
         level = view.call.level if replaces else bucket.conditional(view.call.level)

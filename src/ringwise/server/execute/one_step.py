@@ -29,7 +29,6 @@ from ringwise.server.execute.group_call import (
     exclude_publishers,
     exclusion_for,
     is_one_group,
-    needs_register,
     run_group,
 )
 from ringwise.server.execute.group_step import ABSENT, Discarded, Result
@@ -160,7 +159,7 @@ class OneStep:
         is_read = len(self._keys) == 1 and not (self._writes or self._has_script or self._messages or watch or grouped)
         if is_read and all(level.repair >= each.repair for each in self._levels.values()):
             view.run(self._read(view, keys[0], level, needs.names, done))
-        elif needs.is_apart or needs_merge or (len(keys) > 1 and needs_register(node, level)):
+        elif needs.is_apart or needs_merge:
             if not watch:
                 self._report_parts()
             return False
@@ -203,7 +202,6 @@ class OneStep:
             watched=watched,
             messages=list(self._messages.values()),
             publish=publish,
-            note_linearizable=self._linearizable.update,
         )
         needs_majority = self._script_may_write and keys
         is_across = self._may_cross and not is_one_group(view.bucket, keys)

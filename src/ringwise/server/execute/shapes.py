@@ -270,7 +270,6 @@ class PlanFunction(Function):
             view.run(self._in_group(view, keys, values))
 
     def _in_group(self, view: PlanView, keys: list[bytes], values: Sequence[Any]) -> Plan[Value]:
-        """Beside nodes of 0.4.0, the step is refused if a key is linearizable, or would become so."""
         if self.moves and self.copies and not (view.bucket.grouped or moves_across(view.call)):
             yield from view.exclude(keys[0], lasts=True)  # a RENAME to another group is several steps then
         if self.copies or self.stores:  # no later command of its connection on the group may pass it

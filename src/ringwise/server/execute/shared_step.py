@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
-from ringwise.core.cluster.formats import Format
 from ringwise.core.coordinator.updates.hold import HOLD_BYTES_MAX, HOLD_PARTS_MAX
 from ringwise.core.errors import Failure
 from ringwise.core.sink import Sink
@@ -111,12 +110,7 @@ def shared_step(client: Client, table: CommandTable, requests: list[Request], st
     node, first, second = client.node, requests[start], requests[start + 1]
     if len(first) < 2 or len(second) < 2 or not (first[1] == second[1] or table.is_script(first)):
         return None
-    if (
-        node.bucket.merge
-        or node.bucket.rules.cache_ms
-        or client.topics
-        or not node.topology.allows(Format.SHARED_STEPS)
-    ):
+    if node.bucket.merge or node.bucket.rules.cache_ms or client.topics:
         return None
     step = SharedStep(client, table, requests[start : start + COMMANDS_MAX])
     return step if step.count > 1 else None

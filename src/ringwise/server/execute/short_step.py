@@ -15,7 +15,7 @@ from ringwise.core.sink import Sink
 from ringwise.server.execute.call import Call
 from ringwise.server.execute.function import Function
 from ringwise.server.execute.group_call import is_one_group, may_run_apart
-from ringwise.server.execute.group_step import NO_EXCLUSION, PACKED, GroupStep, Task, result_of
+from ringwise.server.execute.group_step import NO_EXCLUSION, GroupStep, Task, result_of
 from ringwise.server.execute.view import view_of
 from ringwise.wire.resp import Request
 
@@ -43,9 +43,6 @@ class ShortStep(Struct, Sink):
     def replied(self, index: int, reply: bytes) -> None:
         client = self._call.client
         try:
-            if reply[0] != PACKED:  # some keys are linearizable
-                self._commands.begin_at_length()
-                return
             calls = client.clients.calls
             for name in self._names:
                 calls[name] += 1

@@ -21,7 +21,7 @@ from ringwise.server.execute.across_view import GROUPS_MAX
 from ringwise.server.execute.arguments import check_key, distinct
 from ringwise.server.execute.batch import Transaction
 from ringwise.server.execute.call import Call, CommandTable, misfit, parts_of_at, subcommand_of
-from ringwise.server.execute.group_call import is_one_group, needs_register, run_group
+from ringwise.server.execute.group_call import is_one_group, run_group
 from ringwise.server.execute.plan import PlanView
 from ringwise.server.execute.view import DONE, Plan
 from ringwise.wire.replies import OK, Value
@@ -96,7 +96,7 @@ def watch(call: Call) -> None:
     client, node = call.client, call.node
     keys = [check_key(call, key) for key in distinct(call.arguments[1:])]
     before = client.watch or Watch(node.bucket, {}, node.now.now_ms)
-    if before.bucket is not node.bucket or (needs_register(node, call.level) and len(keys) > 1):
+    if before.bucket is not node.bucket:
         raise NoStep(NO_WATCH)
     if not (may_cross(call) or is_one_group(node.bucket, {*keys, *before.fingerprints})):
         raise no_step(node.bucket, NO_WATCH)

@@ -22,7 +22,7 @@ from ringwise.server.execute.across import may_cross, run_across
 from ringwise.server.execute.arguments import can_be
 from ringwise.server.execute.call import Call
 from ringwise.server.execute.function import Function
-from ringwise.server.execute.group_call import NOT_ONE, is_one_group, keys_of, needs_register, run_group
+from ringwise.server.execute.group_call import is_one_group, keys_of, run_group
 from ringwise.server.execute.group_step import (
     AMONG_LOCAL,
     NEEDS_EXCLUSION,
@@ -94,13 +94,8 @@ class ScriptFunction(Function):
         return (yield from _or_across(view, line, self._on_one_group(view, keys_of(call), line)))
 
     def _on_one_group(self, view: PlanView, keys: list[bytes], line: Request) -> Plan[None]:
-        call, bucket = view.call, view.bucket
-        if len(keys) == 1 or (not keys and bucket.grouped):
+        if view.bucket.grouped or (keys and is_one_group(view.bucket, keys)):
             yield from _on_group(view, keys, line)
-        elif keys and not needs_register(view.node, call.level) and is_one_group(bucket, keys):
-            if (yield from _on_group(view, keys, line, has_other_way=True)) is NOT_ONE:
-                # One of them is in a register of 0.4.0. The script can still run if it uses no other.
-                yield from _on_first_key_used(view, keys, line)
         else:
             yield from _on_first_key_used(view, keys, line)
 
@@ -155,10 +150,8 @@ class _Usual(Struct, Sink):
         return _or_across(view, line, _on_group(view, [self.task.key], line, outcome[1]))
 
 
-def _on_group(
-    view: PlanView, keys: list[bytes], line: Request, needed: int = NO_EXCLUSION, has_other_way: bool = False
-) -> Plan[Result]:
-    call, run = view.call, partial(_runner(view, keys, line, needed), has_other_way=has_other_way)
+def _on_group(view: PlanView, keys: list[bytes], line: Request, needed: int = NO_EXCLUSION) -> Plan[Result]:
+    call, run = view.call, _runner(view, keys, line, needed)
     return run_scripts(view.node, keys[0], call.level, run) if keys and not call.command.only_reads else run()
 
 

@@ -18,7 +18,6 @@ from ringwise.core.errors import Failure, Refused, Relayed, UnknownOutcome
 from ringwise.core.node import Node
 from ringwise.core.operations.conditional import EQUAL
 from ringwise.core.operations.draft import NX
-from ringwise.core.operations.table import Step
 from ringwise.core.sink import Sink
 from ringwise.sim.checks.linearizability import Call
 
@@ -75,8 +74,6 @@ class Client(Sink):
             node.put(KEY, value, STRONG, self, 0)
         elif operation == "read" and rng.random() < 0.7:
             node.get(KEY, LINEARIZABLE, self, 0)
-        elif rng.random() < 0.3:  # as if another node had forwarded it, for which this one is the first live owner
-            node.registers.run(KEY, Step(operation, arguments), self, 0, node.bucket)
         else:
             node.update(KEY, operation, arguments, LINEARIZABLE, self, 0)
 

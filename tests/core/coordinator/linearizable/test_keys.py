@@ -1,4 +1,4 @@
-"""Linearizable keys (R7, V10) on three nodes in one process, also while they run beside release 0.4.0."""
+"""Linearizable keys (R7, V10) on three nodes in one process."""
 
 from __future__ import annotations
 
@@ -16,13 +16,6 @@ from ringwise.core.data.merging.versions import Write
 from ringwise.core.errors import QuorumNotReached
 from ringwise.core.node import Node
 from ringwise.core.operations.draft import NX
-from ringwise.core.operations.table import Step
-
-
-@pytest.fixture(autouse=True, params=["marks", "registers"])
-def form(request):
-    if request.param == "registers":
-        request.getfixturevalue("beside_0_4")
 
 
 def first_owner(cluster: Cluster, key: bytes) -> Node:
@@ -227,7 +220,7 @@ def test_a_set_that_meets_the_first_linearizable_operation_takes_effect_once(see
     first, other = rng.choices(cluster.nodes, k=2)
     operations = [
         lambda: first.put(b"k", b"a", QUORUM, heard, 0),
-        lambda: other.registers.run(b"k", Step("put", (b"b", b"", 0, 0)), heard, 1, other.bucket),
+        lambda: other.update(b"k", "put", (b"b", b"", 0, 0), LINEARIZABLE, heard, 1),
     ]
     rng.shuffle(operations)
     begins = {0: operations[0], rng.randrange(1, 12): operations[1]}

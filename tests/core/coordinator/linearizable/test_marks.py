@@ -3,11 +3,11 @@
 from urllib.parse import quote
 
 import pytest
+from tests.core.coordinator.linearizable.registers import ballot_at, turn_into_registers
 from tests.core.replacing import FAST
 from tests.core.transcript import Scene
 from tests.server.racing import Racing, says
 
-from ringwise.core.cluster.paxos_messages import Learn
 from ringwise.core.data.merging.linearizable import has_mark, is_linearizable
 from ringwise.core.data.merging.register import is_register
 
@@ -69,25 +69,13 @@ def test_the_mark_shows_in_every_form_of_record(line):
             assert cluster.client()("RW.AT linearizable EXPIRE k 1000") == 1
 
 
-class Upgrading(Racing):
-    """It has registers until `rise`."""
-
-    def rise(self, monkeypatch):
-        monkeypatch.undo()
-        newer = Learn(self.nodes[0].topology.document.successor().encode())
-        for node, other in zip(self.nodes, self.nodes[1:] + self.nodes[:1], strict=True):
-            node.receive(self.links[node.id, other.id], newer)
-        self.run()
-
-
 @pytest.mark.parametrize("away", [None, 0, 1, 2])
-@pytest.mark.parametrize("changes", [0, 1], ids=["fast ballot", "ordinary ballot"])
-@pytest.mark.usefixtures("beside_0_4")
-def test_a_lock_that_is_held_during_the_upgrade_stays_held(changes, away, monkeypatch):
-    cluster = Upgrading(5)
-    assert cluster.client()("SET k mine NX PX 30000" + "; SET k mine XX KEEPTTL" * changes) == "OK"
+@pytest.mark.parametrize("fast", [True, False], ids=["fast ballot", "ordinary ballot"])
+def test_a_lock_in_a_stored_register_stays_held(fast, away):
+    cluster = Racing(5)
+    assert cluster.client()("RW.AT all SET k mine PX 30000") == "OK"
+    turn_into_registers(cluster.owners, b"k", ballot_at(cluster.owners[0], fast))
     assert all(map(is_register, records(cluster, b"k")))
-    cluster.rise(monkeypatch)
     if away is not None:
         cluster.split(cluster.owners[away])
     for node in [each for each in cluster.nodes if away is None or each is not cluster.owners[away]]:
@@ -99,13 +87,12 @@ def test_a_lock_that_is_held_during_the_upgrade_stays_held(changes, away, monkey
 
 
 @pytest.mark.parametrize("first", ["HLEN k", "HINCRBY k lock 0"])
-@pytest.mark.usefixtures("beside_0_4")
-def test_a_large_register_is_converted(first, monkeypatch):
-    cluster = Upgrading(5)
+def test_a_large_register_is_converted(first):
+    cluster = Racing(5)
     assert cluster.client()("HSET k " + " ".join(f"f{each} {'x' * 200}" for each in range(200))) == 200
-    assert cluster.client()("HSETNX k lock 1; HINCRBY k lock 200") == 201
+    assert cluster.client()("RW.AT all HINCRBY k lock 201") == 201
+    turn_into_registers(cluster.owners, b"k", ballot_at(cluster.owners[0]))
     cluster.split(cluster.owners[2])
-    cluster.rise(monkeypatch)
     assert cluster.client(cluster.owners[0])(first) == 201
     assert cluster.client(cluster.owners[0])("HINCRBY k lock 1") == 202
     cluster.heal()

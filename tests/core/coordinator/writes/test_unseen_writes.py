@@ -100,21 +100,6 @@ def test_a_full_queue_on_the_second_attempt_is_no_refusal():
     assert healed(scene).value == b"b" and heard.outcomes[0][1].code == "UNKNOWN"
 
 
-@pytest.mark.usefixtures("beside_0_4")
-def test_a_set_that_the_register_refuses_is_unknown_because_it_is_handed_over():
-    scene, heard = Moves(3), Heard()
-    first, _, far = scene.owners
-    scene.split(far)
-    scene.write(first, b"a", LINEARIZABLE)
-    scene.pass_time(10)
-    scene.heal()
-    far.put(KEY, b"b", QUORUM, heard, 0)
-    far.peers.full = lambda _peer: True
-    scene.run()
-    del far.peers.full
-    assert heard.outcomes[0][1].code == "UNKNOWN" and healed(scene).value == b"b"
-
-
 def test_a_scan_shows_a_linearizable_key_while_a_data_centre_is_down():
     scene, pages = Moves(6, datacenters=("eu", "us")), []
     scene.write(scene.nodes[0], b"mine", LINEARIZABLE)

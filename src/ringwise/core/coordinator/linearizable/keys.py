@@ -17,7 +17,7 @@ from typing import Protocol, TypeAlias
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.consistency import LINEARIZABLE, SYNCED, SYNCED_IN_EACH, Level
 from ringwise.core.coordinator.linearizable.expiry import certain_ms, is_due
-from ringwise.core.coordinator.linearizable.shown import Found, Shown
+from ringwise.core.coordinator.linearizable.shown import Shown
 from ringwise.core.coordinator.routes import Run
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import BUCKET_NUMBER_BYTES, key_of
@@ -45,25 +45,14 @@ class Reads(Protocol):
     ) -> None: ...
 
 
-class Registers(Protocol):
-    """They serve all linearizable keys while they are in force (release_0_4/registers.py)."""
-
-    @property
-    def is_in_force(self) -> bool: ...
-    def read(self, key: bytes, sink: Sink, index: int, bucket: Bucket, ordered: bool) -> None: ...
-    def update(self, key: bytes, step: Step, sink: Sink, index: int, bucket: Bucket, ordered: bool = True) -> None: ...
-    def settle(self, rkey: bytes, sink: Sink) -> None: ...
-
-
 class LinearizableKeys(NodeProtocol):
     """The coordinators of reads, writes and steps need it, and it needs them. So the node sets `get` and `run` afterwards."""
 
     get: Reads
     run: Run
 
-    def __init__(self, shared: SharedState, registers: Registers) -> None:
+    def __init__(self, shared: SharedState) -> None:
         super().__init__(shared)
-        self.registers = registers
         self.writing: dict[bytes, _Written] = {}  # by row key: the last write of this node that has become a step (B1)
         self._due: list[Work] = []  # in the next tick
 
@@ -88,10 +77,7 @@ class LinearizableKeys(NodeProtocol):
 
     def update(self, key: bytes, step: Step, sink: Sink, index: int, bucket: Bucket) -> None:
         """For background work, which waits for no operation of a client."""
-        if self.registers.is_in_force:
-            self.registers.update(key, step, sink, index, bucket, ordered=False)
-        else:
-            self.run(key, step, SYNCED, sink, index, bucket)
+        self.run(key, step, SYNCED, sink, index, bucket)
 
     def end_write(self, rkey: bytes, written: _Written) -> None:
         self._shared.guarded.remove([rkey])
@@ -110,9 +96,6 @@ class LinearizableKeys(NodeProtocol):
     ) -> None:
         """The sink gets the latest state with `found`."""
         bucket = bucket or self._buckets.home
-        if self.registers.is_in_force:
-            self.registers.read(key, Found(sink, self._now), index, bucket, ordered)
-            return
         read = _Read(sink, self._now, self, key, bucket, about, self._now.now_ms)
         if self.writing and ordered and (written := self.writing.get(bucket.row_key(key))) is not None:
             written.reads.append(partial(self.get, key, SYNCED, read, index, bucket, about, False))
@@ -137,10 +120,8 @@ class LinearizableKeys(NodeProtocol):
         return self._topology.spans_datacenters and bucket.level is not LINEARIZABLE and not is_linearizable(record)
 
     def settle(self, rkey: bytes, sink: Sink = NULL_SINK) -> None:
-        """Brings the newest state of a register to a majority. Repair cannot, since each owner keeps its promises."""
-        if self.registers.is_in_force:
-            self.registers.settle(rkey, sink)
-        elif (bucket := self._buckets.get(int.from_bytes(rkey[:BUCKET_NUMBER_BYTES], "big"))) is not None:
+        """Converts a stored register, so that its owners become equal. Repair cannot do that (V10)."""
+        if (bucket := self._buckets.get(int.from_bytes(rkey[:BUCKET_NUMBER_BYTES], "big"))) is not None:
             self.run(key_of(rkey), Step(MARK), LINEARIZABLE, sink, 0, bucket)
 
 
@@ -168,7 +149,7 @@ class _Written(Shown):
 
 
 @dataclass(eq=False, slots=True)
-class _Read(Found):
+class _Read(Shown):
     """The sink of a read, and of the step that it may need. After that step, it shows whatever has expired since."""
 
     _keys: LinearizableKeys

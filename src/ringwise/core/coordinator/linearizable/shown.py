@@ -8,8 +8,8 @@ from dataclasses import dataclass
 from ringwise.core.data import record as records
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.outline import encode_outline, is_outline, whole_size_of
-from ringwise.core.errors import Failure, NotHere
-from ringwise.core.sink import OWN_COPY, Sink
+from ringwise.core.errors import Failure
+from ringwise.core.sink import Sink
 from ringwise.core.turn_clock import TurnClock
 
 SHOWN_MS = 50  # in which a command makes its reply from the state, perhaps on another node
@@ -50,18 +50,3 @@ class Shown(Sink):
 
     def failed(self, index: int, error: Failure) -> None:
         self._sink.failed(index, error)
-
-
-class Found(Shown):
-    """The sink of a read, which may have become a step."""
-
-    __slots__ = ()
-
-    def found(self, index: int, record: bytes) -> None:
-        self._sink.found(index, self._shown(record))
-
-    def updated(self, index: int, before: bytes, after: bytes) -> None:
-        if is_outline(after) and self.need() == OWN_COPY:
-            self._sink.failed(index, NotHere())
-        else:
-            self.found(index, after)

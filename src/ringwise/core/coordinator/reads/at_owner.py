@@ -14,7 +14,6 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from ringwise.core.cluster.bucket_catalog import Bucket
-from ringwise.core.cluster.formats import Format
 from ringwise.core.consistency import Level
 from ringwise.core.coordinator.forwarding import OWNER_TROUBLE, Forwarding, Tried
 from ringwise.core.coordinator.reads.batch import ReadBatch
@@ -101,7 +100,7 @@ class ReadsAtOwner(NodeProtocol):
     def take_over(self, batch: ReadBatch, position: int) -> bool:
         """Takes the readers that need not wait for the collection out of a batch. Returns whether none is left."""
         level, bucket, rkey = batch.level, batch.bucket, batch.rkeys[position]
-        if level is None or bucket is None or not self._topology.allows(Format.READS_AT_OWNER):
+        if level is None or bucket is None:
             return False
         if not self._peers.up(batch.sets[position].serving):
             return False

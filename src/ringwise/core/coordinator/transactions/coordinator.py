@@ -19,7 +19,6 @@ from functools import partial
 from typing import ClassVar, TypeAlias
 
 from ringwise.core.cluster.bucket_catalog import Bucket
-from ringwise.core.cluster.formats import Format
 from ringwise.core.consistency import EACH, MAJORITY, STRONG, Level
 from ringwise.core.coordinator.routes import Routes
 from ringwise.core.coordinator.transactions.decisions import decide, resolve
@@ -76,10 +75,6 @@ class Transactions(NodeProtocol):
         super().__init__(shared)
         self.routes, self.participant = routes, participant
         self.attempts: dict[Attempt, None] = {}  # the oldest come first
-
-    @property
-    def is_in_force(self) -> bool:
-        return self._topology.allows(Format.STEPS_ACROSS_GROUPS)
 
     def attempt(self, bucket: Bucket, level: Level, earlier: Attempt | None) -> Attempt:
         """`earlier`: the last one of the same step."""

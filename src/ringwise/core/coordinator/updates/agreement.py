@@ -17,7 +17,6 @@ from enum import Enum
 from functools import partial
 from typing import NamedTuple, Protocol
 
-from ringwise.core.cluster.formats import Format
 from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.consistency import MAJORITY
 from ringwise.core.coordinator.updates.hold import PROMISE, Hold
@@ -253,7 +252,7 @@ class Agreement:
         self.phase, hold, poll = ACCEPTING, self.hold, _Round(self, self._ballot)
         is_chosen = may_be_stored and self._is_any_other_enough(poll.replicas)
         # R7: the step that it finishes or drops may be a linearizable one.
-        is_synced = hold.level.synced or (self.has_doubt and self._shared.topology.allows(Format.ONE_AGREEMENT))
+        is_synced = hold.level.synced or self.has_doubt
         poll.question = AcceptStep(*poll.head, self._shared.clock.last, changes, is_chosen, self.has_doubt, is_synced)
         if not self._shared.topology.stores(self._me, hold.slot):
             poll.send()

@@ -107,7 +107,7 @@ class GroupRun(Drafts):
     @property
     def _may_use_linearizable(self) -> bool:
         """Pending changes need no level: they were chosen, or are now."""
-        return (self.is_linearizable or bool(self.pending)) and not self._holds.registers.is_in_force
+        return self.is_linearizable or bool(self.pending)
 
     def keys(self) -> list[bytes]:
         if not self.bucket.grouped:
@@ -181,8 +181,7 @@ class GroupRun(Drafts):
             if self._marks and draft.whole() is not before:
                 mark(draft)
         except NeedsMore as needs:
-            is_own = needs.key == waiting.key and not step.is_several
-            if not needs.is_linearizable or (self._holds.registers.is_in_force and not is_own):
+            if not needs.is_linearizable:
                 return needs.refusal(self.bucket)
             self._holds.make_linearizable(waiting, self.bucket, needs.marks)
             return None

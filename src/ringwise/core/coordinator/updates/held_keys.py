@@ -122,7 +122,7 @@ class HeldKeys(NodeProtocol):
         )
         held.record, held.floor = record, stamp  # type: ignore[misc]
         late = self._clock.last - self._half_lag if hold.is_doubted else 0
-        return Draft(record, wall_ms, wall_ms, self._dots, self._clock, held.bucket, evicted_stamp, True, stamp, late)
+        return Draft(record, wall_ms, wall_ms, self._dots, self._clock, held.bucket, evicted_stamp, stamp, late)
 
     def make_linearizable(self, draft: Draft, rkey: bytes) -> None:
         """R7: prepares a draft for linearizable steps. A register becomes a marked record, and what has expired ends. HOT"""

@@ -17,7 +17,6 @@ from msgspec import Struct
 
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.consistency import Level
-from ringwise.core.coordinator.linearizable.keys import Registers
 from ringwise.core.coordinator.reads.batch import Names
 from ringwise.core.coordinator.updates.reserving import Claim, Reserving
 from ringwise.core.coordinator.updates.roll_call import Roll, RollCalls
@@ -83,7 +82,6 @@ class Holds(Protocol):
 
     reserving: Reserving
     roll_calls: RollCalls
-    registers: Registers
 
     def run(self, key: bytes, step: Step, level: Level, sink: Sink, index: int, bucket: Bucket) -> None: ...
     def is_late(self, slot: int, waiting: Waiting) -> bool: ...

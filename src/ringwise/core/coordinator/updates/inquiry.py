@@ -38,7 +38,7 @@ class _Question(Step, kw_only=True):
     decides: ClassVar[bool] = True
 
     def run(self, draft: Draft) -> bytes:
-        if not draft.is_held or draft.bucket.row_key(self.key) != self.rkey:  # in a register by now, or flushed
+        if draft.bucket.row_key(self.key) != self.rkey:  # flushed
             return _UNTOLD
         if _has_seen(draft.record, self.dot):
             return _TAKEN

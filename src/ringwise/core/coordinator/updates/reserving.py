@@ -15,7 +15,6 @@ from collections.abc import Callable, Sequence
 
 from msgspec import Struct
 
-from ringwise.core.cluster.formats import Format
 from ringwise.core.consistency import EACH, MAJORITY, Level
 from ringwise.core.peers import messages
 from ringwise.core.peers.link import Link, Request
@@ -176,8 +175,8 @@ class Reserving(NodeProtocol):
         needs_disk = level.repair and self._store.sync_mode == "batch"  # R3
         is_read = len(chosen) >= need and replicas.extra is None and not needs_disk
         are_two_enough = len(chosen) == replicas.needed(level.w) == 2 and not (replicas.special or replicas.removed)
-        is_allowed = self._topology.allows(Format.PROMISING_GRANTS) and not self._topology.spans_datacenters
-        return sorted(chosen), is_read, is_exact, is_read and is_exact and are_two_enough and is_allowed
+        may_prepare = is_read and is_exact and are_two_enough and not self._topology.spans_datacenters
+        return sorted(chosen), is_read, is_exact, may_prepare
 
     def go_on(self, claim: Claim) -> None:
         """Asks the next owner. HOT"""

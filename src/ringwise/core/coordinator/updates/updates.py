@@ -23,7 +23,7 @@ from math import inf
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.forming import Forming
 from ringwise.core.cluster.ring import HASHTAG
-from ringwise.core.consistency import EVERYWHERE, LINEARIZABLE, STRONG, SYNCED, SYNCED_IN_EACH, Level, with_sync
+from ringwise.core.consistency import EVERYWHERE, LINEARIZABLE, SYNCED, SYNCED_IN_EACH, Level, with_sync
 from ringwise.core.coordinator.forwarding import Forwarding
 from ringwise.core.coordinator.linearizable.keys import LinearizableKeys
 from ringwise.core.coordinator.linearizable.shown import Shown
@@ -111,7 +111,7 @@ class Updates(NodeProtocol):
         self._me = self._peers.me
         self._forming = forming
         self._forwarding = forwarding
-        self._linearizable, self.registers = linearizable, linearizable.registers
+        self._linearizable = linearizable
         self._keys, self._writes, self.roll_calls = keys, keys.writes, keys.roll_calls
         self._reservations, self.raise_set = reservations, keys.racing_sets.raise_set
         self.reserving = Reserving(shared, reservations)
@@ -136,11 +136,6 @@ class Updates(NodeProtocol):
         record = self._store.find(slot, rkey) if may_be_marked else b""
         if is_synced := is_linearizable(record) if record and not level.synced else level.synced:
             sink = self._shown(step, sink)
-            if self.registers.is_in_force:
-                if not step.is_several:
-                    self.registers.update(key, step, sink, index, bucket)
-                    return
-                is_synced, level = False, STRONG if level.synced else level
         if not is_owner or bucket.dropped:
             self._forwarding.send_step(key, step, level, sink, index, bucket)
         elif hold is not None and len(hold.waiting) >= WAITING_MAX:
@@ -197,8 +192,7 @@ class Updates(NodeProtocol):
         assert hold.state in (RESERVING, RELEASED), "it holds nothing"
         hold.waiting[:0], hold.running = hold.running, []
         is_owner = self._me in self._topology.serving[hold.slot] and hold.rkey[:BUCKET_BYTES] in self._live
-        has_register = hold.waiting and hold.waiting[0].level.synced and self.registers.is_in_force
-        if hold.waiting and is_owner and not (has_register and not hold.waiting[0].step.is_several):
+        if hold.waiting and is_owner:
             hold.state = RESERVING
             if hold.is_wide and hold.needs == NOTHING and hold.waiting[0].step.only_reads:
                 self._try_to_look(hold)
@@ -252,15 +246,7 @@ class Updates(NodeProtocol):
             go_on()
 
     def run_anew(self, waiting: Waiting, bucket: Bucket) -> None:
-        is_in_register = waiting.level.synced and self.registers.is_in_force
-        self.run(
-            waiting.key,
-            waiting.step,
-            LINEARIZABLE if is_in_register else waiting.asked,
-            waiting.sink,
-            waiting.index,
-            bucket,
-        )
+        self.run(waiting.key, waiting.step, waiting.asked, waiting.sink, waiting.index, bucket)
 
     def _release(self, hold: Hold) -> None:
         """Before anything was written."""
