@@ -182,7 +182,4 @@ def test_one_field_is_found_among_thousands_that_have_expired():
         ["last", "1"],
         [["last"]],
     ]
-    pages = [client("HSCAN k 0")]
-    while pages[-1][0] != "0":
-        pages.append(client(f"HSCAN k {pages[-1][0]}"))
-    assert len(pages) > 10 and [each for _, each in pages if each] == [["last", "1"]]
+    assert client("HSCAN k 0") == ["0", ["last", "1"]]

@@ -54,16 +54,18 @@ def _members_from(kind: str, record: bytes, wall_ms: int, place: bytes) -> Itera
     """Of each: its place, its words in a reply, and its expiry."""
     start = int.from_bytes(place[:8])
     if kind == "set":
-        for hashed, name in by_hash(versions.members(record, wall_ms) or (), start):
+        for hashed, name in by_hash(versions.members(record, wall_ms) or (), start, MEMBERS_MAX):
             yield hashed.to_bytes(8), (name,), 0
     elif kind == "zset":
-        for hashed, name in by_hash(scores := versions.fields_in(SORTED, record, wall_ms).scores(), start):
-            yield hashed.to_bytes(8), (name, b"%a" % scores[name]), 0
+        scores = versions.fields_in(SORTED, record, wall_ms).scores()
+        for hashed, name in by_hash(scores, start, MEMBERS_MAX):
+            if (score := scores.get(name)) is not None:
+                yield hashed.to_bytes(8), (name, b"%a" % score), 0
     elif kind == "hash":
         fields = versions.fields_in(HASH, record, wall_ms)
-        for hashed, name in by_hash(fields.values(), start):
-            field = fields.of(name)
-            yield hashed.to_bytes(8), (name, field.value), field.expiry_ms
+        for hashed, name in by_hash(fields.values(), start, MEMBERS_MAX):
+            if (field := fields.of(name)).exists:
+                yield hashed.to_bytes(8), (name, field.value), field.expiry_ms
     elif found := elements(record, wall_ms) if kind == "list" else stream_in(record, wall_ms):
         for entry in map(found.entry, range(found.index_of(place), len(found))):
             yield position_of(entry), (element_of(entry) if kind == "list" else entry.value,), 0

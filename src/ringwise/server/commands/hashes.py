@@ -75,30 +75,32 @@ def hmget(view: View, key: Key, *names: Member) -> Value:
 
 @read
 def hgetall(view: View, key: Key) -> Value:
-    """This and the next two have the order of the names, or that of HSCAN if the hash is too large to sort. Fields that
-    have expired count for the length of the reply, since it takes as long to pass over them."""
+    """This and the next two have the order of the names, or that of HSCAN if the hash is too large to sort."""
     if type(fields := view.fields(key)) is not LazyMapping or (size := size_of(view.read(key))) <= PIECE_BYTES:
         return dict[bytes | str, Value](sorted(fields.items()))
     header = b"%%%d\r\n" % len(fields) if view.protocol == 3 else b"*%d\r\n" % (2 * len(fields))
-    return array_reply(
-        header, len(fields.fields.candidates()), (bulk(name) + bulk(value) for name, value in fields.pairs()), size
-    )
+    elements = (bulk(name) + bulk(value) for name, value in fields.pairs())
+    return array_reply(header, len(fields), elements, _living_share(fields, size))
 
 
 @read
 def hkeys(view: View, key: Key) -> Value:
     if type(fields := view.fields(key)) is not LazyMapping or size_of(view.read(key)) <= PIECE_BYTES:
         return list[Value](sorted(fields))
-    return array_reply(b"*%d\r\n" % len(fields), len(fields.fields.candidates()), map(bulk, fields))
+    return array_reply(b"*%d\r\n" % len(fields), len(fields), map(bulk, fields))
 
 
 @read
 def hvals(view: View, key: Key) -> Value:
     if type(fields := view.fields(key)) is not LazyMapping or (size := size_of(view.read(key))) <= PIECE_BYTES:
         return [value for _, value in sorted(fields.items())]
-    return array_reply(
-        b"*%d\r\n" % len(fields), len(fields.fields.candidates()), (bulk(value) for _, value in fields.pairs()), size
-    )
+    elements = (bulk(value) for _, value in fields.pairs())
+    return array_reply(b"*%d\r\n" % len(fields), len(fields), elements, _living_share(fields, size))
+
+
+def _living_share(fields: LazyMapping[bytes], size: int) -> int:
+    """About how many of the stored bytes belong to fields that exist."""
+    return size * len(fields) // max(1, len(fields.fields.by_name))
 
 
 @read

@@ -88,7 +88,7 @@ def page_of(names: Collection[bytes], cursor: int, count: int, matches: Matches 
     page: list[bytes] = []
     last = following = absent = 0
     may_be_absent = has_absent_names(names)
-    found = by_hash(names, (cursor & ~1) << _CUT_BITS) if cursor < CURSORS else ()
+    found = by_hash(names, (cursor & ~1) << _CUT_BITS, count) if cursor < CURSORS else ()
     for hashed, name in paced(found) if count > PAUSED_FROM else found:
         place = hashed >> _CUT_BITS | 1  # no cursor is 0
         if (

@@ -169,6 +169,7 @@ class CollectionWriter(_PageWriter):
     def commit(self) -> bytes:
         """The engine has the rows. Returns the record without the pages that it need not keep in memory any more."""
         stored, before = self._stored, self._before
+        self._after.found_names = before.found_names
         if self._own is not None:
             before.flushed = Flushed(self._after, self._token, self._gone)
         elif type(before) is Snapshot and before.flushed is None and self.pages:

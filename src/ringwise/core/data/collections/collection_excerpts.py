@@ -14,6 +14,7 @@ from ringwise.core.data.collections.collection_changes import (
     covering,
 )
 from ringwise.core.data.collections.indexed_collection import IndexedCollection, as_indexed, copy_of
+from ringwise.core.data.collections.living_fields import is_lasting
 from ringwise.core.data.collections.totals import CONTRIBUTIONS
 from ringwise.core.data.record import (
     EXCERPT,
@@ -23,7 +24,7 @@ from ringwise.core.data.record import (
     Sibling,
 )
 from ringwise.core.data.types.counter import EXPIRY
-from ringwise.core.data.types.or_map import HASH, Field
+from ringwise.core.data.types.or_map import HASH
 from ringwise.core.data.types.or_set import MARK
 
 SEARCHED_MAX = 32  # fields: about a page
@@ -63,7 +64,7 @@ def _lasting_field(state: IndexedCollection) -> bytes | None:
     if state.expiries is not None and state.has_only_expiring_fields:
         return next(state.expiries.names_from(state.expiries.size - 1))
     for name, row in islice(state.rows.items(), SEARCHED_MAX):
-        if (field := Field(state.kind or HASH, row, 0)).exists and not field.expiry_ms:
+        if is_lasting(state.kind or HASH, row):
             return name
     return None
 

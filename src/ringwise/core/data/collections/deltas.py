@@ -159,6 +159,9 @@ class Revisions(msgspec.Struct, gc=False):
     def __iter__(self) -> Iterator[Revision]:
         return iter(self._all[: self._end])
 
+    def __reversed__(self) -> Iterator[Revision]:
+        return map(self._all.__getitem__, reversed(range(self._end)))
+
     def after(self, checksum: bytes) -> list[Revision] | None:
         """The revisions since the state with this checksum; None if it is not among them. The search begins at the latest."""
         for at in range(self._end - 1, -1, -1):

@@ -31,9 +31,10 @@ from xxhash import xxh3_64_intdigest
 
 from ringwise.core.data import record as records
 from ringwise.core.data.causal_context import Progress
-from ringwise.core.data.collections.deltas import Revisions
+from ringwise.core.data.collections.deltas import Revisions, decode_delta
 from ringwise.core.data.collections.derived import DERIVATIONS
 from ringwise.core.data.collections.expiry_index import ExpiryIndex
+from ringwise.core.data.collections.living_fields import living_names
 from ringwise.core.data.collections.pages import Leaf, SharedSnapshot, Snapshot
 from ringwise.core.data.collections.rows import ListRows, Row, Rows, columns_of
 from ringwise.core.data.collections.score_index import ScoreIndex
@@ -163,6 +164,14 @@ class IndexedCollection(Indexed):
         if (index := self.expiries) is None or wall_ms < self.totals.first_expiry_ms:
             return 0
         return index.size if wall_ms >= self.totals.last_expiry_ms else index.count_upto(wall_ms)
+
+    def living_names(self, wall_ms: int) -> list[bytes]:
+        return living_names(self, wall_ms)
+
+    def recent_names(self) -> Iterator[bytes]:
+        """The members of any type that its revisions have written, the latest first."""
+        for revision in reversed(self.revisions):
+            yield from map(name_of, filter(is_row, decode_delta(revision.delta).siblings))
 
     def any_row(self) -> tuple[bytes, Row]:
         """Of a collection that has rows."""

@@ -65,10 +65,12 @@ class Snapshot:
     This class stands for a collection without stored pages. storage/pages/ has the one that reads them.
     """
 
-    __slots__ = ("__weakref__", "flushed")
+    __slots__ = ("__weakref__", "flushed", "found_names")
 
     def __init__(self) -> None:
         self.flushed: Flushed | None = None
+        # By topic: the members that the last search has found, in any state. The next one tries these first.
+        self.found_names: dict[str, list[bytes]] = {}
 
     def load(self, reference: Reference) -> Page:
         """Raises PageUnreadable."""
@@ -91,7 +93,8 @@ class Snapshot:
 class SharedSnapshot(Snapshot):
     """Of a state that several keys may use. Each change or flush of it goes on with a snapshot of its own."""
 
-    def __init__(self) -> None: ...
+    def __init__(self) -> None:
+        self.found_names = {}
 
     @property
     def flushed(self) -> Flushed:  # type: ignore[override]

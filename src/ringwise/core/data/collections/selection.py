@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Collection, Iterator, Sequence
 from itertools import islice
 from random import Random
@@ -28,17 +29,27 @@ def _rows_of(members: Collection[bytes]) -> Rows | None:
     return rows if isinstance(rows, Rows) else None
 
 
+def _few_names(members: Collection[bytes], wanted: int) -> list[bytes] | None:
+    return members.fields.few_names(wanted) if isinstance(members, LazyMapping) else None
+
+
 def has_absent_names(members: Collection[bytes]) -> bool:
     """Whether `by_hash` may name what is no member."""
     return (rows := _rows_of(members)) is not None and rows.size > len(members)
 
 
-def by_hash(members: Collection[bytes], start: int) -> Iterator[tuple[int, bytes]]:
+def by_hash(members: Collection[bytes], start: int, wanted: int) -> Iterator[tuple[int, bytes]]:
     """(hash, name) in ascending order, from a hash on. Hashes have 64 bits. The names of fields that were removed or have
-    expired may be among them, since there can be any number of these before the next member."""
+    expired may be among them, since there can be any number of these before the next member.
+
+    `wanted`: about how many members the caller takes.
+    """
     if (rows := _rows_of(members)) is None:
         return iter(sorted((hashed, name) for name in members if (hashed := xxh3_64_intdigest(name)) >= start))
-    names = rows.names_from(rows.count_before(start.to_bytes(8)))
+    if (few := _few_names(members, wanted)) is None:
+        names = rows.names_from(rows.count_before(start.to_bytes(8)))
+    else:
+        names = iter(few[bisect_left(few, start, key=xxh3_64_intdigest) :])
     return ((xxh3_64_intdigest(name), name) for name in names)
 
 
@@ -50,6 +61,8 @@ def by_chance(members: Collection[bytes], count: int, rng: Random) -> list[bytes
     if index is not None and index.size - first == size:  # all expire, so the index passes over those that have
         ranks = range(first, index.size)
         return [next(index.names_from(rank)) for rank in paced(_some_of(ranks, count, rng))]
+    if (few := _few_names(members, abs(count))) is not None:
+        return _some_of(few, count, rng)
     if rows is None or abs(count) * (PROBES_SHARE if size <= LISTED_MAX else 1.5) >= size:
         names = filter(members.__contains__, paced(rows)) if first and rows else members
         return _some_of(sorted(names), count, rng)

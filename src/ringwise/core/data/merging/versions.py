@@ -505,9 +505,18 @@ def is_hidden(record: bytes, state: bytes) -> bool:
 def siblings(record: bytes, wall_ms: int) -> list[Sibling]:
     """The reply of `RW.GET`: all live versions, newest first. Equal ones (value, type, flags, expiry) are shown once (R1)."""
     shown: dict[tuple[bytes, str, int, int], Sibling] = {}
-    for sibling in _visible_siblings(records.unpack(record).siblings, wall_ms):
+    for sibling in _visible_siblings(_versions_to_show(record, wall_ms), wall_ms):
         shown.setdefault((sibling.value, sibling.content_type, sibling.flags, sibling.expiry_ms), sibling)
     return list(shown.values())
+
+
+def _versions_to_show(record: bytes, wall_ms: int) -> list[Sibling]:
+    """All versions, but without the absent fields of a large collection if these are most."""
+    if type(record) is IndexedCollection and record.kind is not None:
+        fields = maps.Fields.of_rows(record, wall_ms)
+        if fields is not None and (names := fields.few_names()) is not None:
+            return record.versions_of(names)
+    return records.unpack(record).siblings
 
 
 def latest(record: bytes, wall_ms: int) -> list[Sibling]:

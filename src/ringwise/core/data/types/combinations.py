@@ -47,7 +47,7 @@ class Operand(NamedTuple):
         if isinstance(self.members, Rows):
             yield from zip(self.members, repeat(1.0))
         elif isinstance(self.members, LazyMapping):
-            yield from ((name, score_in_row(row)) for name, row in self.members.fields.by_name.items())
+            yield from ((name, score_in_row(row)) for name, row in self.members.fields.candidates())
         else:
             yield from ((name, self.score(name)) for name in sorted(self.members, key=_key_of))
 

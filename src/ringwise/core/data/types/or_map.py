@@ -23,14 +23,13 @@ it is written or collected (V8). The stamp of that expiry is then its cut, so no
 
 from __future__ import annotations
 
-from collections.abc import Callable, ItemsView, Iterator, Mapping, Sequence, Sized
+from collections.abc import Callable, ItemsView, Iterable, Iterator, Mapping, Sequence, Sized
 from fractions import Fraction
 from math import fsum, inf
 from struct import Struct
 from typing import Protocol, Self, TypeAlias, TypeVar
 
 import msgspec
-from xxhash import xxh3_64_digest
 
 from ringwise.core.data.collections.expiry_index import ExpiryIndex
 from ringwise.core.data.collections.score_index import ScoredMember
@@ -74,7 +73,7 @@ ROLES[MEMBER] = frozenset([MEMBER, MARK, EXPIRY])
 
 _LENGTH_BYTES, _SCORE_BYTES, _TIME_BYTES = 4, 8, 8
 _SCORED_NAME = slice(_LENGTH_BYTES, -1 - _SCORE_BYTES)  # in an entry of a sorted set
-_LOOKED_UP_MAX = 200  # fields: a few milliseconds
+_LISTED_BYTES_MAX = 32 * 1024 * 1024  # of the fields whose names a read keeps in memory
 _FAR_FROM_OVERFLOW = 1e300
 _ADDED_TO, _PLAIN = b"\1", b"\0"
 _double, _length = Struct(">d"), Struct(">I")
@@ -316,6 +315,7 @@ class FieldRows(Rows, Protocol):
     @property
     def has_only_expiring_fields(self) -> bool: ...
     def count_expired(self, wall_ms: int) -> int: ...
+    def living_names(self, wall_ms: int) -> list[bytes]: ...
 
     def in_order(self) -> Sequence[ScoredMember]:
         """Of a sorted set."""
@@ -426,19 +426,22 @@ class Fields(Members):
         rows = self._rows
         return None if rows is None or rows.expiries is None else (rows.expiries, rows.count_expired(self._wall_ms))
 
-    def candidates(self) -> Mapping[bytes, Sequence[Sibling]]:
-        """`by_name`; or, if all but a few fields of a large hash have expired, these few in the same order."""
+    def few_names(self, wanted: float = inf) -> list[bytes] | None:
+        """The names of all fields, in the order of the rows, if these are fewer than the absent fields that a walk would pass
+        before it has found the `wanted` number. Otherwise None. In a command, it may pause (B6)."""
         rows = self._rows
-        if (
-            rows is not None
-            and rows.totals.last_expiry_ms
-            and rows.has_only_expiring_fields
-            and (found := self.unexpired())
-        ):
-            index, first = found
-            if index.size - first < min(first, _LOOKED_UP_MAX):
-                return {name: self.by_name[name] for name in sorted(index.names_from(first), key=xxh3_64_digest)}
-        return self.by_name
+        if rows is None or not (rows.totals.last_expiry_ms or rows.removed):
+            return None
+        if not (count := self.count):
+            return []
+        passed = (len(rows.rows) - count) * min(1, wanted / count)
+        fits = rows.totals.size * count <= _LISTED_BYTES_MAX * len(rows.rows)
+        return rows.living_names(self._wall_ms) if count < passed and fits else None
+
+    def candidates(self) -> Iterable[tuple[bytes, Sequence[Sibling]]]:
+        """The items of `by_name`, without the absent fields if these are most. Only the call may pause, not the iteration."""
+        names = self.few_names()
+        return self.by_name.items() if names is None else ((name, self.by_name[name]) for name in names)
 
     def last_expiry_ms(self) -> int:
         """No field has a later one; 0 if none has any."""
@@ -448,7 +451,7 @@ class Fields(Members):
 
     def copied(self) -> Iterator[tuple[str, bytes]]:
         """Of a hash: content types and values of new versions that show the same. An expiry follows its entry."""
-        for name, versions in self.by_name.items():
+        for name, versions in self.candidates():
             if (field := Field(self.kind, versions, self.cut, self._wall_ms)).exists:
                 yield HASH.entry, entry_of(name, field.value)
                 if field.expiry_ms:
@@ -456,9 +459,11 @@ class Fields(Members):
 
     def __iter__(self) -> Iterator[bytes]:
         """The names of its fields."""
-        for name, versions in (self.by_name if self._rows is None else self.candidates()).items():
-            if self._is_simple(versions) or Field(self.kind, versions, self.cut, self._wall_ms).exists:
-                yield name
+        return (
+            name
+            for name, versions in (self.by_name.items() if self._rows is None else self.candidates())
+            if self._is_simple(versions) or Field(self.kind, versions, self.cut, self._wall_ms).exists
+        )
 
     def score(self, name: bytes) -> float | None:
         """The score of a member in a sorted set."""
@@ -534,12 +539,12 @@ class LazyMapping(Mapping[bytes, V]):
         return isinstance(name, bytes) and self.get(name) is not None
 
     def items(self) -> ItemsView[bytes, V]:
-        read, rows = self._read, self.fields.candidates().items()
+        read, rows = self._read, self.fields.candidates()
         return {name: value for name, row in rows if (value := read(name, row)) is not None}.items()
 
     def pairs(self) -> Iterator[tuple[bytes, V]]:
         """As `items`, one by one."""
-        read, rows = self._read, self.fields.candidates().items()
+        read, rows = self._read, self.fields.candidates()
         return ((name, value) for name, row in rows if (value := read(name, row)) is not None)
 
     def __len__(self) -> int:

@@ -51,6 +51,7 @@ class Rows(Protocol):
 class Limits(Protocol):
     """What is known of all rows without a look at them."""
 
+    size: int  # in bytes
     oldest_stamp: int  # no row has a smaller one
     baseless: int  # contributions that name a cut (core/data/types/or_map.py)
     oldest_cut: int  # none of them names a smaller one
