@@ -1,44 +1,32 @@
-"""Three nodes (or more) in one process, with a dict for a disk and lists for sockets: the core alone, step by step.
-
-Frames cross as bytes. Nothing moves by itself: `run` carries frames until all is quiet, `step` ends one turn.
-"""
+"""The core alone, step by step: a cluster in one process (sim/lockstep.py) whose nodes have a dict for a disk."""
 
 from __future__ import annotations
 
-import random
 from collections.abc import Callable, Collection, Sequence
 from functools import cache, partial
 from itertools import islice
 from types import SimpleNamespace
 from typing import TypeVar
 
-import msgspec
-
 from ringwise.core.budget import Budget
-from ringwise.core.cluster.document import Changes, Document, Member
-from ringwise.core.cluster.document_changes import ChangeRefused, first_document, form, join
-from ringwise.core.cluster.paxos_messages import Join
+from ringwise.core.cluster.document import BucketRules, Changes, Member
+from ringwise.core.cluster.document_changes import ChangeRefused
 from ringwise.core.cluster.ring import slot_of_row
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.config import NodeConfig
 from ringwise.core.data.keys import BUCKET_BYTES, is_memory_row, key_of, position_of
-from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.data.merging.field_times import expiries_around
 from ringwise.core.data.merging.lifetime import NEVER, lifetime
 from ringwise.core.errors import Failure, OverLimit, RecordDamaged
 from ringwise.core.handoff.hints import BUCKET as HINTS
-from ringwise.core.hybrid_clock import HybridClock
-from ringwise.core.node import Node
-from ringwise.core.peers.messages import Message, NodeId, decode
 from ringwise.core.replica import counts
 from ringwise.core.replica.merkle_tree import MerkleTree
 from ringwise.core.replica.store_interface import Backlog, DigestsCallback, LogFailed, NamesCallback
 from ringwise.core.sink import Sink
-from ringwise.core.slices import Slices
-from ringwise.server.commands.table import forwarded_commands, part_commands
+from ringwise.sim.lockstep import LockstepCluster
+from ringwise.sim.nodes import document_of
 from ringwise.storage.walks.record_page import RecordPage
 from ringwise.storage.walks.walk import cut
-from ringwise.wire.frame import FrameReader
 
 T = TypeVar("T")
 
@@ -322,29 +310,6 @@ class DictStore:
         self.synced = self.position
 
 
-class MemoryLink:
-    """One direction of talk: what `owner` sends to `peer`; answers come back on the twin."""
-
-    def __init__(self, peer: NodeId) -> None:
-        self.peer = peer
-        self.outbox: list[bytes] = []
-        self.wire: list[bytes] = []
-        self.up = True
-        self.full = False  # its buffer
-
-    def flush(self) -> bool:
-        frames, self.outbox = self.outbox, []
-        if self.up:
-            self.wire.extend(frames)
-        return self.up
-
-    def connected(self) -> bool:
-        return self.up
-
-    def ready(self) -> bool:
-        return self.up and not self.full
-
-
 class Heard(Sink):
     """A sink that remembers."""
 
@@ -381,26 +346,10 @@ def change_slots(topology: Topology, *slots: int, later: int = 0) -> None:
     topology.changed_max = topology.epoch
 
 
-def member_of(i: int, datacenter: str = "") -> Member:
-    return Member(f"n{i + 1}", bytes([i + 1]) * 6, "127.0.0.1", 9379 + i, 7379 + i, 8379 + i, dc=datacenter)
-
-
-@cache
-def _document(count: int, formed: bool, datacenters: tuple[str, ...] = ("",)) -> Document:
-    members = [member_of(i, datacenters[i % len(datacenters)]) for i in range(count)]
-    document: Document | None = first_document(b"c" * 16, members[0])
-    for member in members[1:]:
-        assert document is not None
-        document = join(document, member)
-    if formed:
-        assert document is not None
-        document = form(document)
-    assert document is not None
-    return document
-
-
-class Cluster:
+class Cluster(LockstepCluster[DictStore]):
     """`count` formed nodes, all linked."""
+
+    first_buckets: tuple[BucketRules, ...] = (BucketRules(),)
 
     def __init__(
         self,
@@ -409,166 +358,7 @@ class Cluster:
         formed: bool = True,
         datacenters: tuple[str, ...] = ("",),
     ) -> None:
-        document = _document(count, formed, datacenters)
-        self.now_ms = 1000.0
-        self.wall_ms = 1_700_000_000_000
-        self.config = config or NodeConfig()
-        self.stores = [DictStore() for _ in document.members]
-        self.nodes: list[Node] = []
-        for member, store in zip(document.members, self.stores, strict=True):
-            self.nodes.append(self._start(member, document, store))
-        self.by_id = {node.id: node for node in self.nodes}
-        self.links: dict[tuple[NodeId, NodeId], MemoryLink] = {}
-        self.back: dict[tuple[NodeId, NodeId], MemoryLink] = {}
-        self.udp = True  # datagrams arrive
-        self.readers: dict[int, FrameReader[Message]] = {}
-        for a in self.nodes:
-            for b in self.nodes:
-                if a is not b:
-                    self.connect(a, b)
+        super().__init__(document_of(count, formed, datacenters, self.first_buckets), config)
 
-    def _start(self, member: Member, document: Document, store: DictStore) -> Node:
-        topology = Topology()
-        topology.me = member.id
-        topology.install(document)
-        node = self._node(member, topology, store)
-        node.paxos._document = document.encode()  # as if it had been loaded
-        return node
-
-    def new_slices(self) -> Slices:
-        return Slices()
-
-    def _node(self, member: Member, topology: Topology, store: DictStore) -> Node:
-        config = self.config
-        rng = random.Random(member.name)
-        dots = DotSource(member.id, b"inc" + member.id[:1])
-        clock = HybridClock(config.max_clock_offset_ms)
-        node = Node(
-            member,
-            topology,
-            None,
-            store,
-            dots,
-            clock,
-            lambda _: None,
-            config,
-            rng,
-            self.wall_ms,
-            commands=forwarded_commands,
-            part_commands=part_commands,
-            slices=self.new_slices(),
-        )
-        self.begin(node)
-        return node
-
-    def restart(self, node: Node, peer_port: int) -> Node:
-        """A new run of a node a moment later, at another port; it has no links, and others know nothing of it yet."""
-        for other in self.nodes:
-            if other is not node:
-                self.cut(node, other)
-        self.wall_ms += 1
-        index, document = self.nodes.index(node), node.topology.document
-        assert document is not None
-        moved = msgspec.structs.replace(node.member, peer_port=peer_port)
-        self.nodes[index] = self.by_id[node.id] = self._start(moved, document, self.stores[index])
-        return self.nodes[index]
-
-    def die(self, number: int) -> Node:
-        """A node and all its links are no more."""
-        dead = self.nodes[number]
-        for other in self.nodes:
-            if other is not dead:
-                self.cut(dead, other)
-                for pair in ((dead.id, other.id), (other.id, dead.id)):
-                    del self.links[pair], self.back[pair]
-        del self.nodes[number], self.stores[number], self.by_id[dead.id]
-        return dead
-
-    def start_empty(self, number: int, old: Member) -> Node:
-        """A node of that name with an empty store, in no cluster yet, with links to all."""
-        member = msgspec.structs.replace(old, id=bytes([old.id[0] + 100]) * 6)
-        store = DictStore()
-        node = self._node(member, Topology(), store)
-        self.nodes.insert(number, node)
-        self.stores.insert(number, store)
-        self.by_id[node.id] = node
-        for other in self.nodes:
-            if other is not node:
-                self.connect(node, other)
-                self.connect(other, node)
-        return node
-
-    def ask_to_join(self, node: Node, seed: Node) -> None:
-        node.paxos.outbox.append((seed.id, Join(node.member)))
-        for _ in range(50):
-            self.pass_time(10)
-            if node.topology.epoch:
-                return
-
-    def connect(self, a: Node, b: Node) -> None:
-        link = self.links[a.id, b.id] = MemoryLink(b.id)
-        twin = self.back[a.id, b.id] = MemoryLink(a.id)
-        self.readers[id(link)] = FrameReader(decode)
-        self.readers[id(twin)] = FrameReader(decode)
-        a.link_up(link)
-
-    def cut(self, a: Node, b: Node) -> None:
-        """Breaks both links between two nodes; what was on the wire is lost."""
-        for x, y in ((a, b), (b, a)):
-            link = self.links[x.id, y.id]
-            link.up = False
-            self.back[x.id, y.id].up = False
-            x.link_down(link)
-
-    def begin(self, node: Node) -> None:
-        """A turn of a node, whose clock is right."""
-        node.begin(self.wall_ms, self.now_ms)
-
-    def step(self, node: Node) -> None:
-        node.end_turn()
-        self.begin(node)
-
-    def deliver(self) -> bool:
-        """Carries what is on the wires; True if there was anything."""
-        moved = self.deliver_datagrams()
-        for (a, b), link in self.links.items():
-            if link.wire and link.up:
-                frames, link.wire = link.wire, []
-                moved = True
-                for message in self.readers[id(link)].feed(b"".join(frames)):
-                    self.by_id[b].receive(self.back[a, b], message)
-        for (a, _b), twin in self.back.items():
-            link = self.links[a, _b]
-            if twin.wire and twin.up:
-                frames, twin.wire = twin.wire, []
-                moved = True
-                for message in self.readers[id(twin)].feed(b"".join(frames)):
-                    self.by_id[a].receive(link, message)
-        return moved
-
-    def deliver_datagrams(self) -> bool:
-        """Between nodes that have a link; what is sent to others is lost."""
-        moved = False
-        for node in self.nodes:
-            packets, node.liveness.datagrams[:] = node.liveness.datagrams[:], []
-            for packet in packets:
-                link = self.links.get((node.id, packet.to))
-                if self.udp and link is not None and link.up:
-                    self.by_id[packet.to].liveness.receive(packet.payload, self.now_ms)
-                    moved = True
-        return moved
-
-    def run(self) -> None:
-        for node in self.nodes:
-            self.step(node)
-        while self.deliver():
-            for node in self.nodes:
-                self.step(node)
-
-    def pass_time(self, ms: float) -> None:
-        self.now_ms += ms
-        self.wall_ms += int(ms)
-        for node in self.nodes:
-            self.begin(node)
-            node.tick()
-        self.run()
+    def new_store(self, member: Member) -> DictStore:
+        return DictStore()

@@ -172,13 +172,11 @@ class Scene(Moves):
     def deliver(self):
         moved = self.deliver_datagrams()
         for sender, receiver in sorted(self.links.keys() - self.held, key=lambda pair: [*map(self.names.get, pair)]):
-            requests = self.links[sender, receiver], self.back[sender, receiver]
-            answers = self.back[receiver, sender], self.links[receiver, sender]
-            for link, way_back in (requests, answers):
+            for link in (self.links[sender, receiver], self.back[receiver, sender]):
                 if link.up and link.wire:
-                    frames, link.wire, moved = link.wire, [], True
-                    for message in self.readers[id(link)].feed(b"".join(frames)):
-                        self._receive(sender, receiver, way_back, message)
+                    moved = True
+                    for message in link.take():
+                        self._receive(sender, receiver, link.other, message)
         return moved
 
     def _receive(self, sender, receiver, way_back, message):

@@ -18,15 +18,14 @@ from ringwise.core.cluster.document import Document, Member
 from ringwise.core.cluster.document_changes import first_document, join
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.config import NodeConfig
-from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.gossip.packets import DATAGRAM_BYTES_MAX, Address, Outgoing, State
 from ringwise.core.gossip.presets import LOCAL, PRESETS
-from ringwise.core.hybrid_clock import HybridClock
 from ringwise.core.node import Node
 from ringwise.core.peers.messages import NodeId
 from ringwise.runtime.gossip import GossipSocket
 from ringwise.runtime.peers import Peers
 from ringwise.runtime.turn import Turn
+from ringwise.sim.nodes import build_node
 
 HOST = "127.0.0.1"
 
@@ -164,8 +163,7 @@ async def start(member: Member, document: Document) -> Running:
     topology = Topology()
     topology.install(document)
     config = NodeConfig(membership="fast", repair_interval_ms=0)
-    dots, clock = DotSource(member.id, b"inc1"), HybridClock(config.max_clock_offset_ms)
-    node = Node(member, topology, None, store, dots, clock, lambda _: None, config, rng, 1_700_000_000_000)
+    node = build_node(Node, member, topology, store, config, rng=rng)
     datagrams: GossipSocket
 
     def fail(error: BaseException) -> None:

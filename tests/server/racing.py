@@ -154,7 +154,7 @@ class Racing(Moves):
         del queue[: len(taken)]
         self.begin(node)
         if link:
-            for message in self.readers[id(link)].feed(b"".join(taken)):
+            for message in link.read(b"".join(taken)):
                 node.receive(twin, message)
         else:
             for action in taken:

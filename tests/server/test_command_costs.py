@@ -3,13 +3,13 @@
 from itertools import count
 
 import pytest
-from tests.core.nodes import MemoryLink
 from tests.server.racing import Racing
 
 from ringwise.core.data.collections import indexed_collection
 from ringwise.core.data.collections.head import Generation
 from ringwise.core.data.collections.pages import Branch, Snapshot, reference_to
 from ringwise.server.commands.table import TABLE
+from ringwise.sim.link import MemoryLink
 
 PAGES_MAX, BYTES_MAX = 14, 16_000  # of all nodes together. A collection has over 56 pages, and 400,000 bytes
 NAMES = ["m", *(f"{number:0>1000}" for number in range(400))]

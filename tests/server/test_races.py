@@ -181,7 +181,7 @@ def test_a_holder_that_is_paused_within_its_turn_hides_no_later_update(update, r
     late.begin(wall_ms, now_ms)
     late.advance(cluster.now_ms - now_ms)  # as the request of any client does
     back = cluster.back[late.id, first.id]
-    for message in cluster.readers[id(back)].feed(back.wire.pop(0)):
+    for message in back.read(back.wire.pop(0)):
         late.receive(cluster.links[late.id, first.id], message)
     cluster.step(late)
     cluster.frozen.clear()

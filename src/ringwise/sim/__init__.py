@@ -1,5 +1,7 @@
 """A deterministic simulator: real nodes run in virtual time, under faults, and keep the promises of docs/internals/protocol.md.
 
+    nodes, link                  build and connect the nodes of every cluster in one process
+    lockstep                     such a cluster that a test or a benchmark moves step by step
     simulator                    one history from one seed, from the first node to the last check
     scenario, workload, nemesis  the conditions of a history, what clients do, and the faults
     cluster, machine             the machines, and on each of them the real node

@@ -22,9 +22,7 @@ from ringwise.core.cluster.topology import Topology
 from ringwise.core.config import NodeConfig
 from ringwise.core.data.keys import key_of
 from ringwise.core.gossip.packets import State
-from ringwise.core.hybrid_clock import HybridClock
 from ringwise.core.peers.messages import Hello, Message, NodeId, encode
-from ringwise.server.commands.table import forwarded_commands, part_commands
 from ringwise.server.connection.clients import Clients
 from ringwise.server.connection.session import Session
 from ringwise.sim.checks.bucket_rules import FAILURES, FUNCTION, union
@@ -33,6 +31,7 @@ from ringwise.sim.disk import Crash, PowerFailure, TornDisk
 from ringwise.sim.engine import Medium, ModelEngine
 from ringwise.sim.history import History, Violation
 from ringwise.sim.network import LinkEnd, Network
+from ringwise.sim.nodes import EPOCH_MS, build_node
 from ringwise.sim.scheduler import Scheduler
 from ringwise.sim.slices import SimulatedSlices
 from ringwise.sim.trace import Trace
@@ -43,7 +42,6 @@ from ringwise.storage.identity import Identity, open_identity
 from ringwise.storage.store import StoreConfig
 
 TOPOLOGY_FILE = "topology"
-EPOCH_MS = 1_700_000_000_000  # the wall clocks show this when a history begins
 HELLO_TIMEOUT_MS = 2_000.0
 DIAL_PAUSE_MS_MIN = 50.0
 DIAL_PAUSE_MS_MAX = 1_000.0
@@ -336,7 +334,6 @@ class Machine:
     def _boot(self) -> None:
         """Start as `runtime` does: identity, store, topology, node, timers."""
         world, rng, disk = self.world, self._rng, self.disk
-        config = world.config
         self._identity = identity = open_identity(disk, self.name, rng.randbytes)
         identity.check_log()
         self._worker = VirtualWorker(self.later, rng, lambda: self.work_ms * rng.uniform(0.2, 2.0), self.begin_turn)
@@ -349,20 +346,19 @@ class Machine:
         topology = Topology()
         store.owns = lambda slot: identity.node in topology.owners[slot]
         self._slices = SimulatedSlices(rng) if world.has_slices else None
-        self._node = node = WitnessedNode(
+        self._node = node = build_node(
+            WitnessedNode,
             member,
             topology,
-            disk.read(TOPOLOGY_FILE) if TOPOLOGY_FILE in disk.names() else None,
             store,
-            WitnessedDots(world.witness, self.name, identity.node, identity.incarnation, identity.next_epoch),
-            HybridClock(config.max_clock_offset_ms, store.stamp),
-            partial(disk.replace, TOPOLOGY_FILE),
-            config,
-            rng,
+            world.config,
             self._wall_ms(),
+            rng=rng,
+            saved_topology=disk.read(TOPOLOGY_FILE) if TOPOLOGY_FILE in disk.names() else None,
+            save_topology=partial(disk.replace, TOPOLOGY_FILE),
+            dots=WitnessedDots(world.witness, self.name, identity.node, identity.incarnation, identity.next_epoch),
+            last_stamp=store.stamp,
             merger=VirtualMerger(world, self._worker, rng),
-            commands=forwarded_commands,
-            part_commands=part_commands,
             slices=self._slices,
         )
         node.witness = world.witness
@@ -468,19 +464,19 @@ class Machine:
         self.input(lambda: self._node.liveness.receive(payload, self._node.now.now_ms))
 
     def _send_hello(self, end: LinkEnd) -> None:
-        if end.open:
+        if end.up:
             end.greet(encode(self._node.hello()))
             self.later(HELLO_TIMEOUT_MS, self._check_greeted, end)
         else:
             self._link_down(end)
 
     def _check_greeted(self, end: LinkEnd) -> None:
-        if end.open and not end.greeted:
+        if end.up and not end.greeted:
             self._close(end)
 
     def _receive(self, end: LinkEnd, messages: list[Message]) -> None:
         for message in messages:
-            if not end.open:
+            if not end.up:
                 return
             self.world.trace.message(end.other.host.name, self.name, message)
             if end.greeted:

@@ -1,6 +1,6 @@
 """The network: connections between machines, and everything that can happen to the frames on them.
 
-Frames travel as bytes and pass through `FrameReader`, so every history tests the codec, too.
+These are the ways in which frames travel:
 
     usual      the frames of a link arrive in order, whole or in parts
     noise      each frame may be lost, repeated, or overtaken by later ones
@@ -18,10 +18,10 @@ from dataclasses import dataclass
 from math import inf
 from typing import Any, Protocol
 
-from ringwise.core.peers.messages import Message, decode
+from ringwise.core.peers.messages import Message
+from ringwise.sim.link import MemoryLink
 from ringwise.sim.scheduler import Scheduler
 from ringwise.sim.trace import Trace
-from ringwise.wire.frame import FrameReader
 
 DATAGRAM_DELAY = 50  # a late datagram takes so many times as long as others
 WAN_MS = 20.0  # from one data centre to another
@@ -57,50 +57,26 @@ class Host(Protocol):
     def datagram(self, payload: bytes) -> None: ...
 
 
-class LinkEnd:
-    """One end of a connection: the `Link` on which the node at this end writes."""
-
-    __slots__ = (
-        "_blocked_frames",
-        "_greeted_ms",
-        "_last_ms",
-        "_network",
-        "_reader",
-        "dialled",
-        "greeted",
-        "host",
-        "open",
-        "other",
-        "outbox",
-        "peer",
-        "under_way",
-    )
+class LinkEnd(MemoryLink):
+    """A link whose frames the network carries. They stay on its wire only while their direction is blocked."""
 
     def __init__(self, network: "Network", host: Host, dialled: bool) -> None:
+        super().__init__(b"")  # the peer is known after its Hello
         self._network = network
         self.host = host
         self.dialled = dialled
         self.greeted = False  # the other end has said Hello
-        self.other: LinkEnd = self
-        self.peer = b""
-        self.outbox: list[bytes] = []
-        self.open = True
         self.under_way = 0  # bytes that were sent from here and have not arrived
-        self._blocked_frames: list[bytes] = []
         self._last_ms = 0.0  # when the last frame from here arrives
         self._greeted_ms = 0.0  # when the first frame from here arrives, which no other may overtake
-        self._reader = FrameReader(decode)
-
-    def connected(self) -> bool:
-        return self.open
 
     def ready(self) -> bool:
-        return self.open and self.under_way < self._network.send_buffer_bytes_max
+        return self.up and self.under_way < self._network.send_buffer_bytes_max
 
     def flush(self) -> bool:
         frames = self.outbox
         if not frames:
-            return self.open
+            return self.up
         self.outbox = []
         if not self.ready():
             return False
@@ -108,7 +84,7 @@ class LinkEnd:
         return True
 
     def _send(self, frames: list[bytes]) -> None:
-        if self.open:
+        if self.up:
             self._network.send(self, frames)
             self.host.sent(self)
 
@@ -148,29 +124,29 @@ class Network:
             dialler.dial_failed(acceptor.name)
             return
         here, there = LinkEnd(self, dialler, True), LinkEnd(self, acceptor, False)
-        here.other, there.other = there, here
+        here.pair_with(there)
         self.ends += (here, there)
         acceptor.connected(there)
         dialler.connected(here)
 
     def break_connection(self, end: LinkEnd) -> None:
         """Close this end at once. The other one closes when all frames have arrived, or gives up if they cannot arrive."""
-        if not end.open:
+        if not end.up:
             return
-        end.open = False
+        end.up = False
         self.ends.remove(end)
         end.outbox = []
-        end._blocked_frames = []
+        end.wire = []
         self._scheduler.at(max(end._last_ms, self._scheduler.now_ms + self._delay()), self._close_other, end)
 
     def _close_other(self, end: LinkEnd) -> None:
-        if end.other.open and self._is_cut(end.host, end.other.host):
+        if end.other.up and self._is_cut(end.host, end.other.host):
             self._scheduler.after(1_000 + 4_000 * self._rng.random(), self._close_other, end)
         else:
             self._close(end.other)
 
     def _close(self, end: LinkEnd) -> None:
-        if end.open:
+        if end.up:
             self.break_connection(end)
             if end.host.up:
                 end.host.broken(end)
@@ -200,8 +176,8 @@ class Network:
             self.disturbed_ms = self._scheduler.now_ms
         self.blocked.clear()
         for end in self.ends:
-            if end._blocked_frames:
-                frames, end._blocked_frames = end._blocked_frames, []
+            if end.wire:
+                frames, end.wire = end.wire, []
                 self._deliver_in_order(end, frames)
                 end._greeted_ms = end._last_ms  # the first frame may be among them
 
@@ -219,7 +195,7 @@ class Network:
         end.under_way += sum(map(len, frames))
         self._trace.event(end.host.name, "", b"".join(frames))
         if (end.host.name, end.other.host.name) in self.blocked:
-            end._blocked_frames += frames
+            end.wire += frames
             return
         quality = self.quality
         if noisy and (quality.loss or quality.duplicate or quality.reorder):
@@ -258,14 +234,13 @@ class Network:
         data = b"".join(frames)
         sender.under_way -= len(data)
         receiver = sender.other
-        if not receiver.open or not receiver.host.up:
+        if not receiver.up or not receiver.host.up:
             return
-        reader = receiver._reader
         if len(data) > 64 and self._rng.random() < 0.05:  # a socket may return any part of the data
             cut = self._rng.randrange(1, len(data))
-            messages = reader.feed(data[:cut]) + reader.feed(data[cut:])
+            messages = sender.read(data[:cut]) + sender.read(data[cut:])
         else:
-            messages = reader.feed(data)
+            messages = sender.read(data)
         receiver.host.received(receiver, messages)
 
     # Datagrams.

@@ -8,7 +8,7 @@ from itertools import pairwise
 
 import pytest
 from msgspec import structs
-from tests.core.nodes import Heard, _document, member_of
+from tests.core.nodes import Heard
 from tests.core.rebalancing.moves import FORGETFUL, KEY, NEW, OLD, SLOT
 from tests.core.replacing import FAST
 from tests.core.world import THREE, TWO, World
@@ -31,6 +31,7 @@ from ringwise.core.consistency import (
     Level,
 )
 from ringwise.core.errors import Failure, QuorumNotReached, Refused
+from ringwise.sim.nodes import document_of, member_of
 
 
 @pytest.mark.parametrize("level", [LOCAL_ONE, LOCAL_QUORUM, EACH_QUORUM, QUORUM, ALL], ids=lambda level: level.name)
@@ -283,7 +284,7 @@ def test_the_removal_ends_if_a_lost_survivor_is_replaced() -> None:
 
 @pytest.mark.parametrize("n", [2, {"eu": 4, "us": 1}, {"us": 2}])
 def test_each_step_of_a_move_changes_one_owner_in_one_data_centre(n: Copies) -> None:
-    document = bucket_rules.change(_document(8, True, TWO), "0", Settings(n=n))
+    document = bucket_rules.change(document_of(8, True, TWO), "0", Settings(n=n))
     assert document is not None and Document.decode(document.encode()).replicas == n
     datacenter_of = {member.id: member.dc for member in document.members}
     planned = slot_moves.plan_moves(document, plan_owners(document, document.members, document.owners()))
@@ -295,14 +296,14 @@ def test_each_step_of_a_move_changes_one_owner_in_one_data_centre(n: Copies) -> 
 
 
 def with_copies(count: int, n: Copies, datacenters: tuple[str, ...] = TWO) -> Document:
-    document = bucket_rules.change(_document(count, False, datacenters), "0", Settings(n=n))
+    document = bucket_rules.change(document_of(count, False, datacenters), "0", Settings(n=n))
     formed = document and form(document)
     assert formed is not None
     return formed
 
 
 def world_of(document: Document, patch: pytest.MonkeyPatch) -> World:
-    patch.setattr("tests.core.nodes._document", lambda *_: document)
+    patch.setattr("tests.core.nodes.document_of", lambda *_: document)
     return World(config=FORGETFUL)
 
 
@@ -334,7 +335,7 @@ def test_a_move_ends_although_most_earlier_owners_were_removed(monkeypatch: pyte
 
 def test_a_node_without_copies_nearby_goes_on_in_another_data_centre(monkeypatch: pytest.MonkeyPatch) -> None:
     document = with_copies(6, {"eu": 2, "us": 2}, THREE)
-    monkeypatch.setattr("tests.core.nodes._document", lambda *_: document)
+    monkeypatch.setattr("tests.core.nodes.document_of", lambda *_: document)
     world, heard, pages = World(6, FORGETFUL, THREE), Heard(), list[object]()
     node = world.nodes_in("asia")[0]
     node.put(KEY, OLD, LOCAL_QUORUM, heard, 0)
@@ -405,7 +406,7 @@ def test_voters_spread_over_the_data_centres() -> None:
 
 
 def test_mistakes_are_refused() -> None:
-    document = _document(6, True, TWO)
+    document = document_of(6, True, TWO)
     with pytest.raises(ChangeRefused, match="--datacenter eu or us"):
         join(document, member_of(6))
     with pytest.raises(ChangeRefused, match="no member is in a data centre ue; the members are in eu, us"):
@@ -420,7 +421,7 @@ def test_mistakes_are_refused() -> None:
 
 
 def test_the_last_copy_of_a_key_is_not_removed() -> None:
-    document = bucket_rules.create(_document(4, True), "pages", Settings(n=1))
+    document = bucket_rules.create(document_of(4, True), "pages", Settings(n=1))
     assert document is not None
     with pytest.raises(ChangeRefused, match="n1 has the last copy of keys in bucket pages"):
         slot_moves.remove(document, "n1", document.members[0].id)

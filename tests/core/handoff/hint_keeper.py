@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from functools import cache
 
 import msgspec
-from tests.core.nodes import DictStore, MemoryLink, _document
+from tests.core.nodes import DictStore
 
 from ringwise.core.cluster.document import Document
 from ringwise.core.cluster.document_changes import flush, join
@@ -35,6 +35,8 @@ from ringwise.core.peers.requests import Peers
 from ringwise.core.replica.shared_state import SharedState, TopologyChange
 from ringwise.core.status_conditions import Conditions
 from ringwise.core.turn_clock import TurnClock
+from ringwise.sim.link import MemoryLink
+from ringwise.sim.nodes import document_of
 from ringwise.wire.frame import FrameReader
 
 LIVE = BucketIncarnation(0, 1)
@@ -61,7 +63,7 @@ def collection(members: int) -> bytes:
 def keys(own: bool, count: int) -> list[bytes]:
     """Row keys that the first of five nodes owns, or does not."""
     topology = Topology()
-    topology.install(_document(5, True))
+    topology.install(document_of(5, True))
     first = next(iter(topology.members))
     named = (b"key-%d" % number for number in range(100 * count))
     return [LIVE.row_key(key) for key in named if (first in topology.owners[slot_of(key)]) == own][:count]
@@ -93,7 +95,7 @@ class Keeper:
     def __init__(self, config: NodeConfig | None = None) -> None:
         self.config = config or NodeConfig()
         self.topology = Topology()
-        self.topology.install(_document(5, True))
+        self.topology.install(document_of(5, True))
         self.me, *self.others = self.topology.members
         self.everybody = list(self.topology.members)  # former members too
         self.disk: dict[bytes, bytes] = {}

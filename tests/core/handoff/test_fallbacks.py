@@ -238,21 +238,6 @@ def test_a_node_that_is_no_member_has_no_fallback_node() -> None:
     assert d.replica.replies[0][1].refused == [(0, messages.STALE)] and not held(cluster, d)
 
 
-def carry(cluster: Cluster, asker: Node, answerer: Node) -> None:
-    """The messages of `asker` arrive, but the answers stay on the wire."""
-    link = cluster.links[asker.id, answerer.id]
-    frames, link.wire = link.wire, []
-    for message in cluster.readers[id(link)].feed(b"".join(frames)):
-        answerer.receive(cluster.back[asker.id, answerer.id], message)
-
-
-def carry_back(cluster: Cluster, asker: Node, answerer: Node) -> None:
-    twin = cluster.back[asker.id, answerer.id]
-    frames, twin.wire = twin.wire, []
-    for message in cluster.readers[id(twin)].feed(b"".join(frames)):
-        asker.receive(cluster.links[asker.id, answerer.id], message)
-
-
 def test_a_copy_that_an_open_batch_has_written_again_is_not_dropped() -> None:
     """The handover of the old state is acknowledged in the same turn in which the fallback node gets a new write."""
     cluster, heard = Cluster(7), Heard()
@@ -271,13 +256,13 @@ def test_a_copy_that_an_open_batch_has_written_again_is_not_dropped() -> None:
     d.begin(cluster.wall_ms, cluster.now_ms + 10)
     d.tick()
     d.end_turn()
-    carry(cluster, d, a)
+    cluster.carry(cluster.links[d.id, a.id])
     a.end_turn()
     d.begin(cluster.wall_ms, cluster.now_ms + NodeConfig().request_timeout_ms + 100)
     d.tick()
     assert not d.is_up(a.id), "late"
     d.put(b"k", b"new", ONE, heard, 1)
-    carry_back(cluster, d, a)
+    cluster.carry(cluster.back[d.id, a.id])
     d.end_turn()
     assert heard.outcomes[1][0] == "stored" and b"new" in held(cluster, d)
     assert d.hints.waiting_for()

@@ -85,10 +85,7 @@ def test_old_frames_do_not_make_a_right_clock_wrong() -> None:
     for node in cluster.nodes:
         cluster.begin(node)
     for node in others:
-        link = cluster.links[node.id, late.id]
-        frames, link.wire = link.wire, []
-        for message in cluster.readers[id(link)].feed(b"".join(frames)):
-            late.receive(cluster.back[node.id, late.id], message)
+        cluster.carry(cluster.links[node.id, late.id])
     assert (late.now.skew_ms, late.now.wall_ms) == (0, cluster.wall_ms)
 
 

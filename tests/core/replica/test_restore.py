@@ -7,7 +7,7 @@ from itertools import permutations
 
 import msgspec
 import pytest
-from tests.core.nodes import Cluster, Heard, member_of
+from tests.core.nodes import Cluster, Heard
 from tests.core.outages import isolate, rejoin
 from tests.core.roles import parts
 from tests.core.tombstones.deletions import ROW, cluster_of, first_of, gone, held, idle, set_and_delete, until
@@ -29,6 +29,7 @@ from ringwise.core.data.record import with_checksum
 from ringwise.core.data.types.or_map import pack_field
 from ringwise.core.errors import Failure
 from ringwise.core.hybrid_clock import stamp_at
+from ringwise.sim.nodes import member_of
 from ringwise.storage.backups.backup import merge_copies, slots_at_risk
 
 DOTS = DotSource(b"source", b"run1")

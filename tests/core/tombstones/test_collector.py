@@ -232,7 +232,7 @@ def test_a_forward_that_was_given_up_is_refused(again: bool) -> None:
     until(cluster, partial(gone, cluster))
     owner = cluster.by_id[target]
     link = cluster.back[taker.id, target]
-    for message in cluster.readers[id(cluster.links[taker.id, target])].feed(b"".join(frames)):
+    for message in cluster.links[taker.id, target].read(b"".join(frames)):
         if isinstance(message, messages.Forward):
             owner.forward_receiver._senders.clear()
             owner.receive(link, message)

@@ -166,21 +166,10 @@ class History:
     def _deliver(self) -> None:
         """What is on one link, or on its way back."""
         cluster = self.cluster
-        wires = [
-            (link, self.cluster.by_id[b], cluster.back[a, b])
-            for (a, b), link in cluster.links.items()
-            if link.wire and link.up
-        ] + [
-            (twin, self.cluster.by_id[a], cluster.links[a, b])
-            for (a, b), twin in cluster.back.items()
-            if twin.wire and twin.up
-        ]
+        wires = [link for link in (*cluster.links.values(), *cluster.back.values()) if link.wire and link.up]
         if wires:
-            link, receiver, answers = self.rng.choice(wires)
-            frames, link.wire = link.wire, []
-            for message in cluster.readers[id(link)].feed(b"".join(frames)):
-                receiver.receive(answers, message)
-            cluster.step(receiver)
+            cluster.carry(link := self.rng.choice(wires))
+            cluster.step(cluster.by_id[link.peer])
 
     def _sync(self) -> None:
         number = self.rng.randrange(3)

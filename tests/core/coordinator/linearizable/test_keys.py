@@ -206,11 +206,7 @@ def test_a_lock_does_not_expire_when_a_slow_clock_is_set_right(number: int) -> N
 def deliver_one(cluster: Cluster, rng: random.Random) -> None:
     """Carries what is on one of the wires."""
     (a, b), is_back = rng.choice(list(cluster.links)), rng.random() < 0.5
-    link, twin = cluster.links[a, b], cluster.back[a, b]
-    wire, answers, receiver = (twin, link, a) if is_back else (link, twin, b)
-    frames, wire.wire = wire.wire, []
-    for message in cluster.readers[id(wire)].feed(b"".join(frames)):
-        cluster.by_id[receiver].receive(answers, message)
+    cluster.carry((cluster.back if is_back else cluster.links)[a, b])
 
 
 @pytest.mark.parametrize("seed", range(60))

@@ -1,11 +1,9 @@
 """R11: a plain SET passes the step of a holder whose clock is many request timeouts ahead, and that holder stops."""
 
 from dataclasses import replace
-from functools import cache, partial
 from itertools import count, product
 
 import pytest
-from tests.core import nodes
 from tests.core.replacing import FAST
 from tests.core.transcript import Scene
 
@@ -92,9 +90,7 @@ def test_a_set_that_only_the_voters_know_of_is_not_hidden(form, layout, fault, m
     """The SET comes after each round trip of c in turn. With a fault, c never hears that its next message has met it."""
     (first, step), (datacenters, level, voters, setter) = FORMS[form], LAYOUTS[layout]
     n = len(datacenters)
-    rules = BucketRules(n=n)
-    monkeypatch.setattr(nodes, "first_document", partial(nodes.first_document, buckets=[rules]))
-    monkeypatch.setattr(nodes, "_document", cache(nodes._document.__wrapped__))  # other tests share the usual cache
+    monkeypatch.setattr(Ahead, "first_buckets", (BucketRules(n=n),))
     monkeypatch.setattr(Ahead, "owner_count", n)
     found = []
     for rounds in range(ROUNDS_MAX):

@@ -1,11 +1,9 @@
 """V5: an update may find a SET before enough owners have acknowledged it."""
 
-from functools import cache, partial
 from itertools import count, permutations
 from random import Random
 
 import pytest
-from tests.core import nodes
 from tests.core.replacing import FAST
 from tests.core.transcript import Scene
 
@@ -18,8 +16,7 @@ from ringwise.core.cluster.document import BucketRules
 def test_a_set_that_an_update_has_found_is_not_written_again(datacenters, is_hidden_at_all, before, monkeypatch):
     """The SET of a reaches only b, which shares it. After each round trip of b in turn, a second SET hides it at the others."""
     n = len(datacenters)
-    monkeypatch.setattr(nodes, "first_document", partial(nodes.first_document, buckets=[BucketRules(n=n)]))
-    monkeypatch.setattr(nodes, "_document", cache(nodes._document.__wrapped__))  # other tests share the usual cache
+    monkeypatch.setattr(Scene, "first_buckets", (BucketRules(n=n),))
     monkeypatch.setattr(Scene, "owner_count", n)
     others, found = "cde"[: n - 2], []
     for second in others:

@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 import pytest
-from tests.core import nodes as cluster_module
 from tests.core.nodes import Cluster, Heard
 
 from ringwise.core.cluster.document import BucketRules
-from ringwise.core.cluster.document_changes import first_document
 from ringwise.core.config import NodeConfig
 from ringwise.core.consistency import ALL, QUORUM, Level
 from ringwise.core.coordinator.writes.batch import IssuedWrite, dot_of
@@ -323,15 +321,8 @@ def test_a_replacement_with_the_same_stamp_is_raised() -> None:
 
 def test_a_replacement_that_failed_with_two_of_five_owners_is_raised(monkeypatch: pytest.MonkeyPatch) -> None:
     """Two of five owners are less than half."""
-    rules = (BucketRules(0, n=5),)
-    monkeypatch.setattr(
-        "tests.core.nodes.first_document", lambda identity, member: first_document(identity, member, rules)
-    )
-    cluster_module._document.cache_clear()
-    try:
-        cluster, heard = Cluster(5), Heard()
-    finally:
-        cluster_module._document.cache_clear()
+    monkeypatch.setattr(Cluster, "first_buckets", (BucketRules(0, n=5),))
+    cluster, heard = Cluster(5), Heard()
     a, b, *others = cluster.nodes
     ahead(cluster, b, QUORUM)
     a.put(b"k", b"1", Level.parse(b"w=4"), heard, 1)
