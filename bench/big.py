@@ -245,10 +245,8 @@ class Trial:
         shutil.rmtree(self.directory / "backup")
 
     def join(self) -> Figures:
-        port = servers.free_ports([0, 1, 2, 3])
-        given = [f"--{name}port={port + at}" for at, name in enumerate(("", "http-", "peer-", "cluster-"))]
-        given += ["--name=n4", f"--data-dir={self.directory / 'n4'}", f"--join=127.0.0.1:{self.ports[0] + 2000}"]
-        node = servers.Node("n4", port, self.directory / "n4", self.directory / "n4.log", [*given, *self.settings])
+        node = servers.Node.at(self.directory, "n4", f"--join=127.0.0.1:{self.ports[0] + 2000}", *self.settings)
+        port = node.port
         self.stack.callback(node.stop)
         node.start(self.behind[3])
         self.ports.append(port)

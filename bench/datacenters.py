@@ -37,7 +37,7 @@ class World:
     """The six nodes."""
 
     def __init__(self, trial: Trial) -> None:
-        self._cluster = DevCluster(trial, "", "wan", 6, ["--datacenters", "2"])
+        self._cluster = DevCluster.of(trial, "--datacenters=2", nodes=6)
         self._ports = self._cluster.system.ports
         self._clients = [trial.enter_context(client_of(port)) for port in self._ports]
         self._eu = self._ports[:3]
@@ -83,7 +83,7 @@ class World:
             servers.until(lambda: all(len(each.acknowledged) > 100 for each in writers), "writes on both sides")
             self._cluster.kill(1, 2, 3)
             time.sleep(seconds)
-            self._cluster.start(1, 2, 3)
+            self._cluster.start_again(1, 2, 3)
         return {"errors": _errors(writers[3:]), **self._converge(writers)}
 
     def cut(self, seconds: float) -> Figures:

@@ -87,7 +87,9 @@ def run_hot(trial: Trial, sizes: list[int], requests: int, rounds: int) -> None:
         title = f"Ringwise, {nodes} nodes" if nodes else "Redis alone"
         with trial.part(title) as part:
             system = (
-                DevCluster(part, nodes=nodes).system if nodes else servers.redis_alone(part, part.directory / "redis")
+                DevCluster.of(part, nodes=nodes).system
+                if nodes
+                else servers.redis_alone(part, part.directory / "redis")
             )
             generator.preload(system.ports[0], KEYS, VALUE_BYTES)
             rows += [[title, f"`{name}`", *compare(system, name, requests, rounds)] for name in KINDS]
@@ -132,12 +134,11 @@ def count_up(system: System, key: bytes, requests: int) -> tuple[float, float, f
 
 
 def run_counter(trial: Trial, sizes: list[int], requests: int, rounds: int, beside: Path | None) -> None:
-    binaries, rows = {"this": None, **({"other": beside} if beside else {})}, []
+    binaries, rows = {"this": servers.RINGWISE, **({"other": beside} if beside else {})}, []
     for nodes in sizes:
         with trial.part(f"{nodes} nodes") as part:
             systems = [
-                servers.ringwise(part, part.directory / name, "quorum", nodes=nodes, binary=binary)
-                for name, binary in binaries.items()
+                DevCluster.of(part, name=name, nodes=nodes, program=binary).system for name, binary in binaries.items()
             ]
             pairs = [[count_up(each, b"counter:%d" % at, requests) for each in systems] for at in range(rounds)]
             for name, runs in zip(binaries, zip(*pairs, strict=True), strict=True):

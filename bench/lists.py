@@ -40,7 +40,10 @@ def hand_over(system: System, count: int) -> Histogram:
 
 
 def measure(trial: Trial, handovers: int) -> None:
-    systems = servers.redis_replicated(trial, trial.directory / "redis"), DevCluster(trial, membership="lan").system
+    systems = (
+        servers.redis_replicated(trial, trial.directory / "redis"),
+        DevCluster.of(trial, "--membership=lan").system,
+    )
     rows = [[system.title, *map(hand_over(system, handovers).percentile_ms, (50, 99))] for system in systems]
     trial.table("Hand-over of BRPOP", ("system", "p50 ms", "p99 ms"), rows)
 

@@ -213,7 +213,7 @@ def rows(runs: Sequence[Run]) -> list[list[str]]:
 def measure(
     trial: Trial, pairs: int, sizes: list[int], requests: int, connections: int, only: list[str], alone: bool
 ) -> None:
-    ringwise, runs = DevCluster(trial).system, list[Run]()
+    ringwise, runs = DevCluster.of(trial).system, list[Run]()
     systems = [ringwise] if alone else [ringwise, servers.redis_replicated(trial, trial.directory / "redis")]
     for system, size in product(systems, sizes):
         report.say(f"{system.title}: filling collections of {size:,}")

@@ -27,10 +27,8 @@ class OneNode:
 
     def __init__(self, directory: Path, *options: str, behind: Sequence[str] = ()) -> None:
         directory.mkdir(parents=True, exist_ok=True)
-        self.port, self.data, self.pid = servers.free_ports([0, 1, 2, 3]), directory / "data", 0
-        ports = [f"--{name}port={self.port + at}" for at, name in enumerate(("", "http-", "peer-", "cluster-"))]
-        given = [*ports, f"--data-dir={self.data}", "--replicas=1", *options]
-        self._node = servers.Node("n1", self.port, self.data, directory / "log", given)
+        self._node = servers.Node.at(directory, "n1", "--replicas=1", *options, data=directory / "data")
+        self.port, self.data, self.pid = self._node.port, self._node.data, 0
         self._behind = behind
 
     def start(self) -> None:

@@ -19,7 +19,13 @@ from pathlib import Path
 from harness.generator import preload
 from harness.redis_benchmark import run
 from harness.repetitions import PAIR_HEADINGS, alternating, pair_cells
-from harness.servers import RINGWISE, BenchmarkError, Process, free_ports, pids_listening, wait_until_ready
+from harness.servers import (
+    BenchmarkError,
+    Node,
+    free_base,
+    pids_listening,
+    port_options,
+)
 from harness.trials import Parser, Trial
 
 COUNTS = (1, 2)
@@ -72,13 +78,12 @@ def limited(pids: Sequence[int], share: float) -> Iterator[None]:
 
 def serve(stack: ExitStack, directory: Path, processes: int) -> tuple[int, list[int]]:
     """The shared port and the process ids of a host with data."""
-    first = free_ports([0, *(base + number for base in (1000, 2000, 3000) for number in range(processes + 1))])
-    ports = ["--port", str(first), "--http-port", str(first + 1000), "--peer-port", str(first + 2000)]
-    options = ["--processes", str(processes), "--level", "one", "--data-dir", str(directory), *ports]
-    log = directory.with_suffix(".log")
-    process = Process([str(RINGWISE), "serve", *options], log)
-    stack.callback(process.stop)
-    wait_until_ready(lambda: log.read_text().count(" ready ") == processes, process, f"--processes {processes}")
+    first = free_base(processes + 1)
+    options = ["--processes", str(processes), "--level", "one", "--data-dir", str(directory), *port_options(first)]
+    host = Node("host", first, directory, directory.with_suffix(".log"), options)
+    stack.callback(host.stop)
+    host.start()
+    host.process.wait_for(" ready ", processes)
     preload(first, KEYS, VALUE_BYTES)
     return first, pids_listening([first + 3000 + number for number in range(processes)])
 

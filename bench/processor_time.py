@@ -18,6 +18,7 @@ from statistics import median
 from typing import NamedTuple
 
 from harness import generator, servers
+from harness.dev_cluster import DevCluster
 from harness.repetitions import Compared, Load, Repetitions, Result, others_share
 from harness.servers import BenchmarkError, System
 from harness.trials import Parser, Trial
@@ -96,7 +97,7 @@ def start(trial: Trial, title: str, source: Path, python: str) -> System:
     paths = shlex.quote(os.pathsep.join([str(source.resolve()), sysconfig.get_path("purelib")]))
     program.write_text(f'#!/bin/sh\nPYTHONPATH={paths} exec {shlex.quote(python)} -m ringwise.cli "$@"\n')
     program.chmod(0o755)
-    system = replace(servers.ringwise(trial, trial.directory / title, "quorum", binary=program), title=title)
+    system = replace(DevCluster.of(trial, name=title, program=program).system, title=title)
     for port in system.ports:
         servers.ask(port, "SCRIPT", "LOAD", LIMITER.decode())
     return system

@@ -78,7 +78,7 @@ def load(publisher: socket.socket, subscribers: Sequence[socket.socket], under_w
 
 
 def measure(trial: Trial, subscribers: int, repetitions: int, seconds: float) -> None:
-    systems = servers.redis_replicated(trial, trial.directory / "redis"), DevCluster(trial).system
+    systems = servers.redis_replicated(trial, trial.directory / "redis"), DevCluster.of(trial).system
     loads = [
         (each, partial(load, connect(trial, each.ports[0]), subscribe(trial, each.ports, subscribers)))
         for each in systems

@@ -72,7 +72,7 @@ def load(bench: Bench, ports: list[int], rate: float, is_over: Callable[[float],
 
 
 def run(trial: Trial, keys: int, share: float, capacity: float | None, before_s: float = BEFORE_S) -> Refill:
-    cluster = DevCluster(trial)
+    cluster = DevCluster.of(trial)
     system, (*staying, victim) = cluster.system, cluster.system.ports
     generator.preload(staying[0], keys, 100)
     bench = Bench(system, reads_and_writes(keys, 100), report.say)

@@ -84,7 +84,7 @@ class Scene:
     """A cluster, its load and its autoscaler."""
 
     def __init__(self, trial: Trial, nodes_max: int, delay_s: float) -> None:
-        cluster = DevCluster(trial)
+        cluster = DevCluster.of(trial)
         port, self.data = cluster.ports[1], cluster.data
         self.load = Load(port)
         self.rows: list[tuple[str, int, int, int]] = []

@@ -24,6 +24,7 @@ from typing import Any
 
 from harness import servers
 from harness.clients import client_of
+from harness.dev_cluster import DevCluster
 from harness.servers import RINGWISE, BenchmarkError
 from harness.trials import Parser, Trial
 
@@ -53,13 +54,8 @@ def command(*arguments: str) -> Any:
 
 def start(stack: ExitStack, directory: Path, nodes: int) -> int:
     """The first port of a cluster to which nothing was written."""
-    port = servers.free_base(nodes)
-    log = directory.with_suffix(".log")
-    options = ["--nodes", str(nodes), "--port", str(port), "--data-dir", str(directory), "--membership", "wan"]
-    process = servers.Process([str(RINGWISE), "dev", *options], log)
-    stack.callback(process.stop)
-    servers.wait_until_ready(lambda: "Ctrl-C stops it" in log.read_text(), process, "ringwise dev")
-    return port
+    options = "--data-dir", directory.name, "--membership", "wan"
+    return stack.enter_context(DevCluster(directory.parent, *options, nodes=nodes)).port
 
 
 def connect(port: int, bucket: Any = 0) -> Any:

@@ -93,8 +93,8 @@ def _partition(title: str, direction: str) -> Scenario:
 SCENARIOS = {
     "none": Scenario("no fault", 10, _nothing, _nothing, noticed=False),
     "pause": Scenario(f"SIGSTOP for {PAUSE_S} s, {PAUSES} times", 5, _pause, _nothing, noticed=False),
-    "kill": Scenario("kill -9, started again", 20, DevCluster.kill, DevCluster.start),
-    "kill-lan": Scenario("kill -9, preset `lan`", 20, DevCluster.kill, DevCluster.start, membership="lan"),
+    "kill": Scenario("kill -9, started again", 20, DevCluster.kill, DevCluster.start_again),
+    "kill-lan": Scenario("kill -9, preset `lan`", 20, DevCluster.kill, DevCluster.start_again, membership="lan"),
     "freeze": Scenario("SIGSTOP, SIGCONT", 30, DevCluster.pause, lambda cluster, _: cluster.resume()),
     "partition": _partition("cut off both ways", "both"),
     "out": _partition("nothing it sends arrives", "out"),
@@ -198,7 +198,7 @@ class Play:
         self._trial, self._options, self._scenario = trial, options, SCENARIOS[name]
         self.result = Result(name, self._scenario.title, failures=trial.failures)
         self.result.detect_max_s = options.detect_max_s or DETECT_S[self._scenario.membership]
-        self._cluster = DevCluster(trial, membership=self._scenario.membership)
+        self._cluster = DevCluster.of(trial, "--membership", self._scenario.membership)
         healthy = [port for node, port in self._cluster.ports.items() if node != options.victim]
         self._ports = dict(zip(SHARES, [*healthy, self._cluster.ports[options.victim]], strict=True))
         self._monitor = Monitor(healthy, str(call(self._ports["victim"], "INFO", "ringwise")["node_id"]))

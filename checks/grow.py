@@ -33,6 +33,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from itertools import pairwise
 from math import inf
+from pathlib import Path
 from typing import Any, Literal
 
 import redis
@@ -118,8 +119,8 @@ class Result:
 class Cluster(DevCluster):
     """It knows when each of its nodes was down. `ports` are those of the members."""
 
-    def __init__(self, trial: Trial, nodes_max: int) -> None:
-        super().__init__(trial, nodes_max=nodes_max)
+    def __init__(self, directory: Path, nodes_max: int) -> None:
+        super().__init__(directory, nodes_max=nodes_max)
         self.down: dict[int, list[tuple[float, float]]] = {}  # by port
         self.left: set[int] = set()  # ports of nodes that have ended
         self.starts: list[tuple[float, float]] = []  # of processes: from the command to the first answer
@@ -147,7 +148,7 @@ class Cluster(DevCluster):
         if loses_disk:
             self.replace_disk(node)
         began_s = time.monotonic()
-        self.start(node)
+        self.start_again(node)
         self.starts.append((began_s, time.monotonic()))
         self.down.setdefault(self.ports[node], []).append((killed_s, time.monotonic()))
 
@@ -294,7 +295,7 @@ class Changes:
         leaving = {node: cluster.ports[node] for node in step.nodes}
         staying = next(node for node in cluster.ports if node not in leaving)
         with ThreadPoolExecutor() as pool:
-            list(pool.map(lambda node: cluster.command("leave", f"n{node}", node=staying), leaving))
+            list(pool.map(lambda node: cluster.command("leave", f"n{node}", "--port", cluster.ports[staying]), leaving))
 
         def move_clients() -> None:
             """The clients of a node that has ended go on through another one."""
@@ -322,8 +323,10 @@ class Changes:
         _wait(is_over, "the new disk has all data")
 
     def _regroup(self, step: Stage, result: Result, loads: list[Load]) -> None:
-        result.ideal = json.loads(self._cluster.command("plan", "--regroup", "--json"))["slots"]
-        self._cluster.command("regroup")
+        result.ideal = json.loads(self._cluster.command("plan", "--regroup", "--json", "--port", self._cluster.port))[
+            "slots"
+        ]
+        self._cluster.command("regroup", "--port", self._cluster.port)
         self._wait_for_moves(result)
 
     def _wait_for_moves(self, result: Result, also: Callable[[], None] = lambda: None) -> None:
@@ -441,7 +444,7 @@ def change_members(
     trial: Trial, steps: Sequence[Stage], keys: int, capacity: float | None, calm_s: float
 ) -> dict[str, Any]:
     """Returns the figures."""
-    cluster = Cluster(trial, max(node for step in steps for node in step.nodes))
+    cluster = Cluster.of(trial, nodes_max=max(node for step in steps for node in step.nodes))
     changes, results, sets = Changes(trial, cluster, keys, calm_s), [], []
     if capacity:
         changes.capacity = capacity
@@ -477,7 +480,7 @@ def check(trial: Trial, short: bool, nodes: int, keys: int | None, capacity: flo
     trial.table("Clients that are started once", STEADY_HEADINGS, steady_rows)
     trial.note(f"{figures['rate']:,.0f} operations a second, {SHARE:.0%} of {figures['capacity']:,.0f}")
     if nodes:
-        figures["sets"].append(grow_sets.measure_sets("formed", DevCluster(trial, nodes=nodes).system.ports))
+        figures["sets"].append(grow_sets.measure_sets("formed", DevCluster.of(trial, nodes=nodes).system.ports))
         trial.table(f"{nodes} nodes", grow_sets.HEADINGS, [each.row() for each in figures["sets"]])
 
 

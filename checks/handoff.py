@@ -47,7 +47,7 @@ def wait_for_handoff(ports: Sequence[int]) -> float:
 
 
 def away(trial: Trial, batches: list[range], value: str) -> Figures:
-    cluster, ledger, codes = DevCluster(trial), Ledger(), Counter[str]()
+    cluster, ledger, codes = DevCluster.of(trial), Ledger(), Counter[str]()
     ports, healthy = cluster.system.ports, cluster.system.ports[:2]
     for number, batch in enumerate(batches):
         if number == 1:
@@ -56,7 +56,7 @@ def away(trial: Trial, batches: list[range], value: str) -> Figures:
             cluster.kill(3)
         codes += write(ledger, healthy[number % 2], batch, value)
     waiting = total(healthy, "hints_waiting")
-    cluster.start(3)
+    cluster.start_again(3)
     seconds = wait_for_handoff(healthy)
     with client_of(ports[2]) as client:
         lacking = ledger.lost(client, level="r=1")
@@ -79,7 +79,7 @@ def away(trial: Trial, batches: list[range], value: str) -> Figures:
 
 def full(trial: Trial, batches: list[range], value: str) -> Figures:
     cluster, ledger, codes = (
-        DevCluster(trial, nodes=5, more=["--hints-max", str(HINTS_MAX_FULL)]),
+        DevCluster.of(trial, "--hints-max", str(HINTS_MAX_FULL), nodes=5),
         Ledger(),
         Counter[str](),
     )
@@ -88,7 +88,7 @@ def full(trial: Trial, batches: list[range], value: str) -> Figures:
     for number, batch in enumerate(batches):
         codes += write(ledger, healthy[number % 3], batch, value)
     fallback_counted = total(healthy, "stand_in_writes")
-    cluster.start(4, 5)
+    cluster.start_again(4, 5)
     seconds = wait_for_handoff(healthy)
     for port in ports:
         call(port, "RW.REPAIR")

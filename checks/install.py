@@ -19,12 +19,12 @@ import subprocess
 import sys
 import tempfile
 import zipfile
-from contextlib import ExitStack
 from email import message_from_bytes
 from pathlib import Path
 
 import redis
 from harness import servers
+from harness.dev_cluster import DevCluster
 from harness.report import say
 from harness.servers import BenchmarkError
 from packaging.requirements import Requirement
@@ -87,11 +87,11 @@ def installed(version: str, wheel: Path, directory: Path) -> Path:
 
 
 def serve(program: Path, directory: Path) -> None:
-    with ExitStack() as stack:
-        system = servers.ringwise(stack, directory, "strong", binary=program)
-        servers.ask(system.ports[0], "RW.BUCKET", "SET", "1", "ENGINE", "btree")
+    with DevCluster(directory, "--level=strong", program=program) as cluster:
+        servers.until(lambda: servers.takes_writes(cluster.port), "the first write")
+        servers.ask(cluster.port, "RW.BUCKET", "SET", "1", "ENGINE", "btree")
         for bucket in (0, 1):
-            with redis.Redis(port=system.ports[0], db=bucket) as client:
+            with redis.Redis(port=cluster.port, db=bucket) as client:
                 client.set("text", "grün")
                 client.set("lock", "mine", nx=True)
                 client.sadd("set", *MEMBERS)
@@ -101,10 +101,10 @@ def serve(program: Path, directory: Path) -> None:
                 client.save()
         if not list(directory.glob("data/*/btree/data.mdb")):
             raise BenchmarkError("no node has written a B-tree")
-        assert system.restart is not None
-        system.restart()
+        cluster.stop()
+        cluster.start()
         for bucket in (0, 1):
-            with redis.Redis(port=system.ports[-1], db=bucket, decode_responses=True) as client:
+            with redis.Redis(port=cluster.ports[3], db=bucket, decode_responses=True) as client:
                 found = client.mget("text", "lock", "counter"), client.smembers("set"), client.zrange("board", 0, -1)
             if found != (["grün", "mine", "5"], set(MEMBERS[1:]), sorted(MEMBERS)):
                 raise BenchmarkError(f"after a restart, bucket {bucket} has {found!s:.300}")

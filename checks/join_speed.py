@@ -46,10 +46,8 @@ def measure_copy(directory: Path, behind: Sequence[str], keys: int, value_bytes:
             servers.until(partial(_has_trees, port), "the trees are ready", COPY_S_MAX)
         servers.running("donors", "the donors", ports).settle()
 
-        port = servers.free_ports([0, 1, 2, 3])
-        options = [f"--{name}port={port + at}" for at, name in enumerate(("", "http-", "peer-", "cluster-"))]
-        options += [f"--data-dir={directory / 'n4'}", f"--join=127.0.0.1:{first + 2000}", "--membership=local", *MEMORY]
-        new = servers.Node("n4", port, directory / "n4", directory / "n4.log", options)
+        new = servers.Node.at(directory, "n4", f"--join=127.0.0.1:{first + 2000}", "--membership=local", *MEMORY)
+        port = new.port
         stack.callback(new.stop)
         new.start(behind)
         servers.until(new.answers, "n4 answers")

@@ -311,10 +311,8 @@ class Run:
                     self.trial.expect(found == shown.size + added, f"{name}: {node.name} has {found} players")
 
     def join(self) -> None:
-        port, directory = servers.free_ports([0, 1, 2, 3]), self.trial.directory / "old"
-        options = [f"--{name}port={port + at}" for at, name in enumerate(("", "http-", "peer-", "cluster-"))]
-        options += [f"--data-dir={directory / 'n4'}", f"--join=127.0.0.1:{self.nodes[0].port + 2000}", *OPTIONS]
-        new = Node("n4", port, directory / "n4", directory / "n4.log", [*options, "--weight=3"])  # so it gets all slots
+        options = f"--join={self.nodes[0].seed}", *OPTIONS, "--weight=3"  # so it gets all slots
+        new = Node.at(self.trial.directory / "old", "n4", *options)
         self.trial.callback(new.stop)
         self.nodes.append(new)
 
@@ -326,7 +324,7 @@ class Run:
             new.start()
             self._await(has_joined, "n4 has joined")
             for each in self.collections:
-                owners = call(port, "RW.RING", "SLOT", str(slot_of(each.key.encode())))["owners"]
+                owners = call(new.port, "RW.RING", "SLOT", str(slot_of(each.key.encode())))["owners"]
                 self.trial.expect(new.name in owners, f"n4 does not own the {each.key}")
             self.verify("join", "one")
 

@@ -140,14 +140,14 @@ def disturb(contest: Contest, cluster: DevCluster, seconds: float) -> None:
         contest.result.faults.append(f"{'kill' if kills else 'pause'} n{node}")
         time.sleep(FAULT_S)
         if kills:
-            cluster.start(node)
+            cluster.start_again(node)
         else:
             cluster.resume()
         number += 1
 
 
 def check(trial: Trial, clients: int, seconds: float) -> None:
-    cluster = DevCluster(trial)
+    cluster = DevCluster.of(trial)
     contest = Contest(cluster.system.ports, clients)
     try:
         disturb(contest, cluster, seconds)

@@ -164,7 +164,7 @@ def run(directory: Path, source_port: int, ports: list[int], keys: int) -> None:
 
 def check(trial: Trial, keys: int) -> None:
     source = servers.redis_alone(trial, trial.directory / "redis")
-    ports = DevCluster(trial, membership="lan").system.ports
+    ports = DevCluster.of(trial, "--membership=lan").system.ports
     servers.ask(ports[0], "FLUSHALL")
     run(trial.directory, source.ports[0], ports, keys)
 

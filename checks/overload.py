@@ -49,7 +49,7 @@ def mixed_requests() -> list[bytes]:
 
 def crowd(trial: Trial, share: float) -> Counter[str]:
     """Returns the replies to its writes."""
-    system = DevCluster(trial, more=["--memtable-mb", "1"]).system
+    system = DevCluster.of(trial, "--memtable-mb", "1").system
     cap_each(trial, system.pids, share)
     addresses = [("127.0.0.1", system.ports[number % servers.NODES]) for number in range(CROWD)]
     sockets = [trial.enter_context(socket.create_connection(address, 60)) for address in addresses]
@@ -73,7 +73,7 @@ def crowd(trial: Trial, share: float) -> Counter[str]:
 def check(trial: Trial, seconds: int, share: float, connections: int) -> None:
     requests, lanes = mixed_requests(), max(1, connections // servers.NODES)
     with trial.part("load") as part:
-        system = DevCluster(part).system
+        system = DevCluster.of(part).system
         generator.preload(system.ports[0], KEYS, len(VALUE))
         generator.measure_all(system.ports, generator.ANY, requests[: 3 * KEYS])  # makes most counters and hashes
         cap_each(part, system.pids, share)

@@ -79,7 +79,7 @@ def growth(lines: Sequence[Line]) -> dict[str, float]:
 
 
 def cluster(trial: Trial, share: float, options: Sequence[str]) -> System:
-    system = DevCluster(trial, more=options).system
+    system = DevCluster.of(trial, *options).system
     cap_each(trial, system.pids, share)
     return system
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import shutil
 import signal
-import sys
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -31,7 +30,7 @@ class Cluster:
         self.network = Network(trial, self.newcomer)
         self.serving: list[int] = []  # the nodes that get requests
         self._trial, self._data = trial, trial.directory
-        self._processes: dict[int, servers.Process] = {}
+        self._nodes: dict[int, servers.Node] = {}
 
     def ask(self, node: int, *words: str) -> Any:
         return call(PORT, *words, timeout_s=TIMEOUT_S, host=address_of(node))
@@ -39,18 +38,17 @@ class Cluster:
     def start(self, *nodes: int, behind: tuple[str, ...] = ()) -> None:
         """The nodes get requests as soon as they answer. `behind`: a command that runs them."""
         for node in nodes:
-            command = [*self.network.inside(node), *behind, sys.executable, "-m", "ringwise.cli", "serve", "--insecure"]
-            command += ["--name", f"n{node}", "--host", address_of(node), "--data-dir", str(self._data / f"n{node}")]
-            command += ["--expect", str(self.nodes), *(("--join", f"{address_of(1)}:{PEER_PORT}") if node > 1 else ())]
-            self._processes[node] = servers.Process(command, self._data / f"n{node}.log")
-            self._trial.callback(self._processes[node].stop)
+            options = ["--insecure", "--host", address_of(node), "--expect", str(self.nodes)]
+            options += ["--join", f"{address_of(1)}:{PEER_PORT}"] if node > 1 else []
+            self._nodes[node] = servers.Node.at(self._data, f"n{node}", *options, port=PORT)
+            self._nodes[node].start([*self.network.inside(node), *behind])
+            self._trial.callback(self._nodes[node].stop)
         for node in nodes:
-            servers.wait_until_ready(lambda node=node: self._answers(node), self._processes[node], f"n{node}")
+            servers.wait_until_ready(lambda node=node: self._answers(node), self._nodes[node].process, f"n{node}")
             self.serving = [*self.serving, node]
 
     def restart(self, node: int, behind: tuple[str, ...]) -> None:
         self.kill(node)
-        self._processes[node].popen.wait()
         self.start(node, behind=behind)
         self.wait_for_links()
 
@@ -62,11 +60,9 @@ class Cluster:
 
     def erase(self) -> None:
         """Ends all nodes and deletes their data, so that a new cluster can form."""
-        self.kill(*self._processes)
-        while self._processes:
-            node, process = self._processes.popitem()
-            process.popen.wait()
-            shutil.rmtree(self._data / f"n{node}")
+        self.kill(*self._nodes)
+        while self._nodes:
+            shutil.rmtree(self._nodes.popitem()[1].data)
 
     @contextmanager
     def paused(self, node: int) -> Iterator[None]:
@@ -77,14 +73,16 @@ class Cluster:
             self.resume(node)
 
     def pause(self, node: int) -> None:
-        self._processes[node].popen.send_signal(signal.SIGSTOP)
+        self._nodes[node].send_signal(signal.SIGSTOP)
 
     def resume(self, node: int) -> None:
-        self._processes[node].popen.send_signal(signal.SIGCONT)
+        self._nodes[node].send_signal(signal.SIGCONT)
 
     def kill(self, *nodes: int) -> None:
         for node in nodes:
-            self._processes[node].popen.kill()
+            self._nodes[node].send_signal(signal.SIGKILL)
+        for node in nodes:
+            self._nodes[node].end(signal.SIGKILL)
         self.serving = [node for node in self.serving if node not in nodes]
 
     def wait_for_moves(self) -> None:
@@ -92,7 +90,7 @@ class Cluster:
 
     def wait_for_leave(self, leaver: int) -> None:
         self.serving = [node for node in self.serving if node != leaver]
-        servers.until(lambda: self._processes[leaver].popen.poll() is not None, f"n{leaver} has left", PATIENCE_S)
+        servers.until(lambda: self._nodes[leaver].ended() is not None, f"n{leaver} has left", PATIENCE_S)
         self.wait_for_moves()
 
     def wait_for_links(self) -> None:

@@ -1,5 +1,7 @@
 """The systems under test: started on free ports of the loopback, measured from outside, stopped by process id.
 
+Each server is a `Process`. A `Node` is one that runs `ringwise serve`, and dev_cluster.py has the one that runs `ringwise dev`.
+
 Whatever serves a system's ports is looked up in /proc, so that CPU and memory are counted the same way for
 every system and whoever started the processes. CPU is counted until the system is quiet again: a flush or a
 replica that runs after the last answer was caused by the load, and would otherwise be paid by the system
@@ -7,7 +9,6 @@ measured next.
 """
 
 import os
-import re
 import shutil
 import signal
 import socket
@@ -18,6 +19,7 @@ from collections.abc import Callable, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
+from typing import Self
 
 import hiredis
 
@@ -25,7 +27,8 @@ from harness.generator import command
 from harness.ports import free_base, free_ports
 from harness.preloaded import RINGWISE
 
-START_SECONDS_MAX = 60.0
+START_SECONDS_MAX = 90.0  # far above what any step takes on a busy machine; it only bounds a failure
+POLL_SECONDS = 0.02
 STOP_SECONDS_MAX = 30.0
 QUIET_SECONDS_MAX = 90.0
 QUIET_WINDOW_SECONDS = 0.3
@@ -57,6 +60,13 @@ def answers(port: int) -> bool:
     """Something that speaks Redis's protocol is there."""
     try:
         return ask(port, "PING") == "PONG"
+    except OSError:
+        return False
+
+
+def takes_writes(port: int) -> bool:
+    try:
+        return ask(port, "SET", f"probe:{port}", "1") == "OK"
     except OSError:
         return False
 
@@ -112,7 +122,6 @@ class System:
     pids: list[int] = field(default_factory=list)
     # Before a run, unmeasured; raises when the title no longer tells the truth.
     prepare: Callable[[], None] = lambda: None
-    restart: Callable[[], None] | None = None
     # False: work is left that begins only when it has been quiet for some seconds.
     done: Callable[[], bool] = lambda: True
 
@@ -155,24 +164,39 @@ def running(key: str, title: str, ports: list[int]) -> System:
 class Process:
     """A server of ours, in a session of its own: Ctrl-C reaches us, and we stop it."""
 
-    def __init__(self, arguments: Sequence[str], log: Path) -> None:
+    def __init__(self, arguments: Sequence[object], log: Path, cwd: Path | None = None) -> None:
         self.log = log
         with log.open("ab") as output:
-            self.popen = subprocess.Popen(
-                arguments, stdin=subprocess.DEVNULL, stdout=output, stderr=subprocess.STDOUT, start_new_session=True
+            self._log_start = output.tell()
+            streams = {"stdin": subprocess.DEVNULL, "stdout": output, "stderr": output}
+            self.popen = subprocess.Popen(list(map(str, arguments)), cwd=cwd, start_new_session=True, **streams)
+
+    def said(self) -> str:
+        """Without what earlier processes have written to the same log."""
+        return self.log.read_bytes()[self._log_start :].decode(errors="replace")
+
+    def wait_for(self, text: str, times: int = 1, seconds_max: float = START_SECONDS_MAX) -> None:
+        """Raises BenchmarkError if the process ends, or the time is over, before it has said this."""
+        with suppress(BenchmarkError):  # the one below has the log
+            until(lambda: self.popen.poll() is not None or self.said().count(text) >= times, text, seconds_max)
+        if self.said().count(text) < times:
+            raise BenchmarkError(
+                f"{self.log.name} lacks {text!r}; the exit code is {self.popen.poll()}:\n{self.tail()}"
             )
+
+    def end(self, how: int, seconds_max: float = START_SECONDS_MAX) -> int:
+        """Sends a signal, and returns the exit code. Raises TimeoutExpired."""
+        self.popen.send_signal(how)
+        return self.popen.wait(seconds_max)
 
     def tail(self) -> str:
         return self.log.read_text(errors="replace")[-1500:]
 
     def stop(self) -> None:
-        if self.popen.poll() is None:
-            self.popen.send_signal(signal.SIGTERM)
-            try:
-                self.popen.wait(STOP_SECONDS_MAX)
-            except subprocess.TimeoutExpired:
-                self.popen.kill()
-                self.popen.wait()
+        try:
+            self.end(signal.SIGTERM, STOP_SECONDS_MAX)
+        except subprocess.TimeoutExpired:
+            self.end(signal.SIGKILL)
 
 
 def wait_until_ready(
@@ -245,67 +269,9 @@ def redis_replicated(stack: ExitStack, directory: Path) -> System:
     return system
 
 
-def ringwise(
-    stack: ExitStack,
-    directory: Path,
-    level: str,
-    membership: str = "local",
-    nodes: int = NODES,
-    more: Sequence[str] = (),
-    binary: Path | None = None,
-    nodes_max: int = 0,
-) -> System:
-    """A cluster as a user would start it, with another default level, and `more` options. It has ports for `nodes_max`."""
-    binary = binary or RINGWISE
-    if not binary.exists():
-        raise BenchmarkError(f"{binary} is missing: run make setup")
-    first = free_base(max(nodes, nodes_max))
-    ports = [first + node for node in range(nodes)]
-    directory.mkdir(parents=True)
-    options = [
-        "dev",
-        "--nodes",
-        str(nodes),
-        "--port",
-        str(first),
-        "--data-dir",
-        str(directory / "data"),
-        "--level",
-        level,
-        "--membership",
-        membership,
-        *more,
-    ]
-
-    def ready() -> bool:
-        return all(ask(port, "PING") == "PONG" and ask(port, "SET", f"probe:{port}", "1") == "OK" for port in ports)
-
-    def start() -> Process:
-        process = Process([str(binary), *options], directory / "log")
-        current.append(process)
-        wait_until_ready(ready, process, f"ringwise {level}", START_SECONDS_MAX * max(1, nodes / 10))
-        return process
-
-    def stop() -> None:
-        process = current.pop()
-        process.stop()
-        _end_leftovers(system.pids)
-
-    def hashed() -> bool:
-        """Merkle trees that a load has outrun are made anew once it is quiet, at some share of a core (R5)."""
-        return all("repair_ready:16384\r" in str(ask(port, "INFO", "ringwise")) for port in ports)
-
-    def restart() -> None:
-        stop()
-        start()
-        system.refresh()
-
-    current: list[Process] = []
-    system = System(f"ringwise_{level}", f"Ringwise, {level}", ports, restart=restart, done=hashed)
-    stack.callback(lambda: stop() if current else None)
-    start()
-    system.refresh()
-    return system
+def port_options(port: int) -> list[str]:
+    """Of `ringwise serve`, for a port of `free_base`. The cluster port follows by itself."""
+    return ["--port", str(port), "--http-port", str(port + 1000), "--peer-port", str(port + 2000)]
 
 
 class Node:
@@ -316,11 +282,32 @@ class Node:
         self.port = port
         self.data = data
         self.log = log
-        self._options = options
-        self._process: Process | None = None
+        self.options = list(options)
+        self.process: Process | None = None
 
-    def start(self, behind: Sequence[str] = ()) -> None:
-        self._process = Process([*behind, str(RINGWISE), "serve", *self._options], self.log)
+    @classmethod
+    def at(cls, directory: Path, name: str, *options: str, port: int = 0, data: Path | None = None) -> Self:
+        """With its log in this directory. By default, it has its data there, too, and free ports."""
+        port, data = port or free_base(1), data or directory / name
+        given = ["--name", name, "--data-dir", str(data), *port_options(port), *options]
+        return cls(name, port, data, directory / f"{name}.log", given)
+
+    @property
+    def seed(self) -> str:
+        """For the `--join` of others."""
+        return f"127.0.0.1:{self.port + 2000}"
+
+    def start(self, behind: Sequence[str] = (), more: Sequence[object] = (), cwd: Path | None = None) -> None:
+        """`more` options hold for this start only."""
+        self.process = Process([*behind, RINGWISE, "serve", *self.options, *more], self.log, cwd)
+
+    def send_signal(self, number: int) -> None:
+        assert self.process is not None
+        self.process.popen.send_signal(number)
+
+    def end(self, how: int = signal.SIGTERM) -> int:
+        """Returns the exit code; 0 if it was not started."""
+        return 0 if self.process is None else self.process.end(how)
 
     def answers(self) -> bool:
         """Whether it answers clients; raises BenchmarkError where it has ended."""
@@ -332,28 +319,26 @@ class Node:
 
     def takes_writes(self) -> bool:
         """Like `answers`, for a node that also reaches a quorum."""
-        with suppress(OSError):
-            return self.answers() and ask(self.port, "SET", f"probe:{self.port}", "1") == "OK"
-        return False
+        return self.answers() and takes_writes(self.port)
 
     def ended(self) -> int | None:
         """The exit code of a process that has ended by itself."""
-        return None if self._process is None else self._process.popen.poll()
+        return None if self.process is None else self.process.popen.poll()
 
     @property
     def pid(self) -> int:
-        assert self._process is not None
-        return self._process.popen.pid
+        assert self.process is not None
+        return self.process.popen.pid
 
     def kill(self) -> None:
         """As `kill -9`."""
-        os.kill(self.pid, signal.SIGKILL)
+        self.end(signal.SIGKILL)
         self.stop()
 
     def stop(self) -> None:
-        if self._process is not None:
-            self._process.stop()
-            self._process = None
+        if self.process is not None:
+            self.process.stop()
+            self.process = None
 
 
 def serve(
@@ -370,16 +355,12 @@ def serve(
     directory.mkdir(parents=True, exist_ok=True)
     nodes = []
     for number in range(count):
-        name, place = f"n{number + 1}", (data or {}).get(number, directory / f"n{number + 1}")
-        ports = {"port": first, "http-port": first + 1000, "peer-port": first + 2000, "cluster-port": first + 3000}
-        given = [word for option, port in ports.items() for word in (f"--{option}", str(port + number))]
-        given += ["--join", f"127.0.0.1:{first + 2000}"] if number else []
-        given += ["--name", name, "--data-dir", str(place), "--expect", str(count), "--membership", "local", *options]
-        nodes.append(Node(name, first + number, place, directory / f"{name}.log", given))
+        name, join = f"n{number + 1}", ["--join", nodes[0].seed] if number else []
+        given = [*join, "--expect", str(count), "--membership", "local", *options]
+        nodes.append(Node.at(directory, name, *given, port=first + number, data=(data or {}).get(number)))
         stack.callback(nodes[-1].stop)
         nodes[-1].start(behind)
-        # One after another: a node gives up to join where the first does not answer for long, on a machine that is busy.
-        until(nodes[-1].answers, f"{name} answers")
+        until(nodes[-1].answers, f"{name} answers")  # so they mostly join in the order of their names
     for node in nodes if form else ():
         until(node.takes_writes, f"{node.name} takes writes")
     return nodes
@@ -391,17 +372,8 @@ def until(done: Callable[[], bool], what: str, seconds_max: float = START_SECOND
     while not done():
         if time.monotonic() - began > seconds_max:
             raise BenchmarkError(f"{what}: not within {seconds_max:.0f} s")
-        time.sleep(0.05)
+        time.sleep(POLL_SECONDS if time.monotonic() - began < 1 else 3 * POLL_SECONDS)  # questions are a load, too
     return time.monotonic() - began
-
-
-def _end_leftovers(pids: Sequence[int]) -> None:
-    """Nodes that outlived the process that started them: none, unless that one was killed."""
-    for pid in pids:
-        with suppress(ProcessLookupError, FileNotFoundError):
-            # The number may belong to somebody else by now.
-            if re.search(rb"ringwise|preloaded\.py", Path(f"/proc/{pid}/cmdline").read_bytes()):
-                os.kill(pid, signal.SIGKILL)
 
 
 def run_to_the_end(work: Callable[[], None]) -> int:

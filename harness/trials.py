@@ -1,7 +1,7 @@
 """The runner of the programs in checks/ and bench/: options, a scratch directory, the end of all servers, and the report.
 
     def check(trial: Trial, seconds: float) -> None:
-        cluster = DevCluster(trial)
+        cluster = DevCluster.of(trial)
         …
         trial.table("What clients see", headings, rows)
         trial.expect(not lost, f"{len(lost)} writes are lost")

@@ -101,6 +101,14 @@ def limit_examples(item: pytest.Function) -> None:
 
 @pytest.fixture(autouse=True, scope="session")
 def forked_nodes() -> Iterator[None]:
+    """They pause less between the steps of a move, and before they repair a difference."""
+    with preloaded.switched(True, step_pause_ms=150, repair_confirm_ms=500):
+        yield
+
+
+@pytest.fixture
+def usual_pauses() -> Iterator[None]:
+    """For a test that has to catch real nodes in the middle of a move."""
     with preloaded.switched(True):
         yield
 

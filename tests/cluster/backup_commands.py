@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
 
 from click.testing import CliRunner
@@ -20,11 +18,5 @@ def ringwise(*arguments: object, code: int = 0) -> str:
     return result.stdout if "--json" in arguments and not code else text  # a slow command shows its progress on stderr
 
 
-@contextmanager
-def running(directory: Path, nodes: int) -> Iterator[Cluster]:
-    cluster = Cluster(directory, nodes=nodes)
-    try:
-        cluster.start()
-        yield cluster
-    finally:
-        cluster.abandon()
+def running(directory: Path, nodes: int) -> Cluster:
+    return Cluster(directory, nodes=nodes)

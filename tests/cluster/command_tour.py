@@ -6,7 +6,7 @@ import subprocess
 from contextlib import ExitStack
 
 from harness import servers
-from harness.ports import free_base
+from harness.dev_cluster import DevCluster
 from tests.cluster.conftest import PATIENCE_S, RINGWISE, until
 
 
@@ -38,11 +38,8 @@ class Tour:
         return re.search(rf"^{name}:(\S*)", servers.ask(self.port, "INFO", "ringwise"), re.MULTILINE)[1]
 
     def start(self, stack, name, nodes, *more):
-        self.port, log = free_base(nodes), self.directory / f"{name}.log"
-        options = ["--nodes", str(nodes), "--port", str(self.port), "--data-dir", str(self.directory / name)]
-        process = servers.Process([self.server, "dev", *options, *more], log)
-        stack.callback(process.stop)
-        servers.wait_until_ready(lambda: "Ctrl-C stops it" in log.read_text(), process, "ringwise dev")
+        cluster = DevCluster(self.directory, "--data-dir", name, *more, nodes=nodes, program=self.server)
+        self.port = stack.enter_context(cluster).port
 
     def all(self, backup=None):
         """`backup` is one that the program can read; by default, that of the tour. `serve` asks no cluster, and is left out."""

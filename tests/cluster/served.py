@@ -5,7 +5,10 @@ from __future__ import annotations
 import subprocess
 from pathlib import Path
 
-from .conftest import PATIENCE_S, RINGWISE, free_base, until
+from harness.servers import Node
+from harness.servers import port_options as ports
+
+from .conftest import PATIENCE_S, RINGWISE, free_base
 
 
 def refused(*arguments: str, cwd: Path) -> str:
@@ -26,25 +29,43 @@ def refused(*arguments: str, cwd: Path) -> str:
     return lines[0]
 
 
-def ports(base: int) -> list[str]:
-    return ["--port", str(base), "--http-port", str(base + 1000), "--peer-port", str(base + 2000)]
-
-
 def serve(cwd: Path, *arguments: str, base: int | None = None) -> str:
     return refused("serve", *ports(base or free_base()), *arguments, cwd=cwd)
 
 
-class Served:
-    """A node that runs while a test does."""
+class Machine(Node):
+    """A node whose starts may fail. It runs in `directory`, and its log has only the last start."""
 
-    def __init__(self, cwd: Path, base: int, *arguments: str) -> None:
-        self.base = base
-        self.log = cwd / f"{base}.log"
-        with self.log.open("wb") as log:
-            self.process = subprocess.Popen([RINGWISE, "serve", *ports(base), *arguments], cwd=cwd, stderr=log)
-        until(lambda: " ready " in self.log.read_text() or self.process.poll() is not None, "a node to be ready")
-        assert self.process.poll() is None, self.log.read_text()
+    def __init__(self, directory, name, *options, port=0):
+        super().__init__(name, port or free_base(), directory / name, directory / f"{name}.log", options)
+
+    def launch(self, *options, prefix=()):
+        self.log.unlink(missing_ok=True)
+        data = ["--data-dir", self.data] if self.data else []
+        super().start(prefix, [*data, *ports(self.port), *options], self.log.parent)
+
+    def wait_for(self, text, times=1):
+        self.process.wait_for(text, times)
+
+    def start(self, *options, prefix=()):
+        self.launch(*options, prefix=prefix)
+        self.wait_for(" ready ")
+
+    def refusal(self, *options, prefix=(), code=1):
+        """The last line of a start that must fail."""
+        self.launch(*options, prefix=prefix)
+        assert self.process.popen.wait(PATIENCE_S) == code, self.log.read_text()
+        assert "Traceback" not in self.log.read_text(), self.log.read_text()
+        return self.log.read_text().splitlines()[-1]
+
+
+class Served(Machine):
+    """A node that starts at once, on its default data directory."""
+
+    def __init__(self, cwd: Path, base: int, *options: str) -> None:
+        super().__init__(cwd, str(base), port=base)
+        self.data = None
+        self.start(*options)
 
     def stop(self) -> None:
-        self.process.terminate()
-        assert self.process.wait(PATIENCE_S) == 0, self.log.read_text()
+        assert self.end() == 0, self.log.read_text()

@@ -99,9 +99,7 @@ def test_merge_functions_of_an_installed_package(tmp_path: Path, monkeypatch: py
     monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=":")
     directory = tmp_path / "cluster"
     directory.mkdir()
-    cluster = Cluster(directory)
-    try:
-        cluster.start()
+    with Cluster(directory) as cluster:
         with Client(f"127.0.0.1:{cluster.port}") as home:
             for policy, shown in (("union", b"a,b,c"), ("loops", b"b,c")):
                 cluster.command("bucket", "create", policy, "--policy", f"merge:{policy}", "--port", str(cluster.port))
@@ -122,5 +120,3 @@ def test_merge_functions_of_an_installed_package(tmp_path: Path, monkeypatch: py
             "bucket", "create", "a", "--policy", "merge:none", "--port", str(cluster.port), code=1
         )
         assert "this node has no merge function none" in refused and "there are: loops, union" in refused
-    finally:
-        cluster.abandon()

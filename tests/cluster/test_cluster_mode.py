@@ -16,9 +16,7 @@ KEYS = 3000
 
 @pytest.mark.parametrize("nodes", [3, 5])
 def test_both_kinds_of_client_see_the_same_keys(nodes: int, tmp_path: Path) -> None:
-    cluster = Cluster(tmp_path, nodes=nodes)
-    try:
-        cluster.start()
+    with Cluster(tmp_path, nodes=nodes) as cluster:
         names = {f"key:{number}" for number in range(KEYS)}
         with redis.RedisCluster(host="127.0.0.1", port=cluster.port, decode_responses=True) as many:
             pipeline = many.pipeline()
@@ -35,8 +33,6 @@ def test_both_kinds_of_client_see_the_same_keys(nodes: int, tmp_path: Path) -> N
         until(lambda: _primaries(cluster) == nodes - 1, "the death to be known")
         with redis.RedisCluster(host="127.0.0.1", port=cluster.port, decode_responses=True) as many:
             _agree(cluster, many, names, nodes=nodes - 1)
-    finally:
-        cluster.abandon()
 
 
 THREADS = 4

@@ -16,12 +16,8 @@ from .conftest import RINGWISE, Cluster, until
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    cluster = Cluster(tmp_path_factory.mktemp("command-line"))
-    try:
-        cluster.start()
+    with Cluster(tmp_path_factory.mktemp("command-line")) as cluster:
         yield cluster
-    finally:
-        cluster.abandon()
 
 
 class Shell:

@@ -21,9 +21,7 @@ def test_an_outage_and_a_cut_lose_nothing(tmp_path: Path) -> None:
 
 
 def test_clients_need_only_their_own_data_centre(tmp_path: Path) -> None:
-    cluster = Cluster(tmp_path, "--datacenters", "2", nodes=6)
-    try:
-        cluster.start()
+    with Cluster(tmp_path, "--datacenters", "2", nodes=6) as cluster:
         us = cluster.port + 3
         with cluster.client(4) as plain, redis.RedisCluster("127.0.0.1", us) as routed:
             assert {node.port for node in routed.get_nodes()} == {us + 3000 + number for number in range(3)}
@@ -45,5 +43,3 @@ def test_clients_need_only_their_own_data_centre(tmp_path: Path) -> None:
         cluster.command("ring", "--port", str(us))
         explained = cluster.command("explain", "first", "--port", str(us))
         assert re.search(r"GET at local_quorum: .?1", explained) and "GET at quorum: refused" in explained
-    finally:
-        cluster.abandon()

@@ -68,10 +68,9 @@ def test_json_tells_what_became_of_every_node(cluster: Cluster) -> None:
     assert "there is no n9" in cluster.command("dev", "stop", "9", "--json", code=1)
 
 
+@pytest.mark.usefixtures("fresh_interpreters")
 def test_options_reach_every_node_and_the_whole_speaks_json(tmp_path: Path) -> None:
-    cluster = Cluster(tmp_path, "--no-multi", "--debug-commands", "--json")
-    try:
-        cluster.start()
+    with Cluster(tmp_path, "--no-multi", "--debug-commands", "--json") as cluster:
         welcome = json.loads(cluster.said().splitlines()[0])
         assert [node["name"] for node in welcome["nodes"]] == ["n1", "n2", "n3"]
         for node in (1, 2, 3):
@@ -81,8 +80,6 @@ def test_options_reach_every_node_and_the_whole_speaks_json(tmp_path: Path) -> N
                     client.pipeline().set("k", "v").execute()
         cluster.stop()
         assert json.loads(cluster.said().splitlines()[-1])["text"].startswith("Stopped.")
-    finally:
-        cluster.abandon()
 
 
 @pytest.mark.long
@@ -92,5 +89,5 @@ def test_a_password_of_the_default_user_is_asked_for_at_once(tmp_path: Path) -> 
         cluster.command("dev", "stop", "2")
         assert "dev --password-file FILE" in cluster.command("dev", "start", "2", code=1)
         cluster.stop()
-        cluster._options = "--password-file", "password"
+        cluster.options = "--password-file", "password"
         cluster.start()

@@ -20,18 +20,19 @@ import pytest
 import redis
 from redis.backoff import NoBackoff
 from redis.retry import Retry
-from tests.cluster.served import ports
+from tests.cluster.served import Machine
 
 from ringwise.storage.engines.lsm import LsmEngine
 from ringwise.storage.errors import FlushFailed
 
-from .conftest import PATIENCE_S, RINGWISE, free_base, until
+from .conftest import PATIENCE_S, RINGWISE, until
 from .file_systems import MEBIBYTE, FileSystem, file_system
 
 ENGINES = ("lsm", "btree")
 FILES = {"lsm": "engine/*.sst", "btree": "btree/data.mdb"}
 VALUES = {f"key:{number}": random.Random(number).randbytes(20_000) for number in range(40)}
 LARGE = random.Random(0).randbytes(500_000)[::-1]
+WITHOUT_PRIVILEGES = "setpriv", "--bounding-set=-all", "--inh-caps=-all"
 REPLACE = "'ringwise replace n3'"
 
 long = pytest.mark.long
@@ -41,38 +42,15 @@ def first_and_long(first: str, *others: str) -> list[object]:
     return [first, *(pytest.param(each, marks=long) for each in others)]
 
 
-class Node:
-    """A `ringwise serve` that may fail."""
-
+class Node(Machine):
     def __init__(self, directory: Path, name: str, *options: str) -> None:
-        self.data, self.log, self.port = directory / name, directory / f"{name}.log", free_base(1)
-        self._options = ["--name", name, "--memtable-mb", "1", "--sync", "batch", *options]
-        self.process: subprocess.Popen[bytes] | None = None
+        super().__init__(directory, name, "--name", name, "--memtable-mb", "1", "--sync", "batch", *options)
 
-    def launch(self, *prefix: str) -> bool:
-        """Whether it has become ready."""
-        command = [*prefix, RINGWISE, "serve", *ports(self.port), "--data-dir", str(self.data), *self._options]
-        with self.log.open("wb") as log:
-            self.process = process = subprocess.Popen(command, cwd=self.log.parent, stderr=log)
-        until(lambda: " ready " in self.log.read_text() or process.poll() is not None, "the node to start or to end")
-        return process.poll() is None
-
-    def start(self, members: int = 3) -> None:
-        assert self.launch(), self.log.read_text()
+    def start(self, members: int = 3, prefix=()) -> None:
+        super().start(prefix=prefix)
         if members:
             until(lambda: self.info()["members_up"] == members, "all members to be up")
             until(lambda: not self.refusal_of("RW.AT", "all", "GET", "nothing"), "links to all members")
-
-    def start_error(self, *prefix: str) -> str:
-        assert not self.launch(*prefix), "the node has started"
-        assert self.end() == 1 and "Traceback" not in self.log.read_text(), self.log.read_text()
-        return self.log.read_text().splitlines()[-1]
-
-    def end(self, how: signal.Signals = signal.SIGKILL) -> int:
-        if self.process is None:
-            return 0
-        self.process.send_signal(how)
-        return self.process.wait(PATIENCE_S)
 
     def ask(self, *command: str | bytes, bucket: str = "0") -> Any:
         with redis.Redis(port=self.port, socket_timeout=PATIENCE_S, retry=Retry(NoBackoff(), 0)) as client:
@@ -132,7 +110,7 @@ def nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[Node]]:
     n2, n3 = (Node(directory, name, "--join", f"127.0.0.1:{n1.port + 2000}") for name in ("n2", "n3"))
     with ExitStack() as stack:
         for node in (n1, n2, n3):
-            stack.callback(node.end)
+            stack.callback(node.kill)
             node.start(0)
         n3.write("first", b"forms the cluster", "0")
         for engine in ENGINES:
@@ -145,7 +123,7 @@ def nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[Node]]:
         n3.start()
         for engine in ENGINES * 2:
             n3.write("last", b"only in the log", engine)
-        n3.end()
+        n3.kill()
         (n3.data / "reserve.tmp").unlink(missing_ok=True)
         yield [n1, n2, n3]
 
@@ -160,7 +138,7 @@ def n3(nodes: list[Node], tmp_path: Path) -> Iterator[Node]:
     node = nodes[2]
     node.data = shutil.copytree(node.log.with_name("n3"), tmp_path / "n3")
     yield node
-    node.end()
+    node.kill()
     print(node.log.read_text())
     shutil.rmtree(tmp_path / "n3")
 
@@ -173,7 +151,7 @@ def disk(n3: Node, tmp_path: Path) -> Iterator[FileSystem]:
         n3.data = shutil.copytree(n3.data, disk.path / "n3")
         disk.sync()
         yield disk
-        n3.end()
+        n3.kill()
 
 
 def flip_bit(file: Path, at: int, bit: int = 1) -> None:
@@ -233,7 +211,7 @@ def test_a_full_disk(n1: Node, n3: Node, disk: FileSystem) -> None:
 @long
 def test_a_start_on_a_full_disk(n3: Node, disk: FileSystem) -> None:
     filler = disk.fill()
-    line = n3.start_error()
+    line = n3.refusal()
     assert "No space left" in line and "free some space" in line and REPLACE not in line
     filler.unlink()
     n3.start()
@@ -249,7 +227,7 @@ def alone(disk: FileSystem, tmp_path: Path) -> Iterator[Node]:
         node.wait_for_reserve()
         yield node
     finally:
-        node.end()
+        node.kill()
         print(node.log.read_text())
 
 
@@ -265,7 +243,7 @@ def test_a_flush_that_finds_no_room(alone: Node, disk: FileSystem, engine: str) 
     alone.check_values(engine)
     filler.unlink()
     until(lambda: not alone.has("flush_failed") and not alone.has("log_failed"), "the conditions to end")
-    alone.end()
+    alone.kill()
     alone.start(1)
     alone.check_values(engine)
 
@@ -335,7 +313,7 @@ def test_a_disk_that_becomes_read_only(n1: Node, n3: Node, disk: FileSystem) -> 
     check_contained(n1, n3, "Read-only file system")
     n3.check_values()
     assert n3.end(signal.SIGTERM) == 1 and "Traceback" not in n3.log.read_text()
-    line = n3.start_error()
+    line = n3.refusal()
     assert "Read-only file system" in line and "mount it for writing" in line
     disk.mend()
     n3.start()
@@ -348,7 +326,7 @@ def test_a_disk_that_fails(n1: Node, n3: Node, disk: FileSystem) -> None:
     check_contained(n1, n3, "look at the disk")
     n3.check_values("lsm")
     assert n3.has("records_damaged")
-    n3.end()
+    n3.kill()
     disk.mend()
     n3.start()
     check_mended(n3)
@@ -359,12 +337,12 @@ def test_a_disk_that_fails_under_a_btree_ends_the_process(n1: Node, n3: Node, di
     """The system cannot return an error to a read of a mapped file."""
     n3.start()
     assert n3.process is not None
-    n3.process.send_signal(signal.SIGSTOP)  # so that it does not read the file into the cache again
+    n3.send_signal(signal.SIGSTOP)  # so that it does not read the file into the cache again
     disk.fail([n3.data / FILES["btree"]])
-    n3.process.send_signal(signal.SIGCONT)
+    n3.send_signal(signal.SIGCONT)
     with pytest.raises(redis.ConnectionError):
         n3.check_values("btree")
-    assert n3.process.wait(PATIENCE_S) == -signal.SIGBUS
+    assert n3.process.popen.wait(PATIENCE_S) == -signal.SIGBUS
     assert "Bus error" in n3.log.read_text() and "btree.py" in n3.log.read_text()
     n1.write("meanwhile", b"v", "btree", "quorum")
     disk.mend()
@@ -407,7 +385,7 @@ def test_a_record_with_a_flipped_bit_is_fetched_from_the_other_owners(n3: Node, 
 @long
 def test_a_btree_that_is_cut_short_stops_the_start(n3: Node) -> None:
     os.truncate(n3.data / FILES["btree"], 8192)
-    line = n3.start_error()
+    line = n3.refusal()
     assert "btree" in line and REPLACE in line
 
 
@@ -418,7 +396,7 @@ def test_a_flipped_bit_in_another_file_stops_the_start(n3: Node, pattern: str) -
         flip_bit(file, 7 + int.from_bytes(file.read_bytes()[4:6], "little") + 6, 4)
     else:
         flip_bit(file, file.read_bytes().index(b"only in the log") if pattern == "log" else 25)
-    line = n3.start_error()
+    line = n3.refusal()
     assert file.name in line and REPLACE in line
 
 
@@ -428,7 +406,7 @@ def test_a_flipped_bit_in_another_file_stops_the_start(n3: Node, pattern: str) -
 def test_a_missing_file_stops_the_start_until_it_is_back(n3: Node, pattern: str, tmp_path: Path) -> None:
     file = n3.last_segment() if pattern == "log" else min(n3.data.glob(pattern))
     file.rename(tmp_path / "away")
-    line = n3.start_error()
+    line = n3.refusal()
     assert file.name in line and REPLACE in line and not file.exists()
     (tmp_path / "away").rename(file)
     n3.start()
@@ -441,10 +419,10 @@ def test_a_file_of_another_user(n3: Node, pattern: str) -> None:
     file = min(n3.data.glob(pattern))
     os.chown(file, 65534, 65534)
     file.chmod(0o600)
-    line = n3.start_error("setpriv", "--bounding-set=-all", "--inh-caps=-all")
+    line = n3.refusal(prefix=WITHOUT_PRIVILEGES)
     assert "Permission denied" in line and f"chown -R USER {n3.data}" in line and REPLACE not in line
     subprocess.run(["chown", "-R", "0", n3.data], check=True)
-    assert n3.launch("setpriv", "--bounding-set=-all", "--inh-caps=-all")
+    n3.start(prefix=WITHOUT_PRIVILEGES)
     check_mended(n3)
 
 
@@ -453,9 +431,9 @@ def test_a_second_process_is_refused_even_if_the_lock_file_is_deleted(n1: Node, 
     second.data = n1.data
     try:
         (n1.data / "lock").unlink()
-        line = second.start_error()
+        line = second.refusal()
     finally:
-        second.end()
+        second.kill()
     assert "in use by another process" in line and "replace" not in line
     n1.check_values()
 
@@ -467,7 +445,7 @@ def test_flushall_frees_a_nearly_full_disk_without_a_restart(tmp_path, is_flushe
         disk.format()
         node = Node(tmp_path, "alone", "--memtable-mb", "256")
         node.data = disk.path / "alone"
-        stack.callback(node.end)
+        stack.callback(node.kill)
         node.start(1)
         node.wait_for_reserve()
         for number in range(1, 121):
@@ -486,6 +464,6 @@ def test_flushall_frees_a_nearly_full_disk_without_a_restart(tmp_path, is_flushe
         until(lambda: not node.refusal_of("FLUSHALL"), "FLUSHALL")
         until(lambda: shutil.disk_usage(disk.path).free > 50 * MEBIBYTE, "the space to come back", 30)
         node.write("afterwards", LARGE, "0")
-        node.end()
+        node.kill()
         node.start(1)
         assert node.ask("KEYS", "*") == [b"afterwards"]

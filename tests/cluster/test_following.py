@@ -133,37 +133,28 @@ def test_a_cluster_client_follows_the_members(library, cluster):
 
 def test_clients_of_a_single_node_follow_its_growth(tmp_path, monkeypatch):
     monkeypatch.setattr(routing, "MEMBERS_AGE_S", 0.0)
-    cluster = Cluster(tmp_path, "--replicas", "1", nodes=1)
-    try:
-        cluster.start()
-        with (
-            redis.RedisCluster("127.0.0.1", cluster.port, decode_responses=True) as many,
-            Client(f"127.0.0.1:{cluster.port}", spread_reads=True) as own,
-            cluster.client(1) as plain,
-        ):
-            own.put_many(dict.fromkeys(KEYS, "v"))
-            scans = many.scan_iter(), map(bytes.decode, own.scan(count=10))
-            firsts = [next(scan) for scan in scans]
-            cluster.command("dev", "add")
-            wait_for_moves(cluster)
-            for first, scan in zip(firsts, scans, strict=True):
-                assert sorted([first, *scan]) == KEYS, "slots have moved during the scan"
-            assert many.dbsize(target_nodes=many.PRIMARIES) == len(KEYS)
-            until(lambda: own.get(KEYS[0]) and is_used(cluster, 2), "the own client to use the new node")
-            until(lambda: all(map(many.get, KEYS)) and len(many.get_primaries()) == 2, "redis-py to know it")
-            assert all(map(plain.get, KEYS))
-            cluster.command("dev", "remove", "1")
-            assert all(own.get_many(KEYS).values())
-    finally:
-        cluster.abandon()
+    with (
+        Cluster(tmp_path, "--replicas", "1", nodes=1) as cluster,
+        redis.RedisCluster("127.0.0.1", cluster.port, decode_responses=True) as many,
+        Client(f"127.0.0.1:{cluster.port}", spread_reads=True) as own,
+        cluster.client(1) as plain,
+    ):
+        own.put_many(dict.fromkeys(KEYS, "v"))
+        scans = many.scan_iter(), map(bytes.decode, own.scan(count=10))
+        firsts = [next(scan) for scan in scans]
+        cluster.command("dev", "add")
+        wait_for_moves(cluster)
+        for first, scan in zip(firsts, scans, strict=True):
+            assert sorted([first, *scan]) == KEYS, "slots have moved during the scan"
+        assert many.dbsize(target_nodes=many.PRIMARIES) == len(KEYS)
+        until(lambda: own.get(KEYS[0]) and is_used(cluster, 2), "the own client to use the new node")
+        until(lambda: all(map(many.get, KEYS)) and len(many.get_primaries()) == 2, "redis-py to know it")
+        assert all(map(plain.get, KEYS))
+        cluster.command("dev", "remove", "1")
+        assert all(own.get_many(KEYS).values())
 
 
 @pytest.mark.long
 def test_without_redirects_a_plain_client_may_use_the_cluster_port(tmp_path):
-    cluster = Cluster(tmp_path, "--no-redirects")
-    try:
-        cluster.start()
-        with redis.Redis("127.0.0.1", cluster.port + 3001) as plain:
-            assert all(plain.set(key, "v") for key in KEYS * 10)
-    finally:
-        cluster.abandon()
+    with Cluster(tmp_path, "--no-redirects") as cluster, redis.Redis("127.0.0.1", cluster.port + 3001) as plain:
+        assert all(plain.set(key, "v") for key in KEYS * 10)

@@ -6,6 +6,7 @@ import json
 import threading
 from pathlib import Path
 
+import pytest
 from harness.ledger import Increments
 
 from .conftest import Cluster, run_program, until
@@ -59,6 +60,7 @@ def test_a_node_is_added_and_another_removed_without_a_lost_key(cluster: Cluster
         assert client.get(KEYS[0]) == f"value of {KEYS[0]}"
 
 
+@pytest.mark.usefixtures("usual_pauses")
 def test_clients_notice_nothing_while_a_killed_node_joins_and_another_leaves(tmp_path: Path) -> None:
     """`make grow` in small. It judges errors and lost writes, but no times."""
     told, _ = run_program("checks.grow", tmp_path / "figures.json", "--short", "--capacity", "500")

@@ -228,9 +228,7 @@ def test_nodes_do_not_outlive_a_killed_supervisor(cluster: Cluster) -> None:
     pids = [cluster.pid(node) for node in (1, 2, 3)]
     with cluster.client(1) as client:
         client.set("key", "value")
-    supervisor = cluster.supervisor()
-    os.kill(supervisor.pid, signal.SIGKILL)
-    supervisor.wait()
+    cluster.process.end(signal.SIGKILL)
     until(lambda: not any(Path(f"/proc/{pid}").exists() for pid in pids), "the nodes to end")
     for path in sorted(cluster.directory.glob("data/n*/identity")):
         assert json.loads(path.read_text())["clean"] is not None

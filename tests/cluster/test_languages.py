@@ -29,9 +29,7 @@ def _go() -> list[str]:
 def test_a_client_of_another_language_works_and_survives_a_kill(client: object, tmp_path: Path) -> None:
     assert callable(client)
     command = client()
-    cluster = Cluster(tmp_path)
-    try:
-        cluster.start()
+    with Cluster(tmp_path) as cluster:
         ports = [str(cluster.port + node) for node in range(cluster.nodes)]
         with subprocess.Popen(
             [*command, *ports], stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True
@@ -50,5 +48,3 @@ def test_a_client_of_another_language_works_and_survives_a_kill(client: object, 
             finally:
                 process.kill()
         assert told[:3] == STEPS and told[-1].startswith("survived"), told
-    finally:
-        cluster.abandon()

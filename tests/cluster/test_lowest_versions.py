@@ -48,6 +48,7 @@ def test_every_command_works(program, tmp_path):
     Tour(tmp_path, [program], program).all()
 
 
+@pytest.mark.usefixtures("fresh_interpreters")
 def test_both_engines_keep_their_values_over_a_restart(program, tmp_path):
     install.serve(program, tmp_path / "nodes")
 

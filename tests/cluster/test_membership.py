@@ -7,15 +7,15 @@ import json
 import os
 import re
 import signal
-import subprocess
 import time
 from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
 
 import pytest
+from tests.cluster.served import Served
 
-from .conftest import PATIENCE_S, RINGWISE, Cluster, free_base, until
+from .conftest import Cluster, free_base, until
 
 
 def node_id(cluster: Cluster, node: int) -> str:
@@ -92,6 +92,7 @@ def test_a_process_that_is_paused_for_less_than_two_seconds_is_never_dead(cluste
         try:
             while time.monotonic() < ends_s:
                 suspected |= told(cluster, 1, victim)[0] == "suspect"
+                time.sleep(0.02)
         finally:
             os.kill(pid, signal.SIGCONT)
         all_say(cluster, (1, 2, 3), victim, "alive")
@@ -125,29 +126,17 @@ def test_a_node_that_is_cut_off_is_dead_to_the_others_until_it_is_joined_again(
 @contextlib.contextmanager
 def served(cluster: Cluster, node: int, peer_port: int, *options: str) -> Iterator[None]:
     """A member started by hand, on its directory and ports but for the one for peers."""
-    port = cluster.port + node - 1
-    ports = ["--port", str(port), "--http-port", str(port + 1000), "--cluster-port", str(port + 3000)]
-    ports += ["--peer-port", str(peer_port), *options]
-    log = cluster.directory / f"moved{node}.log"
-    with log.open("wb") as output:
-        process = subprocess.Popen(
-            [RINGWISE, "serve", "--name", f"n{node}", "--data-dir", f"data/n{node}", "--membership", "local", *ports],
-            cwd=cluster.directory, stdin=subprocess.DEVNULL, stdout=output, stderr=output,
-        )  # fmt: skip
+    options += "--name", f"n{node}", "--membership", "local", "--peer-port", str(peer_port)
+    moved = Served(cluster.directory, cluster.ports[node], *options)
     try:
-        until(lambda: b" ready " in log.read_bytes() or process.poll() is not None, "the moved node to be ready")
-        assert process.poll() is None, log.read_text()
         yield
     finally:
-        process.terminate()
-        assert process.wait(PATIENCE_S) == 0, log.read_text()
+        moved.stop()
 
 
 def test_members_that_have_all_moved_find_together_by_join(tmp_path: Path) -> None:
     """Where they were nobody is. Two are told where the third will be, which is told of nobody and starts last."""
-    cluster = Cluster(tmp_path)
-    try:
-        cluster.start()
+    with Cluster(tmp_path) as cluster:
         with cluster.client(1) as client:
             client.set("k", "v")
         cluster.stop()
@@ -162,8 +151,6 @@ def test_members_that_have_all_moved_find_together_by_join(tmp_path: Path) -> No
             until(lambda: not json.loads(cluster.command(*status, code=None))["attention"], "all to be well")
             addresses = {each["peer_port"] for each in json.loads(cluster.command(*status))["members"]}
             assert addresses == {ports, ports + 1, ports + 2}, "the document has them, too"
-    finally:
-        cluster.abandon()
 
 
 def found_all(cluster: Cluster, asked: int) -> bool:
@@ -180,9 +167,7 @@ def names_in_order_of_joining(cluster: Cluster) -> list[int]:
 
 def test_a_node_with_another_peer_port_is_found_though_no_document_can_be_decided(tmp_path: Path) -> None:
     """Of four members the first three to join vote. Two of those are dead, so nothing is decided, and the other two meet."""
-    cluster = Cluster(tmp_path, nodes=4)
-    try:
-        cluster.start()
+    with Cluster(tmp_path, nodes=4) as cluster:
         stays, *dead, moves = names_in_order_of_joining(cluster)
         mover = node_id(cluster, moves)
         epoch = seen(cluster, stays, mover)["epoch"]
@@ -197,8 +182,6 @@ def test_a_node_with_another_peer_port_is_found_though_no_document_can_be_decide
             assert seen(cluster, moves, mover)["epoch"] == epoch, "nothing was decided"
         log = (tmp_path / "data" / f"n{stays}.log").read_text()
         assert f"link_up peer=n{moves} address=127.0.0.1:{port}" in log
-    finally:
-        cluster.abandon()
 
 
 def seen(cluster: Cluster, asked: int, member: str) -> dict[str, str]:

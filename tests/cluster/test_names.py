@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import signal
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -77,8 +78,7 @@ def machines(tmp_path: Path) -> Iterator[Machines]:
         yield machines
     finally:
         for served in machines.running.values():
-            served.process.kill()
-            served.process.wait()
+            served.end(signal.SIGKILL)
 
 
 def test_nodes_that_join_at_once_get_a_name_each_and_keep_it(machines: Machines) -> None:

@@ -12,42 +12,21 @@ import pytest
 import redis
 from redis.backoff import ConstantBackoff
 from redis.retry import Retry
+from tests.cluster.served import Machine
 
-from .conftest import PATIENCE_S, RINGWISE, free_base, until
+from .conftest import PATIENCE_S, RINGWISE
 
 
-class Host:
-    """`ringwise serve --processes` in a directory, with its log."""
-
-    def __init__(self, directory: Path) -> None:
-        self.directory = directory
-        self.options: list[str] = []
-        self.port = free_base(4)
-        self.log = directory / "log"
-        self.process: subprocess.Popen[bytes] | None = None
+class Host(Machine):
+    """`ringwise serve --processes` in a directory."""
 
     def start(self, processes: int) -> None:
-        """Starts it, and waits until all processes are ready."""
-        with self.log.open("wb") as log:
-            self.process = subprocess.Popen(self._command(processes), cwd=self.directory, stderr=log)
+        self.launch("--processes", processes)
         self.wait_for(" ready ", processes)
 
     def refused(self, processes: int) -> str:
-        done = subprocess.run(self._command(processes), cwd=self.directory, capture_output=True, text=True, check=False)
-        assert done.returncode == 1, done
-        return done.stderr
-
-    def wait_for(self, event: str, times: int = 1) -> None:
-        until(lambda: self.log.read_text().count(event) >= times or self.ended(), f"{times} times {event!r}")
-        assert not self.ended(), self.log.read_text()
-
-    def ended(self) -> bool:
-        return self.process is None or self.process.poll() is not None
-
-    def stop(self) -> int:
-        assert self.process is not None
-        self.process.terminate()
-        return self.process.wait(PATIENCE_S)
+        self.refusal("--processes", processes)
+        return self.log.read_text()
 
     def connections(self) -> dict[str, redis.Redis]:
         """A connection through the shared port to each of two processes, by the name of the member."""
@@ -70,19 +49,14 @@ class Host:
         """A client of one process, through its own port."""
         return redis.Redis(port=self.port + 3000 + number - 1, decode_responses=True)
 
-    def _command(self, processes: int) -> list[str]:
-        ports = ["--port", str(self.port), "--http-port", str(self.port + 1000), "--peer-port", str(self.port + 2000)]
-        return [RINGWISE, "serve", "--processes", str(processes), "--data-dir", "data", *ports, *self.options]
-
 
 @pytest.fixture
 def host(tmp_path: Path) -> Iterator[Host]:
-    host = Host(tmp_path)
+    host = Host(tmp_path, "data")
     try:
         yield host
     finally:
-        if not host.ended():
-            host.stop()
+        host.stop()
 
 
 def test_two_processes_serve_one_port(host: Host) -> None:
@@ -108,7 +82,7 @@ def test_two_processes_serve_one_port(host: Host) -> None:
     for client in connections.values():
         assert client.set("after", "the kill")
         client.close()
-    assert host.stop() == 0
+    assert host.end() == 0
     assert host.log.read_text().count(" stopped clean=True") == 2
 
 
@@ -117,27 +91,27 @@ def test_more_processes_join_and_surplus_ones_have_to_leave(host: Host) -> None:
     host.start(1)
     with host.own(1) as client:
         assert client.set("k", "v")
-    assert host.stop() == 0
+    assert host.end() == 0
 
     host.start(2)
     status = [RINGWISE, "status", "--watch", "--port", str(host.port)]
     subprocess.run(status, capture_output=True, timeout=PATIENCE_S, check=False)
-    assert host.stop() == 0
+    assert host.end() == 0
     assert "n2 must leave the cluster first: start it with --processes 2" in host.refused(1)
 
     host.start(2)
     with host.own(1) as client:
         client.execute_command("RW.MEMBERS", "LEAVE", "n2")
     host.wait_for("n2 left reason=")
-    assert host.stop() == 0
+    assert host.end() == 0
     host.start(1)
     with host.own(1) as client:
         assert client.get("k") == "v"
-    assert host.stop() == 0
-    assert len(list((host.directory / "data").glob("n2-left-*"))) == 1
+    assert host.end() == 0
+    assert len(list(host.data.glob("n2-left-*"))) == 1
 
 
 def test_a_fault_that_all_processes_have_ends_the_supervisor(host: Host) -> None:
-    (host.directory / "data" / "p1").mkdir(parents=True)
-    (host.directory / "data" / "p1" / "identity").write_text("{}")
+    (host.data / "p1").mkdir(parents=True)
+    (host.data / "p1" / "identity").write_text("{}")
     assert "is not from Ringwise" in host.refused(2)

@@ -13,12 +13,8 @@ pytestmark = pytest.mark.long
 
 @pytest.fixture(scope="module")
 def port(tmp_path_factory):
-    cluster = Cluster(tmp_path_factory.mktemp("pubsub"), "--standalone")
-    try:
-        cluster.start()
+    with Cluster(tmp_path_factory.mktemp("pubsub"), "--standalone") as cluster:
         yield cluster.port
-    finally:
-        cluster.abandon()
 
 
 @pytest.mark.parametrize("protocol", [2, 3])

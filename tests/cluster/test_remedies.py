@@ -5,7 +5,6 @@ import json
 import shutil
 import signal
 import socket
-import subprocess
 import sys
 import time
 from datetime import timedelta
@@ -13,10 +12,12 @@ from datetime import timedelta
 import pytest
 import redis
 from click.testing import CliRunner
+from harness.servers import BenchmarkError
 from redis.backoff import NoBackoff
 from redis.retry import Retry
+from tests.cluster import served
 from tests.cluster.backup_commands import ringwise
-from tests.cluster.conftest import PATIENCE_S, RINGWISE, Cluster, free_base, until
+from tests.cluster.conftest import PATIENCE_S, Cluster, until
 from tests.runtime.certificates import directory as certificates
 
 from ringwise.cli import cli
@@ -29,44 +30,7 @@ POLL_S = 0.2  # between two looks at the status, which is work for all nodes
 VALUES = {f"k{number}": f"v{number}" for number in range(50)}
 
 
-class Machine:
-    """Runs `ringwise serve` on ports and a directory of its own."""
-
-    def __init__(self, directory, name, *options):
-        self.name, self.data, self.log, self.port = name, directory / name, directory / f"{name}.log", free_base(3)
-        self.options, self.process = list(options), None
-        self.seed = f"127.0.0.1:{self.port + 2000}"
-
-    def launch(self, *options, prefix=()):
-        ports = "--port", self.port, "--http-port", self.port + 1000, "--peer-port", self.port + 2000
-        command = [*prefix, RINGWISE, "serve", "--data-dir", self.data, "--membership", "local", *ports]
-        with self.log.open("wb") as log:
-            self.process = subprocess.Popen(
-                list(map(str, [*command, *self.options, *options])),
-                cwd=self.log.parent,
-                stdout=log,
-                stderr=log,
-            )
-
-    def wait_for(self, text):
-        until(lambda: text in self.log.read_text() or self.process.poll() is not None, text)
-        assert text in self.log.read_text(), self.log.read_text()
-
-    def start(self, *options, prefix=()):
-        self.launch(*options, prefix=prefix)
-        self.wait_for(" ready ")
-
-    def refusal(self, *options, prefix=(), code=1):
-        self.launch(*options, prefix=prefix)
-        assert self.process.wait(PATIENCE_S) == code, self.log.read_text()
-        assert "Traceback" not in self.log.read_text(), self.log.read_text()
-        return self.log.read_text().splitlines()[-1]
-
-    def end(self, how=signal.SIGTERM):
-        if self.process is not None:
-            self.process.send_signal(how)
-            self.process.wait(PATIENCE_S)
-
+class Machine(served.Machine):
     def lose(self):
         self.end(signal.SIGKILL)
         shutil.rmtree(self.data)
@@ -94,7 +58,7 @@ def machine(tmp_path):
     machines = []
 
     def make(name, *options):
-        machines.append(Machine(tmp_path, name, *options))
+        machines.append(Machine(tmp_path, name, "--membership", "local", *options))
         return machines[-1]
 
     yield make
@@ -137,7 +101,7 @@ def expect_healthy(asked, *options, members=3):
 
     try:
         until(is_healthy, "a healthy cluster")
-    except AssertionError as error:
+    except BenchmarkError as error:
         raise AssertionError(seen) from error
 
 
@@ -181,7 +145,7 @@ def test_a_member_is_started_again_or_replaced(three):
 def test_a_member_that_has_founded_its_own_cluster_joins_again(three):
     n1, _, n3 = three
     n3.lose()
-    options, n3.options = n3.options, ["--name", "n3"]
+    options, n3.options = n3.options, ["--name", "n3", "--membership", "local"]
     n3.start()
     told = attention(n1, "on an empty disk without --join")
     n3.lose()
@@ -251,15 +215,11 @@ def test_a_lost_data_centre_is_removed(machine):
 
 
 def test_a_partition_is_healed(tmp_path):
-    cluster = Cluster(tmp_path)
-    try:
-        cluster.start()
+    with Cluster(tmp_path) as cluster:
         cluster.command("dev", "partition", "2")
         assert "is not lost" in cluster.command("recover", "--yes", "--port", str(cluster.port + 1), code=1)
         follow(attention(cluster, "n2 is cut off"), "dev heal", "--data-dir", tmp_path / "data")
         expect_healthy(cluster)
-    finally:
-        cluster.abandon()
 
 
 # -- lost files
@@ -354,10 +314,10 @@ def test_a_member_gets_the_credentials_of_the_others(machine, tmp_path):
     expect_healthy(n1, *login, members=2)
 
     (tmp_path / "both").write_text("")
-    n2.process.send_signal(signal.SIGHUP)
+    n2.send_signal(signal.SIGHUP)
     assert "fix the file, and send the node SIGHUP again" in attention(n1, "earlier passwords", *login)
     (tmp_path / "both").write_text("secret")
-    n2.process.send_signal(signal.SIGHUP)
+    n2.send_signal(signal.SIGHUP)
     expect_healthy(n1, *login, members=2)
 
 
@@ -381,7 +341,7 @@ def test_a_certificate_is_renewed(machine, tmp_path):
     assert "put a new one in its place, with its key" in attention(alone, "is valid until", *trust)
     for suffix in (".pem", "-key.pem"):
         shutil.copy(files / f"node{suffix}", files / f"short{suffix}")
-    alone.process.send_signal(signal.SIGHUP)  # instead of the minute
+    alone.send_signal(signal.SIGHUP)  # instead of the minute
     expect_healthy(alone, *trust, members=1)
 
 
@@ -453,7 +413,7 @@ def test_an_option_is_corrected(machine, tmp_path, wrong, text, right):
         [str(word).format(port=alone.port) for word in (each() if callable(each) else each)] for each in (wrong, right)
     )
     alone.launch(*wrong)
-    assert alone.process.wait(PATIENCE_S) in (1, 2) and text in alone.log.read_text().splitlines()[-1]
+    assert alone.process.popen.wait(PATIENCE_S) in (1, 2) and text in alone.log.read_text().splitlines()[-1]
     alone.start(*right)
     login = ["--password-file", tmp_path / "good"] if right == GOOD else right[-2:] if "--tls-ca" in right else []
     expect_healthy(alone, *login, members=1)

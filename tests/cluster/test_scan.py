@@ -3,43 +3,34 @@
 from __future__ import annotations
 
 import contextlib
-import signal
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 import redis
+from harness.clients import total
+from harness.servers import Node, serve
 from redis.backoff import NoBackoff
 from redis.retry import Retry
-from tests.cluster.served import Served
 
-from .conftest import PATIENCE_S, free_base, until
+from .conftest import until
 
 KEYS = 20_000
 DELETED = 1_000
 
 
 @contextlib.contextmanager
-def three_small_nodes(directory: Path) -> Iterator[list[Served]]:
+def three_small_nodes(directory: Path) -> Iterator[list[Node]]:
     """A memtable and a cache of a megabyte each, so that most of the keys are on disk only."""
-    base = free_base()
-    nodes: list[Served] = []
-    try:
-        for number in range(3):
-            name = f"n{number + 1}"
-            join = ["--join", f"127.0.0.1:{base + 2000}"] if number else []
-            options = ["--name", name, "--memtable-mb", "1", "--cache-mb", "1", "--expect", "3", *join]
-            nodes.append(Served(directory, base + number, *options))
-        yield nodes
-    finally:
+    with contextlib.ExitStack() as stack:
+        nodes = serve(stack, directory / "data", "--memtable-mb=1", "--cache-mb=1", "--membership=lan", form=False)
         for node in nodes:
-            with contextlib.suppress(ProcessLookupError):
-                node.process.kill()
-            node.process.wait(PATIENCE_S)
+            until(lambda node=node: total([node.port], "members_up") == 3, "all links")
+        yield nodes
 
 
-def client_of(node: Served) -> redis.Redis:
-    return redis.Redis(port=node.base, socket_timeout=60, retry=Retry(NoBackoff(), 0), decode_responses=True)
+def client_of(node: Node) -> redis.Redis:
+    return redis.Redis(port=node.port, socket_timeout=60, retry=Retry(NoBackoff(), 0), decode_responses=True)
 
 
 def test_every_key_is_found_while_a_node_dies(tmp_path: Path) -> None:
@@ -63,8 +54,7 @@ def test_every_key_is_found_while_a_node_dies(tmp_path: Path) -> None:
 
         scan = second.scan_iter(count=50)
         seen = [next(scan) for _ in range(3_000)]
-        nodes[2].process.send_signal(signal.SIGKILL)
-        nodes[2].process.wait(PATIENCE_S)
+        nodes[2].kill()
         seen += [next(scan) for _ in range(3_000)]
         first.set("new", "v")
         seen += list(scan)
@@ -72,8 +62,7 @@ def test_every_key_is_found_while_a_node_dies(tmp_path: Path) -> None:
         assert len(seen) == len(set(seen)), "no key twice"
         assert first.dbsize() == second.dbsize() == len(alive) + 1
 
-        nodes[1].process.send_signal(signal.SIGKILL)
-        nodes[1].process.wait(PATIENCE_S)
+        nodes[1].kill()
 
         def refused() -> bool:
             try:
@@ -89,7 +78,7 @@ def test_every_key_is_found_while_a_node_dies(tmp_path: Path) -> None:
 @pytest.mark.long
 def test_expired_keys_leave_the_counts_while_a_member_is_down(tmp_path: Path) -> None:
     with three_small_nodes(tmp_path) as nodes, client_of(nodes[0]) as client:
-        nodes[2].process.kill()
+        nodes[2].kill()
         for start in range(0, 9_000, 1000):
             with client.pipeline(transaction=False) as pipe:
                 for number in range(start, start + 1000):

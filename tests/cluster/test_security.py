@@ -49,12 +49,8 @@ def secure(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SecureCluster]:
     (directory / "password").write_text(PASSWORD + "\n")
     for authority in ("ours", "theirs"):
         subprocess.run([RINGWISE, "certs", authority], cwd=directory, check=True, capture_output=True)
-    cluster = SecureCluster(directory, "--password-file", "password", *TLS)
-    try:
-        cluster.start()
+    with SecureCluster(directory, "--password-file", "password", *TLS) as cluster:
         yield cluster
-    finally:
-        cluster.abandon()
 
 
 def test_redis_clients(secure: SecureCluster) -> None:

@@ -7,10 +7,9 @@ from contextlib import ExitStack
 
 import pytest
 import redis
-from harness.servers import Process
-from tests.cluster.served import ports
+from tests.cluster.served import Machine
 
-from .conftest import RINGWISE, free_base, until
+from .conftest import free_base, until
 
 pytestmark = pytest.mark.long
 
@@ -24,16 +23,14 @@ class Nodes:
         self.password.write_text("old\n")
 
     def start(self, number, *options):
-        command = [RINGWISE, "serve", *ports(self.base + number), f"--data-dir={self.directory / str(number)}"]
-        command += ["--expect=3", f"--join={self._seeds}", f"--password-file={self.password}", *options]
-        (self.directory / f"{number}.log").unlink(missing_ok=True)
-        self.processes[number] = Process(command, self.directory / f"{number}.log")
-        self._stack.callback(self.processes[number].stop)
+        options += "--expect=3", f"--join={self._seeds}", f"--password-file={self.password}"
+        node = self.processes[number] = Machine(self.directory, str(number), *options, port=self.base + number)
+        self._stack.callback(node.stop)
+        node.launch()
 
     def logs(self, number, text, times=1):
-        process = self.processes[number]
-        until(lambda: process.log.read_text().count(text) >= times or process.popen.poll() is not None, text)
-        assert process.popen.poll() is None, process.tail()
+        self.processes[number].wait_for(text, times)
+        assert self.processes[number].ended() is None
 
     def ask(self, number, *words, password="old"):
         with redis.Redis(port=self.base + number, password=password, decode_responses=True) as client:
@@ -47,7 +44,7 @@ class Nodes:
     def reload(self, text):
         self.password.write_text(text)
         for process in self.processes.values():
-            process.popen.send_signal(signal.SIGHUP)
+            process.send_signal(signal.SIGHUP)
 
 
 @pytest.fixture
@@ -83,12 +80,12 @@ def test_hosts_with_several_processes_found_one_cluster_and_pass_sighup_on(tmp_p
     options += [f"--join=127.0.0.1:{base + 2000},127.0.0.1:{base + 2004}"]
     hosts = []
     for port in (base, base + 4):
-        command = [RINGWISE, "serve", *ports(port), f"--data-dir={tmp_path / str(port)}", *options]
-        hosts.append(Process(command, tmp_path / f"{port}.log"))
+        hosts.append(Machine(tmp_path, str(port), *options, port=port))
+        hosts[-1].launch()
         stack.callback(hosts[-1].stop)
     until(lambda: all(host.log.read_text().count(" ready ") == 2 for host in hosts), "all four to be members")
     password.write_text("old\nnew")
-    hosts[0].popen.send_signal(signal.SIGHUP)
+    hosts[0].send_signal(signal.SIGHUP)
     until(lambda: hosts[0].log.read_text().count("passwords_reloaded") == 2, "both processes to read the file")
     with redis.Redis(port=base, password="new") as client:
         until(lambda: client.info("ringwise")["members_up"] == 4, "all links")

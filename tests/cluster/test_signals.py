@@ -82,9 +82,7 @@ def test_subscribers_at_the_sentinel_port_get_no_message_of_the_application(tmp_
 
 @pytest.mark.long
 def test_the_survivors_of_five_nodes_keep_their_clients(tmp_path):
-    cluster = Cluster(tmp_path, nodes=5)
-    try:
-        cluster.start()
+    with Cluster(tmp_path, nodes=5) as cluster:
         for lost, survivors in (((1, 2), (3, 4, 5)), ((3, 4), (5,))):
             cluster.kill(*lost)
             with cluster.client(5) as client:
@@ -96,8 +94,6 @@ def test_the_survivors_of_five_nodes_keep_their_clients(tmp_path):
             with sentinel.master_for("ringwise") as client:
                 assert client.ping()
             sentinel.sentinels[0].close()
-    finally:
-        cluster.abandon()
 
 
 @pytest.mark.long
@@ -116,14 +112,10 @@ def test_functions_load_while_the_map_names_an_ordinary_port(cluster):
 @pytest.fixture
 def former(tmp_path):
     """The command that starts a node that has left."""
-    cluster = Cluster(tmp_path, "--replicas", "1", nodes=2)
-    try:
-        cluster.start()
+    with Cluster(tmp_path, "--replicas", "1", nodes=2) as cluster:
         with cluster.client(1) as client:
             client.set("k", "v")
         cluster.command("dev", "remove", "2")
-    finally:
-        cluster.abandon()
     port = free_base(1)
     ports = [f"--port={port}", f"--http-port={port + 1000}", f"--peer-port={port + 2000}"]
     return [RINGWISE, "serve", *ports, f"--data-dir={tmp_path / 'data/n2'}"]

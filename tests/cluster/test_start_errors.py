@@ -75,7 +75,7 @@ def test_a_directory_that_cannot_be_written(tmp_path: Path) -> None:
 
 
 def test_a_directory_that_another_process_uses(tmp_path: Path, alone: Served) -> None:
-    assert alone.process.poll() is None
+    assert alone.ended() is None
     assert "in use by another process" in serve(tmp_path)
 
 
@@ -114,7 +114,7 @@ def test_a_directory_of_an_older_version_is_kept_and_no_copy_is_given_up(tmp_pat
 @pytest.mark.parametrize("lost", ["engine/*.sst", "commit-*.log"])
 def test_files_that_are_gone_are_named_with_what_to_do(tmp_path: Path, lost: str) -> None:
     served = Served(tmp_path, free_base(), "--memtable-mb", "1")
-    with redis.Redis(port=served.base) as client:
+    with redis.Redis(port=served.port) as client:
         for number in range(20):
             client.set(f"k{number}", bytes(100_000))
     data = tmp_path / "data" / "n1"
@@ -129,12 +129,12 @@ def test_files_that_are_gone_are_named_with_what_to_do(tmp_path: Path, lost: str
 
 def test_a_directory_of_another_cluster(tmp_path: Path, alone: Served) -> None:
     Served(tmp_path, free_base(), "--name", "n2").stop()
-    line = serve(tmp_path, "--name", "n2", "--join", f"127.0.0.1:{alone.base + 2000}")
+    line = serve(tmp_path, "--name", "n2", "--join", f"127.0.0.1:{alone.port + 2000}")
     assert "another cluster" in line
 
 
 def test_a_name_that_is_taken(tmp_path: Path, alone: Served) -> None:
-    line = serve(tmp_path, "--name", "n1", "--data-dir", "other", "--join", f"127.0.0.1:{alone.base + 2000}")
+    line = serve(tmp_path, "--name", "n1", "--data-dir", "other", "--join", f"127.0.0.1:{alone.port + 2000}")
     assert "the name n1 belongs to another data directory" in line
 
 
@@ -142,12 +142,12 @@ def test_the_first_write_waits_for_the_members_that_are_expected(tmp_path: Path)
     """Or an eager client would form a cluster of one, which nobody could join any more (T3)."""
     first = Served(tmp_path, free_base(), "--expect", "2")
     try:
-        with redis.Redis(port=first.base) as client:
+        with redis.Redis(port=first.port) as client:
             assert client.ping()
             with pytest.raises(redis.RedisError, match="1 of 2 expected members"):
                 client.set("k", "v")
             assert client.get("k") is None
-            second = Served(tmp_path, free_base(), "--name", "n2", "--join", f"127.0.0.1:{first.base + 2000}")
+            second = Served(tmp_path, free_base(), "--name", "n2", "--join", f"127.0.0.1:{first.port + 2000}")
             try:
                 until(lambda: client.info("ringwise")["members_up"] == 2, "both to be up")
                 assert client.set("k", "v")
