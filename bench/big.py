@@ -35,8 +35,8 @@ from harness.generator import ANY, command, key_of, measure_all, preload
 from harness.repetitions import Result
 from harness.servers import BenchmarkError, ask, until
 
-from bench import databases
 from bench.cassandra import Cassandra, warm_up
+from bench.cassandra import install as install_cassandra
 from bench.one_node import memory_limit, send_all
 from bench.openloop import Load, drive
 
@@ -313,8 +313,10 @@ def run(options: argparse.Namespace) -> None:
     if shutil.disk_usage(tempfile.gettempdir()).free < needed:
         raise BenchmarkError("there is too little free space; name another directory in TMPDIR")
     peers = [peer for peer in PEERS if peer in options.steps]
-    if peers:
-        databases.install(peers)
+    if "redis" in peers:
+        subprocess.run([Path(__file__).parents[1] / "scripts" / "debian-packages", "redis-server"], check=True)
+    if "cassandra" in peers:
+        install_cassandra()
     table: dict[str, dict[int, str]] = {}
 
     def note(keys: int, figures: Figures) -> None:

@@ -10,6 +10,7 @@ import json
 import shutil
 import socket
 import subprocess
+import tempfile
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from functools import partial
@@ -40,6 +41,24 @@ ADDRESSES = "127.0.0.1", "127.0.0.2", "127.0.0.3"
 WARM_RUNS, WARM_GAIN = 4, 1.03
 
 Client = Callable[[int, Sequence[int]], Result]  # so many at once; keys to read, and the complements of keys to write
+
+
+def install() -> None:
+    """Gets Cassandra with Maven, once. As root on Debian, it installs Maven and Java 17, too. Raises BenchmarkError."""
+    subprocess.run(
+        [Path(__file__).parents[1] / "scripts" / "debian-packages", "maven", "default-jdk-headless"], check=True
+    )
+    if missing := [program for program in ("mvn", "javac") if shutil.which(program) is None]:
+        raise BenchmarkError(f"install these programs first: {', '.join(missing)}")
+    if JARS.exists():
+        return
+    report.say("getting Cassandra")
+    with tempfile.TemporaryDirectory(prefix="ringwise-install-") as scratch:
+        Path(scratch, "pom.xml").write_text(POM)
+        options = ["-q", "-B", f"-Dmaven.repo.local={scratch}/repository", f"-DoutputDirectory={scratch}/jars"]
+        if subprocess.run(["mvn", *options, "dependency:copy-dependencies"], cwd=scratch, check=False).returncode:
+            raise BenchmarkError("Maven could not get Cassandra")
+        shutil.copytree(f"{scratch}/jars", JARS)
 
 
 class Cassandra:

@@ -18,11 +18,11 @@ from statistics import fmean, median
 
 import redis
 from harness import generator, servers
+from harness.ports import CLUSTER_PORT_OFFSET
 from harness.servers import System
 from harness.trials import Parser, Trial
 
 from bench.pages import PYTHON, ringwise, send
-from bench.uses import CLUSTER_PORT_OFFSET
 from ringwise.core.cluster.ring import slot_of
 from ringwise.core.events.audience import LINGER_MS
 

@@ -25,6 +25,7 @@ from harness.servers import (
     free_base,
     pids_listening,
     port_options,
+    processor_seconds,
 )
 from harness.trials import Parser, Trial
 
@@ -36,11 +37,6 @@ BURST_S = 0.01  # of processor time that an idle process saves up
 ENOUGH = 0.9  # of its share: a run with less says more about the other users of the machine
 ATTEMPTS_MAX = 20
 QUIET_S = 3.0  # after the writes, for the second copies and a flush
-
-
-def processor_seconds(pid: int) -> float:
-    """With nanoseconds, unlike /proc: this is Linux's number of the processor clock of another process."""
-    return time.clock_gettime(~pid << 3 | 2)
 
 
 def limit(pids: Sequence[int], share: float, started: Event) -> None:

@@ -1,9 +1,12 @@
 """The processor time of three real nodes for a command, beside that of another version.
 
-    python -m bench.processor_time OTHER/src [--only hset,incr] [--pairs 3] [--seconds 0.5]
+    python -m bench.processor_time OTHER/src [--only hset,incr] [--pairs 3] [--seconds 0.5] [--grouped]
+    python -m bench.processor_time OTHER/src --rates 0,10,100 [--pairs 3] [--seconds 10]
 
 It takes five minutes, and needs a quiet machine. Both versions run on Debian's Python, and take turns. Fifty connections go to
 one node, and then to all three, so that each key has several writers. A ratio is the median of the pairs.
+
+With `--rates`, both clusters get so many requests a second at the same time, two GETs for each SET, spread over their nodes.
 """
 
 import hashlib
@@ -11,23 +14,30 @@ import os
 import random
 import shlex
 import sysconfig
+import time
 from collections.abc import Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from statistics import median
 from typing import NamedTuple
 
+import uvloop
 from harness import generator, servers
 from harness.dev_cluster import DevCluster
-from harness.repetitions import Compared, Load, Repetitions, Result, others_share
+from harness.repetitions import PAIR_HEADINGS, Compared, Load, Repetitions, Result, others_share, pair_cells
 from harness.servers import BenchmarkError, System
-from harness.trials import Parser, Trial
+from harness.trials import Parser, Trial, numbers
 
+from bench import openloop
 from bench.cost import LIMITER, PYTHON, encoded
 
 CONNECTIONS = 50
 FILL_MEMBERS = 400  # in one command
 VALUE = "v" * 100
+LIGHT_KEYS = 1_000
+FIRST_SCRUB_S = 10.0  # a new node first reads all its slots
 _chance = random.Random(1)
 
 Words = Sequence[bytes | str | int]
@@ -92,12 +102,16 @@ STRINGS: dict[str, Callable[[str, int], Words]] = {
 }
 
 
-def start(trial: Trial, title: str, source: Path, python: str) -> System:
+def start(trial: Trial, title: str, source: Path, python: str, grouped: bool) -> System:
     program = trial.directory / f"{title}.sh"
     paths = shlex.quote(os.pathsep.join([str(source.resolve()), sysconfig.get_path("purelib")]))
     program.write_text(f'#!/bin/sh\nPYTHONPATH={paths} exec {shlex.quote(python)} -m ringwise.cli "$@"\n')
     program.chmod(0o755)
-    system = replace(DevCluster.of(trial, name=title, program=program).system, title=title)
+    cluster = DevCluster.of(trial, name=title, program=program)
+    if grouped:
+        servers.ask(cluster.port, "FLUSHDB")
+        cluster.command("bucket", "set", "0", "--grouped", "--port", cluster.port)
+    system = replace(cluster.system, title=title)
     for port in system.ports:
         servers.ask(port, "SCRIPT", "LOAD", LIMITER.decode())
     return system
@@ -128,10 +142,35 @@ def load(ports: Sequence[int], name: str, row: Row) -> Load:
     return lambda count: send(ports, [line() for _ in range(count)], CONNECTIONS)
 
 
-def compare(trial: Trial, other: Path, only: list[str], pairs: int, seconds: float, python: str) -> None:
-    if not (other / "ringwise").is_dir():
-        raise BenchmarkError(f"{other} has no package ringwise")
-    theirs, ours = start(trial, "other", other, python), start(trial, "this", Path(__file__).parents[1] / "src", python)
+def light_requests() -> list[bytes]:
+    keys, chance = map(generator.key_of, range(LIGHT_KEYS)), random.Random(1)
+    return [encoded("GET", key) if chance.random() < 2 / 3 else encoded("SET", key, VALUE) for key in keys]
+
+
+def cores_at(rate: int, seconds: float, system: System) -> float:
+    """The share of a core that all nodes take together."""
+    requests = openloop.Load(light_requests(), rate, seconds)
+    began_s, before = time.monotonic(), system.cpu_seconds()
+    if not rate:
+        time.sleep(seconds)
+    elif not uvloop.run(openloop.drive(requests, system.ports, 1))[0] or requests.failures:
+        raise BenchmarkError(f"{system.title} has not served {rate} requests a second: {requests.first_failure}")
+    return (system.cpu_seconds() - before) / (time.monotonic() - began_s)
+
+
+def compare_rates(trial: Trial, theirs: System, ours: System, rates: list[int], pairs: int, seconds: float) -> None:
+    for system in (theirs, ours):
+        generator.preload(system.ports[0], LIGHT_KEYS, len(VALUE))
+    time.sleep(FIRST_SCRUB_S)
+    rows = []
+    with ThreadPoolExecutor(2) as pool:
+        for rate in rates:
+            runs = [list(pool.map(partial(cores_at, rate, seconds), (ours, theirs))) for _ in range(pairs)]
+            rows.append([rate, *pair_cells(*([1000 * cores for cores in side] for side in zip(*runs, strict=True)))])
+    trial.table("Milliseconds of all nodes in a second", ["requests a second", "this", "other", *PAIR_HEADINGS], rows)
+
+
+def compare_commands(trial: Trial, theirs: System, ours: System, only: list[str], pairs: int, seconds: float) -> None:
     repetitions, found = Repetitions(pairs, seconds), list[Compared]()
 
     def cells(title: str, *sides: tuple[System, str, Row]) -> list[str]:
@@ -168,11 +207,26 @@ def compare(trial: Trial, other: Path, only: list[str], pairs: int, seconds: flo
     trial.note(f"Other processes took {others_share(found):.0%} of the machine.")
 
 
+def compare(
+    trial: Trial, other: Path, only: list[str], rates: list[int], grouped: bool, pairs: int, seconds: float, python: str
+) -> None:
+    if not (other / "ringwise").is_dir():
+        raise BenchmarkError(f"{other} has no package ringwise")
+    theirs = start(trial, "other", other, python, grouped)
+    ours = start(trial, "this", Path(__file__).parents[1] / "src", python, grouped)
+    if rates:
+        compare_rates(trial, theirs, ours, rates, pairs, seconds or 10.0)
+    else:
+        compare_commands(trial, theirs, ours, only, pairs, seconds or 0.5)
+
+
 if __name__ == "__main__":
     parser = Parser(__doc__)
     parser.add_argument("other", type=Path, help="the folder src of the other version")
     parser.add_some_of("--only", [*ROWS, *STRINGS])
     parser.add_argument("--pairs", type=int, default=3)
-    parser.add_argument("--seconds", type=float, default=0.5, help="of one run")
+    parser.add_argument("--seconds", type=float, default=0.0, help="of one run (default: 0.5, and 10 with --rates)")
+    parser.add_argument("--rates", type=numbers, default=[], help="requests a second, with commas between them")
+    parser.add_argument("--grouped", action="store_true", help="the keys are in a grouped bucket")
     parser.add_argument("--python", default=PYTHON)
     parser.run(compare)

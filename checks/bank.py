@@ -1,58 +1,57 @@
-"""A bank of 100 accounts without hash tags on seven nodes, whose history an outside checker has to accept (R17).
+"""Banks, a lock and a queue on real nodes, one of them 10 ms away, through the faults of checks/bank_faults.py (R12, R17).
 
-    python -m checks.bank [--rounds 2] [--backups 2] [--logs DIRECTORY]
+    python -m checks.bank [--nodes 7] [--rounds 2] [--backups 2] [--only across,lock] [--logs DIRECTORY]
 
-The clients (checks/bank_load.py) make transfers and audits, by script and by WATCH, through any node. The faults are those of
-checks/exact_steps.py: pauses, partitions, a kill of all, a join and a leave. Then backups are made under the same load, and each
-is restored into a new cluster. What that cluster shows counts as an audit at some moment of its backup.
+The accounts of a bank (checks/workloads/bank.py) are each a group of their own, or have one hash tag, or are in a grouped bucket.
+After the faults, backups are made under the same load, and each is restored into a new cluster. What that cluster shows counts as
+an audit at some moment of its backup. The check needs `go`, and user namespaces (harness/network.py).
 
-The checker is Porcupine (checks/bank_checker). It looks for one serial order of all steps that respects real time. This needs
-`go`, and user namespaces (harness/network.py).
-
-Ends with 1 if a total or a receipt is wrong, if Porcupine does not accept the history, or if it accepts one with a planted fault.
+Ends with 1 if a total or a receipt is wrong, if Porcupine does not accept a history, or if it accepts one with a planted fault.
+So it does if a lock has two holders, or if a job is lost, left, or given to two workers.
 """
 
 from __future__ import annotations
 
-import json
-import subprocess
 import time
 from collections import Counter
-from dataclasses import asdict
+from collections.abc import Callable
 from functools import partial
 from itertools import combinations
 from pathlib import Path
 
+import redis
 from harness import report, servers
 from harness.hosts import PATIENCE_S, PORT, Cluster
 from harness.ledger import is_unknown
+from harness.load import Load
 from harness.network import address_of
-from harness.servers import BenchmarkError
 from harness.trials import Parser, Trial
 
 from checks import backup
-from checks.bank_load import (
-    KEYS,
-    OPENING,
-    WAYS,
-    RecordedBank,
-    Step,
-    balances_in,
-    steps_of,
-    with_planted_faults,
-    wrong_receipts,
-)
-from checks.exact_steps import ANSWERED_MIN, AWAY_MS, CALM_S, Balancer, disturb, finishes, owners_of, running
+from checks.bank_faults import CALM_S, Balancer, disturb, owners_of
+from checks.workloads.bank import Bank, build_checker
+from checks.workloads.lock_and_queue import Lock, Queue
+from checks.workloads.workload import Workload
 
 NODES = 7  # so two groups can have no owner in common
-SOURCE = Path(__file__).resolve().with_name("bank_checker")
-CHECKER = SOURCE.parents[1] / "build" / "bank-checker"
+GROUPED = 1  # the number of that bucket
+AWAY_MS = 10.0
+REQUEST_PAUSE_S = 0.05
+ANSWERED_MIN = 20  # requests of each kind
+WORKLOADS = "across", "tagged", "tagged-sets", "grouped", "grouped-sets", "lock", "queue"
 
 
-def verdict_on(steps: list[Step]) -> str:
-    """Ok, Illegal, or Unknown if Porcupine has run out of time."""
-    history = json.dumps({"opening": OPENING, "steps": steps}, default=asdict)
-    return subprocess.check_output([CHECKER], input=history, text=True).strip()
+def workloads_of(connect: Callable[[int], redis.Redis]) -> list[Workload]:
+    grouped, plain = partial(connect, GROUPED), partial(connect, 0)
+    return [
+        Bank("across", plain, "account", "script", "WATCH", is_one_group=False),
+        Bank("tagged", plain, "{bank}", "script", "WATCH"),
+        Bank("tagged-sets", plain, "{sets}", "SETs"),
+        Bank("grouped", grouped, "account", "script", "WATCH"),
+        Bank("grouped-sets", grouped, "sets", "SETs"),
+        Lock("lock", grouped),
+        Queue("queue", grouped),
+    ]
 
 
 def _backups(action: str, directory: Path, node: int) -> None:
@@ -60,16 +59,26 @@ def _backups(action: str, directory: Path, node: int) -> None:
     backup.command(action, str(directory), "--host", address_of(node), "--port", str(PORT))
 
 
-def run(trial: Trial, rounds: int, backups: int) -> RecordedBank:
-    cluster = Cluster(trial, NODES)
+def _patiently(workload: Workload, request: Callable[[redis.Redis], object]) -> None:
+    servers.until(lambda: not workload.send(request)[1], f"{workload.title} can be read", PATIENCE_S)
+
+
+def run(trial: Trial, nodes: int, rounds: int, backups: int, only: list[str]) -> list[Workload]:
+    cluster = Cluster(trial, nodes)
     cluster.form()
-    owners = [set(owners_of(cluster, 0, key)) for key in KEYS]
-    trial.expect(any(one.isdisjoint(other) for one, other in combinations(owners, 2)), "all accounts share owners")
+    cluster.ask(1, "RW.BUCKET", "SET", str(GROUPED), "GROUPED", "yes")
+    cluster.wait_for_moves()
     balancer, saved = Balancer(cluster), {}
-    bank, busy_owners = RecordedBank(partial(balancer.connect, 0)), partial(owners_of, cluster, 0, KEYS[0])
-    servers.until(bank.open, "the bank is open")
+    workloads = [each for each in workloads_of(balancer.connect) if each.title in only]
+    banks = [each for each in workloads if isinstance(each, Bank)]
+    for bank in banks:
+        servers.until(bank.open, f"the bank {bank.title} is open")
+        if bank.title == "across" and nodes >= NODES:
+            pairs = combinations([set(owners_of(cluster, 0, key)) for key in bank.keys], 2)
+            trial.expect(any(one.isdisjoint(other) for one, other in pairs), "all accounts share owners")
+    busy_owners = partial(owners_of, cluster, *((0, banks[0].keys[0]) if only == ["across"] else (GROUPED, "lock")))
     cluster.network.move_away(busy_owners()[0], AWAY_MS)
-    with running([bank]):
+    with Load([role for each in workloads for role in each.roles], pause_s=REQUEST_PAUSE_S):
         disturb(cluster, balancer, busy_owners, rounds)
         for directory in (trial.directory / f"backup{number}" for number in range(backups)):
             began_ns = time.monotonic_ns()
@@ -78,46 +87,55 @@ def run(trial: Trial, rounds: int, backups: int) -> RecordedBank:
             time.sleep(CALM_S)
     cluster.wait_for_hints()
     cluster.repair()  # a part of a step that no read has met could still come back
-    servers.until(partial(finishes, bank), "the bank can be read", PATIENCE_S)
-    for directory, (began_ns, ended_ns) in saved.items():
+    for workload in workloads:
+        _patiently(workload, lambda _client, workload=workload: workload.finish())
+    for directory, period in saved.items():
         cluster.erase()
         cluster.form()
         _backups("restore", directory, 1)
-        servers.until(lambda: not bank.send(balances_in)[1], "the restored bank can be read", PATIENCE_S)
-        bank.note_audit(began_ns, ended_ns, balances_in(bank.connect()))
+        for bank in banks:
+            _patiently(bank, bank.balances_in)
+            bank.note_audit(*period, bank.balances_in(bank.connect()))
     trial.expect_clean_logs()
-    return bank
+    return workloads
 
 
-def check(trial: Trial, rounds: int, backups: int) -> None:
-    if subprocess.run(["go", "build", "-buildvcs=false", "-o", CHECKER, "."], cwd=SOURCE, check=False).returncode:
-        raise BenchmarkError("the checker cannot be built")
-    bank, rows = run(trial, rounds, backups), []
-    for way in WAYS:
-        codes = Counter(each.code for each in bank.transfers if each.way == way)
-        unknown = [each.receipt for each in bank.transfers if each.way == way and is_unknown(each.code)]
-        refused, made = codes.total() - codes[""] - len(unknown), sum(bool(bank.receipts[each]) for each in unknown)
-        rows.append([way, codes[""], refused, len(unknown), made])
-        trial.figures[way] = codes
-        trial.expect(codes[""] >= ANSWERED_MIN, f"too few transfers by {way} to show anything")
-    trial.table("Transfers", ("by", "answered", "refused", "unknown", "of these, made"), rows)
-    trial.note(f"{len(bank.audits)} audits, {backups} of them of a restored backup; {len(bank.wrong)} wrong totals")
-    trial.expect(len(bank.audits) >= ANSWERED_MIN, "too few audits to show anything")
-    trial.expect_none(bank.wrong, "wrong totals")
-    trial.expect_none(wrong_receipts(bank.transfers, bank.receipts), "wrong receipts")
+def judge(trial: Trial, bank: Bank) -> list[list[object]]:
+    """Returns the rows of Porcupine's verdicts."""
+    answered = Counter(each.way for each in bank.transfers if not each.code) + Counter(audits=len(bank.audits))
+    trial.figures[f"history of {bank.title}"] = {
+        "transfers": bank.transfers,
+        "receipts": bank.receipts,
+        "audits": bank.audits,
+    }
+    if few := [kind for kind in (*bank.ways, "audits") if answered[kind] < ANSWERED_MIN]:
+        bank.wrong.append(f"too few answers to show anything: {', '.join(few)}")
+        return []
+    return [[bank.title, *each, answered.total()] for each in bank.judge().items()]
 
-    transfers = steps_of(bank.transfers, bank.receipts, time.monotonic_ns())
-    trial.figures["history"] = history = [*transfers, *bank.audits]
-    verdicts = [["as recorded", verdict_on(history)]]
-    trial.expect(verdicts[0][1] == "Ok", "Porcupine does not accept the history")
-    for fault, planted in with_planted_faults(transfers, bank.audits).items():
-        verdicts.append([f"with {fault}", verdict := verdict_on(planted)])
-        trial.expect(verdict == "Illegal", f"Porcupine does not find {fault}")
-    trial.table(f"Porcupine, on {len(history):,} steps", ("history", "verdict"), verdicts, 2)
+
+def check(trial: Trial, nodes: int, rounds: int, backups: int, only: list[str]) -> None:
+    if nodes < 3:
+        raise servers.BenchmarkError("--nodes must be at least 3")
+    build_checker()  # before this process leaves the machine's network
+    rows, verdicts = [], []
+    for each in run(trial, nodes, rounds, backups, only):
+        verdicts += judge(trial, each) if isinstance(each, Bank) else []
+        counts = Counter(
+            "answered" if not code else "unknown" if is_unknown(code) else "refused" for code in each.outcomes
+        )
+        rows.append([each.title, counts["answered"], counts["refused"], counts["unknown"], len(each.wrong)])
+        trial.figures[each.title] = {"errors": Counter(filter(None, each.outcomes)), "wrong": each.wrong, **counts}
+        trial.expect_none(each.wrong, f"wrong results of {each.title}")
+        trial.expect(counts["answered"] >= ANSWERED_MIN, f"too few requests of {each.title} to show anything")
+    trial.table("Requests", ("", "answered", "refused", "unknown", "wrong"), rows)
+    trial.table("Porcupine", ("bank", "history", "verdict", "answered steps"), verdicts, 3)
 
 
 if __name__ == "__main__":
     parser = Parser(__doc__)
+    parser.add_argument("--nodes", type=int, default=NODES, help="default: %(default)s")
     parser.add_argument("--rounds", type=int, default=2, help="of pauses and partitions (default: %(default)s)")
     parser.add_argument("--backups", type=int, default=2, help="each is restored (default: %(default)s)")
+    parser.add_some_of("--only", WORKLOADS)
     parser.run(check)

@@ -2,12 +2,12 @@
 
     python -m checks.chaos [--scenarios kill,freeze] [--seconds N] [--rate 1000] [--json FILE] [--markdown FILE]
 
-Each scenario has a new cluster of three (`ringwise dev`) and three client processes (checks.chaos_load), all at `quorum`:
+Each scenario has a new cluster of three (`ringwise dev`) and three client processes (checks.workloads.keys), all at `quorum`:
 
     plain    GET, SET, DEL                          through a node that stays healthy
     rmw      APPEND, RW.GET and RW.PUT with context   through the other healthy node
     victim   GET, SET, DEL                          through the node that fails
-    registers  commands on linearizable keys          through all nodes: one order has to explain all replies (register_load.py)
+    registers  commands on linearizable keys          through all nodes: one order has to explain all replies
 
     load ─ before ─▶ fault ─ during ─▶ fault ends ─ after ─▶ load ends, the rest of the wait for convergence, all read back
                      │ the healthy nodes asked            │ RW.EXPLAIN, which repairs nothing, of keys written during the
@@ -34,12 +34,14 @@ from harness import report, servers
 from harness.clients import call, client_of, differing
 from harness.dev_cluster import DevCluster
 from harness.ledger import Latency, Ledger
+from harness.load import Load
 from harness.trials import Parser, Trial
 
-from checks.chaos_load import Load, Role
-from checks.register_load import RegisterLoad, explain
+from checks.workloads.keys import ClientProcess, Role
+from checks.workloads.registers import Registers, explain
 
 CALM_S = 5.0  # load before the fault, and the least after it
+REGISTER_PAUSE_S = 0.04
 MONITOR_S = 0.02
 OPERATIONS_MIN = 100  # by each client of a healthy node in each phase, however slow the machine
 STALLED_S = 90.0
@@ -202,11 +204,13 @@ class Play:
         healthy = [port for node, port in self._cluster.ports.items() if node != options.victim]
         self._ports = dict(zip(SHARES, [*healthy, self._cluster.ports[options.victim]], strict=True))
         self._monitor = Monitor(healthy, str(call(self._ports["victim"], "INFO", "ringwise")["node_id"]))
-        self._loads = {role: Load(role, [port], options.rate * SHARES[role]) for role, port in self._ports.items()}
+        self._loads = {
+            role: ClientProcess(role, [port], options.rate * SHARES[role]) for role, port in self._ports.items()
+        }
         for load in self._loads.values():
             trial.callback(load.abandon)
-        self._registers = RegisterLoad(self._cluster.system.ports)
-        trial.callback(self._registers.stop)
+        self._registers = Registers(self._cluster.system.ports)
+        self._register_load = trial.enter_context(Load(self._registers.roles, pause_s=REGISTER_PAUSE_S))
         self._monitor.start()
         trial.callback(self._monitor.stop)
 
@@ -235,7 +239,8 @@ class Play:
         result.fault_s = ended_s - fault_s
         self._judge_clients(ledgers, (0.0, fault_s, ended_s, stopped_s))
         self._judge_detection(fault_s, ended_s)
-        calls = self._registers.stop()
+        self._register_load.stop()
+        calls = self._registers.calls
         result.register_calls = dict(Counter(call.outcome for each in calls.values() for call in each))
         result.failures += explain(calls)
         self._trial.expect_none(self._monitor.errors, "times a healthy node did not answer")

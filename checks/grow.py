@@ -3,7 +3,7 @@
     python -m checks.grow [--short | --nodes 30] [--keys 20000] [--capacity OPERATIONS/S]
                           [--json FILE] [--markdown FILE] [--logs DIRECTORY]
 
-The cluster starts with three nodes (`ringwise dev`). Client processes with redis-py (checks.chaos_load, "mixed") use every node
+The cluster starts with three nodes (`ringwise dev`). Client processes (checks.workloads.keys, "mixed") use every node
 at `quorum`: 80% GET, the rest SET of 100 bytes, DEL and INCR. The rate is 30% of what the same clients reach without a pause.
 
     each step:  load ─ before ─▶ the members change ─ during ─▶ the change is over ─ after ─▶ load ends, all keys are read back
@@ -44,7 +44,7 @@ from harness.ledger import Latency, Ledger, Operation, Writer
 from harness.trials import Parser, Trial
 
 from checks import grow_sets
-from checks.chaos_load import Load
+from checks.workloads.keys import ClientProcess
 
 SHARE = 0.3  # of the capacity
 PROCESSES = 2
@@ -218,23 +218,23 @@ class Changes:
 
     # -- the load
 
-    def _start_loads(self, name: str, rate: float) -> list[Load]:
+    def _start_loads(self, name: str, rate: float) -> list[ClientProcess]:
         ports = list(self._cluster.ports.values())
-        loads = [Load("mixed", ports, rate / PROCESSES, f"{name}:{number}:") for number in range(PROCESSES)]
+        loads = [ClientProcess("mixed", ports, rate / PROCESSES, f"{name}:{number}:") for number in range(PROCESSES)]
         for load in loads:
             self._trial.callback(load.abandon)
         self._connect(loads)
         _wait(lambda: all(load.answered() for load in loads), "the clients get answers")
         return loads
 
-    def _connect(self, loads: list[Load]) -> None:
+    def _connect(self, loads: list[ClientProcess]) -> None:
         """Spreads the clients over all members."""
         ports = list(self._cluster.ports.values())
         for number, load in enumerate(loads):
             first = number * len(ports) // len(loads)
             load.connect(ports[first:] + ports[:first])
 
-    def _stop_loads(self, loads: list[Load]) -> Ledger:
+    def _stop_loads(self, loads: list[ClientProcess]) -> Ledger:
         """Returns what they have seen, and keeps what they have written."""
         seen = Ledger()
         for load in loads:
@@ -274,13 +274,13 @@ class Changes:
         """By member."""
         return {each["node"]: each["slots"] for each in self._cluster.status().get("members", ())}
 
-    def _add(self, step: Stage, result: Result, loads: list[Load]) -> None:
+    def _add(self, step: Stage, result: Result, loads: list[ClientProcess]) -> None:
         with ThreadPoolExecutor() as pool:
             list(pool.map(self._cluster.add, step.nodes))
         self._connect(loads)
         self._wait_for_moves(result)
 
-    def _grow(self, step: Stage, result: Result, loads: list[Load]) -> None:
+    def _grow(self, step: Stage, result: Result, loads: list[ClientProcess]) -> None:
         """One by one, which leaves the most sets of owners."""
         for node in step.nodes:
             before = self._slots()
@@ -290,7 +290,7 @@ class Changes:
     def _gained(self, before: dict[str, int]) -> int:
         return sum(max(0, slots - before.get(name, 0)) for name, slots in self._slots().items())
 
-    def _leave(self, step: Stage, result: Result, loads: list[Load]) -> None:
+    def _leave(self, step: Stage, result: Result, loads: list[ClientProcess]) -> None:
         cluster = self._cluster
         leaving = {node: cluster.ports[node] for node in step.nodes}
         staying = next(node for node in cluster.ports if node not in leaving)
@@ -310,7 +310,7 @@ class Changes:
         self._wait_for_moves(result, move_clients)
         move_clients()
 
-    def _replace(self, step: Stage, result: Result, loads: list[Load]) -> None:
+    def _replace(self, step: Stage, result: Result, loads: list[ClientProcess]) -> None:
         cluster, (node,) = self._cluster, step.nodes
         result.moved = result.ideal = self._slots()[f"n{node}"]
         cluster.kill_and_start(node, loses_disk=True)
@@ -322,7 +322,7 @@ class Changes:
 
         _wait(is_over, "the new disk has all data")
 
-    def _regroup(self, step: Stage, result: Result, loads: list[Load]) -> None:
+    def _regroup(self, step: Stage, result: Result, loads: list[ClientProcess]) -> None:
         result.ideal = json.loads(self._cluster.command("plan", "--regroup", "--json", "--port", self._cluster.port))[
             "slots"
         ]

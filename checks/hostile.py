@@ -2,8 +2,8 @@
 
     python -m checks.hostile [--scenes hot,large] [--seconds 30] [--json FILE] [--markdown FILE] [--quick]
 
-Each scene has a new cluster of three (`ringwise serve`), a crowd of clients (checks.hostile_load), and a bystander: a process of
-its own (checks.chaos_load) that writes and reads values of 100 bytes under other keys, through every node.
+Each scene has a new cluster of three (`ringwise serve`), a crowd (checks.workloads.crowd), and a bystander: a process of
+its own (checks.workloads.keys) that writes and reads values of 100 bytes under other keys, through every node.
 
     bystander ─ idle ─▶ crowd ─ `ringwise status` every few seconds ─▶ crowd ends ─▶ status, until all is well
                                                                                   └ everything read back through two nodes
@@ -35,8 +35,8 @@ from harness.clients import client_of
 from harness.ledger import Key, Ledger, Operation
 from harness.trials import Parser, Trial
 
-from checks.chaos_load import Load
-from checks.hostile_load import ANSWER_S, Crowd, Write, without_numbers
+from checks.workloads.crowd import ANSWER_S, Crowd, Write, without_numbers
+from checks.workloads.keys import ClientProcess
 
 BYSTANDER_RATE = 150.0  # operations a second, over all nodes
 IDLE_S = 5.0
@@ -339,7 +339,7 @@ class Play:
             system = servers.running("ringwise", "Ringwise", site.ports)
             system.settle()
             others_s, start_s = system.others_cpu_seconds(), time.monotonic()
-            bystander = Load("bystander", site.ports, BYSTANDER_RATE)
+            bystander = ClientProcess("bystander", site.ports, BYSTANDER_RATE)
             self._trial.callback(bystander.abandon)
             servers.until(lambda: bystander.answered() > 0, "the bystander gets answers")
             idle_s = time.monotonic()
@@ -361,7 +361,7 @@ class Play:
         gc.collect()
         gc.disable()  # a collection over all the notes would be charged to the nodes
         start = asyncio.get_running_loop().create_task
-        load, fault = start(crowd.run(self._seconds)), start(self._pass(site, began_s))
+        load, fault = start(asyncio.to_thread(crowd.run, self._seconds)), start(self._pass(site, began_s))
         try:
             while not load.done():
                 await asyncio.wait({load}, timeout=min(STATUS_S, self._seconds / 4))
@@ -422,7 +422,7 @@ class Play:
             time.sleep(0.5)
         report.say("  writing again, and reading back")
         again = Crowd([*site.ports[1:], site.ports[0]], works[:AGAIN_CLIENTS], self.scene.pause_s, self.scene.answer_s)
-        uvloop.run(again.run(min(AGAIN_S, self._seconds)))
+        again.run(min(AGAIN_S, self._seconds))
         result.errors_afterwards = dict(again.errors)
         result.kept = site.ledger.acknowledged()
         for port in site.ports[1:]:  # whichever node took a write, one of these is another

@@ -16,9 +16,11 @@ import threading
 import time
 from collections import Counter
 from dataclasses import asdict, dataclass, field
+from functools import partial
 from itertools import pairwise
 
 from harness.dev_cluster import DevCluster
+from harness.load import Load
 from harness.trials import Parser, Trial
 
 from ringwise import Client
@@ -76,15 +78,15 @@ class Contest:
         self.resource = Resource()
         self.holders: list[Holder] = []
         self._errors = Counter[str]()
-        self._over = threading.Event()
-        self._threads = [threading.Thread(target=self._run, args=(number, ports)) for number in range(clients)]
-        for thread in self._threads:
-            thread.start()
+        addresses = [f"127.0.0.1:{port}" for port in ports]
+        firsts = [number % len(ports) for number in range(clients)]
+        self._clients = [Client(addresses[first:] + addresses[:first]) for first in firsts]
+        self._load = Load([partial(self._try, *each) for each in enumerate(self._clients)], pause_s=PAUSE_S)
 
     def stop(self) -> Result:
-        self._over.set()
-        for thread in self._threads:
-            thread.join()
+        self._load.stop()
+        for client in self._clients:
+            client.close()
         result = self.result
         result.holders, result.refused_writes = len(self.holders), self.resource.refused
         result.late_writes = sum(holder.late for holder in self.holders)
@@ -92,16 +94,11 @@ class Contest:
         judge(result, self.holders, self.resource.accepted)
         return result
 
-    def _run(self, number: int, ports: list[int]) -> None:
-        rng = random.Random(number)
-        first = number % len(ports)
-        addresses = [f"127.0.0.1:{port}" for port in ports[first:] + ports[:first]]
-        with Client(addresses) as kv:
-            while not self._over.wait(PAUSE_S * rng.uniform(0.5, 1.5)):
-                try:
-                    self._hold(kv, number, late=rng.random() < LATE_SHARE)
-                except RingwiseError as error:
-                    self._errors[type(error).__name__] += 1
+    def _try(self, number: int, kv: Client) -> None:
+        try:
+            self._hold(kv, number, late=random.random() < LATE_SHARE)
+        except RingwiseError as error:
+            self._errors[type(error).__name__] += 1
 
     def _hold(self, kv: Client, number: int, *, late: bool) -> None:
         lock, asked_s = kv.lock("bench:lock", ttl=TTL_S, wait=0), time.monotonic()

@@ -3,10 +3,10 @@
     python -m checks.upgrade [--from RELEASE] [--rate OPERATIONS/S] [--logs DIRECTORY]
 
 Five nodes run the earlier version, which `git archive` takes from the history of this clone. They get keys of all types. Client
-processes with redis-py (checks.chaos_load, "mixed") use every node at `quorum`: GET, SET, DEL and INCR. At each step, the keys of
+processes (checks.workloads.keys, "mixed") use every node at `quorum`: GET, SET, DEL and INCR. At each step, the keys of
 checks.releases change through a node of each version, and have to read as on a lone node that keeps the earlier version.
 Then a client of each node updates the same keys at once, so that updates are forwarded from either version to the other.
-All the time, transfers race in a grouped bucket and on a hash tag (checks.exact_load).
+All the time, transfers race in a grouped bucket and on a hash tag (checks.workloads.bank).
 
     for each node:  its clients end ─▶ it stops ─▶ the clients of the others go on ─▶ it starts with this version ─▶ new clients
 
@@ -25,7 +25,7 @@ import sys
 import tempfile
 import threading
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from functools import partial
@@ -37,13 +37,14 @@ import redis
 from harness import report, servers
 from harness.clients import client_of
 from harness.ledger import Ledger
+from harness.load import Load
 from harness.servers import Node
 from redis.lock import Lock
 
 from checks import releases
-from checks.chaos_load import Load
-from checks.exact_load import Bank
 from checks.releases import GROUPED_NUMBER, RELEASES, VERSIONS, changes, creations, differences, reads, run
+from checks.workloads.bank import Bank
+from checks.workloads.keys import ClientProcess
 from ringwise import __version__
 from ringwise.admin.node_client import Credentials, NodeClient
 from ringwise.cli.jobs import document_at
@@ -56,7 +57,7 @@ RATE = 300.0  # operations a second, of all clients together
 OPERATIONS_MIN = 100  # by the clients of each node in each phase, however slow the machine
 PHASE_S_MAX = 90.0
 READABLE_S = 30.0
-BANK_PAUSE_S = 0.1  # at most, between two requests of a client
+BANK_PAUSE_S = 0.05  # between two requests of a client
 
 
 class Banks:
@@ -75,35 +76,24 @@ class Banks:
         ]
         for bank in self._banks:
             servers.until(bank.open, f"the {bank.title} is open")
-        self._busy = [(role, threading.Lock()) for bank in self._banks for role in bank.roles]
-        self._over, self._pool = threading.Event(), ThreadPoolExecutor(len(self._busy))
-        self._clients = [self._pool.submit(self._repeat, *each) for each in self._busy]
+        self._load = Load([role for bank in self._banks for role in bank.roles], pause_s=BANK_PAUSE_S)
 
     def leave(self, port: int) -> None:
         """Returns when no request to this node is under way."""
         self.ports = [each for each in self.ports if each != port]
-        for _, busy in self._busy:
-            with busy:
-                pass
+        self._load.drain()
 
     def stop(self) -> None:
-        self._over.set()
-        self._pool.shutdown()
+        self._load.stop()
 
     def failures(self) -> list[str]:
         self.stop()
-        for client in self._clients:
-            client.result()
         for bank in self._banks:
             bank.finish()
+            bank.judge()
             if errors := Counter(filter(None, bank.outcomes)):
                 bank.wrong.append(f"errors of clients: {dict(errors)}")
         return [f"{bank.title}: {text}" for bank in self._banks for text in bank.wrong]
-
-    def _repeat(self, role: Callable[[], None], busy: threading.Lock) -> None:
-        while not self._over.wait(random.uniform(0, BANK_PAUSE_S)):
-            with busy:
-                role()
 
 
 class Upgrade:
@@ -116,7 +106,7 @@ class Upgrade:
         self._witness = witness
         self._changes = 0
         self._rate = rate / len(nodes)
-        self._loads: dict[str, Load] = {}  # by node
+        self._loads: dict[str, ClientProcess] = {}  # by node
         self._started = 0
         self._banks = Banks([node.port for node in nodes])
         self.story = Ledger()
@@ -158,7 +148,7 @@ class Upgrade:
 
     def _start_load(self, node: Node) -> None:
         self._started += 1
-        self._loads[node.name] = Load("mixed", [node.port], self._rate, f"{node.name}:{self._started}:")
+        self._loads[node.name] = ClientProcess("mixed", [node.port], self._rate, f"{node.name}:{self._started}:")
 
     def _wait_for_clients(self) -> None:
         """Until the clients of each node have got something done."""

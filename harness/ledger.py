@@ -6,7 +6,6 @@ whose outcome is unknown. A refused write (NOQUORUM, say) was not applied, and m
 
 from __future__ import annotations
 
-import threading
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -17,6 +16,7 @@ from typing import Any, Literal, NamedTuple
 import redis
 
 from harness.clients import PIPELINE, for_each_key
+from harness.load import Load
 from harness.servers import BenchmarkError
 
 Kind = Literal["read", "write", "rmw"]  # GET, RW.GET; SET, DEL; APPEND, INCR, RW.PUT
@@ -245,8 +245,8 @@ class NotingClient:
             self.ledger.wrong.append(f"{key} showed {siblings!r}; the ledger had {note}")
 
 
-class Writer:
-    """A thread that writes a new key after each pause, and reads it back. The value of a key is its name."""
+class Writer(Load):
+    """One client that writes a new key after each pause, and reads it back. The value of a key is its name."""
 
     def __init__(
         self, name: str, pause_s: float, choose: Callable[[], redis.Redis | redis.RedisCluster | None]
@@ -256,21 +256,17 @@ class Writer:
         self.ledger = Ledger()
         self.acknowledged: list[str] = []  # unlike the ledger, other threads may read and change it
         self.longest_s = 0.0  # of a write and its read
-        self._over = threading.Event()
-        self._thread = threading.Thread(target=self._run, args=(pause_s, choose), daemon=True)
-        self._thread.start()
+        self._next_client, self._numbers = choose, count()
+        super().__init__([self._write], pause_s=pause_s)
 
-    def stop(self) -> None:
-        self._over.set()
-        self._thread.join()
-
-    def _run(self, pause_s: float, choose: Callable[[], redis.Redis | redis.RedisCluster | None]) -> None:
-        for number in count():
-            if self._over.wait(pause_s):
-                return
-            if (client := choose()) is not None:
-                key, noting, began_s = f"{self.name}:{number}", NotingClient(self.ledger, client), time.monotonic()
-                if noting.write("write", key, "SET", key, key):
-                    self.acknowledged.append(key)
-                    noting.read(key)
-                self.longest_s = max(self.longest_s, time.monotonic() - began_s)
+    def _write(self) -> None:
+        if (client := self._next_client()) is not None:
+            key, noting, began_s = (
+                f"{self.name}:{next(self._numbers)}",
+                NotingClient(self.ledger, client),
+                time.monotonic(),
+            )
+            if noting.write("write", key, "SET", key, key):
+                self.acknowledged.append(key)
+                noting.read(key)
+            self.longest_s = max(self.longest_s, time.monotonic() - began_s)

@@ -17,6 +17,7 @@ from contextlib import ExitStack, contextmanager
 FIRST, FIRST_LOCK = 12_000, 32_000
 NODES = 20
 KINDS = range(0, 5000, 1000)  # clients, HTTP, peers, cluster clients, other data centres
+CLUSTER_PORT_OFFSET = 3000
 BLOCKS = [band + first for band in range(FIRST, FIRST_LOCK, KINDS.stop) for first in range(0, KINDS.step, NODES)]
 
 _scopes = [ExitStack()]

@@ -45,14 +45,18 @@ class BenchmarkError(Exception):
 
 def ask(port: int, *words: str, timeout_seconds: float = 5.0) -> object:
     """One command on a connection of its own; an error answer comes back as an exception object."""
-    reader = hiredis.Reader(encoding="utf-8", errors="replace")
     with socket.create_connection(("127.0.0.1", port), timeout_seconds) as connection:
-        connection.sendall(command(*(word.encode() for word in words)))
-        while (answer := reader.gets()) is False:
-            data = connection.recv(65536)
-            if not data:
-                raise ConnectionError(f"port {port} closed the connection")
-            reader.feed(data)
+        return exchange(connection, *(word.encode() for word in words))
+
+
+def exchange(connection: socket.socket, *words: bytes) -> object:
+    """As `ask`, on this connection. Raises OSError."""
+    reader = hiredis.Reader(encoding="utf-8", errors="replace")
+    connection.sendall(command(*words))
+    while (answer := reader.gets()) is False:
+        if not (data := connection.recv(65536)):
+            raise ConnectionError("the server has closed the connection")
+        reader.feed(data)
     return answer
 
 
@@ -86,12 +90,13 @@ def pids_listening(ports: Sequence[int]) -> list[int]:
     return sorted(found)
 
 
+def processor_seconds(pid: int) -> float:
+    """Of all threads. With nanoseconds, unlike /proc: this is Linux's number of the processor clock of another process."""
+    return time.clock_gettime(~pid << 3 | 2)
+
+
 def cpu_seconds(pids: Sequence[int]) -> float:
-    ticks = 0
-    for pid in pids:
-        fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-        ticks += int(fields[11]) + int(fields[12])  # utime and stime, of all threads
-    return ticks / TICKS_PER_SECOND
+    return sum(map(processor_seconds, pids))
 
 
 def machine_cpu_seconds() -> float:

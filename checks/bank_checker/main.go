@@ -1,4 +1,4 @@
-// Asks Porcupine whether one serial order, which respects real time, explains a history of checks/bank_load.py.
+// Asks Porcupine whether one serial order, which respects real time, explains a history of checks/workloads/bank.py.
 //
 // It reads the history as JSON from stdin, and prints Ok, Illegal, or Unknown if it has run out of time.
 package main
@@ -23,10 +23,15 @@ type step struct {
 	Accounts []int
 	Seen     []int
 	Amount   int
+
+	Overwrites bool // it has read nothing, and has set all accounts to Seen
 }
 
 func apply(state, input, _ any) (bool, any) {
 	balances, step := state.([]int), input.(step)
+	if step.Overwrites {
+		return true, step.Seen
+	}
 	for at, account := range step.Accounts {
 		if balances[account] != step.Seen[at] {
 			return false, nil

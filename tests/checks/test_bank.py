@@ -1,7 +1,7 @@
 """What checks.bank finds by itself, and the history that it gives to its outside checker."""
 
 import pytest
-from checks.bank_load import OPENING, RecordedBank, Step, Transfer, steps_of, wrong_receipts
+from checks.workloads.bank import Bank, Step, Transfer, steps_of, wrong_receipts
 
 STEP = Step(began_ns=1, ended_ns=2, accounts=[0, 1], seen=[], amount=5)
 
@@ -28,10 +28,10 @@ def test_a_transfer_that_is_lost_or_repeated_or_made_after_a_refusal_is_found(co
 
 
 def test_a_half_of_a_transfer_is_found():
-    bank = RecordedBank(connect=None)
-    bank.note_audit(1, 2, [OPENING[0] - 5, OPENING[1] + 5, *OPENING[2:]])
+    bank = Bank("bank", None, "account", "script")
+    bank.note_audit(1, 2, [bank.opening[0] - 5, bank.opening[1] + 5, *bank.opening[2:]])
     assert not bank.wrong
-    bank.note_audit(3, 4, [OPENING[0] - 5, *OPENING[1:]])
+    bank.note_audit(3, 4, [bank.opening[0] - 5, *bank.opening[1:]])
     assert bank.wrong
 
 

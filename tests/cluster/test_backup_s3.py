@@ -1,17 +1,15 @@
 """Backups in an S3 server that the test starts, and the restore of one bucket into a running cluster (S8)."""
 
 import json
-import subprocess
-import sys
-from contextlib import ExitStack, contextmanager
+from contextlib import contextmanager
 
 import boto3
 import pytest
 import redis
 from checks.backup import connect, value_of
+from checks.workloads.keys import using_keys
 from moto.server import ThreadedMotoServer
 from tests.cluster.backup_commands import ringwise, running
-from tests.cluster.conftest import HERE
 
 from ringwise.admin.download import Download
 from ringwise.admin.node_client import CallError
@@ -71,25 +69,17 @@ def objects(s3, prefix):
 
 
 @contextmanager
-def others_writing(cluster, directory):
+def others_writing(cluster):
     """In bucket 0, through each node. They get no error, and lose no write."""
-    files = {node: directory / f"load{node}.json" for node in range(cluster.nodes)}
-    with ExitStack() as stack:
-        for node, file in files.items():
-            words = [sys.executable, HERE / "load.py", str(cluster.port + node), f"w{node}", file]
-            stack.enter_context(subprocess.Popen(words, stdin=subprocess.PIPE))
+    with using_keys(list(cluster.ports.values()), rate=50) as ledger:
         yield
-    for file in files.values():
-        told = json.loads(file.read_text())
-        with cluster.client(1) as client:
-            assert told["errors"] == [] and client.mget(list(told["acknowledged"])) == list(
-                told["acknowledged"].values()
-            )
+    with cluster.client(1) as client:
+        assert ledger.acknowledged() and not (ledger.errors or ledger.wrong or ledger.lost(client))
 
 
-def test_a_flushed_bucket_comes_back_from_s3_under_load(source, tmp_path):
+def test_a_flushed_bucket_comes_back_from_s3_under_load(source):
     at = "--port", source.port
-    with others_writing(source, tmp_path), connect(source.port, "shop") as client:
+    with others_writing(source), connect(source.port, "shop") as client:
         assert "saved and verified: s3://vault/load/" in ringwise("backup", "s3://vault/load", *at)
         client.flushdb()
         assert client.dbsize() == 0

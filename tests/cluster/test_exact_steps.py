@@ -2,7 +2,7 @@
 
 import pytest
 import redis
-from checks.exact_load import Worker
+from checks.workloads.lock_and_queue import Worker
 from harness.clients import client_of
 from harness.servers import until
 
@@ -11,7 +11,7 @@ from .conftest import run_program
 
 @pytest.mark.long
 def test_steps_stay_exact_under_faults(tmp_path):
-    told, _ = run_program("checks.exact_steps", tmp_path / "figures.json", "--rounds", "1")
+    told, _ = run_program("checks.bank", tmp_path / "figures.json", "--nodes=5", "--rounds=1", "--backups=0")
     assert told["queue"]["errors"] and not told["queue"]["wrong"]
 
 

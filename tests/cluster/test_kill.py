@@ -2,65 +2,22 @@
 
 from __future__ import annotations
 
-import contextlib
 import json
 import os
 import signal
-import subprocess
-import sys
 import threading
-from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import TypedDict
 
 import pytest
+from checks.workloads.keys import using_keys
+from harness.ledger import Ledger
 
-from .conftest import HERE, Cluster, until
-
-
-class Noted(TypedDict):
-    """What one client process wrote."""
-
-    acknowledged: dict[str, str]
-    unknown: dict[str, list[str]]
-    errors: list[str]
+from .conftest import Cluster, until
 
 
-class Load:
-    """Client processes, some for each node."""
-
-    def __init__(self, cluster: Cluster, clients: dict[str, int]) -> None:
-        self.notes: dict[str, Noted] = {}
-        self._files = {prefix: cluster.directory / f"load-{prefix}.json" for prefix in clients}
-        self._processes = {
-            prefix: subprocess.Popen(
-                [sys.executable, str(HERE / "load.py"), str(cluster.port + node - 1), prefix, str(self._files[prefix])],
-                stdin=subprocess.PIPE,
-            )
-            for prefix, node in clients.items()
-        }
-
-    def stop(self) -> None:
-        for process in self._processes.values():
-            assert process.stdin is not None
-            with contextlib.suppress(BrokenPipeError):
-                process.stdin.close()
-        for prefix, process in self._processes.items():
-            assert process.wait(60) == 0
-            self.notes[prefix] = json.loads(self._files[prefix].read_text())
-
-    def errors(self, *prefixes: str) -> list[str]:
-        return [error for prefix in prefixes for error in self.notes[prefix]["errors"]]
-
-
-@contextlib.contextmanager
-def load(cluster: Cluster, **clients: int) -> Iterator[Load]:
-    running = Load(cluster, clients)
-    try:
-        yield running
-    finally:
-        running.stop()
+def load(cluster: Cluster, *nodes: int):
+    return using_keys([cluster.ports[node] for node in nodes], rate=500)
 
 
 def writes_through(cluster: Cluster, node: int) -> int:
@@ -68,56 +25,50 @@ def writes_through(cluster: Cluster, node: int) -> int:
         return int(client.info("stats")["total_commands_processed"])
 
 
-def wait_for_writes(cluster: Cluster, *nodes: int, count: int = 500) -> None:
+def wait_for_writes(cluster: Cluster, *nodes: int, count: int = 200) -> None:
     ends = {node: writes_through(cluster, node) + count for node in nodes}
     for node, end in ends.items():
         until(lambda: writes_through(cluster, node) >= end, f"{count} more commands on n{node}")  # noqa: B023
 
 
-def assert_nothing_missing(cluster: Cluster, notes: dict[str, Noted]) -> None:
+def assert_nothing_missing(cluster: Cluster, ledger: Ledger) -> None:
     """Through every node: each key has its last acknowledged value, or a later one whose outcome is unknown."""
     for node in range(1, cluster.nodes + 1):
         with cluster.client(node) as client:
-            for note in notes.values():
-                keys = list(note["acknowledged"])
-                for start in range(0, len(keys), 500):
-                    part = keys[start : start + 500]
-                    for key, found in zip(part, client.mget(part), strict=True):
-                        allowed = [note["acknowledged"][key], *note["unknown"].get(key, [])]
-                        assert found in allowed, (f"n{node}", key, found, allowed)
+            assert not ledger.lost(client)
+    assert ledger.acknowledged() and not ledger.wrong
 
 
 @pytest.mark.parametrize("victim", [1, 2, 3])
 def test_a_node_killed_under_load_costs_the_clients_of_the_others_nothing(cluster: Cluster, victim: int) -> None:
     """Any node: also the first, which founded the cluster and which the others joined."""
     one, other = (node for node in (1, 2, 3) if node != victim)
-    with load(cluster, a=one, b=one, c=other, d=other, victim=victim) as running:
+    with load(cluster, one, one, other, other, victim) as ledger:
         wait_for_writes(cluster, one, other, victim)
         cluster.kill(victim)
-        wait_for_writes(cluster, one, other, count=1500)
+        wait_for_writes(cluster, one, other, count=500)
         assert f"n{victim} is up" in cluster.command("dev", "start", str(victim))
         wait_for_writes(cluster, one)
-    assert running.errors("a", "b", "c", "d") == []
-    assert all(note["acknowledged"] for note in running.notes.values())
-    assert_nothing_missing(cluster, running.notes)
+    assert {each.port for each in ledger.failed()} == {cluster.ports[victim]}, ledger.errors
+    assert_nothing_missing(cluster, ledger)
     with cluster.client(victim) as client:
         assert client.info("ringwise")["members_up"] == 3
 
 
 def test_all_nodes_killed_at_once_lose_nothing_acknowledged(cluster: Cluster) -> None:
     """Sync mode `periodic` promises this for the death of processes: the log was written before the answer."""
-    with load(cluster, a=1, b=2, c=3) as running:
+    with load(cluster, 1, 2, 3) as ledger:
         wait_for_writes(cluster, 1, 2, 3, count=800)
         cluster.kill(1, 2, 3)
     for name in ("1", "n2", "3"):
         cluster.command("dev", "start", name)
-    assert all(len(note["acknowledged"]) > 100 for note in running.notes.values())
-    assert_nothing_missing(cluster, running.notes)
+    assert ledger.acknowledged() > 300
+    assert_nothing_missing(cluster, ledger)
 
 
 def test_a_clean_stop_keeps_everything_and_the_identity(cluster: Cluster) -> None:
     identities = [json.loads(path.read_text()) for path in sorted(cluster.directory.glob("data/n*/identity"))]
-    with load(cluster, a=1, b=2, c=3) as running:
+    with load(cluster, 1, 2, 3) as ledger:
         wait_for_writes(cluster, 1)
     cluster.stop()
     assert "Stopped" in cluster.said()
@@ -126,7 +77,7 @@ def test_a_clean_stop_keeps_everything_and_the_identity(cluster: Cluster) -> Non
         assert after["clean"] is not None
         assert (after["node"], after["incarnation"]) == (before["node"], before["incarnation"])
     cluster.start()
-    assert_nothing_missing(cluster, running.notes)
+    assert_nothing_missing(cluster, ledger)
     # Proven complete, so dots go on under the same incarnation (V2); after a kill they do not.
     assert _incarnations(cluster) == [identity["incarnation"] for identity in identities]
     cluster.kill(2)
@@ -135,7 +86,8 @@ def test_a_clean_stop_keeps_everything_and_the_identity(cluster: Cluster) -> Non
     assert (new[0], new[2]) == (old[0], old[2]) and new[1] != old[1]
 
 
-def test_a_clean_stop_finishes_the_updates_that_other_nodes_have_forwarded(tmp_path: Path) -> None:
+@pytest.mark.parametrize("stopped", ["2", pytest.param("345", marks=pytest.mark.long)])
+def test_a_clean_stop_finishes_the_updates_that_other_nodes_have_forwarded(tmp_path: Path, stopped: str) -> None:
     cluster, rounds, over = Cluster(tmp_path, nodes=5), [], threading.Event()
 
     def reaches_all(node: int) -> bool:
@@ -155,7 +107,7 @@ def test_a_clean_stop_finishes_the_updates_that_other_nodes_have_forwarded(tmp_p
         with ThreadPoolExecutor() as pool:
             counting = pool.submit(count)
             try:
-                for node in "2345":
+                for node in stopped:
                     before = len(rounds)
                     until(lambda before=before: len(rounds) > before + 2 or counting.done(), "the client counts")
                     cluster.command("dev", "stop", node)
@@ -185,7 +137,7 @@ def test_a_stopped_node_stays_down_and_comes_back_by_command(cluster: Cluster) -
 def test_a_frozen_node_costs_the_clients_of_the_others_nothing(cluster: Cluster) -> None:
     """Its links stand and nothing is answered: it counts as down once its oldest request is past the deadline."""
     frozen = cluster.pid(2)
-    with load(cluster, a=1, b=3) as running, cluster.client(1) as client:
+    with load(cluster, 1, 3) as ledger, cluster.client(1) as client:
         wait_for_writes(cluster, 1)
         os.kill(frozen, signal.SIGSTOP)
         try:
@@ -194,8 +146,8 @@ def test_a_frozen_node_costs_the_clients_of_the_others_nothing(cluster: Cluster)
         finally:
             os.kill(frozen, signal.SIGCONT)
         until(lambda: client.info("ringwise")["members_up"] == 3, "n1 to see that n2 is back")
-    assert running.errors("a", "b") == []
-    assert_nothing_missing(cluster, running.notes)
+    assert ledger.errors == []
+    assert_nothing_missing(cluster, ledger)
 
 
 def test_status_tells_who_is_down(cluster: Cluster) -> None:

@@ -8,6 +8,8 @@ import subprocess
 from typing import Any
 
 import pytest
+from checks.workloads.keys import using_keys
+from harness.clients import total
 
 from .conftest import PATIENCE_S, RINGWISE, Cluster, free_base, until
 
@@ -54,8 +56,13 @@ def test_a_node_with_an_empty_disk_is_filled_and_its_old_directory_is_fenced(clu
 
     assert f"the place of n{victim} is free" in cluster.command("replace", f"n{victim}", *port)
     assert member(cluster, asked, victim)["lost"]
-    assert "is being filled" in cluster.command("dev", "start", str(victim))
-    until(lambda: not member(cluster, asked, victim)["filling"], f"n{victim} to be filled")
+    with using_keys([port for node, port in cluster.ports.items() if node != victim], rate=150) as ledger:
+        assert "is being filled" in cluster.command("dev", "start", str(victim))
+        until(lambda: not member(cluster, asked, victim)["filling"], f"n{victim} to be filled")
+    with cluster.client(victim) as client:
+        assert ledger.acknowledged() and not (ledger.errors or ledger.wrong or ledger.lost(client))
+        assert client.info("ringwise")["fill_received"] >= len(KEYS)
+    until(lambda: not total(list(cluster.ports.values()), "hints_waiting"), "the hints to be handed over")
     until(lambda: not status(cluster, asked)["attention"], "all to be well")
     for node in (1, 2, 3):
         with cluster.client(node) as client:

@@ -1,6 +1,6 @@
-"""Client processes for the checks that disturb a cluster: redis-py, unmodified, with a few threads.
+"""Clients of plain keys, with redis-py. Each has a connection, keys and a ledger of its own (harness/ledger.py).
 
-Every thread has a connection, keys and a ledger of its own (harness/ledger.py).
+A `ClientProcess` keeps them apart from the other threads of a check, which would show in their latencies.
 """
 
 from __future__ import annotations
@@ -8,21 +8,20 @@ from __future__ import annotations
 import contextlib
 import multiprocessing
 import random
-import threading
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from multiprocessing.connection import Connection
 from typing import Any, Literal
 
 from harness.clients import client_of
 from harness.ledger import UNCONNECTED, Kind, Ledger, NotingClient
+from harness.load import Load
 
 Role = Literal["plain", "rmw", "victim", "bystander", "mixed"]
 
 HEALTHY_TIMEOUT_S = 30.0
 VICTIM_TIMEOUT_S = 2.0
 PAUSE_S = 0.05  # after an error of the node that fails: a client would pause, too
-BEHIND_S_MAX = 0.5  # a thread that is further behind its rate does not catch up
 HOT_KEYS = 8
 RECENT_KEYS = 32
 APPENDS_PER_KEY = 10
@@ -33,44 +32,42 @@ VALUE_BYTES: dict[Role, int] = {"bystander": 100, "mixed": 100}  # the others wr
 _SPAWN = multiprocessing.get_context("spawn")
 
 
-class Thread(NotingClient):
+class KeyClient(NotingClient):
     """One connection and its keys."""
 
-    def __init__(self, role: Role, port: int, name: str, rate: float, count: Callable[[], None]) -> None:
+    def __init__(
+        self, role: Role, port: int, name: str, count: Callable[[], None] = lambda: None, appends: bool = False
+    ) -> None:
         self._timeout_s = VICTIM_TIMEOUT_S if role == "victim" else HEALTHY_TIMEOUT_S
         super().__init__(Ledger(), client_of(port, self._timeout_s), port)
         self.next_port = port  # another thread may change it
+        self.next_generation = 0  # and this
         self._role = role
         self._name = name
-        self._interval_s = 1 / rate
+        self._appends = appends
         self._count = count
         self._rng = random.Random(name)
         self._number = 0
         self._generation = 0
         self._recent: list[str] = []
 
-    def run(self, stop: threading.Event, generation: Callable[[], int], appends: bool) -> None:
-        """Until told to stop; keys of an earlier generation are left alone, even by reads, which would repair them."""
-        due_s = time.monotonic()
-        while not stop.is_set():
-            if generation() != self._generation:
-                self._generation = generation()
-                self._recent.clear()
-            if self.port != self.next_port:
-                self.client.close()
-                self.port = self.next_port
-                self.client = client_of(self.port, self._timeout_s)
-            if self._role == "mixed":
-                self._mixed()
-            elif self._role != "rmw":
-                self._plain()
-            elif appends:
-                self._append()
-            else:
-                self._replace()
-            due_s = max(due_s + self._interval_s, time.monotonic() - BEHIND_S_MAX)
-            time.sleep(max(0.0, due_s - time.monotonic()))
-        self.client.close()
+    def step(self) -> None:
+        """Keys of an earlier generation are left alone, even by reads, which would repair them."""
+        if self._generation != self.next_generation:
+            self._generation = self.next_generation
+            self._recent.clear()
+        if self.port != self.next_port:
+            self.client.close()
+            self.port = self.next_port
+            self.client = client_of(self.port, self._timeout_s)
+        if self._role == "mixed":
+            self._mixed()
+        elif self._role != "rmw":
+            self._plain()
+        elif self._appends:
+            self._append()
+        else:
+            self._replace()
 
     def send(self, kind: Kind, *words: str) -> tuple[Any, str]:
         reply, error = super().send(kind, *words)
@@ -137,42 +134,47 @@ class Thread(NotingClient):
             self._recent = [*self._recent[-RECENT_KEYS + 1 :], key]
 
 
+@contextlib.contextmanager
+def using_keys(ports: Sequence[int], rate: float = 200) -> Iterator[Ledger]:
+    """Meanwhile, a client in this process uses each port, at this rate. The ledger has their notes afterwards."""
+    whole, clients = Ledger(), [KeyClient("plain", port, f"client{number}") for number, port in enumerate(ports)]
+    try:
+        with Load([client.step for client in clients], rate=rate):
+            yield whole
+    finally:
+        for client in clients:
+            client.client.close()
+            whole.add(client.ledger)
+
+
 def _serve(channel: Connection, counter: Any, role: Role, name: str, ports: Sequence[int], rate: float) -> None:
     """The process: runs its threads, and answers the parent until that says stop, or is gone."""
-    stop = threading.Event()
-    generation = 0
 
     def count() -> None:
         with counter.get_lock():
             counter.value += 1
 
-    threads, clients = [], []
-    for number in range(THREADS[role]):
-        client = Thread(role, ports[number % len(ports)], f"{name}{number}", rate / THREADS[role], count)
-        clients.append(client)
-        threads.append(threading.Thread(target=client.run, args=(stop, lambda: generation, number % 2 == 0)))
-        threads[-1].start()
-    try:
-        with contextlib.suppress(EOFError):
-            while (since_s := channel.recv()) is not None:
-                if isinstance(since_s, list):
-                    for number, client in enumerate(clients):
-                        client.next_port = since_s[number % len(since_s)]
-                    continue
-                generation += 1
-                noted = [pair for client in clients for pair in list(client.ledger.keys.items())]
-                channel.send([key for key, note in noted if note.written_s >= since_s])
-    finally:
-        stop.set()
-        for thread in threads:
-            thread.join()
+    clients = [
+        KeyClient(role, ports[number % len(ports)], f"{name}{number}", count, appends=number % 2 == 0)
+        for number in range(THREADS[role])
+    ]
+    with Load([client.step for client in clients], rate=rate / len(clients)), contextlib.suppress(EOFError):
+        while (since_s := channel.recv()) is not None:
+            if isinstance(since_s, list):
+                for number, client in enumerate(clients):
+                    client.next_port = since_s[number % len(since_s)]
+                continue
+            for client in clients:
+                client.next_generation += 1
+            noted = [pair for client in clients for pair in list(client.ledger.keys.items())]
+            channel.send([key for key, note in noted if note.written_s >= since_s])
     whole = Ledger()
     for client in clients:
         whole.add(client.ledger)
     channel.send(whole)
 
 
-class Load:
+class ClientProcess:
     """A client process, seen from the one that started it. Its keys begin with `name`."""
 
     def __init__(self, role: Role, ports: Sequence[int], rate: float, name: str = "") -> None:

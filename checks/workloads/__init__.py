@@ -1,0 +1,1 @@
+"""What the clients of the checks send, and how their replies are judged. harness/load.py runs them."""
