@@ -29,6 +29,7 @@ means both ways between these nodes and all others.
 
 import re
 from dataclasses import replace
+from functools import cache
 from pathlib import Path
 from string import ascii_lowercase
 
@@ -37,6 +38,7 @@ from tests.core.rebalancing.moves import SLOT, Moves
 from tests.core.replacing import FAST, LIVE
 from tests.server.racing import Client
 
+from ringwise.core.cluster.document import Document
 from ringwise.core.cluster.document_changes import make_table
 from ringwise.core.data.merging.versions import value_of
 
@@ -84,6 +86,14 @@ def settings(words):
     return {name: int(value) for name, value in (word.split("=") for word in words)}
 
 
+@cache
+def with_first_owners(encoded, count):
+    document = Document.decode(encoded)
+    owners = list(document.owners())
+    owners[SLOT] = tuple(each.id for each in document.members[:count])
+    return structs.replace(document, table=make_table(document.members, owners, document.changed()))
+
+
 class Scene(Moves):
     """a, b and c own the key k, in the order of their ids. d, e, … are its fallback nodes, in their order."""
 
@@ -104,9 +114,7 @@ class Scene(Moves):
     def _start(self, member, document, store):
         """In the first document, the key has the same owners whatever the placement is."""
         if not self.ids:
-            owners = list(document.owners())
-            owners[SLOT] = tuple(each.id for each in document.members[: self.owner_count])
-            document = structs.replace(document, table=make_table(document.members, owners, document.changed()))
+            document = with_first_owners(document.encode(), self.owner_count)
         return super()._start(member, document, store)
 
     def command(self, name, *words):

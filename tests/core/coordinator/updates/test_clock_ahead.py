@@ -16,14 +16,18 @@ STEPS = "APPEND k x", "MULTI; SET {k}b 1; APPEND k x; EXEC"
 
 
 class Ahead(Scene):
+    ahead_ms = AHEAD_MS
+
     def begin(self, node):
-        node.begin(self.wall_ms + AHEAD_MS * (node.id == self.ids.get("c")), self.now_ms)
+        node.begin(self.wall_ms + self.ahead_ms * (node.id == self.ids.get("c")), self.now_ms)
 
     def pass_messages_of_c(self, receivers="*"):
+        """Returns whether there were any."""
         self.do_deliver(f"c>{receivers}")
-        self.deliver()
+        has_passed = self.deliver()
         self.do_hold("c>*")
         self.run()
+        return has_passed
 
 
 def values(step, fault, further_rounds):
@@ -73,33 +77,36 @@ LAYOUTS = {
     "local": ([*"xxxy"], "local_quorum", "a", "b"),
     "local five": ([*"xxxxxy"], "local_quorum", "ab", "d"),
 }
-AGREED = [form for form in FORMS if "fenced" not in form]
-CASES = [
-    *product(AGREED, ["five", "local"], ["crash"]),
-    ("record", "five", "pause"),
-    ("record", "local five", "crash"),
-    ("patch", "five", None),
-    ("large condition", "five", "pause"),
-    ("fenced", "three", "crash"),
-    ("large fenced", "three", None),
-]
+# V5: the voter takes this HSET only after c's reservation has ended. It is then concurrent with the SET, so the stamps decide.
+BY_THE_CLOCKS = list(product(["large fenced"], ["three", "local"], FAULTS))
 
 
-@pytest.mark.parametrize(("form", "layout", "fault"), CASES)
-def test_a_set_that_only_the_voters_know_of_is_not_hidden(form, layout, fault, monkeypatch):
+@pytest.mark.parametrize(("form", "layout", "fault"), list(product(FORMS, LAYOUTS, [*FAULTS, None])))
+def test_a_set_that_only_the_voters_know_of_wins_unless_a_late_write_has_a_later_stamp(
+    form, layout, fault, monkeypatch
+):
+    expected = {"a< new", "a< -WRONGTYPE"} if (form, layout, fault) in BY_THE_CLOCKS else {"a< new"}
+    assert {*values_after_a_set(form, layout, fault, monkeypatch)} - {"a< newx"} == expected
+
+
+@pytest.mark.parametrize(("form", "layout", "fault"), BY_THE_CLOCKS)
+def test_the_late_write_loses_if_the_clocks_are_close(form, layout, fault, monkeypatch):
+    monkeypatch.setattr(Ahead, "ahead_ms", TIMEOUT_MS // 5)
+    assert {*values_after_a_set(form, layout, fault, monkeypatch)} == {"a< new"}
+
+
+def values_after_a_set(form, layout, fault, monkeypatch):
     """The SET comes after each round trip of c in turn. With a fault, c never hears that its next message has met it."""
     (first, step), (datacenters, level, voters, setter) = FORMS[form], LAYOUTS[layout]
     n = len(datacenters)
     monkeypatch.setattr(Ahead, "first_buckets", (BucketRules(n=n),))
     monkeypatch.setattr(Ahead, "owner_count", n)
-    found = []
     for rounds in range(ROUNDS_MAX):
         scene = Ahead(n, replace(FAST, request_timeout_ms=TIMEOUT_MS), tuple(datacenters))
         for line in ("a>", first), ("hold", "c>*"), ("c>", f"RW.AT {level} {step}"):
             scene.command(*line)
-        for _ in range(rounds):
-            scene.pass_messages_of_c(voters if level == "quorum" else "*")
-        if scene.output:
+        passed = [scene.pass_messages_of_c(voters if level == "quorum" else "*") for _ in range(rounds)]
+        if scene.output or not all(passed):
             break
         scene.do_hold(f"{setter}>c")
         told = scene.command(f"{setter}>", f"RW.AT {level} SET k new")
@@ -109,8 +116,11 @@ def test_a_set_that_only_the_voters_know_of_is_not_hidden(form, layout, fault, m
             told += scene.command(*line)
         assert f"{setter}< OK" in told or (form != "record" and f"{setter}< -UNKNOWN" in told), told
         if f"{setter}< OK" in told:
-            found += [each[:12] for each in scene.command("a>", "RW.AT all GET k")]
-    assert set(found) - {"a< newx"} == {"a< new"}, found
+            [value] = scene.command("a>", "RW.AT all GET k")
+            if value == "a< -WRONGTYPE":  # the SET is hidden and not lost, and the HSET was not acknowledged
+                assert scene.command("a>", "RW.AT all HGETALL k") == ["a< [g, x]"]
+                assert "value, new," in scene.command("a>", "RW.AT all RW.GET k")[0] and "c< 1" not in told
+            yield value[:20]
 
 
 @pytest.mark.found_a_bug  # seed 1515013 of --datacenters
