@@ -259,7 +259,7 @@ class CopyTooLarge(OverLimit):
     def __init__(self, limit_bytes: int) -> None:
         super().__init__(
             f"the result would take more than {limit_bytes} bytes, the limit for a copy in a MULTI, a script or a memory "
-            "bucket, during an upgrade, or without enough owners; send the command by itself, or split the key"
+            "bucket, or without enough owners; send the command by itself, or split the key"
         )
 
 

@@ -108,13 +108,6 @@ class HybridClock:
         self.last += 1
         return self.last
 
-    def ballot_above(self, stamp: int, wall_ms: int) -> int:
-        """A new stamp for a ballot (R7). It is greater than `stamp`, even if that is from the future."""
-        if stamp <= self.last or not self.is_far(stamp, wall_ms):
-            return self.after(stamp)
-        self._peak = max(self._peak, stamp) + 1
-        return self._peak
-
     def rewind(self, wall_ms: int) -> None:
         """Returns to the wall clock, which was set back. Frames from before are now refused as from the future."""
         self._peak = max(self._peak, self.last)

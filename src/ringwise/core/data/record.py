@@ -65,8 +65,8 @@ EXCERPT = 6  # in frames: some members of a state (core/data/collections/collect
 SUPPLEMENT = (
     7  # what a reader lacks of a state, in pages and in the log (core/data/collections/collection_supplement.py)
 )
-REGISTER = 8  # the record of a linearizable key (core/data/merging/register.py)
-REGISTER_CHANGE = 9  # in frames and in the log: such a record, with a delta in the place of its large state
+REGISTER = 8  # that of a linearizable key up to release 0.4.0 (core/data/merging/register.py)
+REGISTER_CHANGE = 9  # in the log: such a record, with a delta in the place of its large state
 PAGED = 10  # a long string that was changed in parts (core/data/strings/large_string.py)
 PATCH = 11  # in frames and in the log: such changes (core/data/strings/patches.py)
 HEAD = 12  # only in an engine: a large collection without its stored pages (core/data/collections/head.py)

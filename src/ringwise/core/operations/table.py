@@ -161,16 +161,6 @@ class _Read(Step):
 DELETE, READ = Step("delete"), _Read(READ_LATEST)
 
 
-def outcome_of(step: Step, draft: Draft, conditions: Conditions) -> bytes | Failure | None:
-    """Runs a step. A mistake in it must not cost the other steps on the key, or the link that brought it."""
-    try:
-        return step.run(draft)
-    except Failure as failure:
-        return failure
-    except MISTAKES as error:
-        return failure_of(error, conditions)
-
-
 def failure_of(mistake: BaseException, conditions: Conditions) -> Failure:
     conditions.set(
         "step_failed",

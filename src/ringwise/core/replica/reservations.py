@@ -105,10 +105,6 @@ class Reservations(NodeProtocol):
         self._lapsing = b""  # the name whose reservation is just ending early
         self.open_groups: Container[bytes] = ()  # their names (step_acceptor.py)
 
-    def is_held(self, rkey: bytes) -> bool:
-        """Whether the key, or its group, is reserved."""
-        return bool(self._holders) and group_row(rkey) in self._holders
-
     def holder_of(self, rkey: bytes) -> NodeId:
         """Of the key, or of its group; b"" if it is free."""
         holder = self._holders.get(group_row(rkey))

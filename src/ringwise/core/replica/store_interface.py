@@ -76,7 +76,7 @@ class Store(Protocol):
 
     sync_mode: str  # "periodic", "batch" or "off" (S3)
     budget: Budget  # of all background work of the node (S5)
-    writes_pages: bool  # flushes store large collections as pages, which the release before cannot read (S10)
+    writes_pages: bool  # flushes store large collections as pages, which release 0.4.0 cannot read (S10)
 
     @property
     def waits_for_sync(self) -> bool:

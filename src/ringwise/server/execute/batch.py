@@ -5,7 +5,7 @@
 
 The commands of one group are a transaction of their own (one_step.py), which begins at the place of the first one. It ends before
 a command that also uses another group, or concerns all keys. Every other command runs as if it had been sent alone.
-If a group turns out to have linearizable keys, each of them counts as a group of its own.
+If the commands of a group cannot be one step, each key at the level `linearizable` counts as a group of its own.
 """
 
 from __future__ import annotations

@@ -93,10 +93,6 @@ class DotSource:
         self._retire(self.next_epoch)
         return self._new_actor()
 
-    def may_use(self, actor: bytes) -> bool:
-        """Whether this node may issue further dots of the actor."""
-        return actor.startswith(self.prefix) and not self._is_retired(actor)
-
     def _is_retired(self, actor: bytes) -> bool:
         epoch = _epoch_of(actor)
         return epoch >> 3 < len(self.retired) and bool(self.retired[epoch >> 3] >> (epoch & 7) & 1)

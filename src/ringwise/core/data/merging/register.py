@@ -1,4 +1,4 @@
-"""The record of a linearizable key in release 0.4.0 (V10): the state that its owner has accepted, with two ballots.
+"""The record of a linearizable key up to release 0.4.0 (V10): the state that its owner has accepted, with two ballots.
 
     checksum 8 | 08 | digest 8 | promised 18 | accepted 18 | length of the base u32 | base | state
 
@@ -26,7 +26,6 @@ from ringwise.core.data.record import (
     ACCEPTED_AT,
     BALLOT_BYTES,
     CHECKSUM_BYTES,
-    COUNT_AT,
     FORM_AT,
     PROMISED_AT,
     REGISTER_BASE_AT,
@@ -37,11 +36,8 @@ from ringwise.core.data.record import (
 NO_BALLOT = bytes(BALLOT_BYTES)  # below all ballots
 NODE_BYTES = 6
 _ORDINARY = 1 << 63
-_NO_DIGEST = bytes(8)
-# Made once, because each operation takes these parts of a record several times.
+# Made once, because each operation takes this part of a record several times.
 _FORM = slice(FORM_AT, FORM_AT + 1)
-_DIGEST = slice(COUNT_AT, PROMISED_AT)
-_BALLOTS = slice(PROMISED_AT, REGISTER_BASE_AT - 4)
 
 
 class Register(NamedTuple):
@@ -72,11 +68,6 @@ def encode(promised: bytes, accepted: bytes, state: bytes, base: bytes) -> bytes
     return b"%b\x08%b%b%b%b" % (checksum, digest, head, base, records.encoded(state))
 
 
-def ballots_in(record: bytes) -> bytes:
-    """The promised ballot, and the accepted one behind it; b"" for an ordinary record."""
-    return record[_BALLOTS] if record[_FORM] == b"\x08" else b""
-
-
 def ballot_of(stamp: int, proposer: bytes, *, fast: bool = False) -> bytes:
     """`proposer`: the node and its run."""
     return (stamp if fast else stamp | _ORDINARY).to_bytes(8, "big") + proposer
@@ -105,15 +96,6 @@ def votes_needed(ballot: bytes, owners: int) -> int:
     return owners - (majority - 1) // 2 if is_fast(ballot) else majority
 
 
-def may_begin_fast(owners: int) -> bool:
-    """Whether a fast state is certain to fail if it lacks a write that a majority has.
-
-    With five owners, two may accept it, and two others be absent from the next round, which then has to go on from it.
-    """
-    majority = owners // 2 + 1
-    return 2 * (owners - majority) < owners - (majority - 1) // 2
-
-
 def is_register(record: bytes) -> bool:
     """Whether the key is linearizable. HOT"""
     return record[_FORM] == b"\x08"
@@ -126,11 +108,6 @@ def decode(record: bytes) -> Register:
     state = records.state_in_register(record)
     base = b"" if isinstance(record, Indexed) else record[REGISTER_BASE_AT : len(record) - len(state)]
     return Register(record[PROMISED_AT:ACCEPTED_AT], record[ACCEPTED_AT : REGISTER_BASE_AT - 4], state, base)
-
-
-def digest_of(record: bytes) -> bytes:
-    """The digest of everything in a record: in that of a linearizable key, its promise is included. Eight zeros for no record."""
-    return record[_DIGEST] if record[_FORM] == b"\x08" else record[:CHECKSUM_BYTES] or _NO_DIGEST
 
 
 def has_base(record: bytes) -> bool:
@@ -167,8 +144,8 @@ def newer(local: Register, other: Register) -> Register:
     """What an owner has after a repair brought it the register of another owner, whose state was accepted later.
 
     An owner that has promised a greater ballot keeps its state: the proposer of that ballot goes on from what the owner told it.
-    A fast state need not last, and this owner may have acknowledged an ordinary write that it was not made from. So only a round
-    of all owners decides about it (`Registers.settle`).
+    A fast state need not last, and this owner may have acknowledged an ordinary write that it was not made from. So only a step
+    decides about it (`LinearizableKeys.settle`).
     """
     if other.accepted <= local.accepted or other.accepted < local.promised or is_fast(other.accepted):
         return local

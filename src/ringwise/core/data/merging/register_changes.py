@@ -1,4 +1,4 @@
-"""Changes of large linearizable collections (R7). Owners that have the same state send and log the change alone.
+"""Changes of large collections in registers, as the logs of releases up to 0.4.0 have them (R7).
 
     checksum 8 | 09 | digest 8 | promised 18 | accepted 18 | delta
 

@@ -753,20 +753,6 @@ def with_session_version(record: bytes, version: Sibling, covered: collection_ch
     return records.encode(Record(*dots.lists(), siblings, state.world, state.partial))
 
 
-def with_issued(record: bytes, before: bytes, after: bytes, is_own: Callable[[bytes], bool]) -> bytes:
-    """The record, which has also seen the dots that this node issued between `before` and `after`, so that it does not issue
-    them again (V2). The dots of sessions and of late writes stay unseen, because these writes have still to take effect."""
-    dots, known = seen_dots(record), seen_dots(before)
-    vector, cloud = seen_dots(after).lists()
-    issued = [(actor, counter) for actor, last in vector for counter in range(known.vector.get(actor, 0) + 1, last + 1)]
-    new = sorted(dot for dot in (*issued, *cloud) if is_own(dot[0]) and not (known.has(*dot) or dots.has(*dot)))
-    if (indexed := as_indexed(record)) is not None:
-        return collection_changes.after_delta(indexed, records.Delta([], [], [], new), merge_states)
-    state = records.unpack(record)
-    dots.add(new)
-    return records.encode(Record(*dots.lists(), state.siblings, state.world, state.partial))
-
-
 def last_counter(record: bytes, actor: bytes) -> int:
     """The greatest counter of an actor that the record has seen."""
     return seen_dots(record).last_counters(actor).get(actor, 0)
