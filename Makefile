@@ -30,7 +30,7 @@ help:
 	@echo "make bench    the highest rates with a p99 below 10 ms, beside Kvrocks and Redis; needs micromamba (about an hour)"
 	@echo "make sim SEEDS=200   the simulator"
 	@echo "make big      three nodes with 1 and 10 million keys, far more than their memory; needs root (hours)"
-	@echo "make cost     instructions of each operation, beside those of before (about seven minutes)"
+	@echo "make cost     instructions of each operation, beside the last release (two minutes); ROWS='SET GET' chooses"
 	@echo "make chaos    what clients see while a node fails, eight ways (about ten minutes)"
 	@echo "make grow     what clients notice while members join, leave and lose a disk (about four minutes)"
 	@echo "make hostile  what clients see while others do their worst (about fifteen minutes)"
@@ -106,7 +106,7 @@ bench: $(VENV)/.test
 
 cost: $(VENV)/.test
 	@scripts/debian-packages valgrind
-	$(BIN)/python -m bench.cost
+	$(BIN)/python -m bench.cost $(ROWS)
 
 big: $(VENV)/.test
 	$(BIN)/python -m bench.big

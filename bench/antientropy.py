@@ -14,20 +14,18 @@ import sys
 import time
 from collections.abc import Callable, Sequence
 
-from ringwise.core.cluster.document import Document, Member
-from ringwise.core.cluster.document_changes import first_document, form, join
+from ringwise.core.cluster.document import Member
 from ringwise.core.cluster.ring import slot_of
-from ringwise.core.cluster.topology import Topology
 from ringwise.core.config import NodeConfig
 from ringwise.core.data.keys import BucketIncarnation
 from ringwise.core.data.merging.dots import DotSource
-from ringwise.core.hybrid_clock import HybridClock
-from ringwise.core.node import Node
-from ringwise.core.peers.messages import Gossip, Message, NodeId, decode
+from ringwise.core.peers.messages import Gossip, decode
 from ringwise.sim.disk import TornDisk
 from ringwise.sim.engine import Medium, ModelEngine
+from ringwise.sim.link import MemoryLink
+from ringwise.sim.lockstep import LockstepCluster
+from ringwise.sim.nodes import document_of
 from ringwise.storage.store import Store, StoreConfig
-from ringwise.wire.frame import FrameReader
 
 BUCKET = BucketIncarnation(0, 1)
 TICK_MS = 10.0
@@ -43,63 +41,20 @@ class NoWorker:
         done(work())
 
 
-class ListLink:
-    """What one node sends to the other, counted save for gossip, which goes on all the time."""
-
-    def __init__(self, peer: NodeId) -> None:
-        self.peer = peer
-        self.outbox: list[bytes] = []
-        self.wire: list[bytes] = []
-        self.frames = 0
-        self.bytes = 0
-        self.reader: FrameReader[Message] = FrameReader(decode)
-
-    def flush(self) -> bool:
-        self.wire += self.outbox
-        counted = [frame for frame in self.outbox if not isinstance(decode(frame[FRAME_HEADER_BYTES:]), Gossip)]
-        self.frames += len(counted)
-        self.bytes += sum(map(len, counted))
-        self.outbox = []
-        return True
-
-    def connected(self) -> bool:
-        return True
-
-    def ready(self) -> bool:
-        return True
-
-
-class Pair:
+class Pair(LockstepCluster[Store]):
     """Two nodes that own everything, and hold the same keys but one."""
 
     def __init__(self, count: int) -> None:
-        members = [Member(f"n{i}", bytes([i]) * 6, "127.0.0.1", 9379 + i, 7379 + i, 8379 + i) for i in (1, 2)]
-        document: Document | None = join(first_document(b"c" * 16, members[0]), members[1])
-        assert document is not None
-        document = form(document)
-        assert document is not None
-        self.now_ms = 1_000.0
-        self.stores: list[Store] = []
-        self.nodes: list[Node] = []
-        config = NodeConfig(repair_interval_ms=0)
-        for member in members:
-            topology = Topology()
-            topology.install(document)
-            rng = random.Random(member.name)
-            disk = TornDisk(rng)
-            store_config = StoreConfig(sync_mode="off", memtable_bytes=1 << 40)
-            store = Store(disk, ModelEngine(Medium()), NoWorker(), store_config, lambda: self.now_ms)  # type: ignore[arg-type]
-            dots, clock = DotSource(member.id, b"inc1"), HybridClock(config.max_clock_offset_ms)
-            node = Node(member, topology, None, store, dots, clock, lambda _: None, config, rng, 1_700_000_000_000)
-            node.begin(1_700_000_000_000, self.now_ms)
+        super().__init__(document_of(2), NodeConfig(repair_interval_ms=0))
+        self._frames: list[bytes] = []
+        for store in self.stores:
             store.set_live_buckets([BUCKET.prefix], [BUCKET.prefix], [])
-            self.stores.append(store)
-            self.nodes.append(node)
-        one, two = self.nodes
-        self.links = [ListLink(two.id), ListLink(one.id), ListLink(one.id), ListLink(two.id)]
-        one.link_up(self.links[0])
-        two.link_up(self.links[2])
         self._fill(count)
+        self.pass_time(TICK_MS)  # new links compare their clocks
+
+    def new_store(self, member: Member) -> Store:
+        disk, config = TornDisk(random.Random(member.name)), StoreConfig(sync_mode="off", memtable_bytes=1 << 40)
+        return Store(disk, ModelEngine(Medium()), NoWorker(), config, lambda: self.now_ms)  # type: ignore[arg-type]
 
     def _fill(self, count: int) -> None:
         dots, value = DotSource(b"\x01" * 6, b"load"), b"x" * VALUE
@@ -112,36 +67,20 @@ class Pair:
         for store in self.stores:
             store.fold(count)
 
-    def tick(self) -> None:
-        self.now_ms += TICK_MS
-        for node in self.nodes:
-            node.begin(int(1_700_000_000_000 + self.now_ms), self.now_ms)
-            node.tick()
-            node.end_turn()
-        one, two = self.nodes
-        ask_one, answer_two, ask_two, answer_one = self.links
-        while any(link.wire for link in self.links):
-            for link, receiver, back in (
-                (ask_one, two, answer_two),
-                (answer_two, one, ask_one),
-                (ask_two, one, answer_one),
-                (answer_one, two, ask_two),
-            ):
-                frames, link.wire = link.wire, []
-                for message in link.reader.feed(b"".join(frames)) if frames else []:
-                    receiver.receive(back, message)
-            for node in self.nodes:
-                node.end_turn()
+    def carry(self, link: MemoryLink) -> None:
+        self._frames += link.wire
+        super().carry(link)
 
     def round(self) -> tuple[int, int, float]:
-        """Frames, bytes, and seconds of the processor."""
-        frames, size = sum(link.frames for link in self.links), sum(link.bytes for link in self.links)
+        """Frames, bytes, and seconds of the processor. Gossip does not count, because it goes on all the time."""
+        self._frames.clear()
         began_s = time.process_time()
         self.nodes[0].repair.begin()
         while self.nodes[0].repair.running:
-            self.tick()
+            self.pass_time(TICK_MS)
         took_s = time.process_time() - began_s
-        return sum(link.frames for link in self.links) - frames, sum(link.bytes for link in self.links) - size, took_s
+        counted = [frame for frame in self._frames if not isinstance(decode(frame[FRAME_HEADER_BYTES:]), Gossip)]
+        return len(counted), sum(map(len, counted)), took_s
 
 
 def main(arguments: Sequence[str] | None = None) -> int:

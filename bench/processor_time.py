@@ -31,7 +31,8 @@ from harness.servers import BenchmarkError, System
 from harness.trials import Parser, Trial, numbers
 
 from bench import openloop
-from bench.cost import LIMITER, PYTHON, encoded
+from bench.cost_rows import LIMITER, encoded
+from bench.pages import PYTHON
 
 CONNECTIONS = 50
 FILL_MEMBERS = 400  # in one command

@@ -2,8 +2,8 @@
 
     python -m bench.scale_cost [NODES …]
 
-The nodes run in one process without sockets (bench/cost.py), and each gets 64 requests in a turn. Either each request goes to the
-first owner of its key, as with a cluster client, or to any node. The clusters alternate, and the figures are medians.
+The nodes run in one process without sockets (cost_cluster.py), and each gets 64 requests in a turn. Either each request goes to
+the first owner of its key, as with a cluster client, or to any node. The clusters alternate, and the figures are medians.
 """
 
 from __future__ import annotations
@@ -20,12 +20,11 @@ from unittest.mock import patch
 from harness import report
 from harness.servers import BenchmarkError
 
-from bench.cost import Cluster, Machine, encoded
+from bench.cost_cluster import Cluster
+from bench.cost_rows import encoded
 from ringwise.core.cluster.ring import slot_of
 from ringwise.runtime.memory import tune_garbage_collector
-from ringwise.server.commands.table import TABLE
-from ringwise.server.connection.clients import Clients
-from ringwise.server.connection.session import Session
+from ringwise.sim.nodes import document_of
 
 SIZES = 3, 6, 12, 30
 CLIENTS, KEYS = 64, 300  # of each node
@@ -46,48 +45,25 @@ class BusyCluster(Cluster):
     """Every node has clients."""
 
     def __init__(self, directory: Path, size: int) -> None:
-        super().__init__(directory, size)
+        super().__init__(directory, document_of(size))
         self._random = random.Random(1)
-        self._sessions = {machine: self._connect(machine) for machine in self.machines}
+        self._sessions = {node: self.sessions(node, CLIENTS) for node in self.nodes}
         self._keys = [b"key:%012d" % number for number in range(KEYS * size)]
-        serving = self.machines[0].node.topology.serving
-        self._own = {
-            machine: [key for key in self._keys if serving[slot_of(key)][0] == machine.node.id]
-            for machine in self.machines
-        }
-
-    def _connect(self, machine: Machine) -> list[Session]:
-        def nothing() -> None: ...
-
-        clients, later = Clients(), machine.loop.call_soon
-        return [
-            Session(
-                machine.node,
-                TABLE,
-                self.replies.append,
-                nothing,
-                later=later,
-                pause_reading=nothing,
-                resume_reading=nothing,
-                clients=clients,
-            )
-            for _ in range(CLIENTS)
-        ]
+        serving = self.nodes[0].topology.serving
+        self._own = {node: [key for key in self._keys if serving[slot_of(key)][0] == node.id] for node in self.nodes}
 
     def microseconds(self, request: Callable[[bytes], bytes], receiver: str) -> float:
         """Of one operation, in one round of all clients."""
         requests = {
-            machine: list(map(request, self._random.sample(own if receiver == TO_OWNER else self._keys, CLIENTS)))
-            for machine, own in self._own.items()
+            node: list(map(request, self._random.sample(own if receiver == TO_OWNER else self._keys, CLIENTS)))
+            for node, own in self._own.items()
         }
         self.replies.clear()
         began = time.process_time()
-        for machine, sessions in self._sessions.items():
-            machine.turn.enter()
-            for session, data in zip(sessions, requests[machine], strict=True):
-                session.receive(data)
-        self.settle()
-        spent, count = time.process_time() - began, CLIENTS * len(self.machines)
+        for node, sessions in self._sessions.items():
+            self.send(node, sessions, requests[node])
+        self.run()
+        spent, count = time.process_time() - began, CLIENTS * len(self.nodes)
         errors = [reply for reply in self.replies if reply.startswith(b"-")]
         if errors or len(self.replies) != count:
             raise BenchmarkError(f"{len(self.replies)} replies to {count} requests, with these errors: {errors[:3]}")
