@@ -38,7 +38,7 @@ class BySlot(Generic[T]):
     """A value for each slot. It is stored once for all slots with the same route, so that a new document costs little."""
 
     def __init__(self, value: T) -> None:
-        self.replace([value], [0] * ALL_SLOTS)
+        self.replace([value], bytes(ALL_SLOTS))
 
     def replace(self, values: Sequence[T], numbers: Sequence[int]) -> None:
         """`numbers`: by slot, the index of its value."""
@@ -53,8 +53,16 @@ class BySlot(Generic[T]):
 
     def where(self, chosen: Callable[[T], bool]) -> bytes:
         """A byte for each slot: 1 if `chosen` accepts its value, else 0."""
-        accepted = list(map(chosen, self._values))
-        return bytes(map(accepted.__getitem__, self._numbers))
+        return _slot_mask(bytes(map(chosen, self._values)), self._numbers)
+
+
+def _slot_mask(accepted: bytes, numbers: Sequence[int]) -> bytes:
+    """For each slot, the byte of `accepted` that its number names."""
+    if len(set(accepted)) == 1:
+        return accepted[:1] * len(numbers)
+    if len(accepted) <= 256:  # as in all small clusters
+        return bytes(bytearray(numbers).translate(accepted.ljust(256)))
+    return bytes(map(accepted.__getitem__, numbers))
 
 
 def _standing(document: Document) -> object:
@@ -151,8 +159,7 @@ class Topology:
 
     def slots_where(self, chosen: Callable[[Replicas], bool]) -> bytes:
         """A byte for each slot: 1 if `chosen` accepts the nodes that store it, else 0."""
-        accepted = list(map(chosen, self.sets))
-        return bytes(map(accepted.__getitem__, self.owner_set))
+        return _slot_mask(bytes(map(chosen, self.sets)), self.owner_set)
 
     def current_member(self, node: NodeId) -> NodeId | None:
         """The member that has this node's place now: itself, or the node that replaced it. None if no member has.

@@ -289,7 +289,7 @@ class Bootstrap(NodeProtocol):
             if self._slots:
                 for slot in compress(range(ALL_SLOTS), map(copies.__getitem__, topology.owner_set)):
                     self._slots[topology.sets[topology.owner_set[slot]]].append(slot)
-            changed = list(topology.changed)
+            changed = list(topology.changed) if self._slots else []
             self._since = max((changed[slot] for slots in self._slots.values() for slot in slots), default=0)
         return self._slots
 

@@ -226,7 +226,7 @@ class TombstoneCollector(NodeProtocol):
         if self._slots[0] != topology.epoch:
             still = topology.slots_where(lambda replicas: not replicas.moves)
             first = topology.owners.where(lambda owners: owners[0] == me)
-            self._slots = topology.epoch, bytes(map(and_, first, still))
+            self._slots = topology.epoch, bytes(map(and_, first, still)) if 0 in still else first
         return self._slots[1]
 
     def _add_page(self, epoch: int, page: list[tuple[bytes, bytes]], looked: int, next_ms: int) -> None:
