@@ -6,6 +6,9 @@
 Survivors that do no harm stand in `checks/harmless.toml`, each with its reason; any other ends the run with 1. What was found is
 remembered in `.mutants/`, so a run goes on where it was stopped; `--again` tries the survivors once more.
 
+`--fixed` tries the 40 mutants of `checks/fixed_mutants.toml` against all the tests that it names, without the simulator, and
+remembers nothing. So two commits can be compared.
+
 Tests are imported once. Each mutant is a fork of that process in which the code of one function is replaced, so no file is ever
 changed, and most take some hundredths of a second. mutmut, the usual tool, wraps every function that it mutates, those of the hot
 path among them, leaves decorated ones alone, and does not tell what the tests found from what the simulator did.
@@ -22,9 +25,10 @@ import signal
 import sys
 import tomllib
 from collections import Counter, defaultdict
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from types import CodeType, FrameType, FunctionType
 from typing import Any, TypeAlias
 
@@ -37,6 +41,7 @@ ROOT = Path(__file__).parent.parent
 SOURCE = ROOT / "src" / "ringwise"
 MEMORY = ROOT / ".mutants"
 HARMLESS = Path(__file__).parent / "harmless.toml"
+FIXED = tomllib.loads(Path(__file__).with_name("fixed_mutants.toml").read_text())
 
 # Those that keep data.
 FILES = (
@@ -90,6 +95,7 @@ MEMORY_BYTES = 2 << 30  # beside what the process has: a mutant may collect thin
 
 FOUND, SURVIVED = 1, 0
 Function: TypeAlias = tuple[str, str]  # file, qualified name
+NamedMutant: TypeAlias = tuple[str, str, Mutant]  # file, id, mutant
 
 
 @dataclass
@@ -131,8 +137,10 @@ class Children:
 class Trials:
     """A plugin of pytest: in the place of running the tests once, it runs them against mutants."""
 
-    def __init__(self, options: argparse.Namespace) -> None:
+    def __init__(self, options: argparse.Namespace, chosen: list[NamedMutant], memory: Path) -> None:
         self.options = options
+        self.chosen = chosen
+        self.memory = memory
         self.items: dict[str, pytest.Function] = {}
         self.tests: dict[str, Test] = {}
         self.results: dict[str, dict[str, Any]] = {}
@@ -170,7 +178,7 @@ class Trials:
             code = function.__code__
             if code.co_filename.startswith(str(SOURCE)):
                 self.functions[code.co_filename, code.co_qualname, code.co_firstlineno].append(function)
-        MEMORY.mkdir(exist_ok=True)
+        self.memory.mkdir(exist_ok=True)
         self._learn()
         self._warm_up()
         gc.collect()
@@ -203,7 +211,7 @@ class Trials:
 
     def _learn(self) -> None:
         """Runs each test once that is new, or whose file has changed."""
-        notes = MEMORY / "tests.jsonl"
+        notes = self.memory / "tests.jsonl"
         digests = {path: _digest(Path(path).read_bytes()) for path in {str(item.path) for item in self.items.values()}}
         known = {(line["test"], line["file"]): line for line in read_notes(notes)}
         left = []
@@ -265,17 +273,9 @@ class Trials:
     # -- mutants
 
     def _try_all(self) -> None:
-        results = MEMORY / "results.jsonl"
+        results = self.memory / "results.jsonl"
         self.results = {line["id"]: line for line in read_notes(results)}
-        harmless = reasons()
-        chosen: list[tuple[str, str, Mutant]] = []
-        for file in self.options.files:
-            source = (SOURCE / file).read_text()
-            every = list(mutants_of(source, str(SOURCE / file)))
-            chosen += [(file, _digest(f"{file}{each.function}{each.change}".encode()), each) for each in every]
-        if self.options.sample:  # by hash, so that a larger sample has the smaller one in it, and edits change little
-            chosen.sort(key=lambda each: _digest(f"{self.options.seed} {each[1]}".encode()))
-            chosen = chosen[: self.options.sample]
+        harmless, chosen = reasons(), self.chosen
         with results.open("a") as notes:
             for number, (file, name, mutant) in enumerate(chosen):
                 line = self.results.get(name)
@@ -349,6 +349,23 @@ class Trials:
         return FOUND if history(seed).violations else SURVIVED
 
 
+def mutants_in(files: Iterable[str]) -> list[NamedMutant]:
+    return [
+        (file, _digest(f"{file}{each.function}{each.change}".encode()), each)
+        for file in files
+        for each in mutants_of((SOURCE / file).read_text(), str(SOURCE / file))
+    ]
+
+
+def fixed_sample() -> list[NamedMutant]:
+    """Ends the program if an edit has removed one of its mutants."""
+    wanted = {name: f"{name} of {file}" for file, names in FIXED["mutants"].items() for name in names}
+    found = {each[1]: each for each in mutants_in(FIXED["mutants"])}
+    if gone := [text for name, text in wanted.items() if name not in found]:
+        sys.exit(f"the code no longer has the mutants {', '.join(gone)}; replace them in checks/fixed_mutants.toml")
+    return [found[name] for name in wanted]
+
+
 def _limit_examples(test: Any) -> None:
     """Hundreds of examples of a property would take too long for each mutant."""
     import hypothesis
@@ -414,6 +431,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("files", nargs="*", default=FILES, help=f"below {SOURCE.relative_to(ROOT)}")
     parser.add_argument("--sample", type=int, default=0, help="so many of the mutants, drawn by --seed")
+    parser.add_argument("--fixed", action="store_true", help="the fixed sample, with its own files and tests")
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--histories", type=int, default=5, help="of the simulator, for what the tests do not find")
     parser.add_argument("--seconds", type=float, default=2.0, help="of processor time, for the tests of one mutant")
@@ -421,9 +439,20 @@ def main() -> int:
     parser.add_argument("--tests", nargs="*", default=TESTS)
     parser.add_argument("--verbose", action="store_true", help="name each survivor at once")
     options = parser.parse_args()
-    trials = Trials(options)
+    if options.fixed:
+        options.histories, options.seconds = 0, float("inf")
+        with TemporaryDirectory() as memory:
+            return _run_trials(Trials(options, fixed_sample(), Path(memory)), FIXED["pytest_arguments"])
+    chosen = mutants_in(options.files)
+    if options.sample:  # by hash, so that a larger sample has the smaller one in it, and edits change little
+        chosen.sort(key=lambda each: _digest(f"{options.seed} {each[1]}".encode()))
+        del chosen[options.sample :]
+    return _run_trials(Trials(options, chosen, MEMORY), options.tests)
+
+
+def _run_trials(trials: Trials, tests: Sequence[str]) -> int:
     quiet = ["-q", "-s", "-p", "no:cacheprovider", "--timeout=0", "-o", "faulthandler_timeout=0", "--no-summary"]
-    code = pytest.main([*quiet, *options.tests], plugins=[trials])
+    code = pytest.main([*quiet, *tests], plugins=[trials])
     return int(code) if code not in (0, 5) else trials.exit
 
 

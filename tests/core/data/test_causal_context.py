@@ -7,7 +7,7 @@ from itertools import product
 import pytest
 from tests.core.data.plain_dots import compact
 
-from ringwise.core.data.causal_context import Context, DotSet, Progress
+from ringwise.core.data.causal_context import TOKEN_BYTES_MAX, Context, DotSet, Progress
 from ringwise.core.errors import BadContext
 
 A, B = b"A" * 16, b"B" * 16
@@ -68,3 +68,19 @@ def test_dots_beyond_a_gap_count_for_their_actor() -> None:
     seen = DotSet(Context([(A, 1)], [(A, 4), (A, 6), (B, 2)]))
     assert seen.last_counters(b"A") == {A: 6} and seen.last_counters(b"B") == {B: 2} and seen.last_counters(b"C") == {}
     assert seen.has_actor(A) and seen.has_actor(B) and not seen.has_actor(b"C" * 16)
+
+
+def test_a_token_has_a_limit():
+    with pytest.raises(BadContext, match="the limit is"):
+        Context.parse(b"A" * (TOKEN_BYTES_MAX + 1))
+
+
+def test_all_dots_behind_a_filled_gap_move_into_the_vector():
+    dots = DotSet(Progress({}, frozenset((A, counter) for counter in range(2, 50))))
+    dots.update(DotSet(Progress({A: 1})))
+    assert (dots.vector, dots.cloud) == ({A: 49}, set())
+
+
+def test_a_join_lacks_only_what_both_sides_lack():
+    one, other = (Progress({A: 3}, missing=frozenset({(A, own), (A, 3)})) for own in (1, 2))
+    assert one.missing_in_join(other) == {(A, 3)}
