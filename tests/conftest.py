@@ -6,7 +6,6 @@ import gc
 import os
 import sys
 import tomllib
-from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -30,7 +29,6 @@ settings.register_profile("long", deadline=None, max_examples=200, derandomize=F
 settings.load_profile("short")
 
 EXAMPLES_MAX, HISTORIES_MAX = 50, 15  # in `make test`
-LONG = tomllib.loads(Path(__file__).with_name("long.toml").read_text())
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -50,42 +48,49 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Without --long, tests that are marked as long are left out. The whole suite also leaves out those of long.toml."""
+    """Without --long, tests that are marked as long are left out. The whole suite also leaves out the listed ones."""
     if config.getoption("--long"):
         return
-    listed = {} if config.getoption("file_or_dir") else LONG
-    cases: Counter[tuple[str, str]] = Counter()
-    kept, left_out = [], []
-    for item in items:
-        file, _, name = function_of(item).partition("::")
-        cases[file, name] += 1
-        is_listed = name in listed.get(file, ()) and cases[file, name] > listed[file][name]
-        (left_out if is_listed or item.get_closest_marker("long") else kept).append(item)
-    if config.getoption("--left-out"):
-        commit = config.getoption("--rotation")
-        due = due_in_ci(kept, left_out, int(commit[:7], 16)) if commit else set(left_out)
-        kept, left_out = [item for item in items if item in due], [item for item in items if item not in due]
-    config.hook.pytest_deselected(items=left_out)
-    items[:] = kept
-    if listed:
-        for item in kept:
+    is_whole_suite = not config.getoption("file_or_dir")
+    long = {item for item in items if item.get_closest_marker("long")}
+    slow = set()
+    if is_whole_suite:
+        long |= listed_in("long.toml", items)
+        slow = listed_in("slow.toml", [item for item in items if item not in long])
+    if not config.getoption("--left-out"):
+        chosen = set(items) - slow - long
+    elif commit := config.getoption("--rotation"):
+        chosen = slow | due_in_ci(items, long, int(commit[:7], 16))
+    else:
+        chosen = slow | long
+    config.hook.pytest_deselected(items=[item for item in items if item not in chosen])
+    items[:] = [item for item in items if item in chosen]
+    if is_whole_suite:
+        for item in items:
             limit_examples(item)
 
 
-def due_in_ci(quick: list[pytest.Item], long: list[pytest.Item], rotation: int) -> set[pytest.Item]:
+def listed_in(list_name: str, items: list[pytest.Item]) -> set[pytest.Item]:
+    """The cases that this list takes out of `make test`."""
+    files = tomllib.loads(Path(__file__).with_name(list_name).read_text())
+    kept = {f"{file}::{name}": count for file, names in files.items() for name, count in names.items()}
+    return {item for name, cases in by_function(items).items() if name in kept for item in cases[kept[name] :]}
+
+
+def due_in_ci(items: list[pytest.Item], long: set[pytest.Item], rotation: int) -> set[pytest.Item]:
     """Tests of real processes and seeds that found a bug always run. The other long ones take turns."""
     due = {item for item in long if any(map(item.get_closest_marker, ("cluster", "found_a_bug", "alone")))}
-    with_quick_case = set(map(function_of, quick))
-    by_function: dict[str, list[pytest.Item]] = {}
-    for item in long:
-        by_function.setdefault(function_of(item), []).append(item)
-    for function, cases in by_function.items():
-        due.update(due_cases(function, cases, function in with_quick_case, rotation))
+    for function, cases in by_function(items).items():
+        long_cases = [item for item in cases if item in long]
+        due.update(due_cases(function, long_cases, len(long_cases) < len(cases), rotation))
     return due
 
 
-def function_of(item: pytest.Item) -> str:
-    return item.nodeid.partition("[")[0]
+def by_function(items: list[pytest.Item]) -> dict[str, list[pytest.Item]]:
+    cases: dict[str, list[pytest.Item]] = {}
+    for item in items:
+        cases.setdefault(item.nodeid.partition("[")[0], []).append(item)
+    return cases
 
 
 def limit_examples(item: pytest.Function) -> None:

@@ -15,21 +15,20 @@ LONG = tomllib.loads(Path(__file__).with_name("long.toml").read_text())
 ROOT = Path(__file__).parent.parent
 
 
-def test_long_toml_names_only_tests_that_are_there():
+@pytest.mark.parametrize("list_name", ["slow.toml", "long.toml"])
+def test_a_list_names_only_tests_that_are_there(list_name):
     """A slow test that is renamed does not slip back into `make test`."""
-    missing = [
-        f"{file}::{name}" for file in LONG for name in LONG[file] if f"def {name}(" not in (ROOT / file).read_text()
-    ]
-    assert not missing
+    for file, names in tomllib.loads((ROOT / "tests" / list_name).read_text()).items():
+        assert not names.keys() - re.findall(r"^def (\w+)", (ROOT / file).read_text(), re.MULTILINE), file
 
 
-@pytest.mark.parametrize("has_quick_case", [False, True])
+@pytest.mark.parametrize("has_other_cases", [False, True])
 @pytest.mark.parametrize("count", [1, 3, SHARES, 54])
-def test_every_long_case_gets_its_turn_and_every_function_runs_each_time(count, has_quick_case):
+def test_every_long_case_gets_its_turn_and_every_function_runs_each_time(count, has_other_cases):
     for first in range(20):
-        runs = [due_cases("test_it", range(count), has_quick_case, first + turn) for turn in range(SHARES)]
+        runs = [due_cases("test_it", range(count), has_other_cases, first + turn) for turn in range(SHARES)]
         assert set().union(*runs) == set(range(count))
-        assert has_quick_case or all(runs)
+        assert has_other_cases or all(runs)
         assert max(map(len, runs)) == ceil(count / SHARES)
 
 
@@ -52,5 +51,7 @@ def test_ci_runs_every_test_function_and_each_test_of_real_processes_once():
     assert len(in_ci) == len(set(in_ci))
     assert not functions(collect("--long")) - functions(in_ci)
     assert not set(collect("--long", "-m", "cluster or found_a_bug")) - set(in_ci)
+    listed_as_long = {f"{file}::{name}" for file in LONG for name in LONG[file]}
+    assert functions(set(collect("--long", "-m", "not long")) - set(in_ci)) <= listed_as_long
     for name in ("first-hour.md", "recipes.md", "test_failover.py", "test_seeds_that_found_a_bug"):
         assert any(name in test for test in in_ci), name
