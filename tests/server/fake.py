@@ -505,12 +505,14 @@ class Connection:
 
     def settle(self) -> bytes:
         self.node.end_turn()
+        pieces = []  # of a long reply, which would be copied again in each turn
         while self._later:
+            pieces.append(self.take())
             later, self._later = self._later, []
             for callback in later:
                 callback()
             self.node.end_turn()
-        return self.take()
+        return b"".join([*pieces, self.take()])
 
     def finish(self) -> bytes:
         """Answers all that waits, and what is begun thereupon; bytes out."""

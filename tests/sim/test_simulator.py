@@ -97,12 +97,14 @@ def test_a_seed_is_the_same_history_under_any_hash_seed(history: str) -> None:
 
 
 @pytest.mark.long
+@small_ring()
 def test_other_seeds_are_other_histories() -> None:
     small = Scenario(faults=("break",))
     assert run(1, small).digest != run(2, small).digest
 
 
 @pytest.mark.long
+@small_ring()
 def test_a_failing_history_shows_what_happened_and_how_to_repeat_it(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -118,6 +120,7 @@ def test_a_failing_history_shows_what_happened_and_how_to_repeat_it(
     assert f"python -m ringwise.sim --seed {seed} --trace" in output
 
 
+@small_ring()
 def test_the_command_prints_every_event_on_request(capsys: pytest.CaptureFixture[str]) -> None:
     assert command.main(["--seed", "5", "--trace", "--key", "k3"]) == 0
     output = capsys.readouterr().out

@@ -6,7 +6,7 @@ from tests.storage.fakes import BUCKET, StoreMachine, chunk
 from xxhash import xxh3_64_digest
 
 from ringwise.core.cluster.ring import ALL_SLOTS, slot_of, slot_of_row
-from ringwise.core.data.keys import BucketIncarnation, split_storage_key
+from ringwise.core.data.keys import BucketIncarnation, split_storage_key, storage_key
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.data.merging.lifetime import lifetime
@@ -106,12 +106,16 @@ class Machine(StoreMachine):
         return {rkey: value for rkey, value in self.all_records().items() if rkey[:6] in self.live}
 
     def record_of(self, rkey: bytes) -> bytes:
-        return self.all_records().get(rkey, b"")
+        slot = slot_of_row(rkey)
+        for layer in self.store.layers():
+            if rkey in layer[slot]:
+                return layer[slot][rkey]
+        return self.medium.records.get(storage_key(slot, rkey), b"")
 
     def all_records(self) -> dict[bytes, bytes]:
         records = {split_storage_key(key)[1]: value for key, value in self.medium.records.items()}
         for layer in reversed(self.store.layers()):
-            for table in layer:
+            for table in filter(None, layer):
                 records.update(table)
         return records
 

@@ -20,7 +20,7 @@ from ringwise.core.cluster.document_changes import (
 from ringwise.core.cluster.formats import FORMAT
 from ringwise.core.cluster.ring import SLOTS
 from ringwise.core.cluster.slot_moves import declare_lost
-from ringwise.core.cluster.topology import Topology
+from ringwise.core.cluster.topology import BySlot, Topology
 
 
 def test_the_founder_owns_everything_and_is_its_own_voter() -> None:
@@ -359,3 +359,11 @@ def test_the_only_copy_cannot_be_filled_from_anywhere() -> None:
     document = form(joined(document, member(2))) or document
     document = declare_lost(document, "n2") or document
     assert joined(document, newcomer(member(2))).bootstrapping == []
+
+
+@pytest.mark.parametrize("routes", [1, 2, 256, 257])
+@pytest.mark.parametrize("chosen", [lambda _: True, lambda _: False, lambda value: value % 3 == 0])
+def test_a_mask_has_a_byte_for_each_slot(routes, chosen):
+    values = BySlot(0)
+    values.replace(range(routes), [slot % routes for slot in range(1_000)])
+    assert values.where(chosen) == bytes(map(chosen, values))

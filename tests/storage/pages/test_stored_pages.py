@@ -20,6 +20,7 @@ from ringwise.core.data.types.or_list import elements
 from ringwise.core.data.types.or_map import score_bytes
 from ringwise.core.data.types.sorted_ranges import SCORE, Range, rank_of, ranked
 from ringwise.core.operations import expiry, lists, maps, strings
+from ringwise.sim.small_ring import small_ring
 from ringwise.sim.small_trees import small_trees
 from ringwise.storage.errors import FlushFailed
 from ringwise.storage.integrity.verification import Verification
@@ -27,9 +28,10 @@ from ringwise.storage.integrity.verification import Verification
 
 @pytest.fixture
 def paged(request, tmp_path):
-    store = PagedStore(getattr(request, "param", "model"), tmp_path)
-    yield store
-    store.engine.close()
+    with small_ring():  # the store has one key, and each flush visits all slots
+        store = PagedStore(getattr(request, "param", "model"), tmp_path)
+        yield store
+        store.engine.close()
 
 
 def fill(paged, members=3_000):
