@@ -118,6 +118,8 @@ CASES = {
     "rw.cas": [(TEXT, "RW.CAS $k $version $i")],
     "rw.del": [(NUMBER, "RW.DEL $k", "INCR $k")],
     "rw.incr": [(NUMBER, "RW.INCR $k 1 SESSION s$i SEQ 1"), (NUMBER, "RW.INCR $k 1 SESSION s SEQ 1")],
+    "rw.load": [(TEXT, "RW.LOAD $k $context list 0 $i")],
+    "rw.place": [(f"{TEXT}; SADD $a m", "RW.PLACE $a $k $context 0")],
     "rw.pfload": [(ABSENT, f"RW.PFLOAD $k {DENSE}", *["PFADD $k e$j"] * 4)],
     "rw.put": [(TEXT, "RW.PUT $k $i CONTEXT $context IFCURRENT")],
     "rw.xload": [(STREAM, f"RW.XLOAD $k {quote(Head(make_id(50, 0)).value())}", *["XADD $k 50-* f v"] * 4)],

@@ -21,16 +21,21 @@ from ringwise.admin.transfer.entry import COLLECTIONS, Collector, Entry, Version
 from ringwise.admin.transfer.fingerprint import wall_ms
 from ringwise.admin.transfer.importer import Importer
 from ringwise.admin.transfer.journal import Journal
+from ringwise.admin.transfer.members import MemberTable
+from ringwise.admin.transfer.replacement import is_temporary
 from ringwise.cli.export_import import KEYS_DIFFER, LISTED_MAX, NEEDS_ATTENTION, key_progress, warn
 from ringwise.cli.import_report import print_findings
 from ringwise.cli.jobs import progress
 from ringwise.cli.output import counted, print_json
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.bucket_rules import find
+from ringwise.core.data.causal_context import Context
 from ringwise.core.data.collections.indexed_collection import indexed_if_large
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import key_of
 from ringwise.core.data.merging.register import decode
+from ringwise.core.data.merging.versions import seen_dots
+from ringwise.core.data.types.counter import is_session
 from ringwise.server.commands.buckets import described
 from ringwise.server.commands.dump import dumped
 from ringwise.storage.backups.backup import Backup
@@ -46,9 +51,9 @@ def restore_bucket(backup: Backup, source: str, target: str, replace: bool, node
     cluster, rules = Cluster(node, "strong", warn), rules_in(described(saved))
     quota_mb = rules.pop("quota_mb", 0)  # the saved keys may be beyond it
     try:
-        with closing(json_lines.FileSource()) as lines, closing(Journal()) as journal:
+        with closing(_SavedBucket()) as lines, closing(Journal()) as journal:
             with progress("reading") as show:
-                lines.load(_lines(backup, Bucket(saved), target, show))
+                lines.load(lines.lines_in(backup, Bucket(saved), target, show))
             node.call("RW.RESTORE", "BUCKET", backup.name, source, target, timeout_s=DECISION_TIMEOUT_S)
             is_new = target not in cluster.buckets()
             if cluster.ensure_bucket(target, rules):
@@ -67,12 +72,31 @@ def restore_bucket(backup: Backup, source: str, target: str, replace: bool, node
     return KEYS_DIFFER if run.differing.count else NEEDS_ATTENTION if run.left_out.count else 0
 
 
-def _lines(backup: Backup, bucket: Bucket, target: str, show: Callable[[int], None]) -> Iterator[bytes]:
-    yield json_lines.bucket_line(target, {})
-    for slot, rkey, record in backup.records():
-        show(slot)
-        if rkey.startswith(bucket.prefix) and (entry := _entry(bucket, key_of(rkey), record)).versions:
-            yield from json_lines.key_lines(target, entry)
+class _SavedBucket(json_lines.FileSource):
+    """The lines of a bucket, and the sessions of its counters, which no export has."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._sessions = MemberTable()  # by key
+
+    def lines_in(self, backup: Backup, bucket: Bucket, target: str, show: Callable[[int], None]) -> Iterator[bytes]:
+        yield json_lines.bucket_line(target, {})
+        for slot, rkey, record in backup.records():
+            show(slot)
+            if not rkey.startswith(bucket.prefix) or is_temporary(key := key_of(rkey)):
+                continue
+            if (entry := _entry(bucket, key, record)).versions:
+                yield from json_lines.key_lines(target, entry)
+                if entry.sessions:
+                    self._sessions.update({key: entry.sessions})
+
+    def read(self, bucket: str, keys: list[bytes]) -> Iterator[Entry]:
+        return (entry._replace(sessions=self._sessions.get(entry.key, b"")) for entry in super().read(bucket, keys))
+
+
+def _sessions_in(state: bytes) -> bytes:
+    vector, cloud = ([dot for dot in dots if is_session(dot[0])] for dots in seen_dots(state).lists())
+    return Context(vector, cloud).token() if vector or cloud else b""
 
 
 def _entry(bucket: Bucket, key: bytes, record: bytes) -> Entry:
@@ -93,7 +117,7 @@ def _entry(bucket: Bucket, key: bytes, record: bytes) -> Entry:
             ((_, value, _, _, _, cursor, expiries_ms),) = versions_at(cursor)
             found.add(value, expiries_ms)
         versions.append(found.version(expiry_ms))
-    return Entry(key, [each for each in versions if each is not None])
+    return Entry(key, [each for each in versions if each is not None], sessions=_sessions_in(state))
 
 
 def _report(backup: Backup, bucket: str, run: Importer, as_json: bool) -> None:

@@ -2,15 +2,20 @@
 
 from __future__ import annotations
 
+import re
 import time
-from collections import defaultdict
-from collections.abc import Callable, Iterator, Mapping
-from typing import Any, TypeAlias
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import suppress
+from functools import cached_property
+from itertools import chain, islice
+from typing import Any
 
 from ringwise.admin.bucket_defaults import UNCHANGED
 from ringwise.admin.node_client import DECISION_TIMEOUT_S, Credentials, NodeClient, NodeError
+from ringwise.admin.transfer import replacement
 from ringwise.admin.transfer.entry import (
     COLLECTIONS,
+    OVERTAKEN,
     PAGE_KEYS,
     Collector,
     Entry,
@@ -20,21 +25,34 @@ from ringwise.admin.transfer.entry import (
     Version,
     Words,
 )
-from ringwise.admin.transfer.members import PAGE_MEMBERS, Members, by_hash, fits_one_record, in_order, in_pages
+from ringwise.admin.transfer.members import PAGE_MEMBERS, fits_one_record
+from ringwise.admin.transfer.replacement import TEMPORARY, Plan, is_temporary, stem_of, temporary_name
 from ringwise.client import Client, commands
-from ringwise.client.errors import InvalidRequest, NoSuchBucket, NotAuthenticated, QuorumNotReached, RingwiseError
-from ringwise.client.pipeline import BATCH_BYTES, batches
+from ringwise.client.errors import (
+    ContextOvertaken,
+    InvalidRequest,
+    NoSuchBucket,
+    NotAuthenticated,
+    QuorumNotReached,
+    QuotaReached,
+    RingwiseError,
+)
+from ringwise.client.pipeline import batches
 from ringwise.core.cluster.bucket_rules import copies_decided_by
-from ringwise.core.data.types.stream_rows import GROUPS
 from ringwise.core.errors import RECOVER
 
 PATIENCE_S = 60.0  # for a cluster that is overloaded or has lost its quorum: enough for the restart of a node
 PAUSE_S = 0.5
+RECOUNT_S = 3.0  # until a quota no longer counts a temporary key that is gone
+COPIED_BYTES_PER_S = 50_000  # at least, by a busy node
 READ_AT_ONCE: dict[str, Words] = {"list": (b"0", b"-1"), "stream": ()}  # with these arguments
-Step: TypeAlias = Words | list[Words]  # the commands of a list may be applied in any order
 ONE_COPY = ("one", "local_one")  # levels
 NEEDS_MAJORITY = f"a linearizable key, such as one made by SET NX, needs a majority of its owners: {RECOVER}"
 EXPORT_ONE = "'ringwise export --level one' saves what the members that are up have"
+NOT_UPGRADED = (
+    "until all members are upgraded, siblings arrive one by one, and a concurrent write may be overwritten"
+)
+_LACKS_COMMAND = re.compile(r"unknown command|RW\.\w+ needs all members").search
 
 
 class Cluster:
@@ -60,7 +78,15 @@ class Cluster:
             raise TransferError(f"there is no bucket {bucket!r}; `ringwise bucket list` shows all")
         takes_copies = exports and self._level.lower() in ONE_COPY
         credentials = self._node.credentials
-        return BucketClient(self._addresses, credentials, self._buckets[bucket], self._level, self._warn, takes_copies)
+        return BucketClient(
+            self._addresses,
+            credentials,
+            self._buckets[bucket],
+            self._level,
+            self._warn,
+            takes_copies,
+            self.limits.key_bytes,
+        )
 
     def ensure_bucket(self, bucket: str, rules: Rules) -> Rules:
         """Creates a bucket, or gives an unused numbered one these rules. Returns the rules that the bucket lacks then."""
@@ -105,6 +131,7 @@ class BucketClient(Client):
         level: str,
         warn: Callable[[str], None],
         takes_copies: bool,
+        key_bytes_max: int,
     ) -> None:
         super().__init__(
             addresses,
@@ -122,12 +149,18 @@ class BucketClient(Client):
         self._has_ttl = bool(description["ttl"])
         self._warn = warn
         self._takes_copies = takes_copies
+        self._key_bytes_max = key_bytes_max
+        self._can_load = True  # release 0.5.0 cannot (T6)
+        self._room_due_s = 0.0  # until then, the bucket may be full only because of temporary keys
 
     def pages(self) -> Iterator[list[bytes]]:
-        """All keys that exist throughout the iteration, each once."""
+        """All keys that exist throughout the iteration, each once. Temporary ones are left out."""
+        return ([key for key in keys if not is_temporary(key)] for keys in self._scan())
+
+    def _scan(self, *options: bytes) -> Iterator[list[bytes]]:
         cursor = b""
         while cursor != b"0":
-            cursor, keys = self._checked(*self._ask([(b"SCAN", cursor or b"0", b"COUNT", b"%d" % PAGE_KEYS)]))
+            cursor, keys = self._checked(*self._ask([(b"SCAN", cursor or b"0", b"COUNT", b"%d" % PAGE_KEYS, *options)]))
             yield keys
 
     def read(self, keys: list[bytes]) -> Iterator[Entry]:
@@ -204,67 +237,98 @@ class BucketClient(Client):
             found.add(page)
         return found
 
-    def write(self, changes: list[tuple[Entry, Entry]]) -> dict[bytes, str]:
-        """Turns the first entry of each pair, which `read` has returned, into the second one.
+    def write(self, changes: list[tuple[Entry, Entry]], *, overwrites: bool) -> dict[bytes, str]:
+        """As `Target.write`."""
+        temporaries = {
+            new.key: temporary_name(new.key, self._key_bytes_max) for _, new in changes if self._needs_temporary(new)
+        }
+        self._delete_leftovers(temporaries.values())
+        plans = {new.key: self._plan(old, new, temporaries.get(new.key, b""), overwrites) for old, new in changes}
+        copied_bytes = sum(new.memory_bytes() for _, new in changes if new.key in temporaries)
+        errors = self._follow(plans, copied_bytes / COPIED_BYTES_PER_S)
+        self._delete([temporaries[key] for key in errors if key in temporaries])
+        if temporaries.keys() - errors.keys():
+            self._room_due_s = time.monotonic() + RECOUNT_S
+        failed = [(old, new) for old, new in changes if new.key in errors]
+        if self._can_load and any(_LACKS_COMMAND(str(error)) for error in errors.values()):
+            self._can_load = False
+            self._warn(f"bucket {self.label}: {NOT_UPGRADED}")
+            return self.write(failed, overwrites=overwrites)
+        # A command may have been refused only when it was repeated.
+        return {
+            new.key: _reason(errors[new.key])
+            for (_, new), present in zip(failed, self.read([new.key for _, new in failed]), strict=True)
+            if not present.fingerprint().matches(new.fingerprint())
+        }
 
-        Returns the keys that the cluster has refused, with its reasons. These keys are deleted, so that no half of a value stays.
-        """
-        plans = {new.key: self._commands(old, new) for old, new in changes}
-        refusals: dict[bytes, str] = {}
-        # One step for each key at a time, so that a command that is sent again cannot overtake the next one.
-        while steps := {key: step for key, plan in plans.items() if (step := next(plan, None))}:
-            sent = [
-                (key, words) for key, step in steps.items() for words in (step if isinstance(step, list) else [step])
-            ]
-            for (key, _), reply in zip(sent, self._ask([words for _, words in sent]), strict=True):
-                if isinstance(reply, InvalidRequest):
-                    refusals[key] = str(reply).removeprefix("ERR ")
-                    plans.pop(key, None)
-        for reply in self._ask([(b"DEL", key) for key in refusals]):
-            self._checked(reply)
-        return refusals
+    def _needs_temporary(self, new: Entry) -> bool:
+        if not new.versions or new.versions[0].type == "string":
+            return False
+        return not (self._can_load and replacement.fits_one_command(new.versions[0]))
 
-    def _commands(self, old: Entry, new: Entry) -> Iterator[Step]:
-        key = new.key
-        delete = (b"RW.DEL", key, b"CONTEXT", old.context)
+    def _plan(self, old: Entry, new: Entry, temporary: bytes, overwrites: bool) -> Plan:
         if not new.versions:
-            yield delete
-            return
-        visible = new.versions[0]
-        if visible.type == "string":
-            for version in reversed(new.versions):  # writes with the same context become siblings
-                assert isinstance(version.value, bytes)
-                labels = (b"TYPE", version.content_type.encode(), b"FLAGS", b"%d" % version.flags)
-                expiry = (b"PXAT", b"%d" % version.expiry_ms) if version.expiry_ms else ()
-                yield (b"RW.PUT", key, version.value, b"CONTEXT", old.context, *labels, *expiry)
-        else:
-            members = _reusable_members(old, visible.type)
-            if old.versions and not members:
-                yield delete
-            if isinstance(visible.value, bytes):
-                yield (b"RW.PFLOAD", key, visible.value)
-            elif visible.type == "list":
-                yield from _element_commands(key, visible.value)
-            elif visible.type == "stream":
-                yield from _in_parts((COLLECTIONS["stream"].add, key), _stream_rows(visible.value))
-            else:
-                expiring = old.versions[0].field_expiries if members else {}
-                yield from _member_commands(key, visible.type, members, visible.value, expiring)
-                yield from _expiry_commands(key, visible.field_expiries)
-            if visible.expiry_ms:
-                yield (b"PEXPIREAT", key, b"%d" % visible.expiry_ms)
-        if self._has_ttl and not visible.expiry_ms:
-            yield (b"PERSIST", key)
+            return replacement.deletion(old)
+        if not self._can_load:
+            return replacement.for_release_0_5(old, new, temporary, self._has_ttl)
+        expected = b"" if overwrites else old.context
+        return replacement.by_temporary(new, expected, temporary) if temporary else replacement.at_once(new, expected)
 
-    def _ask(self, requests: list[Words], *, waits_for_quorum: bool = True) -> list[Any]:
-        """The reply to each request, or its InvalidRequest. No harm stays if a request here is applied twice."""
+    def _follow(self, plans: dict[bytes, Plan], copy_s: float) -> dict[bytes, RingwiseError]:
+        """Returns the errors that have ended plans. `copy_s`: how long nodes may need to copy the temporary keys."""
+        errors: dict[bytes, RingwiseError] = {}
+        # One step for each key at a time, so that a command that is sent again cannot overtake the next one.
+        steps = {key: next(plan) for key, plan in plans.items()}
+        while steps:
+            requests = list(chain.from_iterable(steps.values()))
+            is_long = any(words[0] in (b"RW.PLACE", b"RENAME") for words in requests)
+            replies, sent, steps = iter(self._ask(requests, extra_s=copy_s if is_long else 0.0)), steps, {}
+            for key, step in sent.items():
+                own = list(islice(replies, len(step)))
+                if refusals := [reply for reply in own if isinstance(reply, RingwiseError)]:
+                    errors[key] = refusals[0]
+                    continue
+                try:
+                    with suppress(StopIteration):
+                        steps[key] = plans[key].send(own)
+                except InvalidRequest as error:
+                    errors[key] = error
+        return errors
+
+    @cached_property
+    def _leftovers(self) -> list[bytes]:
+        """The temporary keys of other runs, which may have been interrupted."""
+        return list(filter(is_temporary, chain.from_iterable(self._scan(b"MATCH", b"*%b*" % TEMPORARY))))
+
+    def _delete_leftovers(self, temporaries: Iterable[bytes]) -> None:
+        """Those of the same keys, since a quota may have no room for both."""
+        if stems := set(map(stem_of, temporaries)):
+            self._delete([key for key in self._leftovers if stem_of(key) in stems])
+
+    def _delete(self, keys: list[bytes]) -> None:
+        for reply in self._ask([(b"DEL", key) for key in keys]):
+            if self._checked(reply):
+                self._room_due_s = time.monotonic() + RECOUNT_S
+
+    def _level_of(self, words: Words) -> str | None:
+        """A temporary key is copied as it is read, so that read must see all its writes."""
+        if self._level is None or self._level.lower() in ("all", "linearizable") or not is_temporary(words[1]):
+            return self._level
+        return "local_strong" if self._level.lower().startswith("local") else "strong"
+
+    def _ask(self, requests: list[Words], *, waits_for_quorum: bool = True, extra_s: float = 0.0) -> list[Any]:
+        """The reply to each request, or its refusal. No harm stays if a request here is applied twice.
+
+        `extra_s`: for requests that take long.
+        """
         prepared = [
-            commands.request(words, self._level, True, lambda reply: reply, idempotent=True) for words in requests
+            commands.request(words, self._level_of(words), True, lambda reply: reply, idempotent=True)
+            for words in requests
         ]
         replies: list[Any] = []
         for batch in batches(prepared):
             deadline = time.monotonic() + PATIENCE_S
-            outcomes = self._run(batch, self._deadline(None)).outcomes
+            outcomes = self._run(batch, self._deadline(None) + extra_s).outcomes
             has_warned = False
             while failed := [
                 at for at, outcome in enumerate(outcomes) if self._is_transient(outcome, waits_for_quorum)
@@ -272,11 +336,11 @@ class BucketClient(Client):
                 error = outcomes[failed[0]]
                 if time.monotonic() > deadline:
                     raise TransferError(f"bucket {self.label}: {_cause(error)}; {self._advice(error)}")
-                if not has_warned:
+                if not has_warned and not isinstance(error, QuotaReached):
                     has_warned = True
                     self._warn(f"bucket {self.label}: {_cause(error)}; trying again for up to {PATIENCE_S:.0f} s")
                 time.sleep(PAUSE_S)
-                again = self._run([batch[at] for at in failed], self._deadline(None)).outcomes
+                again = self._run([batch[at] for at in failed], self._deadline(None) + extra_s).outcomes
                 for at, outcome in zip(failed, again, strict=True):
                     outcomes[at] = outcome
             replies += outcomes
@@ -297,7 +361,9 @@ class BucketClient(Client):
             self._checked(outcome)
         if isinstance(outcome, QuorumNotReached):
             return waits_for_quorum
-        return isinstance(outcome, RingwiseError) and not isinstance(outcome, InvalidRequest)
+        if isinstance(outcome, QuotaReached):
+            return time.monotonic() < self._room_due_s
+        return isinstance(outcome, RingwiseError) and not isinstance(outcome, InvalidRequest | ContextOvertaken)
 
     def _checked(self, reply: Any) -> Any:
         if isinstance(reply, RingwiseError):
@@ -310,56 +376,8 @@ def _cause(error: object) -> str:
     return str(error).partition("; try again")[0]
 
 
-def _reusable_members(old: Entry, kind: str) -> Members:
-    """The members that need not be written again. A collection with an expiry has none: it could expire during the write."""
-    match old.versions:
-        case [Version(type=old_kind, value=members, expiry_ms=0)] if old_kind == kind not in READ_AT_ONCE:
-            return {} if isinstance(members, bytes) else members
-    return {}
-
-
-def _member_commands(key: bytes, kind: str, old: Members, new: Members, expiring: Members) -> Iterator[Words]:
-    """The `expiring` ones of the old fields are written again, which clears their expiry."""
-    yield from _in_parts((COLLECTIONS[kind].remove, key), ((name,) for name in old if name not in new))
-    added = (
-        (name,) if kind == "set" else (name, value) if kind == "hash" else (value, name)
-        for name, value in by_hash(new)
-        if old.get(name) != value or name in expiring
-    )
-    yield from _in_parts((COLLECTIONS[kind].add, key), added)
-
-
-def _expiry_commands(key: bytes, expiries: Members) -> Iterator[list[Words]]:
-    for page in in_pages(by_hash(expiries)):
-        by_time = defaultdict(list)
-        for name, expiry_ms in page:
-            by_time[expiry_ms].append(name)
-        yield [(b"HPEXPIREAT", key, ms, b"FIELDS", b"%d" % len(names), *names) for ms, names in by_time.items()]
-
-
-def _stream_rows(members: Members) -> Iterator[Words]:
-    """The entries come before the groups that have read them."""
-    for are_groups in (False, True):
-        yield from ((name + rest,) for name, rest in in_order(members) if name.startswith(GROUPS) == are_groups)
-
-
-def _element_commands(key: bytes, elements: Members) -> Iterator[Words]:
-    """If a push is applied twice, the command after it removes the repetition."""
-    length = 0
-    for words in _in_parts((COLLECTIONS["list"].add, key), ((element,) for _, element in in_order(elements))):
-        yield words
-        length += len(words) - 2
-        yield (COLLECTIONS["list"].remove, key, b"0", b"%d" % (length - 1))
-
-
-def _in_parts(head: Words, members: Iterator[Words]) -> Iterator[Words]:
-    words: list[bytes] = []
-    size_bytes = 0
-    for member in members:
-        words += member
-        size_bytes += sum(map(len, member))
-        if len(words) >= PAGE_MEMBERS * len(member) or size_bytes >= BATCH_BYTES:
-            yield (*head, *words)
-            words, size_bytes = [], 0
-    if words:
-        yield (*head, *words)
+def _reason(error: RingwiseError) -> str:
+    """Why one key stays as it is. Others may have been written."""
+    if isinstance(error, ContextOvertaken):
+        return OVERTAKEN
+    return str(error).removeprefix("ERR ").replace("nothing was changed", "this key was not changed")

@@ -12,6 +12,7 @@ from ringwise.admin.transfer.members import MEMBER_BYTES, Members, MemberTable, 
 from ringwise.runtime.settings import StartError
 
 PAGE_KEYS = 256  # a page takes a node or a Redis a few milliseconds
+OVERTAKEN = "a client has written it meanwhile"
 
 Words: TypeAlias = tuple[bytes, ...]  # a command
 Rules: TypeAlias = dict[str, str | int]  # of a bucket, named as RW.BUCKET names them
@@ -24,15 +25,15 @@ class TransferError(StartError):
 class CollectionCommands(NamedTuple):
     scan: bytes
     add: bytes
-    remove: bytes
+    count: bytes
 
 
 COLLECTIONS = {
-    "set": CollectionCommands(b"SSCAN", b"SADD", b"SREM"),
-    "hash": CollectionCommands(b"HSCAN", b"HSET", b"HDEL"),
-    "zset": CollectionCommands(b"ZSCAN", b"ZADD", b"ZREM"),
-    "list": CollectionCommands(b"LRANGE", b"RPUSH", b"LTRIM"),
-    "stream": CollectionCommands(b"RW.XDUMP", b"RW.XLOAD", b"DEL"),
+    "set": CollectionCommands(b"SSCAN", b"SADD", b"SCARD"),
+    "hash": CollectionCommands(b"HSCAN", b"HSET", b"HLEN"),
+    "zset": CollectionCommands(b"ZSCAN", b"ZADD", b"ZCARD"),
+    "list": CollectionCommands(b"LRANGE", b"RPUSH", b"LLEN"),
+    "stream": CollectionCommands(b"RW.XDUMP", b"RW.XLOAD", b"XLEN"),
 }
 
 
@@ -50,6 +51,7 @@ class Entry(NamedTuple):
     versions: Sequence[Version] = ()  # the visible one, then its older siblings; none if the key is absent
     context: bytes = b""  # of a key in the cluster
     refusal: str = ""  # why the key cannot be imported; it has no versions then
+    sessions: bytes = b""  # of a counter in a backup: a context with the increments of RW.INCR that it includes
 
     def fingerprint(self) -> Fingerprint:
         if not self.versions:
@@ -119,8 +121,11 @@ class Target(Protocol):
     def read(self, keys: list[bytes]) -> Iterator[Entry]:
         """An entry for each key, in order."""
 
-    def write(self, changes: list[tuple[Entry, Entry]]) -> dict[bytes, str]:
-        """Takes pairs of a present and a wanted entry. Returns the reason for each key that the cluster refuses."""
+    def write(self, changes: list[tuple[Entry, Entry]], *, overwrites: bool) -> dict[bytes, str]:
+        """Takes pairs of a present and a wanted entry. Whatever happens, each key has one of the two afterwards.
+
+        Returns the reason for each key that stays. Unless it `overwrites`, that may be OVERTAKEN.
+        """
 
 
 class Collector:

@@ -7,7 +7,7 @@ Each key has three states: in the source, in the cluster, and in the journal, wh
     otherwise            a conflict: somebody else has changed the key in the cluster. It stays, unless `replace` is set
 
 Invariants:
-* A key that neither the source nor the journal has is never changed.
+* A key that neither the source nor the journal has is never changed. Neither is one that is left out.
 * Without `replace`, a key is not deleted while another source claims it, and the value of another source is not overwritten.
 """
 
@@ -18,9 +18,9 @@ from dataclasses import dataclass, field
 from itertools import chain
 from typing import TypeVar
 
-from ringwise.admin.transfer.entry import Entry, Limits, Source, Target
+from ringwise.admin.transfer.entry import OVERTAKEN, Entry, Limits, Source, Target
 from ringwise.admin.transfer.fingerprint import ABSENT, Fingerprint
-from ringwise.admin.transfer.journal import RELEASED, WRITING, Claim, Journal
+from ringwise.admin.transfer.journal import RELEASED, WRITING, Claim, Journal, either, states_in
 
 T = TypeVar("T")
 
@@ -77,23 +77,29 @@ class Importer:
 
     def _copy_keys(self, target: Target, pairs: list[tuple[Entry, Entry]]) -> None:
         changes: list[tuple[Entry, Entry]] = []
-        results: dict[bytes, Fingerprint] = {}
+        before: dict[bytes, Fingerprint] = {}
+        after: dict[bytes, Fingerprint] = {}
         for old, new in pairs:
-            last = self._journal.get(new.key)
+            before[new.key] = last = self._journal.get(new.key)
             must_write, result = self._decide(old, new, last)
             if must_write:
                 changes.append((old, new))
             if must_write or result != last:
-                results[new.key] = result
-        self._journal.update({new.key: WRITING for _, new in changes})
-        refusals = target.write(changes)
-        self._journal.update(results | dict.fromkeys(refusals, ABSENT))
-        self._refusals |= {(target.label, key): reason for key, reason in refusals.items()}
-        self.written += sum(bool(new.versions) and new.key not in refusals for _, new in changes)
-        self.deleted += sum(not new.versions for _, new in changes)
+                after[new.key] = result
+        self._journal.update({new.key: either(before[new.key], after[new.key]) for _, new in changes})
+        refusals = target.write(changes, overwrites=self._replace)
+        self._journal.update(after | {key: before[key] for key in refusals})
+        for _, new in changes:
+            if new.key not in refusals:
+                self.written += bool(new.versions)
+                self.deleted += not new.versions
+            elif refusals[new.key] != OVERTAKEN:  # which the comparison lists as different
+                self._refusals[target.label, new.key] = refusals[new.key]
 
     def _decide(self, old: Entry, new: Entry, last: Fingerprint) -> tuple[bool, Fingerprint]:
         """Whether to write the key, and what the journal says of it afterwards."""
+        if new.refusal:
+            return False, last
         present, wanted = old.fingerprint(), new.fingerprint()
         if not new.versions:
             return self._release(new.key, present, last)
@@ -106,7 +112,7 @@ class Importer:
         return False, last
 
     def _release(self, key: bytes, present: Fingerprint, last: Fingerprint) -> tuple[bool, Fingerprint]:
-        """As `_decide`, for a key that the source does not have, or that is left out."""
+        """As `_decide`, for a key that the source does not have."""
         claims = self._journal.claims(key)
         holders = _holders(present, claims)
         if last == ABSENT or any(holder.is_newer for holder in holders):
@@ -209,4 +215,7 @@ def _holders(present: Fingerprint, claims: list[Claim]) -> list[Claim]:
 
 def _is_ours(present: Fingerprint, last: Fingerprint) -> bool:
     """Whether a key in the cluster is as the import has left it."""
-    return present == ABSENT if last in (ABSENT, RELEASED) else last == WRITING or present.matches(last)
+    return any(
+        present == ABSENT if state in (ABSENT, RELEASED) else state == WRITING or present.matches(state)
+        for state in states_in(last)
+    )

@@ -1,7 +1,7 @@
 """The journal of an import: a SQLite file with the fingerprint of each key that the import has written.
 
-It tells a later run which keys are the import's own. A key is marked as `WRITING` before its write begins, so a run that is
-killed leaves no key that the next run takes for somebody else's.
+It tells a later run which keys are the import's own. While a key is written, the journal has both its old and its new
+fingerprint. So after a run was killed, the next one still tells its own keys from those that a client has changed.
 
 Several sources can fill one bucket. Each source has a *claim* on the keys that it had at its last import.
 """
@@ -13,11 +13,14 @@ from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import NamedTuple
 
+from msgspec import msgpack
+
 from ringwise.admin.transfer.entry import PAGE_KEYS
 from ringwise.admin.transfer.fingerprint import ABSENT, Fingerprint
 
-WRITING = Fingerprint(b"writing", 0)
+WRITING = Fingerprint(b"writing", 0)  # releases up to 0.5.0 wrote a key in place, so it may hold anything
 RELEASED = Fingerprint(b"released", 0)  # the source has lost the key, and another source has yet to confirm its claim
+_EITHER = b"one of these:"
 
 _SCHEMA = """
 PRAGMA locking_mode = EXCLUSIVE;
@@ -28,6 +31,18 @@ CREATE TABLE IF NOT EXISTS keys (bucket, key, digest, expiry_ms, PRIMARY KEY (bu
 CREATE TABLE IF NOT EXISTS runs (number INTEGER PRIMARY KEY AUTOINCREMENT, bucket UNIQUE);
 CREATE TABLE IF NOT EXISTS aliases (alias PRIMARY KEY, route);
 """
+
+
+def either(before: Fingerprint, after: Fingerprint) -> Fingerprint:
+    """What the journal says of a key that is being written."""
+    return Fingerprint(_EITHER + msgpack.encode(sorted({*states_in(before), after})), 0)
+
+
+def states_in(noted: Fingerprint) -> list[Fingerprint]:
+    """Those in which the import may have left a key of which the journal says this."""
+    if noted.digest.startswith(_EITHER):
+        return msgpack.decode(noted.digest.removeprefix(_EITHER), type=list[Fingerprint])
+    return [noted]
 
 
 class Claim(NamedTuple):

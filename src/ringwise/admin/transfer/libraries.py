@@ -69,7 +69,7 @@ class ClusterLibraries:
     def read(self, keys: list[bytes]) -> Iterator[Entry]:
         return LibrarySource(self.all() if keys else ()).read(LABEL, keys)
 
-    def write(self, changes: list[tuple[Entry, Entry]]) -> dict[bytes, str]:
+    def write(self, changes: list[tuple[Entry, Entry]], *, overwrites: bool) -> dict[bytes, str]:
         """A function may have moved from one library to another. So refused ones are tried again while others succeed."""
         while True:
             refusals = {new.key: reason for old, new in changes if (reason := self._write(old, new))}

@@ -17,6 +17,7 @@ class Format(IntEnum):
     AGREED_STEPS = 12  # 0.4.0: owners agree on a step of a group, and a backup pauses such steps (R12)
     COLLECTION_PAGES = 13  # 0.5.0: engines keep a large collection as a head and pages (S10)
     RESTORE_IN_PARTS = 13  # 0.5.0: a restore sends a large collection in parts (S8)
+    WHOLE_LOADS = 14  # 0.6.0: an import replaces a key by one operation (S8)
 
 
 FORMAT = max(Format).value  # the newest that this version can read

@@ -99,14 +99,19 @@ def place_staged(draft: Draft, actor: bytes, replaces: bool, expiry_ms: int) -> 
     """As `copy.place`, for the body with this actor."""
     if not replaces and draft.exists():
         return False
+    place_body(draft, actor, expiry_ms or (0 if draft.exists() else draft.default_expiry_ms))
+    return True
+
+
+def place_body(draft: Draft, actor: bytes, expiry_ms: int) -> None:
     pause()  # so no later step shares its write, which the other owners could not make from the body
     body, old = draft.bucket.staged.get(draft.bucket.row_key(actor)), draft.record
     if body is None or has_placed(draft, actor):
         raise Busy(NOT_STAGED)
     if not body.rows.size:
         delete(draft)
-        return True
-    stamp, expiry_ms = body.totals.stamp, expiry_ms or (0 if draft.exists() else draft.default_expiry_ms)
+        return
+    stamp = body.totals.stamp
     draft.clock.follow(stamp, draft.now_ms)
     # The mark is that of `maps.replace_all`. But a DEL that came during the copy must not delete its members.
     earlier = [each for each in versions.living_versions(old) if deleted_below([each]) <= stamp]
@@ -121,4 +126,3 @@ def place_staged(draft: Draft, actor: bytes, replaces: bool, expiry_ms: int) -> 
     state = placed(body, versions.living_versions(draft.record), Progress.of(seen, missing))
     is_small = is_inline(state) or not gets_head(state)
     draft.record = indexed_collection.encode(state.state(), missing) if is_small else state
-    return True

@@ -24,6 +24,7 @@ from ringwise.core.operations import (
     large_copy,
     late,
     lists,
+    load,
     maps,
     marking,
     repeated,
@@ -54,12 +55,15 @@ def name_of(operation: Callable[..., object]) -> str:
     return operation.__name__.removesuffix("_")
 
 
+_LOADING = load.load_strings, load.load_collection, load.load_staged
+_WITHOUT_DEFAULT_TTL = {MERGE_LATE, *map(name_of, _LOADING)}
 _REPLYING: Sequence[Callable[..., object]] = (
     *(lists.list_push, lists.list_pop, lists.list_trim, lists.list_set, lists.list_insert, lists.list_remove),
     *(lists.list_peek, lists.list_put, lists.list_drop, maps.score_take, maps.score_remove_part),
     *(large_copy.is_absent, large_copy.place_staged, source_changes.put_changes, source_changes.leave),
     *(streams.stream_trim, stream_groups.group_read, field_expiry.drop_expired),
     *(decision.decide, large_copy.has_placed),
+    *_LOADING,
 )
 REPLYING = {
     name_of(each) for each in _REPLYING
@@ -86,7 +90,7 @@ _DECIDING = {
     name_of(each)
     for each in (
         *(lists.list_pop, lists.list_drop, sets.set_pop, maps.score_pop, maps.score_take, stream_groups.group_read),
-        *(strings.take, strings.put_if_current, strings.delete_if_current),
+        *(strings.take, strings.put_if_current, strings.delete_if_current, load.load_collection),
         *(conditional.set_if, conditional.delete_if, conditional.hash_set_new),
         *(decision.decide, large_copy.has_placed),
     )
@@ -141,7 +145,7 @@ class Step(Struct, eq=False):
     def run(self, draft: Draft) -> bytes | None:
         """A step of commands returns its reply. Raises a Failure only if it has changed nothing."""
         operation = OPERATIONS[self.name]
-        if draft.bucket.rules.ttl_s and self.name != MERGE_LATE:
+        if draft.bucket.rules.ttl_s and self.name not in _WITHOUT_DEFAULT_TTL:
             result = draft.apply(operation, *self._arguments)
         else:
             result = operation(draft, *self._arguments)

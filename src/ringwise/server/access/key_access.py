@@ -18,7 +18,7 @@ _NAMES = {
         "zincrby zmpop zpopmax zpopmin"
     ),
     (WRITE, READ): "bitop sdiffstore sinterstore sunionstore zdiffstore zinterstore zrangestore zunionstore",
-    (BOTH, WRITE): "blmove brpoplpush lmove rename renamenx rpoplpush smove",
+    (BOTH, WRITE): "blmove brpoplpush lmove rename renamenx rpoplpush rw.place smove",
     (READ, READ): "xreadgroup",
     (READ, WRITE): "copy",
     (BOTH, READ): "pfmerge",

@@ -93,6 +93,8 @@ _OTHERS: dict[str, Declaration] = {
     "mset msetnx": on("set", slice(1, None, 2)),
     "bitop": on("set", _SECOND),
     "bitfield": on("setbit"),
+    "rw.load": lambda line: [(line[1], "set" if _has(b"STRING", line[3:4]) else "restore")],
+    "rw.place": lambda line: [(line[2], "restore"), (line[1], "del")],
     "rw.pfload": on("pfmerge"),
     "decr decrby incr rw.incr": on("incrby"),
     "del unlink": on("del", _ALL_KEYS),

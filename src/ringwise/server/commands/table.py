@@ -35,6 +35,7 @@ from ringwise.server.commands import (
     lcs,
     listing,
     lists,
+    load,
     members,
     mget,
     pops,
@@ -498,6 +499,9 @@ TABLE = CommandTable((
          "The client numbers the increments of a session from 1 on"),
     _row("rw.job", 2, "admin", NO_KEYS, backup.rw_job,
          "Shows the progress or the result of a backup, a verification or a compaction: id"),
+    _row("rw.load", -6, "write denyoom noscript", ONE_KEY, load.rw_load,
+         "Replaces a key unless it has changed since the context, which may be empty, for `ringwise import`: "
+         "key context type expiry member … | key context STRING sessions value mime flags expiry …"),
     _row("rw.members", -1, ABOUT, NO_KEYS, members.rw_members,
          "Returns host:port of every member (grouped with DATACENTERS), or changes the members: "
          "STATUS | PLAN [ADD n] [LEAVE name] [WEIGHT name w] | PLAN REGROUP | REGROUP | "
@@ -505,6 +509,8 @@ TABLE = CommandTable((
          "WEIGHT name w | PACE keys | ABORT"),
     _row("rw.pfload", 3, "write denyoom", ONE_KEY, hyperloglog.rw_pfload,
          "Does what PFMERGE does, with a HyperLogLog as GET shows it: key value"),
+    _row("rw.place", 5, "write noscript", (1, 2, 1), load.rw_place,
+         "As RW.LOAD, with the collection of another key, which it deletes: source key context expiry"),
     _row("rw.put", -3, "write denyoom", ONE_KEY, versions.rw_put,
          "Replaces the versions that the context names: key value [CONTEXT c [IFCURRENT]] [TYPE mime] [FLAGS n] [EX s | PX"
          " ms | PXAT ms]"),

@@ -70,7 +70,7 @@ def _sibling(sibling: Sibling, wall_ms: int) -> Value:
     }
 
 
-def _content_type(_view: View, text: bytes) -> str:
+def content_type_of(_view: View, text: bytes) -> str:
     if len(text) > CONTENT_TYPE_BYTES_MAX or not (text.isascii() and text.decode("latin-1").isprintable()):
         raise CommandError(f"ERR a content type has at most {CONTENT_TYPE_BYTES_MAX} printable ASCII characters")
     return text.decode("ascii")
@@ -79,7 +79,7 @@ def _content_type(_view: View, text: bytes) -> str:
 class _PutOptions(Options):
     context: bytes | None = None
     ifcurrent: Annotated[bool, ONCE] = False
-    type: Annotated[str, _content_type] = ""
+    type: Annotated[str, content_type_of] = ""
     flags: int = 0
     lifetime: Annotated[Lifetime, OneOf(EX=followed(EX), PX=followed(PX), PXAT=followed(PXAT)), ONCE] = ()
 

@@ -1,0 +1,152 @@
+"""The commands that turn the present entry of a key into the wanted one (S8).
+
+    a value that fits into one command     RW.LOAD
+    any other collection                   page by page into a temporary key ─▶ count its members ─▶ RW.PLACE
+
+Invariants
+* Only the last command changes the key. So wherever a plan ends, the key has its old value or its new one.
+* No harm stays if a command is applied twice.
+* A temporary key expires unless its plan goes on.
+"""
+
+from __future__ import annotations
+
+import re
+import secrets
+from collections import defaultdict
+from collections.abc import Generator, Iterable, Iterator
+from itertools import chain
+from typing import Any, TypeAlias
+
+from ringwise.admin.transfer.entry import COLLECTIONS, Entry, Version, Words
+from ringwise.admin.transfer.members import PAGE_MEMBERS, Members, by_hash, in_order, in_pages, sizes_of
+from ringwise.client.errors import InvalidRequest
+from ringwise.client.pipeline import BATCH_BYTES
+from ringwise.core.data.types.stream_rows import ENTRIES, GROUPS
+
+# It yields commands that may be applied in any order, and gets their replies. It may raise InvalidRequest.
+Plan: TypeAlias = Generator[list[Words], list[Any], None]
+
+TEMPORARY = b":ringwise-import:"
+TEMPORARY_MS = 3_600_000  # after its last write: far longer than an import waits for a cluster
+_RANDOM_DIGITS = 16
+is_temporary = re.compile(rb"%b[0-9a-f]{%d}\Z" % (TEMPORARY, _RANDOM_DIGITS)).search
+
+
+def temporary_name(key: bytes, key_bytes_max: int) -> bytes:
+    """It begins as the key does, so it has the same hash tag, and a user with the right to a prefix may write it."""
+    ending = TEMPORARY + secrets.token_hex(_RANDOM_DIGITS // 2).encode()
+    return key[: key_bytes_max - len(ending)] + ending
+
+
+def stem_of(temporary: bytes) -> bytes:
+    """What all temporary names of one key share."""
+    return temporary[:-_RANDOM_DIGITS]
+
+
+def fits_one_command(version: Version) -> bool:
+    if isinstance(version.value, bytes):
+        return True
+    is_short = len(version.value) <= PAGE_MEMBERS and sizes_of(version.value)[0] <= BATCH_BYTES
+    return is_short and version.type != "stream" and not version.field_expiries
+
+
+def deletion(old: Entry) -> Plan:
+    yield [(b"RW.DEL", old.key, b"CONTEXT", old.context)]
+
+
+def at_once(new: Entry, expected: bytes) -> Plan:
+    """`expected`: the context that the key must still have; empty: any."""
+    visible = new.versions[0]
+    if visible.type == "string":
+        words = [new.sessions, *chain.from_iterable(map(_sibling_words, new.versions))]
+    else:
+        words = [b"%d" % visible.expiry_ms, *chain.from_iterable(_member_words(visible))]
+    yield [(b"RW.LOAD", new.key, expected, visible.type.encode(), *words)]
+
+
+def by_temporary(new: Entry, expected: bytes, temporary: bytes) -> Plan:
+    yield from _fill(temporary, new.versions[0])
+    yield [(b"RW.PLACE", temporary, new.key, expected, b"%d" % new.versions[0].expiry_ms)]
+
+
+def for_release_0_5(old: Entry, new: Entry, temporary: bytes, has_ttl: bool) -> Plan:
+    """T6: without RW.LOAD and RW.PLACE, each sibling takes a command, and so does the end of a bucket's time to live."""
+    visible = new.versions[0]
+    if visible.type == "string":
+        for value, content_type, flags, expiry in map(_sibling_words, reversed(new.versions)):
+            options = (b"TYPE", content_type, b"FLAGS", flags, *((b"PXAT", expiry) if int(expiry) else ()))
+            yield [(b"RW.PUT", new.key, value, b"CONTEXT", old.context, *options)]
+    else:
+        yield from _fill(temporary, visible)
+        yield [(b"PEXPIREAT", temporary, b"%d" % visible.expiry_ms) if visible.expiry_ms else (b"PERSIST", temporary)]
+        yield [(b"RENAME", temporary, new.key)]
+    if has_ttl and not visible.expiry_ms:
+        yield [(b"PERSIST", new.key)]
+
+
+def _fill(temporary: bytes, version: Version) -> Plan:
+    renewal = (b"PEXPIRE", temporary, b"%d" % TEMPORARY_MS)
+    if isinstance(version.value, bytes):
+        yield [(b"RW.PFLOAD", temporary, version.value), renewal]
+        return
+    commands, sent = COLLECTIONS[version.type], 0
+    for words in _in_parts(_member_words(version)):
+        replies = yield [(commands.add, temporary, *words), renewal]
+        sent += len(words)
+        if version.type == "list" and replies[0] > sent:  # the push was applied twice
+            yield [(b"LTRIM", temporary, b"0", b"%d" % (sent - 1))]
+    count = sum(name.startswith(ENTRIES) for name in version.value) if version.type == "stream" else len(version.value)
+    if (yield [(commands.count, temporary)]) != [count]:
+        raise InvalidRequest("its temporary copy was evicted or deleted; run the command again")
+    for expiries in _expiry_commands(temporary, version.field_expiries):
+        yield [*expiries, renewal]
+
+
+def _sibling_words(version: Version) -> Words:
+    assert isinstance(version.value, bytes), "only strings are siblings"
+    return version.value, version.content_type.encode(), b"%d" % version.flags, b"%d" % version.expiry_ms
+
+
+def _member_words(version: Version) -> Iterable[Words]:
+    """Of each member, for the command that adds it."""
+    members = version.value
+    if isinstance(members, bytes):
+        return [(members,)]
+    match version.type:
+        case "stream":
+            return _stream_rows(members)
+        case "list":
+            return ((element,) for _, element in in_order(members))
+        case "set":
+            return ((name,) for name, _ in by_hash(members))
+        case "zset":
+            return ((score, name) for name, score in by_hash(members))
+    return by_hash(members)
+
+
+def _expiry_commands(key: bytes, expiries: Members) -> Iterator[list[Words]]:
+    for page in in_pages(by_hash(expiries)):
+        by_time = defaultdict(list)
+        for name, expiry_ms in page:
+            by_time[expiry_ms].append(name)
+        yield [(b"HPEXPIREAT", key, ms, b"FIELDS", b"%d" % len(names), *names) for ms, names in by_time.items()]
+
+
+def _stream_rows(members: Members) -> Iterator[Words]:
+    """The entries come before the groups that have read them."""
+    for are_groups in (False, True):
+        yield from ((name + rest,) for name, rest in in_order(members) if name.startswith(GROUPS) == are_groups)
+
+
+def _in_parts(members: Iterable[Words]) -> Iterator[list[bytes]]:
+    words: list[bytes] = []
+    size_bytes = 0
+    for member in members:
+        words += member
+        size_bytes += sum(map(len, member))
+        if len(words) >= PAGE_MEMBERS * len(member) or size_bytes >= BATCH_BYTES:
+            yield words
+            words, size_bytes = [], 0
+    if words:
+        yield words
