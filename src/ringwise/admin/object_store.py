@@ -12,7 +12,8 @@ from __future__ import annotations
 import io
 import os
 import re
-from collections.abc import Callable, Iterator
+import sys
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from datetime import timedelta
@@ -28,13 +29,28 @@ PARTS_MAX = 9_000  # S3 takes 10,000 parts, and the archive is a little larger t
 PARTS_AT_ONCE = 4
 PIECES_WAITING = 8  # of a megabyte, between the download from a node and the upload
 READ_BYTES = 8 * 1024 * 1024
+HEAD_BYTES = 4 * 1024  # of an archive: the header of its first file, also with a long name
+PATIENCE_S = 180.0  # for one request. It is repeated with its first signature, which S3 accepts only for minutes
+FIRST_RETRIES = 3
+NO_PROFILES = (
+    "AWS_PROFILE is ignored; to use the keys of a profile, first run: "
+    'eval "$(aws configure export-credentials --format env)"'
+)
 
+_ENDPOINTS = "AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"  # the first one that is set counts
+_SIGNED = "AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN", "AWS_REGION", "AWS_DEFAULT_REGION"
+_URL = re.compile(r"https?://([\w.-]+|\[[0-9a-f:.]+\])(:(?P<port>\d{1,5}))?(/[\w./~%-]*)?", re.ASCII | re.IGNORECASE)
+_BUSY = re.compile(r"status code: ((?:5\d\d|429)[\w ]*)")
 _OBJECT = re.compile(rf"({BACKUP_NAME.pattern})(\.partial)?\.tar")
 _SETTINGS = "AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT_URL say how to reach it"
 
 
 class StoreError(StartError):
     """The object store cannot be reached, or has refused."""
+
+
+class StoreBusy(StoreError):
+    """It answers, but cannot serve for now."""
 
 
 class Archive(NamedTuple):
@@ -50,7 +66,7 @@ class Archive(NamedTuple):
 class ObjectStore:
     """The backups under one URL, which may also name one of them. All methods raise StoreError."""
 
-    def __init__(self, url: str) -> None:
+    def __init__(self, url: str, warn: Callable[[str], None]) -> None:
         from obstore.store import S3Store  # it takes long to import, and few commands need it
 
         bucket, _, path = url.removeprefix(SCHEME).partition("/")
@@ -60,14 +76,25 @@ class ObjectStore:
         self.url = f"{SCHEME}{bucket}/{prefix}".rstrip("/")
         if not re.fullmatch(r"[\w.-]+", bucket, re.ASCII):
             raise StoreError(f"a URL is {SCHEME}BUCKET/PREFIX, without credentials: {_SETTINGS}")
-        endpoint = os.environ.get("AWS_ENDPOINT_URL") or os.environ.get("AWS_ENDPOINT", "")
+        self._warn = warn
+        endpoint = _checked_endpoint()
+        if os.environ.get("AWS_PROFILE"):
+            warn(NO_PROFILES)
         with self._errors():
-            self._store = S3Store(
-                bucket,
-                prefix=prefix or None,
-                client_options={"allow_http": endpoint.startswith("http://"), "timeout": timedelta(minutes=10)},
-                retry_config={"max_retries": 5, "retry_timeout": timedelta(minutes=3)},
+            self._impatient, self._store = (
+                S3Store(
+                    bucket,
+                    prefix=prefix or None,
+                    config={"endpoint": endpoint} if endpoint else None,
+                    client_options={
+                        "allow_http": endpoint.lower().startswith("http:"),
+                        "timeout": timedelta(minutes=10),
+                    },
+                    retry_config={"max_retries": retries, "retry_timeout": timedelta(seconds=PATIENCE_S)},
+                )
+                for retries in (FIRST_RETRIES, sys.maxsize)
             )
+        self._has_answered = False
 
     @contextmanager
     def _errors(self) -> Iterator[None]:
@@ -77,14 +104,26 @@ class ObjectStore:
             yield
         except (BaseError, FileNotFoundError, ValueError) as error:
             text = str(error).partition("\n\nDebug source")[0]
+            if status := _BUSY.search(text):
+                raise StoreBusy(f"{self.url}: the store keeps answering {status[1].strip()}") from error
             told = re.search(r"<Message>(.*?)</Message>", text, re.DOTALL)
             raise StoreError(f"{self.url}: {told[1].rstrip('.') if told else text}; {_SETTINGS}") from error
 
+    def _objects(self) -> Sequence[Any]:
+        """Every command begins with this. An address that has never answered is probably wrong, so nobody waits for it."""
+        if not self._has_answered:
+            self._has_answered = True
+            try:
+                with self._errors():
+                    return self._impatient.list_with_delimiter()["objects"]
+            except StoreBusy as error:
+                self._warn(f"{error}; trying again for up to {PATIENCE_S:.0f} s")
+        with self._errors():
+            return self._store.list_with_delimiter()["objects"]
+
     def archives(self) -> list[Archive]:
         """The oldest first. Other objects are left out."""
-        with self._errors():
-            objects = self._store.list_with_delimiter()["objects"]
-        found = ((_OBJECT.fullmatch(each["path"]), each["size"]) for each in objects)
+        found = ((_OBJECT.fullmatch(each["path"]), each["size"]) for each in self._objects())
         return sorted(Archive(match[1], bool(match[2]), size) for match, size in found if match)
 
     def chosen(self, *, partial: bool) -> Archive:
@@ -97,6 +136,11 @@ class ObjectStore:
         if not archives:
             raise StoreError(f"{self.url} has no backup {self.only}".strip())
         return archives[-1]
+
+    def head(self, archive: Archive) -> bytes:
+        """Its first bytes."""
+        with self._errors():
+            return self._store.get_range(archive.file, start=0, end=min(archive.size, HEAD_BYTES)).to_bytes()
 
     def remove(self, archive: Archive) -> None:
         with self._errors():
@@ -139,6 +183,20 @@ class ObjectStore:
                 raise
             stream.hand_over(b"")
             upload.result()
+
+
+def _checked_endpoint() -> str:
+    """Empty for that of AWS. Raises StoreError for variables on which obstore would panic."""
+    for name in (*_ENDPOINTS, *_SIGNED):
+        value = os.environ.get(name, "")
+        if value != value.strip() or not value.isprintable():
+            raise StoreError(f"{name} has a line break or another invisible character; remove it")
+    for name in filter(os.environ.__contains__, _ENDPOINTS):
+        url = _URL.fullmatch(os.environ[name])
+        if url is None or int(url["port"] or 0) > 0xFFFF:
+            raise StoreError(f"{name} must be a URL such as https://HOST or http://HOST:PORT; for AWS itself, unset it")
+        return url[0]
+    return ""
 
 
 class _Ranges(io.RawIOBase):

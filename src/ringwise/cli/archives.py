@@ -15,6 +15,7 @@ from ringwise.admin.object_store import ObjectStore
 from ringwise.cli.backup import STREAM
 from ringwise.cli.jobs import share_progress
 from ringwise.cli.options import PathOrUrl
+from ringwise.cli.output import warn
 from ringwise.storage.backups.backup_archive import unpack
 
 SOURCE = PathOrUrl(exists=True, allow_dash=True, path_type=Path)
@@ -50,7 +51,7 @@ def _opened(source: Path | str, partial: bool) -> Iterator[BinaryIO]:
         with nullcontext(sys.stdin.buffer) if source == STREAM else source.open("rb") as stream:
             yield stream
         return
-    store = ObjectStore(source)
+    store = ObjectStore(source, warn)
     archive = store.chosen(partial=partial)
     with share_progress(f"fetching {archive.file}") as show, store.reader(archive, show) as stream:
         yield stream

@@ -13,16 +13,17 @@ import click
 
 from ringwise.admin.download import Download
 from ringwise.admin.node_client import CallError, NodeClient
-from ringwise.admin.object_store import Archive, ObjectStore, StoreError
+from ringwise.admin.object_store import Archive, ObjectStore, StoreBusy, StoreError
 from ringwise.cli.jobs import ask_all, await_jobs, clients_of, document_at, failure_text, run_jobs, share_progress
 from ringwise.cli.node_options import at_node
 from ringwise.cli.options import PathOrUrl, as_json
-from ringwise.cli.output import aligned, print_json, size_text
+from ringwise.cli.output import aligned, print_json, size_text, warn
 from ringwise.core.cluster.document import Document, Member, NodeId
 from ringwise.core.cluster.formats import Format
+from ringwise.core.cluster.restoring import layout_of
 from ringwise.storage.backups.backup import check_backups, slots_at_risk
-from ringwise.storage.backups.backup_archive import end_archive
-from ringwise.storage.backups.retention import outdated, prune
+from ringwise.storage.backups.backup_archive import end_archive, first_snapshot
+from ringwise.storage.backups.retention import is_of_cluster, outdated, prune
 from ringwise.storage.backups.snapshot_files import SnapshotFile
 from ringwise.storage.errors import BackupUnusable
 
@@ -41,7 +42,7 @@ Results = dict[Member, dict[str, Any]]
     "--keep",
     type=click.IntRange(min=1),
     metavar="N",
-    help="With --download or s3://: when this backup is complete, remove those before the last N complete ones.",
+    help="With --download or s3://: afterwards, remove this cluster's backups before the last N complete ones.",
 )
 @at_node
 @as_json
@@ -65,7 +66,7 @@ def backup(
     if older := [member.name for member, info in infos.items() if "ringwise_version:0.1.0" in info]:
         raise click.ClickException(f"{', '.join(older)}: older than 0.3.0; use the command of that release")
     # No snapshot begins before all members keep their records.
-    ask_all(clients, failures, "RW.BACKUP", "HOLD", name, str(document.epoch))
+    ask_all(clients, failures, "RW.BACKUP", "HOLD", name, layout_of(document))
     if failures and not (partial and len(failures) < len(clients)):
         hint = "; --partial saves the other members" if len(failures) < len(clients) else ""
         raise click.ClickException(f"{failure_text(failures)}. Nothing was saved{hint}")
@@ -84,7 +85,7 @@ def backup(
         raise click.ClickException(f"backup {name} is not complete. {failure_text(failures)}")
     if failures:
         click.echo(f"{failure_text(failures)}. {risk_text(document, {member.id for member in results})}", err=True)
-    removed = _prune(target, name, keep) if keep and not failures else []
+    removed = _prune(target, document, name, keep) if keep and not failures else []
     if as_json:
         members = {member.name: result for member, result in results.items()}
         missing = [each.name for each in failures]
@@ -101,7 +102,7 @@ def backup(
 
 def _target_of(directory: Path | str, download: bool, keep: int | None, as_json: bool) -> Path | ObjectStore | BinaryIO:
     if isinstance(directory, str):
-        if (store := ObjectStore(directory)).only:
+        if (store := ObjectStore(directory, warn)).only:
             raise click.UsageError("the URL names one backup; name the prefix under which they are")
         return store
     if keep and (directory == STREAM or not download):
@@ -113,19 +114,30 @@ def _target_of(directory: Path | str, download: bool, keep: int | None, as_json:
     return sys.stdout.buffer
 
 
-def _prune(target: Path | ObjectStore | BinaryIO, newest: str, keep: int) -> list[str]:
+def _prune(target: Path | ObjectStore | BinaryIO, document: Document, newest: str, keep: int) -> list[str]:
     """Returns the names of the backups that it has removed."""
     try:
         if isinstance(target, Path):
-            return prune(target, newest, keep)
+            return prune(target, document, newest, keep)
         assert isinstance(target, ObjectStore), "a stream has no earlier backups"
-        archives = {each.name: each for each in target.archives()}
+        archives = {each.name: each for each in target.archives() if _is_own(target, each, document)}
         removed = outdated(archives, [each.name for each in archives.values() if not each.is_partial], newest, keep)
         for name in removed:
             target.remove(archives[name])
     except (OSError, BackupUnusable, StoreError) as error:
         raise click.ClickException(f"backup {newest} is saved, but earlier ones cannot be removed: {error}") from error
     return removed
+
+
+def _is_own(store: ObjectStore, archive: Archive, document: Document) -> bool:
+    """An archive that cannot be read, such as one in cold storage, must not keep the others from being removed."""
+    try:
+        return is_of_cluster(first_snapshot(store.head(archive)), document)
+    except StoreBusy:
+        raise
+    except (StoreError, BackupUnusable) as error:
+        warn(f"{archive.file} stays, because its cluster is unknown: {error}")
+        return False
 
 
 def _make_directory(directory: Path, is_needed: bool) -> None:

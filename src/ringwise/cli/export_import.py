@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import sqlite3
-import sys
 import tempfile
 import time
 from collections import Counter
@@ -30,7 +29,7 @@ from ringwise.cli.import_report import print_report
 from ringwise.cli.jobs import status_line
 from ringwise.cli.node_options import at_node
 from ringwise.cli.options import FILE, NonEmptyPath, as_json
-from ringwise.cli.output import counted, escaped_json, printable
+from ringwise.cli.output import counted, escaped_json, warn
 from ringwise.core.cluster.ring import slot_of
 from ringwise.runtime.sockets import address_text
 from ringwise.runtime.text_files import lines_of
@@ -79,11 +78,6 @@ def export(file: str, only: tuple[str, ...], level: str, node: NodeClient) -> No
     if codes:
         click.echo(f"libraries exported: {len(codes):,}", err=True)
     click.echo(f"keys exported: {count:,}", err=True)
-
-
-def warn(text: str) -> None:
-    erase = "\r\033[K" if sys.stderr.isatty() else ""  # the line of the progress
-    click.echo(f"{erase}warning: {printable(text)}", err=True)
 
 
 @contextmanager

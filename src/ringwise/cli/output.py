@@ -78,3 +78,8 @@ def print_table(columns: Sequence[str], rows: Iterable[Sequence[str]]) -> None:
     """Columns under their names. No cell is cut off, however narrow the screen."""
     names, *lines = aligned([columns, *rows])
     click.echo("\n".join([click.style(names, bold=True), *lines]))
+
+
+def warn(text: str) -> None:
+    erase = "\r\033[K" if sys.stderr.isatty() else ""  # the line of the progress
+    click.echo(f"{erase}warning: {printable(text)}", err=True)

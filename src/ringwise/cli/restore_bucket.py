@@ -23,10 +23,10 @@ from ringwise.admin.transfer.importer import Importer
 from ringwise.admin.transfer.journal import Journal
 from ringwise.admin.transfer.members import MemberTable
 from ringwise.admin.transfer.replacement import is_temporary
-from ringwise.cli.export_import import KEYS_DIFFER, LISTED_MAX, NEEDS_ATTENTION, key_progress, warn
+from ringwise.cli.export_import import KEYS_DIFFER, LISTED_MAX, NEEDS_ATTENTION, key_progress
 from ringwise.cli.import_report import print_findings
 from ringwise.cli.jobs import progress
-from ringwise.cli.output import counted, print_json
+from ringwise.cli.output import counted, print_json, warn
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.bucket_rules import find
 from ringwise.core.data.causal_context import Context

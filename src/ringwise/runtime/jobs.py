@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import TypeVar
 
 from ringwise.core.cluster.document import Document
+from ringwise.core.cluster.restoring import layout_of
 from ringwise.core.cluster.ring import ALL_SLOTS
 from ringwise.core.errors import Busy, Failure, Refused
 from ringwise.core.node import Node
@@ -24,6 +25,7 @@ from ringwise.core.peers.backup_stages import CUT, PAUSED
 from ringwise.runtime import log
 from ringwise.runtime.worker import ThreadWorker
 from ringwise.server.connection.clients import Job
+from ringwise.server.node_interface import document_of
 from ringwise.storage.backups.backup import (
     Manifest,
     begin_snapshot,
@@ -219,9 +221,9 @@ class NodeJobs:
             snapshot, previous = await self._run(begin)
             self._snapshot, self._is_verified, self._finished_s = snapshot, False, math.inf
             if await self._run(partial(can_link, self._data_dir / TOPOLOGY_FILE, snapshot)):
-                await self._take_snapshot(backup, document, snapshot, previous)
+                document = await self._take_snapshot(backup, document, snapshot, previous)
             else:  # no flush waits for the copying
-                linked = await self._link_outgoing(backup, document)
+                linked, document = await self._link_outgoing(backup, document)
                 for path in await self._run(partial(files_in, linked)):
                     file = await self._run(partial(describe, linked, path))
                     await self._run(partial(copy_file, file, pieces_of(path), snapshot, previous))
@@ -237,7 +239,7 @@ class NodeJobs:
 
     async def _stage(self, backup: str, document: Document, job: Job) -> None:
         try:
-            snapshot = await self._link_outgoing(backup, document)
+            snapshot, document = await self._link_outgoing(backup, document)
             records = await self._describe_snapshot(backup, document, snapshot, job)
             paths = await self._run(partial(files_in, snapshot))
             files = [await self._run(partial(describe, snapshot, path)) for path in paths]
@@ -252,12 +254,11 @@ class NodeJobs:
             "files": [[*each] for each in files],
         }
 
-    async def _link_outgoing(self, backup: str, document: Document) -> Path:
+    async def _link_outgoing(self, backup: str, document: Document) -> tuple[Path, Document]:
         await self._remove_outgoing()
         await self._run(partial(self._outgoing.mkdir, mode=0o700))
         snapshot, _ = await self._run(partial(begin_snapshot, self._outgoing, backup, self._node.name, self._node.id))
-        await self._take_snapshot(backup, document, snapshot, None)
-        return snapshot
+        return snapshot, await self._take_snapshot(backup, document, snapshot, None)
 
     @asynccontextmanager
     async def _paused(self, backup: str) -> AsyncIterator[None]:
@@ -288,18 +289,22 @@ class NodeJobs:
             await asyncio.sleep(POLL_S)
         raise Refused(f"the snapshots have not all begun in {PAUSE_S:.0f} s: try again")
 
-    async def _take_snapshot(self, backup: str, document: Document, snapshot: Path, previous: Path | None) -> None:
+    async def _take_snapshot(self, backup: str, document: Document, snapshot: Path, previous: Path | None) -> Document:
+        """Returns the document for its manifest, which knows of every flushed bucket whose rows the snapshot may lack."""
         async with self._paused(backup):
             self._store.when_cut.append(partial(asyncio.get_running_loop().call_soon, self._tell_cut))
-            await self._run(partial(self._engine.snapshot, snapshot, previous), after_flush=True)
+            finish = await self._run(partial(self._engine.begin_snapshot, snapshot, previous), after_flush=True)
         self._release()
-        if self._node.topology.epoch != document.epoch:
+        present = document_of(self._node)
+        if layout_of(present) != layout_of(document):
             raise Refused("buckets, members or owners have changed during the snapshots: try again")
+        await self._run(finish)
+        return present
 
     async def _describe_snapshot(self, backup: str, document: Document, snapshot: Path, job: Job) -> int:
         """Verifies it, and writes its manifest. Returns the number of its records."""
         engine = await self._run(partial(open_to_read, snapshot))
-        verification = Verification(engine)
+        verification = Verification(engine, live=prefixes_of(document))
         try:
             await self._read_all(job, verification, PAGE_PAUSE_S)
         finally:

@@ -49,9 +49,7 @@ READ_AT_ONCE: dict[str, Words] = {"list": (b"0", b"-1"), "stream": ()}  # with t
 ONE_COPY = ("one", "local_one")  # levels
 NEEDS_MAJORITY = f"a linearizable key, such as one made by SET NX, needs a majority of its owners: {RECOVER}"
 EXPORT_ONE = "'ringwise export --level one' saves what the members that are up have"
-NOT_UPGRADED = (
-    "until all members are upgraded, siblings arrive one by one, and a concurrent write may be overwritten"
-)
+NOT_UPGRADED = "until all members are upgraded, siblings arrive one by one, and a concurrent write may be overwritten"
 _LACKS_COMMAND = re.compile(r"unknown command|RW\.\w+ needs all members").search
 
 

@@ -18,6 +18,7 @@ class Format(IntEnum):
     COLLECTION_PAGES = 13  # 0.5.0: engines keep a large collection as a head and pages (S10)
     RESTORE_IN_PARTS = 13  # 0.5.0: a restore sends a large collection in parts (S8)
     WHOLE_LOADS = 14  # 0.6.0: an import replaces a key by one operation (S8)
+    BACKUP_LAYOUTS = 14  # 0.6.0: the snapshots of a backup share their members and owners, and not their epoch (S8)
 
 
 FORMAT = max(Format).value  # the newest that this version can read

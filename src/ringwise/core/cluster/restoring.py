@@ -11,11 +11,12 @@ from collections.abc import Sequence
 
 import msgspec
 from msgspec import structs
+from xxhash import xxh3_128_hexdigest
 
 from ringwise.core.cluster.bucket_rules import Settings, copies_decided_by, is_name, with_settings
 from ringwise.core.cluster.document import NUMBERED_BUCKETS, BucketRules, Document, Library, User
 from ringwise.core.cluster.document_changes import ChangeRefused, check_libraries, make_table, with_planned_table
-from ringwise.core.cluster.formats import FORMAT
+from ringwise.core.cluster.formats import FORMAT, Format
 from ringwise.core.cluster.ring import OWN_NUMBERS, OWN_NUMBERS_EACH, OWN_RANGES, OWN_SLOTS, SLOTS, own_range
 from ringwise.core.cluster.users import check_users
 from ringwise.core.data.keys import ENGINES, first_incarnation
@@ -35,6 +36,18 @@ class SavedBuckets(msgspec.Struct, frozen=True):
         return SavedBuckets(
             document.buckets, document.named, document.own_named, document.libraries, document.key_events
         )
+
+
+def layout_of(document: Document) -> str:
+    """A name for what all snapshots of a backup must share: the nodes on which records may be.
+
+    Buckets, users and libraries may change between the snapshots, as keys do. The newest document then counts.
+    """
+    if not document.allows(Format.BACKUP_LAYOUTS):
+        return str(document.epoch)
+    members = [member.id for member in document.members]
+    nodes = members, document.former, document.lost, document.bootstrapping, document.survivors
+    return xxh3_128_hexdigest(msgspec.msgpack.encode((document.cluster, nodes, document.table)))
 
 
 def begin_restore(document: Document, backup: str, saved: SavedBuckets, members_expected: int) -> Document | None:

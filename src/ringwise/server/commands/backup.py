@@ -8,7 +8,7 @@ from functools import partial
 import msgspec
 
 from ringwise.core.cluster.document import Document, User
-from ringwise.core.cluster.restoring import SavedBuckets, begin_restore, end_restore
+from ringwise.core.cluster.restoring import SavedBuckets, begin_restore, end_restore, layout_of
 from ringwise.core.errors import Busy, Failure, Refused
 from ringwise.core.events.setting import normalized
 from ringwise.server.access.rules import Account
@@ -34,10 +34,10 @@ def rw_backup(call: Call, action: bytes, *words: bytes) -> Plan[Value]:
             return _for_command_line(document)
         case b"TOPOLOGY", [known]:
             return _for_command_line(document, integer_of(known, least=0))
-        case b"HOLD", [name, epoch]:
+        case b"HOLD", [name, layout]:
             if document.restoring:
                 raise Refused(f"the restore of backup {document.restoring} is not finished")
-            if document.epoch != integer_of(epoch):
+            if layout not in (layout_of(document).encode(), b"%d" % document.epoch):  # earlier commands send the epoch
                 raise Refused("buckets, members or owners have just changed, or this node is cut off: try again")
             _jobs(call).hold(_name(name), document)
             yield from wait(_jobs(call).await_flush)

@@ -19,13 +19,14 @@ from collections.abc import Callable, Collection, Container, Iterable, Iterator,
 from contextlib import ExitStack, closing, suppress
 from functools import partial, reduce
 from itertools import groupby
-from operator import itemgetter
+from operator import attrgetter, itemgetter
 from pathlib import Path
 
 import msgspec
 
 from ringwise.core.cluster.document import Document, NodeId, TopologyDamaged
 from ringwise.core.cluster.quorum import Replicas
+from ringwise.core.cluster.restoring import layout_of
 from ringwise.core.cluster.ring import slot_of_row
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.consistency import EACH, LOCAL
@@ -207,7 +208,7 @@ class Snapshot:
     def rows(self) -> Iterator[StoredRow]:
         """All rows in ascending order. Raises StorageError at damage; if rows are missing, only at the end."""
         with closing(self.open()) as engine:
-            yield from self.rows_in(Verification(engine))
+            yield from self.rows_in(Verification(engine, live=prefixes_of(self.document)))
 
     def rows_in(self, verification: Verification) -> Iterator[StoredRow]:
         """The same, of an engine that `open` has returned. A large collection reads its pages from that."""
@@ -283,9 +284,11 @@ class Backup:
     def __init__(self, snapshots: list[Snapshot]) -> None:
         """Raises BackupUnusable if they do not belong together."""
         self.snapshots = {each.manifest.node: each for each in snapshots}
-        self.name, self.document = snapshots[0].manifest.backup, snapshots[0].document
+        self.name = snapshots[0].manifest.backup
+        self.document = max((each.document for each in snapshots), key=attrgetter("epoch"))
+        shared = self.name, snapshots[0].document.cluster, layout_of(snapshots[0].document)
         for each in snapshots:
-            if (each.manifest.backup, each.document) != (self.name, self.document):
+            if (each.manifest.backup, each.document.cluster, layout_of(each.document)) != shared:
                 raise BackupUnusable(f"{snapshots[0].path} and {each.path} are parts of different backups")
         self._topology = Topology()
         self._topology.install(self.document)

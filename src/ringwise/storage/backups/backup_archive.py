@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 import shutil
 import tarfile
 import time
@@ -27,6 +28,16 @@ def add_file(stream: BinaryIO, snapshot: str, file: SnapshotFile, pieces: Iterab
 def end_archive(stream: BinaryIO) -> None:
     stream.write(bytes(2 * tarfile.BLOCKSIZE))
     stream.flush()
+
+
+def first_snapshot(head: bytes) -> str:
+    """The name of a snapshot in the archive that begins with these bytes. Raises BackupUnusable."""
+    try:
+        with tarfile.open(fileobj=io.BytesIO(head), mode="r|") as archive:
+            entry = archive.next()
+    except tarfile.TarError as error:
+        raise BackupUnusable(f"it is no archive of a backup ({error})") from error
+    return entry.name.partition("/")[2].partition("/")[0] if entry else ""
 
 
 def unpack(stream: BinaryIO, directory: Path) -> None:

@@ -1,13 +1,23 @@
-"""Which backups `--keep` removes (S8)."""
+"""Which backups `--keep` removes (S8).
+
+Only those of the same cluster count, and are removed. After a total loss, the schedule goes on with a new and empty cluster,
+whose backups must not displace those that have the data.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Iterable
 from pathlib import Path
 
-from ringwise.core.cluster.document import TopologyTooNew
+from ringwise.core.cluster.document import Document, TopologyTooNew
 from ringwise.storage.backups.backup import UNFINISHED, Backup, Snapshot, check_backups, discard_snapshot, snapshots_in
 from ringwise.storage.errors import StorageError
+
+
+def is_of_cluster(snapshot: str, document: Document) -> bool:
+    """Whether a present or former member has made the snapshot of this name, which ends with the random id of its node."""
+    nodes = document.former_ids.union(member.id for member in document.members)
+    return snapshot.removesuffix(UNFINISHED).rpartition("-")[2] in map(bytes.hex, nodes)
 
 
 def outdated(names: Iterable[str], complete: Iterable[str], newest: str, keep: int) -> list[str]:
@@ -19,9 +29,13 @@ def outdated(names: Iterable[str], complete: Iterable[str], newest: str, keep: i
     return sorted(name for name in names if name < oldest_kept)
 
 
-def prune(directory: Path, newest: str, keep: int) -> list[str]:
+def prune(directory: Path, document: Document, newest: str, keep: int) -> list[str]:
     """Removes the outdated backups of a directory, and returns their names. Raises BackupUnusable and OSError."""
-    backups = check_backups(directory)
+    backups = [
+        backup
+        for backup in check_backups(directory)
+        if any(is_of_cluster(each.name, document) for each in backup.iterdir())
+    ]
     removed = outdated(
         [each.name for each in backups], [each.name for each in backups if _is_complete(each)], newest, keep
     )

@@ -212,18 +212,25 @@ class BtreeEngine:
                 else:
                     smaller.close()
 
-    def snapshot(self, directory: Path, previous: Path | None) -> None:
-        """Copies the file without its free pages, or links to the copy in `previous` if nothing was flushed since."""
-        directory.mkdir()
-        name = f"state-{self._state.hex()}"
-        if previous is not None and (previous / name).exists() and (previous / DATA_FILE).exists():
-            os.link(previous / DATA_FILE, directory / DATA_FILE)
-        else:
-            with _writing():
-                self._db.copy(str(directory), compact=True)
+    def begin_snapshot(self, directory: Path, previous: Path | None) -> Callable[[], None]:
+        """Pins the present state. The result copies it without free pages, or links to the copy in `previous` if nothing was
+        flushed since. Writes go on meanwhile, but cannot reuse pages. Both raise FlushFailed and OSError."""
+        name, db = f"state-{self._state.hex()}", self._db
+        with _writing():
+            pinned = db.begin()
+
+        def copy() -> None:
+            with _writing(), pinned:
+                directory.mkdir()
+                if previous is not None and (previous / name).exists() and (previous / DATA_FILE).exists():
+                    os.link(previous / DATA_FILE, directory / DATA_FILE)
+                else:
+                    db.copy(str(directory), compact=True, txn=pinned)
             sync_path(directory / DATA_FILE)
-        (directory / name).touch()
-        sync_path(directory)
+            (directory / name).touch()
+            sync_path(directory)
+
+        return copy
 
     def close(self) -> None:
         self._db.close()

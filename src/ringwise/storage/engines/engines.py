@@ -13,7 +13,7 @@ A flush has to reach both or none (S2). RocksDB's ingest decides:
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
 
@@ -158,14 +158,24 @@ class Engines:
     def empty(self) -> bool:
         return all(engine.empty() for engine in self._all)
 
-    def snapshot(self, directory: Path, previous: Path | None = None) -> None:
-        """Writes the state of the last flush to `directory`, which then opens like a data directory. It shares unchanged files
-        with the data and with the snapshot `previous`. Call it by `Store.checkpoint`. Raises FlushFailed and OSError."""
+    def begin_snapshot(self, directory: Path, previous: Path | None = None) -> Callable[[], None]:
+        """Pins the state of the last flush, which is quick. Call it by `Store.checkpoint`.
+
+        The result does the slow part, while flushes go on. Then `directory` opens like a data directory, and shares unchanged
+        files with the data and with the snapshot `previous`. Both raise FlushFailed and OSError.
+        """
         directory.mkdir(parents=True, exist_ok=True)
         self.lsm.snapshot(directory / LSM_DIRECTORY)
+        copy_btree = None
         if self.btree is not None:
-            self.btree.snapshot(directory / BTREE_DIRECTORY, previous and previous / BTREE_DIRECTORY)
-        sync_path(directory)
+            copy_btree = self.btree.begin_snapshot(directory / BTREE_DIRECTORY, previous and previous / BTREE_DIRECTORY)
+
+        def finish() -> None:
+            if copy_btree is not None:
+                copy_btree()
+            sync_path(directory)
+
+        return finish
 
     def close(self) -> None:
         for engine in self._all:

@@ -41,14 +41,25 @@ def open_to_read(path: Path) -> Engines:
 class Verification:
     """One pass over an engine. The attributes describe the rows so far."""
 
-    def __init__(self, engine: Engine, buckets: Container[bytes] | None = None, *, reads_pages: bool = True) -> None:
-        """`buckets`: the prefixes of the row keys that count; None: all. `reads_pages`: also those of large collections."""
+    def __init__(
+        self,
+        engine: Engine,
+        buckets: Container[bytes] | None = None,
+        *,
+        reads_pages: bool = True,
+        live: Container[bytes] | None = None,
+    ) -> None:
+        """`buckets`: the prefixes of the row keys that count; None: all. `reads_pages`: also those of large collections.
+
+        `live`: the buckets whose pages have to be there; None: all. After a FLUSHDB, pages may be purged before their head.
+        """
         self.records = 0
         self.roots = [0] * ALL_SLOTS
         self.damage: list[str] = []
         self._engine = engine
         self._buckets = buckets
         self._reads_pages = reads_pages
+        self._live = live
         self._start = b""
         self._limit = 1
 
@@ -86,7 +97,7 @@ class Verification:
 
     def _read_pages(self, rkey: bytes, record: bytes) -> Iterator[list[StoredRow]]:
         """Of a large collection, from its head, which shows a missing page, too. It yields only to divide the work."""
-        snapshot = snapshot_in(record)
+        snapshot = snapshot_in(record) if self._live is None or rkey[:BUCKET_BYTES] in self._live else None
         try:
             for count, _ in enumerate(snapshot.read_all() if snapshot else (), 1):
                 if not count % PAGE_ROWS_MAX:
