@@ -199,11 +199,11 @@ class DictStore:
         if not self.tree.all_ready(wanted):
             return None
         own = [
-            record
+            counts.pack(rkey, record, lifetime(record))
             for rkey, record in self.records.items()
             if rkey.startswith(bucket) and (not wanted or wanted[slot_of_row(rkey)])
         ]
-        return counts.unpack(sum(counts.pack(record, lifetime(record)) for record in own))
+        return counts.unpack(sum(own))
 
     expired_keys = 0
 
@@ -212,7 +212,7 @@ class DictStore:
         for rkey, record in self.records.items():
             if rkey.startswith(bucket):
                 slot = slot_of_row(rkey)
-                packed[slot] = packed.get(slot, 0) + counts.pack(record, lifetime(record))
+                packed[slot] = packed.get(slot, 0) + counts.pack(rkey, record, lifetime(record))
         return packed, {}
 
     def due(self, question, then):

@@ -137,7 +137,9 @@ class Machine(StoreMachine):
             assert tree.roots == truth.roots
         records = {rkey: record for rkey, record in self.live_records().items() if tree.ready[slot_of_row(rkey)]}
         for prefix in self.live:
-            own = [counts.pack(record, lifetime(record)) for rkey, record in records.items() if rkey[:6] == prefix]
+            own = [
+                counts.pack(rkey, record, lifetime(record)) for rkey, record in records.items() if rkey[:6] == prefix
+            ]
             assert self.store.counts(prefix, bytes(tree.ready)) == counts.unpack(sum(own))
             assert sum(self.store.counts_by_slot(prefix)[1].values()) == self.expired(prefix)
 

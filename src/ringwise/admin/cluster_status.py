@@ -320,7 +320,7 @@ def _attention(cluster: ClusterStatus) -> list[str]:
             lines.append(f"{name} has epoch {member.epoch} of the topology, not {cluster.epoch}")
         if member.answers and member.lost:
             lines.append(f"{name} was given up for lost, and is up: stop it, or it keeps its place after a minute")
-        lines += [f"{name}: {text}" for text in member.conditions.values()]
+    lines += _conditions(cluster.members)
     silent = [member.name for member in cluster.members if member.is_down]
     if cluster.needs_recovery and silent:
         lines.append(
@@ -354,3 +354,12 @@ def state_of(member: MemberStatus) -> str:
     if not member.weight:
         return "leaving"
     return "up" if member.linked else "no link"
+
+
+def _conditions(members: list[MemberStatus]) -> list[str]:
+    """Each one once, with the members that have it."""
+    names: dict[str, list[str]] = {}
+    for member in members:
+        for text in member.conditions.values():
+            names.setdefault(text, []).append(member.name)
+    return [f"{', '.join(each)}: {text}" for text, each in names.items()]

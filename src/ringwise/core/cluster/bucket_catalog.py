@@ -15,6 +15,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from functools import partial
+from itertools import chain
 from itertools import count as count_from
 
 from ringwise.core.cluster.bucket_rules import LWW, MERGE, level_of
@@ -136,6 +137,7 @@ class BucketCatalog:
         self._topology = topology
         self.live: set[bytes] = set()
         self._buckets: dict[int, Bucket] = {}
+        self._of_dropped: set[Callable[[], None]] = set()  # their watchers, which wait for a bucket of the same name
         self.apply_document()
         self.void_count = 0  # how often incarnations became void since the start
         self.home = self._buckets[0]  # the default bucket
@@ -155,8 +157,10 @@ class BucketCatalog:
         for number in self._buckets.keys() - {each.number for each in rules}:
             bucket = self._buckets.pop(number)
             bucket.dropped = True
-            for watcher in list(bucket.watchers):
-                watcher()
+            self._of_dropped |= bucket.watchers
+            bucket.watchers = self._of_dropped
+        for watcher in list(self._of_dropped):
+            watcher()
         prefixes = {bucket.prefix for bucket in self._buckets.values()}
         void, new = frozenset(self.live - prefixes), frozenset(prefixes - self.live)
         self.live -= void
@@ -167,7 +171,7 @@ class BucketCatalog:
 
     def tell_watchers(self) -> None:
         """What clients may do has changed: users have other rights, or a bucket has become full or has room again."""
-        for watcher in [watcher for bucket in self._buckets.values() for watcher in bucket.watchers]:
+        for watcher in list(chain(self._of_dropped, *(bucket.watchers for bucket in self))):
             watcher()
 
     def void_ranges(self) -> list[tuple[bytes, bytes]]:

@@ -24,14 +24,14 @@ class Counts(NamedTuple):
     keys: int = 0  # records that are not deleted. An expired one counts until it is collected (V8)
     expiring: int = 0  # keys with a time to live
     ends_ms: int = 0  # the mean time at which they expire
-    size_bytes: int = 0  # of all records, about
+    size_bytes: int = 0  # of all records with their row keys, about
 
 
-def pack(record: bytes, life: Lifetime) -> int:
+def pack(rkey: bytes, record: bytes, life: Lifetime) -> int:
     """The counts of one record."""
     if not record:
         return 0
-    counts = (PLAIN_KEY if life.ends_ms else 1) | size_of(record) << SIZE_AT
+    counts = (PLAIN_KEY if life.ends_ms else 1) | len(rkey) + size_of(record) << SIZE_AT
     if 0 < life.ends_ms < NEVER:
         counts |= 1 << _EXPIRING_AT | life.ends_ms << _ENDS_AT
     return counts

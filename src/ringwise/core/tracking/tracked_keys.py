@@ -5,8 +5,9 @@
 The watch leaves before the read, on the same link. So an owner whose copy the read sees has the watch already, and reports each
 later change of that copy. Every write reaches that owner, or has reached it before.
 
-The messages of a *session* are numbered in both directions. If one is missing, an owner is silent, members come or go, slots move
-or a bucket is flushed, an invalidation may be lost. Then a new session begins, and all clients are told to drop their caches.
+The messages of a *session* are numbered in both directions. If one is missing, an owner is silent, members come or go, or slots
+move, an invalidation may be lost. Then a new session begins, and all clients are told to drop their caches. The flush of a bucket
+concerns only the clients that may have cached its keys. Their entries name its old incarnation, and are evicted in their turn.
 """
 
 from __future__ import annotations
@@ -47,6 +48,7 @@ class Tracker(Protocol):
     def send(self) -> None:
         """The invalidations so far."""
 
+    def may_have_cached(self, bucket: int) -> bool: ...
     def drop_all(self) -> None: ...
 
 
@@ -241,10 +243,12 @@ class TrackedKeys(NodeProtocol):
     # -- sessions
 
     def apply_topology(self, change: TopologyChange) -> None:
-        if change.ended or change.moved:
+        ended = set(map(_bucket_of, change.ended))
+        flushed = [tracker for tracker in self.trackers if any(map(tracker.may_have_cached, ended))]
+        if change.moved or (ended and len(flushed) == len(self.trackers)):
             self._restart()
-        elif self._with_prefixes:  # there may be a new bucket
-            self._tell_prefixes(lambda: None)
+        else:
+            self._drop_caches(flushed)  # which also tells the prefixes of a new bucket
 
     def _end_session(self) -> None:
         confirmations, self._confirmations = self._confirmations, []
@@ -254,14 +258,17 @@ class TrackedKeys(NodeProtocol):
             done()
 
     def _restart(self) -> None:
-        """A client with prefixes may read through other nodes. So it drops its cache again when all owners have them."""
         if not (self._owners or self.entries):
             return
         self.restarts += 1
         self._end_session()
-        self._drop_all(self.trackers)
+        self._drop_caches(list(self.trackers))
+
+    def _drop_caches(self, trackers: list[Tracker]) -> None:
+        """A client with prefixes may read through other nodes. So it drops its cache again when all owners have them."""
+        self._drop_all(trackers)
         if self._with_prefixes:
-            self._tell_prefixes(partial(self._drop_all, self._with_prefixes))
+            self._tell_prefixes(lambda: self._drop_all(filter(self._with_prefixes.__contains__, trackers)))
 
     def _drop_all(self, trackers: Iterable[Tracker]) -> None:
         for tracker in list(trackers):

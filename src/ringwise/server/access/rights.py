@@ -2,6 +2,7 @@
 
 Commands, keys and channels are judged as in Redis. A user with a list of buckets is *confined*: whatever its other rules say, it
 runs no command that concerns other buckets or the whole cluster, and commands that report on the node show it only its own part.
+It cannot be given all channels, so it needs no rule to subscribe to what the nodes themselves announce to it.
 """
 
 from __future__ import annotations
@@ -36,6 +37,10 @@ _HARMLESS = frozenset(
      "slowlog|get", "slowlog|len")
 )  # fmt: skip
 _SUBSCRIBING, _PUBLISHING = ("subscribe", "ssubscribe", "psubscribe"), ("publish", "spublish")
+# Invalidations, and the events of a Sentinel for which libraries ask.
+_ANNOUNCEMENTS = frozenset(
+    b"__redis__:invalidate +switch-master +sdown -sdown +slave +sentinel +reboot +replica-reconf-done +slave-reconf-done".split()
+)
 
 
 class Row(Protocol):
@@ -70,7 +75,8 @@ class Denial(NamedTuple):
 
 
 class _Selector:
-    def __init__(self, rules: Selector) -> None:
+    def __init__(self, rules: Selector, is_confined: bool) -> None:
+        self._is_confined = is_confined
         self._commands = rules.commands
         self._keys = [(matcher(pattern), access) for pattern, access in rules.keys.items()]
         self._channels = {pattern: matcher(pattern) for pattern in rules.channels}
@@ -94,9 +100,13 @@ class _Selector:
     def uses_key(self, key: bytes, need: int) -> bool:
         return any(access & need == need and matches(key) for matches, access in self._keys)
 
-    def uses_channel(self, name: bytes, is_pattern: bool) -> bool:
-        if is_pattern:
-            return name in self._channels or EVERYTHING in self._channels
+    def subscribes(self, name: bytes, is_pattern: bool) -> bool:
+        """Key events name any key of their bucket. `Rights.hears` keeps out those of other buckets."""
+        if self._is_confined and (name in _ANNOUNCEMENTS or (self.all_keys & READ and bucket_of_events(name))):
+            return True
+        return name in self._channels or EVERYTHING in self._channels if is_pattern else self._has_channel(name)
+
+    def _has_channel(self, name: bytes) -> bool:
         return any(matches(name) for matches in self._channels.values())
 
     def denial(self, name: str, categories: frozenset[str], command: Row, line: Request) -> Denial | None:
@@ -108,7 +118,9 @@ class _Selector:
                 if not self.uses_key(key, others if at else first):
                     return Denial(KEY, key, at)
         for at, channel in enumerate(_channels_in(name, line)):
-            if not self.uses_channel(channel, name == "psubscribe"):
+            if not (
+                self._has_channel(channel) if name in _PUBLISHING else self.subscribes(channel, name == "psubscribe")
+            ):
                 return Denial(CHANNEL, channel, at)
         return None
 
@@ -122,7 +134,7 @@ class Rights:
         self.is_confined = self.buckets is not None
         self.first_bucket = self.buckets[0] if self.buckets and "0" not in self.buckets else "0"  # of its connections
         self.is_open = self.account.is_on and self.account.takes_any_password
-        self._selectors = list(map(_Selector, self.account.selectors))
+        self._selectors = [_Selector(each, self.is_confined) for each in self.account.selectors]
         self.is_unlimited = not self.is_confined and any(each.is_unlimited for each in self._selectors)
 
     def has_password(self, password: bytes) -> bool:
@@ -134,7 +146,7 @@ class Rights:
 
     def uses_channel(self, name: bytes, is_pattern: bool) -> bool:
         """The events of other buckets that match a pattern are left out when they are delivered."""
-        return (is_pattern or self.hears(name)) and any(each.uses_channel(name, is_pattern) for each in self._selectors)
+        return (is_pattern or self.hears(name)) and any(each.subscribes(name, is_pattern) for each in self._selectors)
 
     def hears(self, channel: bytes) -> bool:
         """Whether it is no channel of the key events of another bucket."""

@@ -17,7 +17,7 @@ from ringwise.core.cluster.document_changes import ChangeRefused
 from ringwise.core.cluster.ring import is_grouped
 from ringwise.core.consistency import ALL
 from ringwise.core.coordinator.keyspace.key_counts import BucketKeys
-from ringwise.core.errors import NoSuchBucket, Refused
+from ringwise.core.errors import NoSuchBucket, QuorumNotReached, Refused
 from ringwise.server.commands.keyspace import any_key
 from ringwise.server.errors import SYNTAX, CommandError, printable
 from ringwise.server.execute.arguments import integer_of
@@ -160,7 +160,7 @@ def _change(call: Call, change: Callable[..., Document | None], label: str | Non
         change(document_of(call.node))  # a refusal needs no majority
     except buckets.NeedsEmpty as refusal:
         call.node, call.level = _bucket(call, label or ""), ALL
-        if (yield from any_key(call)):
+        if (yield from _has_keys(call)):
             raise Refused(refusal.reason) from None
         return (yield from _change(call, partial(change, is_empty=True), label))
     except ChangeRefused as refusal:
@@ -169,6 +169,16 @@ def _change(call: Call, change: Callable[..., Document | None], label: str | Non
     decided = yield from wait(partial(call.node.change_buckets, change))
     # Another client may have dropped the bucket in the meantime.
     return DONE if label is None else described(_named(decided, label.encode()))
+
+
+def _has_keys(call: Call) -> Plan[bool]:
+    try:
+        return bool((yield from any_key(call)))
+    except QuorumNotReached as error:
+        raise CommandError(
+            f"{error.code} this change needs an empty bucket, and only {error.acknowledged} of {error.needed} owners can "
+            "confirm that; nothing was changed, try again when all members are up"
+        ) from error
 
 
 def described(rules: BucketRules) -> dict[bytes | str, Value]:

@@ -361,7 +361,7 @@ class Client:
 
     def _update_level(self) -> None:
         """R2: the level of the connection, else that of the bucket, else that of the node."""
-        if self.node.bucket.dropped:  # it may only have got other slots
+        if self.node.bucket.dropped:  # it may have got other slots, or have been created again
             self.select(self.node.select(self.node.bucket.label) or self.node)
         self.level = self._own_level or self.node.bucket.level or default_level(self.node)
         self._note_level(self.level)

@@ -50,7 +50,7 @@ class Tracker:
         self.is_asked = False  # by CLIENT CACHING, for the next command or transaction
         self.has_lost_target = False
         self.has_tracked_last = False  # the last command
-        self._has_keys = False  # since the client has last dropped its cache
+        self._cached: set[int] = set()  # the numbers of the buckets whose keys the client may have
         self._changes: list[tuple[tuple[int, bytes], set[bytes]]] = []  # bucket and key, with the checksums
         # For NOLOOP: the keys that it has written and not read since, with the checksum once the write has ended.
         self._own: OrderedDict[tuple[int, bytes], bytes | None] = OrderedDict()
@@ -105,7 +105,7 @@ class Tracker:
             return
         for key in keys if self._own else ():  # the report of that write may end the watch that this read relies on
             self._own.pop((node.bucket.number, key), None)
-        self._has_keys = True
+        self._cached.add(node.bucket.number)
         node.tracking.track(self, node.bucket, keys)
 
     def wrote(self, node: Node, key: bytes, record: bytes) -> None:
@@ -123,7 +123,12 @@ class Tracker:
         labels = self._client.rights.buckets
         if labels is None:
             return (ANY_BUCKET,)
-        return [bucket.number for bucket in self._node.buckets if bucket.label in labels]
+        numbers = [bucket.number for bucket in self._node.buckets if bucket.label in labels]
+        self._cached.update(numbers)  # once a bucket is dropped, nothing else tells that it was one of them
+        return numbers
+
+    def may_have_cached(self, bucket: int) -> bool:
+        return bucket in self._cached or (self.is_broadcast and not self._client.rights.is_confined)
 
     def invalidate(self, bucket: int, key: bytes, checksums: Collection[bytes]) -> None:
         rights = self._client.rights
@@ -159,8 +164,10 @@ class Tracker:
                 self.tell(keys[at : at + KEYS_AT_ONCE])
 
     def drop_all(self) -> None:
-        if self._has_keys or self.is_broadcast:
-            self._has_keys = False
+        if self.is_broadcast:
+            self.tell(None)
+        elif self._cached:
+            self._cached.clear()
             self.tell(None)
 
     def tell(self, keys: list[bytes] | None) -> None:

@@ -107,7 +107,7 @@ class ReplayedRows:
             for (rkey, record), before in zip(rows, stored, strict=False):
                 if record[FORM_AT:COUNT_AT] == _PLAIN and before == b"":
                     terms = hashed(rkey + record[:CHECKSUM_BYTES])
-                    counted += (len(record) << SIZE_AT) + PLAIN_KEY
+                    counted += (len(rkey) + len(record) << SIZE_AT) + PLAIN_KEY
                 elif (
                     before
                     and record[FORM_AT:COUNT_AT] == _PLAIN == before[FORM_AT:COUNT_AT]
@@ -123,7 +123,7 @@ class ReplayedRows:
                         result.paged[rkey] = slot
                     life, life_before = lifetime(record), lifetime(intact)
                     terms = term(rkey, record[:CHECKSUM_BYTES]) ^ term(rkey, intact[:CHECKSUM_BYTES])
-                    counted += counts.pack(record, life) - counts.pack(intact, life_before)
+                    counted += counts.pack(rkey, record, life) - counts.pack(rkey, intact, life_before)
                     if life.due_ms < life_before.due_ms or life.lingers:
                         result.deaths.append((rkey, life.look_ms))
                 leaves ^= terms << 64 * (hashed(key_of(rkey)) >> HASH_SHIFT)

@@ -126,7 +126,7 @@ class DueRecords:
         due_ms, has_expired = life.due_ms, 0 < life.ends_ms <= until_ms
         is_due = due_ms <= until_ms and question.wanted[slot] and rkey[:BUCKET_BYTES] in self._summaries.live
         stays = question.is_held_up or life.lingers or life.ends_ms < until_ms - OVERDUE_PAUSES * question.pause_ms
-        remains = remains_of(slot, record, life, until_ms) if due_ms <= until_ms else None
+        remains = remains_of(slot, rkey, record, life, until_ms) if due_ms <= until_ms else None
         is_accepted = bool(is_due) and (remains is not None or question.accepts(record))
         next_ms = due_ms if has_expired else life.look_ms
         return Verdict(slot, rkey, next_ms, record[:CHECKSUM_BYTES], is_accepted, has_expired and stays, remains)

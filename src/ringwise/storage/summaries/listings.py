@@ -212,7 +212,7 @@ def _entry(slot: int, rkey: bytes, record: bytes, counted: bool) -> Entry:
     if not counted:
         return Entry(slot, rkey, record[:CHECKSUM_BYTES])
     life = lifetime(record)
-    return Entry(slot, rkey, record[:CHECKSUM_BYTES], counts.pack(record, life), life.look_ms)
+    return Entry(slot, rkey, record[:CHECKSUM_BYTES], counts.pack(rkey, record, life), life.look_ms)
 
 
 def _read(engine: Engine, rows: Sequence[tuple[int, bytes]], counted: bool) -> list[Entry]:

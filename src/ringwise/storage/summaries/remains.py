@@ -26,13 +26,13 @@ GONE_SHARE = 0.5  # of the memory, at most
 ENTRIES_MAX = 150_000  # Python rebuilds a dictionary in one go
 
 
-def remains_of(slot: int, record: bytes, life: Lifetime, until_ms: int) -> Remains | None:
+def remains_of(slot: int, rkey: bytes, record: bytes, life: Lifetime, until_ms: int) -> Remains | None:
     """None if the record is not dead by then, or is that of a linearizable key or a large collection. HOT"""
     if type(record) is not bytes or record[FORM_AT] not in (GENERAL, ROWS) or not is_dead(record, until_ms):
         return None
     if is_linearizable(record):
         return None
-    counted = counts.pack(record, life)
+    counted = counts.pack(rkey, record, life)
     if len(record) > WHOLE_BYTES_MAX and record[FORM_AT] == GENERAL:
         state = unpack_general(memoryview(record)[COUNT_AT:])
         short = [each if each.content_type[:1] == "\0" else structs.replace(each, value=b"") for each in state.siblings]

@@ -40,6 +40,7 @@ class Head(msgspec.Struct, array_like=True):
     scrub_slot: int = 0  # where the scrub goes on
     scrubbed_ms: int = 0  # by the wall clock, when it last ended
     has_void: bool = False  # the engine may have rows of flushed buckets, which are in no summary any more
+    counts_row_keys: bool = False  # in the sizes. Releases up to 0.5.0 did not
 
 
 class FrozenSummaries:
@@ -55,6 +56,7 @@ class FrozenSummaries:
             check=_check(summaries),
             unknown=bytes(summaries.unknown.rstrip(b"\0")),
             has_void=1 in summaries.void.slots,
+            counts_row_keys=True,
         )
         for prefix in [prefix for prefix, each in summaries.buckets.items() if not each.counts]:
             summaries.tree.include(prefix, None)
@@ -99,6 +101,8 @@ def load(engine: Engine, summaries: Summaries) -> Head:
         summaries.expired.clear(lambda _: True)
     if head.has_void:
         summaries.void.add_unknown()
+    if not head.counts_row_keys:  # a whole pass of the scrub is due, which corrects the sizes
+        head.scrub_slot = head.scrubbed_ms = 0
     return head
 
 

@@ -259,11 +259,16 @@ class Summaries:
                         self.expired.mark(slot, rkey, False)
                 else:
                     life = lifetime(before) if type(before) is bytes else self._lifetime_or_guess(slot, before)
-                    unsettled[rkey] = slot, counts.pack(before, life), life.due_ms, max(size_of(before), len(record))
+                    unsettled[rkey] = (
+                        slot,
+                        counts.pack(rkey, before, life),
+                        life.due_ms,
+                        max(size_of(before), len(record)),
+                    )
                     if type(before) is not bytes and has_pages(before):
                         self.paged[rkey] = slot
             elif len(record) != len(before):
-                change = (len(record) - len(before) << SIZE_AT) + (0 if before else PLAIN_KEY)
+                change = (len(record) - len(before) << SIZE_AT) + (0 if before else PLAIN_KEY + (len(rkey) << SIZE_AT))
                 bucket.count(slot, change)
                 if len(before) > 2 * len(record):
                     self.shrunk_bytes += len(before) - len(record)
@@ -303,8 +308,8 @@ class Summaries:
         if type(record) is not bytes and has_pages(record):
             self.paged[rkey] = slot
         life = lifetime(record) if type(record) is bytes else self._lifetime_or_guess(slot, record)
-        change = counts.pack(record, life) - counted
-        if size > 2 * (left := counted + change >> SIZE_AT) or rkey in self.paged:
+        change = counts.pack(rkey, record, life) - counted
+        if size > 2 * (left := max(0, (counted + change >> SIZE_AT) - len(rkey))) or rkey in self.paged:
             self.shrunk_bytes += max(0, size - left)
         bucket.count(slot, change)
         if life.due_ms < due_ms or life.lingers:

@@ -193,7 +193,7 @@ class ScanCoordinator(NodeProtocol):
             if expected < need + extra:
                 expected += self._ask_owners(request, owners, need + extra - expected)
             if expected < need:
-                self._fail(request, ReadNotAnswered(needed=need, acknowledged=answered))
+                self._fail(request, ReadNotAnswered(needed=need, acknowledged=expected))
                 return
         if is_complete:
             self._read_names(request)
