@@ -139,7 +139,8 @@ class Writer:
         raise AssertionError("the point was never reached")
 
     def _snapshot_and_compact(self, name: str) -> None:
-        self._engines.snapshot(self._directory / name)
+        finish = self._engines.begin_snapshot(self._directory / name)
+        finish()
         self.tell("complete", name)
         self._engines.reclaim()
 

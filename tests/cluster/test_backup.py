@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import functools
 import json
 import os
 import shutil
@@ -105,7 +106,8 @@ def test_a_backup_that_cannot_be_trusted_fails(tmp_path: Path, monkeypatch: pyte
             client.execute_command("RW.BACKUP", "SNAPSHOT", NAME, str(backups))
         make = module._make_snapshots
         with monkeypatch.context() as patch:
-            patch.setattr(module, "_make_snapshots", lambda *arguments: client.flushall() and make(*arguments))
+            add_slots = functools.partial(client.execute_command, "RW.BUCKET CREATE queues GROUPED yes")
+            patch.setattr(module, "_make_snapshots", lambda *arguments: add_slots() and make(*arguments))
             assert "changed during the snapshots" in ringwise("backup", backups, *at, code=1)
         assert "no finished backup" in ringwise("check", backups, code=1)
         client.mset(VALUES)

@@ -3,12 +3,11 @@
 import json
 from contextlib import contextmanager
 
-import boto3
 import pytest
 import redis
 from checks.backup import connect, value_of
 from checks.workloads.keys import using_keys
-from moto.server import ThreadedMotoServer
+from tests.admin.mock_s3 import mock_s3
 from tests.cluster.backup_commands import ringwise, running
 
 from ringwise.admin.download import Download
@@ -20,18 +19,8 @@ RANKS = {f"player{number}".encode(): float(number) for number in range(5_000)}
 
 @pytest.fixture(scope="module", autouse=True)
 def s3():
-    server = ThreadedMotoServer("127.0.0.1", 0, verbose=False)
-    server.start()
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setenv("AWS_ENDPOINT_URL", "http://{}:{}".format(*server.get_host_and_port()))
-        patch.setenv("AWS_ACCESS_KEY_ID", "test")
-        patch.setenv("AWS_SECRET_ACCESS_KEY", "test")
-        patch.setenv("AWS_REGION", "us-east-1")
-        patch.setenv("AWS_EC2_METADATA_DISABLED", "true")
-        client = boto3.client("s3", region_name="us-east-1")
-        client.create_bucket(Bucket="vault")
+    with mock_s3() as client:
         yield client
-    server.stop()
 
 
 @pytest.fixture(scope="module")

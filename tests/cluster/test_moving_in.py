@@ -233,7 +233,7 @@ def test_databases_become_buckets(move: Move) -> None:
     assert move.command("get", "k", "--bucket", "db17").strip() == "v"
 
 
-def test_keys_over_limits_are_listed_and_leave_nothing_behind(move: Move) -> None:
+def test_keys_over_limits_are_listed_and_stay_as_they_are(move: Move) -> None:
     move.source.mset({"value": "small", "fits": bytes(2**24), "no estimate": b"HYLL\1"})
     move.run()
     move.source.mset({"": "v", "k" * 16385: "v", "value": bytes(2**24 + 1)})
@@ -243,7 +243,7 @@ def test_keys_over_limits_are_listed_and_leave_nothing_behind(move: Move) -> Non
     assert "--key-bytes-max" in reasons["k" * 16385] and "--value-bytes-max" in reasons["value"]
     assert "--collection-bytes-max" in reasons["huge"] and "200000" in reasons["huge with its versions"]
     assert move.differences() == {key.encode() for key in reasons}
-    assert sorted(move.target.keys()) == [b"fits", b"no estimate"]
+    assert sorted(move.target.keys()) == [b"fits", b"no estimate", b"value"] and move.target.get("value") == b"small"
 
 
 def test_an_interrupted_import_goes_on(move: Move, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -259,7 +259,7 @@ def test_an_interrupted_import_goes_on(move: Move, monkeypatch: pytest.MonkeyPat
     with monkeypatch.context() as patch, pytest.raises(TransferError, match="interrupted"):
         patch.setattr(BucketClient, "_ask", interrupted)
         move.run()
-    assert move.target.scard("set") == 500
+    assert move.target.scard("set") == 0
     with closing(Journal(Path("ringwise-import.db"))), pytest.raises(TransferError, match="locked"):
         move.run()
     move.run()
@@ -373,10 +373,10 @@ def test_siblings_that_a_bucket_cannot_keep_are_listed(move: Move) -> None:
 def test_an_import_outlives_its_node(move: Move, monkeypatch: pytest.MonkeyPatch) -> None:
     write = BucketClient.write
 
-    def killing(client: BucketClient, changes: Any) -> dict[bytes, str]:
+    def killing(client: BucketClient, changes: Any, **options: Any) -> dict[bytes, str]:
         monkeypatch.setattr(BucketClient, "write", write)
         move.cluster.kill(1)
-        return write(client, changes)
+        return write(client, changes, **options)
 
     move.source.mset({number: number for number in range(300)})
     move.source.copy(0, 0, 1)

@@ -91,3 +91,11 @@ def test_keys_bytes_and_requests_are_counted_by_bucket(site):
     [shop] = [row for row in rows if row["keys"]]
     assert (shop["bucket"], shop["keys"], shop["full"]) == ("shop", 16, 1)
     assert 1_200_000 < shop["bytes"] < 1_210_000 and 16 <= shop["requests"] <= 18
+
+
+def test_the_names_of_keys_count():
+    site = SharedCluster()
+    site.change("RW.BUCKET CREATE shop QUOTA_MB 1")
+    site.admin("SELECT shop; MSET " + " ".join(f"{number:016000} v" for number in range(70)))
+    site.until(lambda: all(is_full(site)))
+    assert site.admin("SET k v").startswith("-OOM")

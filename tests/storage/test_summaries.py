@@ -17,12 +17,14 @@ from ringwise.core.cluster.ring import POSITIONS_END, SLOTS, slot_of, slot_of_ro
 from ringwise.core.data.keys import HINTS, POSITION_BITS, BucketIncarnation, key_of, position_of, storage_key
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.versions import Write
+from ringwise.core.replica.counts import SIZE_AT
 from ringwise.core.replica.merkle_tree import LEAF_BITS, LEAF_SHIFT, leaf_of
 from ringwise.storage.errors import ReadFailed
 from ringwise.storage.store import StoreConfig
 from ringwise.storage.summaries import catch_up, deaths, scrub, summaries
 from ringwise.storage.summaries.bucket import SlotSummary
 from ringwise.storage.summaries.listings import UNREADABLE
+from ringwise.storage.summaries.rows import FrozenSummaries
 
 LARGE = StoreConfig(sync_mode="off", cache_bytes=1)
 DAY_MS = 86_400_000
@@ -688,3 +690,23 @@ def test_a_slot_whose_leaves_were_corrected_to_zero_shares_no_later_write() -> N
     machine.write(KEYS[0])
     machine.store.settle(1)
     assert any(bucket.leaves_of(slot)) and not any(bucket.leaves_of(slot + 1))
+
+
+def test_sizes_that_were_stored_without_row_keys_are_corrected_after_the_start(monkeypatch):
+    machine = stored()
+    scrubbed(machine, NOW_MS)
+    for slot, rkey in map(machine.row, KEYS):
+        machine.store._summaries.add(slot, machine.bucket.prefix, SlotSummary(0, 0, -len(rkey) << SIZE_AT))
+    runs = FrozenSummaries.runs
+
+    def of_release_0_5(frozen):
+        frozen._head.counts_row_keys = False
+        return runs(frozen)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(FrozenSummaries, "runs", of_release_0_5)
+        machine.flush_memtable()
+    machine.open()
+    machine.write(KEYS[0], write=None)
+    assert not scrubbed(machine, NOW_MS + 1) and not machine.store.mended
+    machine.check()

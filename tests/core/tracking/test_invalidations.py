@@ -248,3 +248,18 @@ def test_no_cache_stays_stale_amid_races_and_faults(seed):
     site.wait(300)
     for reader, keys_read in readers.items():
         assert cache_of(reader, keys_read).items() <= values.items()
+
+
+@pytest.mark.parametrize("options", ["", "BCAST"])
+@pytest.mark.parametrize("change", ["SELECT shop; FLUSHDB", "RW.BUCKET DROP shop"])
+def test_a_flush_empties_only_the_caches_of_its_bucket(site, options, change):
+    site.change("RW.BUCKET CREATE shop")
+    site.add_user("shop", "db=shop ~* +@all")
+    site.add_user("other", "db=1 ~* +@all")
+    shop, other = (
+        site.open(user=user, line=f"HELLO 3; CLIENT TRACKING ON {options}; GET k") for user in ("shop", "other")
+    )
+    site.change(change)
+    assert None in invalidated(site, shop) and invalidated(site, other) == []
+    site.admin("SELECT 1; SET k 1")
+    assert invalidated(site, other) == ["k"]

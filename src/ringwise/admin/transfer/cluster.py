@@ -255,14 +255,14 @@ class BucketClient(Client):
         # A command may have been refused only when it was repeated.
         return {
             new.key: _reason(errors[new.key])
-            for (_, new), present in zip(failed, self.read([new.key for _, new in failed]), strict=True)
-            if not present.fingerprint().matches(new.fingerprint())
+            for (old, new), present in zip(failed, self.read([new.key for _, new in failed]), strict=True)
+            if not _was_written(old, new, present)
         }
 
     def _needs_temporary(self, new: Entry) -> bool:
-        if not new.versions or new.versions[0].type == "string":
+        if not new.versions:
             return False
-        return not (self._can_load and replacement.fits_one_command(new.versions[0]))
+        return not replacement.fits_one_command(new) if self._can_load else new.versions[0].type != "string"
 
     def _plan(self, old: Entry, new: Entry, temporary: bytes, overwrites: bool) -> Plan:
         if not new.versions:
@@ -372,6 +372,12 @@ class BucketClient(Client):
 def _cause(error: object) -> str:
     """A node's error without its advice, which is meant for applications."""
     return str(error).partition("; try again")[0]
+
+
+def _was_written(old: Entry, new: Entry, present: Entry) -> bool:
+    """Some buckets keep only the newest sibling."""
+    found = present.fingerprint()
+    return found.matches(new.fingerprint()) or (found != old.fingerprint() and found.matches(new.of_newest()))
 
 
 def _reason(error: RingwiseError) -> str:

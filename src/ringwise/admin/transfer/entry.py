@@ -60,6 +60,10 @@ class Entry(NamedTuple):
         siblings = [each[:-1] for each in self.versions[1:]]
         return Fingerprint(digest_of(kind, value, expiries, labels, siblings), expiry_ms)
 
+    def of_newest(self) -> Fingerprint:
+        """Its fingerprint without older siblings."""
+        return Entry(self.key, self.versions[:1]).fingerprint()
+
     def size_bytes(self) -> int:
         return sum(sizes_of(version.value)[0] for version in self.versions)
 

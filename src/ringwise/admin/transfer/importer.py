@@ -168,7 +168,7 @@ class Importer:
         if not new.versions and (newer := [holder for holder in holders if holder.is_newer]):
             self.only_in_cluster.add(bucket, new.key, f"it came from {newer[0].source}")
             return
-        if len(new.versions) > 1 and _of_newest(old) == _of_newest(new):
+        if len(new.versions) > 1 and old.of_newest() == new.of_newest():
             reason = "the cluster has its newest value, but not the same siblings"
         elif _is_ours(present, self._journal.get(new.key)):
             reason = "the source is ahead; the next import catches up"
@@ -202,10 +202,6 @@ def _bounded(items: Iterable[T], bytes_of: Callable[[T], int]) -> Iterator[list[
             yield batch
             batch, size_bytes = [], 0
     yield batch
-
-
-def _of_newest(entry: Entry) -> Fingerprint:
-    return Entry(entry.key, entry.versions[:1]).fingerprint()
 
 
 def _holders(present: Fingerprint, claims: list[Claim]) -> list[Claim]:

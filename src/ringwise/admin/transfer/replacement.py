@@ -1,7 +1,7 @@
 """The commands that turn the present entry of a key into the wanted one (S8).
 
     a value that fits into one command     RW.LOAD
-    any other collection                   page by page into a temporary key ─▶ count its members ─▶ RW.PLACE
+    any other value                        page by page into a temporary key ─▶ count its members ─▶ RW.PLACE
 
 Invariants
 * Only the last command changes the key. So wherever a plan ends, the key has its old value or its new one.
@@ -18,7 +18,7 @@ from collections.abc import Generator, Iterable, Iterator
 from itertools import chain
 from typing import Any, TypeAlias
 
-from ringwise.admin.transfer.entry import COLLECTIONS, Entry, Version, Words
+from ringwise.admin.transfer.entry import COLLECTIONS, Collector, Entry, Version, Words
 from ringwise.admin.transfer.members import PAGE_MEMBERS, Members, by_hash, in_order, in_pages, sizes_of
 from ringwise.client.errors import InvalidRequest
 from ringwise.client.pipeline import BATCH_BYTES
@@ -29,6 +29,7 @@ Plan: TypeAlias = Generator[list[Words], list[Any], None]
 
 TEMPORARY = b":ringwise-import:"
 TEMPORARY_MS = 3_600_000  # after its last write: far longer than an import waits for a cluster
+SIBLINGS_BYTES_MAX = 16 * 1024 * 1024  # in one command: half of what a node takes
 _RANDOM_DIGITS = 16
 is_temporary = re.compile(rb"%b[0-9a-f]{%d}\Z" % (TEMPORARY, _RANDOM_DIGITS)).search
 
@@ -44,9 +45,10 @@ def stem_of(temporary: bytes) -> bytes:
     return temporary[:-_RANDOM_DIGITS]
 
 
-def fits_one_command(version: Version) -> bool:
+def fits_one_command(entry: Entry) -> bool:
+    version, *siblings = entry.versions
     if isinstance(version.value, bytes):
-        return True
+        return not siblings or (len(siblings) < PAGE_MEMBERS and entry.size_bytes() <= SIBLINGS_BYTES_MAX)
     is_short = len(version.value) <= PAGE_MEMBERS and sizes_of(version.value)[0] <= BATCH_BYTES
     return is_short and version.type != "stream" and not version.field_expiries
 
@@ -59,15 +61,20 @@ def at_once(new: Entry, expected: bytes) -> Plan:
     """`expected`: the context that the key must still have; empty: any."""
     visible = new.versions[0]
     if visible.type == "string":
-        words = [new.sessions, *chain.from_iterable(map(_sibling_words, new.versions))]
+        words = _string_words(new)
     else:
         words = [b"%d" % visible.expiry_ms, *chain.from_iterable(_member_words(visible))]
     yield [(b"RW.LOAD", new.key, expected, visible.type.encode(), *words)]
 
 
 def by_temporary(new: Entry, expected: bytes, temporary: bytes) -> Plan:
-    yield from _fill(temporary, new.versions[0])
-    yield [(b"RW.PLACE", temporary, new.key, expected, b"%d" % new.versions[0].expiry_ms)]
+    version, last_word = new.versions[0], b"%d" % new.versions[0].expiry_ms
+    if version.type == "string":
+        words = Collector("list")
+        words.add(_string_words(new))
+        version, last_word = Version("list", words.members), b"STRING"
+    yield from _fill(temporary, version)
+    yield [(b"RW.PLACE", temporary, new.key, expected, last_word)]
 
 
 def for_release_0_5(old: Entry, new: Entry, temporary: bytes, has_ttl: bool) -> Plan:
@@ -101,6 +108,10 @@ def _fill(temporary: bytes, version: Version) -> Plan:
         raise InvalidRequest("its temporary copy was evicted or deleted; run the command again")
     for expiries in _expiry_commands(temporary, version.field_expiries):
         yield [*expiries, renewal]
+
+
+def _string_words(entry: Entry) -> list[bytes]:
+    return [entry.sessions, *chain.from_iterable(map(_sibling_words, entry.versions))]
 
 
 def _sibling_words(version: Version) -> Words:

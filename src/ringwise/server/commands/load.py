@@ -8,22 +8,24 @@ from functools import partial
 from msgspec import msgpack
 
 from ringwise.core.cluster.formats import RELEASE_BEFORE, Format
+from ringwise.core.config import WHOLE_BYTES_MAX
 from ringwise.core.data.causal_context import Context
-from ringwise.core.data.collections.collection_sync import RECORD_BYTES_MAX
 from ringwise.core.data.merging import versions
-from ringwise.core.data.record import size_of
+from ringwise.core.data.record import Sibling, size_of
 from ringwise.core.data.types import hyperloglog
 from ringwise.core.data.types.counter import is_session
 from ringwise.core.data.types.or_map import HASH, LIST, SORTED, score_bytes
 from ringwise.core.data.types.or_set import MEMBER
-from ringwise.core.errors import BadContext, CopyTooLarge, OverLimit
+from ringwise.core.errors import BadContext, CopyTooLarge, OverLimit, WrongType
 from ringwise.core.operations.copy import copied_values
 from ringwise.core.operations.large_copy import content_of
 from ringwise.core.operations.load import load_collection, load_staged, load_strings
+from ringwise.core.slices import paced
+from ringwise.server.commands.sorted_sets import score_in
 from ringwise.server.commands.versions import content_type_of
 from ringwise.server.errors import SYNTAX, CommandError
 from ringwise.server.execute import large_copies
-from ringwise.server.execute.arguments import FLAGS_MAX, integer_of, score_of
+from ringwise.server.execute.arguments import FLAGS_MAX, integer_of
 from ringwise.server.execute.function import always
 from ringwise.server.execute.parser import Data, Key
 from ringwise.server.execute.plan import PlanView, after_writes, at_length, wait
@@ -37,9 +39,9 @@ WORDS_MAX = 4_000  # of a value: a few milliseconds
 @plan(apart_if=always)
 def rw_load(view: View, key: Key, context: bytes, kind: bytes, head: bytes, *words: Data) -> Plan[Value]:
     """`head` is the expiry. For a string, whose siblings have their own, it is the context of its sessions."""
-    expected, bytes_max = _expected(view, key, context), view.node.config.siblings_bytes_max
-    if len(words) > WORDS_MAX or sum(map(len, words)) > bytes_max:
-        raise OverLimit(f"RW.LOAD takes a value of at most {WORDS_MAX} arguments and {bytes_max} bytes")
+    expected = _expected(view, key, context)
+    if len(words) > WORDS_MAX:
+        raise OverLimit(f"RW.LOAD takes a value of at most {WORDS_MAX} arguments")
     if kind.lower() == b"string":
         yield from view.ask(key, load_strings, expected, _sessions(head), _siblings(view, words))
     else:
@@ -52,28 +54,47 @@ def rw_load(view: View, key: Key, context: bytes, kind: bytes, head: bytes, *wor
 
 @plan(reads=True, apart_if=always)
 def rw_place(view: View, source: Key, key: Key, context: bytes, expiry: bytes) -> Plan[Value]:
-    """Unlike RENAME, it relies on nobody else using the source."""
+    """Unlike RENAME, it relies on nobody else using the source.
+
+    With STRING for the expiry, the source is a list with the arguments that follow this word in RW.LOAD.
+    """
     assert isinstance(view, PlanView), "it is never part of a step"
-    expected, expiry_ms = _expected(view, key, context), integer_of(expiry, least=0)
+    expected = _expected(view, key, context)
     yield from view.fetch([source])
     record, shown = view.read(source), view.visible(source)
     if shown is None or versions.is_plain(shown) or source == key:
         raise CommandError("ERR the source must be another key, with a collection")
-    staged = None
-    if view.bucket.has_pages and size_of(record) >= large_copies.FROM_BYTES:
-        content = yield from at_length(view, partial(content_of, shown.content_type, record, view.wall_ms))
-        staged = yield from wait(partial(view.node.copying.stage, view.bucket, key, content, view.call.level))
-    if staged is not None:
-        yield from view.ask(key, load_staged, expected, staged.actor, expiry_ms)
-    elif size_of(record) > RECORD_BYTES_MAX:
-        raise CopyTooLarge(RECORD_BYTES_MAX)
+    if expiry.lower() != b"string":
+        yield from _place_collection(view, record, shown, key, expected, integer_of(expiry, least=0))
+    elif shown.content_type == LIST.entry:
+        sessions, *words = yield from _values(view, record, shown)
+        siblings = yield from at_length(view, partial(_siblings, view, words))
+        yield from view.ask(key, load_strings, expected, _sessions(sessions), siblings)
     else:
-        values = yield from at_length(view, partial(copied_values, record, shown, view.wall_ms))
-        role = shown.content_type.encode()
-        yield from view.ask(key, load_collection, expected, view.collection_bytes_max, expiry_ms, role, *values)
+        raise WrongType
     with after_writes(1, "of 2 keys were written"):
         yield from view.delete([source])
     return DONE
+
+
+def _place_collection(
+    view: PlanView, record: bytes, shown: Sibling, key: bytes, expected: bytes, expiry_ms: int
+) -> Plan[None]:
+    if view.bucket.has_pages and size_of(record) >= large_copies.FROM_BYTES:
+        content = yield from at_length(view, partial(content_of, shown.content_type, record, view.wall_ms))
+        staged = yield from wait(partial(view.node.copying.stage, view.bucket, key, content, view.call.level))
+        if staged is not None:
+            yield from view.ask(key, load_staged, expected, staged.actor, expiry_ms)
+            return
+    role, values = shown.content_type.encode(), (yield from _values(view, record, shown))
+    yield from view.ask(key, load_collection, expected, view.collection_bytes_max, expiry_ms, role, *values)
+
+
+def _values(view: View, record: bytes, shown: Sibling) -> Plan[list[bytes]]:
+    """Raises CopyTooLarge unless they fit into one step."""
+    if size_of(record) > WHOLE_BYTES_MAX:
+        raise CopyTooLarge(WHOLE_BYTES_MAX)
+    return (yield from at_length(view, partial(copied_values, record, shown, view.wall_ms)))
 
 
 def _expected(view: View, key: bytes, context: bytes) -> bytes:
@@ -92,10 +113,10 @@ def _sessions(token: bytes) -> bytes:
 
 
 def _siblings(view: View, words: Sequence[bytes]) -> bytes:
-    if len(words) % 4:
+    if not words or len(words) % 4:
         raise CommandError(SYNTAX)
     siblings = []
-    for at in range(0, len(words), 4):
+    for at in paced(range(0, len(words), 4), WORDS_MAX):
         value, content_type, flags, expiry = words[at : at + 4]
         if not 0 <= integer_of(flags) <= FLAGS_MAX:
             raise CommandError(f"ERR flags are a number from 0 to {FLAGS_MAX}")
@@ -114,7 +135,7 @@ def _collection(kind: bytes, words: Sequence[bytes]) -> tuple[str, Sequence[byte
             return HASH.entry, words
         case b"zset" if not len(words) % 2:
             pairs = zip(words[::2], words[1::2], strict=True)
-            return SORTED.entry, [part for score, name in pairs for part in (name, score_bytes(score_of(score)))]
+            return SORTED.entry, [part for score, name in pairs for part in (name, score_bytes(score_in(score)))]
         case b"hyperloglog" if len(words) == 1 and hyperloglog.is_redis_dense(words[0]):
             return hyperloglog.ESTIMATE, [hyperloglog.from_redis(words[0])]
     raise CommandError(SYNTAX)

@@ -510,7 +510,8 @@ TABLE = CommandTable((
     _row("rw.pfload", 3, "write denyoom", ONE_KEY, hyperloglog.rw_pfload,
          "Does what PFMERGE does, with a HyperLogLog as GET shows it: key value"),
     _row("rw.place", 5, "write noscript", (1, 2, 1), load.rw_place,
-         "As RW.LOAD, with the collection of another key, which it deletes: source key context expiry"),
+         "As RW.LOAD, with the collection of another key, which it deletes: source key context expiry | "
+         "list-of-arguments key context STRING"),
     _row("rw.put", -3, "write denyoom", ONE_KEY, versions.rw_put,
          "Replaces the versions that the context names: key value [CONTEXT c [IFCURRENT]] [TYPE mime] [FLAGS n] [EX s | PX"
          " ms | PXAT ms]"),
