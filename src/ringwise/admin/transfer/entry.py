@@ -25,7 +25,7 @@ class TransferError(StartError):
 class CollectionCommands(NamedTuple):
     scan: bytes
     add: bytes
-    count: bytes
+    length: bytes
 
 
 COLLECTIONS = {

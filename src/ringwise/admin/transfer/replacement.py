@@ -104,7 +104,7 @@ def _fill(temporary: bytes, version: Version) -> Plan:
         if version.type == "list" and replies[0] > sent:  # the push was applied twice
             yield [(b"LTRIM", temporary, b"0", b"%d" % (sent - 1))]
     count = sum(name.startswith(ENTRIES) for name in version.value) if version.type == "stream" else len(version.value)
-    if (yield [(commands.count, temporary)]) != [count]:
+    if (yield [(commands.length, temporary)]) != [count]:
         raise InvalidRequest("its temporary copy was evicted or deleted; run the command again")
     for expiries in _expiry_commands(temporary, version.field_expiries):
         yield [*expiries, renewal]

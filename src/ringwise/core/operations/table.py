@@ -55,7 +55,7 @@ def name_of(operation: Callable[..., object]) -> str:
     return operation.__name__.removesuffix("_")
 
 
-_LOADING = load.load_strings, load.load_collection, load.load_staged
+_LOADING: Sequence[Callable[..., object]] = load.load_strings, load.load_collection, load.load_staged
 _WITHOUT_DEFAULT_TTL = {MERGE_LATE, *map(name_of, _LOADING)}
 _REPLYING: Sequence[Callable[..., object]] = (
     *(lists.list_push, lists.list_pop, lists.list_trim, lists.list_set, lists.list_insert, lists.list_remove),
