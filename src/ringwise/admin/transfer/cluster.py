@@ -310,7 +310,11 @@ class BucketClient(Client):
 
     def _level_of(self, words: Words) -> str | None:
         """A temporary key is copied as it is read, so that read must see all its writes."""
-        if self._level is None or self._level.lower() in ("all", "linearizable") or not is_temporary(words[1]):
+        if (
+            self._level is None
+            or self._level.lower() in ("all", "linearizable")
+            or not any(map(is_temporary, words[1:2]))
+        ):
             return self._level
         return "local_strong" if self._level.lower().startswith("local") else "strong"
 

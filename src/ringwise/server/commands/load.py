@@ -54,12 +54,13 @@ def rw_load(view: View, key: Key, context: bytes, kind: bytes, head: bytes, *wor
 
 @plan(reads=True, apart_if=always)
 def rw_place(view: View, source: Key, key: Key, context: bytes, expiry: bytes) -> Plan[Value]:
-    """Unlike RENAME, it relies on nobody else using the source.
+    """Unlike RENAME, it relies on nobody writing to the source.
 
     With STRING for the expiry, the source is a list with the arguments that follow this word in RW.LOAD.
     """
     assert isinstance(view, PlanView), "it is never part of a step"
     expected = _expected(view, key, context)
+    yield from view.exclude(source, lasts=True)
     yield from view.fetch([source])
     record, shown = view.read(source), view.visible(source)
     if shown is None or versions.is_plain(shown) or source == key:
