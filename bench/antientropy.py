@@ -3,7 +3,7 @@
     .venv/bin/python -m bench.antientropy [--keys 10000,100000,1000000]
 
 Two nodes in one process, with stores in memory and lists for sockets: what is counted are frames and their bytes, in both
-directions, and the time that the processor has for both nodes and their ticks.
+directions, and the time that the processor has for both nodes and their timers.
 """
 
 from __future__ import annotations

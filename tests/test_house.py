@@ -42,7 +42,7 @@ CORE = [
     "tracking",
 ]
 COORDINATOR = ["linearizable", "reads", "writes", "keyspace", "transactions", "updates"]  # the same
-ABOVE_THE_PACKAGES = {"bucket_view", "node", "topology_requests", "turn_end"}
+ABOVE_THE_PACKAGES = {"acknowledgements", "bucket_view", "node", "topology_requests"}
 
 
 def statements(node: ast.AST) -> Iterator[ast.AST]:

@@ -20,6 +20,7 @@ from ringwise.core.consistency import ALL
 from ringwise.core.peers.messages import LACKING, WriteReply
 from ringwise.core.repair.key_exchange import KeyExchange
 from ringwise.core.replica.store_interface import UNREADABLE
+from ringwise.core.timers import SOON
 
 CONFIG = NodeConfig(repair_interval_ms=0, repair_confirm_ms=100, repair_keys_per_s=1_000_000)
 KEYS = [b"k%d" % number for number in range(300)]
@@ -188,7 +189,7 @@ def test_a_peer_that_is_being_filled_is_named(scene):
     dead = cluster.die(2)
     lose(cluster, cluster.nodes[0], "n3")
     new = cluster.start_empty(2, dead.member)
-    new.bootstrap.tick = lambda: None
+    new.bootstrap.timer.call = lambda: SOON
     cluster.ask_to_join(new, cluster.nodes[0])
     told = scene.repair("--json")
     assert told.exit_code == 1

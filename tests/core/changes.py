@@ -36,7 +36,7 @@ class Change:
         draft = Draft(record, wall_ms, wall_ms, dots, Stopped(0, stamp), bucket)
         slices = Slices()  # a long change may pause
         slices.run(lambda: setattr(self, "result", draft.apply(self.operation, *self.arguments)), lambda: None)
-        slices.tick()
+        slices.go_on()
         return draft.record
 
 

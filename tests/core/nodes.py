@@ -283,12 +283,13 @@ class DictStore:
 
         self.waiting.append((b"", run))
 
-    def end_turn(self) -> None:
+    def end_turn(self) -> bool:
         """Work of a worker is done in a later turn."""
         jobs = [then for rkey, then in self.waiting if not rkey]
         self.waiting = [each for each in self.waiting if each[0]]
         for job in jobs:
             job()
+        return bool(jobs)
 
     def pin(self, rkey: bytes) -> None:
         """Nothing is evicted here."""

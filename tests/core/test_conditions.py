@@ -9,13 +9,13 @@ def test_a_condition_is_there_until_it_is_cleared_and_only_changes_count() -> No
     conditions = Conditions()
     conditions.set("log_failed", "the commit log cannot be written", "free some space", severe=True)
     conditions.set("clock_skew", "the clock is 10 minutes ahead", "set the clock")
-    revision = conditions.revision
+    revision = conditions.changed.count
     conditions.set("clock_skew", "the clock is 10 minutes ahead", "set the clock")
-    assert conditions.revision == revision
+    assert conditions.changed.count == revision
     assert [each.name for each in conditions.all()] == ["log_failed", "clock_skew"]
     conditions.clear("log_failed")
     conditions.clear("log_failed")
-    assert conditions.revision == revision + 1
+    assert conditions.changed.count == revision + 1
     assert conditions.all() == [Condition("clock_skew", "the clock is 10 minutes ahead", "set the clock", False)]
 
 

@@ -21,7 +21,7 @@ def pass_without_frames(cluster, ms, delay_ms):
     cluster.wall_ms += ms
     for node in cluster.nodes:
         cluster.begin(node)
-        node.tick(delay_ms)
+        node.run_timers(delay_ms)
         cluster.step(node)
 
 
@@ -91,7 +91,7 @@ def test_slowness_has_a_limit_and_fades():
 
     def tick(now_ms, delay_ms):
         now.begin(now_ms, now_ms)
-        now.tick(delay_ms)
+        now.note_delay(delay_ms)
         return now.slowness
 
     assert tick(100, DELAY_MS_USUAL) == 1

@@ -153,7 +153,7 @@ def test_a_flush_is_answered_only_once_a_majority_of_owners_holds_the_epoch() ->
     first.flush(answers.append)
     first.receive(cluster.links[first.id, second.id], learn)
     first.paxos._epochs[second.id] = 0  # as if nobody had been heard
-    first._requests.check()
+    first._requests._answer()
     assert not answers, "one of three, and it is not on disk"
     cluster.cut(first, second)
     cluster.cut(first, third)

@@ -30,6 +30,7 @@ means both ways between these nodes and all others.
 import re
 from dataclasses import replace
 from functools import cache
+from math import ceil
 from pathlib import Path
 from string import ascii_lowercase
 
@@ -239,8 +240,11 @@ class Scene(Moves):
         self.move(*map(self.node, names))
 
     def do_tick(self, ms):
-        for _ in range(int(ms) // TICK_MS):
-            self.pass_time(TICK_MS)
+        """Jumps from deadline to deadline."""
+        end_ms = self.now_ms + int(ms) // TICK_MS * TICK_MS
+        while self.now_ms < end_ms:
+            due_ms = min(end_ms, *(node.timers.due_ms for node in self.nodes))
+            self.pass_time(TICK_MS * max(1, ceil((due_ms - self.now_ms) / TICK_MS)))
 
     def do_settle(self, name=None):
         self.until(self.is_quiescent if name is None else lambda: not self.is_moving(self.node(name)))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from types import SimpleNamespace
 
 from harness import ports
 
@@ -19,11 +20,12 @@ class IdleNode:
     has_large_records = False
     is_in_haste = False
     budget = property(lambda _: Budget())
+    timers = SimpleNamespace(due_ms=0.0)
 
     def advance(self, past_ms): ...
     def begin(self, wall_ms: int, now_ms: float, past_ms: float = 0.0) -> None: ...
     def end_turn(self) -> None: ...
-    def tick(self, delay_ms: float) -> None: ...
+    def run_timers(self, delay_ms: float) -> None: ...
 
     def background(self, budget_ms: float) -> bool:
         return False

@@ -24,6 +24,7 @@ from ringwise.server.connection.clients import Clients, Passwords
 class Node(FakeNode, IdleNode):
     broken = False
     turns = 0
+    timers = property(lambda self: self.peers.timers)
 
     def advance(self, past_ms): ...
     def begin(self, wall_ms: int, now_ms: float, past_ms: float = 0.0) -> None:

@@ -2,12 +2,15 @@
 
 import asyncio
 import time
+from types import SimpleNamespace
 
 import pytest
 import uvloop
 from tests.runtime.helpers import until
 
 from ringwise.core.budget import SHARE, Budget
+from ringwise.core.timers import SOON
+from ringwise.runtime import turn as turns
 from ringwise.runtime.histogram import Histogram
 from ringwise.runtime.turn import SLICE_MS_MAX, SLICE_MS_MIN, Turn, extra_share, slice_ms
 from ringwise.runtime.worker import ThreadWorker
@@ -19,6 +22,7 @@ class FakeNode:
         self.broken: set[str] = set()
         self.slices = 0
         self.budget = Budget()
+        self.timers = SimpleNamespace(due_ms=0.0)
 
     def _note(self, call: str) -> None:
         self.calls.append(call)
@@ -33,8 +37,8 @@ class FakeNode:
     def end_turn(self) -> None:
         self._note("end")
 
-    def tick(self, delay_ms: float) -> None:
-        self._note("tick")
+    def run_timers(self, delay_ms: float) -> None:
+        self._note("timers")
 
     pressure = 0.0
     is_in_haste = has_large_records = False
@@ -62,6 +66,30 @@ def test_inputs_that_are_ready_together_are_one_turn() -> None:
         loop.call_soon(input_, "c")
         await until(lambda: node.calls.count("end") == 2)
         assert node.calls == ["begin", "a", "b", "end", "begin", "c", "end"]
+
+    uvloop.run(scenario())
+
+
+@pytest.mark.parametrize("cause", ["a deadline", "a long turn"])
+def test_the_timers_sleep_until_they_have_a_cause(cause, monkeypatch):
+    async def scenario():
+        node, delays_ms, clock_ms = FakeNode(), [], [1_000.0]
+        monkeypatch.setattr(turns, "elapsed_ms", lambda: clock_ms[0])
+        node.run_timers, node.timers.due_ms = delays_ms.append, 3_600_000.0
+        turn = Turn(asyncio.get_running_loop(), node, node, _nothing, _raise)
+        turn.start()
+        await until(lambda: delays_ms)
+        turn.enter()
+        await asyncio.sleep(3 * turns.TIMER_GAP_MS / 1000)
+        assert len(delays_ms) == 1
+        turn.enter()
+        if cause == "a deadline":
+            node.timers.due_ms = SOON
+        else:
+            clock_ms[0] += 500
+        await until(lambda: len(delays_ms) > 1)
+        assert delays_ms[1] == (0 if cause == "a deadline" else 490), "B3: the node has to learn that it was slow"
+        turn.stop()
 
     uvloop.run(scenario())
 
@@ -145,7 +173,7 @@ def test_ticks_and_slices_run_inside_turns_until_stopped() -> None:
         node.slices = 3
         turn = Turn(asyncio.get_running_loop(), node, node, _nothing, _raise)
         turn.start()
-        await until(lambda: node.calls.count("slice") >= 3 and node.calls.count("tick") >= 2)
+        await until(lambda: node.calls.count("slice") >= 3 and node.calls.count("timers") >= 2)
         turn.stop()
         await until(lambda: node.calls[-1] == "end")
         depth = 0
@@ -167,7 +195,7 @@ def test_a_slice_is_in_proportion_to_the_turns_around_it_and_to_the_pressure() -
     assert slice_ms(60.0, 2.0) == SLICE_MS_MAX
 
 
-@pytest.mark.parametrize("broken", ["end", "tick", "slice"])
+@pytest.mark.parametrize("broken", ["end", "timers", "slice"])
 def test_an_error_at_the_end_of_a_turn_stops_the_process_and_not_only_the_turn(broken: str) -> None:
     async def scenario() -> None:
         failures: list[BaseException] = []

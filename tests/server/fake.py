@@ -216,7 +216,7 @@ class FakeNode:
         self.tombstones: Any = NoReaping()
         self.delay = delay
         self.waiting: list[Callable[[], None]] = []
-        self.timers: list[tuple[float, Callable[[], None]]] = []
+        self._calls_later: list[tuple[float, Callable[[], None]]] = []
         self.down: set[NodeId] = set()
         self.repair: Any = FakeRepair()
         self.liveness: Any = FakeLiveness()
@@ -302,7 +302,7 @@ class FakeNode:
         except Later:
             draft.record = before
         self.slices.run(lambda: replies.append(run()), lambda: None)
-        self.slices.tick()
+        self.slices.go_on()
         return replies[0]
 
     def scan(self, cursor: int, count: int, level: Level, done: Done, names_only=False) -> None:
@@ -394,13 +394,13 @@ class FakeNode:
         done(Explanation(key, slot_of(key), [Copy(self.id, ANSWERED, self.records.get(key, b""))], []))
 
     def after(self, delay_ms: float, call: Callable[[], None]) -> None:
-        self.timers.append((self.now.now_ms + delay_ms, call))
+        self._calls_later.append((self.now.now_ms + delay_ms, call))
 
     def pass_time(self, ms: float) -> None:
         """As a tick does, so much later."""
         self.now.now_ms += ms
-        due = [call for at, call in self.timers if at <= self.now.now_ms]
-        self.timers = [timer for timer in self.timers if timer[0] > self.now.now_ms]
+        due = [call for at, call in self._calls_later if at <= self.now.now_ms]
+        self._calls_later = [timer for timer in self.timers if timer[0] > self.now.now_ms]
         for call in due:
             call()
 

@@ -169,8 +169,9 @@ class Racing(Moves):
                 node.liveness.datagrams.clear()
             else:
                 self.begin(node)
-                node.tick()
-                self.step(node)
+                if node.timers.due_ms <= self.now_ms or node.peers.turn.asked or node.dirty:
+                    node.run_timers()
+                    self.step(node)
         self.deliver_datagrams()
 
 

@@ -6,6 +6,7 @@ from tests.server.key_events import Listener, rest, with_events
 from ringwise.core.events.expiries import CATCH_UP_MS
 from ringwise.core.handoff.hints import HintedHandoff
 from ringwise.core.pubsub.delivered_expiries import REMEMBERED_MS, DeliveredExpiries
+from ringwise.core.timers import SOON
 
 
 class Owners:
@@ -36,7 +37,7 @@ class Owners:
 
 @pytest.fixture
 def no_hints(monkeypatch):
-    monkeypatch.setattr(HintedHandoff, "tick", lambda _: None)
+    monkeypatch.setattr(HintedHandoff, "_send_some", lambda *_: SOON)
 
 
 @pytest.mark.parametrize("line", ["SET k 1 PX 100", "SET k 1 NX PX 100", "HSET k f 1; PEXPIRE k 100"])
@@ -101,5 +102,5 @@ def test_a_delivered_expiry_is_forgotten_after_its_last_repetition():
     delivered = DeliveredExpiries()
     assert all(delivered.add(*each, 0) for each in [(b"a", b"k", 1), (b"b", b"k", 1), (b"a", b"l", 1), (b"a", b"k", 2)])
     for now_ms, is_first in ((REMEMBERED_MS, False), (2 * REMEMBERED_MS, False), (3 * REMEMBERED_MS + 1, True)):
-        delivered.tick(now_ms)
+        delivered.forget_old(now_ms)
         assert delivered.add(b"a", b"k", 1, now_ms) == is_first

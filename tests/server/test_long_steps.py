@@ -42,7 +42,7 @@ class Sliced(Grouped):
 
     @property
     def has_long_step(self):
-        return any(each._shared.long_steps.busy_ms for each in self.nodes)
+        return any(each.long_steps._busy_ms or each.long_steps._running for each in self.nodes)
 
     def begin_long(self, line, node):
         client = self.client(node).start(says(self.line(line)))
@@ -142,7 +142,7 @@ def test_work_waits_if_too_much_is_under_way(monkeypatch):
     for name, pauses in (("a", 5), ("b", 2), ("short", 0)):
         node.run(lambda name=name, pauses=pauses: work(name, pauses), lambda name=name: log.append(name.upper()))
     for _ in range(12):
-        node.tick()
+        node.go_on()
     assert log == ["a", "a", "SHORT", "a", "a", "a", "A", "b", "b", "B"]
 
 
@@ -280,7 +280,7 @@ def test_short_work_does_not_wait_a_slice_for_each_long_one_that_came_before():
     for work in [long] * 12 + [lambda: ended_ms.append(now_ms[0])]:
         node.run(work, lambda: None)
     while now_ms[0] < 12 * 100 or node._under_way:
-        node.tick()
+        node.go_on()
     assert ended_ms[0] <= 3 * slices.SLICE_MS
 
 

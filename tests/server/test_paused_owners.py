@@ -11,6 +11,7 @@ from tests.core.transcript import Scene
 from tests.server.racing import Racing, says
 
 from ringwise.core.coordinator import forward_receiver, forwarding
+from ringwise.core.peers.messages import BusySlots
 
 
 def wait(cluster, ms):
@@ -161,7 +162,7 @@ def test_a_slow_node_sends_a_refused_delete_again_before_the_next_command(line, 
     client = cluster.client(cluster.others[0])
     client("SET k 5")
     for node in cluster.nodes:
-        node.now.tick(delay_ms=2_000)
+        node.now.note_delay(delay_ms=2_000)
     client.start(says(line))
     pause(cluster, cluster.owners[1:], 1_500)
     assert cluster.finish([client])[-1].reply in (1, "OK")
@@ -182,7 +183,7 @@ def test_a_step_whose_reply_was_missed_in_a_pause_is_not_resent_on_a_new_link():
     node, told = scene.node("d"), []
     for line in ("drop", "a>d", "ForwardReply"), ("d>", "INCR k"), ("pause", "d"), ("tick", 2_500), ("heal",):
         told += scene.command(*line)
-    node._shared.long_steps.busy_ms[SLOT] = scene.now_ms
+    node.long_steps.receive(None, BusySlots([SLOT]))
     for line in ("resume", "d"), ("tick", 20), ("cut", "d"), ("heal",):
         told += scene.command(*line)
     node.forwarding._begin_round(scene.ids["a"], 2)

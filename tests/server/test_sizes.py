@@ -12,7 +12,7 @@ from ringwise.core.consistency import QUORUM
 from ringwise.core.data.causal_context import Context
 from ringwise.core.data.merging import versions
 from ringwise.core.errors import SiblingsTooLarge
-from ringwise.core.peers.window import PAUSE_TICKS
+from ringwise.core.peers.window import PAUSE_RUNS
 from ringwise.wire.replies import bulk
 
 KEY = b"{k}".ljust(16 * 1024, b"k")
@@ -129,9 +129,9 @@ def test_no_large_sender_is_read_while_the_largest_value_is_unanswered():
     node = cluster.nodes[0]
     node.put(b"k", VALUE, QUORUM, Heard(), 0)
     cluster.step(node)
-    for _ in range(PAUSE_TICKS):
+    for _ in range(PAUSE_RUNS):
         assert node.peers.congested()
-        node.tick()
+        node.run_timers()
         cluster.step(node)
     assert node.peers.congested()
     cluster.run()

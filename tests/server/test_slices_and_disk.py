@@ -16,6 +16,6 @@ def test_other_work_goes_on_during_a_slow_read():
 
     slices.run(read, lambda: happened.append("ended"))
     slices.run(lambda: happened.append("other"), disk.set)
-    while slices.has_work:
-        slices.tick()
+    while slices._new or slices._under_way:
+        slices.go_on()
     assert happened == ["other", "read", "ended"]

@@ -59,7 +59,7 @@ def test_the_same_replies_as_redis(redis, protocol, form):
             node.now.wall_ms = time.time_ns() // 1_000_000
             got = ours.send(data)
             while ours.session.busy():
-                node.slices.tick()
+                node.slices.go_on()
                 got += ours.send(b"")
             replies = split_replies(got), split_replies(theirs.send(data, len(lines)))
             for line, mine, other in zip(lines, *replies, strict=True):

@@ -35,7 +35,7 @@ class Caller:
 class Day:
     def __init__(self, nodes=3, seed=1, **conditions):
         self.rng = random.Random(seed)
-        simulation = Simulation(seed, Scenario(nodes=nodes, witnessed=False, tick_ms=50, **conditions), self.rng)
+        simulation = Simulation(seed, Scenario(nodes=nodes, witnessed=False, timer_gap_ms=50, **conditions), self.rng)
         simulation.form()
         self.cluster, self.machines = simulation.cluster, simulation.cluster.machines
         self.scheduler = self.cluster.scheduler

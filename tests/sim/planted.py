@@ -38,7 +38,7 @@ def run_short(seed: int, scenario: Scenario) -> Report:
     """A history with as many faults as usual, at a third of the cost: it is half as long, and has fewer slots and ticks."""
     mix = replace(scenario.mix, operations=scenario.mix.operations // 2)
     with small_ring():
-        return run(seed, replace(scenario, mix=mix, duration_ms=scenario.duration_ms / 2, tick_ms=50.0))
+        return run(seed, replace(scenario, mix=mix, duration_ms=scenario.duration_ms / 2, timer_gap_ms=50.0))
 
 
 def expect_caught(

@@ -140,7 +140,7 @@ def test_a_change_that_is_under_way_does_not_hinder(change):
         day.lose(third)
         day.ask(first, partial(first.node.replace, "n3"))
         third.join("n1")
-        day.until(lambda: third.node.bootstrap.active, 1)
+        day.until(lambda: third.node.bootstrap.active and first.node.is_up(third.node.id), 1)
     expected = [b"old" if left.node.id in left.node.topology.owners[slot_of(key.encode())] else None for key in KEYS]
     day.lose(*lost)
     day.recover(left, *lost)

@@ -7,12 +7,13 @@ Sockets, files, timers and threads belong to `runtime`. The simulator (`sim`) ha
 
 from __future__ import annotations
 
-import heapq
 import random
 from collections.abc import Callable
 from functools import partial
 from typing import Any, get_args
 
+from ringwise.core import turn_end
+from ringwise.core.acknowledgements import Acknowledgements
 from ringwise.core.bucket_view import BucketView, Flushable
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.document import Former, Member
@@ -93,13 +94,16 @@ from ringwise.core.replica.store_interface import Store
 from ringwise.core.sink import Sink
 from ringwise.core.slices import Slices
 from ringwise.core.status_conditions import Conditions
+from ringwise.core.timers import SOON
 from ringwise.core.tombstones.collector import TombstoneCollector
 from ringwise.core.tombstones.expired_fields import ExpiredFields
 from ringwise.core.tombstones.local_tombstones import LocalTombstones
 from ringwise.core.tombstones.quiescence import Background, QuiescenceBarrier
 from ringwise.core.topology_requests import TopologyRequests
 from ringwise.core.tracking.tracked_keys import TrackedKeys
-from ringwise.core.turn_end import TurnEnd
+from ringwise.core.turn_clock import SLOW_FROM
+
+SLOWNESS_STEP = 1.05  # the timers are set anew when timeouts have become so much shorter
 
 
 class Node:
@@ -152,10 +156,9 @@ class Node:
         self._users = topology.document and topology.document.users
         self.dirty: list[Flushable] = []  # sessions with replies; changed in place
         self.linked_since: dict[NodeId, int] = {}  # by the wall clock
-        self._timers: list[
-            tuple[float, int, Callable[[], None]]
-        ] = []  # a heap; the number keeps the order of equal times
-        self._timers_set = 0
+        self.timers, self._turn = peers.timers, peers.turn
+        self.after = self.timers.after
+        self._slowness = 1.0  # the greatest by which a timer may have been set
 
         self.slices = slices = slices or Slices()
         self._shared = shared = SharedState(peers, topology, store, dots, clock, config, rng, self.conditions, slices)
@@ -231,6 +234,7 @@ class Node:
         self.tracking = TrackedKeys(shared)
         self._explanations = Explanations(shared, self.hints, self.fallbacks)
 
+        self.timers.add(self._handle_topology_timer, paxos.changed)
         self.repair = AntiEntropy(shared, self.catch_up, self.eviction, settling.holds_up, linearizable.settle)
         self.bootstrap = Bootstrap(shared, self.repair.responder, self.catch_up)
         self._refill = Refill(shared, self.repair.responder, step_acceptor)
@@ -251,22 +255,12 @@ class Node:
         self.publish, self.receivers = self.pubsub.publish, self.pubsub.receivers
         self.publishing_order = PublishingOrder(self.exclusions.enter, self.pubsub)
         self.readiness = Readiness(self.id, topology, self.conditions, config, peers.is_up)
-        self.ready_probes = ReadyProbes(peers, self.readiness)
+        self.ready_probes = ReadyProbes(peers, self.readiness, self.conditions)
         self.sentinel = Sentinel(peers, topology, self.now, self.pubsub, self.readiness)
 
         self._requests = requests = TopologyRequests(shared, paxos)
-        self._turn_end = TurnEnd(
-            shared,
-            self.writes,
-            self.reads,
-            self.replica,
-            self.forwarding,
-            self.forward_receiver,
-            self.hints,
-            step_acceptor,
-            self.reserving,
-            self._roll_calls,
-        )
+        self._acknowledgements = Acknowledgements(shared, self.writes, self.reads, self.replica)
+        self._turn.on(turn_end.MESSAGES, self.pubsub.end_turn)
 
         self.put: Put
         self.get: Get
@@ -369,6 +363,7 @@ class Node:
     def keep_records(self, keep: bool) -> None:
         """S8: while `keep` is set, this node deletes no tombstone, and no copy that it has for other nodes."""
         self._shared.keeps_records = keep
+        self.timers.wake_all()
 
     # -- turns
 
@@ -380,7 +375,7 @@ class Node:
     def begin(self, wall_ms: int, now_ms: float, past_ms: float = 0.0) -> None:
         """Starts a turn, `past_ms` after the beginning of its millisecond: a step in it may ask for TIME."""
         now = self.now
-        idle_ms = now_ms - (now.now_ms or now_ms)  # a tick comes every few milliseconds
+        idle_ms = now_ms - (now.now_ms or now_ms)  # the timers run more often
         now.begin(wall_ms, now_ms)
         if not -STEP_MS < wall_ms - now_ms - self._skew.own_ms < STEP_MS:
             self._skew.was_set()
@@ -388,6 +383,8 @@ class Node:
             self.forward_receiver.paused()
             self.pubsub.paused()
             self.events.note_away(self.id)
+            if idle_ms > self.config.request_timeout_ms:
+                self.reserving.paused()
         self.clock.advance(now.wall_ms, int(past_ms * 65536))
 
     def advance(self, past_ms: float) -> None:
@@ -399,7 +396,7 @@ class Node:
         """In a long turn: logs and sends its writes so far, so that the other owners can begin."""
         self._apply_topology()
         self.votes.send()
-        self._turn_end.run()
+        self._turn.run(turn_end.WITHIN_A_TURN)
         self.peers.flush()
 
     def end_turn(self) -> None:
@@ -407,20 +404,9 @@ class Node:
         if self.topology.epoch != self._epoch or self.paxos.dirty or self.paxos.outbox:
             self._apply_topology()
             self.votes.send()
-        self._requests.check()
-        self._turn_end.run()
-        while self.waiters.changed or self.waiters.untold:
-            self.waiters.seal()
-            self._turn_end.run()
-        if self.eviction.has_buckets:
-            self.eviction.end_turn()
-        self._barrier.end_turn()
-        self._tombstones.end_turn()
-        self.store.end_turn()
-        if self.events.letters:
-            self.events.end_turn()
-        if self.pubsub.due:
-            self.pubsub.end_turn()
+        self._turn.run()
+        if self.store.end_turn():
+            self.timers.due_ms = SOON
         self.peers.flush()
         if self.dirty:
             dirty = self.dirty.copy()
@@ -428,68 +414,34 @@ class Node:
             self._shared.requests += len(dirty)
             for session in dirty:
                 session.flush()
+        if self._turn.asked or self.dirty:  # a reply has let further commands begin
+            self.timers.due_ms = SOON
 
-    def after(self, delay_ms: float, call: Callable[[], None]) -> None:
-        """Calls `call` in the first tick after the delay."""
-        self._timers_set += 1
-        heapq.heappush(self._timers, (self.now.now_ms + delay_ms, self._timers_set, call))
+    def run_timers(self, delay_ms: float = 0.0) -> None:
+        """The runtime calls it at `timers.due_ms`, or `delay_ms` too late. It then gives the store a slice of background work."""
+        now, timers = self.now, self.timers
+        now.note_delay(delay_ms)
+        if now.slowness > self._slowness:
+            self._slowness = now.slowness
+        elif now.slowness * SLOWNESS_STEP < self._slowness:
+            self._slowness = now.slowness
+            timers.wake_all()
+        self.take_findings()
+        timers.run()
+        timers.due_ms = min(timers.due_ms, SOON if now.slowness > SLOW_FROM else now.now_ms + now.sleep_ms_max)
 
-    @property
-    def due_ms(self) -> float:
-        """When a timer or gossip needs a tick, by the monotonic clock."""
-        return min(self.liveness.due_ms, self._timers[0][0]) if self._timers else self.liveness.due_ms
-
-    def tick(self, delay_ms: float = 0.0) -> None:
-        """Deadlines, retries and background work, every ten milliseconds or so. It has come `delay_ms` after it was due."""
-        self.now.tick(delay_ms)
-        now_ms = self.now.now_ms
-        timers = self._timers
-        while timers and timers[0][0] <= now_ms:
-            heapq.heappop(timers)[2]()
-        self._shared.long_steps.tick()
-        self._silent_peers.tick()
-        self.peers.tick(now_ms, self.config.request_timeout_ms * self.now.slowness)
-        self.liveness.tick(now_ms)
-        self._skew.tick()
-        self.writes.quorum.tick()
-        self.reads.quorum.tick()
-        self.reads.at_owner.tick()
-        self.kept_replies.tick()
-        self._explanations.tick()
-        self.scans.tick()
-        self.key_counts.tick()
-        self.quotas.tick()
-        self.tracking.tick()
-        self.forwarding.tick()
-        self.reservations.tick()
-        self.updates.tick()
-        self._settling.tick()
-        self.transactions.tick()
-        self.waiters.tick()
-        self.linearizable.tick()
-        self.hints.tick()
-        self._late_handover.tick()
-        self._purges.tick()
-        self.catch_up.tick()
-        self.copying.tick()
-        self.eviction.tick()
-        self.paxos.tick(now_ms)
-        self._requests.tick()
+    def _handle_topology_timer(self) -> float:
+        due_ms = self.paxos.handle_timer(self.now.now_ms)
         self._apply_topology()
-        self.repair.tick()
-        self.bootstrap.tick()
-        self._refill.tick()
-        self.given_up.tick()  # first, so that `is_done` is about the present topology
-        self.rebalancing.tick()
-        self.surplus_copies.tick()
-        self.tombstones.tick()
+        return due_ms
+
+    def take_findings(self) -> None:
+        """Those of the store's threads and of pure functions, which cannot set a timer."""
+        self._purges.begin_wanted()
         self.loader.repair_scrubbed(self.now.wall_ms)
-        self._audience.tick()
-        if self.events.letters:
-            self.events.tick()
-        self.pubsub.tick()
-        self.ready_probes.tick(now_ms)
-        self.sentinel.tick()
+        self.eviction.limit_retired_dots()
+        if self.store.losses.to_refill:
+            self._refill.timer.wake()
         if alarms["dot_collision"]:
             self.conditions.set(
                 "dot_collisions",
@@ -599,6 +551,7 @@ class Node:
             buckets.tell_watchers()
         self.restore.update_condition()
         self._forming.resume()
+        self.timers.wake_all()
 
     def _choose_routes(self) -> None:
         """Rules have changed, or the buckets that have key events."""

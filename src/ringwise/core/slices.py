@@ -14,15 +14,19 @@ from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import AbstractContextManager, nullcontext
 from contextvars import Context, ContextVar
 from itertools import chain, islice
+from math import inf
 from typing import NamedTuple, TypeAlias, TypeVar
+
+from ringwise.core.timers import SOON, Signal
 
 T = TypeVar("T")
 
-SLICE_MS = 20.0  # of each tick, for each of these: work that runs at once, work that begins, and work that goes on
+SLICE_MS = 20.0  # for each `go_on`, and each of these: work that runs at once, work that begins, and work that goes on
 FIRST_SLICE_MS_MIN = (
-    2.0  # work that begins in one tick shares its time, so short work does not wait behind each long one
+    2.0  # work that begins in one run shares its time, so short work does not wait behind each long one
 )
 UNDER_WAY_MAX = 16  # each may have the memory of a script. Further work waits
+REFILL_BELOW_MS = 0.9 * SLICE_MS  # so a short script does not wake the node again
 PACED_AT_ONCE = 1_000  # items that take a few microseconds each
 
 Work: TypeAlias = Callable[[], None]
@@ -88,9 +92,10 @@ class Slices:
         self._new: deque[_Job] = deque()
         self._under_way: deque[_Job] = deque()
         self._waiting: deque[_Job] = deque()  # for room among those
-        self._left_ms = SLICE_MS  # of this tick, for work that runs at once
+        self._left_ms = SLICE_MS  # until the next `go_on`, for work that runs at once
         self._end_ms = 0.0  # of the present slice
         self._has_room = True  # for the present job to go on later
+        self.wanted = Signal()  # `go_on` is, for a slice or for new time
 
     # -- for work whose length only the clock can tell: `with slices: … slices.check() …`
 
@@ -109,19 +114,17 @@ class Slices:
     def __exit__(self, *_raised: object) -> None:
         """HOT"""
         self._left_ms = self._end_ms - self.clock_ms()
+        if self._left_ms < REFILL_BELOW_MS:
+            self.wanted.notify()
 
     # -- for its caller
 
     def run(self, work: Work, then: Work) -> None:
-        """Runs work in the coming ticks, perhaps more than once. Calls `then` in the turn in which it has ended."""
+        """Runs work in later turns, perhaps more than once. Calls `then` in the turn in which it has ended."""
         self._new.append(self._job(work, then))
+        self.wanted.notify()
 
-    @property
-    def has_work(self) -> bool:
-        """Whether it needs the next tick, for a slice or for new time."""
-        return bool(self._new or self._under_way or self._waiting or self._left_ms < SLICE_MS / 2)
-
-    def tick(self) -> None:
+    def go_on(self) -> float:
         """New work comes first, because it may be short, and only have found the time used up."""
         while self._waiting and len(self._under_way) < UNDER_WAY_MAX:
             self._under_way.append(self._waiting.popleft())
@@ -133,6 +136,7 @@ class Slices:
                 if self.clock_ms() >= end_ms:
                     break
         self._left_ms = SLICE_MS
+        return SOON if self._new or self._under_way or self._waiting else inf
 
     def _run_slice(self, job: _Job, is_under_way: bool, slice_ms: float) -> None:
         self._end_ms = self.clock_ms() + slice_ms

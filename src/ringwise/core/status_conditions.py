@@ -8,6 +8,8 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from ringwise.core.timers import Signal
+
 
 class Condition(NamedTuple):
     """One fault."""
@@ -24,10 +26,10 @@ class Condition(NamedTuple):
 
 
 class Conditions:
-    """The conditions of one node. `revision` grows with every change."""
+    """The conditions of one node. `changed` tells of every change."""
 
     def __init__(self) -> None:
-        self.revision = 0
+        self.changed = Signal()
         self._by_name: dict[str, Condition] = {}
 
     def set(self, name: str, message: str, remedy: str, *, severe: bool = False) -> None:
@@ -35,12 +37,12 @@ class Conditions:
         condition = Condition(name, message, remedy, severe)
         if self._by_name.get(name) != condition:
             self._by_name[name] = condition
-            self.revision += 1
+            self.changed.notify()
 
     def clear(self, name: str) -> None:
         """Removes a condition if it is set."""
         if self._by_name.pop(name, None) is not None:
-            self.revision += 1
+            self.changed.notify()
 
     def all(self) -> list[Condition]:
         """In the order in which they appeared."""

@@ -14,8 +14,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection
 from functools import partial
+from math import inf
 from typing import NamedTuple
 
+from ringwise.core import turn_end
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.bucket_rules import flush_all
 from ringwise.core.cluster.copies import label_of
@@ -46,6 +48,7 @@ from ringwise.core.errors import (
 )
 from ringwise.core.peers.topology_sync import ask_for_epochs
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
+from ringwise.core.timers import SOON
 
 FLUSHES_MAX = 32  # half of the changes that may wait for Paxos; each is a round trip and a write to the disk
 # For all members to have a changed bucket; a member that is away does not delay the answer for long.
@@ -77,6 +80,8 @@ class TopologyRequests(NodeProtocol):
         self._paxos = paxos
         self._flushes = 0  # without an answer
         self._pending: list[_Pending] = []
+        self._timer = self._timers.add(self._ask_members)
+        self._turn.on(turn_end.TOPOLOGY_REQUESTS, self._answer)
 
     def flush(self, done: Callable[[Failure | None], None], bucket: Bucket | None = None) -> None:
         """Flushes a bucket, or the default bucket."""
@@ -107,7 +112,7 @@ class TopologyRequests(NodeProtocol):
         def decided(document: Document) -> None:
             late = partial(answer_late, document.epoch)
             is_known = partial(self._known_to_owners, slots)
-            self._pending.append(_Pending(document.epoch, deadline_ms, is_known, partial(answer, None), late))
+            self._wait(_Pending(document.epoch, deadline_ms, is_known, partial(answer, None), late))
 
         self._propose(change, decided, answer, FlushNotAgreed, deadline_ms)
 
@@ -117,7 +122,7 @@ class TopologyRequests(NodeProtocol):
         def decided(document: Document) -> None:
             answer = partial(done, document)
             deadline_ms = self._now.now_ms + BUCKET_WAIT_MS
-            self._pending.append(_Pending(document.epoch, deadline_ms, self._known_to_all, answer, answer))
+            self._wait(_Pending(document.epoch, deadline_ms, self._known_to_all, answer, answer))
 
         self._propose(change, decided, done)
 
@@ -236,7 +241,7 @@ class TopologyRequests(NodeProtocol):
             return
         late = partial(done, UnknownOutcome(1, 0, "some members have not heard of it yet"))
         deadline_ms = self._now.now_ms + self._config.flush_timeout_ms
-        self._pending.append(_Pending(imposed.epoch, deadline_ms, self._known_to_all, partial(done, imposed), late))
+        self._wait(_Pending(imposed.epoch, deadline_ms, self._known_to_all, partial(done, imposed), late))
 
     def _change_members(
         self, change: Change, decided: Callable[[Document], None], failed: Callable[[Failure], None]
@@ -279,10 +284,13 @@ class TopologyRequests(NodeProtocol):
 
         self._paxos.propose(change, answer, self._now.now_ms, deadline_ms)
 
-    def check(self) -> None:
+    def _wait(self, request: _Pending) -> None:
+        self._pending.append(request)
+        self._turn.asked |= turn_end.TOPOLOGY_REQUESTS
+        self._timer.wake()
+
+    def _answer(self) -> None:
         """At the end of a turn, when this node's own document is on disk: answers the clients whose wait is over."""
-        if not self._pending:
-            return
         pending, self._pending = self._pending, []
         for request in pending:
             if request.is_known(request.epoch):
@@ -291,13 +299,16 @@ class TopologyRequests(NodeProtocol):
                 request.answer_late()
             else:
                 self._pending.append(request)
+        if self._pending:
+            self._turn.next |= turn_end.TOPOLOGY_REQUESTS
 
-    def tick(self) -> None:
+    def _ask_members(self) -> float:
         """Asks the members whose document is not known to be new enough."""
         if self._pending:
             newest = max(request.epoch for request in self._pending)
             behind = [node for node in self._topology.members if not self._paxos.has_document(node, newest)]
             ask_for_epochs(self._peers, self._topology, behind)
+        return SOON if self._pending else inf
 
     def _known_to_all(self, epoch: int) -> bool:
         """All members that are up have a document of this epoch."""

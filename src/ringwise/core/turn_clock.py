@@ -20,11 +20,12 @@ from __future__ import annotations
 
 from math import inf
 
-DELAY_MS_USUAL = 20.0  # of a tick: a long turn, and a slice of background work
+DELAY_MS_USUAL = 20.0  # of the timers: a long turn, and a slice of background work
 DELAY_MS_PER_TIMEOUT = 250.0  # so much recent delay adds one timeout: an update takes four turns on two nodes
 DELAY_HALF_LIFE_MS = 3_000.0  # of the time in which the node runs
 SLOWNESS_MAX = 10.0  # clients get an answer in the end, and what waits for one is limited
-GAP_MS = 100.0
+SLOW_FROM = 1.2  # a slow node runs its timers often, to see how slow it is and when that ends
+SLEEP_MS_MAX = 100.0  # between two runs of the timers, so that a node can tell a pause from idleness
 RESUMING_MS = (
     250.0  # after a pause: enough to read the answers that wait, and to get those to the frames that were not sent
 )
@@ -38,26 +39,28 @@ class TurnClock:
         "_greatest_offset_ms",
         "_majority_offset_ms",
         "_offset_ms",
+        "_ran_ms",
         "_resumed_ms",
-        "_ticked_ms",
         "_was_paused",
         "jump_max_ms",
         "jumped",
         "machine_ms",
         "now_ms",
         "skew_ms",
+        "sleep_ms_max",
         "slow_clocks",
         "slowness",
         "uncertainty_ms",
         "wall_ms",
     )
 
-    def __init__(self, jump_max_ms: int = 30_000) -> None:
+    def __init__(self, jump_max_ms: int = 30_000, sleep_ms_max: float = SLEEP_MS_MAX) -> None:
         self.wall_ms = 0
         self.now_ms = 0.0
         self.slowness = 1.0
-        self._ticked_ms = 0.0
-        self._gap = 0.0, 0.0  # the last two ticks that were more than GAP_MS apart
+        self.sleep_ms_max = sleep_ms_max
+        self._ran_ms = 0.0  # the last run of the timers
+        self._gap = 0.0, 0.0  # the last two runs with a pause between them
         self._was_paused, self._resumed_ms = False, -inf
         self.machine_ms = 0  # the time by the machine's clock
         self.jump_max_ms = jump_max_ms
@@ -90,21 +93,21 @@ class TurnClock:
             self.wall_ms = machine_ms
 
     def was_paused_since(self, since_ms: float, for_ms: float) -> bool:
-        """Whether it has had no tick for so long."""
-        return any(end - max(start, since_ms) > for_ms for start, end in (self._gap, (self._ticked_ms, self.now_ms)))
+        """Whether its timers have not run for so long."""
+        return any(end - max(start, since_ms) > for_ms for start, end in (self._gap, (self._ran_ms, self.now_ms)))
 
-    def tick(self, delay_ms: float) -> None:
-        """A tick has come so long after it was due."""
-        if self.now_ms - self._ticked_ms > GAP_MS:
-            self._gap = self._ticked_ms, self.now_ms
-        since_ms, self._ticked_ms = min(self.now_ms - self._ticked_ms, DELAY_MS_USUAL), self.now_ms
+    def note_delay(self, delay_ms: float) -> None:
+        """The timers run so long after they were due."""
+        if self.now_ms - self._ran_ms > 2 * self.sleep_ms_max:
+            self._gap = self._ran_ms, self.now_ms
+        since_ms, self._ran_ms = min(self.now_ms - self._ran_ms, DELAY_MS_USUAL), self.now_ms
         before = (self.slowness - 1) * 0.5 ** (max(0.0, since_ms) / DELAY_HALF_LIFE_MS)
         self.slowness = min(SLOWNESS_MAX, 1 + before + max(0.0, delay_ms - DELAY_MS_USUAL) / DELAY_MS_PER_TIMEOUT)
         if self._was_paused or delay_ms >= (SLOWNESS_MAX - 1) * DELAY_MS_PER_TIMEOUT:
             self._was_paused, self._resumed_ms = False, self.now_ms
 
     def note_pause(self) -> None:
-        """The next tick ends a pause that `slowness` does not make up for, whatever its delay says."""
+        """The next run of the timers ends a pause that `slowness` does not make up for, whatever its delay says."""
         self._was_paused = True
 
     @property

@@ -79,9 +79,9 @@ class ConditionLog:
 
     def update(self) -> None:
         """Logs the changes since the last call."""
-        if self._conditions.revision == self._revision:
+        if self._conditions.changed.count == self._revision:
             return
-        self._revision = self._conditions.revision
+        self._revision = self._conditions.changed.count
         conditions = {condition.name: condition for condition in self._conditions.all()}
         for name, condition in conditions.items():
             if self._logged_conditions.get(name) != condition:

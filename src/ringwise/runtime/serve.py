@@ -58,7 +58,6 @@ from ringwise.runtime.merging import Merger
 from ringwise.runtime.metrics import NodeMetrics
 from ringwise.runtime.overview import Gather, Overview
 from ringwise.runtime.peers import Peers
-from ringwise.runtime.rest import Rest
 from ringwise.runtime.server import ClientServer
 from ringwise.runtime.settings import MEBIBYTE, Settings, StartError, block_cache_mb
 from ringwise.runtime.turn import Turn, elapsed_ms
@@ -166,7 +165,7 @@ class Process:
 
         def enter_turn() -> None:
             if turn is not None:  # the store submits work before there is a node, and the start may fail in between
-                turn.enter_result()
+                turn.enter()
 
         member = member_of(settings, identity.node, host)
         one_thread = partial(ThreadWorker, loop, enter_turn, _fail, threads=1)
@@ -233,7 +232,7 @@ class Process:
         self._moves = 0  # of members, that the dialers have followed
         self._is_bootstrapping = False
 
-        self._turn = turn = Turn(loop, node, store, self._after_turn, _fail, Rest(node))
+        self._turn = turn = Turn(loop, node, store, self._after_turn, _fail)
         authenticator = credentials.authenticator
         cipher = DatagramCipher(identity.node) if authenticator is not None else None
         self._peers = peers = Peers(loop, node, turn, rng, authenticator, cipher, self._port_offset)

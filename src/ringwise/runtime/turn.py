@@ -4,8 +4,8 @@ The first input (bytes of a client, a frame, a timer, a result of a thread) open
 end of the turn is scheduled behind all other inputs that are ready. `end_turn` does once what others do for each request: one
 append to the commit log, then one write to each peer, then one write to each client.
 
-After an error in `end_turn` or `tick`, the state of the node cannot be trusted, so `fail` stops the process. An error of a single
-input is handled by the connection that brought it.
+After an error in `end_turn` or a timer, the state of the node cannot be trusted, so `fail` stops the process. An error of a
+single input is handled by the connection that brought it.
 """
 
 from __future__ import annotations
@@ -14,13 +14,14 @@ import asyncio
 import time
 from collections.abc import Callable, Sequence
 from functools import partial
+from math import inf
 from typing import TYPE_CHECKING, Protocol
 
+from ringwise.core.turn_clock import DELAY_MS_USUAL
 from ringwise.runtime.histogram import Histogram
 
 if TYPE_CHECKING:
     from ringwise.core.node import Node
-    from ringwise.runtime.rest import Rest
     from ringwise.storage.store import Store
 
 
@@ -35,8 +36,7 @@ def elapsed_ms() -> float:
 
 _clock = partial(time.clock_gettime, getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC))  # Linux, or macOS
 
-TICK_S = 0.010
-WORK_MS = 1.0  # a tick that takes longer has found work, so the node does not rest
+TIMER_GAP_MS = 10.0  # at least, between two runs of the timers: this time belongs to requests
 SLICE_MS_MIN = 1.0
 SLICE_MS_MAX = 10.0  # requests that arrive meanwhile wait for so long
 MEASUREMENTS_MAX = 64  # at once, because unanswered commands must not make each turn slower
@@ -67,8 +67,8 @@ def pause_s(overrun_ms: float, share: float) -> float:
 class Turn:
     """Opens and ends the turns of one event loop, and runs the timers of the node. Calls `after_turn` at the end of each turn.
 
-    `durations` has the length of each turn, which is how long new inputs waited. `lags` has how late the ticks were, for whatever
-    reason: a long turn, a busy processor, a machine that stood still.
+    `durations` has the length of each turn, which is how long new inputs waited. `lags` has how late the timers were, for
+    whatever reason: a long turn, a busy processor, a machine that stood still.
     """
 
     def __init__(
@@ -78,7 +78,6 @@ class Turn:
         background: Store,
         after_turn: Callable[[], None],
         fail: Callable[[BaseException], None],
-        rest: Rest | None = None,
     ) -> None:
         self._loop = loop
         self._node = node
@@ -86,18 +85,18 @@ class Turn:
         self._account = background.budget.account(elapsed_ms)
         self._after_turn = after_turn
         self._fail = fail
-        self._rest = rest
-        self._resting: Rest | None = None
         self._open = False
         self._stopped = False
-        self._tick_timer: asyncio.TimerHandle | None = None
+        self._timer: asyncio.TimerHandle | None = None
         self._slice_timer: asyncio.TimerHandle | None = None
         self._slice_ended_s = self._yields_until_ms = 0.0
         self.durations = Histogram()
         self.lags = Histogram()
         self.began_ms = 0.0  # monotonic time at the start of the last turn
         self._wall_ns = 0  # the same by the wall clock
-        self._tick_due_ms = 0.0
+        self._timer_ms = 0.0  # when the timers are to run
+        self._set_for_ms = -inf  # the deadline from which that follows; only an earlier one changes it
+        self._gap_ends_ms = 0.0
         self._load_noted = elapsed_ms(), 0.0  # when, and the sum of `durations` then
         self._measurements: list[tuple[Sequence[object | None], float, Durations, int]] = []
 
@@ -121,34 +120,22 @@ class Turn:
         if len(self._measurements) < MEASUREMENTS_MAX:
             self._measurements.append((replies, self.began_ms, durations, weight))
 
-    def start(self, rest_until_ms: float = 0.0) -> None:
-        """Starts the timers, or sets the next tick anew."""
-        if self._tick_timer is not None:
-            self._tick_timer.cancel()
-        now_ms = elapsed_ms()
-        self._resting = self._rest if rest_until_ms > now_ms + TICK_S * 1000 else None
-        self._tick_due_ms = rest_until_ms + 1 if self._resting else now_ms + TICK_S * 1000  # the loop rounds its times
-        self._tick_timer = self._loop.call_later((self._tick_due_ms - now_ms) / 1000, self._tick)
+    def start(self) -> None:
+        """Starts the timers."""
+        self._set_timer(elapsed_ms())
 
-    def enter_result(self) -> None:
-        """`enter` for the result of a thread. The next tick may have more work for it."""
-        self.enter()
-        if self._resting:
-            self._wake(0.0)
-
-    def _wake(self, rest_until_ms: float) -> None:
-        """If the tick is overdue, or would be without the rest, it has to tell the node how slow it is (B3)."""
-        due_ms = min(self._tick_due_ms, self.began_ms + TICK_S * 1000)
-        if due_ms > elapsed_ms():
-            self.start(rest_until_ms)
-        else:
-            self.start()
-            self._tick_due_ms = due_ms
+    def _set_timer(self, due_ms: float) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer_ms = max(due_ms, self._gap_ends_ms, self.began_ms)
+        self._set_for_ms = due_ms if due_ms == self._timer_ms else -inf
+        delay_ms = self._timer_ms - elapsed_ms() + 1  # the loop rounds its times
+        self._timer = self._loop.call_later(max(0.0, delay_ms) / 1000, self._run_timers)
 
     def stop(self) -> None:
         """Stops the timers. An open turn still ends."""
-        self._stopped, self._resting = True, None
-        for timer in (self._tick_timer, self._slice_timer):
+        self._stopped, self._set_for_ms = True, -inf
+        for timer in (self._timer, self._slice_timer):
             if timer is not None:
                 timer.cancel()
 
@@ -162,12 +149,15 @@ class Turn:
         try:
             self._node.end_turn()
             self._after_turn()
-            if self._resting and (until_ms := self._resting.after_input()) + 1 < self._tick_due_ms:
-                self._wake(until_ms)
         except BaseException as error:
             self._fail(error)
         ended_ms = elapsed_ms()
         self.durations.add((ended_ms - self.began_ms) / 1000)
+        due_ms = self._node.timers.due_ms
+        if ended_ms - self.began_ms > DELAY_MS_USUAL:  # B3: the delay of the timers tells the node that it is slow
+            due_ms = min(due_ms, self.began_ms + TIMER_GAP_MS)
+        if due_ms < self._set_for_ms and self.began_ms < self._set_for_ms:
+            self._set_timer(due_ms)
         if ended_ms - self.began_ms > LONG_TURN_MS and self._background.has_large_records:
             self._yields_until_ms = ended_ms + LONG_TURN_MS
         if self._measurements:
@@ -179,20 +169,20 @@ class Turn:
                 else:
                     durations.add((ended_ms - began_ms) / 1000, weight)
 
-    def _tick(self) -> None:
-        delay_ms = max(0.0, elapsed_ms() - self._tick_due_ms)
+    def _run_timers(self) -> None:
+        """The end of their turn sets the next time."""
+        delay_ms = max(0.0, elapsed_ms() - self._timer_ms)
         self.lags.add(delay_ms / 1000)
+        self._timer, self._set_for_ms = None, inf
         try:
             self.enter()
             self._note_load()
-            self._node.tick(delay_ms)
+            self._node.run_timers(delay_ms)
             if self._slice_timer is None:
                 self._run_slice()
         except BaseException as error:
             self._fail(error)
-        if not self._stopped:
-            has_worked = self._slice_timer is not None or elapsed_ms() - self._tick_due_ms - delay_ms > WORK_MS
-            self.start(0.0 if has_worked or self._rest is None else self._rest.after_tick())
+        self._gap_ends_ms = elapsed_ms() + TIMER_GAP_MS
 
     def _note_load(self) -> None:
         (then_ms, busy_s), self._load_noted = self._load_noted, (self.began_ms, self.durations.sum_s)

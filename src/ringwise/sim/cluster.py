@@ -37,7 +37,7 @@ class Cluster:
         """`write` gets the lines of the trace."""
         self.scheduler = scheduler = Scheduler()
         self.trace = Trace(lambda: scheduler.now_ms, write)
-        self.tick_ms = scenario.tick_ms
+        self.timer_gap_ms = scenario.timer_gap_ms
         self.has_slices = scenario.slices
         witness = Witness if scenario.witnessed else NoWitness
         self.witness = witness(lambda: scheduler.now_ms, collection=scenario.collection)

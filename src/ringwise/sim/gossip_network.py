@@ -152,7 +152,7 @@ class GossipNetwork:
             return  # there is an earlier one now
         del self._tick_ms[node]
         if node not in self._paused:
-            self.members[node].tick(self.now_ms)
+            self.members[node].handle_timer(self.now_ms)
             self._take_output(node, self.members[node])
 
     def _deliver(self, node: NodeId, payload: bytes) -> None:
@@ -168,7 +168,7 @@ class GossipNetwork:
             return
         payloads = self._paused.pop(node)
         if self.rng.random() < 0.5:  # a process may notice first that time has passed, or that packets have come
-            member.tick(self.now_ms)
+            member.handle_timer(self.now_ms)
         for payload in payloads:
             member.receive(payload, self.now_ms)
         self._take_output(node, member)

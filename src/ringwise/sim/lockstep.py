@@ -176,5 +176,6 @@ class LockstepCluster(ABC, Generic[S]):
         self.wall_ms += int(ms)
         for node in self.nodes:
             self.begin(node)
-            node.tick()
+            if node.timers.due_ms <= self.now_ms:
+                node.run_timers()
         self.run()

@@ -14,6 +14,7 @@ import traceback
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
+from math import inf
 from typing import Any, Protocol
 
 from ringwise.core.cluster.document import Member
@@ -29,6 +30,7 @@ from ringwise.sim.checks.bucket_rules import FAILURES, FUNCTION, union
 from ringwise.sim.connection import Client, Connection
 from ringwise.sim.disk import Crash, PowerFailure, TornDisk
 from ringwise.sim.engine import Medium, ModelEngine
+from ringwise.sim.forgotten_timers import forgotten_timers
 from ringwise.sim.history import History, Violation
 from ringwise.sim.network import LinkEnd, Network
 from ringwise.sim.nodes import EPOCH_MS, build_node
@@ -49,6 +51,7 @@ JOIN_PAUSE_MS = 300.0
 STOP_TIMEOUT_MS = 5_000.0
 SLICE_MS = 1.0
 SLICE_PAUSE_MS = 2.0
+AUDIT_RUNS = 16  # of the timers, between two searches for one that should be set
 CLOCK_READ_MS = 0.01
 PAUSE_MS_MAX = 2_000.0  # gossip promises not to call a process dead that pauses for so long (core/gossip/presets.py)
 SKEW_MS_MAX = 5_000  # far below the maximum clock offset, so that no stamp is refused for it
@@ -64,7 +67,7 @@ class World(Protocol):
     history: History
     trace: Trace
     config: NodeConfig
-    tick_ms: float
+    timer_gap_ms: float
     has_slices: bool
     violations: list[Violation]
 
@@ -153,6 +156,7 @@ class Machine:
         self._clock_reads = 0
         self._slicing = False
         self._dialing = True  # it has not tried its links to all members yet
+        self._timer_ms, self._gap_ends_ms, self._timer_runs = inf, 0.0, 0
 
     @property
     def node(self) -> WitnessedNode | None:
@@ -219,7 +223,7 @@ class Machine:
             self.paused = False
             if (
                 self.node is not None
-            ):  # its ticks tell no delay, so a short pause stands for one that no timeout outlasts
+            ):  # its timers tell no delay, so a short pause stands for one that no timeout outlasts
                 self.node.now.note_pause()
             outputs, self._delayed_outputs = self._delayed_outputs, []
             inputs, self._delayed_inputs = self._delayed_inputs, []
@@ -303,6 +307,7 @@ class Machine:
         self._turn_open = False
         node, world = self._node, self.world
         node.end_turn()
+        self._set_timer()
         packets, node.liveness.datagrams = node.liveness.datagrams, []
         for packet in packets:
             assert packet.address is not None
@@ -372,14 +377,29 @@ class Machine:
         self.begin_turn()
         if topology.document is None and self.seed == self.name:
             node.paxos.create_cluster(member, rng.randbytes(16))
-        self._tick()
+        self._run_timers(inf)
 
     def _fallback_counted(self, rkey: bytes) -> None:
         self.world.history.fallbacks.append((key_of(rkey), self.world.scheduler.now_ms))
 
-    def _tick(self) -> None:
+    def _set_timer(self) -> None:
+        now_ms = self.world.scheduler.now_ms
+        if (due_ms := max(self._node.timers.due_ms, self._gap_ends_ms, now_ms)) < self._timer_ms:
+            self._timer_ms = due_ms
+            self.later(due_ms - now_ms, self._run_timers, due_ms)
+
+    def _run_timers(self, due_ms: float) -> None:
+        """Unless they were set to an earlier time since. The end of their turn sets the next one."""
+        if due_ms != self._timer_ms:
+            return
+        self._timer_ms, self._gap_ends_ms = inf, self.world.scheduler.now_ms + self.world.timer_gap_ms
+        self._timer_runs += 1
+        is_between_turns = not (self._turn_open or self._node.peers.turn.asked)
         self.begin_turn()
-        self._node.tick()
+        if is_between_turns and not self._timer_runs % AUDIT_RUNS:
+            forgotten = forgotten_timers(self._node)
+            assert not forgotten, f"nothing has woken {forgotten}"
+        self._node.run_timers()
         if not self._slicing:
             self._slice()
         self._join()
@@ -390,7 +410,6 @@ class Machine:
         if self._dialing and members and members <= {self.name, *self._pauses_ms}:
             self._dialing = False
             self._node.set_dialing(False)
-        self.later(self.world.tick_ms, self._tick)
 
     def _slice(self) -> None:
         """Do a slice of the background work of the store."""

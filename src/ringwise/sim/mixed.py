@@ -74,7 +74,7 @@ def draw_scenario(seed: int, rng: random.Random) -> Scenario:
         collection=rng.random() < 0.5,
         collect_interval_ms=1_000,
         faults=FAULTS,
-        tick_ms=50.0,
+        timer_gap_ms=50.0,
         witnessed=False,
         slices="slices" in extras_of(seed),
     )
@@ -180,7 +180,6 @@ class MixedSimulation(Simulation):
 
     def _settle(self) -> None:
         cluster, scheduler = self.cluster, self._scheduler
-        cluster.tick_ms *= 2  # from now on, nearly all ticks are idle
         cluster.network.send_buffer_bytes_max = Scenario.send_buffer_bytes_max  # a tiny one loses frames: a fault
 
         def left() -> list[str]:

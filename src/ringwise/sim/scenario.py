@@ -26,7 +26,7 @@ class Scenario:
     power: bool = False  # crashes may lose power, so the log is synced before each acknowledgement
     work_ms: float = 1.0  # how long a piece of slow work takes
     turn_ms: float = 0.05  # inputs within this time share a turn
-    tick_ms: float = 20.0
+    timer_gap_ms: float = 20.0
     duration_ms: float = 60_000.0  # of operations and faults
     witnessed: bool = True  # the versions that nodes write are noted (sim/witness.py)
     network: Quality = field(default_factory=Quality)

@@ -67,6 +67,10 @@ class SpaceReclaimer:
         if error is None:
             self._rows_before, self._bytes_before, self._next_slot = removed_rows, removed_bytes, 0
 
+    @property
+    def is_running(self) -> bool:
+        return self._next_slot < ALL_SLOTS
+
     def submit(self) -> None:
         """Give the next job to the worker, if there is one."""
         if not self._working and self._next_slot < ALL_SLOTS:

@@ -75,6 +75,7 @@ REMAINS_SHARE = 0.75  # of the cache, at most, for dead records that are being c
 SUMMARY_BYTES = 12 * MEBIBYTE  # those of one large bucket; more come out of the cache
 LARGE_RECORD_BYTES = 64 * 1024
 ENTRY_BYTES = 200  # what CPython spends on an entry of the memtable, beside the bytes of the chunk
+BACKGROUND_BYTES = 16 * 1024  # of the log: then the summaries should take up these writes
 
 _NO_ROWS = encode_chunk([], [], [], [])
 
@@ -125,6 +126,7 @@ class Store(Records, StoreLog):
         self._has_flushed_pages = False  # in the last flush
         self._has_piled_pages = False  # behind a flush that fails or hangs
         self._flush_retry_ms = 0.0
+        self._background_position = 0  # of the log, from which on `background` should run soon
         self._overloaded_ms: float | None = None  # since when
         self._taken_slots: set[int] = set()  # in which the memtable has taken records
         self.is_in_haste = False  # no client waits for this node, and a move waits for its flushes
@@ -205,11 +207,13 @@ class Store(Records, StoreLog):
                 self._space_kept,
                 self._clock_ms,
             )
+        self._background_position = 0
 
     def checkpoint(self, job: Callable[[], T], then: Callable[[T | BaseException], None]) -> None:
         """Flushes all writes so far. Then a worker runs `job`, while no other flush begins. `then` gets its result, its
         exception, or that of the flush."""
         self._checkpoints.add(job, then)
+        self._background_position = 0
 
     def has_lost(self, slot: int, rkey: bytes) -> bool:
         """After a PageUnreadable: whether the record is a damaged one now (S4)."""
@@ -334,15 +338,29 @@ class Store(Records, StoreLog):
 
     # -- time
 
-    def end_turn(self) -> None:
-        """Start the sync that is due, and the cold reads. Called after each turn, and in each tick."""
+    def end_turn(self) -> bool:
+        """Start the sync that is due, and the cold reads. Returns whether `background` should run soon. Otherwise it is enough to
+        call both some times a second."""
         self._sync_if_due()
         self._reads.submit()
         if self._cache.needs_trim:
             self._cache.trim()
+        return self._log.position >= self._background_position or self._flush_due
 
     def background(self, budget_ms: float) -> bool:
         """Run a slice of the background work. Returns whether there is more to do at once."""
+        has_more = self._run_slice(budget_ms)
+        self._background_position = 0 if self._has_job() else self._log.position + BACKGROUND_BYTES
+        return has_more
+
+    def _has_job(self) -> bool:
+        """Whether one is under way that goes on in small steps."""
+        is_settling = self._summaries.unsettled > 8 * SETTLE_RUN or not self._catch_up.is_done
+        is_reading = self._scrub.is_running or self._page_scrub.is_running or self.memory.is_busy
+        is_writing = self._flush or self._purge or self._checkpoints.waiting or self._reclaimer.is_running
+        return bool(is_settling or is_reading or is_writing or self._engine.damage.lost)
+
+    def _run_slice(self, budget_ms: float) -> bool:
         while self._stagings and self.failed:
             self._stagings.pop().then(WritingEnded(self.failure))
         if self.failed and not self._log.waits_for_room:

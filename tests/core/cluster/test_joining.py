@@ -99,7 +99,7 @@ class World:
             else:
                 self.founded += 1
                 paxos.create_cluster(member, self.rng.randbytes(16), 3, others)
-        paxos.tick(self.now_ms)
+        paxos.handle_timer(self.now_ms)
         outbox, paxos.outbox, paxos.dirty = paxos.outbox, [], False
         for receiver, message in outbox:
             if self.holds(message):

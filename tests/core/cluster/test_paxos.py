@@ -86,7 +86,7 @@ class Network:
         if due is None or due[0] > tick_at:
             self.now_ms = tick_at
             for node in list(self.nodes):
-                self.nodes[node].tick(self.now_ms)
+                self.nodes[node].handle_timer(self.now_ms)
                 self.flush(node)
             return
         self.bag.remove(due)
@@ -263,13 +263,13 @@ def test_own_votes_wait_for_the_disk_like_those_of_others() -> None:
     paxos.propose(form, results.append, 0)
     for now_ms in range(100):
         assert paxos.dirty
-        paxos.tick(now_ms)
+        paxos.handle_timer(now_ms)
     assert not results, "nothing was stored, so nothing was promised, so nothing is decided"
     paxos.dirty = False
-    paxos.tick(100)
+    paxos.handle_timer(100)
     assert paxos.dirty and not results, "now the acceptance has to be stored"
     paxos.dirty = False
-    paxos.tick(101)
+    paxos.handle_timer(101)
     assert isinstance(results[0], Document) and results[0].formed
 
 

@@ -164,7 +164,7 @@ def test_only_voters_of_the_present_epoch_vote() -> None:
 def test_a_proposer_adopts_what_was_accepted_at_the_highest_ballot(answers: tuple[NodeId, NodeId]) -> None:
     paxos = start(ALL_VOTE)
     _, ballot = propose(paxos)
-    paxos.tick(0)  # its own promise: it has accepted nothing
+    paxos.handle_timer(0)  # its own promise: it has accepted nothing
     accepted = {B: (1, E), C: (2, D)}
     for node in answers:
         document = next_document(f"of-{accepted[node][0]}", ALL_VOTE).encode()
@@ -177,10 +177,10 @@ def test_a_voter_ends_what_a_dead_proposer_has_begun() -> None:
     """Perhaps only the proposer knew the result. A member that has left does not come back and tell it (T4)."""
     paxos, begun = start(), next_document("begun").encode()
     say(paxos, B, Accept(3, (0, B), begun))
-    paxos.tick(1.0)
-    paxos.tick(DEADLINE_MS)
+    paxos.handle_timer(1.0)
+    paxos.handle_timer(DEADLINE_MS)
     assert not questions(stored(paxos))
-    paxos.tick(DEADLINE_MS + 1.0)
+    paxos.handle_timer(DEADLINE_MS + 1.0)
     (_, question), *_ = questions(stored(paxos))
     assert isinstance(question, Prepare)
     assert Accept(3, question.ballot, begun) in say(paxos, C, Promise(3, question.ballot, None, b""))
@@ -189,7 +189,7 @@ def test_a_voter_ends_what_a_dead_proposer_has_begun() -> None:
 def test_only_votes_of_the_present_epoch_and_ballot_count() -> None:
     paxos = start()
     results, ballot = propose(paxos)
-    paxos.tick(0)
+    paxos.handle_timer(0)
     for other in (Promise(3, (ballot[0] - 1, A), None, b""), Promise(2, ballot, None, b"")):
         paxos.receive(B, other, 0)
     assert not questions(stored(paxos))
@@ -208,7 +208,7 @@ def test_a_rejected_proposer_pauses_and_comes_with_a_higher_ballot() -> None:
     _, ballot = propose(paxos)
     paxos.receive(B, Rejected(3, ballot, (7, C)), 0)
     assert not questions(stored(paxos))
-    paxos.tick(SOON_MS)
+    paxos.handle_timer(SOON_MS)
     assert paxos.dirty, "the round is stored before it is used"
     saved = paxos.state()
     (again,) = {question for _, question in questions(stored(paxos))}
@@ -229,11 +229,11 @@ def test_a_proposer_without_a_vote_stores_its_ballot_first() -> None:
 def test_who_has_answered_is_not_asked_again() -> None:
     paxos = start(ALL_VOTE)
     _, ballot = propose(paxos)
-    paxos.tick(0)
+    paxos.handle_timer(0)
     say(paxos, B, Promise(3, ballot, None, b""))
 
     def asked(now_ms: float) -> list[tuple[NodeId, type]]:
-        paxos.tick(now_ms)
+        paxos.handle_timer(now_ms)
         return [(node, type(question)) for node, question in questions(stored(paxos))]
 
     assert asked(1) == [], "not before a pause"
@@ -247,13 +247,13 @@ def test_each_proposal_begins_with_a_short_pause() -> None:
     paxos = start()
     propose(paxos, deadline_ms=DEADLINE_MS)
     for now_ms in range(0, DEADLINE_MS + 1, RETRY_MS):
-        paxos.tick(now_ms)
+        paxos.handle_timer(now_ms)
     stored(paxos)
     paxos.propose(add_bucket("next"), lambda _: None, DEADLINE_MS)
     stored(paxos)
-    paxos.tick(DEADLINE_MS + 1)
+    paxos.handle_timer(DEADLINE_MS + 1)
     assert not questions(stored(paxos))
-    paxos.tick(DEADLINE_MS + SOON_MS)
+    paxos.handle_timer(DEADLINE_MS + SOON_MS)
     assert questions(stored(paxos))
 
 
@@ -275,13 +275,13 @@ def test_a_proposal_fails_at_its_own_deadline() -> None:
     first, _ = propose(paxos)
     second: Results = []
     paxos.propose(add_bucket("second"), second.append, 0, 500)
-    paxos.tick(499)
+    paxos.handle_timer(499)
     assert not second
-    paxos.tick(500)
+    paxos.handle_timer(500)
     assert isinstance(second[0], ProposalFailed) and not first
-    paxos.tick(DEADLINE_MS - 1)
+    paxos.handle_timer(DEADLINE_MS - 1)
     assert not first
-    paxos.tick(DEADLINE_MS)
+    paxos.handle_timer(DEADLINE_MS)
     assert isinstance(first[0], ProposalFailed)
     assert first[0].reason == str(first[0]) == "no majority of the voters agreed in time: 2 needed, 1 answered"
 
@@ -291,7 +291,7 @@ def test_a_proposal_that_finds_no_room_is_answered_once() -> None:
     for _ in range(PROPOSALS_MAX + 1):
         paxos.propose(add_bucket("b"), results.append, 0)
     assert len(results) == 1
-    paxos.tick(DEADLINE_MS)
+    paxos.handle_timer(DEADLINE_MS)
     assert len(results) == PROPOSALS_MAX + 1
 
 
@@ -300,25 +300,25 @@ def test_the_next_proposal_goes_on_where_the_first_has_failed() -> None:
     first, ballot = propose(paxos, deadline_ms=500)
     second: Results = []
     paxos.propose(add_bucket("second"), second.append, 0)
-    paxos.tick(500)
+    paxos.handle_timer(500)
     assert first and not second
     (newer,) = {question.ballot for _, question in questions(stored(paxos)) if question.ballot > ballot}
-    paxos.tick(501)
+    paxos.handle_timer(501)
     say(paxos, B, Promise(3, newer, None, b""))
     say(paxos, B, Accepted(3, newer))
-    paxos.tick(502)
+    paxos.handle_timer(502)
     assert second == [next_document("second")]
 
 
 def test_a_proposal_that_lost_the_race_is_tried_on_the_new_document() -> None:
     paxos = start()
     results, ballot = propose(paxos)
-    paxos.tick(0)
+    paxos.handle_timer(0)
     say(paxos, B, Promise(3, ballot, None, b""))
     other = next_document("other")
     assert Prepare in map(type, say(paxos, B, Learn(other.encode())))
     assert not results
-    paxos.tick(DEADLINE_MS)
+    paxos.handle_timer(DEADLINE_MS)
     assert isinstance(results[0], ProposalFailed)
     assert not results[0].unknown, "what was decided in its epoch is known, and nothing was sent since"
 
@@ -326,7 +326,7 @@ def test_a_proposal_that_lost_the_race_is_tried_on_the_new_document() -> None:
 def test_a_proposal_that_somebody_else_completes_is_done() -> None:
     paxos = start()
     results, ballot = propose(paxos)
-    paxos.tick(0)
+    paxos.handle_timer(0)
     say(paxos, B, Promise(3, ballot, None, b""))
     say(paxos, B, Learn(next_document("own").encode()))
     assert results == [next_document("own")]
@@ -335,7 +335,7 @@ def test_a_proposal_that_somebody_else_completes_is_done() -> None:
 def test_a_change_that_could_be_made_again_is_made_once() -> None:
     paxos = start()
     results, ballot = propose_change(paxos, lambda document: flush(document, 0))
-    paxos.tick(0)
+    paxos.handle_timer(0)
     say(paxos, B, Promise(3, ballot, None, b""))
     assert Prepare not in map(type, say(paxos, B, Learn(flush(THREE, 0).encode())))
     assert results == [flush(THREE, 0)]
@@ -349,7 +349,7 @@ def test_a_change_that_may_have_been_made_is_not_called_refused(skipped: bool) -
     assert document is not None
     paxos = start(document)
     results, ballot = propose_change(paxos, lambda newest: drop(newest, "b"))
-    paxos.tick(0)
+    paxos.handle_timer(0)
     say(paxos, B, Promise(document.epoch, ballot, None, b""))
     other = next_document("x", document) if skipped else document
     say(paxos, B, Learn(msgspec.structs.replace(drop(other, "b"), voters=[A, B]).encode()))
@@ -361,10 +361,10 @@ def test_a_change_that_may_have_been_made_is_not_called_refused(skipped: bool) -
 def test_after_a_skipped_epoch_a_late_proposal_is_of_unknown_outcome() -> None:
     paxos = start()
     results, ballot = propose(paxos)
-    paxos.tick(0)
+    paxos.handle_timer(0)
     say(paxos, B, Promise(3, ballot, None, b""))
     say(paxos, B, Learn(next_document("y", next_document("x")).encode()))
-    paxos.tick(DEADLINE_MS)
+    paxos.handle_timer(DEADLINE_MS)
     assert isinstance(results[0], ProposalFailed) and results[0].unknown
 
 
@@ -385,9 +385,9 @@ def test_what_is_decided_is_told_once_to_old_voters_and_new_members() -> None:
     """Here D takes the place of C, which is lost (T4)."""
     paxos = start(with_c_lost())
     results, ballot = propose_change(paxos, lambda document: join(document, with_id(3, D)))
-    paxos.tick(0)
+    paxos.handle_timer(0)
     say(paxos, B, Promise(5, ballot, None, b""))
-    paxos.tick(0)
+    paxos.handle_timer(0)
     paxos.receive(B, Accepted(5, ballot), 0)
     (decided,) = results
     assert isinstance(decided, Document) and paxos.dirty
@@ -417,7 +417,7 @@ def test_a_document_counts_as_held_when_it_is_on_the_disk() -> None:
 def test_voters_ask_all_members_and_others_ask_the_voters_until_they_know() -> None:
 
     def asked(paxos: Paxos, now_ms: float) -> set[NodeId]:
-        paxos.tick(now_ms)
+        paxos.handle_timer(now_ms)
         sent = stored(paxos)
         assert {message for _, message in sent} <= {EpochReport(paxos.topology.epoch, True)}
         return {node for node, _ in sent}
@@ -472,12 +472,12 @@ def test_a_join_that_is_repeated_is_one_proposal() -> None:
     paxos.propose(add_bucket("b"), others.append, 0)
     assert not others, "there is room for it"
     (ballot,) = {asked.ballot for _, asked in questions(stored(paxos))}
-    paxos.tick(0)
+    paxos.handle_timer(0)
     say(paxos, B, Promise(5, ballot, None, b""))
-    paxos.tick(0)
+    paxos.handle_timer(0)
     learned = next(each for each in say(paxos, B, Accepted(5, ballot)) if isinstance(each, Learn))
     assert D in paxos.topology.members
-    paxos.tick(DEADLINE_MS)
+    paxos.handle_timer(DEADLINE_MS)
     stored(paxos)
     assert say(paxos, D, question) == [learned], "it asks again, so it has not heard"
 

@@ -38,7 +38,7 @@ def freeze(cluster: Cluster, frozen: Node, ms: float) -> None:
         for node in cluster.nodes:
             if node is not frozen:
                 node.begin(cluster.wall_ms, cluster.now_ms)
-                node.tick()
+                node.run_timers()
         for _ in range(4):
             for node in cluster.nodes:
                 if node is not frozen:

@@ -126,7 +126,7 @@ def pass_without(cluster: Cluster, frozen: Node, ms: int) -> None:
         for node in cluster.nodes:
             if node is not frozen:
                 node.begin(cluster.wall_ms, cluster.now_ms)
-                node.tick()
+                node.run_timers()
                 cluster.step(node)
         for other in cluster.nodes:
             if other is not frozen:
@@ -211,7 +211,7 @@ def test_a_forward_that_was_late_on_its_way_is_refused_however_clocks_differ(ske
         cluster.wall_ms += 10
         for node in cluster.nodes:
             cluster.begin(node)
-            node.tick()
+            node.run_timers()
             cluster.step(node)
         link.wire, back.wire = [], []
         cluster.deliver()
@@ -300,7 +300,7 @@ def test_an_update_that_its_sender_has_given_up_does_not_undo_a_later_logout(lev
         cluster.wall_ms += 10
         for node in cluster.nodes:
             cluster.begin(node)
-            node.tick()
+            node.run_timers()
             cluster.step(node)
         held, link.wire = held + link.wire, []
         cluster.deliver()

@@ -124,7 +124,7 @@ def test_garbage_and_packets_of_strangers_are_counted() -> None:
     wait(cluster, 500)
     stranger = Cluster(5, config=LOCAL).nodes[4]
     stranger.begin(cluster.wall_ms, cluster.now_ms)
-    stranger.tick()
+    stranger.run_timers()
     for payload in (b"", b"\x01", b"\x02\x93", b"GET / HTTP/1.1", stranger.liveness.datagrams[0].payload):
         a.liveness.receive(payload, cluster.now_ms)
     assert a.liveness.counters()["garbage"] == 4 and a.liveness.counters()["strangers"] == 1
@@ -138,7 +138,7 @@ def test_a_shell_that_takes_no_datagrams_costs_no_memory_without_bound(monkeypat
     for _ in range(100):
         cluster.now_ms += STEP_MS
         a.begin(cluster.wall_ms, cluster.now_ms)
-        a.tick()
+        a.run_timers()
     assert len(a.liveness.datagrams) == 5
 
 

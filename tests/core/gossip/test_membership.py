@@ -291,9 +291,9 @@ def test_an_address_that_no_packet_could_carry_is_refused() -> None:
 def test_who_slept_thinks_the_less_of_its_own_health() -> None:
     member = Membership(A, address_of(0), GENERATION, LAN, random.Random(1))
     member.set_members({A: address_of(0), B: address_of(1)}, 0)
-    member.tick(member.next_due_ms)
+    member.handle_timer(member.next_due_ms)
     assert member.health == 0
-    member.tick(30_000)
+    member.handle_timer(30_000)
     assert member.health == 1
-    member.tick(member.next_due_ms)
+    member.handle_timer(member.next_due_ms)
     assert member.health == 1

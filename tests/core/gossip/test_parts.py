@@ -147,7 +147,7 @@ def test_who_left_answers_but_neither_probes_nor_refutes() -> None:
     one._merge(Update(A, GENERATION + 5, State.DEAD, address_of(0)), 0)
     assert one.state(A) == State.LEFT
     for now_ms in range(0, 20_000, 10):
-        one.tick(now_ms)
+        one.handle_timer(now_ms)
     assert not any(isinstance(decode(outgoing.payload), Ping) for outgoing in one.outbox)
 
 
@@ -183,7 +183,7 @@ def test_a_suspect_has_the_last_word() -> None:
         while now_ms < LOCAL.suspicion_min_ms:
             one.outbox.clear()
             now_ms = one.next_due_ms
-            one.tick(now_ms)
+            one.handle_timer(now_ms)
         pings = [(outgoing, decode(outgoing.payload)) for outgoing in one.outbox]
         asked = [outgoing.reliable for outgoing, ping in pings if isinstance(ping, Ping) and ping.target == B]
         assert {True, False} <= set(asked)
@@ -192,7 +192,7 @@ def test_a_suspect_has_the_last_word() -> None:
             one.receive(encode(Updates(Update(B, 8, State.ALIVE, address_of(1)), [])), now_ms)
         while now_ms < LOCAL.suspicion_min_ms + 9 * LOCAL.probe_timeout_ms:  # whatever its health
             now_ms = one.next_due_ms
-            one.tick(now_ms)
+            one.handle_timer(now_ms)
         assert one.state(B) == (State.ALIVE if answers else State.DEAD)
 
 

@@ -87,8 +87,8 @@ def test_a_damaged_packet_raises_nothing(packet: Packet, position: int, flip: in
     payload = bytearray(encode(packet))
     payload[position % len(payload)] ^= flip
     one.receive(bytes(payload), 1)
-    one.tick(100_000)
-    one.tick(200_000)
+    one.handle_timer(100_000)
+    one.handle_timer(200_000)
 
 
 @given(packets())

@@ -221,7 +221,8 @@ class Keeper:
     def tick(self, count: int = 1) -> None:
         for _ in range(count):
             self.now.begin(self.now.machine_ms + int(TICK_MS), self.now.now_ms + TICK_MS)
-            self.hints.tick()
+            if self.hints._timer.due_ms <= self.now.now_ms:
+                self.hints._timer.run()
             self.end_turn()
 
     def sent(self, owner: NodeId) -> list[Write]:

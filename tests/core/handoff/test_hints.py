@@ -36,7 +36,7 @@ def test_a_failed_or_acknowledged_frame_is_no_longer_under_way() -> None:
         while not cluster.links[first.id, third.id].wire:
             cluster.now_ms += TICK_MS
             first.begin(cluster.wall_ms, cluster.now_ms)
-            first.tick()
+            first.run_timers()
             first.end_turn()
         cluster.cut(first, third)  # the frame is on the wire
     cluster.connect(first, third)
@@ -60,7 +60,7 @@ def test_t5_a_frame_of_a_handover_is_of_one_incarnation() -> None:
     first.hints.keep(third.id, rows)
     rejoin(cluster, third)
     first.begin(cluster.wall_ms, cluster.now_ms + TICK_MS)
-    first.tick()
+    first.run_timers()
     first.end_turn()
     sent = [messages.decode(memoryview(frame)[8:]) for frame in cluster.links[first.id, third.id].wire]
     chunks = [decode_chunk(frame.chunk) for frame in sent if isinstance(frame, messages.Write)]
@@ -123,7 +123,7 @@ def test_a_handover_is_bounded_in_bytes_under_way(size: int) -> None:
     cluster.run()
     rejoin(cluster, third)
     first.begin(cluster.wall_ms, cluster.now_ms + TICK_MS)
-    first.tick()
+    first.run_timers()
     first.end_turn()
     assert sum(map(len, cluster.links[first.id, third.id].wire)) <= 2 * FRAME_BYTES + size + 10_000
     settle(cluster)
@@ -142,7 +142,7 @@ def test_an_owner_that_acknowledges_nothing_is_sent_no_more_than_may_be_under_wa
     rejoin(cluster, third)
     for tick in range(1, 20):
         first.begin(cluster.wall_ms, cluster.now_ms + tick * TICK_MS)
-        first.tick()
+        first.run_timers()
         first.end_turn()
     sent = sum(map(len, cluster.links[first.id, third.id].wire))
     assert 2 * FRAME_BYTES <= sent <= 3 * FRAME_BYTES + 20_000

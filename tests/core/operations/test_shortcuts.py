@@ -94,5 +94,5 @@ def test_a_large_sorted_set_is_in_order_before_its_first_range_is_read(parts):
         members = [(b"%d:%d" % (number, i), score_bytes(i)) for i in range(int(part * 500) - 1)]
         slices = Slices()  # a long change may pause
         slices.run(partial(maps.score_set, draft, 0, 0, *(each for pair in members for each in pair)), lambda: None)
-        slices.tick()
+        slices.go_on()
     assert draft.record.derived is not None

@@ -162,7 +162,7 @@ def test_a_hint_is_kept_until_its_owner_has_acknowledged_that_very_key(positions
     assert first.hints.waiting == 3
     cluster.now_ms += 100
     first.begin(cluster.wall_ms, cluster.now_ms)
-    first.tick()
+    first.run_timers()
     cluster.step(first)
     frame = _hold_back(cluster, 2)[-1]
     answer = WriteReply(_request_id(frame), positions, [], [])

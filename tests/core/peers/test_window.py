@@ -79,7 +79,7 @@ def test_a_huge_write_goes_to_one_peer_first_and_to_the_other_even_if_that_one_h
     for ms in (0, 10, 10, 10, 500):
         cluster.now_ms += ms
         cluster.step(node)
-        node.tick()
+        node.run_timers()
         node.end_turn()
         sent.append((has_it(first), has_it(second)))
     assert sent[-2:] == [(True, False), (True, True)]
@@ -168,5 +168,6 @@ def test_r6_a_forwarded_command_that_waits_does_not_make_an_answering_peer_late(
         peers.now.now_ms = began_ms + 500
         peers.receive(peers.links[other.id], WriteReply(request.id, [], [], []))
         assert request.was_heard
-    peers.tick(began_ms + 1_100, 1_000)
+    peers.now.begin(peers.now.wall_ms, began_ms + 1_100)
+    peers.timers.run()
     assert peers.is_up(other.id) == (is_nested and answers_others)

@@ -231,7 +231,7 @@ def test_a_lost_answer_ends_the_comparison_and_the_next_round_goes_on() -> None:
         twin.wire.clear()
         for node in scene.cluster.nodes:
             node.begin(scene.cluster.wall_ms, scene.cluster.now_ms)
-            node.tick()
+            node.run_timers()
             scene.cluster.step(node)
         twin.wire.clear()
     assert not scene.a.repair.running or scene.a.repair.tally.unanswered

@@ -27,6 +27,7 @@ from ringwise.core.peers import messages
 from ringwise.core.peers.chunks import encode_chunk
 from ringwise.core.peers.messages import decode
 from ringwise.core.repair.pauses import Pauses
+from ringwise.core.timers import SOON
 from ringwise.core.topology_requests import LostMember
 from ringwise.server.connection.cluster_map import ClusterMap
 from ringwise.wire.frame import FrameReader
@@ -37,16 +38,16 @@ def empty_third(cluster: Cluster) -> tuple[Node, Node]:
     dead = cluster.die(2)
     assert isinstance(lose(cluster, cluster.nodes[0], "n3"), LostMember)
     new = cluster.start_empty(2, dead.member)
-    filling, new.bootstrap.tick = new.bootstrap.tick, lambda: None  # type: ignore[method-assign]
+    filling, new.bootstrap.timer.call = new.bootstrap.timer.call, lambda: SOON
     cluster.ask_to_join(new, cluster.nodes[0])
-    new.bootstrap.tick = filling  # type: ignore[method-assign]
+    new.bootstrap.timer.call = filling
     cluster.run()
     assert all(node.topology.bootstrapping == {new.id} for node in cluster.nodes)
     return dead, new
 
 
 def pause_filling(node: Node) -> None:
-    node.bootstrap.tick = lambda: None  # type: ignore[method-assign]
+    node.bootstrap.timer.call = lambda: SOON
 
 
 def fill(cluster: Cluster, new: Node, ticks: int = 2000) -> None:
@@ -597,7 +598,7 @@ def test_bootstrap_waits_for_a_key_that_is_being_loaded() -> None:
     old = store.records[row]
     cluster.cut(a, new)
     cluster.cut(b, new)
-    a.hints.tick = b.hints.tick = lambda: None  # type: ignore[method-assign]
+    a.hints._timer.call = b.hints._timer.call = lambda: SOON
     a.put(b"k", b"v3", QUORUM, heard, 2)
     cluster.run()
     for node in (a, b):
@@ -635,7 +636,7 @@ def test_a_page_that_meets_a_full_disk_is_fetched_again() -> None:
     write(cluster, cluster.nodes[0], 200)
     _, new = empty_third(cluster)
     for node in cluster.nodes:
-        node.repair.tick = lambda: None
+        node.repair._timer.call = lambda: SOON
     store, met = cluster.stores[2], set()
     take = store.take
 

@@ -17,6 +17,7 @@ from ringwise.core.data.merging import register, versions
 from ringwise.core.data.record import alarms
 from ringwise.core.node import Node
 from ringwise.core.operations.table import Step
+from ringwise.core.timers import SOON
 
 BYTES_MAX = 1 << 25
 
@@ -318,7 +319,7 @@ def test_an_update_does_not_use_an_old_copy_that_most_owners_lack(through):
     cache.split(c)
     cache.update(a, "set_add", BYTES_MAX, b"missed")
     cache.evict(a, b)
-    a.hints.tick = lambda: None
+    a.hints._timer.call = lambda: SOON
     cache.pass_time(3000)
     cache.heal()
     cache.update(cache.owners[through], "set_add", BYTES_MAX, b"last")
@@ -331,7 +332,7 @@ def test_an_update_does_not_use_a_copy_for_which_a_hint_waits(through):
     a, b, c = cache.owners
     cache.update(a, "set_add", BYTES_MAX, b"first")
     cache.read(a)
-    a.hints.tick = lambda: None
+    a.hints._timer.call = lambda: SOON
     cache.split(c)
     cache.update(a, "set_add", BYTES_MAX, b"missed")
     cache.evict(a, b)
@@ -403,7 +404,7 @@ def test_an_agreed_step_does_not_use_an_old_copy_that_most_owners_lack(through, 
     cache.split(c)
     cache.set(a, NEW)
     cache.evict(a, b)
-    a.hints.tick = lambda: None
+    a.hints._timer.call = lambda: SOON
     cache.pass_time(3000)
     cache.heal()
     cache.level = level

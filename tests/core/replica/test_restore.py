@@ -63,7 +63,7 @@ def test_a_fallback_node_keeps_its_copy_until_its_snapshot() -> None:
     for _ in range(100):  # until the handover is under way
         cluster.now_ms += 20
         cluster.begin(fallback)
-        fallback.hints.tick()
+        fallback.hints._timer.run()
         fallback.end_turn()
         if fallback.hints.bytes:
             break

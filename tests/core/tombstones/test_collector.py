@@ -507,6 +507,7 @@ def test_removals_do_not_count_as_writes():
     cluster = cluster_of()
     for change in 5_000, -1_000, 1_000:
         cluster.stores[0].written += change
+        cluster.nodes[0].timers.wake_all()
         cluster.pass_time(10)
     assert cluster.nodes[0].tombstones._portion == PAGE_NAMES_MIN
 

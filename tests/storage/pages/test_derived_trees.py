@@ -39,7 +39,7 @@ class Commands(PagedStore):
                 replies.append(reply_to(view, function_of(TABLE, line)))
 
         slices.run(work, lambda: None)
-        slices.tick()
+        slices.go_on()
         return parsed(replies[-1])[0]
 
     def __call__(self, *lines):

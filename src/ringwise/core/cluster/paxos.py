@@ -26,6 +26,7 @@ Invariants
 import random
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from math import inf
 
 import msgspec
 from xxhash import xxh3_64_digest
@@ -50,6 +51,7 @@ from ringwise.core.cluster.paxos_messages import (
 from ringwise.core.cluster.restoring import check_restoring
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.errors import RECOVER, OlderMembers
+from ringwise.core.timers import SOON, Signal
 from ringwise.wire.frame import MALFORMED
 
 FORMAT = 1
@@ -118,7 +120,7 @@ class Pace:
     def __init__(self, rng: random.Random) -> None:
         self._rng = rng
         self._pause_ms = float(RETRY_MS)
-        self.at_ms = 0.0
+        self.at_ms: float = 0.0
 
     def is_due(self, now_ms: float) -> bool:
         """Whether the pause is over. If so, the next one begins."""
@@ -144,6 +146,7 @@ class Paxos:
         self.me = me
         self.topology = topology
         self.dirty = False
+        self.changed = Signal()  # `handle_timer` may have something to do
         self.outbox: list[tuple[NodeId, PaxosMessage]] = []
         self.refused: JoinRefused | None = None  # the last answer to this node's own Join
         self.joining = Joining(me)  # until this node has a document
@@ -201,6 +204,7 @@ class Paxos:
         if len(self._proposals) >= PROPOSALS_MAX:
             done(ProposalFailed(f"{PROPOSALS_MAX} topology changes are waiting already"))
             return
+        self.changed.notify()
         self._proposals.append(_Proposal(change, done, now_ms + DEADLINE_MS if deadline_ms is None else deadline_ms))
         self._start_proposal(now_ms)
 
@@ -222,7 +226,8 @@ class Paxos:
             self._decided(changed, now_ms)
         return changed or document
 
-    def tick(self, now_ms: float) -> None:
+    def handle_timer(self, now_ms: float) -> float:
+        """Does all that is due. Returns when it has to be called again, unless `changed` tells of something before."""
         self._count_own_votes(now_ms)
         self._expire(now_ms)
         if self._proposals and self._retry.is_due(now_ms):
@@ -235,9 +240,15 @@ class Paxos:
         for node in [node for node, pace in self._epoch_requests.items() if pace.is_due(now_ms)]:
             self.outbox.append((node, EpochReport(self.topology.epoch, True)))
         self._raise_format(now_ms)
+        deadlines_ms = [each.deadline_ms for each in self._proposals]
+        paces: list[Pace] = [*self._epoch_requests.values(), *([self._retry] if self._proposals else ())]
+        if self._own_votes and not self.dirty:
+            return SOON
+        return min([self._finish_ms or inf, *deadlines_ms, *(pace.at_ms for pace in paces)])
 
     def observe_epoch(self, peer: NodeId, epoch: int, now_ms: float) -> None:
         """A message told the epoch of a peer. The one that is behind gets the newer document."""
+        self.changed.notify()
         is_member = peer in self.topology.members
         if is_member:
             self._epochs[peer] = max(epoch, self._epochs.get(peer, 0))
@@ -253,6 +264,7 @@ class Paxos:
 
     def receive(self, sender: NodeId, message: PaxosMessage, now_ms: float) -> None:
         self._count_own_votes(now_ms)
+        self.changed.notify()
         match message:
             case Join() if self.topology.document is None and sender == message.member.id:
                 self.joining.count(message, now_ms)
@@ -387,7 +399,7 @@ class Paxos:
         assert document is not None and voter in document.voters, "only voters are asked"
         match vote:
             case Rejected():
-                # Another proposer has a higher ballot. After a pause, tick() tries again with one above it.
+                # Another proposer has a higher ballot. After a pause, `handle_timer` tries again with one above it.
                 self._round = max(self._round, vote.promised[0])
                 self._attempt = _Attempt(None, attempt.own)
             case Promise() if not attempt.value:
@@ -453,6 +465,7 @@ class Paxos:
         self.observe_epoch(sender, epoch, now_ms)
 
     def _install(self, document: Document) -> None:
+        self.changed.notify()
         installed = self.topology.install(document)
         assert installed
         self.dirty = True

@@ -80,6 +80,7 @@ class Copying(NodeProtocol):
         self._queued: deque[Work] = deque()
         self._building = 0
         self._attempts: dict[int, _Attempt] = {}  # by the identity of their command
+        self._timer = self._timers.add(self._check_rounds)
 
     def stage(
         self, bucket: Bucket, key: bytes, content: Content, level: Level, then: Callable[[Outcome], None]
@@ -88,6 +89,7 @@ class Copying(NodeProtocol):
 
         def end(outcome: Outcome) -> None:
             self._building -= 1
+            self._timer.wake()
             then(outcome)
 
         self._queued.append(lambda: _Copy(self._shared, self, bucket, key, content, level, end).begin())
@@ -132,6 +134,7 @@ class Copying(NodeProtocol):
     ) -> None:
         round_ = _Round(self, message, list(owners), {}, then, self._now.now_ms + timeouts * self._timeout_ms)
         self._rounds.append(round_)
+        self._timer.wake()
         self._send(round_)
 
     def _send(self, round_: _Round) -> None:
@@ -151,7 +154,7 @@ class Copying(NodeProtocol):
                 self._rounds.remove(round_)
                 round_.then(round_.answers)
 
-    def tick(self) -> None:
+    def _check_rounds(self) -> float:
         """Repeats what got no answer, and gives up owners."""
         now_ms, peers = self._now.now_ms, self._peers
         for round_ in self._rounds.copy():
@@ -166,7 +169,8 @@ class Copying(NodeProtocol):
         if self._attempts:
             since_ms = now_ms - KEPT_TIMEOUTS * self._timeout_ms
             self._attempts = {key: each for key, each in self._attempts.items() if each.ended_ms > since_ms}
-        self.local.tick()
+        kept_ms = [each.ended_ms + KEPT_TIMEOUTS * self._timeout_ms for each in self._attempts.values()]
+        return min([inf, *kept_ms, *(min(each.end_ms, each.sent_ms + self._timeout_ms) for each in self._rounds)])
 
 
 class _Copy(NodeProtocol):

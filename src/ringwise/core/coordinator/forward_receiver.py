@@ -15,6 +15,7 @@ from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import dataclass, field
 from math import inf
 
+from ringwise.core import turn_end
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.consistency import Level, level_named
 from ringwise.core.coordinator.forwarding import SILENT_TIMEOUTS, Operation, is_repeatable
@@ -94,7 +95,7 @@ class _Outcomes(Sink):
 
     def _add(self, outcome: Outcome, size: int = 0) -> None:
         if not self.outcomes:
-            self._receiver.replies.append(self)
+            self._receiver.reply_later(self)
         self.size += size
         self.outcomes.append(outcome)
 
@@ -156,6 +157,7 @@ class ForwardReceiver(NodeProtocol):
         self._paused_until_ms = 0.0
         self._unanswered = 0  # operations
         self._heard_ms = 0.0  # when the last of them came
+        self._turn.on(turn_end.FORWARD_REPLIES, self.send_replies)
 
     def is_drained(self, left_ms: float) -> bool:
         """Whether no operation is under way, and none is to be expected since this node has said that it stops."""
@@ -264,6 +266,10 @@ class ForwardReceiver(NodeProtocol):
         """How long ago it was sent, by the clock of its sender (V7). Until that is known, by the clock of this node."""
         now = self._now
         return now.now_ms + self._peers.clocks_ms.get(link.peer, now.wall_ms - now.now_ms) - message.wall_ms
+
+    def reply_later(self, outcomes: _Outcomes) -> None:
+        self.replies.append(outcomes)
+        self._turn.asked |= turn_end.FORWARD_REPLIES
 
     def send_replies(self) -> None:
         """End of the turn: tells the senders the outcomes, in frames of limited size (B3)."""

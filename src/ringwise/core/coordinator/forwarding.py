@@ -20,6 +20,7 @@ from typing import TypeAlias
 
 from msgspec import structs
 
+from ringwise.core import turn_end
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.ring import GROUPED, OWN_NUMBERS, slot_in, tag_of
 from ringwise.core.consistency import LINEARIZABLE, LOCAL, Level, level_named
@@ -175,6 +176,10 @@ class Forwarding(NodeProtocol):
         self._waiting: dict[bytes, deque[Callable[[], None]]] = {}  # operations that start after these
         # While key events are on, by slot and whether W was 1: the owner that has coordinated the last change, and when.
         self._coordinators: dict[tuple[int, bool], tuple[NodeId, float]] = {}
+        self._deadlines = self._timers.watch(
+            self._sent, self._config.request_timeout_ms, self._check, self._long_steps.announced
+        )
+        self._turn.on(turn_end.FORWARDS, self.seal)
 
     def send_step(self, key: bytes, step: Step, level: Level, sink: Sink, index: int, bucket: Bucket) -> None:
         receipts = self.receipts
@@ -321,6 +326,7 @@ class Forwarding(NodeProtocol):
             batch = None
         if batch is None:
             batch = self.open[owner, tried] = ForwardBatch(self, owner, tried)
+            self._turn.asked |= turn_end.FORWARDS
         batch.size += size
         batch.operations.append(operation)
         batch.sinks.append(sink)
@@ -339,6 +345,7 @@ class Forwarding(NodeProtocol):
         batch.unanswered = set(range(len(batch.operations)))
         batch.first_round = batch.round = self._rounds.get(batch.owner, 1)
         self._sent[batch.id] = batch
+        self._deadlines.note_new()
         if not self._ask(batch, False):
             self._refuse(batch)
 
@@ -468,13 +475,13 @@ class Forwarding(NodeProtocol):
         """Whether it may have had to wait for a long step since then (B6)."""
         return self._long_steps.since_ms(slot_in(operation.bucket, operation.key), since_ms) > since_ms
 
-    def tick(self) -> None:
-        """Gives up owners that are silent."""
-        for batch in self._sent.values() if self._long_steps.busy_ms else ():
-            unanswered = (batch.operations[at] for at in batch.unanswered)
-            if self._peers.is_up(batch.owner) and any(self._is_busy(each, batch.started_ms) for each in unanswered):
-                self._peers.renew(batch.owner, batch)
-        late_ms = self._now.now_ms - SILENT_TIMEOUTS * self._timeout_ms
-        for batch in [batch for batch in self._sent.values() if batch.started_ms < late_ms]:
+    def _check(self, batch: ForwardBatch) -> float:
+        """Gives up an owner that is silent."""
+        unanswered = (batch.operations[at] for at in batch.unanswered)
+        if self._peers.is_up(batch.owner) and any(self._is_busy(each, batch.started_ms) for each in unanswered):
+            self._peers.renew(batch.owner, batch)
+        due_ms = batch.started_ms + SILENT_TIMEOUTS * self._timeout_ms
+        if due_ms < self._now.now_ms:
             self._peers.answered(batch.owner, batch.id)
             self.lost(batch, batch.owner)
+        return due_ms

@@ -9,6 +9,7 @@ Changes that began without events must not take effect after a subscription was 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from math import inf
 
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.coordinator.forwarding import Forwarding
@@ -16,6 +17,7 @@ from ringwise.core.coordinator.updates.updates import Updates
 from ringwise.core.events.setting import published_by
 from ringwise.core.pubsub.broker import Broker
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState, TopologyChange
+from ringwise.core.timers import SOON
 from ringwise.core.tombstones.quiescence import GENERATIONS
 
 LINGER_MS = 10_000.0  # subscribers that reconnect, or come and go, do not switch it each time
@@ -34,11 +36,14 @@ class Audience(NodeProtocol):
         self._broker, self._forwarding, self._updates, self._changed = broker, forwarding, updates, changed
         self._is_set = bool(published_by(self._topology.document))
         self._unheard_ms: dict[Bucket, float] = {}  # since when
-        self._review_ms = 0.0
         self._earlier_changes: Iterator[bool] = iter(())
         for bucket in self._buckets:  # a node that starts knows no subscription yet
             bucket.has_events = self._is_set
         broker.subscriptions.on_listener = self._add_heard
+        self._hold_timer = self._timers.add(self._hold_broker)
+        self._review_ms = 0.0
+        self._reviewed = -1, 0  # the changes of the subscriptions, and the epoch
+        self._timers.add(self._review, broker.subscriptions.changed)
 
     def apply_topology(self, change: TopologyChange) -> None:
         self._is_set = bool(published_by(self._topology.document))
@@ -59,7 +64,7 @@ class Audience(NodeProtocol):
         self.last_load = self._loader.last_load
         if any(self._broker.subscriptions.may_hear(bucket.label) for bucket in heard):
             self._earlier_changes = self._wait_for_changes()
-            self._broker.is_held = next(self._earlier_changes, False)
+            self._hold_timer.run()
         self._changed()
 
     def _wait_for_changes(self) -> Iterator[bool]:
@@ -74,14 +79,22 @@ class Audience(NodeProtocol):
             ):
                 yield True
 
-    def tick(self) -> None:
-        if self._broker.is_held:
-            self._broker.is_held = next(self._earlier_changes, False)
-        if self._is_set and self._now.now_ms >= self._review_ms:
-            self._review_ms = self._now.now_ms + REVIEW_MS
-            self._review()
+    def _hold_broker(self) -> float:
+        self._broker.hold(is_held := next(self._earlier_changes, False))
+        return SOON if is_held else inf
 
-    def _review(self) -> None:
+    def _review(self) -> float:
+        """Not after each change of the subscriptions, because it looks at each bucket."""
+        if not self._is_set:
+            return inf
+        if (
+            self._reviewed == (state := (self._broker.subscriptions.changed.count, self._topology.epoch))
+            and not self._unheard_ms
+        ):
+            return inf
+        if self._now.now_ms < self._review_ms:
+            return self._review_ms
+        self._reviewed, self._review_ms = state, self._now.now_ms + REVIEW_MS
         self._broker.meet_members()
         now_ms, before = self._now.now_ms, self._unheard_ms
         unheard = [each for each in self._buckets if each.has_events and not self._broker.may_hear(each.label)]
@@ -90,6 +103,7 @@ class Audience(NodeProtocol):
         # For a request timeout, a weak read still asks the owner that has coordinated a change.
         due = [bucket for bucket in unheard if now_ms >= since_ms[bucket] + LINGER_MS + self._timeout_ms]
         self._end([bucket for bucket in due if not self._forwarding.has_own_keys(bucket)])
+        return min(since_ms.values(), default=inf) + LINGER_MS
 
     def _end(self, buckets: list[Bucket]) -> None:
         for bucket in buckets:

@@ -12,6 +12,7 @@ from __future__ import annotations
 from collections import OrderedDict, defaultdict
 from collections.abc import Callable
 from functools import partial
+from math import inf
 from operator import itemgetter
 from typing import NamedTuple, TypeAlias
 
@@ -24,6 +25,7 @@ from ringwise.core.events.expiry_reads import ExpiryReads
 from ringwise.core.events.known_expiries import KnownExpiries
 from ringwise.core.peers.messages import NodeId
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
+from ringwise.core.timers import Timer
 
 KEPT_MS = 15_000  # longer than it takes to notice that an owner is gone
 CATCH_UP_MS = 60_000  # an owner that is back has got its hints by then
@@ -49,13 +51,23 @@ def bucket_of(shared: SharedState, rkey: bytes) -> Bucket | None:
 
 
 class ExpiryEvents(NodeProtocol):
-    """Exists while expiries are published. `restarted_ms`: when this node started, if that was so before; else 0."""
+    """Exists while expiries are published. `restarted_ms`: when this node started, if that was so before; else 0.
+    The `timer` calls `go_on`."""
 
     def __init__(
-        self, shared: SharedState, reads: ExpiryReads, publish: Publish, restarted_ms: int, away_ms: dict[NodeId, int]
+        self,
+        shared: SharedState,
+        reads: ExpiryReads,
+        publish: Publish,
+        restarted_ms: int,
+        away_ms: dict[NodeId, int],
+        timer: Timer,
     ) -> None:
         super().__init__(shared)
         self.known = KnownExpiries()
+        self._timer = timer
+        self._down: list[NodeId] = []  # at the last look
+        timer.wake()
         # When each member was last seen to be down, by the wall clock.
         self.away_ms = away_ms
         if restarted_ms:
@@ -67,14 +79,18 @@ class ExpiryEvents(NodeProtocol):
         if restarted_ms:  # it may be the only owner
             self.known.begin(restarted_ms - KEPT_MS)
 
-    def tick(self) -> None:
-        for member in self._topology.members:
-            if not self._peers.is_up(member):
-                self.away_ms[member] = self._now.wall_ms
+    def go_on(self) -> float:
+        were_down, self._down = self._down, [each for each in self._topology.members if not self._peers.is_up(each)]
+        self.away_ms.update(dict.fromkeys(were_down + self._down, self._now.wall_ms))
         self.known.begin(self._now.certain_ms)
-        self._shared.expiry_search.go_on(self._now.certain_ms)
         for expiry in self._take_due():
             self._confirm(expiry)
+        due_ms = [next(iter(kept.values())) + self._delay_ms(owner) for owner, kept in self._kept.items() if kept]
+        return min([self._now.now_ms + FOUND_WITHIN_MS if self._down else inf, *due_ms])
+
+    def _delay_ms(self, owner: NodeId) -> float:
+        """For which an expiry is kept."""
+        return OWN_DELAY_MS if owner == self._peers.me else DELAY_MS if self._was_away(owner) else KEPT_MS
 
     def _was_away(self, member: NodeId) -> bool:
         return member not in self._topology.members or self.away_ms.get(member, 0) > self._now.wall_ms - CATCH_UP_MS
@@ -97,6 +113,7 @@ class ExpiryEvents(NodeProtocol):
         else:
             may_never_have_it = is_memory_row(expiry.rkey) and not bucket.rules.log and first in self.away_ms
             self._kept[me if may_never_have_it else first][expiry] = self._now.now_ms
+            self._timer.after(OWN_DELAY_MS)
 
     def _is_news(self, expiry: Expiry) -> bool:
         bucket = bucket_of(self._shared, expiry.rkey)
@@ -120,9 +137,8 @@ class ExpiryEvents(NodeProtocol):
         """Forgets the old ones of owners that have stayed up."""
         due: list[Expiry] = []
         for owner, kept in self._kept.items():
-            is_own = owner == self._peers.me
-            is_needed = is_own or self._was_away(owner)
-            until_ms = self._now.now_ms - (OWN_DELAY_MS if is_own else DELAY_MS if is_needed else KEPT_MS)
+            is_needed = owner == self._peers.me or self._was_away(owner)
+            until_ms = self._now.now_ms - self._delay_ms(owner)
             while (
                 kept and next(iter(kept.values())) <= until_ms and not (is_needed and len(self._reading) >= READS_MAX)
             ):
@@ -144,6 +160,7 @@ class ExpiryEvents(NodeProtocol):
             return
         if record is None and self._now.wall_ms < max(expiry.ends_ms, self._restarted_ms) + KEPT_MS:
             self._kept[self._peers.me][expiry] = self._now.now_ms
+            self._timer.after(OWN_DELAY_MS)
         elif not record or _confirms(record, expiry):
             self._publish(bucket, expiry, True)
 

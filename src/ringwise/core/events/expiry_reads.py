@@ -50,7 +50,7 @@ class ExpiryReads(NodeProtocol):
 
     def may_be_in_step(self, bucket: Bucket, key: bytes) -> bool:
         """Whether its group is reserved at this node, or any node has just told of a long step in its slot (B6)."""
-        busy_ms = self._shared.long_steps.busy_ms.get(bucket.slot_of(key), -inf)
+        busy_ms = self._shared.long_steps.since_ms(bucket.slot_of(key), -inf)
         return busy_ms > self._now.now_ms - self._timeout_ms or bucket.row_key(bucket.group_of(key)) in self._reserved
 
     def read(self, bucket: Bucket, key: bytes, then: Then) -> None:

@@ -11,7 +11,9 @@ MOVE writes its target before it deletes its source, but Redis tells of the sour
 from __future__ import annotations
 
 from collections.abc import Callable, Container, Iterable
+from math import inf
 
+from ringwise.core import turn_end
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.first_live_owner import is_first
 from ringwise.core.cluster.ring import slot_of_row
@@ -119,7 +121,7 @@ class Announcement(Sink):
 
 
 class KeyEvents(NodeProtocol):
-    """The node calls `tick` and `end_turn` only while `letters` has some."""
+    """Those of one node."""
 
     def __init__(self, shared: SharedState, broker: Broker, reads: ExpiryReads, started_ms: int) -> None:
         super().__init__(shared)
@@ -128,10 +130,16 @@ class KeyEvents(NodeProtocol):
         self._publish, self._reads = broker.publish, reads
         self._queue: dict[Announcement, None] = {}
         self._is_due = False  # something in the queue may be ready
-        self._has_waiting_move = self._is_leaving = False
+        self._is_leaving = False
+        self._move_ms = inf  # until when the first `move_to` waits
         self.expiries: ExpiryEvents | None = None  # while they are published
         self._away_ms: dict[NodeId, int] = {}  # as in `expiries`; it outlasts a time without subscribers
+        self._move_timer, self._expiry_timer = (
+            self._timers.add(self._end_moves),
+            self._timers.add(self._confirm_expiries),
+        )
         self.apply_setting(started_ms)
+        self._turn.on(turn_end.KEY_EVENTS, self.end_turn)
 
     def apply_setting(self, restarted_ms: int = 0) -> None:
         heard = [each.number for each in self._buckets if each.has_events]
@@ -144,21 +152,32 @@ class KeyEvents(NodeProtocol):
             if not letters & _EXPIRY_LETTERS:
                 self.expiries = None
             elif self.expiries is None:
-                self.expiries = ExpiryEvents(self._shared, self._reads, self._tell_expiry, restarted_ms, self._away_ms)
+                self.expiries = ExpiryEvents(
+                    self._shared, self._reads, self._tell_expiry, restarted_ms, self._away_ms, self._expiry_timer
+                )
                 if not restarted_ms:
                     self.expiries.known.begin(self._now.certain_ms)
         if not letters:
             self._queue.clear()
 
-    def tick(self) -> None:
-        self._is_due |= self._has_waiting_move
-        if self.expiries is not None and self._topology.formed and not self._is_leaving:
-            self.expiries.tick()
+    def _end_moves(self) -> float:
+        if self._now.now_ms >= self._move_ms:
+            self._move_ms = inf
+            self._note_due()
+        return self._move_ms
+
+    def _note_due(self) -> None:
+        self._is_due = True
+        self._turn.asked |= turn_end.KEY_EVENTS
+
+    def _confirm_expiries(self) -> float:
+        return self.expiries.go_on() if self.expiries and self._topology.formed and not self._is_leaving else inf
 
     def note_away(self, member: NodeId) -> None:
         """It was paused, or its link has broken. So its copies may be old."""
         if self.expiries is not None:
             self.expiries.away_ms[member] = self._now.wall_ms
+            self._expiry_timer.wake()
 
     def leave(self) -> None:
         """A clean stop begins, so the other owners publish the expiries."""
@@ -174,7 +193,8 @@ class KeyEvents(NodeProtocol):
             self._queue[announcement] = None
 
     def acknowledge(self, announcement: Announcement) -> None:
-        announcement.is_acknowledged = self._is_due = True
+        announcement.is_acknowledged = True
+        self._note_due()
         if announcement.events and self.letters:
             self._queue.setdefault(announcement)
             if announcement.events[-1][1] == MOVE_TO:
@@ -182,7 +202,7 @@ class KeyEvents(NodeProtocol):
 
     def drop(self, announcement: Announcement) -> None:
         self._queue.pop(announcement, None)
-        self._is_due = True
+        self._note_due()
 
     def tell(self, bucket: Bucket, key: bytes, event: Event) -> None:
         """An event that needs no acknowledgement."""
@@ -218,7 +238,9 @@ class KeyEvents(NodeProtocol):
                     del self._queue[move]
                     self._send(move, move.events)
                     self._is_due = True  # for those that it has held up
-        self._has_waiting_move = bool(moves)
+        if moves:
+            self._move_ms = min(each.waits_until_ms for each in moves.values())
+            self._move_timer.at(self._move_ms)
 
     def _send(self, announcement: Announcement, events: Iterable[tuple[bytes, Event]]) -> None:
         bucket, letters = announcement.bucket, self.letters

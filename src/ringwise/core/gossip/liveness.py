@@ -2,9 +2,9 @@
 
     members of the document ─▶ ┌────────────┐ ─ datagrams ─▶ the runtime sends them, and the network may lose them
     packets of other members ─▶│ Membership │ ─ reliable ──▶ Gossip, over any link to the member that is ready
-    ticks, links up or down ─▶ └────────────┘ ─ changes ───▶ Peers.dead, then the watchers
+    timer, links up or down ─▶ └────────────┘ ─ changes ───▶ Peers.dead, then the watchers
 
-Each call takes out what the protocol has produced, so nothing waits for the next tick.
+Each call takes out what the protocol has produced, so nothing waits for the timer.
 """
 
 from __future__ import annotations
@@ -48,15 +48,14 @@ class Liveness:
         self._epoch = 0  # whose members the protocol has
         self._membership = Membership(member.id, _address(member), started_ms, preset, rng)
         self.state, self.incarnation = self._membership.state, self._membership.incarnation
+        self._timer = peers.timers.add(self._handle_timer)
 
-    @property
-    def due_ms(self) -> float:
-        return self._membership.next_due_ms
-
-    def tick(self, now_ms: float) -> None:
+    def _handle_timer(self) -> float:
+        now_ms = self._peers.now.now_ms
         self._update_members(now_ms)
-        self._membership.tick(now_ms)
+        self._membership.handle_timer(now_ms)
         self._drain()
+        return self._membership.next_due_ms
 
     def receive(self, payload: bytes, now_ms: float) -> None:
         """A packet, from a datagram or a link. It may be damaged."""
@@ -127,6 +126,7 @@ class Liveness:
                     self._peers.post_over_any_link(packet.to, Gossip(packet.payload))
                 elif len(self.datagrams) < DATAGRAMS_MAX:
                     self.datagrams.append(packet)
+        self._timer.at(membership.next_due_ms)
 
     def _apply(self, change: Change) -> None:
         self.suspicions += change.after == State.SUSPECT

@@ -109,7 +109,7 @@ class Membership:
             self._gossip_ms = now_ms
             self._broadcast(self._self, now_ms)
 
-    def tick(self, now_ms: float) -> None:
+    def handle_timer(self, now_ms: float) -> None:
         """Does all that is due."""
         self._catch_up(now_ms)
         self._continue_probes(now_ms)
@@ -211,7 +211,7 @@ class Membership:
 
     @property
     def next_due_ms(self) -> float:
-        """When tick() has something to do again, if nothing arrives before."""
+        """When `handle_timer` has something to do again, if nothing arrives before."""
         due_ms = min(self._probe_ms, self._sync_ms, self._dead_ms, self._probes.due_ms)
         if self.broadcasts:
             due_ms = min(due_ms, self._gossip_ms)

@@ -5,12 +5,14 @@ A node asks only while it starts, or while another one could serve better. So a 
 
 from __future__ import annotations
 
+from math import inf
 from typing import Protocol
 
 from ringwise.core.gossip.readiness import PROBES_MISSED_MAX, SETTLED, STARTING, Readiness
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import NodeId, ReadyProbe, encode
 from ringwise.core.peers.requests import Peers
+from ringwise.core.status_conditions import Conditions
 
 LOOK_INTERVAL_MS = 50.0
 PROBE_INTERVAL_MS = 250.0
@@ -24,27 +26,33 @@ class Connections(Protocol):
 
 
 class ReadyProbes:
-    def __init__(self, peers: Peers, readiness: Readiness) -> None:
+    def __init__(self, peers: Peers, readiness: Readiness, conditions: Conditions) -> None:
         self._peers, self._readiness = peers, readiness
         self.connections: Connections | None = None
-        self._look_ms = self._probe_ms = 0.0  # when each is due
+        self._probe_ms = 0.0  # when the next probes are due
+        self._timer = peers.timers.add(self._look, conditions.changed)
 
     def start(self, connections: Connections) -> None:
         """Until this call, the node only answers probes."""
         self.connections = connections
         self._readiness.stage = STARTING
+        self._timer.wake()
 
-    def tick(self, now_ms: float) -> None:
-        if self.connections is None or now_ms < self._look_ms:
-            return
-        self._look_ms, readiness = now_ms + LOOK_INTERVAL_MS, self._readiness
+    def _look(self) -> float:
+        if self.connections is None:
+            return inf
+        now_ms, readiness = self._peers.now.now_ms, self._readiness
         readiness.update()
         if readiness.stage == SETTLED and readiness.is_whole:
-            return
+            return inf
         readiness.stopped = self.connections.stopped()
-        if now_ms < self._probe_ms and readiness.missed:
-            return
-        self._probe_ms = now_ms + PROBE_INTERVAL_MS * max(1, len(readiness.up) / PEERS_PER_INTERVAL)
+        if now_ms >= self._probe_ms or not readiness.missed:
+            self._probe()
+        return now_ms + LOOK_INTERVAL_MS
+
+    def _probe(self) -> None:
+        readiness = self._readiness
+        self._probe_ms = self._peers.now.now_ms + PROBE_INTERVAL_MS * max(1, len(readiness.up) / PEERS_PER_INTERVAL)
         for peer in readiness.up:
             readiness.missed[peer] += 1
             if readiness.missed[peer] > PROBES_MISSED_MAX:

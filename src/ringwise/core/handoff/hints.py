@@ -16,7 +16,7 @@ Invariants
 * A hint is in the log in the same turn in which its owner is found missing. It is deleted only when the owner has acknowledged a
   state from after the last write that it missed.
 * A handover is limited in bytes under way and in bytes a second, divided by the number of nodes that may send at once. It goes
-  out in ticks, behind the requests of the turn. After a failure, the node pauses for a random time.
+  out by a timer, behind the requests of the turn. After a failure, the node pauses for a random time.
 * The number of hints is limited. Past the limit, a fallback node refuses writes, and never drops a copy that has counted. A
   coordinator drops further hints and counts them, and repair brings those writes (R5). Of a `memory` bucket they may be evicted
   by then, so one hint for the whole slot makes the owner evict its copies (S7).
@@ -29,7 +29,9 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import islice
+from math import inf
 
+from ringwise.core import turn_end
 from ringwise.core.cluster.document import NODE_ID_BYTES
 from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.cluster.ring import SLOTS, slot_of, slot_of_row
@@ -57,6 +59,7 @@ from ringwise.core.peers.topology_sync import sync_topology
 from ringwise.core.replica.late_writes import LATE
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState, TopologyChange
 from ringwise.core.replica.step_rows import STEPS
+from ringwise.core.timers import SOON
 
 BUCKET = HINTS
 # A row needs a record. This one has no meaning, and is the same for every hint.
@@ -72,7 +75,7 @@ SLOT_BYTES = 8 * 1024  # as so much counts a hint for a whole slot, whose receiv
 COLD_MAX = 256  # keys that are loaded at once, to be handed over
 SLOTS_LOADED = 64  # in one step after a start: a millisecond if the memtable is full
 NAMES_LOADED = 1000
-LOAD_TRIES_MAX = 20  # ticks, for a range of the index that cannot be read
+LOAD_TRIES_MAX = 20  # for a range of the index that cannot be read
 
 
 @dataclass(eq=False, slots=True)
@@ -124,7 +127,7 @@ class HintedHandoff(NodeProtocol):
         self._sequence = 0
         self._extra_room = 0  # that the hints with long keys take
         self._loading = 0  # keys to hand over
-        self._ticked_ms = 0.0
+        self._earned_ms = 0.0  # until when the allowances count
         # The index after a start.
         self._load_from = 0  # the first slot that is still to be listed
         self._load_step = SLOTS_LOADED
@@ -144,6 +147,8 @@ class HintedHandoff(NodeProtocol):
         self.sent_again = 0
         self.dropped = 0
         self.unreadable = 0  # slots whose hints the disk does not give back
+        self._timer = self._timers.add(self._go_on)
+        self._turn.on(turn_end.UNNEEDED_COPIES, self.drop_copies)
 
     @property
     def ready(self) -> bool:
@@ -239,6 +244,8 @@ class HintedHandoff(NodeProtocol):
             self._void.pop()
 
     def _add(self, hints: OwnerHints, rkey: bytes) -> None:
+        if not hints.sequences:
+            self._timer.wake()
         hints.sequences[rkey] = self._sequence
         hints.queue.append(rkey)
         self.waiting += 1
@@ -254,7 +261,12 @@ class HintedHandoff(NodeProtocol):
         if self._topology.stores(self._peers.me, slot_of_row(rkey)) or rkey[:BUCKET_BYTES] not in self._live:
             self._log(hints.target, rkey, _MARK_DIGEST, b"")
         else:
-            self.unneeded.setdefault(rkey, set()).add(hints.target)
+            self.note_unneeded(rkey, hints.target)
+
+    def note_unneeded(self, rkey: bytes, *targets: NodeId) -> None:
+        """Has a copy deleted, with the rows of its hints for these targets."""
+        self.unneeded.setdefault(rkey, set()).update(targets)
+        self._turn.asked |= turn_end.UNNEEDED_COPIES
 
     def offer(self, rkey: bytes) -> None:
         """Keeps a hint for each node that stores the key."""
@@ -274,6 +286,8 @@ class HintedHandoff(NodeProtocol):
         The index must have all hints. Until then, the rows of the hints stay: without them, a restart would keep the copy for
         ever. A full disk takes no deletion, so the copies wait for room.
         """
+        if self.unneeded:
+            self._turn.next |= turn_end.UNNEEDED_COPIES
         if not self.ready or self._store.failed or self._shared.keeps_records:
             return
         unneeded, self.unneeded = self.unneeded, {}
@@ -316,29 +330,35 @@ class HintedHandoff(NodeProtocol):
 
     # -- handing over
 
-    def tick(self) -> None:
+    def _go_on(self) -> float:
         """Takes a step of the index after a start, and sends as much as is allowed now."""
         now_ms = self._now.now_ms
-        passed_ms, self._ticked_ms = min(now_ms - self._ticked_ms, 100.0), now_ms
+        passed_ms, self._earned_ms = min(now_ms - self._earned_ms, 100.0), now_ms
         if self._load_from < SLOTS and not self._listing:
             end = min(self._load_from + self._load_step, SLOTS) << POSITION_BITS
             self._list(self._load_from << POSITION_BITS, end)
         if self._void:
             self._delete_void()
+        due_ms = SOON if self._load_from < SLOTS or self._void else inf
         if not self.waiting or self._shared.keeps_records:  # S8: copies would pile up, to be deleted in one turn
-            return
+            return due_ms
         senders = max(1, len(self._topology.members) - 1)
         earned = self._config.hint_bytes_per_s / senders * passed_ms / 1000
-        for hints in list(self._owners.values()):
-            owner = self._topology.current_member(hints.target)
-            hints.allowance = min(hints.allowance + earned, FRAME_BYTES)
-            if owner is None:
-                for rkey in list(islice(hints.sequences, FRAME_KEYS)):
-                    self._redirect(hints, rkey)
-            elif now_ms >= hints.not_before_ms and self._peers.is_free(owner):
-                while hints.allowance > 0 and hints.in_flight < self._config.hint_bytes_in_flight_max:
-                    if not self._hand_over(hints, owner):
-                        break
+        return min([due_ms, *(self._send_some(hints, earned) for hints in list(self._owners.values()))])
+
+    def _send_some(self, hints: OwnerHints, earned: float) -> float:
+        """Returns when to go on with this owner."""
+        owner = self._topology.current_member(hints.target)
+        hints.allowance = min(hints.allowance + earned, FRAME_BYTES)
+        if owner is None:
+            for rkey in list(islice(hints.sequences, FRAME_KEYS)):
+                self._redirect(hints, rkey)
+            return SOON if hints.sequences else inf
+        if self._now.now_ms >= hints.not_before_ms and self._peers.is_free(owner):
+            while hints.allowance > 0 and hints.in_flight < self._config.hint_bytes_in_flight_max:
+                if not self._hand_over(hints, owner):
+                    break
+        return hints.not_before_ms if hints.sequences and self._peers.is_up(owner) else inf
 
     def _hand_over(self, hints: OwnerHints, owner: NodeId) -> bool:
         """Sends one frame, with keys of one incarnation (T5). Returns False if there is nothing to send just now."""

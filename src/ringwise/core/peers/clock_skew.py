@@ -27,6 +27,7 @@ from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import NodeId, Time, encode
 from ringwise.core.peers.requests import Peers
 from ringwise.core.status_conditions import Conditions
+from ringwise.core.timers import SOON
 from ringwise.core.turn_clock import TurnClock
 
 INTERVAL_MS = 2_000.0
@@ -63,23 +64,28 @@ class ClockSkew:
         self._ask_ms = 0.0
         self._told_ms = 0.0  # the clock that this node went by when it last asked, as in `_clocks`
         self._reported_ms = 0.0  # the skew in the condition: small differences between measurements do not change it
+        self._timer = peers.timers.add(self._ask_all)
 
-    def tick(self) -> None:
+    def _ask_all(self) -> float:
         """Asks all members for the time at intervals, and when this node goes by another clock: they judge by it whether its
         requests come too late (R1)."""
         now = self._now
-        clock_ms = now.wall_ms - now.now_ms
-        if now.now_ms >= self._ask_ms or abs(clock_ms - self._told_ms) > STEP_MS:
-            self._ask_ms, self._told_ms = now.now_ms + INTERVAL_MS, clock_ms
+        if now.now_ms >= self._ask_ms or self._has_other_clock():
+            self._ask_ms, self._told_ms = now.now_ms + INTERVAL_MS, now.wall_ms - now.now_ms
             for link in self._peers.links.values():
                 self.ask(link)
             self._compare()
+        return SOON if self._has_other_clock() else self._ask_ms
+
+    def _has_other_clock(self) -> bool:
+        return abs(self._now.wall_ms - self._now.now_ms - self._told_ms) > STEP_MS
 
     def was_set(self) -> None:
         """The clock of this machine was set. The others hear of it before anything that this node does by the new time. So a lock
         that it takes now has not expired for them."""
         self._ask_ms = 0.0
-        self.tick()
+        self._timer.run()
+        self._peers.timers.wake_all()
 
     def ask(self, link: Link) -> None:
         """Asks one member for the time, and tells it the time here."""
@@ -111,6 +117,8 @@ class ClockSkew:
             self._announced.pop(link.peer, None)
             self._compare()
             self._clock.follow(message.floor, now.wall_ms)
+        if self._has_other_clock():
+            self._peers.timers.wake_all()
 
     def _note_clock(self, clock_ms: float) -> None:
         self._recent_clocks[round(clock_ms)] = self._now.now_ms + SLOW_CLOCK_MS

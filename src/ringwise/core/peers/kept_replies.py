@@ -12,6 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
+from math import inf
 from typing import NamedTuple, TypeAlias
 
 from msgspec import msgpack
@@ -26,6 +27,7 @@ Source: TypeAlias = Callable[[Then], None]  # it is called again only when it ha
 
 TICKET = b"@"  # begins a ticket, and no reply
 KEPT_TIMEOUTS = 10  # request timeouts without a question, or without an answer
+CHECK_SHARE = 0.25  # of a request timeout
 STILL_WANTED = -1  # in the place of the number of a piece
 LOST = "the owner that had the reply does not send it, nothing was changed; try again"
 
@@ -74,6 +76,7 @@ class KeptReplies:
         self._peers, self._now, self._timeout_ms, self._started_ms = peers, peers.now, timeout_ms, started_ms
         self.kept: dict[bytes, _Kept] = {}  # by name
         self._readers: list[_Reader] = []
+        self._timer = peers.timers.add(self._check)
 
     # -- at the owner
 
@@ -81,6 +84,7 @@ class KeptReplies:
         """Returns the ticket."""
         name = b"%d.%d" % (self._started_ms, self._peers.next_id())
         self.kept[name] = _Kept(source, self._now.now_ms)
+        self._timer.after(CHECK_SHARE * self._timeout_ms)
         return TICKET + msgpack.encode(Ticket(self._peers.me, name, stored_bytes))
 
     def drop(self, ticket: bytes) -> None:
@@ -108,6 +112,7 @@ class KeptReplies:
         if ticket.owner == self._peers.me and (kept := self.kept.pop(ticket.name, None)):
             return kept.source
         self._readers.append(reader := _Reader(self, ticket, is_wanted, self._now.now_ms))
+        self._timer.after(CHECK_SHARE * self._timeout_ms)
         return partial(self._ask, reader)
 
     def _ask(self, reader: _Reader, then: Then) -> None:
@@ -124,9 +129,7 @@ class KeptReplies:
         assert then is not None
         then(piece)
 
-    def tick(self) -> None:
-        if not (self.kept or self._readers):
-            return
+    def _check(self) -> float:
         now_ms = self._now.now_ms
         old_ms = now_ms - KEPT_TIMEOUTS * self._timeout_ms * self._now.slowness
         self.kept = {name: each for name, each in self.kept.items() if each.asked_ms > old_ms}
@@ -139,3 +142,4 @@ class KeptReplies:
             elif link is not None and now_ms >= reader.asked_ms + self._timeout_ms:
                 reader.asked_ms = now_ms
                 self._peers.post(link, encode(GetPiece(0, reader.ticket.name, STILL_WANTED)))
+        return now_ms + CHECK_SHARE * self._timeout_ms if self.kept or self._readers else inf

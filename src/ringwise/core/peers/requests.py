@@ -16,11 +16,14 @@ from ringwise.core.config import NodeConfig
 from ringwise.core.peers.link import Link, Receiver, Request
 from ringwise.core.peers.messages import Answer, Message, NodeId, encode
 from ringwise.core.peers.window import HUGE_BYTES, WAIT_SHARE, Window
-from ringwise.core.turn_clock import TurnClock
+from ringwise.core.timers import SOON, Timers
+from ringwise.core.turn_clock import SLEEP_MS_MAX, TurnClock
+from ringwise.core.turn_end import TurnEnd
 from ringwise.wire.frame import Frame
 
 SLOW_ANSWER_MS = 2.0  # from here on an answer is remembered, for the slow log
 QUIET_SHARE = 0.25  # of a request timeout
+OVERDUE_SHARE = 0.05  # of a request timeout: between two looks at a peer that has owed an answer for longer than that
 
 
 class Peers:
@@ -48,10 +51,14 @@ class Peers:
         self._with_windows: set[NodeId] = set()  # peers that may have a request in a window, waiting or sent
         self._unsent: list[Link] = []  # links with frames of this turn
         self.last_id = 0  # the greatest request id so far
-        self._ticked_ms = 0.0
         self._huge = me, 0  # the peer that has got the last huge request, and its id
         self.heard_ms: dict[NodeId, float] = {}  # when each peer has last answered
-        self.now = TurnClock(config.max_clock_offset_ms // 2)  # all protocols share it
+        # All protocols share these three.
+        self.now = TurnClock(config.max_clock_offset_ms // 2, min(SLEEP_MS_MAX, config.update_lag_ms / 4))
+        self.timers, self.turn = Timers(self.now), TurnEnd()
+        self._timer = self.timers.add(self._find_late)
+        self._quiet_ms = QUIET_SHARE * config.request_timeout_ms
+        self._standing: object = set(), [], set()  # of the peers, as the protocols know it
         # When the last of them were asked for, and when they came.
         self._slow_answers: defaultdict[NodeId, deque[tuple[float, float]]] = defaultdict(lambda: deque(maxlen=8))
 
@@ -93,6 +100,8 @@ class Peers:
             return link.connected() and self._ask_in_order(link, request, frame)
         self.post(link, frame)
         self._outstanding[peer][request.id] = request
+        if not self._timer.is_set:
+            self._timer.after(self._quiet_ms)
         return True
 
     def _ask_in_order(self, link: Link, request: Request, frame: Frame) -> bool:
@@ -111,13 +120,15 @@ class Peers:
         self._outstanding[peer].pop(request.id, None)
         window.enqueue(request, frame)
         self._queues.add(peer)
+        self._timer.wake()
         return True
 
     def _send(self, link: Link, window: Window | None, request: Request, frame: Frame) -> None:
         if window is not None:
-            window.add_sent(request, len(frame), max(request.started_ms, self._ticked_ms))
+            window.add_sent(request, len(frame), max(request.started_ms, self.now.now_ms))
         self.post(link, bytes(frame))
         self._outstanding[link.peer][request.id] = request
+        self._timer.after(self._quiet_ms)
 
     def congested(self) -> bool:
         """Whether so much waits for a peer that is up that the node should not read from clients that send much.
@@ -179,6 +190,8 @@ class Peers:
             receiver = self._outstanding[peer].get(answer.id) or self._background.get((peer, answer.id))
             if receiver is not None:
                 self.heard_ms[peer] = self.now.now_ms
+                if peer in self.late:
+                    self.timers.wake_all()
                 receiver.answer(link, answer)
 
     def answered(self, peer: NodeId, request_id: int) -> None:
@@ -219,12 +232,14 @@ class Peers:
         self._unavailable = self.late | self.dead
         self._outstanding[link.peer] = {}
         self._windows[link.peer] = Window(self._config.window_bytes), Window(self._config.window_bytes)
+        self.timers.wake_all()
 
     def link_down(self, link: Link) -> None:
         """Tells all requests on this link that there will be no answer."""
         if self.links.get(link.peer) is not link:
             return
         del self.links[link.peer]
+        self.timers.wake_all()
         self._queues.discard(link.peer)
         queued = [request for window in self._windows.pop(link.peer) for request in window.clear()]
         for key in [key for key in self._background if key[0] == link.peer]:
@@ -236,6 +251,11 @@ class Peers:
         """Takes over the members that gossip calls dead or left."""
         self.dead = frozenset(dead)
         self._unavailable = self.late | self.dead
+        self.timers.wake_all()
+
+    def set_silent(self, peer: NodeId, is_silent: bool) -> None:
+        (self.silent.add if is_silent else self.silent.discard)(peer)
+        self._timer.run()
 
     def is_up(self, peer: NodeId) -> bool:
         """Whether this peer should get requests."""
@@ -260,13 +280,13 @@ class Peers:
         """The owners that are up, without this node."""
         return [owner for owner in owners if owner != self.me and self.is_up(owner)]
 
-    def tick(self, now_ms: float, timeout_ms: float) -> None:
+    def _find_late(self) -> float:
         """Finds out which peers are late: their oldest request is past its deadline.
 
         A request that is twice as old is forgotten, because its sender has given up. Otherwise one lost answer would make the
         peer late as long as the link stands.
         """
-        self._ticked_ms = now_ms
+        now_ms, timeout_ms, due_ms = self.now.now_ms, self._config.request_timeout_ms * self.now.slowness, inf
         may_be_late: Container[NodeId] = self.late if self.now.is_resuming else self._outstanding
         self.late, self.quiet = set(self.silent), []
         quiet_ms = now_ms - QUIET_SHARE * timeout_ms
@@ -282,12 +302,23 @@ class Peers:
                 self.late.add(peer)
             if oldest_ms < quiet_ms and self.heard_ms.get(peer, -inf) < quiet_ms:
                 self.quiet.append(peer)
+            if requests:
+                look_ms = now_ms + (
+                    OVERDUE_SHARE * self._config.request_timeout_ms if oldest_ms < quiet_ms else self._quiet_ms
+                )
+                deadlines_ms = (oldest_ms + share * timeout_ms for share in (QUIET_SHARE, 1, 2))
+                due_ms = self.timers.first(due_ms, look_ms, *deadlines_ms)
         self._unavailable = self.late | self.dead
         for peer in sorted(self._queues):
             for window in self._windows[peer]:
-                window.tick()
+                window.shorten_pause()
                 for request in window.clear() if peer in self._unavailable else ():
                     request.lost(peer)
+        standing = self._unavailable, self.quiet, {*filter(self.full, self._queues)}
+        if standing != self._standing:
+            self._standing = standing
+            self.timers.wake_all()
+        return SOON if self._queues else due_ms
 
     def _waits_for_others(self, peer: NodeId, since_ms: float) -> bool:
         """Whether the peer still answers, and owes only `nested` requests from before this time, such as steps on a busy key."""

@@ -17,7 +17,7 @@ from ringwise.core.cluster.topology import Topology
 from ringwise.core.config import NodeConfig
 from ringwise.core.peers.link import Link, Receiver
 from ringwise.core.peers.messages import Answer, NodeId, Read, Silent, encode
-from ringwise.core.peers.requests import QUIET_SHARE, Peers
+from ringwise.core.peers.requests import OVERDUE_SHARE, QUIET_SHARE, Peers
 
 TELL_SHARE = 0.5  # of a request timeout
 
@@ -41,29 +41,31 @@ class SilentPeers:
     def __init__(self, peers: Peers, topology: Topology, config: NodeConfig) -> None:
         self._peers, self._topology, self._config, self._now = peers, topology, config, peers.now
         self._silences: dict[NodeId, _Silence] = {}
+        self._timer = peers.timers.add(self._probe_all)
 
     def receive(self, _link: Link, message: Silent) -> None:
         self._notice(message.node, TELL_SHARE, is_told=True)
+        self._timer.wake()
 
     def _notice(self, peer: NodeId, share: float, *, is_told: bool) -> None:
         if peer in self._peers.links and peer not in self._silences:
             link = self._peers.links[peer]
             self._silences[peer] = _Silence(link, self._peers.next_id(), self._now.now_ms, share, is_told)
 
-    def tick(self) -> None:
-        """Before that of `Peers`."""
-        peers = self._peers
+    def _probe_all(self) -> float:
+        peers, due_ms = self._peers, inf
         for peer in peers.quiet:
             self._notice(peer, QUIET_SHARE, is_told=False)
         for peer, silence in list(self._silences.items()):
             if peers.heard_ms.get(peer, -inf) >= silence.noticed_ms or peers.links.get(peer) is not silence.link:
                 del self._silences[peer]
-                peers.silent.discard(peer)
+                peers.set_silent(peer, False)
                 peers.end_in_background(peer, silence.id)
             elif peer not in peers.dead:  # else probes would only fill its link
-                self._go_on(peer, silence)
+                due_ms = min(due_ms, self._go_on(peer, silence))
+        return due_ms
 
-    def _go_on(self, peer: NodeId, silence: _Silence) -> None:
+    def _go_on(self, peer: NodeId, silence: _Silence) -> float:
         peers, now_ms = self._peers, self._now.now_ms
         timeout_ms = self._config.request_timeout_ms * self._now.slowness
         if now_ms - silence.probed_ms >= QUIET_SHARE * timeout_ms and silence.link.ready():
@@ -72,10 +74,13 @@ class SilentPeers:
             peers.ask_in_background(silence.link, silence.id, silence, encode(no_keys))
         share = silence.share + (now_ms - silence.noticed_ms) / timeout_ms
         if share > 1 and not self._now.is_resuming:
-            peers.silent.add(peer)
+            peers.set_silent(peer, True)
         elif share >= TELL_SHARE and not silence.is_told and any(each.nested for each in peers.unanswered(peer)):
             silence.is_told = True
             self._tell(peer)
+        late_ms = now_ms + (1 - share) * timeout_ms
+        look_ms = now_ms + (QUIET_SHARE if peer in peers.silent else OVERDUE_SHARE) * self._config.request_timeout_ms
+        return peers.timers.first(late_ms, look_ms)
 
     def _tell(self, peer: NodeId) -> None:
         for member in self._peers.up(self._topology.members):

@@ -50,6 +50,7 @@ class TopologyVotes:
         if error is None:
             self._conditions.clear("topology_unsaved")
             self._paxos.dirty = self._paxos.state() != state
+            self._paxos.changed.notify()
             self._topology.saved_epoch = epoch
             self._post_votes(outbox)
         elif isinstance(error, OSError):  # mostly a full disk. The messages are lost, and the receivers ask again

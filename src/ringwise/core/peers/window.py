@@ -20,20 +20,20 @@ from ringwise.wire.frame import Frame
 
 HUGE_BYTES = 8 * 1024 * 1024
 WAIT_SHARE = 0.5  # of a request timeout. An older one waits for no other peer
-PAUSE_TICKS = 2  # the first one is overdue by then, and comes before any client is read
+PAUSE_RUNS = 2  # of the timers. The first one is overdue by then, and comes before any client is read
 
 
 class Window:
     """The large requests of one kind to one peer: those that wait, and those that are unanswered."""
 
-    __slots__ = ("_bytes_max", "_keys", "_pause_ticks", "_queue", "_sent", "queued_bytes", "sent_bytes")
+    __slots__ = ("_bytes_max", "_keys", "_pause_runs", "_queue", "_sent", "queued_bytes", "sent_bytes")
 
     def __init__(self, bytes_max: int) -> None:
         self._bytes_max = bytes_max
         self._queue: dict[int, tuple[Request, Frame]] = {}  # by request id, in order
         self._keys: dict[bytes, int] = {}  # for each key in the queue, its last request
         self._sent: dict[int, tuple[int, float]] = {}  # by request id: its size, and when it was sent
-        self._pause_ticks = 0
+        self._pause_runs = 0
         self.queued_bytes = 0
         self.sent_bytes = 0
 
@@ -43,7 +43,7 @@ class Window:
 
     def has_room(self) -> bool:
         """Whether one more request may be sent. Its size does not matter, because even the largest has to pass."""
-        return self.sent_bytes < self._bytes_max and not self._pause_ticks
+        return self.sent_bytes < self._bytes_max and not self._pause_runs
 
     @property
     def first(self) -> tuple[Request, Frame]:
@@ -51,11 +51,11 @@ class Window:
         return next(iter(self._queue.values()))
 
     def pause(self) -> None:
-        """It has no room for the next ticks."""
-        self._pause_ticks = PAUSE_TICKS
+        """It has no room for the next runs of the timers."""
+        self._pause_runs = PAUSE_RUNS
 
-    def tick(self) -> None:
-        self._pause_ticks = max(0, self._pause_ticks - 1)
+    def shorten_pause(self) -> None:
+        self._pause_runs = max(0, self._pause_runs - 1)
 
     def is_congested(self, queued_bytes_high: int) -> bool:
         """Whether so many bytes wait, or a request of several windows is unanswered. Each node works on such a one for tens of

@@ -13,12 +13,13 @@ from collections.abc import Callable, Iterable, Mapping
 from math import inf
 from typing import Protocol, TypeAlias
 
+from ringwise.core import turn_end
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.config import NodeConfig
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import FeedFrame, KeyEvent, NodeId, Published, encode
 from ringwise.core.peers.requests import Peers
-from ringwise.core.pubsub.delivered_expiries import DeliveredExpiries
+from ringwise.core.pubsub.delivered_expiries import REMEMBERED_MS, DeliveredExpiries
 from ringwise.core.pubsub.feed import Feed
 from ringwise.core.pubsub.subscriptions import CHANNEL, PATTERN, SHARD_CHANNEL, Subscriptions, bucket_of_events
 from ringwise.core.turn_clock import TurnClock
@@ -45,7 +46,7 @@ class Broker:
         self.subscriptions = Subscriptions()
         self.due: dict[Feed, None] = {}  # feeds that may have something to send at the end of this turn
         self._peers, self._topology, self._now, self._config = peers, topology, now, config
-        self.is_held = False  # it confirms and sends nothing for a moment (core/events/audience.py)
+        self._is_held = False  # it confirms and sends nothing for a moment (core/events/audience.py)
         self._run = started_ms or 1
         self._subscribers: dict[bytes, dict[Subscriber, float]] = {}  # by topic, each with the time since when
         self._own: dict[bytes, int] = {}  # their numbers
@@ -58,6 +59,7 @@ class Broker:
         self._publishers: list[Callable[[None], None]] = []  # that wait for congested feeds
         self._deliveries: list[tuple[dict[Feed, int], Callable[[], None]]] = []  # wait for so many messages of feeds
         self._expiries = DeliveredExpiries()
+        self._timer = peers.timers.add(self._check_feeds)
 
     # -- subscribers
 
@@ -88,6 +90,7 @@ class Broker:
         for feed in self._feeds.values():
             feed.change(topic, count)
             self.due[feed] = None
+            self._peers.turn.asked |= turn_end.MESSAGES
 
     def confirm(self, done: Callable[[None], None]) -> None:
         """Calls `done`, now or later, when the other nodes know this node's subscriptions as they are now."""
@@ -98,7 +101,7 @@ class Broker:
 
     def _is_acknowledged(self, version: int) -> bool:
         dead = self._peers.dead
-        return not self.is_held and all(
+        return not self._is_held and all(
             feed.version >= version or feed.is_silent or feed.peer in dead for feed in self._feeds.values()
         )
 
@@ -125,6 +128,7 @@ class Broker:
                 if feed.is_congested:
                     self._congested[feed] = None
             self.due |= feeds
+            self._peers.turn.asked |= turn_end.MESSAGES
         return receivers
 
     def after_delivery(self, channels: Iterable[Channel], done: Callable[[], None]) -> None:
@@ -177,6 +181,7 @@ class Broker:
         # The times are those of turns, and of two clocks. So the message may be younger than it seems.
         published_ms = now_ms - waited_ms + self._config.request_timeout_ms
         if event is not None and event.expiry_ms:
+            self._timer.after(REMEMBERED_MS)
             if not self._expiries.add(message.channel, message.payload, event.expiry_ms, now_ms) and event.may_repeat:
                 return
             if event.age_ms:  # a subscriber that has come since may have got it at another node
@@ -222,22 +227,35 @@ class Broker:
             feed.resume()
         self._note(self._feeds.values())
 
-    def tick(self) -> None:
+    def hold(self, is_held: bool) -> None:
+        if self._is_held and not is_held:
+            self._peers.turn.asked |= turn_end.MESSAGES
+            self._is_held = False
+            self._timer.run()
+        self._is_held = is_held
+
+    @property
+    def _timeout_ms(self) -> float:
+        return self._config.request_timeout_ms * self._now.slowness
+
+    def _check_feeds(self) -> float:
         if not self._feeds and not self._epoch:
-            return
+            return inf
         self.meet_members()
-        self._expiries.tick(self._now.now_ms)
-        timeout_ms = self._config.request_timeout_ms * self._now.slowness
+        due_ms = self._expiries.forget_old(self._now.now_ms)
         for peer, feed in self._feeds.items():
             if feed.was_up != self._peers.is_up(peer):
                 feed.was_up = not feed.was_up
                 feed.doubt()
-            if feed.tick(timeout_ms):
+            if feed.handle_timer(self._timeout_ms):
                 self._note([feed])
+            due_ms = min(due_ms, feed.due_ms(self._timeout_ms))
         self._release()
+        return due_ms
 
     def end_turn(self) -> None:
-        if self.is_held:
+        if self._is_held:
+            self._timer.wake()  # its feeds still have deadlines
             return
         due, self.due = self.due, {}
         for feed in due:
@@ -248,14 +266,19 @@ class Broker:
             if link is not None and link.ready():
                 for frame in feed.frames():
                     self._peers.post(link, encode(frame))
+            self._timer.at(feed.due_ms(self._timeout_ms))
+        if self._publishers or self._deliveries:  # their messages may have left the queue unsent
+            self._timer.wake()
 
     def _note(self, feeds: Iterable[Feed]) -> None:
         """Something has happened to these feeds."""
         for feed in feeds:
             self.due[feed] = None
-            if feed.is_known:
-                self._unknown.pop(feed, None)
-            elif feed not in self._unknown:
+            self._peers.turn.asked |= turn_end.MESSAGES
+            if feed.is_known and feed in self._unknown:
+                del self._unknown[feed]
+                self.subscriptions.changed.notify()
+            elif not feed.is_known and feed not in self._unknown:
                 self._unknown[feed] = None
                 self.subscriptions.on_listener()
 
@@ -280,6 +303,7 @@ class Broker:
     def _feed(self, peer: NodeId) -> Feed:
         if peer not in self._feeds:
             self._feeds[peer] = Feed(peer, self._run, self._now, self.subscriptions, self._own)
+            self._timer.wake()
             self._note([self._feeds[peer]])
         return self._feeds[peer]
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from math import inf
+
 from xxhash import xxh3_64_intdigest
 
 REMEMBERED_MS = 45_000  # longer than an owner keeps an expiry, tries to confirm it, and a feed keeps the message
@@ -22,6 +24,10 @@ class DeliveredExpiries:
         hashes.add(digest)
         return is_first
 
-    def tick(self, now_ms: float) -> None:
-        if self._seconds and self._seconds[oldest := next(iter(self._seconds))][0] < now_ms - REMEMBERED_MS:
-            del self._seconds[oldest]
+    def forget_old(self, now_ms: float) -> float:
+        """Returns when the next second is old."""
+        for second, (used_ms, _) in self._seconds.items():
+            if used_ms + REMEMBERED_MS < now_ms:
+                del self._seconds[second]
+            return used_ms + REMEMBERED_MS
+        return inf

@@ -19,6 +19,7 @@ from typing import NamedTuple
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import FeedBatch, FeedFrame, NodeId, Published
 from ringwise.core.pubsub.subscriptions import Subscriptions
+from ringwise.core.timers import SOON
 from ringwise.core.turn_clock import TurnClock
 
 KEPT_MS = 10_000.0  # for a peer that cannot be reached: longer than a broken link or a restart takes
@@ -117,7 +118,17 @@ class Feed:
             self._waits_since_ms = self._now.now_ms
         self.doubt()
 
-    def tick(self, timeout_ms: float) -> bool:
+    def due_ms(self, timeout_ms: float) -> float:
+        """When `handle_timer` has something to do."""
+        since_ms = self._waits_since_ms
+        due_ms = self._queue[0].at_ms + KEPT_MS if self._queue else inf
+        if since_ms < inf:
+            return min(due_ms, self._resend_ms, inf if self.is_silent else since_ms + timeout_ms)
+        if self._has_news or (self.is_known and self._queue):
+            return SOON
+        return min(due_ms, self._now.now_ms + RESEND_MS) if self._owes_frame else due_ms
+
+    def handle_timer(self, timeout_ms: float) -> bool:
         """Returns whether something is to be sent."""
         now_ms = self._now.now_ms
         while self._queue and self._queue[0].at_ms < now_ms - KEPT_MS:

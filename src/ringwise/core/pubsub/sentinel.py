@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from itertools import islice
+from math import inf
 
 from ringwise.core.cluster.document import Member
 from ringwise.core.cluster.topology import Topology
@@ -43,12 +44,13 @@ class Sentinel:
         self._named: Member | None = None  # the last one
         self._replica: Member | None = None  # the last one
         self._askers: list[Callable[[Member | None], None]] = []
+        self._timer = peers.timers.add(self._go_on, broker.subscriptions.changed, self.events.subscriptions.changed)
 
     def ask(self, done: Callable[[Member | None], None]) -> None:
         """Calls `done` with a node that is ready, or None. It waits only while no candidate has answered yet."""
         self._askers.append(done)
         self._is_in_use = True
-        self.tick()
+        self._timer.run()
 
     def replica_of(self, named: Member) -> Member:
         """A ready node for the reads of clients. If it were the named one, a hang would cost them a second timeout."""
@@ -70,13 +72,14 @@ class Sentinel:
         at = next((at for at, each in enumerate(members) if each.id == self._peers.me), None)
         return [] if at is None else members[at + 1 :] + members[:at]
 
-    def tick(self) -> None:
+    def _go_on(self) -> float:
         if not (self._is_in_use or self.events.subscriptions.counts or any(map(self._broker.has_subscribers, _TOPICS))):
-            return
+            return inf
         if self._now.now_ms >= self._probe_ms:
             self._probe_ms = self._now.now_ms + PROBE_INTERVAL_MS
             self._probe()
         self._choose()
+        return self._probe_ms
 
     def receive(self, link: Link, probe: ReadyProbe) -> None:
         if probe.ready is not None and link.peer in self._missed:

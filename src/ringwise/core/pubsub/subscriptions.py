@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterator, Mapping
 
 from ringwise.core.glob import Matches, matcher
 from ringwise.core.peers.messages import NodeId
+from ringwise.core.timers import Signal
 
 CHANNEL, PATTERN, SHARD_CHANNEL = b"c", b"p", b"s"
 
@@ -39,6 +40,7 @@ class Subscriptions:
         self._patterns: dict[bytes, Matches] = {}
         self._listeners: Counter[bytes] = Counter()  # topics, by `_start_of_events`
         self.on_listener: Callable[[], None] = lambda: None  # more key events may be heard now
+        self.changed = Signal()
 
     def may_hear(self, label: str) -> bool:
         """Whether a topic may match a key event of this bucket."""
@@ -66,6 +68,7 @@ class Subscriptions:
                 del self.counts[topic]
                 self._count_listener(topic, -1)
                 self._patterns.pop(topic, None)
+        self.changed.notify()
 
     def forget(self, node: NodeId) -> None:
         for topic in [topic for topic, nodes in self.counts.items() if node in nodes]:

@@ -19,6 +19,7 @@ from ringwise.core.peers.messages import Answer, NodeId, Read, ReadReply, encode
 from ringwise.core.repair.comparison import are_near, position_ranges
 from ringwise.core.repair.pauses import Pauses
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
+from ringwise.core.timers import SOON
 
 PAGE_KEYS = 200  # a fraction of a millisecond here and at the owners
 RETRY_MS = 500.0
@@ -75,6 +76,11 @@ class CopySearch(NodeProtocol):
         self._failed, self._by_slot = 0, False
         self._last_request = self._peers.last_id
         self._ranges = position_ranges(compress(range(ALL_SLOTS), wanted), POSITION_BITS, are_near)[::-1]
+
+    @property
+    def _step_ms(self) -> float:
+        """When the next step is due. An answer may bring it forward."""
+        return SOON if self._asked else self._next_ms
 
     def _step(self) -> bool:
         """Takes the next step if it is time. Returns whether the search is over."""

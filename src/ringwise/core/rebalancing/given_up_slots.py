@@ -15,6 +15,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 from itertools import compress
+from math import inf
 
 from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.cluster.ring import slot_of_row
@@ -42,6 +43,7 @@ class GivenUpSlots(CopySearch):
         self._had_by: dict[bytes, set[NodeId]] = {}  # the owners that have the record
         self._brought: set[bytes] = set()  # the others have the record, as soon as there is no hint with the key
         self.is_done = False  # the others have everything
+        self._timer = self._timers.add(self._go_on)
 
     @property
     def present(self) -> list[Replicas]:
@@ -56,13 +58,13 @@ class GivenUpSlots(CopySearch):
             return [each for each in self._topology.sets if each.removed and me in each.serving and each.serving[1:]]
         return [replicas for replicas in self._topology.sets if replicas.gives_up and replicas.leaving == me]
 
-    def tick(self) -> None:
+    def _go_on(self) -> float:
         """Begins a search when this node gives up other slots than before."""
         topology, given_up = self._topology, self.present
         if not given_up:
             self.is_done = False
             self._conditions.clear("slots_wait")
-            return
+            return inf
         if self._topology_epoch != topology.epoch:
             self._topology_epoch = topology.epoch
             wanted = topology.slots_where(given_up.__contains__)
@@ -73,6 +75,7 @@ class GivenUpSlots(CopySearch):
                 self._begin(since, wanted)
         if not self.is_done and self._hints.ready:
             self.is_done = self._step()
+        return inf if self.is_done else self._step_ms
 
     def _end_page(self) -> None:
         self._had_by.clear()

@@ -16,6 +16,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from functools import partial
+from math import inf
 from typing import NamedTuple, TypeAlias
 
 from msgspec import structs
@@ -50,7 +51,7 @@ from ringwise.core.repair.bootstrap import Bootstrap
 from ringwise.core.replica.late_writes import written_row
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 
-PAUSE_MS = 100.0  # between two looks at the topology
+PAUSE_MS = 100.0  # between two looks at a change of the members
 # A member that was declared lost may have been started by mistake; after this time, it is taken to stay.
 BACK_MS = 60_000.0
 # The steps of a new owner. Each changes only slots that move to this node, so those of several nodes do not depend on each other.
@@ -94,18 +95,20 @@ class Rebalancing(NodeProtocol):
         self._busy = False  # a step is being made, or decided
         self._part = _Part(0, [], False, False, [])
         self._next_moves: dict[NodeId, NextMove] = {}  # the last that each node has told, this one included
+        self._timer = self._timers.add(self._go_on)
 
     def receive(self, link: Link, message: NextMove) -> None:
         if message.step in JOINT_STEPS:
             self._next_moves[link.peer] = message
 
-    def tick(self) -> None:
+    def _go_on(self) -> float:
         document = self._topology.document
-        if document is None or self._peers.me not in self._topology.members:
-            return
-        if self._busy or self._now.now_ms < self._next_ms:
-            return
-        self._next_ms = self._now.now_ms + PAUSE_MS
+        if document is None or self._peers.me not in self._topology.members or self._busy:
+            return inf
+        is_changing = document.settled or self._bootstrap.active or self._peers.me in document.lost
+        if is_changing and self._now.now_ms < self._next_ms:
+            return self._next_ms
+        self._next_ms = self._now.now_ms + PAUSE_MS if is_changing else 0.0
         self._report_survivors(document)
         if document.settled and document.epoch != self._epoch:
             pause_ms = self._config.step_pause_ms * self._rng.uniform(1, 2)  # nodes rarely propose at the same time
@@ -114,6 +117,7 @@ class Rebalancing(NodeProtocol):
             self._tell(document, step)
             if self._now.now_ms >= self._rest_ms + self._yields_ms(document):
                 self._propose(document, step)
+        return self._next_ms if is_changing else inf
 
     def _next_step(self, document: Document) -> Step | None:
         me = self._peers.me
@@ -204,7 +208,7 @@ class Rebalancing(NodeProtocol):
 
     def _depart(self, since: int) -> None:
         """All owners have what this node had for them."""
-        self._leaves_since = 0  # if the proposal fails, the next tick begins again
+        self._leaves_since = 0  # if the proposal fails, the timer begins again
         document = self._topology.document
         if since == self._topology.changed_max and document is not None and not self._busy:
             self._propose(document, depart)
@@ -223,7 +227,7 @@ class Rebalancing(NodeProtocol):
                 raise following
 
             def change(newest: Document) -> Document | None:
-                return following if newest.epoch == document.epoch else None  # the next tick looks at the newer one
+                return following if newest.epoch == document.epoch else None  # the timer looks at the newer one
 
             self._paxos.propose(change, self._decided, self._now.now_ms)
 
@@ -232,6 +236,7 @@ class Rebalancing(NodeProtocol):
     def _decided(self, _result: Document | ProposalFailed) -> None:
         self._busy = False
         self._next_ms = 0.0
+        self._timer.wake()
 
     def _is_known(self, replicas: Replicas, *, by_majority: bool = False) -> bool:
         """Whether so many earlier owners know the present document that no majority of them follows an older one.

@@ -11,6 +11,7 @@ A place that the disk does not give back is reported and left out: the owners ha
 
 from __future__ import annotations
 
+from math import inf
 from operator import and_
 
 from ringwise.core.cluster.quorum import Replicas
@@ -39,28 +40,30 @@ class SurplusCopies(CopySearch):
         self._noticed = -1  # the last one, for which a search begins at this time:
         self._begin_ms = 0.0
         self._has_found = False  # a surplus copy, in the present search
+        self._timer = self._timers.add(self._go_on)
 
     @property
     def is_quiescent(self) -> bool:
         """No copy is left that the owners may not have (V8)."""
         return self._searched == self._topology.changed_max
 
-    def tick(self) -> None:
+    def _go_on(self) -> float:
         topology, now_ms = self._topology, self._now.now_ms
         if self.is_quiescent or not topology.formed or self._peers.me in topology.former:
-            return
+            return inf
         if self._noticed != topology.changed_max:
             self._noticed = topology.changed_max
             self._begin_ms = now_ms + SETTLE_MS + self._rng.uniform(0, SETTLE_SPREAD_MS)
         if now_ms < self._begin_ms or self._hints.unneeded or not self._hints.ready:
-            return
+            return self._begin_ms
         if self._epoch != self._noticed:
             elsewhere = topology.slots_where(lambda replicas: self._peers.me not in replicas.writers)
             self._begin(self._noticed, bytes(map(and_, elsewhere, map(self._searched.__lt__, topology.changed))))
         if self._has_found and now_ms < self._begin_ms + YIELD_MS and self._are_slots_copied():
-            return
+            return self._begin_ms + YIELD_MS
         if self._step():
             self._searched, self._has_found = self._epoch, False
+        return inf if self.is_quiescent else self._step_ms
 
     def _are_slots_copied(self) -> bool:
         return any(each.filling is not None and self._peers.is_up(each.filling) for each in self._topology.sets)
@@ -73,7 +76,7 @@ class SurplusCopies(CopySearch):
 
     def _is_same(self, owner: NodeId, rkey: bytes) -> None:
         if not self._topology.stores(self._peers.me, slot_of_row(rkey)):
-            self._hints.unneeded.setdefault(rkey, set())
+            self._hints.note_unneeded(rkey)
             self._has_found = True
 
     def _differs(self, rkey: bytes, theirs: bytes) -> None:

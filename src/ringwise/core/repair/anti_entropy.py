@@ -29,6 +29,7 @@ from collections import deque
 from collections.abc import Callable, Iterable
 from dataclasses import replace
 from itertools import compress
+from math import inf
 
 from ringwise.core.budget import URGENT, cost_ms
 from ringwise.core.cluster.ring import ALL_SLOTS, POSITIONS_END
@@ -46,9 +47,10 @@ from ringwise.core.replica.catch_up import CatchUp
 from ringwise.core.replica.eviction import Eviction
 from ringwise.core.replica.merkle_tree import GROUP_SLOTS, LEAF_BITS, LEAF_SHIFT, LEAVES
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
+from ringwise.core.timers import SOON
 
 SLOTS_AT_ONCE = 16  # of 64 leaves: an answer of 9 KB
-STEPS_PER_TICK = 8  # questions
+STEPS_AT_ONCE = 8  # questions
 QUESTION_MS = 1.0  # what one costs both nodes, beside its keys
 GAP_KEYS = 8  # between two leaves that differ: to list so many more is cheaper than another question
 ANSWER_DEADLINES = 5  # request timeouts that a question may take: a listing may wait for the disk
@@ -87,9 +89,9 @@ class PeerRepair(NodeProtocol):
         self._caches = (0, POSITIONS_END) if is_due else None  # the positions that are left
         self._is_at_caches = False
 
-    def tick(self) -> None:
-        """Takes a step, and more of them if the answers come before the next tick."""
-        self._steps_left = STEPS_PER_TICK
+    def resume(self) -> None:
+        """Takes a step, and more of them if the answers come before the next call."""
+        self._steps_left = STEPS_AT_ONCE
         self._step()
 
     def close(self) -> None:
@@ -257,12 +259,14 @@ class AntiEntropy(NodeProtocol):
         self._peer_count = 0  # of the round
         self._current: PeerRepair | None = None
         self._lacking: dict[bytes, tuple[NodeId, ...]] = {}  # by digest of a cached record: peers without its key
+        self._timer = self._timers.add(self._go_on)
 
     def begin(self, slot: int | None = None) -> None:
         """Begins a round now, of all slots or of one. It takes the place of a round that is under way."""
         self.eviction.doubt()
         self.report = RoundReport(slot, before=replace(self.tally))
         self._begin_round(slot)
+        self._timer.wake()
 
     def _begin_round(self, slot: int | None = None) -> None:
         self._close_current()
@@ -318,16 +322,18 @@ class AntiEntropy(NodeProtocol):
         """Keys that differ, and are not exchanged yet."""
         return 0 if self._current is None else len(self._current.exchange)
 
-    def tick(self) -> None:
-        self.responder.tick()
+    def _go_on(self) -> float:
         if self._current is not None:
-            self._current.tick()
+            self._current.resume()
         elif self._waiting:
             self._compare_next_peer()
         elif self._due_ms is None:
             self._schedule()
         elif self._config.repair_interval_ms and self._now.now_ms >= self._due_ms and self._topology.formed:
             self._begin_round()
+        if self.running or self._due_ms is None:
+            return SOON
+        return self._due_ms if self._config.repair_interval_ms and self._topology.formed else inf
 
     def _schedule(self) -> None:
         """The next round is at a random time. Else all nodes of a cluster that was started at once would ask at once for ever."""

@@ -25,6 +25,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from itertools import compress
+from math import inf
 
 from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.cluster.ring import ALL_SLOTS
@@ -44,12 +45,13 @@ from ringwise.core.repair.pauses import Pauses
 from ringwise.core.repair.record_fetch import RecordFetch
 from ringwise.core.replica.catch_up import CatchUp
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
+from ringwise.core.timers import SOON
 
 DIFFERING_MAX = 4_000  # keys that are listed and not yet fetched: some pages ahead
 IDLE_REQUESTS = 2  # during a page: somebody looks at the status
 IDLE_REQUESTS_PER_S = 50  # more, while it is the turn of other donors
 RETRY_MS = 500.0
-AHEAD_MS = 20.0  # of the limit on the keys a second, because a pause ends only with a tick
+AHEAD_MS = 20.0  # of the limit on the keys a second, because a pause ends some milliseconds late
 TRIES_MAX = 20  # for a record that the donor cannot read; after that, it is left to the other donors, and reported
 SKIP_DOUBLINGS_MAX = 14  # 2^14 slots are all there are
 
@@ -115,7 +117,7 @@ class Donor(RecordFetch):
         """The progress, from 0 to 1."""
         return 1.0 if self.done else 0.95 * (1 - min(self.left, self.slots) / max(1, self.slots))
 
-    def tick(self) -> None:
+    def resume(self) -> None:
         """Asks for whatever comes next."""
         late_ms = self._now.now_ms - ANSWER_DEADLINES * self._config.request_timeout_ms
         asking = self._comparison.question is not None
@@ -195,7 +197,7 @@ class Donor(RecordFetch):
     def _go_on(self, position: int) -> None:
         self._position = position
         if not self._has_clients:
-            self._bootstrap.tick()
+            self._bootstrap.timer.run()
 
     def hashes_compared(self, level: int, differing: list[int]) -> None:
         """The slots whose roots differ are listed: one that is written all the time never has equal hashes."""
@@ -275,6 +277,7 @@ class Bootstrap(NodeProtocol):
         self._begun: tuple[int, int, dict[Replicas, list[int]]] | None = None
         self._synced_from: int | None = None  # the log position up to which the merged records reach
         self._is_flushed = False  # the others
+        self.timer = self._timers.add(self._go_on)
 
     # -- progress
 
@@ -341,13 +344,13 @@ class Bootstrap(NodeProtocol):
 
     # -- steps
 
-    def tick(self) -> None:
+    def _go_on(self) -> float:
         if not self.active:
             if self.donors:
                 self._conditions.clear("fill_waits")
                 self._close()
                 self._store.flush_taken()
-            return
+            return inf
         # The data from before a flush are void (T5). And if the slots were other nodes' for a while, this one has missed writes.
         if self._begun != (self._buckets.void_count, self._since, self.slots):
             self._begin()
@@ -357,7 +360,7 @@ class Bootstrap(NodeProtocol):
             if self._synced_from is None and is_logged:
                 self._synced_from = self._store.position
             self._is_flushed = self._store.flush_taken()
-            return
+            return SOON
         self._report_waiting()
         donor = self._current
         if donor is None or not (donor.has_work and self._peers.is_up(donor.peer)):
@@ -365,7 +368,8 @@ class Bootstrap(NodeProtocol):
                 donor.retry()
             donor = self._current = self._next_donor()
         if donor is not None and not (self._store.failed or self._store.overloaded):
-            donor.tick()
+            donor.resume()
+        return SOON if donor is not None or self._has_enough() else self._now.now_ms + RETRY_MS
 
     def _next_donor(self) -> Donor | None:
         for replicas, slots in self.slots.items():

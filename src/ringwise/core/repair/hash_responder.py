@@ -1,7 +1,7 @@
 """Answers the questions of other nodes about hashes and digests (R5, T4).
 
 The node remembers nothing between two questions. It answers only under its own epoch (T5), so that both nodes mean the same slots
-and buckets. While the Merkle tree lacks recent writes, an answer waits for some ticks: otherwise the asker would see differences
+and buckets. While the Merkle tree lacks recent writes, an answer waits for a moment: otherwise the asker would see differences
 that do not exist.
 """
 
@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
+from math import inf
 from operator import mul
 
 from ringwise.core.cluster.ring import ALL_SLOTS
@@ -20,13 +21,14 @@ from ringwise.core.peers.messages import DIGEST_BYTES, DigestsReply, GetDigests,
 from ringwise.core.repair.tally import RepairTally
 from ringwise.core.replica.merkle_tree import GROUP_SLOTS, LEAVES
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
+from ringwise.core.timers import SOON
 
 PAGE_KEYS = 200  # 6 KB of usual keys, and a millisecond or two of the event loop, during which requests wait
 BULK_KEYS = 1000  # in a page with records: two or three milliseconds
 BULK_FRAMES = 4  # its bytes at most, in usual frames
 FOLDED_AT_ONCE = 1000  # writes: a millisecond or two
 FOLDS_MAX = (
-    20  # ticks that a comparison waits for the tree; then it goes on, and may find differences that do not exist
+    20  # tries of a comparison that waits for the tree; then it goes on, and may find differences that do not exist
 )
 WAITING_MAX = 100  # questions; each peer asks one at a time
 
@@ -62,16 +64,18 @@ class HashResponder(NodeProtocol):
         self._tally = tally
         self._shared_slots: dict[NodeId, bytes] = {}  # under this epoch:
         self._shared_slots_epoch = 0
-        self._waiting: list[tuple[Link, GetHashes, int]] = []  # for the tree; the number counts their ticks
+        self._waiting: list[tuple[Link, GetHashes, int]] = []  # for the tree; the number counts their tries
         config = self._config
         self.bulk_keys = max(1, min(BULK_KEYS, config.frame_bytes_max // (USUAL_KEY_BYTES + 2 * DIGEST_BYTES)))
         self.page_keys = min(PAGE_KEYS, self.bulk_keys)
+        self._timer = self._timers.add(self._answer_waiting)
 
-    def tick(self) -> None:
+    def _answer_waiting(self) -> float:
         """Answers the questions that wait for the tree, if it is up to date."""
         waiting, self._waiting = self._waiting, []
-        for link, question, ticks in waiting:
-            self.send_hashes(link, question, ticks + 1)
+        for link, question, tries in waiting:
+            self.send_hashes(link, question, tries + 1)
+        return SOON if self._waiting else inf
 
     def shared_with(self, peer: NodeId) -> bytes:
         """By slot: 1 if both nodes own it, else 0."""
@@ -86,12 +90,13 @@ class HashResponder(NodeProtocol):
             self._shared_slots[peer] = shared
         return shared
 
-    def send_hashes(self, link: Link, question: GetHashes, ticks: int = 0) -> None:
-        """Answers now, or in a later tick if the tree lacks recent writes. `ticks`: for so many the question has waited."""
+    def send_hashes(self, link: Link, question: GetHashes, tries: int = 0) -> None:
+        """Answers now, or in a later turn if the tree lacks recent writes. `tries`: those so far."""
         refusal = self._refuse_epoch(question.epoch)
-        if not refusal and not self._store.fold(FOLDED_AT_ONCE) and ticks < FOLDS_MAX:
+        if not refusal and not self._store.fold(FOLDED_AT_ONCE) and tries < FOLDS_MAX:
             if len(self._waiting) < WAITING_MAX:
-                self._waiting.append((link, question, ticks))
+                self._waiting.append((link, question, tries))
+                self._timer.wake()
             return
         if not refusal and question.level <= messages.GROUPS:
             ready = self._store.tree.all_ready(self.shared_with(link.peer))

@@ -13,6 +13,7 @@ The progress is not on disk. After a restart, another loss or a change of owners
 from __future__ import annotations
 
 from collections import deque
+from math import inf
 
 from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.cluster.ring import ALL_SLOTS
@@ -26,6 +27,7 @@ from ringwise.core.repair.hash_responder import HashResponder
 from ringwise.core.replica.lost_range import LostRange
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 from ringwise.core.replica.step_acceptor import StepAcceptor
+from ringwise.core.timers import SOON
 
 LOADS_MAX = 32  # at once; each is a read of its own at other owners
 RETRY_MS = 1_000.0
@@ -130,10 +132,11 @@ class Refill(NodeProtocol):
         self._losses = self._store.losses
         self._ranges: dict[LostRange, _RangeRefill] = {}
         self._begun = 0, 0  # the number of the loss, and the epoch
+        self.timer = self._timers.add(self._go_on)
 
-    def tick(self) -> None:
+    def _go_on(self) -> float:
         if not self._losses.to_refill or not self._topology.formed:
-            return
+            return inf
         if self._begun != (self._losses.number, self._topology.epoch):
             self._begin()
         may_ask = not (self._store.failed or self._store.overloaded)
@@ -147,6 +150,7 @@ class Refill(NodeProtocol):
                 may_ask = not any(source.step() for source in self._ranges[lost].sources.values())
         self._steps.load()
         self._report()
+        return self._now.now_ms + RETRY_MS if may_ask or self._store.failed else SOON
 
     def _begin(self) -> None:
         for lost in list(self._ranges):

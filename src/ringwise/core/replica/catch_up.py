@@ -90,7 +90,6 @@ class CatchUp(NodeProtocol):
         super().__init__(shared)
         self.staged = staged
         self._questions: dict[tuple[NodeId, bytes, bool], MissingChanges] = {}  # by peer, row key and `stored`
-        self._retries: list[tuple[float, MissingChanges]] = []  # when to ask for a page that was not ready
         self._transfers: list[MissingChanges] = []
         self._queued: list[MissingChanges] = []  # for room among these
         self._responder = FetchResponder(shared)
@@ -181,7 +180,7 @@ class CatchUp(NodeProtocol):
     def _ask_again(self, question: MissingChanges) -> None:
         question.pages, question.tries = [], question.tries + 1
         if question.tries < TRIES_MAX:
-            self._retries.append((self._now.now_ms + min(RETRY_MS, RETRY_MS_MIN * question.tries), question))
+            self._timers.after(min(RETRY_MS, RETRY_MS_MIN * question.tries), partial(self._ask_for_page, question))
         else:
             self.end(question, None)
 
@@ -359,18 +358,8 @@ class CatchUp(NodeProtocol):
         for each in self._queued:
             if each.rkey == question.rkey:
                 each.like = state or b""
-
-    def tick(self) -> None:
-        """Asks again for pages that were not ready, and begins the transfers that have room."""
-        now_ms = self._now.now_ms
-        if self._retries:
-            due = [question for at_ms, question in self._retries if at_ms <= now_ms]
-            self._retries = [(at_ms, question) for at_ms, question in self._retries if at_ms > now_ms]
-            for question in due:
-                self._ask_for_page(question)
         if self._queued:
-            self._begin_transfers()
-        self._responder.tick()
+            self._timers.after(0, self._begin_transfers)
 
 
 def _merged_at_once(local: bytes, record: bytes) -> bytes | PageUnreadable | None:

@@ -10,7 +10,9 @@ from collections import deque
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from functools import partial
+from math import inf
 
+from ringwise.core import turn_end
 from ringwise.core.data.keys import POSITION_BITS, is_memory_row
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.linearizable import has_mark, is_linearizable
@@ -18,9 +20,10 @@ from ringwise.core.data.merging.register import NO_BALLOT, decode, is_register
 from ringwise.core.data.record import CHECKSUM_BYTES
 from ringwise.core.peers.messages import NodeId
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState, TopologyChange
+from ringwise.core.timers import SOON
 
 EVICTIONS_MAX = 256  # in a turn, beside one for each key that the turn has added: three milliseconds
-STALE_SLOTS_MAX = 8  # in a tick
+STALE_SLOTS_MAX = 8  # at once
 RETIRED_BYTES_MAX = 8 * 1024 * 1024  # a bit for each of 64 million new keys
 
 
@@ -45,7 +48,9 @@ class Eviction(NodeProtocol):
         self._unknown_upto = self._clock.last  # what was evicted before the start, or by earlier owners
         self._stale: deque[_StaleSlot] = deque()
         self.compared: set[NodeId] = set()  # peers whose copies repair has compared since a write could be missed (R5)
+        self._timer = self._timers.add(self._evict_stale)
         self.apply_rules(())
+        self._turn.on(turn_end.EVICTION, self.end_turn)
 
     def apply_topology(self, change: TopologyChange) -> None:
         if change.moved:
@@ -81,15 +86,20 @@ class Eviction(NodeProtocol):
     def evict_slot(self, prefix: bytes, slot: int, then: Callable[[], None]) -> None:
         """Evicts all keys of a bucket in the slot, in the background. `then` is called in the turn that logs the last one."""
         self._stale.append(_StaleSlot(prefix, slot, slot << POSITION_BITS, then))
+        self._timer.wake()
 
-    def tick(self) -> None:
+    def limit_retired_dots(self) -> None:
         if len(self._dots.retired) > RETIRED_BYTES_MAX:  # by evictions, and by all other removals (V2)
             self._dots.renew(self._rng.randbytes(4))
+
+    def _evict_stale(self) -> float:
         for _ in range(min(len(self._stale), STALE_SLOTS_MAX)):
             stale = self._stale.popleft()
             end, listed = stale.slot + 1 << POSITION_BITS, partial(self._evict_page, stale)
             if not self._store.cached(stale.position, end, EVICTIONS_MAX // STALE_SLOTS_MAX, b"", listed):
                 self._stale.append(stale)
+                self._timer.wake()
+        return SOON if self._stale else inf
 
     def _evict_page(self, stale: _StaleSlot, page: list[tuple[bytes, bytes]] | None, end: int) -> None:
         if page is None or self._store.failed:
@@ -105,6 +115,7 @@ class Eviction(NodeProtocol):
         stale.position = end
         if end >> POSITION_BITS == stale.slot:
             self._stale.append(stale)
+            self._timer.wake()
         else:
             self.doubt()  # a read may bring an old copy back from an owner that has not got its hint yet
             stale.then()
@@ -115,10 +126,12 @@ class Eviction(NodeProtocol):
         if rules or self.has_buckets:
             self._store.set_memory_buckets(rules, fresh)
         self.has_buckets = bool(rules)
+        if rules:
+            self._turn.asked |= turn_end.EVICTION
 
     def end_turn(self) -> None:
-        """Call it when the writes of the turn are in the log, so that the evictions follow them there."""
-        store, before = self._store, self.evicted
+        """The writes of the turn are in the log, so the evictions follow them there."""
+        store = self._store
         keys = store.memory_keys
         allowed = 0 if store.failed else EVICTIONS_MAX + max(0, keys - self._keys)
         while allowed and (victim := store.victim()):
@@ -127,9 +140,11 @@ class Eviction(NodeProtocol):
                 self.evict(*victim)
                 self.evicted += 1
                 if self._shared.has_key_events:
-                    self._shared.vanished.append(victim[1:])
+                    self._shared.note_vanished(*victim[1:])
             else:  # it may be a late write to a linearizable key, whose owners cannot evict the old value (V10)
                 store.spill(*victim[:2])
         self._keys = keys
-        if self.evicted > before:
-            self._journal.commit()
+        if self.has_buckets:
+            self._turn.next |= turn_end.EVICTION
+        if not (allowed or store.failed):
+            self._timer.wake()  # for another turn

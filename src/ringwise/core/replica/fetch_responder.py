@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
+from math import inf
 
 from ringwise.core.data.collections import collection_sync, reconciliation
 from ringwise.core.data.collections import indexed_collection as rows
@@ -44,6 +45,7 @@ class FetchResponder(NodeProtocol):
         self._in_progress: set[tuple[bytes, bytes]] = set()  # supplements that a worker makes
         # The states whose ranges readers compare, by row key and checksum, and when they last asked.
         self._compared: dict[tuple[bytes, bytes], tuple[bytes, float]] = {}
+        self._timer = self._timers.add(self._drop_old)
 
     def goes_by_ranges(self, rkey: bytes, record: bytes) -> bool:
         """If the record of either node says so."""
@@ -107,6 +109,7 @@ class FetchResponder(NodeProtocol):
         if len(self._compared) >= COMPARED_MAX:
             del self._compared[next(iter(self._compared))]
         self._compared[key] = state, self._now.now_ms
+        self._timer.after(COMPARED_MS)
         return partial(reconciliation.answer, state, about)
 
     def _make_room(self) -> bool:
@@ -125,15 +128,18 @@ class FetchResponder(NodeProtocol):
         if isinstance(record, BaseException):
             raise record  # a mistake in the program
         self._supplements[key] = _Supplement(record, checksum, self._now.now_ms)
+        self._timer.after(SUPPLEMENT_MS)
 
     def _reply(self, link: Link, message: Fetch, record: bytes, refusal: int = 0) -> None:
         page = record[message.start : message.start + PAGE_BYTES]
         self._peers.post(link, encode(FetchReply(message.id, len(record), page, refusal)))
 
-    def tick(self) -> None:
+    def _drop_old(self) -> float:
         """Drops what is no longer asked for."""
         now_ms = self._now.now_ms
         for key in [key for key, each in self._supplements.items() if each.used_ms + SUPPLEMENT_MS < now_ms]:
             del self._supplements[key]
         for key in [key for key, (_, used_ms) in self._compared.items() if used_ms + COMPARED_MS < now_ms]:
             del self._compared[key]
+        ends_ms = [each.used_ms + SUPPLEMENT_MS for each in self._supplements.values()]
+        return min([inf, *ends_ms, *(used_ms + COMPARED_MS for _, used_ms in self._compared.values())])

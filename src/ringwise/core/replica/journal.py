@@ -6,6 +6,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Sequence
 from itertools import groupby
 
+from ringwise.core import turn_end
 from ringwise.core.data.collections.collection_sync import changes_since, ready_to_send
 from ringwise.core.data.collections.head import collection_in, encode_head, is_inline
 from ringwise.core.data.collections.indexed_collection import in_latest_snapshot
@@ -14,6 +15,7 @@ from ringwise.core.data.keys import BUCKET_BYTES, may_have_pages, storage_key
 from ringwise.core.data.record import CHECKSUM_BYTES, size_of
 from ringwise.core.peers.chunks import Chunk, Row, encode_chunk, encode_rows
 from ringwise.core.replica.store_interface import LogFailed, Store
+from ringwise.core.turn_end import TurnEnd
 
 CHUNK_ROWS_MAX, ROW_BYTES_MAX = 256, 16 * 1024  # a larger record begins a chunk
 
@@ -21,23 +23,29 @@ CHUNK_ROWS_MAX, ROW_BYTES_MAX = 256, 16 * 1024  # a larger record begins a chunk
 class Journal:
     """What this turn has stored."""
 
-    def __init__(self, store: Store) -> None:
-        self._store = store
+    def __init__(self, store: Store, turn: TurnEnd) -> None:
+        self._store, self.turn = store, turn
+        turn.on(turn_end.LOG, self.commit)
         self.entries: list[bytes | list[Row]] = []  # chunks, encoded or not
         self._votes: list[Row] = []  # the last of these with votes
         self.first: list[Row] = []  # one chunk, which the log has as a whole or not at all
         # A batch of writes is encoded once, for the log and for its frames. So it stages its rows, and logs them when it closes.
-        self.stage_value, self.log_staged = store.put, self.entries.append  # nobody waits for a plain value
+        self.stage_value = store.put  # nobody waits for a plain value
         # Row keys that blocked commands wait for (core/coordinator/updates/waiters.py).
         self.watched: Collection[bytes] = ()
         self.changed: dict[bytes, None] = {}  # those of them that were stored
         self.on_commit: Callable[[list[bytes]], None] | None = None  # gets all chunks, while keys are tracked (R18)
+
+    def log_staged(self, chunk: bytes) -> None:
+        self.entries.append(chunk)
+        self.turn.asked |= turn_end.LOG
 
     def stage(self, slot: int, rkey: bytes, base: bytes | None, record: bytes) -> None:
         """Into the memtable alone."""
         self._store.put(slot, rkey, base, record)
         if rkey in self.watched:
             self.changed[rkey] = None
+            self.turn.asked |= turn_end.WAITERS
 
     def store(
         self, slot: int, rkey: bytes, base: bytes | None, record: bytes, *, first: bool = False, chunk: bytes = b""
@@ -49,6 +57,7 @@ class Journal:
         """
         logged = record if chunk or type(record) is bytes else self._as_logged(slot, rkey, base or b"", record)
         self.stage(slot, rkey, base, record)
+        self.turn.asked |= turn_end.LOG
         entries, row = self.entries, (slot, rkey, base or b"", logged)
         last = entries[-1] if entries and not chunk and size_of(record) <= ROW_BYTES_MAX else None
         if first:
@@ -65,6 +74,7 @@ class Journal:
         if not entries or entries[-1] is not votes or len(votes) >= CHUNK_ROWS_MAX or len(row) > ROW_BYTES_MAX:
             votes = self._votes = []
             entries.append(votes)
+            self.turn.asked |= turn_end.LOG
         votes.append((slot, rkey, base, row))
 
     def _as_logged(self, slot: int, rkey: bytes, base: bytes, record: bytes) -> bytes:
@@ -84,11 +94,14 @@ class Journal:
         others = self._store.replace_many(chunk.slots, chunk.rkeys, chunk.bases, chunk.records)
         if self.watched:
             self.changed.update(dict.fromkeys(filter(self.watched.__contains__, chunk.rkeys)))
+            self.turn.asked |= turn_end.WAITERS
         if not others:
             self.entries.append(encoded)
+            self.turn.asked |= turn_end.LOG
         elif len(left := set(others)) < len(chunk.slots):
             rows = zip(chunk.slots, chunk.rkeys, chunk.bases, chunk.records, strict=True)
             self.entries.append([row for position, row in enumerate(rows) if position not in left])
+            self.turn.asked |= turn_end.LOG
         return others
 
     def remove(self, rows: Sequence[tuple[int, bytes, bytes]]) -> None:
@@ -98,6 +111,7 @@ class Journal:
             self._store.remove_many(slots, rkeys, present)
             bases = [record[:CHECKSUM_BYTES] for record in present]
             self.entries.append(encode_chunk(slots, rkeys, bases, [b""] * len(rkeys)))
+            self.turn.asked |= turn_end.LOG
 
     def commit(self) -> None:
         """One append. If it fails, the store says so, and the operations that rely on it are refused."""

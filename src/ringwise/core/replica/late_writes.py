@@ -24,6 +24,7 @@ from ringwise.core.data.record import CHECKSUM_BYTES, encoded
 from ringwise.core.replica.journal import Journal
 from ringwise.core.replica.store_interface import Store
 from ringwise.core.replica.synced_log import SyncedLog
+from ringwise.core.timers import Signal
 
 LATE = bytes(NODE_ID_BYTES)  # the keys of these rows begin with it
 _ROW_KEY_AT = len(LATE) + CHECKSUM_BYTES
@@ -43,6 +44,7 @@ class LateWrites:
         self._dots = dots
         self.keys: set[bytes] = set()
         self.queue: deque[bytes] = deque()  # those that are not being handed over
+        self.added = Signal()
         self._journal = journal
 
     def keep(self, rkey: bytes, state: bytes) -> None:
@@ -73,6 +75,7 @@ class LateWrites:
         if key not in self.keys:
             self.keys.add(key)
             self.queue.append(key)
+            self.added.notify()
 
     def delete(self, key: bytes) -> None:
         """The key has the write, or a later one."""

@@ -15,6 +15,7 @@ from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import BusySlots
 from ringwise.core.peers.requests import Peers
 from ringwise.core.slices import Slices, Work
+from ringwise.core.timers import Signal
 
 TELL_TIMEOUTS = 0.1  # request timeouts between two messages
 KEEP_TIMEOUTS = 30  # longer than any deadline of a slow node
@@ -27,8 +28,12 @@ class LongSteps:
         self._slices, self._peers, self._topology, self._now = slices, peers, topology, peers.now
         self._timeout_ms = config.request_timeout_ms
         self._running: Counter[int] = Counter()  # by slot
-        self._told_ms = -inf
-        self.busy_ms: dict[int, float] = {}  # by slot: when it was last known to be busy
+        self._told_ms = -float(self._timeout_ms)
+        self._busy_ms: dict[int, float] = {}  # by slot: when it was last known to be busy
+        self.announced = Signal()  # a slot is still busy, so the deadlines of its requests begin anew
+        self._forget_ms = 0.0
+        self._timer = peers.timers.add(self._announce)
+        peers.timers.add(slices.go_on, slices.wanted)
 
     def run(self, slot: int, work: Work, then: Work) -> None:
         """For work that has raised Later. It begins again in slices, and `then` is called when it has ended."""
@@ -40,7 +45,7 @@ class LongSteps:
 
         self._slices.run(work, ended)
 
-    def in_next_tick(self, slot: int, action: Work) -> None:
+    def in_later_turn(self, slot: int, action: Work) -> None:
         """For the next part of a step. The slot is busy until then."""
         self.run(slot, lambda: None, action)
 
@@ -51,27 +56,31 @@ class LongSteps:
             self._running[slot] -= 1
             if not self._running[slot]:
                 del self._running[slot]
+                self._busy_ms[slot] = self._now.now_ms
 
         self._running[slot] += 1
-        self.busy_ms[slot] = self._now.now_ms
+        self._timer.at(self._told_ms + TELL_TIMEOUTS * self._timeout_ms)
         return end
 
     def since_ms(self, slot: int, began_ms: float) -> float:
         """From when a deadline counts, for a wait in this slot that has begun then."""
-        return max(began_ms, self.busy_ms.get(slot, began_ms))
+        return max(began_ms, self._now.now_ms if slot in self._running else self._busy_ms.get(slot, began_ms))
 
     def receive(self, _link: Link, message: BusySlots) -> None:
-        self.busy_ms.update(dict.fromkeys(message.slots, self._now.now_ms))
+        self._busy_ms.update(dict.fromkeys(message.slots, self._now.now_ms))
+        self._timer.at(self._forget_ms)
+        self.announced.notify()
 
-    def tick(self) -> None:
-        """Before the deadlines are checked."""
-        now_ms = self._now.now_ms
-        if self.busy_ms:
-            old_ms = now_ms - KEEP_TIMEOUTS * self._timeout_ms
-            self.busy_ms = {slot: at_ms for slot, at_ms in self.busy_ms.items() if at_ms > old_ms}
-            self.busy_ms.update(dict.fromkeys(self._running, now_ms))
-        if self._running and now_ms >= self._told_ms + TELL_TIMEOUTS * self._timeout_ms:
+    def _announce(self) -> float:
+        now_ms, keep_ms, tell_ms = self._now.now_ms, KEEP_TIMEOUTS * self._timeout_ms, TELL_TIMEOUTS * self._timeout_ms
+        if now_ms >= self._forget_ms:
+            self._forget_ms = now_ms + keep_ms
+            self._busy_ms = {slot: at_ms for slot, at_ms in self._busy_ms.items() if at_ms > now_ms - keep_ms}
+        if not self._running:
+            return self._forget_ms if self._busy_ms else inf
+        if now_ms >= self._told_ms + tell_ms:
             self._told_ms = now_ms
             for peer in self._topology.members:
                 self._peers.post_over_any_link(peer, BusySlots(sorted(self._running)))
-        self._slices.tick()
+            self.announced.notify()
+        return self._told_ms + tell_ms

@@ -16,7 +16,6 @@ from math import inf
 from ringwise.core.data.keys import key_of
 from ringwise.core.glob import Matches, matcher
 from ringwise.core.operations.internal_keys import is_internal_key
-from ringwise.core.slices import Work
 
 NOTED_MAX = 10_000  # keys of a watch, whose step has to hold their groups
 
@@ -40,7 +39,6 @@ class Phantoms:
 
     def __init__(self) -> None:
         self.watches: dict[tuple[bytes, bytes], PatternWatch] = {}  # by the decision of their step, and their pattern
-        self.waiting: list[Work] = []  # each begins a hold again
 
     def begin(self, decision: bytes, pattern: bytes, prefix: bytes, in_use: Iterable[bytes], now_ms: float) -> None:
         """`in_use`: the row keys of the open steps."""
@@ -62,9 +60,6 @@ class Phantoms:
     def end(self, decision: bytes) -> None:
         self.watches = {name: each for name, each in self.watches.items() if name[0] != decision}
 
-    def tick(self, silent_ms: float) -> None:
+    def drop_silent(self, silent_ms: float) -> None:
         """Drops the watches whose coordinators have not been heard since then."""
         self.watches = {name: each for name, each in self.watches.items() if each.heard_ms >= silent_ms}
-        waiting, self.waiting = self.waiting, []
-        for begin in waiting:
-            begin()

@@ -40,7 +40,7 @@ class Purges(NodeProtocol):
         self._catch_up = catch_up
         self._running: set[bytes] = set()  # row keys
 
-    def tick(self) -> None:
+    def begin_wanted(self) -> None:
         me = self._peers.me
         for slot, rkey, hidden in self._store.take_unpurged():
             if rkey not in self._running and self._topology.stores(me, slot):

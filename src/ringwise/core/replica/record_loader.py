@@ -16,6 +16,7 @@ from collections.abc import Callable, Iterator
 from itertools import takewhile
 from typing import TypeAlias
 
+from ringwise.core import turn_end
 from ringwise.core.config import NodeConfig
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import is_btree_row, split_storage_key
@@ -167,6 +168,7 @@ class RecordLoader:
                 self._note_damage()
             self._lost[rkey] = LostRecord(self, slot, rkey)
             self.to_fetch.append(self._lost[rkey])
+            self._journal.turn.asked |= turn_end.LOST_RECORDS
         self._lost[rkey].waiting.append(operation)
 
     def restore(self, lost: LostRecord, record: bytes) -> None:

@@ -19,6 +19,7 @@ from typing import Any, Protocol
 
 from msgspec import Struct, structs
 
+from ringwise.core import turn_end
 from ringwise.core.data.collections import collection_excerpts, collection_sync, deltas
 from ringwise.core.data.collections import indexed_collection as rows
 from ringwise.core.data.collections.page_faults import PageCold, PageUnreadable, without_waiting
@@ -103,6 +104,7 @@ class Replica(NodeProtocol):
         # Replies about keys that were loaded in this turn: one for each request.
         self.late_writes: dict[tuple[int, int], tuple[Link, WriteReply, Write]] = {}
         self.late_reads: dict[tuple[int, int, bool], tuple[Link, ReadReply, bool]] = {}
+        self._turn.on(turn_end.LOADED_KEYS, self.gather_late)
 
     # -- writes
 
@@ -123,6 +125,7 @@ class Replica(NodeProtocol):
             refusal = self._keep_hints(message, chunk)
         if refusal:
             self.replies.append((link, WriteReply(message.id, [], [], [(i, refusal) for i in range(len(slots))])))
+            self._turn.asked |= turn_end.ACKNOWLEDGEMENTS
             return
         is_guarded = self._guarded and type(message) is messages.Sets and not self._guarded.keys().isdisjoint(rkeys)
         is_offer = UNKNOWN in chunk.bases
@@ -136,6 +139,7 @@ class Replica(NodeProtocol):
             if not others:
                 reply = WriteReply(message.id, [], [], [], self._reservations.term if self._reserved else 0)
                 (self.synced_replies if type(message) is SyncedWrite else self.replies).append((link, reply))
+                self._turn.asked |= turn_end.ACKNOWLEDGEMENTS
                 return
         else:
             others = list(range(len(slots)))
@@ -165,6 +169,7 @@ class Replica(NodeProtocol):
             self._replies_to(message).append((link, reply))
 
     def _replies_to(self, message: Write) -> list[tuple[Link, WriteReply | ReadReply]]:
+        self._turn.asked |= turn_end.ACKNOWLEDGEMENTS
         return self.synced_replies if type(message) is SyncedWrite else self.replies
 
     def _write_one(
@@ -485,6 +490,7 @@ class Replica(NodeProtocol):
         """Only a reply with `synced` values has to wait for the disk."""
         if synced:
             self.synced_replies.append((link, reply))
+            self._turn.asked |= turn_end.ACKNOWLEDGEMENTS
         else:
             self._peers.post(link, messages.encode(reply))
 
@@ -542,6 +548,7 @@ class Replica(NodeProtocol):
 
     def _late_write(self, link: Link, message: Write) -> WriteReply:
         reply = WriteReply(message.id, [], [], [])
+        self._turn.asked |= turn_end.LOADED_KEYS
         return self.late_writes.setdefault((id(link), message.id), (link, reply, message))[1]
 
     def _written(self, link: Link, message: Write, position: int) -> None:
@@ -549,6 +556,7 @@ class Replica(NodeProtocol):
 
     def _late_read(self, link: Link, request_id: int, synced: bool) -> ReadReply:
         reply = ReadReply(request_id, [], [], [])
+        self._turn.asked |= turn_end.LOADED_KEYS
         return self.late_reads.setdefault((id(link), request_id, synced), (link, reply, synced))[1]
 
     def _refuse_write(self, link: Link, message: Write, position: int, error: Failure) -> None:

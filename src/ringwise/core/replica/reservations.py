@@ -104,6 +104,7 @@ class Reservations(NodeProtocol):
         self.ended_early = 0
         self._lapsing = b""  # the name whose reservation is just ending early
         self.open_groups: Container[bytes] = ()  # their names (step_acceptor.py)
+        self._timer = self._timers.add(self._expire)
 
     def holder_of(self, rkey: bytes) -> NodeId:
         """Of the key, or of its group; b"" if it is free."""
@@ -121,6 +122,7 @@ class Reservations(NodeProtocol):
         if (known := self._sets.get(rkey)) is None or max_stamp(known[0]) <= max_stamp(record):
             self._sets.pop(rkey, None)
             self._sets[rkey] = record, self._now.now_ms, None
+            self._timer.after(self._timeout_ms)
 
     def overlapping_set(self, rkey: bytes, since_ms: float = -inf) -> bytes:
         """The record of such a SET, if there was one."""
@@ -187,6 +189,8 @@ class Reservations(NodeProtocol):
                 return False
             del self._holders[rkey]
         self._holders[rkey] = asker, slot, self._now.now_ms
+        if not self._timer.is_set:
+            self._timer.after(self._timeout_ms)
         return True
 
     def release(self, peer: NodeId, upto: int, rkey: bytes, written: bytes) -> None:
@@ -319,7 +323,8 @@ class Reservations(NodeProtocol):
             queue.pop(peer, None)
         self._end_early([item for item in self._holders.items() if item[1][0].peer == peer])
 
-    def tick(self) -> None:
+    def _expire(self) -> float:
+        """Its three tables have one timeout. So while the timer is set, a new entry is never due before it."""
         late_ms = self._now.now_ms - self._timeout_ms
         if self._holders:
             old = takewhile(lambda item: item[1][2] <= late_ms, self._holders.items())
@@ -328,6 +333,12 @@ class Reservations(NodeProtocol):
             del self._doubted[rkey]
         for rkey, _ in list(takewhile(lambda item: item[1][1] <= late_ms, self._sets.items())) if self._sets else ():
             del self._sets[rkey]
+        times_ms = [next(iter(self._doubted.values()), inf), next((each[1] for each in self._sets.values()), inf)]
+        for _, slot, at_ms in self._holders.values():
+            times_ms.append(at_ms if at_ms > late_ms else self._long_steps.since_ms(slot, at_ms))
+            if at_ms > late_ms:
+                break
+        return min(times_ms) + self._timeout_ms
 
     def _end_early(self, held: list[tuple[bytes, tuple[Asker, int, float]]]) -> None:
         for rkey, holder in held:

@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from math import inf
 from typing import NamedTuple
 
+from ringwise.core import turn_end
 from ringwise.core.cluster.bucket_catalog import BucketCatalog
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.config import NodeConfig
@@ -53,11 +54,11 @@ class SharedState:
     def __post_init__(self) -> None:
         self.buckets = BucketCatalog(self.topology)
         self.now = self.peers.now
-        self.journal = Journal(self.store)
+        self.journal = Journal(self.store, self.peers.turn)
         self.loader = RecordLoader(self.store, self.dots, self.config, self.conditions, self.rng, self.journal)
-        self.synced_log, self.guarded = SyncedLog(self.store), GuardedKeys()
+        self.synced_log, self.guarded = SyncedLog(self.store, self.peers.turn), GuardedKeys()
         self.proposals: Proposals = {}
-        self.expiry_search = ExpirySearch(self.store)
+        self.expiry_search = ExpirySearch(self.store, self.topology, self.peers.timers)
         self.late_writes = LateWrites(self.store, self.journal, self.dots, self.synced_log)
         self.long_steps = LongSteps(self.slices, self.peers, self.topology, self.config)
         self.requests = 0  # grows while this node serves clients, or their coordinators
@@ -66,6 +67,10 @@ class SharedState:
         self.vanished: list[tuple[bytes, bytes]] = []
         self.keeps_records = False  # S8: a backup waits for this node's snapshot, so no record is deleted
 
+    def note_vanished(self, rkey: bytes, record: bytes) -> None:
+        self.vanished.append((rkey, record))
+        self.peers.turn.asked |= turn_end.KEY_EVENTS
+
 
 class NodeProtocol:
     """A protocol of a node. It has the shared state under these names."""
@@ -73,7 +78,7 @@ class NodeProtocol:
     # Python finds the attributes of an object more slowly if more than 30 of them are not in slots.
     __slots__ = (
         "_buckets", "_clock", "_conditions", "_config", "_dots", "_journal", "_live", "_loader", "_long_steps", "_now",
-        "_peers", "_rng", "_shared", "_store", "_topology",
+        "_peers", "_rng", "_shared", "_store", "_timers", "_topology", "_turn",
     )  # fmt: skip
 
     def __init__(self, shared: SharedState) -> None:
@@ -86,6 +91,7 @@ class NodeProtocol:
         self._dots = shared.dots
         self._clock = shared.clock
         self._now = shared.now
+        self._timers, self._turn = shared.peers.timers, shared.peers.turn
         self._config = shared.config
         self._rng = shared.rng
         self._conditions = shared.conditions
@@ -122,6 +128,7 @@ class NodeProtocol:
         except StampTooFar:
             if not self._now.confirm(wall_of(stamp), self._clock.max_offset_ms):
                 return False
+            self._timers.wake_all()  # the node believes the jump of its clock now
             self._clock.observe(stamp, self._now.wall_ms)
         return True
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
+from math import inf
 
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.ring import slot_of_row
@@ -25,6 +26,7 @@ from ringwise.core.peers.messages import FindStaged, StagedReply, StagePart, enc
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 
 KEPT_TIMEOUTS = 60  # request timeouts without a part
+LOOK_MS = 50  # until a copy that was placed gives up its memory
 LOGGED_BYTES_MAX = 2 * 1024 * 1024  # of pages in memory that the log gets with the head
 Reply = Callable[[int], None]  # gets 0, or the reason for a refusal
 
@@ -56,6 +58,7 @@ class StagedCopies(NodeProtocol):
         super().__init__(shared)
         self._is_pending, self._is_proposed = is_pending, is_proposed
         self._copies: dict[bytes, _Copy] = {}  # by actor
+        self._timer = self._timers.add(self._drop_ended)
 
     def receive(self, link: Link, message: StagePart | FindStaged) -> None:
         self.answer(message, lambda refused: self._peers.post(link, encode(StagedReply(message.id, refused))))
@@ -81,6 +84,7 @@ class StagedCopies(NodeProtocol):
         if not message.number and actor not in self._copies:
             trees = empty_trees(message.role)
             self._copies[actor] = _Copy(bucket, message.slot, message.rkey, bucket.row_key(actor), trees)
+            self._timer.after(LOOK_MS)
         if (copy := self._copies.get(actor)) is None or message.number > copy.count:
             reply(messages.LACKING)
             return
@@ -143,12 +147,13 @@ class StagedCopies(NodeProtocol):
             has_it = self.resolve(rkey, stub) or self.has_result(rkey, stub)
             reply(0 if has_it or self._is_proposed(rkey) else messages.LACKING)
 
-    def tick(self) -> None:
+    def _drop_ended(self) -> float:
         """Drops the copies that were placed, or given up."""
         for actor, copy in list(self._copies.items()):
             is_old = copy.used_ms + KEPT_TIMEOUTS * self._timeout_ms < self._now.now_ms
             if not copy.is_busy and (self._is_placed(actor, copy) or (is_old and not self._is_pending(copy.slot))):
                 self._drop(actor)
+        return self._now.now_ms + LOOK_MS if self._copies else inf
 
     def _is_placed(self, actor: bytes, copy: _Copy) -> bool:
         record = self._store.find(copy.slot, copy.rkey) if copy.name in copy.bucket.staged else None

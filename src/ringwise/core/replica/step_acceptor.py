@@ -27,6 +27,7 @@ from math import inf
 
 from msgspec import Struct, structs
 
+from ringwise.core import turn_end
 from ringwise.core.cluster.ring import slot_of
 from ringwise.core.consistency import EVERYWHERE, LOCAL
 from ringwise.core.data import record as records
@@ -54,6 +55,7 @@ from ringwise.core.replica.replica import Replica
 from ringwise.core.replica.reservations import Reservations
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 from ringwise.core.replica.step_rows import STEPS, StoredStep, decode_row, encode_row
+from ringwise.core.timers import Signal
 
 CEILING_LEAD = stamp_at(1_000)  # so the ceiling is logged once a second
 NAMES_LOADED, LOAD_TRIES_MAX = 1000, 20
@@ -144,6 +146,7 @@ class StepAcceptor(NodeProtocol):
         self.to_check: deque[GroupVotes] = (
             deque()
         )  # each of them once, unless it is being checked (updates/settling.py)
+        self.got_groups = Signal()  # after it had none
         self._floor = NO_BALLOT
         self._greatest = NO_BALLOT  # of all ballots that this node has seen
         self._ceiling = GroupVotes(b"", b"", 0, 0, NO_BALLOT)
@@ -154,6 +157,7 @@ class StepAcceptor(NodeProtocol):
         self._loading = self._load_tries = 0
         self.waiting: deque[_AfterLog] = deque()
         self.phantoms = Phantoms()
+        self._turn.on(turn_end.VOTES, self.note_logged)
 
     @property
     def is_loaded(self) -> bool:
@@ -386,6 +390,8 @@ class StepAcceptor(NodeProtocol):
     def _add(self, name: bytes, slot: int, scope: int) -> GroupVotes:
         group = GroupVotes(name, lane_of(name, scope), slot, scope, self._floor, self._now.now_ms)
         self.groups[group.lane] = group
+        if not self.to_check:
+            self.got_groups.notify()
         self.to_check.append(group)
         return group
 
@@ -415,9 +421,10 @@ class StepAcceptor(NodeProtocol):
     def after_log(self, then: Callable[[], None], is_synced: bool = False) -> None:
         """Calls `then` at the end of this turn, or when the log of this turn is synced (S3), behind its acknowledgements."""
         self.waiting.append(_AfterLog(partial(self._shared.synced_log.after, then) if is_synced else then))
+        self._turn.asked |= turn_end.VOTES
 
-    def note_logged(self) -> bool:
-        """The log has all of this turn. Returns whether anything has gone on."""
+    def note_logged(self) -> None:
+        """The log has all of this turn."""
         store, waiting, due = self._store, self.waiting, list[_AfterLog]()
         if store.failed or not store.waits_for_sync:
             due += waiting
@@ -428,7 +435,8 @@ class StepAcceptor(NodeProtocol):
             due.append(waiting.popleft())
         for each in due:
             each.then()
-        return bool(due)
+        if waiting:
+            self._turn.next |= turn_end.VOTES
 
     # -- votes without a prepare of their own, for up to three owners in one data centre (updates/key_agreement.py)
 

@@ -259,8 +259,9 @@ class Store(Protocol):
     def watch_expiries(self, buckets: frozenset[bytes]) -> None:
         """Turns `find_expired` on for the buckets with these numbers, and off for all others (R13)."""
 
-    def find_expired(self, until_ms: int, then: ExpiredCallback) -> None:
-        """Call it in each tick. `then` gets each key about a second after its expiry at most, perhaps more than once."""
+    def find_expired(self, until_ms: int, then: ExpiredCallback) -> bool:
+        """Call it several times a second, and soon again if it returns True. `then` gets each key about a second after its
+        expiry at most, perhaps more than once."""
 
     def has_lost(self, slot: int, rkey: bytes) -> bool:
         """After a PageUnreadable: whether the record is a damaged one now (S4)."""
@@ -303,5 +304,5 @@ class Store(Protocol):
     def compute(self, job: Callable[[], T], then: Callable[[T | BaseException], None]) -> None:
         """Runs a long job in a worker. `then` gets its result, or its exception, in a later turn."""
 
-    def end_turn(self) -> None:
-        """Starts the work for the disk that the turn has collected."""
+    def end_turn(self) -> bool:
+        """Starts the work for the disk that the turn has collected. Returns whether its background work should run soon."""

@@ -9,32 +9,35 @@ from __future__ import annotations
 
 from collections import deque
 
+from ringwise.core import turn_end
 from ringwise.core.replica.store_interface import Store
 from ringwise.core.slices import Work
+from ringwise.core.turn_end import TurnEnd
 
 
 class SyncedLog:
     """Of one node. The calls keep their order."""
 
-    def __init__(self, store: Store) -> None:
-        self._store = store
+    def __init__(self, store: Store, turn: TurnEnd) -> None:
+        self._store, self._turn = store, turn
         self._position = 0
         self._new: list[Work] = []
         self._waiting: deque[tuple[int, list[Work]]] = deque()
         self._is_noted = False
-        self.has_work = False
+        turn.on(turn_end.SYNCED_ANSWERS, self.go_on)
 
     def note(self) -> None:
         """This turn stores something that the answers from now on rest on."""
-        self._is_noted = self.has_work = True
+        self._is_noted = True
+        self._turn.asked |= turn_end.SYNCED_ANSWERS
 
     def after(self, then: Work) -> None:
         """Calls `then` when all that was noted is on the disk, or the log has failed; at the earliest at the end of the turn."""
         self._new.append(then)
-        self.has_work = True
+        self._turn.asked |= turn_end.SYNCED_ANSWERS
 
-    def go_on(self) -> bool:
-        """The log has all of this turn. Returns whether anything was called."""
+    def go_on(self) -> None:
+        """The log has all of this turn."""
         store, waiting, due = self._store, self._waiting, list[Work]()
         if self._is_noted or store.waits_for_sync:
             self._position, self._is_noted = store.position, False
@@ -45,7 +48,7 @@ class SyncedLog:
                 store.sync_soon()
         while waiting and (waiting[0][0] <= store.synced or store.failed or store.sync_mode == "off"):
             due += waiting.popleft()[1]
-        self.has_work = bool(waiting)
+        if waiting:
+            self._turn.next |= turn_end.SYNCED_ANSWERS
         for then in due:
             then()
-        return bool(due)

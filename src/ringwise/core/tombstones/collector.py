@@ -32,6 +32,7 @@ import random
 from collections.abc import Callable, Iterable
 from enum import Enum
 from functools import partial
+from math import inf
 from operator import and_
 
 from ringwise.core.budget import URGENT, cost_ms
@@ -49,20 +50,23 @@ from ringwise.core.peers.messages import (
 )
 from ringwise.core.peers.topology_sync import sync_topology
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
+from ringwise.core.timers import SOON
 from ringwise.core.tombstones.expired_fields import ExpiredFields
 from ringwise.core.tombstones.local_tombstones import DeadRecord, LocalTombstones
 from ringwise.core.tombstones.quiescence import QuiescenceBarrier
 
 PAGE_NAMES = 256  # of a page, and of a frame to an owner: a millisecond or two of the event loop
 PAGE_NAMES_MIN, PAGE_NAMES_MAX = 32, 2_048  # while clients are served
-NAMES_PER_WRITE = 2  # more in both, for each write since the last tick: a round has four phases, and waits between them
+NAMES_PER_WRITE = 2  # more in both, for each write since the last step: a round has four phases, and waits between them
 SAVED_KEYS = 1_000
 KEY_READS = 5  # the collection of a record costs each owner as much as so many reads
 IDLE_MS = 500.0  # a node that has served no client for so long makes next to no pauses
 WAITING_PAGE_MS = 250.0  # between two pages while nothing can be collected: a percent of a core
 CALM_MS = 100.0  # until it asks again, if nothing is due
+CALM_SHARE = 0.1  # or up to so much of `collect_after_ms`, since few new records are due earlier
+STEP_MS = 10.0  # between two steps while it has work
 FORGET_INTERVALS = 40  # without a dead record: then none waits (storage/summaries/due_records.py)
-PAGES_AT_ONCE = 2  # in a tick
+PAGES_AT_ONCE = 2  # in a step
 # A round takes some seconds however small it is, because it waits for the disks twice. Writes make room for more keys.
 ROUND_KEYS_MIN, ROUND_KEYS_MAX = 5_000, 100_000
 ROUND_WAIT_MS = 1_000.0  # for more records, after the first
@@ -125,11 +129,12 @@ class TombstoneCollector(NodeProtocol):
         self._found_ms = 0.0  # the last dead record
         self._given_up = 0  # the records of the last round, if it has failed or could not begin
         self._expired_keys = 0  # of the store, after the last page
-        self._looks_left = 0  # entries of the index, in this tick
+        self._looks_left = 0  # entries of the index, in this step
         self._account = self._store.budget.account(lambda: self._now.now_ms)
-        self._written = self._requests = 0  # of the store and the node, at the last tick
+        self._written = self._requests = 0  # of the store and the node, at the last step
         self._served_ms = 0.0  # when a client last was
-        self._portion = PAGE_NAMES  # names in a page or a frame, in this tick
+        self._slept_ms = 0.0  # by choice, before this step
+        self._portion = PAGE_NAMES  # names in a page or a frame, in this step
         self._next = Candidates(0)  # for the next round
         self._first_ms = 0.0  # when the first of them was found
         self._not_before_ms = 0.0  # for the next round
@@ -146,6 +151,7 @@ class TombstoneCollector(NodeProtocol):
         self._not_quiescent: set[NodeId] = set()
         self._drops_own = False  # the other owners have dropped the records
         self._slots: tuple[int, bytes] = -1, b""  # an epoch, and the result of `_own_slots` for it
+        self._timer = self._timers.add(self._go_on)
 
     @property
     def expired(self) -> int:
@@ -164,15 +170,15 @@ class TombstoneCollector(NodeProtocol):
         """A round is under way."""
         return self._phase is not Phase.IDLE
 
-    def tick(self) -> None:
+    def _go_on(self) -> float:
         topology = self._topology
         if not topology.formed or self._peers.me in topology.former or not self._config.collect_after_ms:
-            return
+            return inf
         now_ms = self._now.now_ms
         if self._next.epoch != topology.epoch:  # they may have other owners now; they are due again later
             self._next = Candidates(topology.epoch)
         if self._fields.rkeys and not self.suspended:
-            self._fields.tick()
+            self._fields.begin_some()
         self._allow()
         self._find()
         if self._phase is Phase.IDLE:
@@ -185,6 +191,20 @@ class TombstoneCollector(NodeProtocol):
         else:
             for owner in list(self._to_send):
                 self._send(owner)
+        due_ms = self._due_ms()
+        self._slept_ms = min(due_ms, self._next_page_ms) - now_ms
+        return due_ms
+
+    def _due_ms(self) -> float:
+        if self._to_send or (self._fields.rkeys and not self.suspended):
+            return SOON
+        if self.suspended:
+            return self._now.now_ms + CALM_MS
+        page_ms = inf if self._is_finding or self._next.room <= 0 else self._next_page_ms
+        if self.running:
+            return min(page_ms, self._sent_ms + DEADLINES * self._config.request_timeout_ms)
+        enough_ms = SOON if self._next.room <= 0 else self._first_ms + ROUND_WAIT_MS
+        return min(page_ms, max(enough_ms, self._not_before_ms)) if self._next.records else page_ms
 
     # -- finding dead records
 
@@ -199,6 +219,7 @@ class TombstoneCollector(NodeProtocol):
             self._account.grant(cost_ms(KEY_READS * writes), cost_ms(KEY_READS * (SAVED_KEYS + 10 * writes)))
             if (found := self._next).records:
                 found.room = min(found.room + writes, ROUND_KEYS_MAX - len(found.records))
+        writes = int(writes * STEP_MS / max(STEP_MS, self._slept_ms))
         self._portion = PAGE_NAMES if is_idle else min(PAGE_NAMES_MAX, PAGE_NAMES_MIN + NAMES_PER_WRITE * writes)
         self._looks_left = PAGES_AT_ONCE * self._portion
 
@@ -248,8 +269,10 @@ class TombstoneCollector(NodeProtocol):
         self.behind_ms = max(0, late_ms)
         expired_before, self._expired_keys = self._expired_keys, self._store.expired_keys
         is_in_vain = self._expired_keys <= expired_before and self._away()  # else DBSIZE gains from the next page
-        self._next_page_ms = now_ms + (WAITING_PAGE_MS if is_in_vain else CALM_MS if late_ms < 0 else 0.0)
+        calm_ms = max(CALM_MS, min(-late_ms, CALM_SHARE * self._config.collect_after_ms)) if late_ms < 0 else 0.0
+        self._next_page_ms = now_ms + (max(WAITING_PAGE_MS, calm_ms) if is_in_vain else calm_ms)
         self._find()
+        self._timer.at(self._due_ms())
 
     def _away(self) -> list[NodeId]:
         """The members without which no round begins."""
@@ -280,6 +303,7 @@ class TombstoneCollector(NodeProtocol):
         for owner, request_id in self._asked:
             self._peers.end_in_background(owner, request_id)
         self._asked, self._to_send = {}, {}
+        self._timer.wake()
 
     def _is_late(self) -> bool:
         return self._now.now_ms > self._sent_ms + DEADLINES * self._config.request_timeout_ms
@@ -298,7 +322,7 @@ class TombstoneCollector(NodeProtocol):
         return [record for record in records[sent:end] if record in self._candidates.records]
 
     def _send(self, owner: NodeId) -> None:
-        """Asks an owner about the next records: a frame for a peer, a call for this node. Once in a tick, so that turns stay
+        """Asks an owner about the next records: a frame for a peer, a call for this node. Once in a step, so that turns stay
         short."""
         link = self._peers.links.get(owner)
         if owner not in self._to_send or (owner != self._peers.me and (link is None or not link.ready())):

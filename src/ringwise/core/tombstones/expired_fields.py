@@ -23,7 +23,7 @@ from ringwise.core.operations.table import Step, name_of
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 from ringwise.core.sink import Sink
 
-UNDER_WAY_MAX = 8  # updates that a tick begins
+UNDER_WAY_MAX = 8  # updates that begin at once
 WAITING_MAX = 10_000  # hashes. Then the collector looks for no more
 
 
@@ -47,7 +47,7 @@ class ExpiredFields(NodeProtocol):
         self.rkeys: set[bytes] = set()  # that wait, or are under way
         self._updates = updates
         self._new: deque[bytes] = deque()
-        self._unfinished: deque[bytes] = deque()  # each of their updates is a long one, so a tick begins only one
+        self._unfinished: deque[bytes] = deque()  # each of their updates is a long one, so one begins at a time
 
     @property
     def is_full(self) -> bool:
@@ -58,7 +58,7 @@ class ExpiredFields(NodeProtocol):
             self.rkeys.add(rkey)
             self._new.append(rkey)
 
-    def tick(self) -> None:
+    def begin_some(self) -> None:
         for queue in (self._unfinished, *[self._new] * UNDER_WAY_MAX):
             if queue and len(self.rkeys) - len(self._new) - len(self._unfinished) < UNDER_WAY_MAX:
                 self._begin(queue.popleft())

@@ -21,6 +21,7 @@ from itertools import compress, count, starmap
 from operator import itemgetter, not_
 from typing import TypeAlias, TypeVar
 
+from ringwise.core import turn_end
 from ringwise.core.cluster.ring import HASHTAG, OWN_NUMBERS, SLOTS, slot_of_row
 from ringwise.core.coordinator.linearizable.keys import LinearizableKeys
 from ringwise.core.data.collections.head import has_pages
@@ -87,6 +88,7 @@ class LocalTombstones(NodeProtocol):
         self._barrier = barrier
         self.expired = 0  # records that were dropped here, of slots whose first owner this node is
         self._unsynced: deque[tuple[Lookup, Callable[[list[int]], None]]] = deque()  # in the order of the log
+        self._turn.on(turn_end.TOMBSTONES, self.end_turn)
 
     @property
     def _dead_since_ms(self) -> int:
@@ -207,7 +209,7 @@ class LocalTombstones(NodeProtocol):
         """
         if floor and self._observe(floor):
             self._clock.floor = max(self._clock.floor, floor)
-        lookup = Lookup(records, lambda lookup: self._unsynced.append((lookup, then)), confirmed=bool(floor))
+        lookup = Lookup(records, partial(self._answer_when_synced, then), confirmed=bool(floor))
 
         def look_up(positions: range, following: Callable[[], None]) -> None:
             lookup.parts += 1
@@ -266,11 +268,13 @@ class LocalTombstones(NodeProtocol):
                 lookup.same.append(position)
         lookup.finish_part()
 
+    def _answer_when_synced(self, then: Callable[[list[int]], None], lookup: Lookup) -> None:
+        self._unsynced.append((lookup, then))
+        self._turn.asked |= turn_end.TOMBSTONES
+
     def end_turn(self) -> None:
         """The turn is in the log: answers the checks whose records are on the disk."""
         store, waiting = self._store, self._unsynced
-        if not waiting:
-            return
         for lookup, _ in reversed(waiting):
             if lookup.log_position >= 0:
                 break
@@ -278,6 +282,8 @@ class LocalTombstones(NodeProtocol):
         while waiting and (store.failed or store.sync_mode == "off" or store.synced >= waiting[0][0].log_position >= 0):
             lookup, then = waiting.popleft()
             then([] if store.failed else sorted([*lookup.same, *lookup.absent]))
+        if waiting:
+            self._turn.next |= turn_end.TOMBSTONES
 
     # -- dropping
 

@@ -18,7 +18,9 @@ from collections.abc import Callable, Hashable, Sequence
 from dataclasses import dataclass
 from typing import Protocol
 
+from ringwise.core import turn_end
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
+from ringwise.core.timers import SOON
 
 GENERATIONS = 3
 
@@ -49,10 +51,12 @@ class QuiescenceBarrier(NodeProtocol):
         self._background, self._has_steps = background, has_steps
         self._new: dict[Hashable, Callable[[], None]] = {}  # questions of this turn
         self._questions: dict[Hashable, _Question] = {}  # by asker
+        self._turn.on(turn_end.QUIESCENCE, self.end_turn)
 
     def ask(self, then: Callable[[], None], asker: Hashable = None) -> None:
         """Calls `then` at the end of a turn, when all that is under way now has ended. It replaces the asker's last question."""
         self._new[asker or then] = then
+        self._turn.asked |= turn_end.QUIESCENCE
 
     def end_turn(self) -> None:
         """No batch is open: every operation waits for a peer or for the disk."""
@@ -62,6 +66,8 @@ class QuiescenceBarrier(NodeProtocol):
                 self._questions[asker] = _Question(self._peers.last_id, self._loader.last_load, then)
         if self._questions and all(protocol.is_quiescent for protocol in self._background):
             self._questions = {asker: each for asker, each in self._questions.items() if not self._answer(each)}
+        if self._questions:
+            self._turn.next |= turn_end.QUIESCENCE
 
     def _answer(self, question: _Question) -> bool:
         """Answers a question if it is time. Returns whether it was."""
@@ -71,6 +77,7 @@ class QuiescenceBarrier(NodeProtocol):
             return False
         if question.generation < GENERATIONS:
             question.generation += 1
+            self._timers.due_ms = SOON  # the next generation needs another turn
             question.last_request, question.last_load = self._peers.last_id, self._loader.last_load
             return False
         if not self._is_on_disk(question):

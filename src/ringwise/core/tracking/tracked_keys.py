@@ -16,6 +16,8 @@ from collections import OrderedDict, defaultdict
 from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass, field
 from functools import partial
+from itertools import takewhile
+from math import inf
 from typing import Protocol
 
 from ringwise.core.cluster.bucket_catalog import Bucket
@@ -24,6 +26,7 @@ from ringwise.core.data.keys import BUCKET_NUMBER_BYTES, extra_room_of, key_of
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import Changed, KeyChange, NodeId, Watch, encode
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState, TopologyChange
+from ringwise.core.timers import SOON
 from ringwise.core.tracking.discard import Discarded
 from ringwise.core.tracking.watched_keys import OF_EXPIRY, OF_PREFIX, WatchedKeys
 
@@ -96,7 +99,8 @@ class TrackedKeys(NodeProtocol):
         self._unwatched: list[bytes] = []  # row keys of which no owner is up
         self._confirmations: list[tuple[dict[NodeId, int], Callable[[], None]]] = []
         self._probe_ms = 0.0
-        self._discarded = Discarded()
+        self._discarded = Discarded(self._timers)
+        self._timer = self._timers.add(self._go_on)
 
     @property
     def prefixes(self) -> set[bytes]:
@@ -107,6 +111,7 @@ class TrackedKeys(NodeProtocol):
     def add(self, tracker: Tracker, done: Callable[[], None]) -> None:
         """Also for one that has got more prefixes. Calls `done` when the members that are up know them."""
         self.trackers[tracker] = None
+        self._timer.wake()
         if tracker.prefixes:
             self._with_prefixes[tracker] = None
             self._tell_prefixes(done)
@@ -141,6 +146,8 @@ class TrackedKeys(NodeProtocol):
                     wanted[owner].append(rkey)
         for owner, rkeys in wanted.items():
             self._send(owner, rkeys)
+        if self._unwatched or self.items > self.items_max:
+            self._timer.wake()
 
     def _owners_up(self, slot: int) -> tuple[NodeId, ...]:
         return tuple(filter(self._peers.is_up, self._topology.serving[slot])) if self._topology.formed else ()
@@ -205,6 +212,7 @@ class TrackedKeys(NodeProtocol):
     def _gather(self, node: NodeId, change: KeyChange) -> None:
         """Each report is followed by an invalidation, because a client may have read from this owner since the last one."""
         gathered = self._gathered.setdefault(change.rkey, _Gathered(self._now.now_ms + GATHER_MS))
+        self._timer.at(gathered.until_ms)
         if gathered.checksums.setdefault(node, change.checksum) != change.checksum:  # it has changed twice
             gathered.checksums[node] = b""
         if gathered.checksums.keys() >= set(self._owners_up(slot_of_row(change.rkey))):
@@ -274,11 +282,9 @@ class TrackedKeys(NodeProtocol):
         for tracker in list(trackers):
             tracker.drop_all()
 
-    def tick(self) -> None:
-        self.watched.tick()
-        self._discarded.free_some()
+    def _go_on(self) -> float:
         if not self.trackers:
-            return
+            return inf
         now_ms, silent_ms = self._now.now_ms, self._now.now_ms - self._timeout_ms
         if self._owners and (
             self._up != self._members_up() or any(each.heard_ms < silent_ms for each in self._owners.values())
@@ -289,9 +295,13 @@ class TrackedKeys(NodeProtocol):
             for node in list(self._owners):
                 self._send(node, [])
         self._evict()
-        for rkey in [rkey for rkey, each in self._gathered.items() if each.until_ms <= now_ms]:
+        for rkey in list(takewhile(lambda each: self._gathered[each].until_ms <= now_ms, self._gathered)):
             self._end_gathering(rkey)
         self._send_invalidations()
+        if self.items > self.items_max:
+            return SOON
+        gathered_ms = next((each.until_ms for each in self._gathered.values()), inf)
+        return min(self._probe_ms, gathered_ms, *(each.heard_ms + self._timeout_ms for each in self._owners.values()))
 
     def _evict(self) -> None:
         unwatched, self._unwatched = self._unwatched, []

@@ -10,6 +10,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from functools import partial
+from math import inf
 
 from ringwise.core.cluster.ring import slot_of_row
 from ringwise.core.data.collections.page_faults import PageCold, PageUnreadable, without_waiting
@@ -26,6 +27,7 @@ from ringwise.core.tracking.discard import Discarded
 KEYS_MAX = 300_000  # of all watchers, in about 75 MB. Beyond it, the oldest ones are reported as changed
 SILENT_TIMEOUTS = 10  # then a watcher is forgotten
 GRID_MS = 10  # of the times at which keys expire
+AHEAD = 50  # so many of these times are searched for the next expiry
 OF_PREFIX, OF_EXPIRY = 0, -1  # in the place of the number of a watch: a key with a prefix has changed, or has expired
 
 Send = Callable[[Changed], None]
@@ -72,13 +74,15 @@ class WatchedKeys(NodeProtocol):
         self.watchers: dict[NodeId, _Watcher] = {}
         self._count = 0  # of their keys
         self._expired_until = 0  # on the grid
-        self._discarded = Discarded()
+        self._discarded = Discarded(self._timers)
+        self._timer = self._timers.add(self._report_expired)
 
     def receive(self, node: NodeId, message: Watch, send: Send) -> None:
         watcher = self.watchers.get(node)
         if message.number == 1 and (watcher is None or watcher.session != message.session):
             self._forget(node)
             watcher = self.watchers[node] = _Watcher(message.session, send, 0.0)
+            self._timer.wake()
             if len(self.watchers) == 1:
                 self._expired_until = self._now.wall_ms // GRID_MS
         if watcher is None or watcher.session != message.session or message.number > watcher.received + 1:
@@ -135,6 +139,7 @@ class WatchedKeys(NodeProtocol):
             due = max(self._expired_until, (next_ms + ahead_ms) // GRID_MS) + 1
             watcher.keys[rkey] = number, due
             watcher.expiring.setdefault(due, set()).add(rkey)
+            self._timer.after(due * GRID_MS - self._now.wall_ms)
 
     def _give_up(self, watcher: _Watcher, rkey: bytes) -> None:
         if watcher in self.watchers.values() and rkey in watcher.keys:
@@ -169,10 +174,9 @@ class WatchedKeys(NodeProtocol):
             ]:
                 watcher.report([KeyChange(rkey, OF_EXPIRY, b"%d" % at_ms) for rkey, at_ms in found])
 
-    def tick(self) -> None:
-        self._discarded.free_some()
+    def _report_expired(self) -> float:
         if not self.watchers:
-            return
+            return inf
         silent_ms = self._now.now_ms - SILENT_TIMEOUTS * self._timeout_ms
         for node in [node for node, watcher in self.watchers.items() if watcher.heard_ms < silent_ms]:
             self._forget(node)
@@ -182,8 +186,9 @@ class WatchedKeys(NodeProtocol):
             times = range(first, last + 1) if last - first < len(watcher.expiring) else sorted(watcher.expiring)
             if rkeys := [rkey for due in times if due <= last for rkey in watcher.expiring.get(due, ())]:
                 watcher.report([self._end(watcher, rkey) for rkey in sorted(rkeys)])
-        if any(watcher.prefixes for watcher in self.watchers.values()):
-            self._shared.expiry_search.go_on(self._now.certain_ms)
+        ahead = range(last + 1, last + AHEAD)
+        coming = [due for each in self.watchers.values() if each.expiring for due in ahead if due in each.expiring]
+        return self._now.now_ms + min(coming, default=ahead.stop) * GRID_MS - self._now.wall_ms
 
 
 def _next_expiry(record: bytes, since_ms: int) -> int:

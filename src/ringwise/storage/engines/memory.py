@@ -38,8 +38,8 @@ from ringwise.storage.walks.walk import Rows, Walks
 
 ENTRY_BYTES = 290  # what CPython spends on an entry, beside the bytes of its key and its record
 CANDIDATES = 10  # for one eviction; Redis's `maxmemory-samples` for "very close to true LRU"
-LOAD_ROWS = 256  # in a tick after a start: two milliseconds
-FREE_ENTRIES = 2000  # of an emptied bucket, in a tick: a millisecond
+LOAD_ROWS = 256  # at once after a start: two milliseconds
+FREE_ENTRIES = 2000  # of an emptied bucket, at once: a millisecond
 
 _rank_of, _last_use_of = attrgetter("rank"), attrgetter("last_use")
 
@@ -187,6 +187,10 @@ class MemoryEngine:
                 present = self._peek(slot, rkey) or b""  # the log may lack the state that a change was made from
                 bases[at], records[at] = b"", encoded(present) if has_mark(present) else b""
         return encode_chunk(columns.slots, columns.rkeys, bases, records)
+
+    @property
+    def is_busy(self) -> bool:
+        return bool(self._ended) or any(each.loaded_upto < POSITIONS_END for each in self.buckets.values())
 
     def background(self) -> None:
         """Frees a part of an emptied bucket, has dictionaries trained, and loads the next page of a snapshot."""

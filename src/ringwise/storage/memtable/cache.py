@@ -78,7 +78,7 @@ class RecordCache:
         self._evict(None)
 
     def resize(self, bytes_max: int) -> None:
-        """Call it in each tick: it shrinks by a little at a time, because evictions hold the event loop."""
+        """Call it often: it shrinks by a little at a time, because evictions hold the event loop."""
         self.bytes_max = max(bytes_max, min(self.bytes_max, self.bytes - SHRINK_BYTES_MAX))
 
     def insert_flushed(self, slot: int, records: Iterable[tuple[bytes, bytes]]) -> None:

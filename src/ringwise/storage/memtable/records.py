@@ -272,9 +272,10 @@ class Records:
             summaries.note_expiry = self._expiries.note
         self._expiries.watch(buckets)
 
-    def find_expired(self, until_ms: int, then: ExpiredCallback) -> None:
+    def find_expired(self, until_ms: int, then: ExpiredCallback) -> bool:
         assert self._expiries is not None
         self._expiries.find(until_ms, then)
+        return self._expiries.has_more
 
     def cached(self, start: int, end: int, limit: int, wanted: bytes, then: DigestsCallback) -> bool:
         """The same for the `memory` buckets alone."""

@@ -46,6 +46,10 @@ class PageScrub:
         self._unnamed: list[FreedPages] = []
         self._is_working = False
 
+    @property
+    def is_running(self) -> bool:
+        return bool(self._reads or self._due)
+
     def step(self) -> None:
         """Gives the next reads to a worker, if it is time."""
         if self._is_working or not (self._reads or self._due) or not self._account.may_work:

@@ -31,7 +31,7 @@ from ringwise.storage.summaries.summaries import SETTLE_RUN, Summaries
 
 T = TypeVar("T")
 
-PAGE_KEYS = 256  # in a tick: a millisecond or two
+PAGE_KEYS = 256  # at once: a millisecond or two
 SURELY_AHEAD_MS = 2_000  # a due time so far ahead is an expiry, and not that of a tombstone
 _NONE = field_times.Expiries()
 
@@ -70,8 +70,12 @@ class Expiries:
         else:
             self._deaths.add(rkey, ends_ms, 1000 * self._second)
 
+    @property
+    def has_more(self) -> bool:
+        return bool(self._is_reading or self._due or self._next_row is not None or self._summaries.unsettled)
+
     def find(self, until_ms: int, then: ExpiredCallback) -> None:
-        """Goes on for one tick."""
+        """Takes one step."""
         self._summaries.settle(2 * SETTLE_RUN)
         if self._is_reading:
             return

@@ -71,6 +71,10 @@ class Scrub:
     def needs_flush(self) -> bool:
         return self._unflushed >= WORTH_A_FLUSH and 1 not in self._summaries.unknown
 
+    @property
+    def is_running(self) -> bool:
+        return self._is_pass_due() or self._summaries.unknown.find(1, self._unreadable_upto) >= 0
+
     def set_time(self, wall_ms: int) -> None:
         self._is_wanted |= wall_ms < self._wall_ms - SET_BACK_MS
         self._wall_ms = wall_ms

@@ -1,7 +1,7 @@
 """Keeps the summaries of a store true to its records: the Merkle tree (R5), the counts, and the index of deaths (S9).
 
     put ─▶ journal: slot, row key, record before, record      four appends for a write, four extends for a frame of writes
-    fold ─▶ the tree; the counts of plain values              every few ticks, and before anything reads the summaries
+    fold ─▶ the tree; the counts of plain values              in the background, and before anything reads the summaries
          └▶ other rows are *unsettled* ─▶ settle ─▶ their counts and deaths
 
 To tell when a counter or a hash ends takes as long as to write it. So such a row waits, and is settled once, however often it
@@ -77,7 +77,7 @@ class Summaries:
         self.live: frozenset[bytes] = frozenset()
         self.unknown = bytearray(ALL_SLOTS)  # by slot: its summary has to be made anew from its records
         self.mended = 0  # summaries that were found wrong; more than 0 means that changes of records were missed
-        # The journal, to which the store appends. Records stay until the next tick and not longer, because the next writes are
+        # The journal, to which the store appends. Records stay until `keep_up` and not longer, because the next writes are
         # faster in memory that was just freed.
         self.written_slots: list[int] = []
         self.written_rkeys: list[bytes] = []
@@ -177,7 +177,7 @@ class Summaries:
         return len(self._unsettled)
 
     def keep_up(self) -> bool:
-        """Folds the changes since the last tick, and settles rows at the limited rate. False if next to no time has passed."""
+        """Folds the changes since the last call, and settles rows at the limited rate. False if next to no time has passed."""
         now_ms = self._clock_ms()
         passed_s = (now_ms - self._settled_ms) / 1000
         allowed = int(passed_s * SETTLED_PER_S)

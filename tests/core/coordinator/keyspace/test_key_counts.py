@@ -12,6 +12,7 @@ from ringwise.core.cluster.ring import slot_of
 from ringwise.core.consistency import ALL, ONE, QUORUM
 from ringwise.core.coordinator.keyspace.key_counts import BucketKeys
 from ringwise.core.data.merging.versions import Write
+from ringwise.core.timers import SOON
 from ringwise.server.commands import keyspace
 
 KEYS = 400
@@ -40,7 +41,7 @@ def counted(cluster, node, level=QUORUM, meanwhile=lambda: None):
         meanwhile()
         cluster.now_ms += 50
         cluster.begin(node)
-        node.key_counts.tick()
+        node.key_counts._timer.run()
         cluster.run()
     (counts,) = told
     return counts and counts.keys
@@ -99,7 +100,7 @@ def test_dbsize_reads_the_keys_if_too_few_owners_agree(monkeypatch, level):
     monkeypatch.setattr(keyspace, "READ_KEYS_MAX", 100)
     cluster = Racing(3)
     for node in cluster.nodes:
-        node.hints.tick = node.repair.tick = lambda: None
+        node.hints._timer.call = node.repair._timer.call = lambda: SOON
     for number, node in enumerate(cluster.nodes):
         without(cluster, node, range(300 * number, 300 * number + 300))
     assert [node.key_counts.stored for node in cluster.nodes] == [600] * 3

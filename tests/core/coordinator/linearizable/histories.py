@@ -181,7 +181,7 @@ class History:
         self.cluster.wall_ms += 20
         for node in self.cluster.nodes:
             self.cluster.begin(node)
-            node.tick()
+            node.run_timers()
         self._step_all()
 
     def _step_all(self) -> None:

@@ -27,9 +27,9 @@ def ignore_pending(self, promise, promised=GroupHold.promised):
     promised(self, promise._replace(pending=b""))
 
 
-def end_at_once(self, call_id, end_if_over=RollCalls._end_if_over):
-    self._sent[call_id].missing.clear()
-    end_if_over(self, call_id)
+def end_at_once(self, call, end_if_over=RollCalls._end_if_over):
+    call.missing.clear()
+    return end_if_over(self, call)
 
 
 def no_floor(self, link, message, receive=RollCalls.receive):

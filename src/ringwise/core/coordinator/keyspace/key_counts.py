@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import compress
+from math import inf
 from operator import not_
 from typing import NamedTuple
 
@@ -28,8 +29,8 @@ FRESH_MS = 250.0  # INFO uses a younger count again
 SILENT_MS = 500.0  # then a count goes without the owners that have not answered
 AGREE_MS = 1_500.0  # for owners that have to agree
 AGAIN_MS = 20.0  # before owners that differ are asked again, at least
-SETTLED_AT_ONCE = 512  # written keys, in a tick
-SETTLE_TICKS_MAX = 40  # then the counts are taken as they are
+SETTLED_AT_ONCE = 512  # written keys, in a step
+SETTLE_STEPS_MAX = 40  # then the counts are taken as they are
 SUMMED_AT_ONCE = 16_384  # slots that have records: a few milliseconds
 JOBS_MAX = 1_000
 
@@ -66,7 +67,8 @@ class KeyCounter(NodeProtocol):
         self._updated_ms = -FRESH_MS
         self._waiting: list[Callable[[], None]] = []  # for an update
         self._questions: dict[int, _Question] = {}  # by id
-        self._jobs: list[Iterator[None]] = []  # each counts this node's keys, a step in a tick
+        self._jobs: list[Iterator[None]] = []  # each counts this node's keys, a step in each run of the timer
+        self._timer = self._timers.add(self._go_on)
 
     @property
     def stored(self) -> int:
@@ -132,6 +134,7 @@ class KeyCounter(NodeProtocol):
         )
         number = self._peers.next_id()
         self._questions[number] = question
+        self._timer.after(AGAIN_MS)
         self._ask_owners(number, question)
 
     def _ask_owners(self, number: int, question: _Question) -> None:
@@ -163,7 +166,7 @@ class KeyCounter(NodeProtocol):
         elif member == self._peers.me and question.done == self._updated and census.is_covered:
             self._publish(question)  # for an INFO that cannot wait for the other owners
 
-    def tick(self) -> None:
+    def _go_on(self) -> float:
         jobs, self._jobs = self._jobs, []
         for job in jobs:
             self._step(job)
@@ -174,6 +177,7 @@ class KeyCounter(NodeProtocol):
                 question.done(self._questions.pop(number))
             elif question.is_exact and now_ms >= question.again_ms:
                 self._ask_owners(number, question)
+        return now_ms + AGAIN_MS if self._questions else inf
 
     def receive(self, link: Link, message: KeyCounts) -> None:
         if message.buckets is None:
@@ -210,12 +214,13 @@ class KeyCounter(NodeProtocol):
     def _step(self, job: Iterator[None]) -> None:
         for _ in job:
             self._jobs.append(job)
+            self._timer.wake()
             break
 
     def _counting(self, buckets: list[Bucket], epoch: int, done: Callable[[Report], None]) -> Iterator[None]:
         """The numbers of the sets hold for one epoch, so in another one it reports nothing."""
         store, topology = self._store, self._topology
-        for _ in range(SETTLE_TICKS_MAX):
+        for _ in range(SETTLE_STEPS_MAX):
             if store.settle(SETTLED_AT_ONCE) and store.fold(SETTLED_AT_ONCE):
                 break
             yield

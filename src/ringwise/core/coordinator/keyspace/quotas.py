@@ -9,6 +9,7 @@ gets fuller. In a partition, each side has a member that counts.
 from __future__ import annotations
 
 from functools import partial
+from math import inf
 
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.first_live_owner import is_first
@@ -35,6 +36,7 @@ class Quotas(NodeProtocol):
         self._due_ms: dict[Bucket, float] = {}
         self._next_ms = 0.0
         self.apply_topology(TopologyChange(frozenset(), False))
+        self._timer = self._timers.add(self._count_next)
 
     def apply_topology(self, change: TopologyChange) -> None:
         """A bucket that was flushed, or has another quota, has room until it is counted."""
@@ -45,17 +47,18 @@ class Quotas(NodeProtocol):
         for bucket in self.full - same:
             self._set(bucket, False)
 
-    def tick(self) -> None:
-        now_ms = self._now.now_ms
-        if not self._limits or now_ms < self._next_ms:
-            return
-        self._next_ms, bucket = now_ms + BETWEEN_COUNTS_MS, min(self._due_ms, key=self._due_ms.__getitem__)
-        is_counter = self._topology.formed and is_first(
-            tuple(self._topology.members), self._peers.me, self._peers.is_up
-        )
-        if is_counter and self._due_ms[bucket] <= now_ms:
-            self._due_ms[bucket] = now_ms + PAUSE_MS_MAX
-            self._counter.count(bucket, ONE, partial(self._counted, bucket, self._limits[bucket]))
+    def _count_next(self) -> float:
+        topology, now_ms = self._topology, self._now.now_ms
+        if not (
+            self._limits and topology.formed and is_first(tuple(topology.members), self._peers.me, self._peers.is_up)
+        ):
+            return inf
+        bucket = min(self._due_ms, key=self._due_ms.__getitem__)
+        if now_ms < (due_ms := max(self._next_ms, self._due_ms[bucket])):
+            return due_ms
+        self._next_ms, self._due_ms[bucket] = now_ms + BETWEEN_COUNTS_MS, now_ms + PAUSE_MS_MAX
+        self._counter.count(bucket, ONE, partial(self._counted, bucket, self._limits[bucket]))
+        return self._next_ms
 
     def _counted(self, bucket: Bucket, limit: tuple[bytes, int], counts: Counts | None) -> None:
         """Without a count of all slots, the bucket stays as it is."""
@@ -63,6 +66,7 @@ class Quotas(NodeProtocol):
             return
         room_bytes = (limit[1] << 20) - counts.size_bytes if counts is not None else 0
         self._due_ms[bucket] = self._now.now_ms + min(max(room_bytes / BYTES_PER_MS, PAUSE_MS_MIN), PAUSE_MS_MAX)
+        self._timer.at(self._due_ms[bucket])
         if counts is not None:
             self._set(bucket, room_bytes <= 0)
             for peer in self._peers.up(self._topology.members):

@@ -118,7 +118,7 @@ class ScanCoordinator(NodeProtocol):
         self._me = self._peers.me
         self._reads = reads
         self._requests: dict[int, _NameRequest] = {}  # unanswered, by id
-        self._resting: list[_PageInProgress] = []  # until the next tick, in the middle of keys with one position
+        self._deadlines = self._timers.watch(self._requests, self._config.hedge_ms, self._check)
         self._rotation = 0  # spreads the requests over the owners
         # As many names as fit into a frame. The store ends a page of long ones earlier.
         self.count_max = max(1, self._config.frame_bytes_max // (USUAL_KEY_BYTES + 8))
@@ -170,6 +170,7 @@ class ScanCoordinator(NodeProtocol):
     def _ask(self, request: _NameRequest) -> None:
         page = request.page
         self._requests[request.id] = request
+        self._deadlines.note_new()
         if any(self._me in owners for owners, _ in request.needs):
             request.asked.add(self._me)
             request.pending.add(self._me)
@@ -306,7 +307,7 @@ class ScanCoordinator(NodeProtocol):
                 page.done(ReadNotAnswered(needed=2, acknowledged=1))
                 return
         if page.unread and page.unread[0][0] == page.position:
-            self._resting.append(page)
+            self._timers.after(0, partial(self._read, page, SAME_POSITION_READS))
             return
         mean = reads.size // len(reads.records) + 1
         self._read(page, min(self.count_max, max(1, (PAGE_BYTES - page.size) // mean)))
@@ -358,22 +359,19 @@ class ScanCoordinator(NodeProtocol):
         if self._requests.pop(request.id, None) is not None:
             request.page.done(error)
 
-    def tick(self) -> None:
-        """Goes on with resting pages, asks one more owner if answers are slow, and fails pages that are past their deadline."""
-        now_ms = self._now.now_ms
-        resting, self._resting = self._resting, []
-        for page in resting:
-            self._read(page, SAME_POSITION_READS)
-        for request in list(self._requests.values()):
-            if now_ms >= request.page.deadline_ms:
-                need, answered = min(
-                    ((need, sum(owner in request.answered for owner in owners)) for owners, need in request.needs),
-                    key=lambda counts: counts[1] - counts[0],
-                )
-                self._fail(request, ReadNotAnswered(needed=need, acknowledged=answered))
-            elif now_ms - request.started_ms >= self._config.hedge_ms * (1 + request.hedges):
-                request.hedges += 1
-                self.ask_more(request, extra=1)
+    def _check(self, request: _NameRequest) -> float:
+        """Asks one more owner if answers are slow, and fails a page that is past its deadline."""
+        now_ms, hedge_ms = self._now.now_ms, self._config.hedge_ms
+        if now_ms >= request.page.deadline_ms:
+            need, answered = min(
+                ((need, sum(owner in request.answered for owner in owners)) for owners, need in request.needs),
+                key=lambda counts: counts[1] - counts[0],
+            )
+            self._fail(request, ReadNotAnswered(needed=need, acknowledged=answered))
+        elif now_ms - request.started_ms >= hedge_ms * (1 + request.hedges):
+            request.hedges += 1
+            self.ask_more(request, extra=1)
+        return min(request.page.deadline_ms, request.started_ms + hedge_ms * (1 + request.hedges))
 
 
 class _Reads(Collector):

@@ -54,7 +54,6 @@ class LinearizableKeys(NodeProtocol):
     def __init__(self, shared: SharedState) -> None:
         super().__init__(shared)
         self.writing: dict[bytes, _Written] = {}  # by row key: the last write of this node that has become a step (B1)
-        self._due: list[Work] = []  # in the next tick
 
     def write(self, key: bytes, write: Write, level: Level, sink: Sink, index: int, bucket: Bucket | None) -> None:
         """The sink hears of the new state with `stored`."""
@@ -107,13 +106,8 @@ class LinearizableKeys(NodeProtocol):
         replicas = self._topology.in_scope(self._topology.owner_set[slot], level.read_scope)
         has_time = self._now.now_ms < self._long_steps.since_ms(slot, began_ms) + self._timeout_ms
         if is_worth := has_time and replicas.is_majority([*filter(self._peers.is_up, replicas.writers)]):
-            self._due.append(read)
+            self._timers.after(0, read)
         return is_worth
-
-    def tick(self) -> None:
-        due, self._due = self._due, []
-        for read in due:
-            read()
 
     def is_first_in_each(self, bucket: Bucket, record: bytes) -> bool:
         """V10: whether the key is ordinary, and may have writes that only one data centre knows."""

@@ -10,6 +10,7 @@ begins again: to merge a state twice changes nothing.
 from __future__ import annotations
 
 from functools import partial
+from math import inf
 
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.ring import slot_of
@@ -22,6 +23,7 @@ from ringwise.core.operations.table import MERGE_LATE, Step
 from ringwise.core.replica.late_writes import written_row
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 from ringwise.core.sink import OUTLINE, Then
+from ringwise.core.timers import SOON
 
 UNDER_WAY_MAX = 64  # keys: a millisecond or two of the event loop
 
@@ -41,11 +43,14 @@ class LateHandover(NodeProtocol):
         self._bytes = 0  # of the states under way
         self._failed: list[bytes] = []
         self._retry_ms = 0.0
+        self._timers.add(self._begin_some, self._late.added)
 
-    def tick(self) -> None:
+    def _begin_some(self) -> float:
         late = self._late
-        if not late.keys or self._store.failed or self._shared.keeps_records:
-            return
+        if not late.keys or self._shared.keeps_records:
+            return inf
+        if self._store.failed:
+            return self._now.now_ms + self._config.hint_pause_ms
         if self._now.now_ms >= self._retry_ms:
             self._retry_ms = self._now.now_ms + self._config.hint_pause_ms
             late.queue += self._failed
@@ -54,6 +59,7 @@ class LateHandover(NodeProtocol):
         for _ in range(min(len(late.queue), UNDER_WAY_MAX - under_way)):
             if self._bytes < self._config.hint_bytes_in_flight_max:
                 self._begin(late.queue.popleft())
+        return SOON if late.queue else self._retry_ms
 
     def _begin(self, key: bytes, is_loaded: bool = False) -> None:
         slot, row, rkey = slot_of(key), HINTS.row_key(key), written_row(key)

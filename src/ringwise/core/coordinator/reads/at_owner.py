@@ -74,11 +74,11 @@ class _Asked(Sink):
             self.sink.fallback_counted(self.index)
 
     def updated(self, index: int, before: bytes, after: bytes) -> None:
-        if self.reads.open.pop(self, False):
+        if self.reads.open.pop(self, None):
             self.sink.found(self.index, after)
 
     def replied(self, index: int, reply: bytes) -> None:
-        if self.reads.open.pop(self, False):
+        if self.reads.open.pop(self, None):
             self.sink.replied(self.index, reply)
 
     def failed(self, index: int, error: Failure) -> None:
@@ -93,9 +93,9 @@ class ReadsAtOwner(NodeProtocol):
     def __init__(self, shared: SharedState, forwarding: Forwarding) -> None:
         super().__init__(shared)
         self._forwarding = forwarding
-        self.open: dict[_Asked, bool] = {}
+        self.open: dict[_Asked, _Asked] = {}
         self.known: set[bytes] = set()  # row keys of large collections that this node lacks
-        self._known_ms = 0.0
+        self._deadlines = self._timers.watch(self.open, HEDGES * self._config.hedge_ms, self._check)
 
     def take_over(self, batch: ReadBatch, position: int) -> bool:
         """Takes the readers that need not wait for the collection out of a batch. Returns whether none is left."""
@@ -126,7 +126,10 @@ class ReadsAtOwner(NodeProtocol):
         arguments = [int(level.repair), *command]  # the name of a level with numbers does not tell that
         operation = ForwardedUpdate(key, level.name.encode(), QUERY, arguments, bucket=bucket.number)
         asked = _Asked(self, operation, bucket.slot_of(key), sink, index, self._now.now_ms)
-        self.open[asked] = True
+        self.open[asked] = asked
+        self._deadlines.note_new()
+        if not self.known:
+            self._timers.after(KNOWN_MS, self.known.clear)
         self.known.add(bucket.row_key(key))
         self.ask_or_fail(asked, None)
 
@@ -148,14 +151,12 @@ class ReadsAtOwner(NodeProtocol):
             self._forwarding.add(asked.operation, asked.slot, asked, 0, tried)
         return bool(owners)
 
-    def tick(self) -> None:
+    def _check(self, asked: _Asked) -> float:
         """Asks the next owner if the last one is silent. One that only has much to do is heard, or tells of its slot (B6)."""
-        now_ms = self._now.now_ms
-        if now_ms >= self._known_ms + KNOWN_MS:
-            self.known.clear()
-            self._known_ms = now_ms
-        for asked in list(self.open):
-            heard_ms = max(asked.asked_ms, self._peers.heard_ms.get(asked.tried[-1], 0.0))
-            is_long = self._long_steps.since_ms(asked.slot, asked.asked_ms) > asked.asked_ms
-            if not is_long and now_ms >= heard_ms + HEDGES * self._hedge_ms(asked.tried):
-                self._ask_next(asked)
+        now_ms, patience_ms = self._now.now_ms, HEDGES * self._hedge_ms(asked.tried)
+        heard_ms = max(asked.asked_ms, self._peers.heard_ms.get(asked.tried[-1], 0.0))
+        if now_ms < heard_ms + patience_ms:
+            return heard_ms + patience_ms
+        if self._long_steps.since_ms(asked.slot, asked.asked_ms) <= asked.asked_ms:
+            self._ask_next(asked)
+        return now_ms + patience_ms

@@ -85,6 +85,7 @@ class Explanations(NodeProtocol):
         self._hints = hints
         self._fallbacks = fallbacks
         self._open: dict[int, _Question] = {}
+        self._deadlines = self._timers.watch(self._open, self._config.request_timeout_ms, self._check)
 
     def explain(self, key: bytes, done: Done, bucket: Bucket | None = None) -> None:
         """Calls `done` once, with the copies or with the reason why there can be none."""
@@ -99,6 +100,7 @@ class Explanations(NodeProtocol):
         copies = dict.fromkeys((*owners, *filter(self._peers.is_up, others)))
         question = _Question(self, self._peers.next_id(), self._now.now_ms, key, slot, owners, copies, done)
         self._open[question.id] = question
+        self._deadlines.note_new()
         frame = encode(messages.Read(question.id, topology.epoch, False, [slot], [rkey], [b""]))
         for node in question.copies:
             if node == me:
@@ -130,11 +132,10 @@ class Explanations(NodeProtocol):
             if None not in question.copies.values():
                 self._end(question)
 
-    def tick(self) -> None:
-        """Ends the explanations that are past their deadline."""
-        late_ms = self._now.now_ms - self._timeout_ms
-        for question in [question for question in self._open.values() if question.started_ms <= late_ms]:
+    def _check(self, question: _Question) -> float:
+        if (due_ms := question.started_ms + self._timeout_ms) <= self._now.now_ms:
             self._end(question)
+        return due_ms
 
     def _end(self, question: _Question) -> None:
         del self._open[question.id]

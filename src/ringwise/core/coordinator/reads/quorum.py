@@ -17,6 +17,7 @@ from functools import partial
 from operator import itemgetter
 from typing import Any
 
+from ringwise.core import turn_end
 from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.coordinator.linearizable.keys import LinearizableKeys
 from ringwise.core.coordinator.reads.at_owner import ReadsAtOwner
@@ -67,6 +68,7 @@ class ReadQuorum(NodeProtocol):
         # This node's own records count for these when the log is synced (R3). The end of the turn takes them.
         self.unsynced: list[ReadBatch] = []
         self._rotation = 0  # spreads the requests over the owners
+        self._deadlines = self._timers.watch(self.sent, self._config.hedge_ms, self._check)
 
     # -- asking
 
@@ -84,9 +86,11 @@ class ReadQuorum(NodeProtocol):
             batch.level.synced or (batch.repair and self._store.sync_mode == "batch")
         )
         self.sent[batch.id] = batch
+        self._deadlines.note_new()
         if batch.owned and batch.synced:
             batch.state = AWAITS_LOG
             self.unsynced.append(batch)
+            self._turn.asked |= turn_end.ACKNOWLEDGEMENTS
         elif batch.owned:
             self._count(batch, tally.positions)
         elif batch.is_fallback:
@@ -391,24 +395,27 @@ class ReadQuorum(NodeProtocol):
             error = ReadNotAnswered(needed=tally.need, acknowledged=tally.acknowledged(position))
             batch.sinks[position].failed(batch.indexes[position], error)
 
-    def tick(self) -> None:
+    def _check(self, batch: ReadBatch) -> float:
         """Asks one more owner if answers are slow, and fails the reads that are past their deadline."""
-        for batch in list(self.sent.values()):
-            age_ms = self._now.now_ms - batch.started_ms
-            if age_ms < self._config.hedge_ms:
-                break
-            long = self._long_fetches(batch)
-            if age_ms >= self._timeout_ms and batch.level is None and self._catch_up.is_copying(batch.rkeys[0]):
-                self._loader.refuse_waiting(batch.rkeys[0])  # S4: a lost collection takes as long as it is large
-            elif age_ms >= self._timeout_ms:
-                if not long:
-                    self.sent.pop(batch.id, None)
-                for position in batch.tally.unreached():
-                    if position not in long:
-                        self.fail(batch, position)
-            elif age_ms >= self._hedge_ms(dict(batch.asked)) + self._config.hedge_ms * batch.hedges:
+        age_ms, hedge_ms = self._now.now_ms - batch.started_ms, self._config.hedge_ms
+        if age_ms < hedge_ms:
+            return batch.started_ms + hedge_ms
+        long = self._long_fetches(batch)
+        if age_ms < self._timeout_ms:
+            slow_ms = self._hedge_ms(dict(batch.asked))
+            if age_ms >= slow_ms + hedge_ms * batch.hedges:
                 batch.hedges += 1
                 self.ask_more(batch, extra=1)
+            return batch.started_ms + min(self._timeout_ms, slow_ms + hedge_ms * batch.hedges)
+        if batch.level is None and self._catch_up.is_copying(batch.rkeys[0]):
+            self._loader.refuse_waiting(batch.rkeys[0])  # S4: a lost collection takes as long as it is large
+        else:
+            if not long:
+                self.sent.pop(batch.id, None)
+            for position in batch.tally.unreached():
+                if position not in long:
+                    self.fail(batch, position)
+        return self._now.now_ms + hedge_ms
 
 
 def _frame(request: ReadRequest) -> bytes:

@@ -12,6 +12,7 @@ from typing import Protocol
 
 from msgspec import structs
 
+from ringwise.core import turn_end
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.document import PreferenceList
 from ringwise.core.cluster.forming import Forming
@@ -67,6 +68,7 @@ class ReadCoordinator(NodeProtocol):
         self.groups = BatchGroups(self._topology, self._peers)
         self.open: dict[Hashable, ReadBatch] = {}  # by bucket, group of owners and level
         self.open_keys: set[bytes] = set()  # their row keys
+        self._turn.on(turn_end.LOST_RECORDS, self.fetch_lost)
 
     def get(
         self,
@@ -169,6 +171,7 @@ class ReadCoordinator(NodeProtocol):
             up += len(available)
         if up < batch.need:
             raise ReadNotAnswered(needed=batch.need, acknowledged=up)
+        self._turn.asked |= turn_end.BATCHES
         return self.open.setdefault(code, batch)
 
     def _with_coordinator(self, batch: ReadBatch, slot: int, level: Level, bucket: Bucket) -> ReadBatch:
@@ -183,6 +186,7 @@ class ReadCoordinator(NodeProtocol):
         )
         asked = tuple(best[:need])
         new = ReadBatch(structs.replace(replicas, serving=asked), need, batch.owned, level, bucket)
+        self._turn.asked |= turn_end.BATCHES
         return self.open.setdefault((bucket.code | level.code, owner_set, owner), new)
 
     def seal(self) -> None:

@@ -17,6 +17,7 @@ from dataclasses import dataclass
 from functools import partial, reduce
 from typing import NamedTuple, TypeAlias
 
+from ringwise.core import turn_end
 from ringwise.core.coordinator.linearizable.keys import LinearizableKeys
 from ringwise.core.coordinator.reads.batch import Names, ReadBatch
 from ringwise.core.data.collections import deltas
@@ -192,6 +193,7 @@ class ReadRepair(NodeProtocol):
         elif batch.repair:
             answer = _AnswerWhenStored(sink, index, partial(self._show_stored, batch, position, record, others.copy()))
             scope = batch.replicas.scope
+            self._turn.asked |= turn_end.READ_REPAIRS
             self.merged.append(
                 MergedRecord(slot, rkey, record, batch.need, answer, index, names, scope, synced=is_synced)
             )
@@ -200,6 +202,7 @@ class ReadRepair(NodeProtocol):
                 sink.owners_differ(index)
             self._show(batch, position, record)
             if self._is_due(batch, position, record) and self._topology.formed and not self._store.failed:
+                self._turn.asked |= turn_end.READ_REPAIRS
                 self.merged.append(MergedRecord(slot, rkey, record, 1, NULL_SINK, 0, names, batch.replicas.scope))
 
     def _show_stored(self, batch: ReadBatch, position: int, record: bytes, others: list[bytes]) -> None:

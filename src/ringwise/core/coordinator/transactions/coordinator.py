@@ -74,7 +74,9 @@ class Transactions(NodeProtocol):
     def __init__(self, shared: SharedState, routes: Routes, participant: Participant) -> None:
         super().__init__(shared)
         self.routes, self.participant = routes, participant
-        self.attempts: dict[Attempt, None] = {}  # the oldest come first
+        self.attempts: dict[Attempt, Attempt] = {}  # the oldest come first
+        alive_ms = ALIVE_SHARE * self._config.request_timeout_ms
+        self.deadlines = self._timers.watch(self.attempts, alive_ms, Attempt.keep_alive, self._long_steps.announced)
 
     def attempt(self, bucket: Bucket, level: Level, earlier: Attempt | None) -> Attempt:
         """`earlier`: the last one of the same step."""
@@ -85,11 +87,6 @@ class Transactions(NodeProtocol):
         """V8: if the decision to abort were collected, a late attempt could still commit."""
         oldest = next(iter(self.attempts), None)
         return oldest is None or self._now.now_ms - oldest.since_ms < self._config.kept_dead_ms * OLD_SHARE
-
-    def tick(self) -> None:
-        for attempt in [*self.attempts]:
-            attempt.tick()
-        self.participant.tick()
 
 
 @dataclass(eq=False, slots=True)
@@ -136,7 +133,8 @@ class Attempt(NodeProtocol):
         self._due: deque[Callable[[], None]] = deque()
         self._under_way, self._is_sending = 0, False
         self._unanswered: dict[_Asked, None] = {}
-        transactions.attempts[self] = None
+        transactions.attempts[self] = self
+        transactions.deadlines.note_new()
 
     def _new_decision(self) -> bytes:
         """This node owns it if it can, which saves a round trip."""
@@ -254,10 +252,10 @@ class Attempt(NodeProtocol):
         self._due.clear()
         del self._transactions.attempts[self]
 
-    def tick(self) -> None:
+    def keep_alive(self) -> float:
         now_ms, config = self._now.now_ms, self._config
         # B6: a part may be long, or wait for a long step.
-        for asked in self._unanswered if self._long_steps.busy_ms else ():
+        for asked in self._unanswered:
             is_busy = self._long_steps.since_ms(asked.slot, asked.started_ms) > asked.started_ms
             if is_busy and self._peers.is_up(asked.holder):
                 self._peers.renew(asked.holder, asked)
@@ -269,6 +267,7 @@ class Attempt(NodeProtocol):
         elif now_ms - self._alive_ms >= ALIVE_SHARE * config.request_timeout_ms and not self._is_silent:
             self._alive_ms = now_ms
             self._tell_all(ALIVE)
+        return (now_ms if self._is_silent else self._alive_ms) + ALIVE_SHARE * config.request_timeout_ms
 
     # -- requests
 

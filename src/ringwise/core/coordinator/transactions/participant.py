@@ -45,6 +45,7 @@ from ringwise.core.replica.phantoms import NOTED_MAX
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 from ringwise.core.replica.step_acceptor import StepAcceptor
 from ringwise.core.slices import Work
+from ringwise.core.timers import SOON
 
 Reply = Callable[[bytes | Failure], None]
 LONG_SHARE, JITTER_SHARE = 0.25, 0.5  # of a request timeout
@@ -88,6 +89,9 @@ class Participant(NodeProtocol):
         self.steps: dict[bytes, _Step] = {}  # by the key of their decision; the oldest come first
         self._by_group: dict[bytes, list[Part]] = {}
         self._ending: deque[Work] = deque()
+        self._long_ms = LONG_SHARE * self._config.request_timeout_ms
+        self._ending_timer, self._watch_timer = self._timers.add(self._end_some), self._timers.add(self._drop_watches)
+        self._deadlines = self._timers.watch(self.steps, self._long_ms, self._check)
 
     @property
     def is_quiescent(self) -> bool:
@@ -144,6 +148,7 @@ class Participant(NodeProtocol):
         now_ms = self._now.now_ms
         if not asked.number and (in_use := self._acceptor.keys_in_use()) is not None:
             self._phantoms.begin(decision, asked.pattern, bucket.prefix, in_use, now_ms)
+            self._watch_timer.after(self._timeout_ms)
         watch = self._phantoms.watches.get((decision, asked.pattern))
         if watch is None or asked.epoch != self._topology.epoch or len(watch.keys) > NOTED_MAX:
             return Busy(NOT_WATCHED)
@@ -165,6 +170,7 @@ class Participant(NodeProtocol):
         if self._topology.spans_datacenters:
             part.asked_ms -= self._config.request_timeout_ms * JITTER_SHARE * crc32(request.decision) / 2**32
         self.steps.setdefault(request.decision, _Step(now_ms, now_ms)).parts[name] = part
+        self._deadlines.note_new()
         self._by_group.setdefault(name, []).append(part)
         step = PartStep(COMMANDS, (), request.key, True, part=part)
         self._routes.run_here(request.key, step, level_named(request.level), part, 0, bucket)
@@ -185,10 +191,12 @@ class Participant(NodeProtocol):
         self._end_parts([*step.parts.values()], decision)
 
     def _end_parts(self, parts: list[Part], decision: bool | Failure) -> None:
-        """B6: most of very many end in later ticks. None of them gets an intent meanwhile."""
+        """B6: most of very many end in later turns. None of them gets an intent meanwhile."""
         for part in parts:
             part.is_given_up |= part.stage not in (PREPARED, STORING)
         self._ending += [partial(part.end, decision) for part in parts[ENDED_AT_ONCE:]]
+        if self._ending:
+            self._ending_timer.wake()
         for part in parts[:ENDED_AT_ONCE]:
             part.end(decision)
 
@@ -200,24 +208,36 @@ class Participant(NodeProtocol):
             if part.holder is not None and not part.is_waiting and part not in step.busy:
                 step.busy[part] = self._long_steps.keep_busy(part.slot)
 
-    def tick(self) -> None:
-        """Ends the parts of a coordinator that is silent. If one has an intent, the step is aborted unless it has committed."""
+    def _end_some(self) -> float:
         for _ in range(min(len(self._ending), ENDED_AT_ONCE)):
             self._ending.popleft()()
-        silent_ms = self._now.now_ms - self._timeout_ms
-        self._phantoms.tick(silent_ms)
-        long_ms = self._now.now_ms - LONG_SHARE * self._config.request_timeout_ms
-        for step in [each for each in self.steps.values() if each.since_ms < long_ms]:
-            self._keep_busy(step)
-            for part in [each for each in step.parts.values() if each.is_waiting and each.asked_ms < silent_ms]:
-                part.answer(MustYield())  # the holder that it waits for may be on another node, and wait for its step
-        for step in [each for each in self.steps.values() if each.heard_ms < silent_ms and not each.is_ending]:
-            prepared = [each for each in step.parts.values() if each.stage is PREPARED]
-            self._end_parts(
-                [each for each in step.parts.values() if not (each.is_given_up or each.stage is PREPARED)], False
+        return SOON if self._ending else inf
+
+    def _drop_watches(self) -> float:
+        self._phantoms.drop_silent(self._now.now_ms - self._timeout_ms)
+        return min((each.heard_ms for each in self._phantoms.watches.values()), default=inf) + self._timeout_ms
+
+    def _check(self, step: _Step) -> float:
+        now_ms, timeout_ms = self._now.now_ms, self._timeout_ms
+        if now_ms <= step.since_ms + self._long_ms:
+            return step.since_ms + self._long_ms
+        self._keep_busy(step)
+        waiting = [each for each in step.parts.values() if each.is_waiting]
+        for part in [each for each in waiting if each.asked_ms + timeout_ms < now_ms]:
+            part.answer(MustYield())  # the holder that it waits for may be on another node, and wait for its step
+        if step.heard_ms + timeout_ms < now_ms and not step.is_ending:
+            self._abandon(step)
+        deadlines_ms = [each.asked_ms + timeout_ms for each in waiting]
+        return self._timers.first(now_ms + self._long_ms, step.heard_ms + timeout_ms, *deadlines_ms)
+
+    def _abandon(self, step: _Step) -> None:
+        """Ends the parts of a coordinator that is silent. If one has an intent, the step is aborted unless it has committed."""
+        prepared = [each for each in step.parts.values() if each.stage is PREPARED]
+        self._end_parts(
+            [each for each in step.parts.values() if not (each.is_given_up or each.stage is PREPARED)], False
+        )
+        if prepared:
+            step.is_ending, first, is_synced = True, prepared[0], any(each.is_synced for each in prepared)
+            resolve(
+                self._routes.run, first.bucket, first.intent._replace(is_synced=is_synced), partial(self._end, step)
             )
-            if prepared:
-                step.is_ending, first, is_synced = True, prepared[0], any(each.is_synced for each in prepared)
-                resolve(
-                    self._routes.run, first.bucket, first.intent._replace(is_synced=is_synced), partial(self._end, step)
-                )

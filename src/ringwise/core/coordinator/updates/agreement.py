@@ -171,14 +171,14 @@ class _Round(Voting):
         self.frame = encode(self.question)
         self.ask(self._agreement.hold.owners)
 
-    def tick(self, is_slow: bool, is_late: bool) -> None:
+    def check(self, is_slow: bool, is_late: bool) -> None:
         """A slow look gives way to a reservation, which learns to avoid the slow owner."""
         agreement = self._agreement
         if self.is_open and (agreement.has_moved(self.question.epoch) or (is_slow and agreement.hold.only_looks)):
             self.close()
             agreement.moved(self)
         elif self.frame or is_late:  # else it waits for this node's own log
-            super().tick(is_slow, is_late)
+            super().check(is_slow, is_late)
 
     def end(self, is_won: bool) -> None:
         self._agreement.ended(self, is_won)

@@ -14,6 +14,7 @@ from typing import NamedTuple
 
 from xxhash import xxh3_64_intdigest
 
+from ringwise.core import turn_end
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.data.merging import versions
@@ -64,6 +65,8 @@ class AwaitedKeys(NodeProtocol):
         ] = {}  # from when a stream does not end at the id for which all its readers wait
         self._digests: dict[NodeId, int] = {}  # of the lines of each node
         self._agreed_ms: dict[NodeId, float] = {self._peers.me: inf}
+        self._review_ms = 0.0
+        self._timer = self._timers.add(self._review)
 
     def receive(self, link: Link, message: Awaiting) -> None:
         self.note(link.peer, message.lines)
@@ -84,7 +87,12 @@ class AwaitedKeys(NodeProtocol):
                 self.heard.setdefault(line.rkey, {})[node, line.role] = _Heard(line, self._now.now_ms)
                 self._digests[node] = self._digests.get(node, 0) ^ digest_of(line)
             if line.rkey in self.heard:
-                self.changed[line.rkey] = None
+                self._look_at(line.rkey)
+        self._timer.at(self._review_ms)
+
+    def _look_at(self, rkey: bytes) -> None:
+        self.changed[rkey] = None
+        self._turn.asked |= turn_end.WAITERS
 
     def _forget(self, node: NodeId, line: Line) -> None:
         heard = self.heard.get(line.rkey, {})
@@ -127,7 +135,7 @@ class AwaitedKeys(NodeProtocol):
         record, self._moves_ms[rkey] = self._store.find(slot, rkey), 0
         if record is None:  # if it cannot be loaded, the other owners wake, and this one tries again in a second
             self._unsettled[rkey] = None
-            self._loader.load(slot, rkey, partial(self.changed.setdefault, rkey), lambda _error: None)
+            self._loader.load(slot, rkey, partial(self._look_at, rkey), lambda _error: None)
             return []
         state, lines = _state_in(record), self._lines_for(rkey)
         of_streams = [each for each in lines if each[1].role not in KINDS]
@@ -172,9 +180,13 @@ class AwaitedKeys(NodeProtocol):
         stirred = [(node, line._replace(ticket=STIRRED)) for node, line in lines if line.role not in roles]
         return [min(served)[1:], *stirred] if served else stirred
 
-    def review(self) -> None:
+    def _review(self) -> float:
         """Once in a period: forgets the lines that no longer count, and wakes again."""
-        self.changed |= self._unsettled
+        if self._now.now_ms < self._review_ms:
+            return self._review_ms if self.heard else inf
+        self._review_ms = self._now.now_ms + TELL_MS
+        for rkey in self._unsettled:
+            self._look_at(rkey)
         self._unsettled.clear()
         old_ms = self._now.now_ms - FORGET_MS
         doubtful = {node for node in self._digests if self._agreed_ms.get(node, -inf) <= old_ms}
@@ -182,6 +194,7 @@ class AwaitedKeys(NodeProtocol):
             for (node, _), (line, at_ms) in list(heard.items()):
                 if node in doubtful and at_ms <= old_ms:
                     self._forget(node, line)
+        return self._review_ms if self.heard else inf
 
 
 def _state_in(record: bytes) -> bytes:

@@ -29,7 +29,7 @@ class GroupFetch:
             else:
                 self._held.ask_owners(held, again=held.is_read or self._asks_all_first(held))
         if end < len(unsure):
-            self._shared.long_steps.in_next_tick(self._hold.slot, partial(self.read, unsure, end))
+            self._shared.long_steps.in_later_turn(self._hold.slot, partial(self.read, unsure, end))
             return
         if self._run.wants_list:
             self._list([], 0, 0)

@@ -120,14 +120,14 @@ class GroupHold:
         return self._go_on
 
     def _decide(self, choose: Callable[[], Work]) -> None:
-        """Calls what `choose` returns. That may pause, and run more than once; then the action gets a tick of its own."""
+        """Calls what `choose` returns. That may pause, and run more than once; then the action gets a turn of its own."""
         try:
             action = choose()
         except Later:
             self._run.pin()
             self._has_paused = True
             chosen: list[Work] = []
-            then = partial(self._shared.long_steps.in_next_tick, self._hold.slot, lambda: chosen.pop()())
+            then = partial(self._shared.long_steps.in_later_turn, self._hold.slot, lambda: chosen.pop()())
             self._in_slices(lambda: chosen.append(choose()), then)
         except PageUnreadable as fault:
             self._recover(fault)

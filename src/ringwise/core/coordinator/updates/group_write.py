@@ -141,6 +141,6 @@ class GroupWrite:
             if held.rkey in self._run.passed:
                 keys.racing_sets.raise_passed_set(held, after)
         if end < len(self._afters):
-            self._shared.long_steps.in_next_tick(hold.slot, partial(self.store, b"", end))
+            self._shared.long_steps.in_later_turn(hold.slot, partial(self.store, b"", end))
         else:
             self._group.ended()

@@ -133,7 +133,7 @@ class HeldKeys(NodeProtocol):
         draft.wall_ms = certain_ms(self._now, state)
         draft.record = after = without_expired(state, draft.wall_ms, self._dots)
         if after is not state and self._shared.has_key_events and has_expired(state, draft.wall_ms):
-            self._shared.vanished.append((rkey, state))
+            self._shared.note_vanished(rkey, state)
 
     def _stamp(self, hold: Hold, record: bytes) -> int:
         """R11: below the plain SETs that are under way, and above the write of a late holder that has read the same. HOT"""

@@ -135,8 +135,8 @@ class Hold(Claim, HeldKey):
 
     __slots__ = (
         "_updates", "agree", "all_answered", "bucket", "differs", "failure", "floor", "is_doubted", "is_remnant", "is_wide",
-        "keeps", "key", "may_decide", "needs", "record", "running", "stamp", "state", "stored_ms", "undecided", "vouched",
-        "waiting", "writes", "written",
+        "keeps", "key", "may_decide", "needs", "progress", "record", "running", "stamp", "state", "stored_ms", "undecided",
+        "vouched", "waiting", "writes", "written",
     )  # fmt: skip
 
     def __init__(
@@ -157,6 +157,7 @@ class Hold(Claim, HeldKey):
         self.bucket, self.peer, self.request, self.undecided = bucket, me, None, None
         self.state, self.waiting, self.needs = RESERVING, [first], NOTHING
         self.running: list[Waiting] = []
+        self.progress: tuple[bytes, float] | None = None  # while a step waits long: the checksum, and since when
 
     def held(self) -> None:
         """Takes the steps that have the level of the reservation, as many as may share it. HOT"""

@@ -248,9 +248,9 @@ class _Accept(Voting):
         self.ask(self._granters)
         self.note(self._peers.me, True)
 
-    def tick(self, is_slow: bool, is_late: bool) -> None:
+    def check(self, is_slow: bool, is_late: bool) -> None:
         """T4: an owner that has a newer topology does not answer."""
-        super().tick(
+        super().check(
             is_slow, is_late or (self.is_open and any(self._keys.is_stale(each.hold) for each in self._proposals))
         )
 

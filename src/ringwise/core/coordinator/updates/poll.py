@@ -22,13 +22,15 @@ class Polls(NodeProtocol):
     def __init__(self, shared: SharedState) -> None:
         super().__init__(shared)
         self.peers, self.topology = self._peers, self._topology
-        self.open: dict[Poll, None] = {}
+        self.open: dict[Poll, Poll] = {}
+        self.deadlines = self._timers.watch(self.open, self._config.hedge_ms, self._check)
 
-    def tick(self) -> None:
-        for poll in list(self.open):
-            waited_ms = self._now.now_ms - poll.started_ms
-            more_ms = self._timeout_ms * len(poll.frame) / BYTES_A_TIMEOUT
-            poll.tick(waited_ms >= self._hedge_ms(poll.awaited) + more_ms / 4, waited_ms >= self._timeout_ms + more_ms)
+    def _check(self, poll: Poll) -> float:
+        now_ms, more_ms = self._now.now_ms, self._timeout_ms * len(poll.frame) / BYTES_A_TIMEOUT
+        slow_ms = poll.started_ms + self._hedge_ms(poll.awaited) + more_ms / 4
+        late_ms = poll.started_ms + self._timeout_ms + more_ms
+        poll.check(now_ms >= slow_ms, now_ms >= late_ms)
+        return self._timers.first(slow_ms, late_ms, now_ms + self._config.hedge_ms)
 
 
 class Poll(Request):
@@ -43,7 +45,8 @@ class Poll(Request):
         self.answers: dict[NodeId, bool | None] = {}  # None: there will be none
         self.agreed: list[NodeId] = []
         self.awaited = {self._peers.me}
-        polls.open[self] = None
+        polls.open[self] = self
+        polls.deadlines.note_new()
 
     def end(self, is_won: bool) -> None:
         raise NotImplementedError
@@ -90,7 +93,7 @@ class Poll(Request):
             self.close()
             self.end(outcome is WON)
 
-    def tick(self, is_slow: bool, is_late: bool) -> None:
+    def check(self, is_slow: bool, is_late: bool) -> None:
         if self.is_open and is_slow and not is_late:
             self._ask_all()
         self._count(is_late)

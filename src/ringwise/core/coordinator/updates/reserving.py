@@ -12,9 +12,11 @@ tests/core/replica/test_reservation_model.py checks these rules.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from math import inf
 
 from msgspec import Struct
 
+from ringwise.core import turn_end
 from ringwise.core.consistency import EACH, MAJORITY, Level
 from ringwise.core.peers import messages
 from ringwise.core.peers.link import Link, Request
@@ -125,9 +127,12 @@ class Reserving(NodeProtocol):
         self._choices: dict[int, tuple[Sequence[NodeId], bool, bool, bool]] = {}  # by owners and level
         self._chosen_by: object = None  # what was known of the owners
         self._checked_ms, self._checked_epoch = -1.0, 0
-        self._ticked_ms = 0.0
+        self._unanswered: dict[int, _Request] = {}  # by id
+        self._deadlines = self._timers.watch(self._unanswered, self._config.hedge_ms, self._check_owner)
+        self._timer = self._timers.add(self._renew_old)
         self.before_release: dict[bytes, Callable[[], None]] = {}  # by row key
         self.unreserved = 0  # reservations without a majority of the owners
+        self._turn.on(turn_end.RESERVATIONS, self.seal)
 
     def reserve(self, claim: Claim, level: Level, only_chooses: bool = False, prepare: Prepare | None = None) -> None:
         """Calls `claim.held` or `claim.begin`, now or in a later turn. `only_chooses`: the owners, without asking them. HOT"""
@@ -150,6 +155,8 @@ class Reserving(NodeProtocol):
         claim.epoch, claim.began_ms, claim.asked = topology.epoch, now_ms, 0
         if not only_chooses:
             self._claims[claim.rkey] = claim
+            if not self._timer.is_set:
+                self._timer.after(self._config.request_timeout_ms / 2)
             self.go_on(claim)
 
     def _choose(self, number: int, level: Level) -> tuple[Sequence[NodeId], bool, bool, bool]:
@@ -202,6 +209,7 @@ class Reserving(NodeProtocol):
         if owner in self.open:
             self._send(self.open[owner])
         request = self.open[owner] = _Request(owner)
+        self._turn.asked |= turn_end.RESERVATIONS
         return request
 
     def release(self, claim: Claim, written: bytes = b"") -> None:
@@ -250,7 +258,7 @@ class Reserving(NodeProtocol):
             self._send(request)
 
     def _send(self, request: _Request) -> None:
-        """A frame that cannot be sent is like one that is lost: `tick` gives the owner up."""
+        """A frame that cannot be sent is like one that is lost: the owner is given up as silent."""
         peers, link = self._peers, self._peers.links.get(request.peer)
         if request.settled and link is not None and (request.released or (peers.is_up(link.peer) and link.ready())):
             peers.post(link, encode(Settled(0, request.settled)))
@@ -260,6 +268,8 @@ class Reserving(NodeProtocol):
         message = Reserve(request.id, self._topology.epoch, request.slots, request.released, self._clock.last)
         frame = encode(self._with_ballots(message, request) if request.prepares or request.withdrawn else message)
         if request.slots:
+            self._unanswered[request.id] = request
+            self._deadlines.note_new()
             peers.ask(request.peer, request, frame)
         elif link is not None:
             peers.post(link, frame)
@@ -285,9 +295,8 @@ class Reserving(NodeProtocol):
             sync_topology(self._peers, self._topology, link, {message.refused})
         elif message.id > self._answered.get(link.peer, 0):
             self._answered[link.peer], self._heard_ms[link.peer] = message.id, self._now.now_ms
+            self._unanswered.pop(message.id, None)
         grant = link.peer, message.id, message.term
-        if self._now.now_ms - self._ticked_ms > self._config.request_timeout_ms:
-            self._note_pause()
         for rkey, checksum in message.checksums.items():
             claim = self._claims.get(rkey)
             if claim is not None and claim.request is not None and claim.request.id == message.id:
@@ -304,9 +313,8 @@ class Reserving(NodeProtocol):
                 [each for each in self._claims.values() if each.request and each.request.id == message.id]
             )
 
-    def _note_pause(self) -> None:
+    def paused(self) -> None:
         """The grants that this node finds after a pause have ended. Their writes would only get an unknown outcome."""
-        self._ticked_ms = self._now.now_ms
         for claim in self._claims.values():
             claim.has_lapsed |= self._now.now_ms - claim.renewed_ms > self._timeout_ms
 
@@ -317,33 +325,41 @@ class Reserving(NodeProtocol):
         changed, claims = self._topology.changed, self._claims.values()
         self._begin_again([each for each in claims if change.ended or changed[each.slot] > each.epoch])
 
-    def tick(self) -> None:
-        """Gives up an owner that is silent, after twice the time with each try. A claim is renewed after half the time for
-        which its first owner keeps it. A slow node waits longer (B3), unless another node has granted the claim."""
-        now_ms, late, queued = self._now.now_ms, [], []
-        if now_ms - self._ticked_ms > self._config.request_timeout_ms:
-            self._note_pause()
-        self._ticked_ms = now_ms
-        for claim in self._claims.values():
-            if now_ms - claim.began_ms < self._config.hedge_ms:
-                break
-            request = claim.request
-            is_granted = any(owner != self._me for owner in claim.owners[: claim.asked - 1])
-            timeout_ms = self._config.request_timeout_ms if is_granted else self._timeout_ms
-            is_old = now_ms - claim.began_ms >= timeout_ms / 2
-            if request and self._silent_ms(request) >= self._hedge_ms([request.peer]) * 2**claim.tries:
-                self._slow_ms[request.peer] = now_ms
+    def _check_owner(self, request: _Request) -> float:
+        """Gives up an owner that is silent, after twice the time with each try."""
+        now_ms, hedge_ms, silent_ms = self._now.now_ms, self._hedge_ms([request.peer]), self._silent_ms(request)
+        claims = [each for each in map(self._claims.get, request.slots) if each and each.request is request]
+        if not claims or request.id <= self._answered.get(request.peer, 0):
+            del self._unanswered[request.id]
+            return inf
+        if late := [each for each in claims if silent_ms >= hedge_ms * 2**each.tries]:
+            self._slow_ms[request.peer] = now_ms
+            for claim in late:
                 claim.tries += 1
-            elif not is_old:
-                continue
-            elif not (claim.has_lapsed or (request and self._silent_ms(request))):
+            self._begin_again(late)
+        return now_ms + min(self._timeout_ms, hedge_ms * (1 << min(each.tries for each in claims)) - silent_ms)
+
+    def _renew_old(self) -> float:
+        """A claim is renewed after half the time for which its first owner keeps it. A slow node waits longer (B3), unless
+        another node has granted the claim."""
+        now_ms, half_ms, late, queued = self._now.now_ms, self._config.request_timeout_ms / 2, [], []
+        due_ms = now_ms + half_ms
+        for claim in self._claims.values():
+            if now_ms < claim.began_ms + half_ms:
+                due_ms = min(due_ms, claim.began_ms + half_ms)
+                break
+            is_granted = any(owner != self._me for owner in claim.owners[: claim.asked - 1])
+            if not is_granted and now_ms < claim.began_ms + self._timeout_ms / 2:
+                due_ms = min(due_ms, claim.began_ms + self._timeout_ms / 2)
+            elif claim.has_lapsed or (claim.request and self._silent_ms(claim.request)):
+                late.append(claim)
+            else:
                 queued.append(claim)
-                continue
-            late.append(claim)
         for claim in queued:
             self._ask_again(claim)
         if late:
             self._begin_again(late)
+        return due_ms if self._claims else inf
 
     def _ask_again(self, claim: Claim) -> None:
         """It keeps its grants and its place in the queue. The grant that it waits for may have been lost. That owner gets no

@@ -24,11 +24,13 @@ from ringwise.core.peers.messages import Answer, NodeId, Settled, SettledStep, S
 from ringwise.core.replica.reservations import Reservations
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 from ringwise.core.replica.step_acceptor import SETTLED, GroupVotes, StepAcceptor, lane_of
+from ringwise.core.timers import SOON
 
-CHECKED_MAX = 400  # groups in a tick: about a millisecond
+CHECKED_MAX = 400  # groups at once: about a millisecond
 BLOCKED_MAX = 20  # of these that have to wait for an owner
 # Shares of a request timeout, until an idle group is forgotten, and until its row drops settled changes. So most need one write.
 FORGET_SHARE, SHRINK_SHARE = 0.5, 0.75
+LOOK_SHARE = 0.1  # between two looks at a few groups
 _LEVELS = {LOCAL: LOCAL_STRONG, EACH: EACH_QUORUM}
 
 
@@ -64,6 +66,7 @@ class Settling(NodeProtocol):
         self.answered = self._peers.answered
         # By new owner: the epoch, and the lanes of whose ballots it has still to hear.
         self._handovers: dict[NodeId, tuple[int, dict[bytes, bytes]]] = {}
+        self._timer = self._timers.add(self._go_on, acceptor.got_groups)
 
     @property
     def is_quiescent(self) -> bool:
@@ -74,14 +77,19 @@ class Settling(NodeProtocol):
             acceptor.is_loaded and are_rows_new and all(each.since_ms > since_ms for each in acceptor.pending.values())
         )
 
-    def tick(self) -> None:
-        acceptor = self._acceptor
+    def _go_on(self) -> float:
+        acceptor, timeout_ms = self._acceptor, self._timeout_ms
         if not acceptor.is_loaded:
             acceptor.load()
-        elif acceptor.to_check and not self._store.failed and self._topology.epoch >= acceptor.voted_epoch:
+            return SOON
+        if acceptor.to_check and not self._store.failed and self._topology.epoch >= acceptor.voted_epoch:
             self._shrink_some()
             if not self._pause.is_on:  # S8: an earlier snapshot may have the changes that a ballot here has dropped
                 self._check_some()
+        if len(acceptor.to_check) > BLOCKED_MAX:
+            return SOON
+        idle_ms = [each.used_ms + timeout_ms for each in acceptor.to_check]
+        return self._timers.first(self._now.now_ms + LOOK_SHARE * timeout_ms, *idle_ms) if idle_ms else inf
 
     def _shrink_some(self) -> None:
         """Also the rows of groups that are never idle."""
@@ -135,6 +143,7 @@ class Settling(NodeProtocol):
             is_same = group.settled == step.ballot and group.scope == step.scope
             if not untold and is_same and self._topology.changed[group.slot] <= epoch:
                 group.is_known = True
+                self._timer.wake()
 
         for owner in sorted(untold):
             notice = notices.get(owner) or notices.setdefault(owner, _Notice(self))

@@ -15,9 +15,7 @@ Invariant: a step uses only a read that began after it arrived, because a plain 
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from functools import partial
-from itertools import filterfalse, takewhile
 from math import inf
 
 from ringwise.core.cluster.bucket_catalog import Bucket
@@ -43,6 +41,7 @@ from ringwise.core.coordinator.updates.hold import (
     Hold,
     Waiting,
 )
+from ringwise.core.coordinator.updates.hold_timers import HoldTimers
 from ringwise.core.coordinator.updates.inquiry import Inquiry
 from ringwise.core.coordinator.updates.key_agreement import KeyAgreements
 from ringwise.core.coordinator.updates.reserving import Prepare, Reserving
@@ -54,7 +53,6 @@ from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.linearizable import is_linearizable
 from ringwise.core.data.record import CHECKSUM, UNKNOWN
 from ringwise.core.errors import (
-    Busy,
     Failure,
     NoMajority,
     NotHere,
@@ -66,20 +64,14 @@ from ringwise.core.errors import (
 )
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.group import Drafts, NeedsMore, WideStep
-from ringwise.core.operations.table import COMMANDS, DECIDE, DELETE, MISTAKES, READ_LATEST, Step, failure_of
+from ringwise.core.operations.table import COMMANDS, DECIDE, MISTAKES, READ_LATEST, Step, failure_of
 from ringwise.core.replica.reservations import EVICTED, IN_GROUP, IN_REGISTER, Reservations
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 from ringwise.core.sink import NullSink, Sink
 from ringwise.core.slices import Later
 
 WAITING_MAX = 10_000  # steps on one key or group
-# Request timeouts until a step is refused: longer than a reservation lasts, and shorter than a forwarding node waits (R1).
-DEADLINE_TIMEOUTS = 1.15
-RENEWAL_SHARE = 0.25  # of the time for which a reservation lasts
 KEPT_MS = 20  # without a step. If its node hangs meanwhile, others have to wait for a request timeout
-# More, while the key or group is in use: across data centres, each holder takes several long round trips.
-QUEUED_TIMEOUTS = 4
-KEY_IS_BUSY = "other updates have held the key for a request timeout, nothing was done; try again"
 _NO_RECORD = frozenset({None, IN_REGISTER, IN_GROUP})  # in the place of a checksum
 
 
@@ -117,8 +109,10 @@ class Updates(NodeProtocol):
         self.reserving = Reserving(shared, reservations)
         self._agreements = KeyAgreements(shared, self, keys, self._run_steps)
         self._holds: dict[bytes, Hold] = {}  # by the row key of their name
-        self._busy: list[Callable[[], None]] = []  # each ends, in the next tick, that a slot counts as busy (B6)
-        self._changes: dict[Hold, tuple[bytes, float]] = {}  # of keys that steps wait for: the checksum, and since when
+        self._hold_timers = HoldTimers(shared, self._holds, keys.acceptor)
+        self._deadlines = self._hold_timers.deadlines
+        self._lingering: dict[Hold, None] = {}  # those that are KEPT, or FENCING without a question
+        self._timer = self._timers.add(self._end_lingering)
 
     def run(self, key: bytes, step: Step, level: Level, sink: Sink, index: int, bucket: Bucket | None = None) -> None:
         """In the default bucket if none is given. The sink gets `updated`, or `replied` for a step of commands. HOT"""
@@ -150,6 +144,8 @@ class Updates(NodeProtocol):
                 self.make_linearizable(waiting, bucket)
             if hold is None:
                 hold = self._holds[reserved] = Hold(self, self._me, name, slot, reserved, bucket, waiting, is_wide)
+                if not self._deadlines.has_new:
+                    self._deadlines.note_new()
                 if is_wide and step.only_reads:
                     self._try_to_look(hold)
                 elif is_wide or waiting.decides:
@@ -208,7 +204,7 @@ class Updates(NodeProtocol):
         first, prepare, phantoms = hold.waiting[0], None, self._keys.acceptor.phantoms
         if phantoms.watches and self._is_kept_back(hold):
             self.reserving.reserve(hold, first.level, only_chooses=True)
-            phantoms.waiting.append(partial(self.begin, hold))
+            self._timers.after(0, partial(self.begin, hold))
             return
         is_agreed = (first.decides or first.key != hold.key) and not (first.step.is_several or first.step.only_reads)
         if (
@@ -436,6 +432,8 @@ class Updates(NodeProtocol):
         hold.state, hold.stored_ms = FENCING, self._now.now_ms
         if hold.vouched is not None:
             Fence(self._keys.polls, hold, self._reservations, hold.written, partial(self._fenced, hold))
+        else:
+            self._linger(hold)
 
     def _fenced(self, hold: Hold, failure: Failure | None) -> None:
         hold.failure = failure
@@ -471,6 +469,8 @@ class Updates(NodeProtocol):
             self.wanted(hold.rkey)
         elif hold.waiting:
             self._resume(hold)
+        else:
+            self._linger(hold)
 
     def _resume(self, hold: Hold) -> None:
         """At the end of the turn, so that all steps of the turn share the reservation."""
@@ -519,67 +519,26 @@ class Updates(NodeProtocol):
                 each.refuse(failure)
         hold.undecided = None
 
-    def tick(self) -> None:
-        """Refuses the steps that have waited past their deadline."""
-        self.reserving.tick()
-        self.roll_calls.tick()
-        self._tick_held()
-        self._wait_for_progress()
-        late_ms = self._now.now_ms - DEADLINE_TIMEOUTS * self._config.request_timeout_ms
-        for hold in [each for each in self._holds.values() if each.waiting and each.waiting[0].arrived_ms <= late_ms]:
-            is_late = partial(self.is_late, hold.slot)
-            late = list(filter(is_late, hold.waiting))
-            hold.waiting[:] = filterfalse(is_late, hold.waiting)
-            is_silent = hold.tries and not hold.running
-            for each in late:
-                too_few = NoMajority if each.level.synced else QuorumNotReached
-                each.sink.failed(each.index, too_few(len(hold.owners), 1) if is_silent else Busy(KEY_IS_BUSY))
+    def _linger(self, hold: Hold) -> None:
+        self._lingering[hold] = None
+        if not self._timer.is_set:
+            self._timer.after(KEPT_MS)
 
-    def _tick_held(self) -> None:
-        """Renews the reservations that last long, and asks other owners in the place of a slow one."""
-        now_ms = self._now.now_ms
-        self._keys.polls.tick()
-        for hold in [each for each in self._holds.values() if each.state is not RESERVING]:
-            if hold.state in (RESERVING, RELEASED):
+    def _end_lingering(self) -> float:
+        """Releases a kept reservation that no step has used, and asks other owners in the place of a slow granter."""
+        now_ms, holds, self._lingering = self._now.now_ms, self._lingering, {}
+        due_ms = now_ms + KEPT_MS
+        for hold in holds:
+            if hold.state is not KEPT and not (hold.state is FENCING and hold.vouched is None):
                 continue
-            if hold.state is KEPT and now_ms - hold.stored_ms >= KEPT_MS:
+            if now_ms < (end_ms := hold.stored_ms + (KEPT_MS if hold.state is KEPT else self._hedge_ms(hold.owners))):
+                self._lingering[hold], due_ms = None, min(due_ms, end_ms)
+            elif hold.state is KEPT:
                 self.wanted(hold.rkey)
-            elif now_ms - hold.renewed_ms > self._config.request_timeout_ms * RENEWAL_SHARE:
-                self.reserving.renew(hold)
-            is_waiting = hold.state is FENCING and hold.vouched is None
-            if is_waiting and now_ms - hold.stored_ms >= self._hedge_ms(hold.owners):
+            else:
                 hold.vouched = False
                 self.fence(hold)
-
-    def _wait_for_progress(self) -> None:
-        """While the steps of other nodes follow each other, those that wait get more time, as behind a long step."""
-        now_ms, timeout_ms, acceptor = self._now.now_ms, self._config.request_timeout_ms, self._keys.acceptor
-        ends, self._busy = self._busy, []
-        for end in ends:
-            end()
-        before, self._changes = self._changes, {}
-        for hold in self._holds.values():
-            waited_ms = now_ms - hold.waiting[0].arrived_ms if hold.waiting else 0.0
-            if timeout_ms / 2 < waited_ms and self.reserving.is_queued(hold):
-                for each in takewhile(lambda step: not step.was_queued, reversed(hold.waiting)):
-                    each.was_queued = True
-            if timeout_ms / 4 < waited_ms < QUEUED_TIMEOUTS * timeout_ms:
-                checksum = (self._store.find(hold.slot, hold.rkey) or b"")[CHECKSUM]
-                last, changed_ms = before.get(hold, (checksum, -inf))
-                changed_ms = changed_ms if checksum == last else now_ms
-                self._changes[hold] = checksum, changed_ms
-                times_ms = changed_ms, *(each.settled_ms for each in acceptor.lanes(hold.rkey))
-                if waited_ms > timeout_ms / 2 > now_ms - max(times_ms):
-                    self._busy.append(self._long_steps.keep_busy(hold.slot))
+        return due_ms if self._lingering else inf
 
     def is_late(self, slot: int, waiting: Waiting) -> bool:
-        """A slow node waits longer (B3), and so does a step behind a long one (B6). But a forwarded DEL does not: its sender
-        may have given it to another owner (R1)."""
-        if waiting.step.name == DELETE.name and waiting.sink.is_forwarded():
-            since_ms, timeout_ms = waiting.arrived_ms, float(self._config.request_timeout_ms)
-        else:
-            since_ms, timeout_ms = self._long_steps.since_ms(slot, waiting.arrived_ms), self._timeout_ms
-        # The holder may have renewed its reservation after this step arrived, and then stopped.
-        if waiting.was_queued and not waiting.sink.is_forwarded():
-            since_ms = max(since_ms, waiting.arrived_ms + timeout_ms)
-        return since_ms + DEADLINE_TIMEOUTS * timeout_ms <= self._now.now_ms
+        return self._hold_timers.is_late(slot, waiting)

@@ -20,10 +20,13 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
+from itertools import takewhile
+from math import inf
 from typing import Protocol, TypeAlias
 
 from msgspec import Struct
 
+from ringwise.core import turn_end
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.coordinator.updates.awaited_keys import STIRRED, TELL_MS, AwaitedKeys, digest_of, send_lines
 from ringwise.core.data.keys import BUCKET_BYTES
@@ -99,6 +102,8 @@ class Waiters(NodeProtocol):
         self._review_ms = 0.0
         self._owned = AwaitedKeys(shared, self._wake)
         self.changed, self.receive = self._owned.changed, self._owned.receive
+        self._timer = self._timers.add(self._review)
+        self._turn.on(turn_end.WAITERS, self.seal)
 
     def add(self, waiter: Waiter, ticket: int = 0) -> None:
         lines = [self._lines.get(each) or self._open(each) for each in _wanted_by(waiter)]
@@ -128,6 +133,7 @@ class Waiters(NodeProtocol):
         self._enter(waiter, lines, 0)
         number, owners = self._clock.issue(), {tuple(line.owners) for line in lines}
         self._questions[number] = _Question(lines, answered, self._now.now_ms + self._hedge_ms(()), owners)
+        self._timer.after(self._hedge_ms(()))
         for owner in sorted({each for some in owners for each in some} - {self._peers.me}):
             self._peers.post_over_any_link(owner, Awaiting([], self._digests.get(owner, 0), number))
         return True
@@ -153,7 +159,7 @@ class Waiters(NodeProtocol):
             if line.is_quiet:
                 self._vacant.pop(line, None)
             else:
-                self.untold[line] = None
+                self._tell_later(line)
 
     def remove(self, waiter: Waiter) -> None:
         place, now_ms = self._places.pop(waiter), self._now.now_ms
@@ -164,7 +170,7 @@ class Waiters(NodeProtocol):
                 if line.is_quiet and is_for_all(line.wanted[2]):
                     self._quiet_readers[line.wanted[1]] = line
             if not line.is_quiet:
-                self.untold[line] = None
+                self._tell_later(line)
             elif not line.waiters:
                 self._vacant[line] = now_ms
 
@@ -208,7 +214,11 @@ class Waiters(NodeProtocol):
             if self._quiet_readers.get(line.wanted[1]) is line:
                 del self._quiet_readers[line.wanted[1]]
             self._vacant.pop(line, None)
-            self.untold[line] = None
+            self._tell_later(line)
+
+    def _tell_later(self, line: _Line) -> None:
+        self.untold[line] = None
+        self._turn.asked |= turn_end.WAITERS
 
     def _tell(self) -> None:
         by_owner: defaultdict[NodeId, list[Line]] = defaultdict(list)
@@ -224,6 +234,7 @@ class Waiters(NodeProtocol):
         self._digests.pop(self._peers.me, None)
         self._owned.note(self._peers.me, by_owner.pop(self._peers.me, []))
         send_lines(self._peers, by_owner, Awaiting)
+        self._timer.at(self._review_ms)
 
     def _compare(self) -> None:
         """Tells all lines to the owners that have not agreed to the last digest, and sends the next one."""
@@ -248,7 +259,7 @@ class Waiters(NodeProtocol):
         if self.changed:
             self._owned.wake()
 
-    def tick(self) -> None:
+    def _review(self) -> float:
         for number, question in list(self._questions.items()):
             if question.until_ms <= self._now.now_ms or self._epoch != self._topology.epoch:
                 self._questions.pop(number).then(False)
@@ -258,17 +269,17 @@ class Waiters(NodeProtocol):
         now_ms = self._now.now_ms
         if now_ms >= self._review_ms:
             self._review_ms = now_ms + TELL_MS
-            for line in [line for line, since_ms in self._vacant.items() if since_ms <= now_ms - TELL_MS]:
+            for line in list(takewhile(lambda each: self._vacant[each] <= now_ms - TELL_MS, self._vacant)):
                 self._end_quiet(line)
             self._compare()
-            self._owned.review()
+        return min([self._review_ms if self._lines else inf, *(each.until_ms for each in self._questions.values())])
 
     def _line_up_anew(self) -> None:
         """Keys may have other owners, or other row keys."""
         places, self._places = self._places, {}
         for line in self._lines.values():
             line.waiters.clear()
-            self.untold[line] = None
+            self._tell_later(line)
         self._vacant.clear()
         self._quiet_readers.clear()
         self._tell()

@@ -10,6 +10,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple, Protocol, TypeAlias
 
+from ringwise.core import turn_end
 from ringwise.core.cluster.bucket_catalog import code_of
 from ringwise.core.cluster.document import NODE_ID_BYTES
 from ringwise.core.cluster.quorum import Replicas
@@ -189,6 +190,7 @@ class WriteBatches(NodeProtocol):
         if batch is None or batch.stored_at != stored_at:
             like.apart = -self._peers.next_id()
             batch = self.open[like.apart] = WriteBatch(like.replicas, like.need, False, like.sloppy, True)
+            self._turn.asked |= turn_end.BATCHES
             batch.is_healthy, batch.is_synced, batch.stored_at = like.is_healthy, like.is_synced, stored_at
         return batch
 
@@ -265,6 +267,7 @@ class WriteBatches(NodeProtocol):
         batch = self.open.get(code)
         if batch is None:
             batch = self.open[code] = WriteBatch(replicas, need, blind, sloppy, local, is_repair, in_pages)
+            self._turn.asked |= turn_end.BATCHES
             batch.is_synced = synced
         batch.is_again |= first is not None
         return batch

@@ -11,8 +11,8 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Container, Sequence
-from itertools import takewhile
 
+from ringwise.core import turn_end
 from ringwise.core.cluster.quorum import LOST, Replicas
 from ringwise.core.coordinator.linearizable.keys import LinearizableKeys
 from ringwise.core.coordinator.writes.batch import WriteBatch, WriteBatches, WriteRequest
@@ -64,7 +64,12 @@ class WriteQuorum(NodeProtocol):
         self.unlogged: list[WriteBatch] = []  # the end of the turn takes them, and calls `count_logged` when it is time
         self.unsynced: list[WriteBatch] = []  # the same, for those that wait for the disk in every mode
         # Requests that an owner has refused because it has a newer topology. It gets the writes again under that topology.
-        self._stale: dict[WriteRequest, None] = {}
+        self._stale: dict[WriteRequest, WriteRequest] = {}
+        self._objected: dict[int, WriteBatch] = {}  # by id: batches whose objections wait for a slow owner
+        watch, timeout_ms = self._timers.watch, self._config.request_timeout_ms
+        self._objection_deadlines = watch(self._objected, 0, self._check_objections)
+        self._deadlines = watch(self._sent, timeout_ms, self._check, self._long_steps.announced)
+        self._stale_deadlines = watch(self._stale, 0, self._check_stale)
 
     @property
     def is_quiescent(self) -> bool:
@@ -85,11 +90,13 @@ class WriteQuorum(NodeProtocol):
         else:
             batch.chunk = encode_chunk(batch.slots, batch.rkeys, batch.sent[0], batch.sent[1])
         self._sent[batch.id] = batch
+        self._deadlines.note_new()
         if batch.local:
             batch.state = AWAITS_LOG
             if not batch.in_pages:
                 self._journal.log_staged(batch.chunk)
             (self.unsynced if batch.is_synced else self.unlogged).append(batch)
+            self._turn.asked |= turn_end.ACKNOWLEDGEMENTS
         batch.place = self._me
         by_owner = batch.by_owner()
         # A node that was an owner when it made the write is no fallback node at levels that count owners only. It has no vote.
@@ -277,6 +284,8 @@ class WriteQuorum(NodeProtocol):
         shadowed = {request.positions[at] for at, _ in reply.higher}
         if shadowed:
             batch.objections += ((request, reply, [i for i in fresh if i in shadowed]),)
+            self._objected[batch.id] = batch
+            self._objection_deadlines.note_new()
         self._count(batch, request.owner, [i for i in fresh if i not in shadowed])
         voters = {each.peer for each in batch.pending}
         if batch.replicas.distant:  # a local level
@@ -363,7 +372,8 @@ class WriteQuorum(NodeProtocol):
         is_stale = messages.STALE in reasons and not is_void
         if is_stale and request in batch.pending and batch.epoch == self._topology.epoch:
             self._peers.answered(peer, request.id)
-            self._stale[request] = None  # until the newer topology is here
+            self._stale[request] = request  # until the newer topology is here
+            self._stale_deadlines.note_new()
             return
         if request in batch.pending:
             missed = request.count_answer(self._peers, [position for position, _ in refused])
@@ -443,40 +453,48 @@ class WriteQuorum(NodeProtocol):
             del self._sent[batch.id]
             for position in batch.tally.unreached():
                 self._fail(batch, position, detail)
-        self._stale = {each: None for each in self._stale if ended is not None and each.batch.prefix not in ended}
+        for request in [each for each in self._stale if ended is None or each.batch.prefix in ended]:
+            del self._stale[request]
 
     def _renew(self, batch: WriteBatch) -> None:
         """B6: an owner is still making the indexes, so the deadline counts from now."""
-        batch.started_ms, self._sent[batch.id] = self._now.now_ms, self._sent.pop(batch.id)
+        batch.started_ms = self._now.now_ms
         for request in batch.pending:
             if self._peers.is_up(request.peer):
                 self._peers.renew(request.peer, request)
 
-    def tick(self) -> None:
+    def _check(self, batch: WriteBatch) -> float:
         """Fails the writes that are past their deadline."""
-        self._shadowed_writes.tick()
-        self.relays.tick()
-        for batch in [each for each in self._sent.values() if each.has_collections] if self._long_steps.busy_ms else ():
-            if len(batch.chunk) >= LARGE_BYTES and self._long_steps.since_ms(batch.slots[0], 0) > batch.started_ms:
-                self._renew(batch)
-        slow_ms = self._now.now_ms - self._hedge_ms(())
-        for batch in [each for each in self._sent.values() if each.objections and each.started_ms <= slow_ms]:
-            self._count_objections(batch, self._contested(batch))
-        late_ms = self._now.now_ms - self._timeout_ms
-        for batch in list(takewhile(lambda batch: batch.started_ms <= late_ms, self._sent.values())):
-            self._sent.pop(batch.id, None)
+        is_large = batch.has_collections and len(batch.chunk) >= LARGE_BYTES
+        if is_large and self._long_steps.since_ms(batch.slots[0], 0) > batch.started_ms:
+            self._renew(batch)
+        if (due_ms := batch.started_ms + self._timeout_ms) <= self._now.now_ms:
+            del self._sent[batch.id]
             for position in batch.tally.unreached():
                 self._fail(batch, position)
-        for request in [each for each in self._stale if each.started_ms <= late_ms]:
+        return due_ms
+
+    def _check_objections(self, batch: WriteBatch) -> float:
+        slow_ms = batch.started_ms + self._hedge_ms(())
+        if not (batch.objections and batch.id in self._sent):
+            del self._objected[batch.id]
+        elif slow_ms <= self._now.now_ms:
+            self._count_objections(batch, self._contested(batch))
+        return slow_ms
+
+    def _check_stale(self, request: WriteRequest) -> float:
+        if (due_ms := request.started_ms + self._timeout_ms) <= self._now.now_ms:
             del self._stale[request]
             self.lost(request)
+        return due_ms
 
     # -- a change of owners
 
     def move(self) -> None:
         """T4, T5: slots have other owners, which get the unfinished writes: the same dots, in frames of the new epoch."""
         changed = self._topology.changed
-        stale, self._stale = self._stale, {}
+        stale = list(self._stale)
+        self._stale.clear()
         for batch in dict.fromkeys((*self._sent.values(), *(request.batch for request in stale))):
             moved = [i for i, slot in enumerate(batch.slots) if changed[slot] > batch.epoch]
             self._batches.send_again(batch, [i for i in moved if batch.tally.close(i)])

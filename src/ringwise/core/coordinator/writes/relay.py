@@ -11,7 +11,6 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from itertools import takewhile
 from typing import Protocol
 
 from ringwise.core.coordinator.writes.batch import WriteRequest
@@ -66,6 +65,7 @@ class RelaySender(NodeProtocol):
         self._crossings: dict[int, _Crossing] = {}  # unanswered, by id: the oldest first
         self.relayed = 0  # writes that went to a relay
         self.repeated = 0  # writes that an owner then had to get directly
+        self._deadlines = self._timers.watch(self._crossings, PATIENCE * self._config.request_timeout_ms, self._check)
 
     def send(self, requests: list[WriteRequest], chunk: bytes) -> bool:
         """Sends the same writes to these owners, which are up and in one other data centre. False if they could not be sent."""
@@ -79,6 +79,7 @@ class RelaySender(NodeProtocol):
         if not self._peers.ask(relay.peer, crossing, encode(message)):
             return False
         self._crossings[crossing.id] = crossing
+        self._deadlines.note_new()
         self.relayed += count
         return True
 
@@ -108,12 +109,11 @@ class RelaySender(NodeProtocol):
         self.repeated += len(request.positions)
         self._coordinator.send_directly(request)
 
-    def tick(self) -> None:
-        """Gives up the relays that are slow."""
-        if self._crossings:
-            late_ms = self._now.now_ms - PATIENCE * self._timeout_ms
-            for crossing in list(takewhile(lambda each: each.started_ms <= late_ms, self._crossings.values())):
-                self.end(crossing)
+    def _check(self, crossing: _Crossing) -> float:
+        """Gives up a relay that is slow."""
+        if (due_ms := crossing.started_ms + PATIENCE * self._timeout_ms) <= self._now.now_ms:
+            self.end(crossing)
+        return due_ms
 
 
 @dataclass(eq=False, slots=True)

@@ -18,6 +18,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
+from math import inf
 
 from ringwise.core.consistency import LOCAL_QUORUM, STRONG
 from ringwise.core.coordinator.linearizable.keys import LinearizableKeys
@@ -45,6 +46,7 @@ class ShadowedWrites(NodeProtocol):
         self._ended: dict[WriteId, IssuedWrite] = {}
         self._ended_before: dict[WriteId, IssuedWrite] = {}
         self._next_generation_ms = 0.0
+        self._timer = self._timers.add(self._forget_old)
 
     def complete(self, batch: WriteBatch, reached: Sequence[int]) -> Sequence[int]:
         """Of the writes that have reached their level, returns those that are complete. The others are written again."""
@@ -164,24 +166,28 @@ class ShadowedWrites(NodeProtocol):
             for position in () if batch.below_majority else positions:
                 for write_id, write in batch.writes_at(position, self._dots.prefix):
                     self._ended[write_id] = write._replace(has_ended_locally=True)
+                    self._timer.at(self._next_generation_ms)
 
     def remember(self, batch: WriteBatch, positions: Sequence[int]) -> None:
         """These writes have ended, and a greater stamp can hide them. That matters for the SETs under way that they replaced."""
         if self._loading or any(sent.blind and not sent.below_majority for sent in self._batches.sent.values()):
             for position in positions:
                 self._ended.update(batch.writes_at(position, self._dots.prefix))
+                self._timer.at(self._next_generation_ms)
 
     def _fail(self, batch: WriteBatch, position: int, error: Failure) -> None:
         """The second write was refused. Nobody can say "not applied", because W owners have the first one."""
         self._ended.update(batch.writes_at(position, self._dots.prefix))
+        self._timer.at(self._next_generation_ms)
         unknown = UnknownOutcome(needed=batch.need, acknowledged=batch.need, detail=str(error))
         batch.sinks[position].failed(batch.indexes[position], unknown)
 
-    def tick(self) -> None:
+    def _forget_old(self) -> float:
         """Forgets the writes that ended more than four request timeouts ago."""
         if self._now.now_ms >= self._next_generation_ms:
             self._ended_before, self._ended = self._ended, {}
             self._next_generation_ms = self._now.now_ms + 2 * self._timeout_ms
+        return self._next_generation_ms if self._ended or self._ended_before else inf
 
 
 def find_replacement(

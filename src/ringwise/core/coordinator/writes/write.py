@@ -16,6 +16,7 @@ from typing import Protocol
 
 from msgspec import structs
 
+from ringwise.core import turn_end
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.forming import Forming
 from ringwise.core.consistency import EVERYWHERE, Level
@@ -96,6 +97,8 @@ class WriteCoordinator(NodeProtocol):
         self._guarded = shared.guarded
         self._home = self._buckets.home
         self.floors: dict[int, int] = {}  # R11: by slot, a stamp that an update may have had
+        self._turn.on(turn_end.READ_REPAIRS, self._write_merged)
+        self._turn.on(turn_end.BATCHES, self.seal)
 
     # -- writes of clients
 
@@ -352,6 +355,7 @@ class WriteCoordinator(NodeProtocol):
         except Failure as error:
             sink.failed(index, error)
             return None
+        self._turn.asked |= turn_end.BATCHES
         return self.open.setdefault(bucket.code | group | level.code | NOT_BLIND * (not blind), batch)
 
     def _new_batch(
@@ -389,6 +393,12 @@ class WriteCoordinator(NodeProtocol):
         stamp = self._clock.issue()
         forwarded = messages.ForwardedWrite(key, level.name.encode(), stamp, write, blind, False, bucket.number)
         self._forwarding.send(forwarded, slot, sink, index)
+
+    def _write_merged(self) -> None:
+        repair = self._reads.quorum.repair
+        merged, repair.merged = repair.merged, []
+        for record in merged:
+            self.repair(*record)
 
     def seal(self) -> None:
         """Sends the open batches: writes before reads, which therefore see these writes on every owner (B1)."""

@@ -1,0 +1,102 @@
+"""Acknowledges the writes of a turn when the log has them: to this node's own coordinator, and to its peers.
+
+In sync mode `batch`, the acknowledgements wait until the log is synced (S3). Those of linearizable keys always do (R7).
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import NamedTuple, TypeAlias
+
+from ringwise.core import turn_end
+from ringwise.core.coordinator.reads.read import ReadCoordinator
+from ringwise.core.coordinator.writes.batch import WriteBatch
+from ringwise.core.coordinator.writes.write import WriteCoordinator
+from ringwise.core.peers import messages
+from ringwise.core.peers.link import Link
+from ringwise.core.peers.messages import ReadReply, WriteReply, encode
+from ringwise.core.replica.replica import Replica
+from ringwise.core.replica.shared_state import NodeProtocol, SharedState
+
+Replies: TypeAlias = list[tuple[Link, WriteReply | ReadReply]]  # to other coordinators
+
+
+class _Unsynced(NamedTuple):
+    """The acknowledgements that rely on the log up to `position`."""
+
+    position: int
+    writes: list[WriteBatch]  # of this node as a coordinator
+    replies: Replies
+
+
+class Acknowledgements(NodeProtocol):
+    """Those of one node."""
+
+    def __init__(self, shared: SharedState, writes: WriteCoordinator, reads: ReadCoordinator, replica: Replica) -> None:
+        super().__init__(shared)
+        self._write_quorum, self._read_quorum = writes.quorum, reads.quorum
+        self._replica = replica
+        self._synced_log = shared.synced_log
+        self._unsynced: deque[_Unsynced] = deque()
+        self._turn.on(turn_end.EARLIER_ACKNOWLEDGEMENTS, self._release_synced)
+        self._turn.on(turn_end.ACKNOWLEDGEMENTS, self._release_logged)
+
+    def _release_logged(self) -> None:
+        """HOT"""
+        assert not self._journal.entries, "stored before sent"
+        quorum, replica, store = self._write_quorum, self._replica, self._store
+        if quorum.unsynced or self._read_quorum.unsynced or replica.synced_replies:
+            self._wait_for_disk()
+        writes, replies, quorum.unlogged, replica.replies = quorum.unlogged, replica.replies, [], []
+        if store.failed or (store.waits_for_sync and store.synced < store.position):
+            self._unsynced.append(_Unsynced(store.position, writes, replies))
+            self._turn.next |= turn_end.EARLIER_ACKNOWLEDGEMENTS
+            if store.failed:
+                self._refuse_all()
+        else:
+            self._acknowledge(writes, replies)
+
+    def _wait_for_disk(self) -> None:
+        writes, reads, replies = self._write_quorum.unsynced, self._read_quorum.unsynced, self._replica.synced_replies
+        self._write_quorum.unsynced, self._read_quorum.unsynced, self._replica.synced_replies = [], [], []
+        if writes or any(isinstance(reply, WriteReply) for _, reply in replies):
+            self._synced_log.note()
+
+        def synced() -> None:
+            if self._store.failed:
+                self._refuse(writes, replies)
+                self._read_quorum.give_up_sync(reads)
+            else:
+                self._acknowledge(writes, replies)
+                self._read_quorum.count_synced(reads)
+
+        self._synced_log.after(synced)
+
+    def _acknowledge(self, writes: list[WriteBatch], replies: Replies) -> None:
+        for link, reply in replies:
+            self._peers.post(link, encode(reply))
+        if writes:
+            self._write_quorum.count_logged(writes)
+
+    def _release_synced(self) -> None:
+        while self._unsynced and self._unsynced[0].position <= self._store.synced:
+            self._acknowledge(*self._unsynced.popleft()[1:])
+        if self._store.failed:
+            self._refuse_all()
+        elif self._unsynced:
+            self._turn.next |= turn_end.EARLIER_ACKNOWLEDGEMENTS
+
+    def _refuse_all(self) -> None:
+        while self._unsynced:
+            self._refuse(*self._unsynced.popleft()[1:])
+
+    def _refuse(self, writes: list[WriteBatch], replies: Replies) -> None:
+        """S3: the log has failed. This node acknowledges nothing that relies on it, and shows no value that should be synced."""
+        self._write_quorum.give_up_log(writes)
+        for link, reply in replies:
+            if isinstance(reply, ReadReply):
+                self._peers.post(link, encode(ReadReply(reply.id, [], [], [(0, messages.NOT_WRITING)])))
+                continue
+            refused = [(position, messages.NOT_WRITING) for position in reply.positions] or reply.refused
+            if refused:  # else the sender notices it by its deadline
+                self._peers.post(link, encode(WriteReply(reply.id, [], [], refused)))
