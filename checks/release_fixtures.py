@@ -13,6 +13,9 @@ Four nodes of the release get keys of every kind (releases.py). tests/cluster/re
 From 0.4.0 on, each disk engine also has a collection of each type with 1,200 members, flushed and with deltas in the logs.
 The last write is a step that the owners have chosen, and that none has stored yet: it is pending in their logs (R12).
 
+From 0.5.0 on, those collections lie in pages (S10), the topology has a user, and forwarded pops have left receipts (R19).
+Two transfers across groups have left their intents in the logs: one has committed, and the other has no decision (R17).
+
 No file is changed. Only RocksDB's diary (`LOG`), which names paths of the machine, and the empty reserve stay out. The clocks of
 the nodes are set back, so that the stamps are in the past on any machine that runs the tests.
 """
@@ -37,7 +40,7 @@ from harness import servers
 from harness.servers import BenchmarkError, Node, until
 
 from checks import releases
-from checks.releases import FOURTH, ROOT, SECOND, THIRD, changes, creations, numbered, reads, run, since
+from checks.releases import FIFTH, FOURTH, ROOT, SECOND, THIRD, changes, creations, numbered, reads, run, since
 
 DIRECTORY = ROOT / "tests/cluster/releases"
 NODES = 4
@@ -47,6 +50,8 @@ LARGE, PENDING, SETTLED = "large:", "{pending}", "{settled}"
 DISK_BUCKETS = "0", "pages"  # one of each engine
 LARGE_MEMBERS = 1_200
 WIDE = "wide"  # with four owners, none stores a step before its holder says that it is chosen
+BALANCES = {"committed:debit": 9, "committed:credit": 11, "undecided:debit": 10, "undecided:credit": 10}  # in the end
+QUEUES = [f"queue{number}" for number in range(12)]  # so many that each node has to forward the pop of some
 
 # Python runs this when a node of the release starts. No signal from outside could hit the moment.
 _CRASH_POINT = """
@@ -59,6 +64,18 @@ def chosen(self, stored_at, store=GroupHold.chosen):
     store(self, stored_at)
 
 GroupHold.chosen = chosen
+"""
+_HALTING_POINTS = """
+from ringwise.core.coordinator.transactions.coordinator import COMMIT, Attempt
+
+def decide(self, changed, *rest, go_on=Attempt._decide):
+    print("halted: undecided", flush=True) if b"undecided:debit" in changed else go_on(self, changed, *rest)
+
+def ask_all(self, requests, *rest, go_on=Attempt._ask_all, **named):
+    is_commit = requests.get(b"committed:debit") == (COMMIT, b"")
+    print("halted: committed", flush=True) if is_commit else go_on(self, requests, *rest, **named)
+
+Attempt._decide, Attempt._ask_all = decide, ask_all
 """
 
 
@@ -123,6 +140,18 @@ def _prepare_the_step() -> dict[str, Any]:
     return {read.replace(SETTLED, PENDING): answer for read, answer in answers.items()}
 
 
+def _pop_jobs(port: int) -> None:
+    run(port, [f"0 {line}" for key in QUEUES for line in (f"RPUSH {key} job job", f"BLPOP {key} 1")])
+
+
+def _halt_the_transfers(stack: ExitStack, coordinator: Node) -> None:
+    for name in ("committed", "undecided"):
+        connection = redis.Connection(port=coordinator.port)
+        stack.callback(connection.disconnect)
+        connection.send_command("EVAL", releases.TRANSFER, 2, f"{name}:debit", f"{name}:credit")
+    until(lambda: coordinator.log.read_text().count("halted: ") == 2, "both transfers have left their intents")
+
+
 def _crash_amid_the_step(holder: Node) -> None:
     try:
         run(holder.port, _step(PENDING))
@@ -142,6 +171,11 @@ def write(stack: ExitStack, release: str, directory: Path, behind: tuple[str, ..
     run(PORT, creations(release, FLUSHED) + changes(release, FLUSHED, 1))
     run(PORT, _large(release, releases.large_creations, LARGE_MEMBERS) + _large(release, releases.large_changes, 1))
     listings += _large(release, releases.large_reads)
+    if since(FIFTH, release):
+        _pop_jobs(PORT)
+        listings += [f"0 LRANGE {key} 0 -1" for key in QUEUES]
+        _flush(nodes)  # so the backup has pages
+        run(PORT, ["15 FLUSHDB"])
     if since(SECOND, release):
         answers["saved"] = run(PORT, reads(release, FLUSHED) + listings)
         ringwise = [*behind, "LD_PRELOAD=", sys.executable, "-m", "ringwise.cli"]  # libfaketime breaks `time.sleep`
@@ -152,6 +186,9 @@ def write(stack: ExitStack, release: str, directory: Path, behind: tuple[str, ..
                 subprocess.run([*ringwise, "backup", "-", f"--port={PORT}"], stdout=archive, check=True)
     if since(FOURTH, release):
         answers["pending"] = _prepare_the_step()
+    if since(FIFTH, release):
+        run(PORT, [f"0 SET {key} 10" for key in BALANCES])
+        answers["pending"] |= {f"0 GET {key}": str(balance) for key, balance in BALANCES.items()}
     _flush(nodes)
     run(PORT + 3, changes(release, FLUSHED, 2))
     nodes.pop().stop()
@@ -177,13 +214,17 @@ def write(stack: ExitStack, release: str, directory: Path, behind: tuple[str, ..
     run(PORT, [f"carts SADD uneven {numbered('m{}', 100)}", "0 RW.BUCKET SET carts R 1 W 2"])
     for node in nodes:
         run(node.port, ["carts SREM uneven absent"])
+    if since(FIFTH, release):
+        _pop_jobs(PORT)
     others = ["carts SMEMBERS uneven", "15 DBSIZE", *(f"0 SMEMBERS {key}" for key in huge)]
     answers["last"] = run(PORT, reads(release, FLUSHED) + reads(release, LOGGED) + others + listings)
     answers["hints"] = [info(node)["hints_waiting"] for node in nodes]
+    if since(FIFTH, release):
+        _halt_the_transfers(stack, nodes[-1])
     if since(FOURTH, release):
         _crash_amid_the_step(nodes.pop())
+    _kill(nodes[1:])  # first, so that no majority is left to finish the steps
     nodes[0].stop()
-    _kill(nodes[1:])
     (directory / "answers.json").write_text(json.dumps(answers))
 
 
@@ -210,7 +251,8 @@ def work(release: str) -> None:
         behind += (f"LD_PRELOAD={library}", "FAKETIME=-1000d", "FAKETIME_DONT_FAKE_MONOTONIC=1")
         behind += ("FAKETIME_FORCE_MONOTONIC_FIX=0", "NO_FAKE_STAT=1")
         if since(FOURTH, release):
-            (directory / "source/src/sitecustomize.py").write_text(_CRASH_POINT)
+            points = _CRASH_POINT + (_HALTING_POINTS if since(FIFTH, release) else "")
+            (directory / "source/src/sitecustomize.py").write_text(points)
         (directory / "data").mkdir()
         write(stack, release, directory / "data", behind)
         pack(directory / "data", DIRECTORY / f"{release}.tar.xz")

@@ -18,8 +18,9 @@ VERSIONS = {
     "10cd5ed": "0.2.0",
     "3cb55b3": "0.3.0",
     "16d6f7f": "0.4.0",
+    "d470ebeb": "0.5.0",
 }  # as `ringwise status` shows them
-FIRST, SECOND, THIRD, FOURTH = RELEASES = tuple(VERSIONS)
+FIRST, SECOND, THIRD, FOURTH, FIFTH = RELEASES = tuple(VERSIONS)
 FAR = 4102444800  # the year 2100
 TIMEOUT_S = 30.0
 
@@ -34,6 +35,10 @@ _NAMED_LATER = {
 # The third release has lists, scripts, functions and grouped buckets. Libraries use one with a number.
 _NAMED_THIRD = {"tasks": "GROUPED yes ENGINE btree", "sessions": "CONDITIONS ordered"}
 GROUPED_NUMBER = "1"
+# The fifth release has users, quotas, atomic buckets, fields that expire, and steps across groups.
+USER, PASSWORD = "shop", "apples-and-pears"
+_USER_RULES = f"on >{PASSWORD} db=carts ~*:text +@read +@connection"
+TRANSFER = "redis.call('DECR',KEYS[1])return(redis.call('INCR',KEYS[2]))"
 _LIBRARY = """#!lua name=jobs
 redis.register_function('take', function(keys)
   redis.call('HINCRBY', keys[2], redis.call('LPOP', keys[1]), 1)
@@ -115,6 +120,8 @@ def creations(release: str, prefix: str) -> list[str]:
     if since(FOURTH, release):
         in_each += _stream_creation("stream", 8)
         more += [*_stream_creation("X", 100), "SETRANGE P 10000 end"]
+    if since(FIFTH, release):
+        more += [f"HEXPIREAT H {FAR - 1} FIELDS 1 m80", f"HSETEX fields EXAT {FAR} FIELDS 2 a 1 b 2"]
     steps = [f"RPUSH {{0}}waiting {numbered('job{}', 50)}"]
     return _in_buckets(release, prefix, in_each, more) + _in_groups(release, prefix, steps)
 
@@ -140,6 +147,8 @@ def changes(release: str, prefix: str, n: int) -> list[str]:
     if since(FOURTH, release):
         in_each += _stream_changes("stream", n)
         more += [*_stream_changes("X", n), f"APPEND P {n}", f"SETRANGE P {5000 + n} x"]
+    if since(FIFTH, release):
+        more += [f"HEXPIREAT fields {FAR + n} FIELDS 1 b", f"EVAL {TRANSFER} 2 @debit @credit"]
     steps = [
         "LMOVE {0}waiting {0}running RIGHT LEFT",
         "FCALL take 3 {0}waiting {0}taken {0}count",
@@ -150,7 +159,7 @@ def changes(release: str, prefix: str, n: int) -> list[str]:
 
 
 def reads(release: str, prefix: str) -> list[str]:
-    """Commands that show all of these keys, the rules of their buckets, and the functions."""
+    """Commands that show all of these keys, the rules of their buckets, the functions and the user."""
     rules = [f"0 RW.BUCKET SHOW {name}" for name in named_buckets(release)]
     in_each, more = [*_READS], [*_MORE_READS]
     if since(THIRD, release):
@@ -160,6 +169,9 @@ def reads(release: str, prefix: str) -> list[str]:
     if since(FOURTH, release):
         in_each += [each.format("stream") for each in _STREAM_READS]
         more += [*(each.format("X") for each in _STREAM_READS), "GET P"]
+    if since(FIFTH, release):
+        rules += [f"0 ACL GETUSER {USER}"]
+        more += ["HEXPIRETIME H FIELDS 2 m80 m81", "HEXPIRETIME fields FIELDS 2 a b", "MGET @debit @credit"]
     return rules + _in_buckets(release, prefix, in_each, more) + _in_groups(release, prefix, _STEP_READS)
 
 
@@ -229,12 +241,14 @@ def _in_groups(release: str, prefix: str, steps: Sequence[str]) -> list[str]:
 
 
 def set_up(port: int, release: str) -> None:
-    """Creates the buckets, and loads the functions."""
+    """Creates the buckets and the user, and loads the functions."""
     run(port, [f"0 RW.BUCKET CREATE {name} {rules}" for name, rules in named_buckets(release).items()])
     if since(THIRD, release):
         run(port, [f"0 RW.BUCKET SET {GROUPED_NUMBER} GROUPED yes"])
         with redis.Redis(port=port, socket_timeout=TIMEOUT_S) as client:
             client.function_load(_LIBRARY)
+    if since(FIFTH, release):
+        run(port, [f"0 ACL SETUSER {USER} {_USER_RULES}", "0 RW.BUCKET SET carts QUOTA_MB 64 ATOMIC yes"])
 
 
 def run(port: int, commands: Iterable[str], level: str = "") -> dict[str, Any]:

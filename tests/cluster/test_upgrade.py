@@ -13,15 +13,20 @@ from contextlib import ExitStack, closing
 from itertools import product
 
 import pytest
+import redis
 from checks import release_fixtures as fixtures
-from checks.release_fixtures import DISK_BUCKETS, FLUSHED, LARGE, PENDING, info
+from checks.release_fixtures import BALANCES, DISK_BUCKETS, FLUSHED, LARGE, LOGGED, PENDING, info
 from checks.releases import (
+    FAR,
+    FIFTH,
     FIRST,
     FOURTH,
+    PASSWORD,
     RELEASES,
     ROOT,
     SECOND,
     THIRD,
+    USER,
     changes,
     check_out,
     creations,
@@ -35,9 +40,17 @@ from checks.releases import (
 from harness import servers
 from tests.cluster.backup_commands import ringwise, running
 
+from ringwise.admin.node_client import Credentials, NodeClient
+from ringwise.cli.jobs import document_at
+from ringwise.core.cluster.formats import FORMAT_BEFORE
 from ringwise.core.data import record
-from ringwise.core.data.keys import KEY_AT, storage_key
+from ringwise.core.data.collections.head import is_head
+from ringwise.core.data.keys import KEY_AT, key_of, storage_key
+from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.register import is_register
+from ringwise.core.operations.receipt import decode_receipt
 from ringwise.core.peers.chunks import decode_chunk
+from ringwise.core.replica.intents import intent_in
 from ringwise.core.replica.step_rows import STEPS, decode_row
 from ringwise.storage.disk import OsDisk
 from ringwise.storage.engines.engines import Engines
@@ -48,8 +61,8 @@ from .conftest import free_base, until
 # Linearizable keys need only a majority (R7), and a hint of a `memory` bucket may evict the old copy instead (S7).
 # A condition makes a key linearizable, except in the buckets whose conditions are ordered. KEYS lists such keys, too.
 NOT_BY_HINTS = re.compile(r"^(exact|cache) |^(?!(1|tasks|sessions) ).*(:(lock|released|agreed|added)| KEYS \*)$")
-# These exports have no contexts, no numbers of buckets and no functions. Their siblings and rules are in the second export.
-NOT_EXPORTED = re.compile(r" (RW\.|FUNCTION |FCALL_RO )")
+# Exports have no contexts, numbers of buckets or users. Their siblings, rules and functions are compared in the second export.
+NOT_EXPORTED = re.compile(r" (RW\.|FUNCTION |FCALL_RO |ACL )")
 FIRST_FORMS = {record.PLAIN, record.GENERAL, record.ROWS, record.DELTA}
 LATER_FORMS = FIRST_FORMS | {record.SUPPLEMENT, record.REGISTER, record.REGISTER_CHANGE}
 FORMS = {
@@ -57,6 +70,7 @@ FORMS = {
     SECOND: LATER_FORMS,
     THIRD: LATER_FORMS,
     FOURTH: LATER_FORMS | {record.PAGED, record.PATCH},
+    FIFTH: FIRST_FORMS | {record.SUPPLEMENT, record.PAGED, record.PATCH},
 }
 
 
@@ -68,14 +82,14 @@ def unpack(release, directory):
     return json.loads((directory / "answers.json").read_text())
 
 
-def unflushed(directory):
+def unflushed(directory, with_removals=False):
     """The slot, the row key and the record of each write that is only in the log."""
     chunks = []
     with closing(OsDisk(directory, read_only=True)) as disk, closing(Engines(directory, read_only=True)) as engine:
         assert not engine.empty()
         read_log(disk, segments_of(disk), engine.position, chunks.append, repair=False)
     rows = (zip(each.slots, each.rkeys, each.records, strict=True) for each in map(decode_chunk, chunks))
-    return [row for chunk in rows for row in chunk if row[2]]
+    return [row for chunk in rows for row in chunk if row[2] or with_removals]
 
 
 def test_16d6f7f_has_left_large_collections_with_deltas_and_a_step_that_no_owner_has_stored(tmp_path):
@@ -94,6 +108,45 @@ def test_16d6f7f_has_left_large_collections_with_deltas_and_a_step_that_no_owner
     assert len(large) == 5 * len(DISK_BUCKETS)
 
 
+def test_d470ebeb_has_left_pages_intents_and_receipts(tmp_path):
+    unpack(FIFTH, tmp_path)
+    rows = [row for name in ("n2", "n3") for row in unflushed(tmp_path / name)]
+    large = {storage_key(slot, rkey) for slot, rkey, _ in rows if rkey.startswith(LARGE.encode(), KEY_AT)}
+    assert len(large) == 5 * len(DISK_BUCKETS)
+    for directories in ("n?", "backups/*/n?-*"):
+        paged = set()
+        for directory in tmp_path.glob(directories):
+            with closing(Engines(directory, read_only=True)) as engine:
+                paged |= {key for key in large for stored in engine.get_many([key]) if stored and is_head(stored)}
+        assert paged == large, directories
+
+    last = {
+        (name, rkey): written
+        for name in ("n2", "n3")
+        for _, rkey, written in unflushed(tmp_path / name, with_removals=True)
+    }
+    votes = [decode_row(written).changes for (_, rkey), written in last.items() if written and STEPS in rkey]
+    intents = [decode_chunk(each) for each in votes if each and intent_in(each)]
+    assert {key_of(each.rkeys[1]).decode() for each in intents} == set(BALANCES)
+    assert not {key_of(rkey).decode("latin-1") for _, rkey, _ in rows} & set(BALANCES), "no owner has stored a transfer"
+
+    receipts = [versions.newest(written).value for _, rkey, written in rows if rkey.startswith(b"{queue", KEY_AT)]
+    assert any(b"job" in decode_receipt(each).reply for each in receipts)
+
+
+def assert_the_user_has_its_rights(port):
+    with redis.Redis(port=port, username=USER, password=PASSWORD) as client:
+        assert client.get(f"{FLUSHED}text").startswith(b"hello1")
+        for denied in (f"DEL {FLUSHED}text", f"GET {FLUSHED}plain", "SELECT 0"):
+            with pytest.raises(redis.exceptions.NoPermissionError):
+                client.execute_command(*denied.split())
+
+
+def assert_held(port, bucket, lock):
+    expected = {f"{bucket} SET {lock} other NX": None, f"{bucket} EXPIRETIME {lock}": FAR}
+    assert differences(port, expected) == []
+
+
 @pytest.fixture
 def stack():
     """It holds the peer ports in the saved topology, so that no other program gets what the nodes first send there."""
@@ -110,12 +163,18 @@ def stack():
 def test_the_directories_of_a_version_before_open_whole(release, stack, tmp_path):
     answers = unpack(release, tmp_path)
     nodes = fixtures.nodes_in(stack, tmp_path, free_base(fixtures.NODES))
-    assert {written[record.FORM_AT] for node in nodes for *_, written in unflushed(node.data)} == FORMS[release]
+    rows = [row for node in nodes for row in unflushed(node.data)]
+    assert {written[record.FORM_AT] for *_, written in rows} == FORMS[release]
+    locks = {f"{FLUSHED}lock", f"{LOGGED}lock"} if since(SECOND, release) else set()
+    registers = {key_of(rkey).decode("latin-1") for _, rkey, written in rows if is_register(written)}
+    assert locks <= registers or since(FIFTH, release)
     assert all(answers["hints"])
     for node in nodes:
         ringwise("check", node.data)
 
     fixtures.start(nodes[:3])
+    for bucket, lock in product(DISK_BUCKETS, locks):  # before a read converts their registers
+        assert_held(nodes[2].port, bucket, lock)
     if pending := answers.get("pending"):
         until(lambda: not differences(nodes[0].port, pending), "the owners to finish the pending step")
         answers["last"] |= pending
@@ -152,6 +211,9 @@ def test_the_directories_of_a_version_before_open_whole(release, stack, tmp_path
             f"{bucket} XLEN {LARGE}X": fixtures.LARGE_MEMBERS - 4,
             f"{bucket} SET {FLUSHED}lock other NX": None,
         }
+    if since(FIFTH, release):
+        assert_the_user_has_its_rights(nodes[3].port)
+        expected |= {f"0 INCR {key}": balance + 1 for key, balance in BALANCES.items()}
     assert differences(nodes[0].port, expected, "all") == []
 
 
@@ -163,6 +225,9 @@ def test_a_backup_of_the_version_before_is_restored(release, backup, tmp_path):
     with running(tmp_path, 1) as cluster:
         ringwise("restore", tmp_path / backup, "--port", cluster.port)
         assert differences(cluster.port, saved) == []
+        assert_held(cluster.port, "0", f"{FLUSHED}lock")
+        if since(FIFTH, release):
+            assert_the_user_has_its_rights(cluster.port)
 
 
 @pytest.mark.parametrize("release", RELEASES[1:])
@@ -209,6 +274,30 @@ def test_beside_an_older_release_a_node_ends_and_the_way_through_the_last_releas
             restart(node, version)
             wait_for(node)
         assert differences(n1.port, expected, "all") == []
+
+
+@pytest.mark.long
+def test_a_lock_stays_held_if_a_member_has_been_down_since_the_release_before_the_last(tmp_path):
+    """So the nodes of the last release still use the older format, which the first write of this version raises."""
+    old, last = (check_out(release, tmp_path / release) for release in RELEASES[-2:])
+
+    def formats():
+        return {document_at(NodeClient("127.0.0.1", node.port, Credentials())).format for node in (n1, n2)}
+
+    with ExitStack() as stack:
+        n1, n2, n3 = nodes = servers.serve(stack, tmp_path / "data", behind=old, count=3)
+        for node in nodes:
+            node.stop()
+        fixtures.start([n1, n2], behind=last)
+        run(n1.port, [f"0 SET lock mine NX EXAT {FAR}"])
+        assert formats() == {FORMAT_BEFORE - 1}
+        n2.stop()
+        fixtures.start([n1, n2], running=1)
+        for node in (n2, n1):
+            assert_held(node.port, "0", "lock")
+        assert formats() == {FORMAT_BEFORE}
+        fixtures.start(nodes, running=2)
+        assert differences(n3.port, {"0 DELIFEQ lock mine": 1, "0 SET lock next NX": "OK"}) == []
 
 
 @pytest.mark.alone
