@@ -130,6 +130,7 @@ ROWS = {
     "GET, 12 nodes": Row(get, put, FEW, nodes=LARGE),
     "INCR, 12 nodes": Row(incr, nodes=LARGE),
     "LPOP, forwarded": Row(command("LPOP"), push, EACH, nodes=LARGE, owned=False),
+    "SET NX, forwarded": Row(lock, keys=EACH, nodes=LARGE, owned=False),
     "BLPOP, receipt": Row(command("BLPOP", 1), push, EACH, nodes=LARGE, owned=False),
     "SET, forwarded": Row(put, nodes=LARGE, owned=False),
     "GET, no copy": Row(get, put, FEW, nodes=LARGE, owned=False),

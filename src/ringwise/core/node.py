@@ -178,7 +178,7 @@ class Node:
         self._silent_peers = SilentPeers(peers, topology, config)
         self._skew = ClockSkew(peers, topology, clock, self.now, self.conditions)
 
-        self.fallbacks = Fallbacks(shared, self.hints)
+        self.fallbacks = Fallbacks(shared, self.hints, self._silent_peers)
         staged = StagedCopies(
             shared,
             lambda slot: any(each.slot == slot for each in step_acceptor.pending.values()),
@@ -289,6 +289,7 @@ class Node:
             messages.SyncedWrite: self.replica.write,
             messages.RelayWrite: self._relay.receive,
             messages.Read: self.replica.read,
+            messages.FallbackRead: self._read_as_fallback,
             messages.Reserve: reservations.receive,
             messages.Vouch: reservations.answer_vouch,
             messages.RollCall: self._roll_calls.receive,
@@ -487,6 +488,10 @@ class Node:
     def receive(self, link: Link, message: Message) -> None:
         """Any message, from either kind of link. HOT"""
         self._receivers[type(message)](link, message)
+
+    def _read_as_fallback(self, link: Link, message: messages.FallbackRead) -> None:
+        if self.fallbacks.stands_in(link, message):
+            self.replica.read(link, message)
 
     def _receive_gossip(self, link: Link, message: messages.Gossip) -> None:
         self.peers.incoming[link.peer] = link

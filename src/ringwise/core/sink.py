@@ -30,6 +30,10 @@ class Sink:
         """Whether task queues use such a command to move a job, which an unknown outcome would lose (R19)."""
         return False
 
+    def hold_back_others(self) -> None:
+        """The later commands of its connection have to wait for this one, which may be repeated (R19)."""
+        return
+
     def takes_back(self, index: int) -> bool:
         """A write has had to wait before it could begin. True: the sink goes on with it in another way (R1)."""
         return False

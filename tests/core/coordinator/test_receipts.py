@@ -1,4 +1,4 @@
-"""R19: the step of a task queue takes effect once and gets its reply, after whichever message its owner fails."""
+"""R19: a forwarded step takes effect once and gets its reply, after whichever message its owner fails."""
 
 from dataclasses import replace
 from itertools import count
@@ -15,10 +15,20 @@ TIMEOUT_MS = 100
 FAULTS = {"dies": ("crash", "start"), "is paused": ("pause", "resume"), "is cut off": ("cut", "heal")}
 LIST = "LRANGE k 0 -1"
 ACROSS = quote("redis.call('INCR', 'other') return redis.call('INCR', KEYS[1])")
+POP = quote("return redis.call('RPOP', KEYS[1])")
 STEPS = {  # what is there, the step, its reply, a read, and its reply
     "a pop": ("RPUSH k x y z", "BRPOP k 1", "[k, z]", LIST, "[x, y]"),
     "a pop of several keys": ("RPUSH k x y z", "BRPOP none k 1", "[k, z]", LIST, "[x, y]"),
     "a pop by score": ("ZADD k 1 x 2 y", "BZPOPMIN k 1", "[k, x, 1]", "ZRANGE k 0 -1", "[y]"),
+    "a plain pop": ("RPUSH k x y z", "RPOP k", "z", LIST, "[x, y]"),
+    "a plain pop by score": ("ZADD k 1 x 2 y", "ZPOPMIN k", "[x, 1]", "ZRANGE k 0 -1", "[y]"),
+    "a pop of a set": ("SADD k x", "SPOP k", "x", "SCARD k", "0"),
+    "a pop in a script": ("RPUSH k x y z", f"EVAL {POP} 1 k", "z", LIST, "[x, y]"),
+    "a pop at numbers": ("RPUSH k x y z", "RW.AT r=2,w=2 RPOP k", "z", LIST, "[x, y]"),
+    "a linearizable pop": ("RPUSH k x y z", "RW.AT linearizable RPOP k", "z", LIST, "[x, y]"),
+    "a linearizable SET": ("SET k 1", "RW.AT linearizable SET k 2", "OK", "GET k", "2"),
+    "a lock": ("PING", "SET k mine NX PX 60000", "OK", "GET k", "mine"),
+    "a take": ("SET k 1", "GETDEL k", "1", "GET k", "nil"),
     "a push": ("RPUSH k x", "LPUSH k y", "2", LIST, "[y, x]"),
     "a linearizable push": ("RW.AT linearizable RPUSH k x", "LPUSH k y", "2", LIST, "[y, x]"),
     "a batch": ("SET k 1", "MULTI; INCR k; HSET other f v; EXEC", "[2, 1]", "GET k", "2"),
@@ -28,12 +38,12 @@ STEPS = {  # what is there, the step, its reply, a read, and its reply
 
 
 class Queue(Scene):
-    """d has served a consumer, and forwards to a."""
+    """d forwards to a."""
 
-    def __init__(self, first):
+    def __init__(self, first, has_consumer=False):
         super().__init__(5, replace(FAST, request_timeout_ms=TIMEOUT_MS))
         self.command("a>", first)
-        assert self.command("d>", "RPUSH jobs j; BLPOP jobs 1") == ["d< [jobs, j]"]
+        assert not has_consumer or self.command("d>", "RPUSH jobs j; BLPOP jobs 1") == ["d< [jobs, j]"]
 
     def after_hops(self, line, hops):
         """False if it has its reply by then."""
@@ -57,7 +67,7 @@ class Queue(Scene):
 
 def problems(fault, first, line, reply, read, value, meanwhile="PING"):
     for hops in count():
-        queue = Queue(first)
+        queue = Queue(first, has_consumer=line.startswith(("LPUSH", "MULTI")))
         if not queue.after_hops(line, hops):
             assert hops > 3
             return
@@ -76,8 +86,11 @@ def test_a_step_takes_effect_once(step, fault):
     assert [*problems(fault, *STEPS[step])] == []
 
 
-def test_a_job_survives_the_owner_that_has_popped_it():
-    assert [*problems("dies", *STEPS["a pop"])] == []
+@pytest.mark.parametrize(
+    "step", ["a pop", "a plain pop", "a plain pop by score", "a pop in a script", "a lock", "a linearizable SET"]
+)
+def test_a_job_survives_the_owner_that_has_popped_it(step):
+    assert [*problems("dies", *STEPS[step])] == []
 
 
 @pytest.mark.parametrize("fault", ["is cut off", "is paused"])
@@ -97,7 +110,7 @@ def test_a_repetition_that_finds_nothing_keeps_the_first_owner_from_popping():
 
 
 def test_without_receipts_a_job_is_lost(monkeypatch):
-    monkeypatch.setattr(receipts.Receipts, "note_consumer", lambda *_: None)
+    monkeypatch.setattr(receipts.Receipts, "send", lambda *_: False)
     assert ["d< -UNKNOWN", "c< [x, y]"] in (told for _, told in problems("dies", *STEPS["a pop"]))
 
 
@@ -115,14 +128,16 @@ def test_a_large_job_fits_into_a_receipt():
     assert queue.command("c>", LIST) == ["c< [x]"]
 
 
-def test_without_a_majority_a_step_goes_on_at_quorum():
+@pytest.mark.parametrize("cut", ["a>bc", "ad>bce"])
+@pytest.mark.parametrize(("line", "reply"), [("LPUSH k y", "2"), ("RPOP k", "x")])
+def test_a_step_goes_on_at_quorum_although_its_first_owner_has_no_majority(cut, line, reply):
     queue = Queue("RPUSH k x")
-    queue.command("cut", "a>bc")
-    assert queue.command("d>", "LPUSH k y") + queue.command("tick", str(3 * TIMEOUT_MS)) == ["d< 2"]
+    queue.command("cut", cut)
+    assert queue.command("d>", line) + queue.command("tick", str(3 * TIMEOUT_MS)) == [f"d< {reply}"]
 
 
 def test_no_command_sees_a_receipt():
-    queue = Queue("PING")
+    queue = Queue("PING", has_consumer=True)
     queue.command("d>", "LPUSH k y")
     assert queue.command("d>", "KEYS *") == ["d< [k]"]
 
@@ -146,7 +161,7 @@ def test_no_receipt_is_collected_while_its_sender_may_repeat_the_step():
     "line", ["INCR k", f"MULTI; INCR k; {'INCR other; ' * 32}EXEC", f"MULTI; INCR other; {'INCR k; ' * 32}EXEC"]
 )
 def test_other_updates_need_no_agreement(line):
-    queue = Queue("PING")
+    queue = Queue("PING", has_consumer=True)
     queue.command("trace", "AcceptStep")
     (reply,) = queue.command("d>", line)
     assert reply.startswith(("d< 1", "d< [1, 1, 2"))

@@ -19,6 +19,8 @@ class Format(IntEnum):
     RESTORE_IN_PARTS = 13  # 0.5.0: a restore sends a large collection in parts (S8)
     WHOLE_LOADS = 14  # 0.6.0: an import replaces a key by one operation (S8)
     BACKUP_LAYOUTS = 14  # 0.6.0: the snapshots of a backup share their members and owners, and not their epoch (S8)
+    RECORD_RECEIPTS = 14  # 0.6.0: a receipt may have the records before and after an operation (R19)
+    FALLBACK_READS = 14  # 0.6.0: a fallback node learns whose place it takes, and refuses if it reaches that owner (R2)
 
 
 FORMAT = max(Format).value  # the newest that this version can read

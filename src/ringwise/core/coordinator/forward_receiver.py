@@ -11,7 +11,7 @@ Invariant: nothing of a round is coordinated after its first refusal, so no oper
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from math import inf
 
@@ -24,15 +24,13 @@ from ringwise.core.coordinator.reads.read import ReadCoordinator
 from ringwise.core.coordinator.receipts import Receipts
 from ringwise.core.coordinator.routes import Routes
 from ringwise.core.coordinator.writes.write import WriteCoordinator
-from ringwise.core.data.collections import collection_sync
 from ringwise.core.data.collections.page_faults import PageUnreadable
-from ringwise.core.data.merging.outline import outline
-from ringwise.core.data.record import encoded, size_of
+from ringwise.core.data.record import size_of
 from ringwise.core.errors import Failure, NoSuchBucket, OwnersChanged, TooLate, UnknownOutcome, as_unknown
 from ringwise.core.hybrid_clock import stamp_at
 from ringwise.core.operations.receipt import WITH_RECEIPT, StepWithReceipt
 from ringwise.core.operations.strings import write_arguments
-from ringwise.core.operations.table import COMMANDS, QUERY, Arguments, LabelledStep, Step, names_in
+from ringwise.core.operations.table import COMMANDS, QUERY, Arguments, LabelledStep, Step, for_sender
 from ringwise.core.peers import messages
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import Forward, ForwardedUpdate, ForwardedWrite, ForwardReply, Outcome, encode
@@ -65,24 +63,13 @@ class _Outcomes(Sink):
     id: int
     _operations: Sequence[Operation]
     _sent_ms: float  # by the monotonic clock of this node
-    _names: dict[int, Collection[bytes] | None] = field(default_factory=dict)  # None: all members
     outcomes: list[Outcome] = field(default_factory=list)
     size: int = 0  # of these, in bytes
     has_receipts: bool = False  # some of its steps do (R19)
     _sloppy: set[int] = field(default_factory=set)
 
-    def about(self, index: int, operation: ForwardedUpdate) -> None:
-        """Notes the members that an operation is about. Of a large collection, its client needs only these, or else its
-        outline."""
-        names = names_in(operation.operation, operation.arguments)
-        if names is not None or operation.operation == "move_out":
-            self._names[index] = names
-
     def _as_sent(self, index: int, record: bytes) -> bytes:
-        if index not in self._names:
-            return encoded(self._receiver.outline_of(record))
-        names = self._names[index]
-        return encoded(record if names is None else collection_sync.select_members(record, names))
+        return self._receiver.for_sender(self._operations[index], record)
 
     def is_forwarded(self) -> bool:
         return True
@@ -223,7 +210,6 @@ class ForwardReceiver(NodeProtocol):
                 with_receipt = StepWithReceipt.forwarded(key, operation.arguments, self._commands)
                 self._routes.run_here(key, with_receipt, level, outcomes, position, bucket)
             else:
-                outcomes.about(position, operation)
                 name, arguments = operation.operation, operation.arguments
                 step = self._commands(arguments) if name == COMMANDS else LabelledStep(name, arguments, operation.kind)
                 self._routes.run_here(key, step, level, outcomes, position, bucket)
@@ -249,8 +235,10 @@ class ForwardReceiver(NodeProtocol):
         else:
             self._reads.get(query.key, level, OutlineQuery(sink), index, bucket)
 
-    def outline_of(self, record: bytes) -> bytes:
-        return outline(record, self._now.wall_ms)
+    def for_sender(self, operation: Operation, record: bytes) -> bytes:
+        if isinstance(operation, ForwardedWrite):
+            return for_sender("put", (), record, self._now.wall_ms)
+        return for_sender(operation.operation, operation.arguments, record, self._now.wall_ms)
 
     def _is_new(self, sender: _Sender, message: Forward) -> bool:
         """R1: a frame that comes twice is coordinated once."""

@@ -167,8 +167,8 @@ class Forwarding(NodeProtocol):
     def __init__(self, shared: SharedState) -> None:
         super().__init__(shared)
         self.receipts = Receipts(shared, self._send_step)
-        self.open: dict[tuple[NodeId, Tried], ForwardBatch] = {}
-        self._full: list[ForwardBatch] = []  # batches of this turn that fill a frame
+        self.open: dict[NodeId, ForwardBatch] = {}  # the last one for each owner, which so gets all in their order
+        self._full: list[ForwardBatch] = []  # the earlier batches of this turn
         self._sent: dict[int, ForwardBatch] = {}  # unanswered, by id
         self._rounds: dict[NodeId, int] = {}  # by owner, if it is past the first one
         # By key. All keys of a grouped bucket count as the empty one.
@@ -182,8 +182,7 @@ class Forwarding(NodeProtocol):
         self._turn.on(turn_end.FORWARDS, self.seal)
 
     def send_step(self, key: bytes, step: Step, level: Level, sink: Sink, index: int, bucket: Bucket) -> None:
-        receipts = self.receipts
-        if not (bucket.number in receipts.consumed_ms and receipts.send(key, step, level, sink, index, bucket)):
+        if not self.receipts.send(key, step, level, sink, index, bucket):
             self._send_step(key, step, level, sink, index, bucket)
 
     def _send_step(self, key: bytes, step: Step, level: Level, sink: Sink, index: int, bucket: Bucket) -> None:
@@ -236,6 +235,15 @@ class Forwarding(NodeProtocol):
     def is_group_busy(self, key: bytes, bucket: Bucket) -> bool:
         """The same for all keys of its group."""
         return bucket.group_of(key) in map(tag_of, self._unfinished)
+
+    def holds_back(self, key: bytes, bucket: Bucket, again: Callable[[], None]) -> bool:
+        """B1: whether an operation that this node would coordinate has to wait for forwarded ones of its group. Then `again`
+        will start it."""
+        name = bucket.group_of(key)
+        busy = next((each for each, count in self._unfinished.items() if count > 0 and tag_of(each) == name), None)
+        if busy is not None:
+            self._waiting.setdefault(busy, deque()).append(again)
+        return busy is not None
 
     def has_own_keys(self, bucket: Bucket) -> bool:
         """Whether changes of keys that this node owns are on their way to another owner, or may wait for that."""
@@ -315,17 +323,17 @@ class Forwarding(NodeProtocol):
         """To the batch of the best owner that has not had it, without regard to the order. HOT"""
         owners = self._topology.serving[slot]
         # The first owner is the best one. If it has a batch, it is up and has room.
-        batch = None if tried or self._topology.spans_datacenters or not owners else self.open.get((owners[0], ()))
+        batch = None if tried or self._topology.spans_datacenters or not owners else self.open.get(owners[0])
         owner = self._choose(operation, slot, sink, index, tried) if batch is None else batch.owner
         if owner is None:
             return
-        batch = batch or self.open.get((owner, tried))
+        batch = batch or self.open.get(owner)
         size = _size(operation)
-        if batch is not None and batch.size + size > self._config.frame_bytes_max:  # B3
+        if batch is not None and (batch.size + size > self._config.frame_bytes_max or batch.tried != tried):  # B3
             self._full.append(batch)
             batch = None
         if batch is None:
-            batch = self.open[owner, tried] = ForwardBatch(self, owner, tried)
+            batch = self.open[owner] = ForwardBatch(self, owner, tried)
             self._turn.asked |= turn_end.FORWARDS
         batch.size += size
         batch.operations.append(operation)
@@ -419,7 +427,11 @@ class Forwarding(NodeProtocol):
                 sink.replied(index, outcome.reply)
             elif not outcome.code:
                 sink.updated(index, outcome.before, outcome.after)
-            elif outcome.code in OWNER_TROUBLE and not outcome.after and self._pass_on(batch, position):
+            elif (
+                not outcome.after
+                and self._is_of_owner(batch, operation, outcome.code)
+                and self._pass_on(batch, position)
+            ):
                 continue
             elif operation.again and not outcome.after:  # an error with `after` is an unknown outcome
                 sink.failed(index, _refusal(operation))
@@ -429,6 +441,15 @@ class Forwarding(NodeProtocol):
                 sink.failed(index, Relayed(outcome.code, outcome.text, unknown=bool(outcome.after)))
         if not batch.unanswered:
             self._end(batch)
+
+    def _is_of_owner(self, batch: ForwardBatch, operation: Operation, code: str) -> bool:
+        """Whether the reason for a refusal may not hold at the other owners. One that lacks a quorum at once may be cut off."""
+        if code != QuorumNotReached.code or self._now.now_ms - batch.started_ms >= self._config.request_timeout_ms:
+            return code in OWNER_TROUBLE
+        topology, slot = self._topology, slot_in(operation.bucket, operation.key)
+        replicas = topology.in_scope(topology.owner_set[slot], level_named(operation.level).read_scope)
+        others = {*filter(self._peers.is_up, replicas.writers)} - {*batch.tried, batch.owner}
+        return replicas.is_majority(others)
 
     def _may_wait_longer(self, batch: ForwardBatch, operation: Operation, code: str) -> bool:
         """An owner refuses a DEL after one request timeout, because another owner may have got it by then. But it has more

@@ -1,8 +1,8 @@
-"""Forwards the steps of task queues with a receipt (R19), and again if their outcome is unknown.
+"""Forwards a step with a receipt (R19), and again if its outcome is unknown.
 
     the step with a receipt ─┬─ an outcome ─▶ the client
                              ├─ unknown ────▶ again, mostly to another owner ─▶ its outcome, or that in the receipt
-                             └─ refused ────▶ the step without a receipt, which may need no majority
+                             └─ no majority ▶ at a sloppy level, the step without a receipt
 
 Invariant: after an unknown outcome, the client gets only the outcome in a receipt, or UNKNOWN.
 """
@@ -16,20 +16,35 @@ from functools import partial
 from msgspec import structs
 
 from ringwise.core.cluster.bucket_catalog import Bucket
+from ringwise.core.cluster.formats import Format
 from ringwise.core.consistency import EACH, LOCAL, LOCAL_STRONG, MAJORITY, STRONG, Level
+from ringwise.core.coordinator.linearizable.shown import Shown
 from ringwise.core.coordinator.routes import Run
+from ringwise.core.data.merging.linearizable import is_linearizable
 from ringwise.core.errors import Busy, Failure, QuorumNotReached, Relayed, UnknownOutcome, as_unknown
 from ringwise.core.operations.internal_keys import receipt_key
-from ringwise.core.operations.lists import list_pop
-from ringwise.core.operations.maps import score_take
-from ringwise.core.operations.receipt import StepWithReceipt, decode_receipt
-from ringwise.core.operations.table import COMMANDS, Step, name_of
+from ringwise.core.operations.receipt import StepWithReceipt, decode_receipt, decode_records
+from ringwise.core.operations.table import (
+    COMMANDS,
+    DECIDE,
+    DELETE,
+    DROP_REMOVED,
+    HAS_PLACED,
+    MARK,
+    MERGE_LATE,
+    READ_LATEST,
+    REPLYING,
+    Step,
+)
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 from ringwise.core.sink import Sink
 
-CONSUMER_MS = 60_000  # for so long after a blocking pop, its bucket counts as that of a task queue
 REPEATS_MAX = 3
-_REPLYING = frozenset((COMMANDS, name_of(list_pop), name_of(score_take)))
+_REPLYING = frozenset((COMMANDS, *REPLYING))
+_HARMLESS_TWICE = frozenset(
+    (READ_LATEST, MARK, MERGE_LATE, DROP_REMOVED, DECIDE, HAS_PLACED)
+)  # their callers repeat them
+_ANY_TAG = b"g"  # for the receipts of a grouped bucket
 
 
 class Receipts(NodeProtocol):
@@ -38,13 +53,9 @@ class Receipts(NodeProtocol):
     def __init__(self, shared: SharedState, forward: Run) -> None:
         super().__init__(shared)
         self._forward = forward
-        self.consumed_ms: dict[int, float] = {}  # by bucket: when a blocking pop has last begun or tried
+        self.queues: set[int] = set()  # the buckets in which a client of this node has used a blocking pop
         # The steps that this node has sent or got, each with a request id. The oldest is first.
         self._unfinished: dict[object, int] = {}
-
-    def note_consumer(self, bucket: Bucket) -> None:
-        if not (bucket.grouped or bucket.evicts):
-            self.consumed_ms[bucket.number] = self._now.now_ms
 
     def begin(self, step: object) -> None:
         self._unfinished[step] = self._peers.next_id()
@@ -57,31 +68,49 @@ class Receipts(NodeProtocol):
         return next(iter(self._unfinished.values()), last_id + 1) <= last_id
 
     def send(self, key: bytes, step: Step, level: Level, sink: Sink, index: int, bucket: Bucket) -> bool:
-        """The bucket has to be in `consumed_ms`. Returns False if the step gets no receipt, and was not sent."""
-        if self._now.now_ms - self.consumed_ms[bucket.number] > CONSUMER_MS:
-            del self.consumed_ms[bucket.number]
+        """Returns False if the step gets no receipt, and was not sent. HOT"""
+        if not self._is_wanted(key, step, level, sink, bucket):
             return False
-        if step.name not in _REPLYING or step.only_reads or not sink.may_carry_job():
+        if bucket.evicts or step.only_reads or step.is_part or step.name in _HARMLESS_TWICE:
+            return False
+        if step.name not in _REPLYING and not self._topology.allows(Format.RECORD_RECEIPTS):
             return False
         group, strict = bucket.group_of(key), self._strict(level, bucket.slot_of(key))
-        name = receipt_key(group, self._dots.prefix, self._clock.issue(), self._rng.getrandbits(32))
+        name = receipt_key(group or _ANY_TAG, self._dots.prefix, self._clock.issue(), self._rng.getrandbits(32))
         if strict is None or bucket.group_of(name) != group or len(name) > self._config.key_bytes_max:
             return False
+        if bucket.grouped:
+            sink.hold_back_others()
 
         def forward(attempt: StepWithReceipt, outcome: Sink) -> None:
             self._forward(key, attempt, strict, outcome, index, bucket)
 
         first = StepWithReceipt.of(key, step, name, bucket.prefix, False)
-        without_receipt = partial(self._forward, key, step, level, sink, index, bucket)
-        self.begin(tries := _Forwarded(self, first, sink, forward, without_receipt))
+        without_majority = partial(self._forward, key, step, level, sink, index, bucket) if level.sloppy else None
+        self.begin(tries := _Forwarded(self, first, sink, forward, without_majority))
         forward(first, tries)
         return True
 
+    def _is_wanted(self, key: bytes, step: Step, level: Level, sink: Sink, bucket: Bucket) -> bool:
+        """An owner forwards only for the sake of key events, which must not cost its clients an outcome (R13). HOT"""
+        if step.decides or level.linearizable or (bucket.number in self.queues and sink.may_carry_job()):
+            return True
+        if not bucket.has_events or (step.name == DELETE.name and not bucket.grouped):  # forwarding repeats a DEL
+            return False
+        return self._peers.me in self._topology.serving[bucket.slot_of(key)]
+
+    def show(self, sink: Sink, index: int, before: bytes, after: bytes) -> None:
+        (Shown(sink, self._now) if is_linearizable(after) else sink).updated(index, before, after)
+
     def _strict(self, level: Level, slot: int) -> Level | None:
         """Returns the level without fallback nodes, at which a step is agreed or refused; None if it has no majority."""
-        if level.linearizable or not (level.r == level.w == MAJORITY and level.read_scope == level.write_scope != EACH):
-            return None
         replicas = self._topology.in_scope(self._topology.owner_set[slot], level.read_scope)
+        if min(replicas.needed(level.r), replicas.needed(level.w)) < replicas.needed(MAJORITY):
+            return None
+        if level.write_scope not in (level.read_scope, EACH):
+            return None
+        if not level.sloppy:
+            return level
         if not replicas.is_majority([*filter(self._peers.is_up, replicas.writers)]):
             return None
         return LOCAL_STRONG if level.read_scope == LOCAL else STRONG
@@ -95,25 +124,31 @@ class _Forwarded(Sink):
     _step: StepWithReceipt
     _sink: Sink
     _forward: Callable[[StepWithReceipt, Sink], None]
-    _without_receipt: Callable[[], None]
+    _without_majority: Callable[[], None] | None
     _repeats: int = 0
 
     def replied(self, index: int, reply: bytes) -> None:
         self._receipts.end(self)
         if (receipt := decode_receipt(reply)).code:
             self._sink.failed(index, Relayed(receipt.code, receipt.text, unknown=receipt.code == UnknownOutcome.code))
-        else:
+        elif self._step.step.name in _REPLYING:
             self._sink.replied(index, receipt.reply)
+        else:
+            self._receipts.show(self._sink, index, *decode_records(receipt.reply))
 
     def failed(self, index: int, error: Failure) -> None:
-        if (self._repeats or error.code == UnknownOutcome.code) and self._repeats < REPEATS_MAX:
+        """A step at a sloppy level has a second try, because its owner may just have been finding out that it is cut off."""
+        if error.code == UnknownOutcome.code:
+            self._step = structs.replace(self._step, is_repeated=True)
+        has_waited = error.code in (QuorumNotReached.code, Busy.code) and self._without_majority and not self._repeats
+        if (self._step.is_repeated or has_waited) and self._repeats < REPEATS_MAX:
             self._repeats += 1
-            self._forward(structs.replace(self._step, is_repeated=True), self)
+            self._forward(self._step, self)
             return
         self._receipts.end(self)
-        if self._repeats:
+        if self._step.is_repeated:
             self._sink.failed(index, as_unknown(error))
-        elif error.code in (QuorumNotReached.code, Busy.code):
-            self._without_receipt()
+        elif error.code == QuorumNotReached.code and self._without_majority:
+            self._without_majority()
         else:
             self._sink.failed(index, error)

@@ -7,6 +7,7 @@ One node coordinates all changes of a key, so it knows their order and what each
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
 
 from msgspec import structs
@@ -100,10 +101,11 @@ class EventRoutes(NodeProtocol):
             self._writes.write(key, write, level, sink, index, bucket)
             return
         slot, blind = bucket.slot_of(key), write.context is None and not write.tombstone
-        if not self._is_for_another(key, bucket):
-            self._write_here(key, write, level, sink, index, bucket, blind=blind)
-            return
         again = partial(self._write, key, write, level, sink, index, bucket)
+        if not self._is_for_another(key, bucket):
+            if not self._follows_forwarded(key, bucket, again):
+                self._write_here(key, write, level, sink, index, bucket, blind=blind)
+            return
         if self._writes.batch_for(slot, bucket.row_key(key), level, blind, again, sink, index, bucket) is not None:
             forwarded = ForwardedWrite(
                 key, level.name.encode(), self._clock.issue(), write, blind, False, bucket.number
@@ -118,8 +120,14 @@ class EventRoutes(NodeProtocol):
             self._loader.load(bucket.slot_of(key), rkey, again, partial(sink.failed, index))
         elif self._is_for_another(key, bucket, is_wide):
             self._forwarding.send_step(key, step, level, sink, index, bucket)
-        else:
+        elif not self._follows_forwarded(key, bucket, partial(self._run, key, step, level, sink, index, bucket)):
             self._run_here(key, step, level, sink, index, bucket)
+
+    def _follows_forwarded(self, key: bytes, bucket: Bucket, again: Callable[[], None]) -> bool:
+        """This node has taken the place of the first owner, and another one may be repeating what it had sent there."""
+        owners = self._topology.serving[bucket.slot_of(key)]
+        has_taken_over = bool(owners) and not self._peers.is_up(owners[0])
+        return has_taken_over and self._forwarding.holds_back(key, bucket, again)
 
     def _earlier_load_in_group(self, key: bytes, bucket: Bucket) -> bytes:
         """B1: the row key of a record for which a change from before the events may wait; b"" if there is none."""

@@ -6,6 +6,9 @@
 The copy is an ordinary record of the fallback node, which deletes it when the owner has acknowledged it. A fallback node's
 acknowledgement counts towards W, and its copy towards R. Without a copy, it counts only beside an owner. So a write and a read
 may miss each other although both reach their level. Levels that promise more (`strong`, `all`, numbers) count owners only.
+
+Invariant: a fallback node answers a read only in the place of owners that it does not reach, either. Every update begins with a
+read, so an owner goes on without the others only on a side that is really cut off.
 """
 
 from __future__ import annotations
@@ -15,7 +18,9 @@ from collections.abc import Callable
 from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.cluster.ring import slot_of, successors
 from ringwise.core.handoff.hints import HintedHandoff
-from ringwise.core.peers.messages import NodeId
+from ringwise.core.peers.link import Link
+from ringwise.core.peers.messages import OWNER_IS_UP, FallbackRead, NodeId, ReadReply, encode
+from ringwise.core.peers.silence import SilentPeers
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 
 FULL_MS = 1_000.0  # for so long, a node without room for hints is not asked again
@@ -24,9 +29,9 @@ FULL_MS = 1_000.0  # for so long, a node without room for hints is not asked aga
 class Fallbacks(NodeProtocol):
     """Chooses fallback nodes, the same ones for readers and writers, and counts how often they were needed."""
 
-    def __init__(self, shared: SharedState, hints: HintedHandoff) -> None:
+    def __init__(self, shared: SharedState, hints: HintedHandoff, silent_peers: SilentPeers) -> None:
         super().__init__(shared)
-        self._hints = hints
+        self._hints, self._silent_peers = hints, silent_peers
         self._epoch = 0
         self._orders: dict[Replicas, list[NodeId]] = {}  # under this epoch
         self._full: dict[NodeId, float] = {}  # when to ask such a node again
@@ -71,6 +76,15 @@ class Fallbacks(NodeProtocol):
         if node == self._peers.me:
             return reading or self._hints.room()
         return self._peers.is_up(node) and (reading or self._full.get(node, 0.0) <= self._now.now_ms)
+
+    def stands_in(self, link: Link, read: FallbackRead) -> bool:
+        """Whether this node takes the place of the absent owners. If not, it refuses the read, and probes them."""
+        if reached := self._peers.up(read.absent):
+            refused = [(position, OWNER_IS_UP) for position in range(len(read.slots))]
+            self._peers.post(link, encode(ReadReply(read.id, [], [], refused)))
+        for owner in reached:
+            self._silent_peers.doubt(owner)
+        return not reached
 
     def counted(self, rkey: bytes, *, reading: bool) -> None:
         """A fallback node has counted towards the level of an operation on this key."""

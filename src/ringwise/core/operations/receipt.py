@@ -16,7 +16,7 @@ from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.versions import Write
 from ringwise.core.errors import Busy, Failure, UnknownOutcome
 from ringwise.core.operations.group import Drafts, NeedsMore, WideStep
-from ringwise.core.operations.table import COMMANDS, Arguments, LabelledStep, Step
+from ringwise.core.operations.table import COMMANDS, Arguments, LabelledStep, Step, for_sender
 
 WITH_RECEIPT = "with_receipt"  # the name under which such a step is forwarded
 REPLY_BYTES_MAX = 1024 * 1024  # in a receipt
@@ -36,11 +36,12 @@ class Receipt(NamedTuple):
 
 
 decode_receipt = msgpack.Decoder(Receipt).decode
+decode_records = msgpack.Decoder(tuple[bytes, bytes]).decode
 _TOO_LONG = msgpack.encode(Receipt.of(UnknownOutcome(1, 0, "its coordinator died, and its reply was too long to keep")))
 
 
 class StepWithReceipt(WideStep, kw_only=True):
-    """Its outcome is the encoded receipt of `step`, which has to be one that replies."""
+    """Its outcome is the encoded receipt of `step`. The reply of an operation that has none is its two records."""
 
     step: Step
     receipt_key: bytes
@@ -98,9 +99,14 @@ class StepWithReceipt(WideStep, kw_only=True):
 
     def _reply(self, drafts: Drafts) -> bytes:
         step = self.step
-        reply = step.run_in(drafts) if isinstance(step, WideStep) else step.run(drafts.draft(self.key, True))
-        assert reply is not None
-        return reply
+        if isinstance(step, WideStep):
+            return step.run_in(drafts)
+        before = (draft := drafts.draft(self.key, True)).whole()
+        if (reply := step.run(draft)) is not None:
+            return reply
+        return msgpack.encode(
+            [for_sender(step.name, step.arguments(), each, draft.wall_ms) for each in (before, draft.whole())]
+        )
 
 
 def _failure_of(error: Failure | NeedsMore, bucket: Bucket) -> Failure:

@@ -10,7 +10,10 @@ from typing import ClassVar, TypeAlias
 
 from msgspec import Struct, msgpack
 
+from ringwise.core.data.collections import collection_sync
+from ringwise.core.data.merging.outline import outline
 from ringwise.core.data.merging.versions import Write
+from ringwise.core.data.record import encoded
 from ringwise.core.errors import Failure, Refused
 from ringwise.core.operations import (
     bits,
@@ -110,6 +113,15 @@ def names_in(operation: str, arguments: Sequence[object]) -> Collection[bytes] |
     """The members or fields that an operation is about; None if it may be about others than its arguments name."""
     at = _NAMES_AT.get(operation)
     return None if at is None else {name for name in arguments[at] if isinstance(name, bytes)}
+
+
+def for_sender(operation: str, arguments: Sequence[object], record: bytes, wall_ms: int) -> bytes:
+    """What the node that has forwarded an operation needs of a record. Of a large collection, these are the members that it is
+    about, or else the outline. Raises PageUnreadable."""
+    if type(record) is bytes or operation == "move_out":
+        return encoded(record)
+    names = names_in(operation, arguments)
+    return encoded(outline(record, wall_ms) if names is None else collection_sync.select_members(record, names))
 
 
 class Step(Struct, eq=False):

@@ -43,6 +43,7 @@ LACKING = 10  # it still fetches the missing parts of a large collection
 LINEARIZABLE = 11  # the key is linearizable, and takes no ordinary writes (V10)
 OUTBID = 12  # it has promised a greater ballot for the group (R12)
 LATE = 13  # the sender may have given up this Forward, or an earlier one of its round (R1)
+OWNER_IS_UP = 14  # it reaches an owner whose place it should take, so it is no fallback (R2)
 
 
 class _Message(msgspec.Struct, array_like=True, frozen=True):
@@ -127,6 +128,12 @@ class Read(_Request, frozen=True, tag=4):
     rkeys: list[bytes]
     digests: list[bytes]
     background: bool = False  # no client waits for it
+
+
+class FallbackRead(Read, frozen=True, tag=127):
+    """The same for a fallback node (R2)."""
+
+    absent: tuple[NodeId, ...] = ()  # the owners that the asking node does not reach
 
 
 class ReadReply(Answer, frozen=True, tag=5):

@@ -44,7 +44,11 @@ class SilentPeers:
         self._timer = peers.timers.add(self._probe_all)
 
     def receive(self, _link: Link, message: Silent) -> None:
-        self._notice(message.node, TELL_SHARE, is_told=True)
+        self.doubt(message.node)
+
+    def doubt(self, peer: NodeId) -> None:
+        """Another member gets no answer from it."""
+        self._notice(peer, TELL_SHARE, is_told=True)
         self._timer.wake()
 
     def _notice(self, peer: NodeId, share: float, *, is_told: bool) -> None:
@@ -75,7 +79,7 @@ class SilentPeers:
         share = silence.share + (now_ms - silence.noticed_ms) / timeout_ms
         if share > 1 and not self._now.is_resuming:
             peers.set_silent(peer, True)
-        elif share >= TELL_SHARE and not silence.is_told and any(each.nested for each in peers.unanswered(peer)):
+        elif share >= TELL_SHARE and not silence.is_told:
             silence.is_told = True
             self._tell(peer)
         late_ms = now_ms + (1 - share) * timeout_ms

@@ -136,7 +136,7 @@ class Blocked(ReplyBatch):
     def _note_consumer(self) -> None:
         """R19. The reader of a stream takes nothing that it could lose."""
         if self._wait_for.wanted is None:
-            self._call.node.forwarding.receipts.note_consumer(self.bucket)
+            self._call.node.forwarding.receipts.queues.add(self.bucket.number)
 
     def _joins_quiet_lines(self) -> bool:
         wait, node = self._wait_for, self._call.node

@@ -156,6 +156,9 @@ class PlanView(View, Sink):
     def failed(self, index: int, error: Failure) -> None:
         self.resume(None, error)
 
+    def hold_back_others(self) -> None:
+        self.call.hold_back_others()
+
     def may_carry_job(self) -> bool:
         return self.call.may_carry_job()
 

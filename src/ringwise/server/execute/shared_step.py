@@ -18,6 +18,7 @@ from ringwise.server.execute.call import Command, CommandTable
 from ringwise.server.execute.function import Function
 from ringwise.server.execute.group_step import NO_EXCLUSION, PACKED, GroupStep, Task, result_of
 from ringwise.server.execute.view import view_of
+from ringwise.server.node_interface import Node
 from ringwise.server.scripting.majority import level_to_write
 from ringwise.wire.replies import error
 from ringwise.wire.resp import Request
@@ -108,9 +109,16 @@ class SharedStep(Sink):
 def shared_step(client: Client, table: CommandTable, requests: list[Request], start: int) -> SharedStep | None:
     """If the command behind that at `start` would have to wait for it. HOT"""
     node, first, second = client.node, requests[start], requests[start + 1]
-    if len(first) < 2 or len(second) < 2 or not (first[1] == second[1] or table.is_script(first)):
+    if len(first) < 2 or len(second) < 2:
+        return None
+    if not (first[1] == second[1] or table.is_script(first) or (node.bucket.grouped and _may_be_forwarded(node))):
         return None
     if node.bucket.merge or node.bucket.rules.cache_ms or client.topics:
         return None
     step = SharedStep(client, table, requests[start : start + COMMANDS_MAX])
     return step if step.count > 1 else None
+
+
+def _may_be_forwarded(node: Node) -> bool:
+    """In a grouped bucket, a step with a receipt holds back all commands behind it (R19)."""
+    return node.bucket.has_events or node.id not in node.topology.serving[node.bucket.slots[0]]

@@ -37,6 +37,9 @@ class ShortStep(Struct, Sink):
     _key: bytes
     _names: list[str]
 
+    def hold_back_others(self) -> None:
+        self._call.hold_back_others()
+
     def may_carry_job(self) -> bool:
         return self._call.may_carry_job()
 

@@ -149,6 +149,9 @@ class _Usual(Struct, Sink):
         (line,) = self.task.lines
         return _or_across(view, line, _on_group(view, [self.task.key], line, outcome[1]))
 
+    def hold_back_others(self) -> None:
+        self.call.hold_back_others()
+
 
 def _on_group(view: PlanView, keys: list[bytes], line: Request, needed: int = NO_EXCLUSION) -> Plan[Result]:
     call, run = view.call, _runner(view, keys, line, needed)

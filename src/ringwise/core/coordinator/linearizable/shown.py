@@ -33,6 +33,9 @@ class Shown(Sink):
     def need(self) -> int:
         return self._sink.need()
 
+    def hold_back_others(self) -> None:
+        self._sink.hold_back_others()
+
     def is_forwarded(self) -> bool:
         return self._sink.is_forwarded()
 

@@ -18,6 +18,7 @@ from operator import itemgetter
 from typing import Any
 
 from ringwise.core import turn_end
+from ringwise.core.cluster.formats import Format
 from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.coordinator.linearizable.keys import LinearizableKeys
 from ringwise.core.coordinator.reads.at_owner import ReadsAtOwner
@@ -192,10 +193,23 @@ class ReadQuorum(NodeProtocol):
         """HOT"""
         request = ReadRequest(batch, node, positions, request_id, batch.started_ms, None, is_fallback)
         batch.asked.append((node, positions))
-        if not self._peers.ask(node, request, _frame(request)):
+        if not self._peers.ask(node, request, self._frame(request)):
             return False
         batch.pending[request] = None
         return True
+
+    def _frame(self, request: ReadRequest) -> bytes:
+        """HOT"""
+        batch = request.batch
+        columns: tuple[Any, Any, Any] = batch.slots, batch.rkeys, batch.digests
+        if len(request.positions) < len(batch.slots):
+            pick = picker(request.positions)
+            columns = pick(batch.slots), pick(batch.rkeys), pick(batch.digests)
+        if not (request.is_fallback and self._topology.allows(Format.FALLBACK_READS)):
+            return encode(messages.Read(request.id, batch.epoch, batch.synced, *columns))
+        owners = {owner for position in request.positions for owner in batch.sets[position].serving}
+        absent = sorted(owner for owner in owners if not self._peers.is_up(owner))
+        return encode(messages.FallbackRead(request.id, batch.epoch, batch.synced, *columns, absent=tuple(absent)))
 
     # -- answers
 
@@ -242,7 +256,7 @@ class ReadQuorum(NodeProtocol):
             reasons = {reason for _, reason in message.refused}
             sync_topology(self._peers, self._topology, link, reasons)
             if messages.BEHIND in reasons:  # it gets the topology, and then the request again
-                self._peers.ask(peer, request, _frame(request))
+                self._peers.ask(peer, request, self._frame(request))
                 return
         if message.positions or not message.refused:
             fresh = request.count_answer(self._peers, message.positions)
@@ -416,16 +430,6 @@ class ReadQuorum(NodeProtocol):
                 if position not in long:
                     self.fail(batch, position)
         return self._now.now_ms + hedge_ms
-
-
-def _frame(request: ReadRequest) -> bytes:
-    """HOT"""
-    batch = request.batch
-    columns: tuple[Any, Any, Any] = batch.slots, batch.rkeys, batch.digests
-    if len(request.positions) < len(batch.slots):
-        pick = picker(request.positions)
-        columns = pick(batch.slots), pick(batch.rkeys), pick(batch.digests)
-    return encode(messages.Read(request.id, batch.epoch, batch.synced, *columns))
 
 
 def _alike(batch: ReadBatch) -> Iterable[tuple[Replicas, Sequence[NodeId], int, Sequence[int]]]:

@@ -181,6 +181,8 @@ class GroupHold:
             return self._end
         if not (hold.running or run.pending or run.ends_other_lane) and hold.waiting:
             return self._begin_with_waiting
+        if not hold.owners and self._held.has_regained_majority(hold):
+            return self._begin_again
         if self._held.is_stale(hold) or (run.is_sloppy and self._agreement is not None):
             return self._begin_again
         if self._agreement is not None and self._agreement.is_look:

@@ -6,7 +6,7 @@ from collections.abc import Callable, Collection
 
 from msgspec import structs
 
-from ringwise.core.consistency import level_named, with_sync
+from ringwise.core.consistency import MAJORITY, level_named, with_sync
 from ringwise.core.coordinator.copying import Copying
 from ringwise.core.coordinator.keyspace.scan import ScanCoordinator
 from ringwise.core.coordinator.linearizable.expiry import certain_ms
@@ -78,6 +78,14 @@ class HeldKeys(NodeProtocol):
     def is_stale(self, hold: Hold) -> bool:
         """Whether it was reserved at other owners than the present ones, or its bucket was emptied."""
         return self._topology.changed[hold.slot] > hold.epoch or hold.rkey[:BUCKET_BYTES] not in self._live
+
+    def has_regained_majority(self, hold: Hold) -> bool:
+        """Whether it went without a reservation for lack of owners, which are back. They may have granted the key to another."""
+        if hold.owners or hold.is_exact:
+            return False
+        replicas = self._topology.in_scope(self._topology.owner_set[hold.slot], hold.level.read_scope)
+        up = [self._peers.me, *filter(replicas.may_be_needed, self._peers.up(replicas.writers))]
+        return replicas.needed(hold.level.r) >= replicas.needed(MAJORITY) and replicas.is_majority(up)
 
     def may_look(self, hold: Hold) -> bool:
         """R12: whether the owners of the hold are enough for its level, and this node knows of no open step."""

@@ -306,7 +306,11 @@ class Updates(NodeProtocol):
         just seen that it is an ordinary one. `runs`: that have met a cold page. HOT"""
         assert hold.state is HELD
         slot, rkey, bucket = hold.slot, hold.rkey, hold.bucket
-        if hold.has_lapsed or (self._topology.epoch != hold.epoch and self._keys.is_stale(hold)):
+        if (
+            hold.has_lapsed
+            or (self._topology.epoch != hold.epoch and self._keys.is_stale(hold))
+            or (not hold.owners and self._keys.has_regained_majority(hold))
+        ):
             self.begin_again(hold)
             return
         if local is None and (local := self._ordinary_record(hold, found, runs)) is None:
