@@ -19,8 +19,6 @@ DECIDING = [
     (f"EVAL {POP} 1 {{k}}b", "5"),
     ("BLPOP {k}a 1", None),
     ("LLEN {k}a", 1),
-    ("SET {k}s v", "OK"),
-    ("GETDEL {k}s", "v"),
 ]
 ORDINARY = [
     ("INCR {k}n", 1),
@@ -63,6 +61,11 @@ def test_a_pipeline_of_pops_keeps_its_jobs_and_its_order(kind):
         assert replies == [reply or [cluster.line("{k}a"), "6"] for _, reply in DECIDING], turns
         turns += 5
     assert turns > 20
+
+
+def test_a_repeated_step_does_not_overtake_a_repeated_set():
+    steps = [("LPOP {k}a", "1"), ("SET {k}s v", "OK"), ("GETDEL {k}s", "v")]
+    assert replies_while_it_dies(Grouped("tagged"), steps, 0, is_at_owner=False) == [reply for _, reply in steps]
 
 
 @pytest.mark.parametrize("kind", ["tagged", "grouped"])
