@@ -304,7 +304,10 @@ def test_an_update_that_its_sender_has_given_up_does_not_undo_a_later_logout(lev
             cluster.step(node)
         held, link.wire = held + link.wire, []
         cluster.deliver()
-    assert error(heard, 0).code == "UNKNOWN"
+    if level.linearizable:  # R19: another owner has run it
+        assert heard.outcomes[0][0] == "updated"
+    else:
+        assert error(heard, 0).code == "UNKNOWN"
     c.update(b"k", "delete", (), level, heard, 1)
     cluster.run()
     assert heard.outcomes[1][0] == "updated"
