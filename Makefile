@@ -89,6 +89,8 @@ slow-programs: test-programs
 	@scripts/debian-packages chromium curl e2fsprogs haproxy iproute2 libfaketime prometheus-redis-exporter systemd \
 	  default-jdk-headless maven nodejs npm golang-go gcc libc6-dev
 
+# Most of these tests wait for real nodes, so more of them run side by side.
+test-slow: WORKERS = $(shell $(PYTHON) -c 'import os; print(min(2 * os.cpu_count() + 1, 12))')
 test-slow: test-bytecode slow-programs
 	$(PYTEST) --left-out --rotation $(ROTATION) -m 'not alone'
 	$(BIN)/pytest --left-out -m alone

@@ -91,7 +91,7 @@ def stalls(directory: Path, scale: float) -> None:
                 node.end(signal.SIGTERM)
             log = "".join(file.read_text() for file in node.data.glob("engine/LOG*"))
             p50, p99, p999 = map(load.latencies.percentile_ms, (50, 99, 99.9))
-            flushes = log.count('"ingest_finished"') - (node.data.parent / "log").read_text().count(" flushing")
+            flushes = log.count('"ingest_finished"') - (node.data.parent / "n1.log").read_text().count(" flushing")
             compactions = log.count('"compaction_finished"')
             print(
                 f"{flushes:3} flushes, {compactions:3} compactions: p50 {p50} ms, p99 {p99} ms, p99.9 {p999} ms",
@@ -130,7 +130,7 @@ def start(directory: Path, scale: float) -> None:
                 node.start()
                 assert send_all(node.port, BUCKET, [command(b"GET", key_of(keys - 1))]) == b"%010d" % (keys - 1)
                 took = time.perf_counter() - ended
-                records = int(re.findall(r"recovered records=(\d+)", (node.data.parent / "log").read_text())[-1])
+                records = int(re.findall(r"recovered records=(\d+)", (node.data.parent / "n1.log").read_text())[-1])
                 print(
                     f"  after {name} of {ended - began:.1f} s: first answer in {took:.2f} s, {records:,} records replayed"
                 )

@@ -23,7 +23,7 @@ from harness.trials import Parser, Trial
 from ringwise.admin.node_client import Credentials, NodeClient
 
 CAP = 150  # requests a second of each node: so few that a busy machine serves them, too
-TICK_S = 0.1
+TICK_S = 0.25
 PATIENCE_S = 240.0
 TIMEOUT_S = 30.0
 COUNTER = "writes"
@@ -135,6 +135,7 @@ def check(trial: Trial, short: bool) -> None:
     print("(the autoscaler is killed, and started again)")
     scene.start_autoscaler()
     scene.run_until(low, lambda: any(f" release n{NODES + 1}:" in line for line in scene.decisions))
+    scene.run_until(low, lambda: load.nodes == NODES)  # the load has asked before the log was read
     scene.measure("the load has fallen", low)
     headings = "when", "nodes", "offered a second", "served a second"
     trial.table(f"Each node is capped at {CAP} requests a second", headings, scene.rows)

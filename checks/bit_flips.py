@@ -40,7 +40,7 @@ from ringwise.storage.engine import SUMMARY_KEYS
 
 PATIENCE_S = 300.0
 BUCKET = 1
-LOAD_WRITES, LOAD_PAUSE_S = 20, 0.02
+LOAD_WRITES, LOAD_PAUSE_S = 20, 0.1
 REGISTERS_MAX = 1000
 HASH, HASH_FIELDS = "large", 2000
 Place = Callable[[Path], tuple[Path, int]]  # the file and the offset, for a data directory

@@ -180,6 +180,7 @@ class Cluster:
         deadline_s = time.monotonic() + PATIENCE_S
         while attention := self._attention():
             check(time.monotonic() < deadline_s, f"status is content: {attention}")
+            time.sleep(1)  # each look starts an interpreter
         return self.writer.verify()
 
     def _attention(self) -> list[str]:

@@ -32,6 +32,7 @@ PAUSE_S = 0.1
 NODES = 6  # of the largest cluster on a page
 # The first port of each kind, as pages name them; those of the other nodes count up from there.
 PORTS = (7379, 8379, 9379, 10379)
+PLAIN = re.compile(r"ringwise ([-\w ./:=]*)(?: #.*)?")
 UP = re.compile(r"make up|\.venv/bin/ringwise dev --data-dir \S+( --[-a-z]+ \d+)*")
 
 
@@ -120,9 +121,15 @@ class Reader:
                 raise Differs(f"$ {step.command}\n--- the page shows\n{expected}\n--- it printed\n{printed}")
             time.sleep(PAUSE_S)
 
+    def _words(self, command: str) -> list[str]:
+        """A plain `ringwise` command needs no shell, so a test can fork it (harness/preloaded.py)."""
+        if self._shift and (plain := PLAIN.fullmatch(command)):
+            return [str(Path(sys.executable).with_name("ringwise")), *plain[1].split()]
+        return ["bash", "-c", command]
+
     def _run(self, command: str) -> str:
         done = subprocess.run(
-            ["bash", "-c", self._moved(command)],
+            self._words(self._moved(command)),
             cwd=ROOT,
             env=self._environment,
             stdin=subprocess.DEVNULL,
@@ -139,8 +146,8 @@ class Reader:
         self._output.truncate()
         command = step.command.split()
         if self._shift:
-            words = self._moved(step.command if step.command != "make up" else "ringwise dev ").split()
-            command = [*words, "--port", str(PORTS[0] + self._shift)]
+            words = self._moved(step.command if step.command != "make up" else "ringwise dev ")
+            command = self._words(f"{words} --port {PORTS[0] + self._shift}")
         self._cluster = subprocess.Popen(
             command,
             cwd=ROOT,

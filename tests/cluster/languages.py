@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import fcntl
 import os
 import shutil
 import subprocess
@@ -19,7 +20,15 @@ def install(language: str, tool: str, *commands: list[str]) -> Path:
     if shutil.which(tool) is None:
         pytest.skip(f"{tool} is not on this machine")
     folder = CACHE / language
-    shutil.copytree(CLIENTS / language, folder, dirs_exist_ok=True)
+    folder.mkdir(parents=True, exist_ok=True)
+    with folder.with_suffix(".lock").open("w") as lock:  # several workers may need the same language
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        shutil.copytree(CLIENTS / language, folder, dirs_exist_ok=True)
+        _run_all(folder, commands)
+    return folder
+
+
+def _run_all(folder: Path, commands: tuple[list[str], ...]) -> None:
     for command in commands:
         try:
             done = subprocess.run(
@@ -29,7 +38,6 @@ def install(language: str, tool: str, *commands: list[str]) -> Path:
             pytest.fail(f"{' '.join(command)} did not end within {INSTALL_TIMEOUT_S} s")
         if done.returncode:
             pytest.fail(f"{' '.join(command)}: {(done.stderr or done.stdout).strip()[-500:]}")
-    return folder
 
 
 def node_folder() -> Path:

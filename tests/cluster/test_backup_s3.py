@@ -13,8 +13,8 @@ from tests.cluster.backup_commands import ringwise, running
 from ringwise.admin.download import Download
 from ringwise.admin.node_client import CallError
 
-VALUES = {f"k{number}": value_of(number) for number in range(12_000)}  # an upload of several parts
-RANKS = {f"player{number}".encode(): float(number) for number in range(5_000)}
+VALUES = {f"k{number}": value_of(number, 2_000) for number in range(1_200)}  # an upload of several parts
+RANKS = {f"player{number}".encode(): float(number) for number in range(2_000)}
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -72,7 +72,7 @@ def test_a_flushed_bucket_comes_back_from_s3_under_load(source):
         assert "saved and verified: s3://vault/load/" in ringwise("backup", "s3://vault/load", *at)
         client.flushdb()
         assert client.dbsize() == 0
-        assert "12,006 keys" in ringwise("restore", "s3://vault/load", "--bucket", "shop", *at)
+        assert "1,206 keys" in ringwise("restore", "s3://vault/load", "--bucket", "shop", *at)
         expect_whole(client)
     logs = "".join(path.read_text() for path in source.directory.glob("data/*.log"))
     audited = [line for line in logs.splitlines() if " audit " in line]

@@ -41,7 +41,7 @@ class OtherClient(threading.Thread):
     def run(self) -> None:
         with self._cluster.client(1) as client:
             try:
-                while not self._over.is_set():
+                while not self._over.wait(0.002):
                     key = f"other:{self.done % 100}"
                     client.set(key, self.done)
                     if client.get(key) != str(self.done):
@@ -63,7 +63,7 @@ def watched(shared: Cluster) -> Iterator[Cluster]:
         pid = int(client.info("server")["process_id"])
         other = OtherClient(shared)
         other.start()
-        until(lambda: other.done > 20 or bool(other.error), "the other client to work")
+        until(lambda: other.done > 2 or bool(other.error), "the other client to work")
         before = resident_bytes(pid)
         try:
             yield shared

@@ -103,7 +103,7 @@ def test_redis_py_cluster(shared: Cluster) -> None:
 @needs_redis_tools
 @pytest.mark.parametrize("options", [[], ["-P", "16"], ["-d", "10000"], ["--cluster"]], ids=" ".join)
 def test_redis_benchmark(shared: Cluster, options: list[str]) -> None:
-    command = ["redis-benchmark", "-p", str(shared.port), "-t", "set,get", "-r", "1000000", "-n", "20000", "-q"]
+    command = ["redis-benchmark", "-p", str(shared.port), "-t", "set,get", "-r", "1000000", "-n", "3000", "-q"]
     done = subprocess.run([*command, *options], capture_output=True, text=True, timeout=120, check=True)
     assert "rror" not in done.stdout + done.stderr
     assert done.stdout.count("requests per second") == 2

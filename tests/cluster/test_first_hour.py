@@ -23,6 +23,7 @@ from .conftest import free_base
         ("docs/internals/pictures.md", 13),
     ],
 )
+@pytest.mark.usefixtures("usual_pauses")
 def test_everything_goes_as_the_page_says(page: str, commands: int, tmp_path: Path) -> None:
     missing = [tool for tool in ("redis-cli", "curl") if shutil.which(tool) is None]
     if missing:

@@ -27,6 +27,7 @@ def test_a_node_is_added_and_another_removed_without_a_lost_key(cluster: Cluster
             while not over.is_set():
                 assert client.set(f"new:{written}", written)
                 written += 1
+                over.wait(0.005)
 
     writer = threading.Thread(target=write)
     writer.start()

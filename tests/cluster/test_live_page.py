@@ -48,6 +48,7 @@ def browser(chromium):
     assert not errors
 
 
+@pytest.mark.usefixtures("usual_pauses")
 def test_the_page_follows_the_cluster(cluster, browser, tmp_path):
     def load(stop):
         with cluster.client(1) as client:

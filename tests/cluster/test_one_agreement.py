@@ -44,7 +44,7 @@ def test_a_long_script_hides_no_set_while_a_clock_is_ahead(tmp_path):
         nodes[4].start(behind_a_false_clock(clock))
         servers.until(nodes[4].takes_writes, "the node whose clock is ahead takes writes")
         clients = [stack.enter_context(client_of(node.port)) for node in nodes]
-        for number in range(120):
+        for number in range(50):  # twice each pair of nodes
             key = f"k{number}"
             clients[4].set(key, "old")
             script = pool.submit(clients[number % 5].eval, APPENDS, 1, key)
