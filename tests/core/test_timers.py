@@ -57,6 +57,20 @@ def test_only_the_requests_that_are_due_are_checked_until_all_are_woken():
     assert checked[3:] == [200] and timers.due_ms == 200
 
 
+def test_overlapping_requests_that_are_answered_cause_no_more_runs_in_the_long_term():
+    timers, table, runs = Timers(TurnClock()), {}, 0
+    deadlines = timers.watch(table, 1_000, lambda began_ms: began_ms + 1_000)
+    for now_ms in range(10, 60_000, 10):
+        timers.now.begin(now_ms, now_ms)
+        table.pop(now_ms - 20, None)
+        table[now_ms] = now_ms
+        deadlines.note_new()
+        if timers.due_ms <= now_ms:
+            runs += 1
+            timers.run()
+    assert runs < 2 * 60
+
+
 def calm_scene():
     scene = Scene(3, NodeConfig(repair_interval_ms=0))
     scene.command("tick", 6_000)
@@ -70,6 +84,15 @@ def test_a_forgotten_wake_up_is_found(monkeypatch):
     scene.command("hold", "a>*")
     scene.command("a>", "GET k")
     assert forgotten_timers(scene.node("a")) == ["ReadQuorum._check"]
+
+
+def test_locks_at_a_steady_rate_do_not_keep_the_timers_running():
+    scene, runs = calm_scene(), []
+    node = scene.node("b")
+    node.run_timers = lambda run=node.run_timers: runs.append(run())
+    for n in range(100):
+        assert scene.command("a>", f"SET k{n} v NX") + scene.command("tick", 20) == ["a< OK"]
+    assert len(runs) < 70
 
 
 def lines_run_by_timers(scene, ms):

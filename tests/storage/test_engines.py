@@ -482,7 +482,7 @@ def test_s7_after_a_start_the_snapshot_is_loaded_and_no_read_needs_the_disk(tmp_
 )
 def test_s7_lfu_keeps_a_popular_key_longer_than_lru_but_not_for_ever(eviction: str, others: int, stays: bool) -> None:
     bucket, value = (
-        MemoryBucket(BucketRules(max_mb=1, eviction=eviction), True),
+        MemoryBucket(BucketRules(max_mb=1, eviction=eviction), True, []),
         record(random.Random(1).randbytes(3000)),
     )
     for _ in range(20):

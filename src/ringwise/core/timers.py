@@ -184,7 +184,10 @@ class Deadlines(Timer, Generic[K, V]):
                 heappush(queue, (due_ms, number, key, value))
             elif known.get(key) is value:
                 del known[key]
-        return queue[0][0] if queue else inf
+        if 4 * len(self._queue) > 5 * len(table):  # or the deadline of each entry that has left would cause another run
+            self._queue = sorted(each for each in self._queue if table.get(each[2]) is each[3])
+            self._known = {key: value for _, _, key, value in self._queue}
+        return self._queue[0][0] if self._queue else inf
 
 
 class Signal:

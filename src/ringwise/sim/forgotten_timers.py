@@ -14,3 +14,24 @@ def forgotten_timers(node: Node) -> list[str]:
 
     node.take_findings()
     return node.timers.forgotten(effects)
+
+
+def has_forgotten_phase(node: Node) -> bool:
+    """After a turn: whether something is left for its end, although no phase is asked for (core/turn_end.py)."""
+    journal, replica = node._shared.journal, node.replica
+    batches = (
+        node.writes.open,
+        node.reads.open,
+        node.forwarding.open,
+        node.reserving.open,
+        node.reads.quorum.repair.merged,
+    )
+    replies = (
+        replica.replies,
+        replica.synced_replies,
+        replica.late_writes,
+        replica.late_reads,
+        node.forward_receiver.replies,
+    )
+    others = journal.entries, journal.first, journal.changed, node.waiters.untold, node.loader.to_fetch
+    return not node.peers.turn.asked and any((*batches, *replies, *others))

@@ -30,7 +30,7 @@ from ringwise.sim.checks.bucket_rules import FAILURES, FUNCTION, union
 from ringwise.sim.connection import Client, Connection
 from ringwise.sim.disk import Crash, PowerFailure, TornDisk
 from ringwise.sim.engine import Medium, ModelEngine
-from ringwise.sim.forgotten_timers import forgotten_timers
+from ringwise.sim.forgotten_timers import forgotten_timers, has_forgotten_phase
 from ringwise.sim.history import History, Violation
 from ringwise.sim.network import LinkEnd, Network
 from ringwise.sim.nodes import EPOCH_MS, build_node
@@ -307,6 +307,7 @@ class Machine:
         self._turn_open = False
         node, world = self._node, self.world
         node.end_turn()
+        assert not has_forgotten_phase(node)
         self._set_timer()
         packets, node.liveness.datagrams = node.liveness.datagrams, []
         for packet in packets:

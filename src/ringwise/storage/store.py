@@ -345,7 +345,9 @@ class Store(Records, StoreLog):
         self._reads.submit()
         if self._cache.needs_trim:
             self._cache.trim()
-        return self._log.position >= self._background_position or self._flush_due
+        if self._log.position >= self._background_position or self._flush_due or self._unpurged:
+            return not (self.failed or self.flush_fails)
+        return False
 
     def background(self, budget_ms: float) -> bool:
         """Run a slice of the background work. Returns whether there is more to do at once."""
@@ -358,7 +360,7 @@ class Store(Records, StoreLog):
         is_settling = self._summaries.unsettled > 8 * SETTLE_RUN or not self._catch_up.is_done
         is_reading = self._scrub.is_running or self._page_scrub.is_running or self.memory.is_busy
         is_writing = self._flush or self._purge or self._checkpoints.waiting or self._reclaimer.is_running
-        return bool(is_settling or is_reading or is_writing or self._engine.damage.lost)
+        return bool(is_settling or is_reading or is_writing or self.losses.is_preparing or self._cache.is_shrinking)
 
     def _run_slice(self, budget_ms: float) -> bool:
         while self._stagings and self.failed:

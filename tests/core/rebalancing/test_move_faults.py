@@ -156,7 +156,7 @@ def surplus_copy_is_deleted_unasked(patch: Patch) -> None:
     def found(self: SurplusCopies, epoch: int, page: list[tuple[bytes, bytes]] | None, end: int) -> None:
         for rkey, _ in page or ():
             if not self._hints.hints_of(rkey):
-                self._hints.unneeded.setdefault(rkey, set())
+                self._hints.note_unneeded(rkey)
         find(self, epoch, page and [], end)
 
     patch.setattr(SurplusCopies, "_found", found)

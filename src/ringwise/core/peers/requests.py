@@ -16,7 +16,7 @@ from ringwise.core.config import NodeConfig
 from ringwise.core.peers.link import Link, Receiver, Request
 from ringwise.core.peers.messages import Answer, Message, NodeId, encode
 from ringwise.core.peers.window import HUGE_BYTES, WAIT_SHARE, Window
-from ringwise.core.timers import SOON, Timers
+from ringwise.core.timers import SOON, Signal, Timers
 from ringwise.core.turn_clock import SLEEP_MS_MAX, TurnClock
 from ringwise.core.turn_end import TurnEnd
 from ringwise.wire.frame import Frame
@@ -56,7 +56,8 @@ class Peers:
         # All protocols share these three.
         self.now = TurnClock(config.max_clock_offset_ms // 2, min(SLEEP_MS_MAX, config.update_lag_ms / 4))
         self.timers, self.turn = Timers(self.now), TurnEnd()
-        self._timer = self.timers.add(self._find_late)
+        self.late_one_answers = Signal()
+        self._timer = self.timers.add(self._find_late, self.late_one_answers)
         self._quiet_ms = QUIET_SHARE * config.request_timeout_ms
         self._standing: object = set(), [], set()  # of the peers, as the protocols know it
         # When the last of them were asked for, and when they came.
@@ -191,7 +192,7 @@ class Peers:
             if receiver is not None:
                 self.heard_ms[peer] = self.now.now_ms
                 if peer in self.late:
-                    self.timers.wake_all()
+                    self.late_one_answers.notify()
                 receiver.answer(link, answer)
 
     def answered(self, peer: NodeId, request_id: int) -> None:

@@ -41,7 +41,7 @@ class SilentPeers:
     def __init__(self, peers: Peers, topology: Topology, config: NodeConfig) -> None:
         self._peers, self._topology, self._config, self._now = peers, topology, config, peers.now
         self._silences: dict[NodeId, _Silence] = {}
-        self._timer = peers.timers.add(self._probe_all)
+        self._timer = peers.timers.add(self._probe_all, peers.late_one_answers)
 
     def receive(self, _link: Link, message: Silent) -> None:
         self.doubt(message.node)

@@ -23,6 +23,7 @@ from ringwise.core.timers import SOON
 
 PAGE_KEYS = 200  # a fraction of a millisecond here and at the owners
 RETRY_MS = 500.0
+HINTS_MS = 100.0  # between two looks whether the hints are ready
 TRIES_MAX = 20  # for a page that the disk does not give back; after that, its slots are searched one by one
 
 

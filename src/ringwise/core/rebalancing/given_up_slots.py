@@ -24,7 +24,7 @@ from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.data.merging.register import is_register
 from ringwise.core.handoff.hints import HintedHandoff
 from ringwise.core.peers.messages import NodeId
-from ringwise.core.rebalancing.copy_search import CopySearch
+from ringwise.core.rebalancing.copy_search import HINTS_MS, CopySearch
 from ringwise.core.replica.shared_state import SharedState
 from ringwise.core.sink import Sink, Then
 
@@ -73,7 +73,9 @@ class GivenUpSlots(CopySearch):
                 self.is_done = False
                 self._end_page()
                 self._begin(since, wanted)
-        if not self.is_done and self._hints.ready:
+        if not self._hints.ready:
+            return self._now.now_ms + HINTS_MS
+        if not self.is_done:
             self.is_done = self._step()
         return inf if self.is_done else self._step_ms
 

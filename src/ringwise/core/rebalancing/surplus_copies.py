@@ -18,7 +18,7 @@ from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.cluster.ring import slot_of_row
 from ringwise.core.handoff.hints import HintedHandoff
 from ringwise.core.peers.messages import NodeId
-from ringwise.core.rebalancing.copy_search import CopySearch
+from ringwise.core.rebalancing.copy_search import HINTS_MS, CopySearch
 from ringwise.core.replica.shared_state import SharedState
 
 # After a change of the owners: others often follow, and each begins the search anew. The nodes begin one after another, because
@@ -54,7 +54,9 @@ class SurplusCopies(CopySearch):
         if self._noticed != topology.changed_max:
             self._noticed = topology.changed_max
             self._begin_ms = now_ms + SETTLE_MS + self._rng.uniform(0, SETTLE_SPREAD_MS)
-        if now_ms < self._begin_ms or self._hints.unneeded or not self._hints.ready:
+        if not self._hints.ready or (self._hints.unneeded and self._store.failed):
+            return max(self._begin_ms, now_ms + HINTS_MS)
+        if now_ms < self._begin_ms or self._hints.unneeded:
             return self._begin_ms
         if self._epoch != self._noticed:
             elsewhere = topology.slots_where(lambda replicas: self._peers.me not in replicas.writers)

@@ -94,6 +94,11 @@ class PeerRepair(NodeProtocol):
         self._steps_left = STEPS_AT_ONCE
         self._step()
 
+    @property
+    def due_ms(self) -> float:
+        is_comparing = self._asking or self._ranges or self._slots or self._groups or self._caches
+        return SOON if is_comparing else self.exchange.due_ms
+
     def close(self) -> None:
         self._comparison.cancel()
         self.exchange.close()
@@ -331,6 +336,8 @@ class AntiEntropy(NodeProtocol):
             self._schedule()
         elif self._config.repair_interval_ms and self._now.now_ms >= self._due_ms and self._topology.formed:
             self._begin_round()
+        if self._current is not None:
+            return self._current.due_ms
         if self.running or self._due_ms is None:
             return SOON
         return self._due_ms if self._config.repair_interval_ms and self._topology.formed else inf

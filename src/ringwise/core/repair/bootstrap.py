@@ -360,7 +360,7 @@ class Bootstrap(NodeProtocol):
             if self._synced_from is None and is_logged:
                 self._synced_from = self._store.position
             self._is_flushed = self._store.flush_taken()
-            return SOON
+            return self._now.now_ms + RETRY_MS if self._store.failed else SOON
         self._report_waiting()
         donor = self._current
         if donor is None or not (donor.has_work and self._peers.is_up(donor.peer)):
@@ -369,7 +369,8 @@ class Bootstrap(NodeProtocol):
             donor = self._current = self._next_donor()
         if donor is not None and not (self._store.failed or self._store.overloaded):
             donor.resume()
-        return SOON if donor is not None or self._has_enough() else self._now.now_ms + RETRY_MS
+        is_waiting = self._store.failed or (donor is None and not self._has_enough())
+        return self._now.now_ms + RETRY_MS if is_waiting else SOON
 
     def _next_donor(self) -> Donor | None:
         for replicas, slots in self.slots.items():

@@ -30,6 +30,7 @@ from ringwise.core.repair.tally import RepairTally
 from ringwise.core.replica.catch_up import CatchUp
 from ringwise.core.replica.shared_state import SharedState
 from ringwise.core.replica.store_interface import UNREADABLE
+from ringwise.core.timers import SOON
 
 DIFFERING_MAX = 50_000  # keys that wait to be confirmed: those of two seconds at the greatest rate, 20 MB
 
@@ -79,6 +80,13 @@ class KeyExchange(RecordFetch):
             self.not_fetched(key)
         self._room_of_key = max(self._room_of_key if self.differing else 1, 1 + extra_room_of(key.rkey))
         self.differing.append(key)
+
+    @property
+    def due_ms(self) -> float:
+        """When the first difference has lasted long enough, if there is nothing else to do."""
+        if self._batch or self._outgoing or not self.differing:
+            return SOON
+        return self._now.now_ms + self.differing[0].seen_ms - self._confirmed_ms
 
     @property
     def due(self) -> bool:

@@ -9,7 +9,7 @@ field names. So a dictionary is trained on the first small records, and is kept 
 from __future__ import annotations
 
 import threading
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 import zstandard
 
@@ -44,7 +44,8 @@ _PLAIN_CODEC = _Codec()
 class Compressor:
     """One thread compresses, and any thread decompresses."""
 
-    def __init__(self, dictionary: bytes = b"") -> None:
+    def __init__(self, dictionary: bytes = b"", has_samples: Callable[[], None] = lambda: None) -> None:
+        self._has_samples = has_samples  # called when there are enough
         self._codecs = {_ALONE: _PLAIN_CODEC}
         self._samples: list[bytes] = []
         self._to_skip = 0  # small records, before the next samples
@@ -96,6 +97,8 @@ class Compressor:
             self._to_skip -= 1
         elif len(self._samples) < SAMPLES:
             self._samples.append(record)
+            if len(self._samples) == SAMPLES:
+                self._has_samples()
 
 
 def train(samples: Sequence[bytes]) -> bytes:

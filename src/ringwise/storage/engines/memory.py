@@ -58,10 +58,10 @@ class _Entry(msgspec.Struct, gc=False):
 class MemoryBucket:
     """The entries of one incarnation of a bucket."""
 
-    def __init__(self, rules: BucketRules, is_empty: bool) -> None:
+    def __init__(self, rules: BucketRules, is_empty: bool, to_train: list[MemoryBucket]) -> None:
         self.rules = rules
         self.size_bytes = 0
-        self.compressor = Compressor()
+        self.compressor = Compressor(has_samples=partial(to_train.append, self))
         self.loaded_upto = POSITIONS_END if is_empty else 0  # position: the snapshot was read so far
         self.has_other_rows = bytearray(ALL_SLOTS)  # by slot: linearizable or damaged ones, which are no entries
         self.entries: list[_Entry] = []
@@ -159,6 +159,8 @@ class MemoryEngine:
         self._cache = cache
         self._peek = peek
         self._ended: list[MemoryBucket] = []  # their entries are still to be freed
+        self._to_train: list[MemoryBucket] = []  # those with enough samples for a dictionary
+        self._to_load: list[bytes] = []  # the prefixes of those whose snapshot may not be loaded; the last one is next
         self._loading = 0  # the listing and the reads of a page that are under way
 
     def set_buckets(self, rules: Mapping[bytes, BucketRules], fresh: Collection[bytes]) -> None:
@@ -166,9 +168,10 @@ class MemoryEngine:
         self._ended += [self.buckets.pop(prefix) for prefix in list(self.buckets) if prefix not in rules]
         for prefix, each in rules.items():
             if prefix not in self.buckets:
-                self.buckets[prefix] = MemoryBucket(each, prefix in fresh)
+                self.buckets[prefix] = MemoryBucket(each, prefix in fresh, self._to_train)
             self.buckets[prefix].rules = each
         self.unlogged = {prefix for prefix, each in rules.items() if not each.log}
+        self._to_load = [prefix for prefix, each in reversed(self.buckets.items()) if each.loaded_upto < POSITIONS_END]
 
     def put_many(self, slots: Sequence[int], rkeys: Sequence[bytes], records: Sequence[bytes]) -> None:
         """Rows of one incarnation, of any engine."""
@@ -190,7 +193,7 @@ class MemoryEngine:
 
     @property
     def is_busy(self) -> bool:
-        return bool(self._ended) or any(each.loaded_upto < POSITIONS_END for each in self.buckets.values())
+        return bool(self._ended or self._to_load)
 
     def background(self) -> None:
         """Frees a part of an emptied bucket, has dictionaries trained, and loads the next page of a snapshot."""
@@ -200,14 +203,16 @@ class MemoryEngine:
                 ended.remove(entry)
             if not ended.entries:
                 self._ended.pop()
-        for prefix, bucket in self.buckets.items():
-            if samples := bucket.compressor.take_samples():
-                self._worker.submit(partial(train, samples), partial(_use_dictionary, bucket))
-            if bucket.loaded_upto < POSITIONS_END and not self._loading:
-                self._loading = 1
-                listed = partial(self._load_page, bucket)
-                if not self._walks.rows({prefix}, bucket.loaded_upto, POSITIONS_END, LOAD_ROWS, b"", listed, False):
-                    self._loading = 0
+        while self._to_train:
+            bucket = self._to_train.pop()
+            self._worker.submit(partial(train, bucket.compressor.take_samples()), partial(_use_dictionary, bucket))
+        while self._to_load and self.buckets[self._to_load[-1]].loaded_upto >= POSITIONS_END:
+            self._to_load.pop()
+        if self._to_load and not self._loading:
+            bucket, self._loading = self.buckets[prefix := self._to_load[-1]], 1
+            listed = partial(self._load_page, bucket)
+            if not self._walks.rows({prefix}, bucket.loaded_upto, POSITIONS_END, LOAD_ROWS, b"", listed, False):
+                self._loading = 0
 
     def _load_page(self, bucket: MemoryBucket, rows: Rows | None, upto: int) -> None:
         if rows is None:  # the disk is damaged there

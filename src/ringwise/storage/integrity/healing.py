@@ -43,6 +43,7 @@ class Healing:
         rewrite_cached: Callable[[LostRange], Iterator[None]],
     ) -> None:
         self.to_refill: list[LostRange] = []
+        self.is_preparing = False  # the refill of lost ranges
         self.holds_flushes = False
         self._engine = engine
         self._damage = engine.damage
@@ -79,6 +80,7 @@ class Healing:
     def step(self, is_flushing: bool) -> None:
         """Does about a millisecond of work, if there is any."""
         damage = self._damage
+        self.is_preparing = False
         if damage.incurable:
             self._report_unhealed(damage.incurable)
         if self.holds_flushes:
@@ -89,7 +91,7 @@ class Healing:
         elif damage.lost:
             if self._noticed != damage.losses:
                 self._noticed, self.to_refill, self._steps = damage.losses, [], self._prepare_refill()
-            next(self._steps, None)
+            self.is_preparing = any(True for _ in self._steps)  # takes one step
 
     def _salvaged(self, error: BaseException | None) -> None:
         self.holds_flushes = False

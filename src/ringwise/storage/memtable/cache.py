@@ -33,6 +33,7 @@ class RecordCache:
         self._next_shard = 0
         self.bytes = 0
         self.needs_trim = False
+        self.is_shrinking = False
         self.pinned: dict[
             bytes, bytes | None
         ] = {}  # row keys that stay in memory, with their records once these are evicted
@@ -80,6 +81,7 @@ class RecordCache:
     def resize(self, bytes_max: int) -> None:
         """Call it often: it shrinks by a little at a time, because evictions hold the event loop."""
         self.bytes_max = max(bytes_max, min(self.bytes_max, self.bytes - SHRINK_BYTES_MAX))
+        self.is_shrinking = self.bytes_max > bytes_max
 
     def insert_flushed(self, slot: int, records: Iterable[tuple[bytes, bytes]]) -> None:
         """Records of one slot, which the engine has now. Removed ones (b"") leave the cache, because the engine knows of them.

@@ -48,7 +48,7 @@ class PageScrub:
 
     @property
     def is_running(self) -> bool:
-        return bool(self._reads or self._due)
+        return bool(self._reads or self._due) and self._account.may_work
 
     def step(self) -> None:
         """Gives the next reads to a worker, if it is time."""

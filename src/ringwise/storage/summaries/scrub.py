@@ -73,7 +73,9 @@ class Scrub:
 
     @property
     def is_running(self) -> bool:
-        return self._is_pass_due() or self._summaries.unknown.find(1, self._unreadable_upto) >= 0
+        return (self._is_pass_due() and self._account.may_work) or self._summaries.unknown.find(
+            1, self._unreadable_upto
+        ) >= 0
 
     def set_time(self, wall_ms: int) -> None:
         self._is_wanted |= wall_ms < self._wall_ms - SET_BACK_MS

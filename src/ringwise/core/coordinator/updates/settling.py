@@ -27,10 +27,10 @@ from ringwise.core.replica.step_acceptor import SETTLED, GroupVotes, StepAccepto
 from ringwise.core.timers import SOON
 
 CHECKED_MAX = 400  # groups at once: about a millisecond
-BLOCKED_MAX = 20  # of these that have to wait for an owner
+BLOCKED_MAX = 200  # of these that are in use, or wait for an owner
 # Shares of a request timeout, until an idle group is forgotten, and until its row drops settled changes. So most need one write.
 FORGET_SHARE, SHRINK_SHARE = 0.5, 0.75
-LOOK_SHARE = 0.1  # between two looks at a few groups
+LOOK_SHARE = 0.1  # between two looks at the groups
 _LEVELS = {LOCAL: LOCAL_STRONG, EACH: EACH_QUORUM}
 
 
@@ -83,25 +83,29 @@ class Settling(NodeProtocol):
             acceptor.load()
             return SOON
         if acceptor.to_check and not self._store.failed and self._topology.epoch >= acceptor.voted_epoch:
-            self._shrink_some()
+            has_more = self._shrink_some()
             if not self._pause.is_on:  # S8: an earlier snapshot may have the changes that a ballot here has dropped
-                self._check_some()
-        if len(acceptor.to_check) > BLOCKED_MAX:
-            return SOON
-        idle_ms = [each.used_ms + timeout_ms for each in acceptor.to_check]
-        return self._timers.first(self._now.now_ms + LOOK_SHARE * timeout_ms, *idle_ms) if idle_ms else inf
+                has_more |= self._check_some()
+            if has_more:
+                return SOON
+        idle_ms = [each.used_ms + timeout_ms for each in islice(acceptor.to_check, BLOCKED_MAX) if each.is_open]
+        return self._timers.first(self._now.now_ms + LOOK_SHARE * timeout_ms, *idle_ms) if acceptor.to_check else inf
 
-    def _shrink_some(self) -> None:
-        """Also the rows of groups that are never idle."""
+    def _shrink_some(self) -> bool:
+        """Also the rows of groups that are never idle. Returns whether there may be more."""
         acceptor, old_ms = self._acceptor, self._now.now_ms - self._config.request_timeout_ms * SHRINK_SHARE
         old = takewhile(lambda item: item[1] <= old_ms, acceptor.logged_ms.items())
-        for lane in list(islice((lane for lane, _ in old if lane not in acceptor.pending), CHECKED_MAX)):
+        lanes = list(islice((lane for lane, _ in old if lane not in acceptor.pending), CHECKED_MAX))
+        for lane in lanes:
             acceptor.shrink(acceptor.groups[lane])
+        return len(lanes) == CHECKED_MAX
 
-    def _check_some(self) -> None:
+    def _check_some(self) -> bool:
+        """Returns whether there may be more."""
         acceptor, notices, blocked = self._acceptor, dict[NodeId, _Notice](), 0
         idle_ms, over_ms = self._now.now_ms - self._timeout_ms, self._now.now_ms - self._timeout_ms * FORGET_SHARE
-        for _ in range(min(CHECKED_MAX, len(acceptor.to_check))):
+        count = min(CHECKED_MAX, len(acceptor.to_check))
+        for _ in range(count):
             group = acceptor.to_check.popleft()
             name = group.name
             is_void = name[:BUCKET_BYTES] not in self._live or not self._topology.stores(self._peers.me, group.slot)
@@ -123,6 +127,7 @@ class Settling(NodeProtocol):
                     break
         for owner, notice in notices.items():
             self._send(owner, notice, hands_over=False)
+        return count == CHECKED_MAX and blocked < BLOCKED_MAX
 
     def _run_empty_step(self, name: bytes, group: GroupVotes) -> None:
         bucket = self._buckets.get(int.from_bytes(name[:BUCKET_NUMBER_BYTES], "big"))
