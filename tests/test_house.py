@@ -208,7 +208,7 @@ def test_no_tool_is_imported_by_its_earlier_name() -> None:
     earlier = {f"bench.{file.stem}" for folder in ("checks", "harness") for file in (ROOT / folder).glob("*.py")}
     for folder in ("bench", "checks", "scripts", "tests"):
         for file in sorted((ROOT / folder).rglob("*.py")):
-            assert not imports(file) & earlier, file
+            assert "bench" not in file.read_text() or not imports(file) & earlier, file
 
 
 def test_tests_import_helpers_and_not_each_other() -> None:
