@@ -7,6 +7,7 @@ import pytest
 from bench import cost_gate as gate
 from bench.cost import check_replies
 from bench.cost_rows import encoded
+from checks.releases import RELEASES
 
 
 @pytest.fixture
@@ -92,6 +93,10 @@ def test_rows_are_chosen_by_name_or_pattern():
 def test_a_request_that_waits_or_fails_is_not_counted(second):
     with pytest.raises(AssertionError, match="replies to 2 commands"):
         check_replies([encoded("GET", "k")] * 2, [b"$1\r\nv\r\n", second])
+
+
+def test_the_line_is_that_of_the_last_release():
+    assert gate.read_limits().release == RELEASES[-1]
 
 
 def test_a_missing_release_is_an_error(tmp_path):
