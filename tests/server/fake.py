@@ -235,7 +235,7 @@ class FakeNode:
         self.publishing_order = PublishingOrder(self.exclusions.enter, self.pubsub)
         self.member = MEMBERS[me]
         self.sentinel = Sentinel(peers, self.topology, self.now, self.pubsub, self.readiness)
-        self.forwarding: Any = SimpleNamespace(receipts=SimpleNamespace(note_consumer=lambda _bucket: None))
+        self.forwarding: Any = SimpleNamespace(receipts=SimpleNamespace(queues=set()))
         self.waiters: Any = SimpleNamespace(
             is_late=lambda _: False, add_if_quiet=lambda _: False, add=lambda _: None, remove=lambda _: None
         )
@@ -400,7 +400,7 @@ class FakeNode:
         """As a tick does, so much later."""
         self.now.now_ms += ms
         due = [call for at, call in self._calls_later if at <= self.now.now_ms]
-        self._calls_later = [timer for timer in self.timers if timer[0] > self.now.now_ms]
+        self._calls_later = [timer for timer in self._calls_later if timer[0] > self.now.now_ms]
         for call in due:
             call()
 

@@ -69,7 +69,7 @@ class Client(Sink):
             )
         )
         self.open = history.now_ms, command
-        node = history.node(rng.randrange(3))
+        node = self.node = history.node(rng.randrange(3))
         if operation == "put" and rng.random() < history.plain:
             node.put(KEY, value, STRONG, self, 0)
         elif operation == "read" and rng.random() < 0.7:
@@ -203,6 +203,9 @@ class History:
         node, store = self.node(number), self.cluster.stores[number]
         assert isinstance(store, Disk)
         store.crash()
+        for client in self.clients:
+            if client.open is not None and client.node is node:
+                client.end("unknown", None)
         self.cluster.restart(node, node.member.peer_port).dots.renew(self.rng.randbytes(4))  # V2
         self._connect_all()
 

@@ -18,12 +18,9 @@ def violation(history):
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_all_replies_have_one_order(seed):
-    for count in 2_000, 6_000:  # faults may fill all of a short history
-        history = History(seed, count=count)
-        assert violation(history) is None
-        if (answered := sum(call.outcome == "ok" for call in history.calls)) > 3:
-            break
-    assert answered > 3
+    history = History(seed, count=2_000)
+    assert violation(history) is None
+    assert sum(call.outcome == "ok" for call in history.calls) > 3
 
 
 @pytest.mark.parametrize("seed", range(40))
