@@ -295,6 +295,13 @@ class Run:
                     found = client.execute_command("RW.AT", "one", "ZCARD", "raced")
                 self.trial.expect(found == raced.size - half, f"{node.name} has {found} players after the race")
 
+    def _replace_hidden_type(self, port: int, key: str) -> None:
+        with connect(port) as client:
+            size = partial(client.execute_command, "RW.AT", "one", "MEMORY", "USAGE", key)
+            before = size()
+            client.zadd(key, {"next": 0})
+            self._await(lambda: size() < before, "the hidden type is purged")
+
     def types(self) -> None:
         (*others, alone), key = self.nodes, "two types"
         hidden, shown = Queue(HIDDEN_SHARE * self.share), Leaderboard(RACED_SHARE * self.share)
@@ -303,7 +310,8 @@ class Run:
         self._start(others)
         for added, name in enumerate(("two types", "the write that ends one")):
             with self.measured(name):
-                send(alone.port, [("ZADD", key, 0, "next")] * added)
+                if added:
+                    self._replace_hidden_type(alone.port, key)
                 for node in self.nodes:
                     self._await(partial(self._is_repaired, node, key), "the copies are equal")
                     with connect(node.port) as client:

@@ -44,7 +44,7 @@ class DictStore:
         self.log: list[bytes] = []
         self.sync_mode = "periodic"
         self.position = 0
-        self.written = 0
+        self.written = self.removed_members = 0
         self.budget = Budget()
         self.synced = 0
         self.failed = False

@@ -36,7 +36,7 @@ def no_side_in_memory(monkeypatch):
     with small_ring(), small_trees(20), monkeypatch.context() as patch:
         patch.setattr(sifting, "_side", side)
         patch.setattr(sifting, "FEW_BYTES", 2_000)
-        patch.setattr(ended_members, "PURGED_FROM_BYTES", 0)
+        patch.setattr(sifting, "PURGED_FROM_BYTES", 0)
         patch.setattr(lifetime, "ROWS_AT_ONCE", 0)
         patch.setattr(long_join, "PART_MEMBERS", 7)
         patch.setattr(collection_sync, "SENT_WHOLE_MAX", 1_000)
@@ -155,7 +155,8 @@ class TwoTypes(Race):
     """Each side of a partition gives the key another type."""
 
     def __init__(self, seed, hidden, shown):
-        Day.__init__(self, seed=seed, memtable_bytes=10_000, cache_bytes=5_000, repairs=True, hints=bool(seed % 2))
+        small = {"memtable_bytes": 10_000, "cache_bytes": 5_000}
+        Day.__init__(self, seed=seed, repairs=True, hints=bool(seed % 2), collection=True, **small)
         self.added = set()
         self.cut_off(self.machines[1])
         for machine, kind, count in zip(self.machines, (hidden, shown), self.rng.sample([FEW, MANY], 2), strict=False):
@@ -190,27 +191,75 @@ def test_two_types_stay_in_pages_until_a_write_ends_the_hidden_one(seed, kinds, 
         machine.crash(power=False)
         machine.start()
         race.wait(1_000)
-    for _ in range(20):
-        if "TRYAGAIN" not in str(race.call(race.machines[2], *race.adding.format("next").split())):
-            break
-        race.wait(100)
-    race.left.add(b"next")
+    race.left |= race.add(race.machines[2], "next", 1, "quorum")
+    race.until(lambda: race.types() == {1})
     race.check()
-    assert race.types() == {1}
 
 
-def test_a_hidden_type_is_not_purged_while_an_owner_is_away():
-    race = TwoTypes(1, "set", "hash")
-    first, _, away = race.machines
+def merged(seed, hidden, shown):
+    race = TwoTypes(seed, hidden, shown)
     race.wait(5_000)
-    assert race.read(first, "all") == race.left
-    race.ask(first, partial(first.node.store.checkpoint, lambda *_: None))
+    assert race.read(race.machines[0], "all") == race.left
+    race.wait(1_000)
+    return race
+
+
+@pytest.mark.parametrize(("seed", "shown"), list(enumerate(TYPES)))
+def test_the_shown_type_serves_while_an_owner_is_away_and_the_hidden_one_goes_when_it_is_back(seed, shown):
+    race = merged(seed, "set" if shown == "hash" else "hash", shown)
+    away = race.machines[seed % 3]
+    others = [each for each in race.machines if each is not away]
     race.cut_off(away)
-    for _ in range(3):
-        race.wait(1_000)
-        assert "needs all owners" in str(race.call(first, "HSET", "k", "f", 1))
-    assert race.types() == {2}
-    assert race.call(first, "DEL", "k") == 1
+    race.wait(2_000)
+    for machine in others:
+        race.left |= race.add(machine, machine.name, 3, "quorum")
+    if shown == "set":  # a removal replaces the other marks
+        assert race.call(others[0], "SREM", "k", "set0") == 1
+        race.left.remove(b"set0")
+    race.wait(3_000)
+    assert race.read(others[0], "quorum") == race.left and race.types() == {2}
+    for machine in others:
+        machine.crash(power=False)
+        machine.start()
+    race.heal()
+    race.until(lambda: race.types() == {1})
+    race.check()
+
+
+@pytest.mark.parametrize("level", ["quorum", "strong", "linearizable"])
+def test_writes_go_on_during_the_purge_of_a_hidden_type(level):
+    race = merged(1, "hash", "set")
+    for number in range(300):
+        race.left |= race.add(race.machines[number % 3], f"m{number}-", 1, level)
+        assert race.call(race.machines[number % 3], "RW.AT", level, "SCARD", "k") == len(race.left)
+        if race.types() == {1}:
+            break
+    assert race.types() == {1}
+    race.check()
+
+
+def test_a_refused_write_leaves_the_hidden_type(monkeypatch):
+    race = merged(1, "hash", "set")
+    first = race.machines[0]
+    monkeypatch.setattr("ringwise.server.execute.view.View.collection_bytes_max", 500)
+    assert "500" in str(race.call(first, "SADD", "k", "x"))
+    race.wait(5_000)
+    assert race.read(first, "all") == race.left and race.types() == {2}
+
+
+def test_a_type_stays_that_an_owner_has_written_while_it_was_away():
+    race = merged(1, "hash", "set")
+    first, _, away = race.machines
+    race.cut_off(away)
+    race.wait(2_000)
+    race.add(first, "next", 1, "quorum")
+    race.wait(3_000)
+    assert race.call(away, "RW.AT", "one", "SPOP", "k", MANY)
+    assert race.call(away, "RW.AT", "one", "HSET", "k", "later", 1) == 1
+    fields = race.call(away, "RW.AT", "one", "HLEN", "k")
+    race.heal()
+    race.wait(5_000)
+    assert race.call(first, "RW.AT", "all", "HLEN", "k") == fields > FEW
 
 
 def test_the_counts_of_a_slot_wait_for_no_pass_over_two_types(monkeypatch):
@@ -259,7 +308,7 @@ def test_an_owner_that_has_missed_a_persist_purges_nothing(is_answered, monkeypa
     if not is_answered:
         day.cut_off(stale)
     bucket = stale.node.bucket
-    wanted = [[(bucket.slot_of(b"k"), bucket.row_key(b"k"), ())]]
+    wanted = [[(bucket.slot_of(b"k"), bucket.row_key(b"k"))]]
     monkeypatch.setattr(stale.node.store, "take_unpurged", lambda: wanted.pop() if wanted else [])
     monkeypatch.setattr(sifting, "may_have_two_large_sides", lambda *_: True)  # as if it had not sifted each delta
     day.wait(3_000)

@@ -247,7 +247,9 @@ class Node:
         self.rebalancing = Rebalancing(shared, paxos, self.bootstrap, self.given_up, self._barrier.ask)
         self._tombstones = LocalTombstones(shared, self._barrier, linearizable)
         expired_fields = ExpiredFields(shared, self.updates)
-        self.tombstones = TombstoneCollector(shared, self._tombstones, expired_fields, self._barrier, chance)
+        self.tombstones = TombstoneCollector(
+            shared, self._tombstones, expired_fields, self._purges, self._barrier, chance
+        )
 
         self.scripts = Scripts(peers, topology, self.now)
         self.backup_stages = BackupStages(peers, topology)

@@ -220,11 +220,10 @@ class Store(Records, StoreLog):
         self._collections.judge_faults()
         return storage_key(slot, rkey) in self._lost and rkey not in self.tables[slot]
 
-    def take_unpurged(self) -> list[tuple[int, bytes, Collection[str]]]:
+    def take_unpurged(self) -> list[tuple[int, bytes]]:
         taken = []
         while self._unpurged:
-            key, hidden = self._unpurged.popleft()
-            taken.append((*split_storage_key(key), hidden))
+            taken.append(split_storage_key(self._unpurged.popleft()))
         return taken
 
     def scrub(self, wall_ms: int) -> list[tuple[int, bytes]]:

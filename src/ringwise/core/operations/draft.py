@@ -13,6 +13,7 @@ from msgspec import Struct
 
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.data import record as records
+from ringwise.core.data.collections.replaced_types import hidden_bytes
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.data.merging.versions import Write
@@ -123,7 +124,9 @@ class Draft(Struct, eq=False):
         """New versions (content type, value) in the place of some, or of all. Raises CollectionTooLarge."""
         record = self.dots.replace(self.whole(), new, replaced, self.stamp or self.clock.issue(), origin)
         if bytes_max and (size := records.size_of(record)) > bytes_max:
-            raise CollectionTooLarge(size, bytes_max, noun)
+            size -= hidden_bytes(record, new[-1][0] if new else "")
+            if size > bytes_max:
+                raise CollectionTooLarge(size, bytes_max, noun)
         self._record = record
 
     def contribute(self, amount: bytes, replaced: Collection[Sibling], origin: int) -> None:

@@ -8,6 +8,7 @@ from functools import partial
 from itertools import islice
 from typing import TypeAlias
 
+from ringwise.core.data.collections.replaced_types import hidden_bytes
 from ringwise.core.data.collections.rows import Position, position_of
 from ringwise.core.data.merging import versions
 from ringwise.core.data.record import Sibling, size_of
@@ -126,7 +127,7 @@ def list_push(draft: Draft, bytes_max: int, left: bool, creates: bool, *elements
     ends = draft.sum if type(draft.sum) is _Ends else _Ends(draft)
     if ends.number or creates:
         size = ends.size + sum(map(len, elements)) + ELEMENT_BYTES * len(elements)
-        if size > bytes_max:
+        if size > bytes_max and size > bytes_max + hidden_bytes(draft.written, LIST.entry):
             raise CollectionTooLarge(size, bytes_max, LIST.noun)
         if len(elements) > AT_ONCE:
             in_parts(draft, elements, partial(_add, draft, bytes_max, left))

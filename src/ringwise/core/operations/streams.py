@@ -6,6 +6,7 @@ from bisect import bisect_left
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
+from ringwise.core.data.collections.replaced_types import hidden_bytes
 from ringwise.core.data.merging import versions
 from ringwise.core.data.record import Sibling, size_of
 from ringwise.core.data.types import or_stream
@@ -145,7 +146,7 @@ def stream_add(
             if at:
                 pause()
         size -= sum(map(len, [*ends.new, value][: count - stored])) + ROW_BYTES * count
-    if size > bytes_max and size > ends.size:
+    if size > bytes_max and size > max(ends.size, bytes_max + hidden_bytes(draft.written, STREAM.entry)):
         if trim and trim.block > 1:  # the block for which it waits would never fill
             return stream_add(draft, bytes_max, creates, ms, sequence, payload, trim._replace(block=1))
         raise CollectionTooLarge(size, bytes_max, STREAM.noun)

@@ -14,13 +14,14 @@ Invariant: a merged state is in the log in the same turn as in the memtable.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
 
 from ringwise.core.data.collections import collection_sync, deltas, reconciliation
 from ringwise.core.data.collections import indexed_collection as rows
 from ringwise.core.data.collections.page_faults import PageCold, PageUnreadable, without_waiting
+from ringwise.core.data.collections.replaced_types import replaced_types
 from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.data.merging import long_join, versions
 from ringwise.core.data.merging.register import NO_BALLOT, decode, is_register
@@ -139,9 +140,9 @@ class CatchUp(NodeProtocol):
         """As `bring`, for a record that has come whole. Hints, repairs and reads that bring the same one share the work."""
         self._rewrite(record[:CHECKSUM_BYTES], slot, rkey, lambda transfer: transfer.join_whole(record), then)
 
-    def purge(self, slot: int, rkey: bytes, wall_ms: int, hidden: Collection[str], then: Callback) -> None:
-        """Drops the members that have ended by that time, or those of hidden types (purges.py)."""
-        self._rewrite(b"", slot, rkey, lambda transfer: transfer.purge(wall_ms, hidden), then)
+    def purge(self, slot: int, rkey: bytes, wall_ms: int, then: Callback) -> None:
+        """Drops the members that have ended by that time, or those of replaced types (purges.py)."""
+        self._rewrite(b"", slot, rkey, lambda transfer: transfer.purge(wall_ms), then)
 
     def _rewrite(
         self, name: bytes, slot: int, rkey: bytes, work: Callable[[Transfer], Work[Transferred]], then: Callback
@@ -204,7 +205,10 @@ class CatchUp(NodeProtocol):
             then(None)
 
     def _begin_pages(self, question: MissingChanges) -> None:
-        self._stop_waiting(question)
+        if replaced_types(question.local):  # the peer has probably just purged them, and then few pages differ (S10)
+            self._timers.after(self._timeout_ms / 4, partial(self._stop_waiting, question))
+        else:
+            self._stop_waiting(question)
         if self._responder.goes_by_ranges(question.rkey, question.local):
             self._queue(question)
         else:
@@ -348,7 +352,8 @@ class CatchUp(NodeProtocol):
             del self._questions[key]
             if question.transfer is not None:
                 self._end_transfer(question, question.transfer, state)
-            for then in (*question.impatient, *question.callbacks):
+            impatient, question.impatient = question.impatient, []
+            for then in (*impatient, *question.callbacks):
                 then(state)
 
     def _end_transfer(self, question: MissingChanges, transfer: Transfer, state: bytes | None) -> None:

@@ -2,7 +2,8 @@
 
     the store asks for it ─▶ this node catches up with the other owners ─▶ transfer.py writes the rest, in staged parts
 
-It also drops a large collection that one of another type hides, ahead of the write that would replace it.
+It also drops a large collection that one of another type hides, once a write has replaced it (replaced_types.py).
+The collector asks for that.
 
 A purge deletes members at all owners. So it must not rest on an expiry that a write has extended or removed elsewhere,
 nor drop a type that a later write shows there.
@@ -13,7 +14,7 @@ acknowledged such a write alone. If an owner does not answer, it drops only what
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import partial
 
@@ -27,13 +28,12 @@ class _Purge:
     slot: int
     rkey: bytes
     wall_ms: int
-    hidden: Collection[str]
     unasked: list[NodeId]
     answered: list[NodeId]
 
 
 class Purges(NodeProtocol):
-    """The purges of this node. If one fails, the store asks again at the next use of the key."""
+    """The purges of this node. If one fails, the store or the collector asks again."""
 
     def __init__(self, shared: SharedState, catch_up: CatchUp) -> None:
         super().__init__(shared)
@@ -41,12 +41,19 @@ class Purges(NodeProtocol):
         self._running: set[bytes] = set()  # row keys
 
     def begin_wanted(self) -> None:
+        for slot, rkey in self._store.take_unpurged():
+            self._begin(slot, rkey)
+
+    def drop_replaced_types(self, slot: int, rkey: bytes) -> None:
+        """Does nothing while an owner is down."""
+        if all(owner == self._peers.me or self._peers.is_up(owner) for owner in self._writers(slot)):
+            self._begin(slot, rkey)
+
+    def _begin(self, slot: int, rkey: bytes) -> None:
         me = self._peers.me
-        for slot, rkey, hidden in self._store.take_unpurged():
-            if rkey not in self._running and self._topology.stores(me, slot):
-                self._running.add(rkey)
-                others = self._peers.up(self._writers(slot))
-                self._go_on(_Purge(slot, rkey, self._now.slowest_ms, hidden, others, [me]))
+        if rkey not in self._running and self._topology.stores(me, slot):
+            self._running.add(rkey)
+            self._go_on(_Purge(slot, rkey, self._now.slowest_ms, self._peers.up(self._writers(slot)), [me]))
 
     def _go_on(self, purge: _Purge) -> None:
         slot, rkey = purge.slot, purge.rkey
@@ -57,8 +64,8 @@ class Purges(NodeProtocol):
             bring(lambda _state: bring(partial(self._brought, purge, owner)))
         else:
             knows_all = all(owner in purge.answered for owner in self._writers(slot))
-            wall_ms, hidden = (purge.wall_ms, purge.hidden) if knows_all else (0, ())
-            self._catch_up.purge(slot, rkey, wall_ms, hidden, lambda _state: self._running.remove(rkey))
+            wall_ms = purge.wall_ms if knows_all else 0
+            self._catch_up.purge(slot, rkey, wall_ms, lambda _state: self._running.remove(rkey))
 
     def _writers(self, slot: int) -> Sequence[NodeId]:
         return self._topology.sets[self._topology.owner_set[slot]].writers

@@ -91,6 +91,10 @@ class Store(Protocol):
         """The log position up to which everything is on the disk."""
 
     @property
+    def removed_members(self) -> int:
+        """About how many removals from large collections have left a version (V9), since the start."""
+
+    @property
     def written(self) -> int:
         """The number of records that were logged since the start, without removals."""
 
@@ -266,8 +270,8 @@ class Store(Protocol):
     def has_lost(self, slot: int, rkey: bytes) -> bool:
         """After a PageUnreadable: whether the record is a damaged one now (S4)."""
 
-    def take_unpurged(self) -> list[tuple[int, bytes, Collection[str]]]:
-        """(slot, row key, hidden types to drop) of the collections that have raised Unpurged since the last call (S10)."""
+    def take_unpurged(self) -> list[tuple[int, bytes]]:
+        """(slot, row key) of the collections that have raised Unpurged since the last call (S10)."""
 
     def scrub(self, wall_ms: int) -> list[tuple[int, bytes]]:
         """Tells the scrub the time. Returns (slot, row key) of the records that it has found damaged since the last call, with

@@ -11,7 +11,7 @@ Invariant: nothing of it shows before the end, when the caller puts root and con
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Generator, Iterator, Sequence
+from collections.abc import Callable, Generator, Iterator, Sequence
 from functools import partial
 from typing import Any, NamedTuple, TypeAlias, TypeVar
 
@@ -103,12 +103,10 @@ class Transfer(NodeProtocol):
         state = yield partial(self._store.compute, partial(indexed_if_large, record))
         return (yield from self._join(state, (yield from self._local(None)), None))
 
-    def purge(self, wall_ms: int, hidden: Collection[str]) -> Work[Transferred]:
+    def purge(self, wall_ms: int) -> Work[Transferred]:
         state = local = yield from self._local(None)
         if type(local) is IndexedCollection:
-            state = yield from self._after(
-                parts_of_purge(local, self._dots.single_use_actor(), wall_ms, hidden), local, local
-            )
+            state = yield from self._after(parts_of_purge(local, self._dots.single_use_actor(), wall_ms), local, local)
         return (yield from self._join(state, local, None))
 
     def _join(self, theirs: bytes, local: bytes, given: bytes | None) -> Work[Transferred]:

@@ -17,7 +17,7 @@ back to the others, and it is collected again.
 
 It works within the budget (S5), to which writes add: each one pays for its own collection, and makes the next page and the next
 frames larger. So the collection keeps up with keys that expire as fast as they are written, and a million that expire at one
-moment take only the time that the clients leave.
+moment take only the time that the clients leave. A member that is removed from a collection pays in the same way.
 
 Every owner goes through its index, because it may be the first owner later. It reads a dead record once, when that is due
 (storage/summaries/remains.py). So the work follows the dead keys, and not the living ones.
@@ -32,10 +32,13 @@ import random
 from collections.abc import Callable, Iterable
 from enum import Enum
 from functools import partial
-from math import inf
+from math import ceil, inf
 from operator import and_
 
 from ringwise.core.budget import URGENT, cost_ms
+from ringwise.core.cluster.ring import slot_of_row
+from ringwise.core.data.collections.indexed_collection import IndexedCollection
+from ringwise.core.data.collections.replaced_types import replaced_types
 from ringwise.core.data.keys import extra_room_of
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import (
@@ -49,15 +52,20 @@ from ringwise.core.peers.messages import (
     encode,
 )
 from ringwise.core.peers.topology_sync import sync_topology
+from ringwise.core.replica.purges import Purges
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 from ringwise.core.timers import SOON
 from ringwise.core.tombstones.expired_fields import ExpiredFields
 from ringwise.core.tombstones.local_tombstones import DeadRecord, LocalTombstones
 from ringwise.core.tombstones.quiescence import QuiescenceBarrier
+from ringwise.core.tombstones.removed_members import RemovedMembers
 
 PAGE_NAMES = 256  # of a page, and of a frame to an owner: a millisecond or two of the event loop
 PAGE_NAMES_MIN, PAGE_NAMES_MAX = 32, 2_048  # while clients are served
 NAMES_PER_WRITE = 2  # more in both, for each write since the last step: a round has four phases, and waits between them
+# A removed member counts as so many writes: dead keys have different first owners, but the members of a key have only one.
+WRITES_PER_MEMBER = 6
+SPREAD_MS = 500.0  # over which it counts, because one command can remove more members than a frame takes
 SAVED_KEYS = 1_000
 KEY_READS = 5  # the collection of a record costs each owner as much as so many reads
 IDLE_MS = 500.0  # a node that has served no client for so long makes next to no pauses
@@ -109,6 +117,7 @@ class TombstoneCollector(NodeProtocol):
         shared: SharedState,
         local: LocalTombstones,
         fields: ExpiredFields,
+        purges: Purges,
         barrier: QuiescenceBarrier,
         rng: random.Random,
     ) -> None:
@@ -121,10 +130,13 @@ class TombstoneCollector(NodeProtocol):
         self.behind_ms = 0  # for so long the next entry of the index has been due
         self._local = local
         self._fields = fields
+        self._members = RemovedMembers(shared)
+        self._purges = purges
         self._barrier = barrier
         self._rng = rng
         # Finding dead records.
         self._is_finding = False
+        self._is_members_turn = False  # the last page was one of the index
         self._next_page_ms = 0.0
         self._found_ms = 0.0  # the last dead record
         self._given_up = 0  # the records of the last round, if it has failed or could not begin
@@ -132,6 +144,7 @@ class TombstoneCollector(NodeProtocol):
         self._looks_left = 0  # entries of the index, in this step
         self._account = self._store.budget.account(lambda: self._now.now_ms)
         self._written = self._requests = 0  # of the store and the node, at the last step
+        self._member_writes = 0  # as which removed members have counted so far
         self._served_ms = 0.0  # when a client last was
         self._slept_ms = 0.0  # by choice, before this step
         self._portion = PAGE_NAMES  # names in a page or a frame, in this step
@@ -176,7 +189,7 @@ class TombstoneCollector(NodeProtocol):
             return inf
         now_ms = self._now.now_ms
         if self._next.epoch != topology.epoch:  # they may have other owners now; they are due again later
-            self._next = Candidates(topology.epoch)
+            self._forget_found()
         if self._fields.rkeys and not self.suspended:
             self._fields.begin_some()
         self._allow()
@@ -192,7 +205,7 @@ class TombstoneCollector(NodeProtocol):
             for owner in list(self._to_send):
                 self._send(owner)
         due_ms = self._due_ms()
-        self._slept_ms = min(due_ms, self._next_page_ms) - now_ms
+        self._slept_ms = min(due_ms, self._next_find_ms) - now_ms
         return due_ms
 
     def _due_ms(self) -> float:
@@ -200,13 +213,24 @@ class TombstoneCollector(NodeProtocol):
             return SOON
         if self.suspended:
             return self._now.now_ms + CALM_MS
-        page_ms = inf if self._is_finding or self._next.room <= 0 else self._next_page_ms
+        page_ms = inf if self._is_finding or self._next.room <= 0 else self._next_find_ms
         if self.running:
             return min(page_ms, self._sent_ms + DEADLINES * self._config.request_timeout_ms)
         enough_ms = SOON if self._next.room <= 0 else self._first_ms + ROUND_WAIT_MS
         return min(page_ms, max(enough_ms, self._not_before_ms)) if self._next.records else page_ms
 
     # -- finding dead records
+
+    def _forget_found(self) -> None:
+        self._next = Candidates(self._topology.epoch)
+        self._members.waiting.clear()
+
+    def _take_member_writes(self) -> int:
+        """This step's share of the writes as which removed members count."""
+        uncounted = WRITES_PER_MEMBER * self._store.removed_members - self._member_writes
+        writes = ceil(uncounted * min(1.0, max(STEP_MS, self._slept_ms) / SPREAD_MS))
+        self._member_writes += writes
+        return writes
 
     def _allow(self) -> None:
         # Until the removals of a turn are logged, the count of the store is too low by these.
@@ -215,6 +239,7 @@ class TombstoneCollector(NodeProtocol):
             self._served_ms, self._requests = self._now.now_ms, self._shared.requests
         is_idle = self._now.now_ms > self._served_ms + IDLE_MS
         self._account.extra = URGENT if is_idle else URGENT * self._store.budget.spare
+        writes += self._take_member_writes()
         if writes:
             self._account.grant(cost_ms(KEY_READS * writes), cost_ms(KEY_READS * (SAVED_KEYS + 10 * writes)))
             if (found := self._next).records:
@@ -223,22 +248,35 @@ class TombstoneCollector(NodeProtocol):
         self._portion = PAGE_NAMES if is_idle else min(PAGE_NAMES_MAX, PAGE_NAMES_MIN + NAMES_PER_WRITE * writes)
         self._looks_left = PAGES_AT_ONCE * self._portion
 
+    @property
+    def _next_find_ms(self) -> float:
+        return SOON if self._members.waiting else self._next_page_ms
+
     def _find(self) -> None:
-        """Asks for the next page, if it is time."""
+        """Asks for the next page, if it is time: of the index, or of the members of collections that it has named."""
         is_full = self._next.room <= 0 or not self._account.may_work or self._fields.is_full
-        if (
-            self.suspended
-            or self._is_finding
-            or is_full
-            or self._now.now_ms < self._next_page_ms
-            or self._looks_left <= 0
-        ):
+        is_early = self._now.now_ms < self._next_find_ms or self._looks_left <= 0
+        if self.suspended or self._is_finding or is_full or is_early:
             return
         self._is_finding = True
-        limit = PAGE_NAMES if self.waits_for else self._portion
-        is_held_up = bool(self.waits_for or self._away())
-        then = partial(self._add_page, self._topology.epoch)
-        self._local.find_due(limit, self._own_slots(), is_held_up, then, self._fields.add)
+        limit, epoch = PAGE_NAMES if self.waits_for else self._portion, self._topology.epoch
+        index_waits = self._is_members_turn or self._members.is_full or self._now.now_ms < self._next_page_ms
+        self._is_members_turn = not (self._members.waiting and index_waits)
+        if self._members.waiting and index_waits:
+            self._members.find(limit, partial(self._add_members, epoch))
+        else:
+            is_held_up = bool(self.waits_for or self._away())
+            then, on_living = partial(self._add_page, epoch), partial(self._add_collection, epoch)
+            self._local.find_due(limit, self._own_slots(), is_held_up, then, on_living)
+
+    def _add_collection(self, epoch: int, rkey: bytes, state: IndexedCollection) -> None:
+        """It lives, but may have parts that do not."""
+        if 0 < state.totals.first_expiry_ms <= self._now.wall_ms - self._config.collect_after_ms:
+            self._fields.add(rkey)
+        if state.removed.size and epoch == self._next.epoch:
+            self._members.add(rkey, state)
+        if replaced_types(state):
+            self._purges.drop_replaced_types(slot_of_row(rkey), rkey)
 
     def _own_slots(self) -> bytes:
         """A byte for each slot: 1 if this node collects its dead records, because it is the first owner. Of a slot that moves,
@@ -250,12 +288,13 @@ class TombstoneCollector(NodeProtocol):
             self._slots = topology.epoch, bytes(map(and_, first, still)) if 0 in still else first
         return self._slots[1]
 
-    def _add_page(self, epoch: int, page: list[tuple[bytes, bytes]], looked: int, next_ms: int) -> None:
+    def _add_found(self, epoch: int, records: list[tuple[int, DeadRecord]], looked: int) -> None:
+        """`records`: each with its slot."""
         self._is_finding = False
         self._looks_left -= max(looked, self._portion)
         now_ms, found, before = self._now.now_ms, self._next, len(self._next.records)
         owners, in_round = self._topology.owners, self._candidates.records
-        for slot, record in self._local.dead_in(page if epoch == found.epoch == self._topology.epoch else ()):
+        for slot, record in records if epoch == found.epoch == self._topology.epoch else ():
             self._found_ms = now_ms
             if record not in in_round and record not in found.records:
                 found.add(record, owners[slot])
@@ -265,6 +304,17 @@ class TombstoneCollector(NodeProtocol):
             self.waits_for, self._given_up = [], 0
         # For each record that it finds, the other owners find one that it has to drop. Stale entries are cheap.
         self._account.spend(cost_ms(KEY_READS * len(owners[0]) * (len(found.records) - before) or looked / 2))
+
+    def _add_members(self, epoch: int, records: list[tuple[int, DeadRecord]], looked: int) -> None:
+        self._add_found(epoch, records, looked)
+        if records and self._away():  # these are enough for `status` to name that member
+            self._members.waiting.clear()
+        self._find()
+        self._timer.at(self._due_ms())
+
+    def _add_page(self, epoch: int, page: list[tuple[bytes, bytes]], looked: int, next_ms: int) -> None:
+        self._add_found(epoch, [(slot_of_row(rkey), (rkey, digest, None)) for rkey, digest in page], looked)
+        now_ms = self._now.now_ms
         late_ms = self._now.wall_ms - self._config.collect_after_ms - next_ms
         self.behind_ms = max(0, late_ms)
         expired_before, self._expired_keys = self._expired_keys, self._store.expired_keys
@@ -285,7 +335,7 @@ class TombstoneCollector(NodeProtocol):
         topology, waits_for = self._topology, self._away()
         if waits_for or self._store.failed or self._store.overloaded or self._shared.keeps_records:
             self.waits_for, self._given_up = waits_for, len(self._next.records)
-            self._next = Candidates(topology.epoch)  # they are due again later
+            self._forget_found()  # they are due again later
             self._not_before_ms = self._now.now_ms + PAUSE_MS
             return
         self._number += 1

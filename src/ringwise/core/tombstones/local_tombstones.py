@@ -19,12 +19,13 @@ from dataclasses import dataclass, field
 from functools import partial
 from itertools import compress, count, starmap
 from operator import itemgetter, not_
-from typing import TypeAlias, TypeVar
+from typing import TypeAlias
 
 from ringwise.core import turn_end
 from ringwise.core.cluster.ring import HASHTAG, OWN_NUMBERS, SLOTS, slot_of_row
 from ringwise.core.coordinator.linearizable.keys import LinearizableKeys
-from ringwise.core.data.collections.head import has_pages
+from ringwise.core.data.collections.head import collection_in, has_pages
+from ringwise.core.data.collections.indexed_collection import IndexedCollection
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import BUCKET_BYTES, BUCKET_NUMBER_BYTES, KEY_AT, key_of
 from ringwise.core.data.merging import versions
@@ -51,13 +52,13 @@ from ringwise.core.sink import NULL_SINK
 from ringwise.core.tombstones.quiescence import QuiescenceBarrier
 
 MEMBERS_AT_ONCE = 64  # of collections in pages, in one turn
+PARTS_MAX = 4  # of a frame. Frames grow with the load of the clients, and so must the work of a turn
 QUESTIONS_MAX = 1_000  # that wait for the disk, with a few hundred records each
 
 
 # Row key and digest of a record without a visible value, and None; or of the rest of a removed member in a collection that is
 # alive, and the name of the member.
 DeadRecord: TypeAlias = tuple[bytes, bytes, bytes | None]
-T = TypeVar("T", DeadRecord, tuple[bytes, bytes])
 
 
 @dataclass(eq=False, slots=True)
@@ -94,8 +95,8 @@ class LocalTombstones(NodeProtocol):
     def _dead_since_ms(self) -> int:
         return self._now.wall_ms - self._config.collect_after_ms
 
-    def _judge(self, *, or_members: bool = False) -> Callable[[bytes], bool]:
-        """Tells whether a record has had no visible value for long enough, or has the rest of a removed member."""
+    def _judge(self) -> Callable[[bytes], bool]:
+        """Tells whether a record has had no visible value for long enough."""
         since_ms, lag_ms = self._dead_since_ms, self._now.lag_ms(0)
 
         def is_dead(record: bytes) -> bool:
@@ -104,9 +105,7 @@ class LocalTombstones(NodeProtocol):
             if not record or record[FORM_AT] < ROWS:
                 return versions.is_dead(record, at_ms)
             try:
-                if versions.is_dead(record, at_ms):
-                    return True
-                return or_members and bool(versions.removed_members(record, since_ms))
+                return versions.is_dead(record, at_ms)
             except PageUnreadable:
                 return False
 
@@ -118,50 +117,30 @@ class LocalTombstones(NodeProtocol):
         wanted: bytes,
         is_held_up: bool,
         then: DueCallback,
-        with_expired_fields: Callable[[bytes], None],
+        on_living: Callable[[bytes, IndexedCollection], None],
     ) -> None:
-        """Lists the records that have something to collect, of about `limit` that are due (`Store.due`).
-        `with_expired_fields` gets the row key of each living hash among them that has some."""
-        has_remains, is_dead, since_ms = self._judge(or_members=True), self._judge(), self._dead_since_ms
-        hashes: dict[bytes, bool] = {}  # by digest: whether there is more to collect. A worker may add to it
-        paged: list[bytes] = []
+        """Lists the dead records, of about `limit` that are due (`Store.due`). Before that, `on_living` gets the row key and
+        the state of each living collection among them."""
+        is_dead, since_ms = self._judge(), self._dead_since_ms
+        living: dict[bytes, IndexedCollection] = {}  # by digest. A worker may add to it
 
         def accepts(record: bytes) -> bool:
-            if type(record) is not bytes and has_pages(record):
-                paged.append(record)
-            state = versions.expiring_hash(record) if record[FORM_AT] >= ROWS else None
-            if state is None or state.totals.first_expiry_ms > since_ms or is_dead(record):
-                return has_remains(record)
-            hashes[record[:DIGEST_BYTES]] = has_remains(record)
-            return True
+            if is_dead(record):
+                return True
+            state = collection_in(record) or versions.with_removed_members(record) or versions.expiring_hash(record)
+            if state is not None:
+                living[record[:DIGEST_BYTES]] = state
+            return state is not None
 
         def found(page: list[tuple[bytes, bytes]], looked: int, next_ms: int) -> None:
-            for rkey, digest in page if hashes else ():
-                if digest in hashes:
-                    with_expired_fields(rkey)
-            page = [each for each in page if hashes.get(each[1], True)] if hashes else page
-            if paged:  # B4: for `dead_in`
-                members = ((each, name) for each in paged for name in versions.removed_members(each, since_ms))
-                self._after_reading(members, partial(then, page, looked, next_ms))
-            else:
-                then(page, looked, next_ms)
+            for rkey, digest in page if living else ():
+                if digest in living:
+                    on_living(rkey, living[digest])
+            then([each for each in page if each[1] not in living] if living else page, looked, next_ms)
 
         self._store.due(
             DueQuestion(since_ms, limit, wanted, accepts, self._config.collect_interval_ms, is_held_up), found
         )
-
-    def dead_in(self, page: Sequence[tuple[bytes, bytes]]) -> Iterator[tuple[int, DeadRecord]]:
-        """What can be collected of the records that were due, with its slot: a record, or the rests of its members."""
-        for (rkey, digest), slot, record in self._find(page):
-            is_alive = record and record[FORM_AT] >= ROWS and not self._judge()(record)
-            try:
-                if record and is_alive and (names := versions.removed_members(record, self._dead_since_ms)):
-                    for name in names:
-                        yield slot, (rkey, versions.digest_of_member(record, name), name)
-                else:
-                    yield slot, (rkey, digest, None)
-            except PageUnreadable:
-                continue  # it stays due
 
     def _after_reading(self, members: Iterable[tuple[bytes, bytes]], then: Callable[[], None]) -> None:
         """B4: a worker reads the pages of these (record, name). `then` meets a damaged one by itself."""
@@ -182,7 +161,7 @@ class LocalTombstones(NodeProtocol):
             rkey, _, name = records[at]
             if has_pages(record := self._store.find(slot_of_row(rkey), rkey) or b""):
                 members.append((record, name or b""))
-            if len(members) == MEMBERS_AT_ONCE:
+            if len(members) >= max(MEMBERS_AT_ONCE, len(records) / PARTS_MAX):
                 end = at + 1
                 break
         following = partial(self._in_parts, records, work, then, end) if end < len(records) else then
@@ -191,7 +170,7 @@ class LocalTombstones(NodeProtocol):
         else:
             work(range(start, end), following)
 
-    def _find(self, named: Sequence[T]) -> Iterator[tuple[T, int, bytes | None]]:
+    def _find(self, named: Sequence[DeadRecord]) -> Iterator[tuple[DeadRecord, int, bytes | None]]:
         """Each with its slot, and with its record if that is in memory. HOT: `slot_of_row` is written out for most keys."""
         rkeys = [each[0] for each in named]
         slots = [

@@ -86,6 +86,7 @@ class Records:
         self._collection_bytes = 0  # memory of changed collections, beside what was appended of them
         # Since the start. Hints do not count, which are small, and mostly in no SSTable yet.
         self._removed = 0
+        self.removed_members = 0
         self._reads = ColdReads(engine, worker, self._cache, self._peek, cold_queue_max, self._convert)
         self._walks = Walks(engine, worker, self.layers, self._has_older)
         self.memory = MemoryEngine(worker, self._walks, self._reads, self._cache, self._peek)
@@ -128,6 +129,8 @@ class Records:
             self._written_records.append(record)
         if type(record) is not bytes:
             self._collection_bytes += memory_size_of(record) - memory_size_of(table.get(rkey, b""))
+            if type(record) is IndexedCollection and record.removed.size:
+                self.removed_members += record.removals_since(before)
         elif not record and not rkey.startswith(HINTS.prefix):
             self._removed += 1
         table[rkey] = record
@@ -223,6 +226,8 @@ class Records:
                 return None
             if state is not None:
                 self._collection_bytes += state.memory_size - (found.memory_size if found is listed else 0)
+                if state.removed.size:
+                    self.removed_members += state.removals_since(found)
                 return found, state
         # Without a record here, it is taken unless it is a delta, or a state that the owners vote on.
         if found[CHECKSUM] == base or not (found or len(base) > CHECKSUM_BYTES or is_register(record)):

@@ -9,7 +9,7 @@ object tells when the pages that the next flush has replaced may be deleted (fre
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from functools import partial
 from threading import Lock, get_ident
 from typing import NamedTuple, Protocol
@@ -89,8 +89,8 @@ class StoredSnapshot(Snapshot):
     def is_in_store(self) -> bool:
         return bool(self.reader.loop_thread)
 
-    def ask_for_purge(self, hidden: Collection[str] = ()) -> bytes:
-        self.reader.unpurged.append((self.key, hidden))
+    def ask_for_purge(self) -> bytes:
+        self.reader.unpurged.append(self.key)
         return self.key
 
     def load(self, reference: Reference) -> Page:
@@ -149,8 +149,8 @@ class PageReader:
         self.unfinished: dict[bytes, bytes] = {}  # the rows of `Engine.unfinished`, until the next flush has ended
         self.faults: deque[PageFault] = deque()  # until the store has judged them (losses.py)
         self.lost: set[bytes] = set()  # storage keys of records, until a flush begins with their replacement
-        # Storage keys, with the hidden types to drop, until the node has taken them.
-        self.unpurged: deque[tuple[bytes, Collection[str]]] = deque()
+        # Storage keys, until the node has taken them.
+        self.unpurged: deque[bytes] = deque()
         self.reads = 0  # of pages
         self._engine = engine
         self._snapshots: WeakValueDictionary[Generation, StoredSnapshot] = WeakValueDictionary()

@@ -1,7 +1,7 @@
 """Takes an indexed collection apart by the types of its members (S10).
 
 A key mostly has one type. After concurrent writes it may have several, until the next write that adds a member ends the hidden
-ones (V9). Each type has a *body*, which is a state with its own trees and totals, and without a context.
+ones (V9, replaced_types.py). Each type has a *body*, which is a state with its own trees and totals, and without a context.
 
 Invariant: `others` never has a version of a member, so a head stays small whatever the key holds.
 """

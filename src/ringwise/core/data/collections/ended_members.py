@@ -10,8 +10,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 from functools import partial
-from itertools import chain
-from typing import cast
+from itertools import chain, islice
+from typing import NamedTuple, cast
 
 from msgspec import Struct, structs
 
@@ -21,14 +21,14 @@ from ringwise.core.data.collections.collection_supplement import StateHead, with
 from ringwise.core.data.collections.head import is_inline
 from ringwise.core.data.collections.indexed_collection import IndexedCollection, copy_of, encode, name_of
 from ringwise.core.data.collections.page_faults import Unpurged
-from ringwise.core.data.collections.reconciliation import is_worth_ranges
+from ringwise.core.data.collections.replaced_types import replaced_types
 from ringwise.core.data.collections.rows import Row
 from ringwise.core.data.collections.sifting import (
     LargeSides,
     Sieve,
     in_one_pass,
     large_sides,
-    memory_of,
+    needs_purge,
     remembered,
     sift,
 )
@@ -38,7 +38,7 @@ from ringwise.core.data.types.counter import EXPIRY, age_key
 from ringwise.core.data.types.or_map import HASH, Field, Fields, Kind, cut_of
 from ringwise.core.data.types.or_set import MARK, MEMBER, Members, deleted_below, expired_stamp
 
-PURGED_FROM_BYTES = 16 * 1024 * 1024  # of memory for all versions. A smaller collection is served as it is
+GUESSES_MAX = 16  # of the members that were written last
 
 
 class Ended(Struct, frozen=True):
@@ -112,12 +112,13 @@ def members_of(kind: Kind | None, state: IndexedCollection, wall_ms: int) -> Mem
     members = (Fields if kind else Members).of_rows(rest, wall_ms)
     assert members is not None
     members.obsolete = [*members.obsolete, *few, *(each for each in state.others if each not in rest.others)]
+    members.marks = [each for each in members.marks if each not in replaced_types(state).values()]  # they must stay
     members.cut = ended.cut if kind else 0
     return members
 
 
 def sides_beyond_memory(state: IndexedCollection, sieve: Ended) -> LargeSides | None:
-    return large_sides(state, sieve) if memory_of(state.totals) >= PURGED_FROM_BYTES else None
+    return large_sides(state, sieve) if needs_purge(state.totals) else None
 
 
 def _shows_any(state: IndexedCollection, sample: Sequence[Sibling], wall_ms: int) -> bool:
@@ -145,29 +146,67 @@ def beside_members(state: IndexedCollection) -> list[Sibling]:
 
 def has_newer(state: IndexedCollection, rival: Sibling, wall_ms: int) -> bool:
     """Whether a member of its first type shows a version that was written after this one of another type."""
+    body = state.by_type[state.content_type]
+    if body.totals.stamp < rival.stamp:
+        return False
+    if _newest_in(state, body, _likely_newest(state, body), rival.stamp, wall_ms).is_enough:
+        return True
     sides = sides_beyond_memory(state, older := Ended(rival.stamp))
     few, are_left = (sides.some_left, False) if sides else sift(state, older)
     some = (state.rows.get(name_of(each), ()) for each in few if age_key(each) > age_key(rival))
-    rows = some if are_left else chain(some, state.rows.values())
-    return any(age_key(each) > age_key(rival) for each in _shown(state, state.kind, rows, wall_ms))
+    newest = _newest_in(state, body, some if are_left else chain(some, _all_rows(body)), rival.stamp, wall_ms).version
+    return newest is not None and age_key(newest) > age_key(rival)
 
 
 def newest_shown(state: IndexedCollection, body: IndexedCollection, wall_ms: int) -> Sibling | None:
     """The newest version that the members of one body show, or one that is newer than all else in the key.
 
-    Unless its first or its last member has such a version, it reads all pages of the body, once.
+    Unless a likely member has such a version, it reads all pages of the body, once.
     """
     stamps = [each.totals.stamp for each in state.bodies if each is not body]
     stamps += [each.stamp for each in state.others if each.content_type not in (MARK, EXPIRY)]
-    for each in _shown(state, body.kind, (body.rows.at(rank)[1] for rank in (0, body.rows.size - 1)), wall_ms):
-        if each.stamp > max(stamps):
-            return each
+    if body.totals.stamp > max(stamps):
+        likely = _newest_in(state, body, _likely_newest(state, body), max(stamps), wall_ms)
+        if likely.is_enough:
+            return likely.version
 
     def find() -> Sibling | None:
-        rows = in_one_pass(body.rows.values(), body.rows.size)
-        return max(_shown(state, body.kind, rows, wall_ms), key=age_key, default=None)
+        return _newest_in(state, body, _all_rows(body), body.totals.stamp, wall_ms).version
 
     return remembered(body, Ended.at(state, wall_ms), find)
+
+
+class _Newest(NamedTuple):
+    version: Sibling | None
+    is_enough: bool
+
+
+def _newest_in(
+    state: IndexedCollection, body: IndexedCollection, rows: Iterable[Row], enough: int, wall_ms: int
+) -> _Newest:
+    """The newest version that these rows show, or the first one with a stamp above `enough`."""
+    newest = None
+    for each in _shown(state, body.kind, rows, wall_ms):
+        newest = each if newest is None else max(newest, each, key=age_key)
+        if each.stamp > enough:
+            break
+    if newest is not None:
+        body.rows.snapshot.found_names[body.content_type] = [name_of(newest)]
+    return _Newest(newest, newest is not None and newest.stamp > enough)
+
+
+def _likely_newest(state: IndexedCollection, body: IndexedCollection) -> Iterator[Row]:
+    """The row that was found last, those of recent writes, and both ends. So a change of the shown type causes no pass."""
+    rows = body.rows
+    for name in chain(rows.snapshot.found_names.get(body.content_type, ()), islice(state.recent_names(), GUESSES_MAX)):
+        yield rows.get(name, ())
+    for rank in 0, rows.size - 1:
+        yield rows.at(rank)[1]
+
+
+def _all_rows(body: IndexedCollection) -> Iterator[Row]:
+    """Raises as `in_one_pass` does, but only when the first row is taken."""
+    yield from in_one_pass(body.rows.values(), body.rows.size)
 
 
 def _shown(state: IndexedCollection, kind: Kind | None, rows: Iterable[Row], wall_ms: int) -> Iterator[Sibling]:
@@ -182,16 +221,14 @@ def _shown(state: IndexedCollection, kind: Kind | None, rows: Iterable[Row], wal
             yield from field.counted if field.base is None else [field.base, *field.counted]
 
 
-def without_bulks(state: IndexedCollection, bulks: Sequence[Bulk]) -> bytes:
-    """Removes the members that these bulks stand for, ahead of the write that replaces them.
+def types_in(bulks: Sequence[Bulk]) -> set[str]:
+    """The content types of which these stand for all members."""
+    return {each.role for each in bulks if each.sieve == EVERY_MEMBER}
 
-    Raises Unpurged if the write would be large, both as a delta and as a state.
-    """
-    roles = {each.role for each in bulks if each.sieve == EVERY_MEMBER}
-    rest = with_types(state, state.by_type.keys() - roles)
-    is_large = any(memory_of(each.totals) >= PURGED_FROM_BYTES for each in state.bodies if each.content_type in roles)
-    if is_large and is_worth_ranges(rest) and (snapshot := state.rows.snapshot).is_in_store:
-        raise Unpurged(snapshot.ask_for_purge(roles), lambda: True)
+
+def without_bulks(state: IndexedCollection, bulks: Sequence[Bulk]) -> bytes:
+    """Removes the members that these bulks stand for, ahead of the write that replaces them."""
+    rest = with_types(state, state.by_type.keys() - types_in(bulks))
     for each in bulks:
         if each.sieve != EVERY_MEMBER and isinstance(rest, IndexedCollection):
             rest = without(rest, each.sieve)

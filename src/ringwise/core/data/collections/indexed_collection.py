@@ -234,6 +234,13 @@ class IndexedCollection(Indexed):
             self.derived = DERIVATIONS[self.content_type].tree_of(self.rows.items(), self.rows.snapshot)
         return self.derived  # type: ignore[return-value]  # by its kind
 
+    def removals_since(self, earlier: bytes) -> int:
+        """At most so many entries have come into `removed` since an earlier record of the key. Its size does not tell,
+        because others may have been collected meanwhile."""
+        if type(earlier) is not IndexedCollection or earlier.removed.root is self.removed.root:
+            return 0
+        return max(0, min(sum(self.vector.values()) - sum(earlier.vector.values()), self.removed.size))
+
     def removal_stamps(self, start: int, end: int) -> Iterator[tuple[bytes, int]]:
         """The entries of `removed` between two ranks."""
         for names, stamps in self.removed.runs(start, end):

@@ -10,7 +10,7 @@ a change makes a copy in memory, which the next flush stores under a new number 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Container, Iterable
+from collections.abc import Callable, Container, Iterable
 from functools import reduce
 from operator import add, xor
 from typing import Any, NamedTuple, TypeAlias, cast
@@ -85,7 +85,7 @@ class Snapshot:
         """Whether a running node has these pages, as opposed to a backup."""
         return False
 
-    def ask_for_purge(self, hidden: Collection[str] = ()) -> bytes:
+    def ask_for_purge(self) -> bytes:
         """Has that node drop the members that have ended (ended_members.py). Returns the storage key of the head."""
         raise AssertionError("no node has stored this tree")
 

@@ -22,6 +22,7 @@ from ringwise.core.data.collections.totals import Totals
 from ringwise.core.data.record import Sibling, is_row, order
 
 FEW_BYTES = 1024 * 1024  # if both sides take more memory, a second pass collects the smaller one
+PURGED_FROM_BYTES = 16 * 1024 * 1024  # of memory for all versions. A smaller collection is served as it is
 VERSION_BYTES = 200  # of memory, beside the value
 SAMPLE_VERSIONS = 16
 NOTES_MAX = 4  # of one state
@@ -104,6 +105,11 @@ def sift(state: IndexedCollection, sieve: Sieve) -> Sifted:
 def memory_of(totals: Totals) -> int:
     """The bytes that all versions would take if they were decoded."""
     return totals.size + totals.count * VERSION_BYTES
+
+
+def needs_purge(totals: Totals) -> bool:
+    """Whether such a collection is too large for one write to remove many of its members."""
+    return memory_of(totals) >= PURGED_FROM_BYTES
 
 
 def may_have_two_large_sides(state: IndexedCollection, sieve: Sieve) -> bool:

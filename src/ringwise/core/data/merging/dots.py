@@ -26,9 +26,10 @@ from ringwise.core.data.causal_context import Context, DotSet
 from ringwise.core.data.collections import collection_changes, collection_merge, indexed_collection
 from ringwise.core.data.collections.collection_changes import Covered, covering
 from ringwise.core.data.collections.deltas import Revisions
-from ringwise.core.data.collections.ended_members import Bulk, without_bulks
+from ringwise.core.data.collections.ended_members import EVERY_MEMBER, Bulk, types_in, without_bulks
 from ringwise.core.data.collections.head import collection_in
 from ringwise.core.data.collections.indexed_collection import IndexedCollection, as_indexed
+from ringwise.core.data.collections.replaced_types import are_left_to_purge, flags_for, replaced_types
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.versions import Write
 from ringwise.core.data.record import (
@@ -48,6 +49,7 @@ from ringwise.core.data.record import (
     Record,
     Sibling,
 )
+from ringwise.core.data.types.or_set import MARK
 from ringwise.core.hybrid_clock import stamp_above
 
 _COUNTER_END = COUNTER_MAX.to_bytes(4, "big")
@@ -296,13 +298,7 @@ class DotSource:
         """HOT"""
         for each in replaced or ():
             if type(each) is Bulk:
-                rest = without_bulks(old, [other for other in replaced or () if type(other) is Bulk])
-                single = [other for other in replaced or () if type(other) is not Bulk]
-                stamp = stamp_above(old.totals.stamp, stamp)
-                after = self.replace(rest, new, single, stamp, flags, expiry_ms, tombstone)
-                if isinstance(after, IndexedCollection) and rest is not old:
-                    after.revisions = Revisions()  # the delta has only a part of this change
-                return after
+                return self._replace_bulks(old, new, replaced or (), stamp, flags, expiry_ms, tombstone)
         progress = old.progress
         actor, last = self._last_dot(progress.vector.items())
         if replaced is None or progress.cloud or not (last and new) or last + len(new) > COUNTER_MAX:
@@ -315,6 +311,28 @@ class DotSource:
             last += 1
             added.append(Sibling(actor, last, stamp, expiry_ms, flags, role, tombstone, value))
         return collection_changes.after_delta(old, collection_changes.delta_of(added, replaced), versions.merge_states)
+
+    def _replace_bulks(
+        self,
+        old: IndexedCollection,
+        new: Sequence[tuple[str, bytes]],
+        replaced: Collection[Sibling],
+        stamp: int,
+        flags: int,
+        expiry_ms: int,
+        tombstone: bool,
+    ) -> bytes:
+        """`replace`, where some of the replaced versions stand for many (ended_members.py, replaced_types.py)."""
+        bulks = [each for each in replaced if type(each) is Bulk]
+        single = [each for each in replaced if type(each) is not Bulk]
+        kept = hidden if are_left_to_purge(old, hidden := types_in(bulks)) else set()
+        rest = without_bulks(old, [each for each in bulks if each.sieve != EVERY_MEMBER] if kept else bulks)
+        after = self.replace(rest, new, single, stamp_above(old.totals.stamp, stamp), flags, expiry_ms, tombstone)
+        for role in sorted(kept - replaced_types(after).keys()):
+            after = self.replace(after, [(MARK, b"")], (), stamp, flags_for(role))
+        if isinstance(after, IndexedCollection) and rest is not old:
+            after.revisions = Revisions()  # the delta has only a part of this change
+        return after
 
     def write_each(
         self,

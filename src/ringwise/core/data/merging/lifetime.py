@@ -11,6 +11,7 @@ from typing import NamedTuple
 from ringwise.core.data import record as records
 from ringwise.core.data.collections.indexed_collection import IndexedCollection, as_indexed
 from ringwise.core.data.collections.page_faults import COLD_RUNS_MAX, PageCold, PageUnreadable, without_waiting
+from ringwise.core.data.collections.replaced_types import replaced_types
 from ringwise.core.data.collections.sifting import AllPagesNeeded
 from ringwise.core.data.merging import versions
 from ringwise.core.data.record import COUNT_AT, FORM_AT, GENERAL, PAGED, PLAIN, REGISTER, Sibling, is_row
@@ -196,4 +197,4 @@ def _at_expiries(record: bytes) -> Lifetime:
         found = Lifetime(ends_ms, due_ms, bool(ends_ms) and due_ms > earliest_ms + LINGER_MS)
     if expiring is not None:
         found = _with_fields(found, expiring.totals.first_expiry_ms)
-    return found._replace(due_ms=0) if versions.removed_members(record, NEVER) else found
+    return found._replace(due_ms=0) if replaced_types(record) or versions.with_removed_members(record) else found

@@ -12,7 +12,7 @@ none could describe half a join.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Container, Iterator, Sequence
+from collections.abc import Callable, Container, Iterator, Sequence
 from functools import partial
 from itertools import chain, filterfalse, islice
 from typing import TypeAlias
@@ -27,6 +27,7 @@ from ringwise.core.data.collections.collection_supplement import StateHead, with
 from ringwise.core.data.collections.ended_members import Ended, note_purged, sides_beyond_memory
 from ringwise.core.data.collections.indexed_collection import IndexedCollection, as_indexed
 from ringwise.core.data.collections.reconciliation import is_worth_ranges
+from ringwise.core.data.collections.replaced_types import replaced_types
 from ringwise.core.data.collections.sifting import (
     LargeSides,
     Seen,
@@ -124,10 +125,10 @@ def _parts_by_sifting(mirror: bytes, local: bytes) -> Iterator[Part]:
     yield partial(versions.merge, local)
 
 
-def parts_of_purge(state: IndexedCollection, actor: bytes, wall_ms: int, hidden: Collection[str]) -> Iterator[Part]:
+def parts_of_purge(state: IndexedCollection, actor: bytes, wall_ms: int) -> Iterator[Part]:
     """Yields nothing if there is no need. The purge has a dot of its own, so other owners see that they lack it.
 
-    `hidden`: the types that a write wants to replace.
+    `wall_ms` is 0 unless the state has the changes of all owners. Then only what a DEL has ended goes.
     """
     ended, head = Ended.at(state, wall_ms), StateHead.of(state)
     head = structs.replace(head, vector=sorted([*head.vector, (actor, 1)]))
@@ -139,15 +140,15 @@ def parts_of_purge(state: IndexedCollection, actor: bytes, wall_ms: int, hidden:
         yield from _parts_without(state, ended.takes, sides)
         yield partial(_changed, [mark], passed, head)
         yield partial(_as_purged, ended)
-    elif hidden and _hides(state, hidden, wall_ms):
+    elif wall_ms and (hidden := replaced_types(state)) and _hides(state, hidden, wall_ms):
         yield partial(_instead, with_types(state, state.by_type.keys() - hidden))
         yield partial(_changed, [Sibling(actor, 1, state.totals.stamp, 0, 0, MARK, False, b"")], set(), head)
 
 
-def _hides(state: IndexedCollection, roles: Collection[str], wall_ms: int) -> bool:
-    """Whether it still has members of these types, and shows none of them."""
+def _hides(state: IndexedCollection, roles: Container[str], wall_ms: int) -> bool:
+    """Whether it shows none of these types."""
     shown = versions.visible_version(state, wall_ms)
-    return not state.by_type.keys().isdisjoint(roles) and (shown is None or shown.content_type not in roles)
+    return shown is None or shown.content_type not in roles
 
 
 def _as_purged(ended: Ended, result: bytes) -> bytes:

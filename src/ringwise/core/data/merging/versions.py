@@ -29,7 +29,7 @@ from typing import cast
 
 import msgspec
 from msgspec import structs
-from xxhash import xxh3_64_digest, xxh3_64_intdigest
+from xxhash import xxh3_64_digest
 
 from ringwise.core.data import record as records
 from ringwise.core.data.causal_context import Context, DotSet, Progress
@@ -94,7 +94,6 @@ from ringwise.core.data.types.counter import (
 from ringwise.core.errors import NotHyperLogLog, WrongType
 from ringwise.core.hybrid_clock import stamp_at
 
-REMOVED_AT_ONCE = 1_000
 SIBLING_HEAD_BYTES = 1024  # more than a version takes beside its value
 _OF_EXPIRING = records.pack(maps.FIELD_EXPIRY)
 # An expiry is left, too, if the removal has not seen it.
@@ -607,21 +606,20 @@ def is_dead(record: bytes, wall_ms: int) -> bool:
     return has_ended and not (state.world or (state.vector and is_session(state.vector[-1][0])))  # they sort last
 
 
-def removed_members(record: bytes, wall_ms: int) -> list[bytes]:
-    """The members that do not exist, but of which a removal before `wall_ms` has left versions (core/data/types/or_map.py).
-
-    It looks at up to REMOVED_AT_ONCE, and each second at others.
-    """
+def with_removed_members(record: bytes) -> IndexedCollection | None:
+    """A collection of any size as an indexed one; None unless a removal has left versions in it (core/data/types/or_map.py)."""
     if not record or record[FORM_AT] < ROWS or record[FORM_AT] == PAGED:
-        return []
+        return None
     if type(record) is bytes and not any(role in record for role in _OF_REMOVED):
-        return []
+        return None
     indexed = _index(record)
-    if indexed is None or not indexed.removed.size:
-        return []
-    starts = range(0, indexed.removed.size, REMOVED_AT_ONCE)
-    start = starts[xxh3_64_intdigest(b"%d" % (wall_ms // 1000)) % len(starts)]
-    removed = indexed.removal_stamps(start, start + REMOVED_AT_ONCE)
+    return indexed if indexed is not None and indexed.removed.size else None
+
+
+def removed_members(record: bytes, wall_ms: int) -> list[bytes]:
+    """All members that do not exist, but of which a removal before `wall_ms` has left versions."""
+    indexed = with_removed_members(record)
+    removed = () if indexed is None else indexed.removal_stamps(0, indexed.removed.size)
     return [name for name, stamp in removed if stamp < stamp_at(wall_ms)]
 
 

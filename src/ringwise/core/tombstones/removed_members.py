@@ -1,0 +1,74 @@
+"""Finds what removals have left in living collections, for the rounds of the collector (V8).
+
+    the collector finds a collection in its index ─▶ a worker lists some of its removed members ─▶ again, until it has listed all
+
+Each list is of the state that was found, which never changes (S10). The round checks whether a member is still the same.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import NamedTuple
+
+from ringwise.core.cluster.ring import slot_of_row
+from ringwise.core.data.collections.indexed_collection import IndexedCollection
+from ringwise.core.data.collections.page_faults import PageUnreadable
+from ringwise.core.data.keys import BUCKET_BYTES
+from ringwise.core.data.merging import versions
+from ringwise.core.hybrid_clock import stamp_at
+from ringwise.core.replica.shared_state import NodeProtocol, SharedState
+from ringwise.core.tombstones.local_tombstones import DeadRecord
+
+WAITING_MAX = 64  # collections, whose states stay in memory. Then the collector looks for no more
+
+
+class _Run(NamedTuple):
+    """Some entries of the tree of removed members."""
+
+    state: IndexedCollection
+    ranks: range
+
+
+class RemovedMembers(NodeProtocol):
+    """Collections take turns, so a large one holds up no other."""
+
+    def __init__(self, shared: SharedState) -> None:
+        super().__init__(shared)
+        self.waiting: dict[bytes, _Run] = {}  # by row key
+
+    @property
+    def is_full(self) -> bool:
+        return len(self.waiting) >= WAITING_MAX
+
+    def add(self, rkey: bytes, state: IndexedCollection) -> None:
+        self.waiting.setdefault(rkey, _Run(state, range(state.removed.size)))
+
+    def find(self, limit: int, then: Callable[[list[tuple[int, DeadRecord]], int], None]) -> None:
+        """Looks at the next `limit` members. `then` gets those that are due, with their slots, and the number of all."""
+        runs: dict[bytes, _Run] = {}
+        left = limit
+        while self.waiting and left:
+            state, ranks = self.waiting.pop(rkey := next(iter(self.waiting)))
+            if rkey[:BUCKET_BYTES] in self._live:
+                runs[rkey] = _Run(state, ranks[:left])
+                if ranks[left:]:
+                    self.waiting[rkey] = _Run(state, ranks[left:])
+                left -= len(ranks[:left])
+        found: list[tuple[int, DeadRecord]] = []
+
+        def done(fault: PageUnreadable | None) -> None:
+            for rkey in runs if fault else ():  # the store has it repaired (S4), and they are due again later
+                self.waiting.pop(rkey, None)
+            then(found, limit - left)
+
+        before = stamp_at(self._now.wall_ms - self._config.collect_after_ms)
+        self._loader.read_pages(partial(_list_due, runs, before, found), done, is_long=True)
+
+
+def _list_due(runs: dict[bytes, _Run], before: int, found: list[tuple[int, DeadRecord]]) -> None:
+    for rkey, (state, ranks) in runs.items():
+        slot = slot_of_row(rkey)
+        for name, stamp in state.removal_stamps(ranks.start, ranks.stop):
+            if stamp < before:
+                found.append((slot, (rkey, versions.digest_of_member(state, name), name)))

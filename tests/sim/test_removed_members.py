@@ -1,0 +1,40 @@
+"""V8: a collection whose counters come and go keeps its size, however fast they do."""
+
+from tests.sim.day import Day
+
+from ringwise.core.tombstones import collector
+from ringwise.sim.small_ring import small_ring
+
+CHURN = """
+local names = {}
+for at = 1, ARGV[2] do
+  names[at] = ARGV[1] .. ':' .. at
+  redis.call('hincrby', KEYS[1], names[at], 1)
+end
+return redis.call('hdel', KEYS[1], unpack(names))
+"""
+
+
+def sizes(rate, seconds, interval_ms):
+    """The most removed fields that an owner has, after each second with `rate` further ones."""
+    with small_ring():
+        day = Day(collection=True, collect_interval_ms=interval_ms)
+        bucket, start_ms, found = day.machines[0].node.bucket, day.scheduler.now_ms, []
+        for number in range(100):
+            day.call(day.machines[0], "HINCRBY", "h", number, 1)
+        for step in range(1, 4 * seconds + 1):
+            assert day.call(day.machines[step % 3], "EVAL", CHURN, 1, "h", step, rate // 4) == rate // 4
+            day.scheduler.run(start_ms + 250 * step)
+            states = [node.store.find(bucket.slot_of(b"h"), bucket.row_key(b"h")) for node in day.cluster.nodes]
+            found.append(max(state.removed.size for state in states if state))
+        assert day.call(day.machines[0], "RW.AT", "all", "HVALS", "h") == [b"1"] * 100
+        return found[3::4]
+
+
+def test_one_look_at_a_hash_collects_all_its_removed_fields():
+    assert min(sizes(300, 16, 10_000)[12:]) < 300 * 7
+
+
+def test_the_removals_pay_for_their_collection(monkeypatch):
+    monkeypatch.setattr(collector, "PAGE_NAMES_MIN", 1)  # so nothing else does
+    assert max(sizes(80, 20, 1_000)) < 80 * 12
