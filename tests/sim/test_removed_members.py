@@ -1,5 +1,6 @@
 """V8: a collection whose counters come and go keeps its size, however fast they do."""
 
+import pytest
 from tests.sim.day import Day
 
 from ringwise.core.tombstones import collector
@@ -24,6 +25,7 @@ def sizes(rate, seconds, interval_ms):
             day.call(day.machines[0], "HINCRBY", "h", number, 1)
         for step in range(1, 4 * seconds + 1):
             assert day.call(day.machines[step % 3], "EVAL", CHURN, 1, "h", step, rate // 4) == rate // 4
+            assert day.call(day.machines[step % 3], "HLEN", "h") == 100
             day.scheduler.run(start_ms + 250 * step)
             states = [node.store.find(bucket.slot_of(b"h"), bucket.row_key(b"h")) for node in day.cluster.nodes]
             found.append(max(state.removed.size for state in states if state))
@@ -37,4 +39,20 @@ def test_one_look_at_a_hash_collects_all_its_removed_fields():
 
 def test_the_removals_pay_for_their_collection(monkeypatch):
     monkeypatch.setattr(collector, "PAGE_NAMES_MIN", 1)  # so nothing else does
-    assert max(sizes(80, 20, 1_000)) < 80 * 12
+    assert max(sizes(80, 16, 1_000)) < 80 * 9
+
+
+def test_a_read_fetches_nothing_while_the_owners_drop_removed_fields(monkeypatch):
+    monkeypatch.setattr("ringwise.core.data.collections.collection_sync.SENT_WHOLE_MAX", 1_000)
+    monkeypatch.setattr("ringwise.core.replica.catch_up.CatchUp._begin_pages", lambda *_: pytest.fail("it fetches"))
+    with small_ring():
+        day = Day(collection=True)
+        first = day.machines[0]
+        assert day.call(first, "HSET", "h", "stays", 1) == 1
+        assert day.call(first, "EVAL", CHURN, 1, "h", "old", 300) == 300
+        for step in range(100):
+            for words in ("HINCRBY", "h", step, 1), ("HDEL", "h", step):
+                assert day.call(first, *words) == 1
+            assert day.call(day.machines[step % 3], "HLEN", "h") == 1
+            day.wait(50)
+        assert any(node.tombstones.collected for node in day.cluster.nodes)

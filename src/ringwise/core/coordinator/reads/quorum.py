@@ -354,7 +354,9 @@ class ReadQuorum(NodeProtocol):
         """`reply`: the stub or excerpt that the peer has answered with. `known`: the state that this node has."""
         then, batch = partial(self._fetched, request, link, position, reply, tries - 1), request.batch
         slot, rkey = batch.slots[position], batch.rkeys[position]
-        if batch.owned:  # if this takes many pages, an excerpt has to do
+        if batch.owned and position not in batch.raw and collection_sync.lacks_only_drops(known, reply):
+            then(known)
+        elif batch.owned:  # if this takes many pages, an excerpt has to do
             self._catch_up.bring(link.peer, slot, rkey, then, peer_waits=is_excerpt(reply))
         else:
             known = known if collection_sync.continues(reply, known) else b""

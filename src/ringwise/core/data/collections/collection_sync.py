@@ -135,8 +135,8 @@ def _changes_for(state: IndexedCollection, reader: Progress) -> bytes | None:
 
 
 def _contradicts(state: IndexedCollection, reader: Progress) -> bool:
-    """Whether two different states have the same changes. This must be impossible. If it happens, the complete states are
-    merged."""
+    """Whether two different states have the same changes. Only the collection of removed members causes that (V8). A repair
+    then merges the complete states."""
     return state.progress.includes(reader) and not reader.missing and not state.progress.missing
 
 
@@ -222,6 +222,12 @@ def has_all(record: bytes, stub: bytes) -> bool:
     indexed = collection_in(record) or as_indexed(record)
     progress = indexed.progress if indexed is not None else Progress.of(records.unpack(record))
     return progress.includes(progress_of(stub))
+
+
+def lacks_only_drops(record: bytes, reply: bytes) -> bool:
+    """Whether a record has all changes of a stub's state, while removed members are being collected. Owners drop these one
+    after another and without a dot (V8), so their checksums differ, but they show the same."""
+    return type(record) is IndexedCollection and record.removed.size > 0 and is_stub(reply) and has_all(record, reply)
 
 
 def continues(stub: bytes, record: bytes) -> bool:
