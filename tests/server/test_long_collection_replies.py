@@ -45,7 +45,7 @@ def filled(kind="tagged"):
     """The cluster, the first owner, and a node without a copy."""
     cluster = Grouped(kind, 4)
     cluster.client()(FILL)
-    cluster.run()
+    cluster.until(lambda: not any(each.peers.has_pending(each.peers.last_id) for each in cluster.nodes))
     node = cluster.nodes[0]
     owners = node.topology.serving[node.select("1" if cluster.selects else "0").bucket.slot_of(b"k")]
     return cluster, cluster.by_id[owners[0]], next(each for each in cluster.nodes if each.id not in owners)
