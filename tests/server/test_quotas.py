@@ -3,8 +3,11 @@
 from urllib.parse import quote
 
 import pytest
+from msgspec import structs
 from tests.server.http_client import Http
 from tests.server.terminals import SharedCluster
+
+from ringwise.core.cluster import bucket_rules
 
 VALUE = "v" * 100_000
 KEYS = [f"big{number}" for number in range(12)]
@@ -99,3 +102,20 @@ def test_the_names_of_keys_count():
     site.admin("SELECT shop; MSET " + " ".join(f"{number:016000} v" for number in range(70)))
     site.until(lambda: all(is_full(site)))
     assert site.admin("SET k v").startswith("-OOM")
+
+
+def test_each_of_a_hundred_quotas_is_checked_within_five_seconds():
+    site, names = SharedCluster(), [f"team{number}" for number in range(100)]
+
+    def with_quotas(document):
+        for name in names:
+            document = bucket_rules.create(document, name, bucket_rules.Settings(quota_mb=1))
+        return structs.replace(document, epoch=document.epoch - len(names) + 1)
+
+    site.nodes[0].change_buckets(with_quotas, lambda _: None)
+    site.wait(1_000)
+    filled = names[::33]
+    for name in filled:
+        assert site.admin(f"SELECT {name}; SET k {'v' * 2**20}") == "OK"
+    site.wait(5_000)
+    assert all({bucket.label for bucket in node.quotas.full} == set(filled) for node in site.nodes)

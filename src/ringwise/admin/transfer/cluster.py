@@ -43,7 +43,7 @@ from ringwise.core.errors import RECOVER
 
 PATIENCE_S = 60.0  # for a cluster that is overloaded or has lost its quorum: enough for the restart of a node
 PAUSE_S = 0.5
-RECOUNT_S = 3.0  # until a quota no longer counts a temporary key that is gone
+RECOUNT_S = 6.0  # until a quota no longer counts a temporary key that is gone
 COPIED_BYTES_PER_S = 50_000  # at least, by a busy node
 READ_AT_ONCE: dict[str, Words] = {"list": (b"0", b"-1"), "stream": ()}  # with these arguments
 ONE_COPY = ("one", "local_one")  # levels

@@ -18,7 +18,7 @@ from operator import not_
 from typing import NamedTuple
 
 from ringwise.core.cluster.bucket_catalog import Bucket
-from ringwise.core.consistency import LOCAL, MAJORITY, Level
+from ringwise.core.consistency import LOCAL, MAJORITY, ONE, Level
 from ringwise.core.coordinator.keyspace.census import Census, Report, Sample, samples_of
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import KeyCounts, NodeId
@@ -85,6 +85,16 @@ class KeyCounter(NodeProtocol):
 
         is_exact = level.r != 1 and not bucket.rules.evicts  # owners that evict need never have the same keys
         self._ask([bucket], level.read_scope, level.r if is_exact else None, complete)
+
+    def count_each(self, buckets: list[Bucket], done: Callable[[Bucket, Counts | None], None]) -> None:
+        """The same at level `one`, with one question for several buckets."""
+
+        def complete(question: _Question) -> None:
+            whole = {slots for slots, counted in _counted_slots(question).items() if counted == len(slots)}
+            for bucket in buckets:
+                done(bucket, question.census.total(bucket.number) if _slots(bucket) in whole else None)
+
+        self._ask(buckets, ONE.read_scope, None, complete)
 
     def update(self, done: Callable[[], None]) -> None:
         """Calls `done` when `buckets` is up to date."""
@@ -244,15 +254,21 @@ def _slots(bucket: Bucket) -> range:
     return bucket.slots[:1] if bucket.grouped else bucket.slots
 
 
-def _estimates(question: _Question) -> dict[int, Counts]:
-    """By the number of each bucket of which some slots were counted."""
-    census, found = question.census, {}
-    counted = {
+def _counted_slots(question: _Question) -> dict[range, int]:
+    """For the slots of each bucket: on how many of them an owner has reported."""
+    census = question.census
+    return {
         slots: len(slots)
         if census.is_covered
         else sum(map(census.is_reported, question.owner_set[slots.start : slots.stop]))
         for slots in set(map(_slots, question.buckets))
     }
+
+
+def _estimates(question: _Question) -> dict[int, Counts]:
+    """By the number of each bucket of which some slots were counted."""
+    census, found = question.census, {}
+    counted = _counted_slots(question)
     for bucket in question.buckets:
         if sampled := counted[slots := _slots(bucket)]:
             counts = census.total(bucket.number)

@@ -8,12 +8,10 @@ gets fuller. In a partition, each side has a member that counts.
 
 from __future__ import annotations
 
-from functools import partial
-from math import inf
+from math import ceil, inf
 
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.first_live_owner import is_first
-from ringwise.core.consistency import ONE
 from ringwise.core.coordinator.keyspace.key_counts import KeyCounter
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import BucketFull
@@ -22,6 +20,7 @@ from ringwise.core.replica.shared_state import NodeProtocol, SharedState, Topolo
 
 BETWEEN_COUNTS_MS = 200  # each takes every owner a few milliseconds
 PAUSE_MS_MIN, PAUSE_MS_MAX = 500, 5_000  # between two counts of one bucket
+COUNTS_IN_A_ROUND = 20  # reach all buckets, so that none waits longer. With more buckets, each count takes several
 BYTES_PER_MS = 50_000  # that a bucket is taken to grow meanwhile
 
 
@@ -33,7 +32,7 @@ class Quotas(NodeProtocol):
         self.full: set[Bucket] = set()
         self._counter = counter
         self._limits: dict[Bucket, tuple[bytes, int]] = {}  # the incarnation and the quota of each that has one
-        self._due_ms: dict[Bucket, float] = {}
+        self._due_ms: dict[Bucket, float] = {}  # in the order of their last counts
         self._next_ms = 0.0
         self.apply_topology(TopologyChange(frozenset(), False))
         self._timer = self._timers.add(self._count_next)
@@ -43,7 +42,9 @@ class Quotas(NodeProtocol):
         before = self._limits
         self._limits = {each: (each.prefix, each.rules.quota_mb) for each in self._buckets if each.rules.quota_mb}
         same = {each for each, limit in self._limits.items() if before.get(each) == limit}
-        self._due_ms = {each: self._due_ms[each] if each in same else 0.0 for each in self._limits}
+        kept = {each: due_ms for each, due_ms in self._due_ms.items() if each in same}
+        # A changed bucket keeps its place in the order, so that its flushes delay neither its own count nor others.
+        self._due_ms = {each: kept.get(each, 0.0) for each in (*self._due_ms, *self._limits) if each in self._limits}
         for bucket in self.full - same:
             self._set(bucket, False)
 
@@ -53,11 +54,15 @@ class Quotas(NodeProtocol):
             self._limits and topology.formed and is_first(tuple(topology.members), self._peers.me, self._peers.is_up)
         ):
             return inf
-        bucket = min(self._due_ms, key=self._due_ms.__getitem__)
-        if now_ms < (due_ms := max(self._next_ms, self._due_ms[bucket])):
+        if now_ms < (due_ms := max(self._next_ms, min(self._due_ms.values()))):
             return due_ms
-        self._next_ms, self._due_ms[bucket] = now_ms + BETWEEN_COUNTS_MS, now_ms + PAUSE_MS_MAX
-        self._counter.count(bucket, ONE, partial(self._counted, bucket, self._limits[bucket]))
+        due = [bucket for bucket, due_ms in self._due_ms.items() if due_ms <= now_ms]
+        limits = {bucket: self._limits[bucket] for bucket in due[: ceil(len(self._limits) / COUNTS_IN_A_ROUND)]}
+        for bucket in limits:
+            del self._due_ms[bucket]
+            self._due_ms[bucket] = now_ms + PAUSE_MS_MAX
+        self._next_ms = now_ms + BETWEEN_COUNTS_MS
+        self._counter.count_each(list(limits), lambda bucket, counts: self._counted(bucket, limits[bucket], counts))
         return self._next_ms
 
     def _counted(self, bucket: Bucket, limit: tuple[bytes, int], counts: Counts | None) -> None:
