@@ -233,6 +233,7 @@ class Trials:
             left = left[len(looked) :]
             if left:  # the next one has ended the process: too slow, or it fails
                 slow, *left = left
+                print(f"left out, because it fails or is too slow: {slow}", flush=True)
                 self.tests[slow] = Test(float("inf"), set())
                 note = {"test": slow, "file": digests[str(self.items[slow].path)], "seconds": float("inf"), "calls": []}
                 with notes.open("a") as file:

@@ -10,6 +10,7 @@ from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.hybrid_clock import stamp_at
 from ringwise.core.operations.draft import Draft
 from ringwise.core.replica.journal import Journal
+from ringwise.core.turn_end import TurnEnd
 from ringwise.sim.engine import Medium, ModelEngine
 from ringwise.storage.engine import SUMMARY_KEYS
 from ringwise.storage.engines.engines import Engines
@@ -43,7 +44,7 @@ class PagedStore:
 
     def put(self, record):
         if (base := self.find()[:8]) != record[:8]:
-            journal = Journal(self.store)
+            journal = Journal(self.store, TurnEnd())
             journal.store(self.slot, self.rkey, base, record)
             journal.commit()
 
