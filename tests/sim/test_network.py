@@ -3,7 +3,7 @@
 import random
 
 from ringwise.core.peers.messages import ForwardReply, Message, encode
-from ringwise.sim.network import LinkEnd, Network, Quality
+from ringwise.sim.network import HEALING_MS, LinkEnd, Network, Quality
 from ringwise.sim.scheduler import Scheduler
 from ringwise.sim.trace import Trace
 
@@ -64,6 +64,21 @@ def send(end: LinkEnd, *numbers: int) -> bool:
     return end.flush()
 
 
+def heal(scheduler, network):
+    network.heal()
+    scheduler.run(scheduler.now_ms + max(HEALING_MS) + 100)
+
+
+def test_links_heal_one_by_one_unless_they_are_blocked_again():
+    scheduler, network, _, _ = connect()
+    network.block({pair for other in "bcde" for pair in (("a", other), (other, "a"))})
+    network.heal()
+    network.block({("a", "e"), ("e", "a")})
+    sizes = set()
+    scheduler.run_until(lambda: sizes.add(len(network.blocked)), max(HEALING_MS), step_ms=0.1)
+    assert sizes == {8, 6, 4, 2}
+
+
 def test_datagrams_are_lost_repeated_and_delayed_and_a_blocked_direction_loses_them() -> None:
     scheduler, network, a, b = connect(Quality(datagram_loss=0.2, datagram_duplicate=0.1, datagram_late=0.1))
     sent = [b"%04d" % number for number in range(1_000)]
@@ -82,7 +97,7 @@ def test_datagrams_are_lost_repeated_and_delayed_and_a_blocked_direction_loses_t
     network.datagram(a, b, b"blocked")
     network.datagram(b, a, b"there")
     scheduler.run(scheduler.now_ms + 100)
-    network.heal()
+    heal(scheduler, network)
     scheduler.run(scheduler.now_ms + 1_000)
     assert a.datagrams == [b"there"] and b.datagrams == arrived
 
@@ -118,8 +133,7 @@ def test_a_partition_holds_frames_until_it_heals() -> None:
     scheduler.run(400)
     assert b.messages == []
     assert a.messages == [2], "the other direction is not blocked"
-    network.heal()
-    scheduler.run(500)
+    heal(scheduler, network)
     assert b.messages == [1]
 
 
@@ -132,9 +146,9 @@ def test_hosts_give_up_a_connection_through_a_partition_and_get_no_new_one() -> 
     network.dial(a, b)
     scheduler.run(12_000)
     assert a.failed_dials == ["b"]
-    network.heal()
+    heal(scheduler, network)
     network.dial(a, b)
-    scheduler.run(13_000)
+    scheduler.run(14_000)
     assert len(a.ends) == len(b.ends) == 2
 
 
@@ -165,7 +179,6 @@ def test_a_full_send_buffer_takes_no_more_frames() -> None:
     accepted = sum(send(end, number) for number in range(100))
     assert 0 < accepted < 100
     assert not end.ready()
-    network.heal()
-    scheduler.run(200)
+    heal(scheduler, network)
     assert end.ready()
     assert b.messages == list(range(accepted))

@@ -14,7 +14,7 @@ def forward_with_receipts(monkeypatch):
     send_step, plan, failed, repeated = Forwarding.send_step, races.Races._plan, receipts._Forwarded.failed, set()
 
     def send_as_consumer(self, key, step, level, sink, index, bucket, *rest):
-        self.receipts.note_consumer(bucket)
+        self.receipts.queues.add(bucket.number)
         send_step(self, key, step, level, sink, index, bucket, *rest)
 
     def plan_elsewhere(self, key, game, level, datacenter, times_ms, victim=None):

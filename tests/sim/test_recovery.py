@@ -67,6 +67,7 @@ def test_lost_members_that_come_back_together_acknowledge_nothing(seed):
     day.lose(*lost)
     day.recover(left, *lost)
     day.cluster.network.heal()
+    day.until(lambda: not day.cluster.network.blocked)
     callers = []
     for machine in lost:
         machine.start()

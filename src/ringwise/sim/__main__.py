@@ -9,6 +9,7 @@
     python -m ringwise.sim --mixed                     200 seeds, each with a combination of features
     python -m ringwise.sim --races                     the same with only racing steps, and more faults that hit them
     python -m ringwise.sim --across                    the same, with steps across groups
+    python -m ringwise.sim --queues                    200 seeds with workers, while one owner is cut off or killed
     python -m ringwise.sim --crash-points              a power failure at each durable step of changes of the members
     python -m ringwise.sim --pairs 3                   stale reads for each pair of R and W
 
@@ -29,6 +30,7 @@ from pathlib import Path
 from typing import TypeVar
 
 from ringwise.sim.crash_points import CHANGES, CrashPoint, crash_points, run_point
+from ringwise.sim.jobs import run_jobs
 from ringwise.sim.mixed import run_across, run_mixed, run_races
 from ringwise.sim.notes import add_note, read_notes
 from ringwise.sim.quorum_pairs import count_stale_reads
@@ -57,6 +59,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("--mixed", action="store_true", help="each seed draws a combination of features")
     parser.add_argument("--races", action="store_true", help="as --mixed, with only racing steps and more faults")
     parser.add_argument("--across", action="store_true", help="as --races, with steps across groups")
+    parser.add_argument("--queues", action="store_true", help="workers take jobs while one owner is cut off or killed")
     parser.add_argument("--resume", type=Path, metavar="FILE", help="note each result here, and go on where it stopped")
     parser.add_argument("--trace", action="store_true", help="with one history: print every event")
     parser.add_argument("--key", default="", metavar="KEY", help="with --trace: only messages with this key")
@@ -64,12 +67,11 @@ def main(arguments: Sequence[str] | None = None) -> int:
     if options.pairs is not None:
         return run_pairs(options.pairs, options.jobs)
     history = partial(run, nodes=options.nodes, linearizable=options.linearizable, datacenters=options.datacenters)
-    if options.mixed or options.races or options.across:
+    kinds = {"queues": run_jobs, "across": run_across, "races": run_races, "mixed": run_mixed}
+    if kind := next((name for name in kinds if getattr(options, name)), None):
         if any(history.keywords.values()) or options.crash_points or options.crash_point:
-            parser.error(
-                "with --mixed, --races or --across, the seed draws the nodes, data centres, commands and faults"
-            )
-        history = partial(run_across if options.across else run_races if options.races else run_mixed)
+            parser.error(f"with --{kind}, the seed draws the nodes, data centres, commands and faults")
+        history = partial(kinds[kind])
     if options.seed is not None:
         return run_one(partial(history, options.seed), options.trace, options.key)
     if options.crash_point is not None:

@@ -50,6 +50,7 @@ SCRIPTS = {  # in a command, the name stands for the text. checks/serial_order.p
         local text = (redis.call('GET', KEYS[1]) or '') .. ARGV[1]
         redis.call('MSET', KEYS[1], text, KEYS[2], text)
         return text""",
+    b"pop": b"return redis.call('RPOP', KEYS[1])",
     b"announce": b"local sum = redis.call('INCR', KEYS[1]) redis.call('PUBLISH', KEYS[1], ARGV[1]) return sum",
     b"change": b"local reply = redis.call(ARGV[1], KEYS[1], 'x') redis.call('EXISTS', KEYS[1]) return reply",
 }

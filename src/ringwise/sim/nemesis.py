@@ -1,7 +1,7 @@
 """The nemesis: it causes faults at random times, several at once, and ends each of them after a while.
 
 Each kind of fault is a generator. It breaks something, and yields a description and a duration. Then it mends the damage.
-`Nemesis.mend` ends all faults at once.
+`Nemesis.mend` ends all faults; the links of a partition then heal within a second.
 
 Faults never lose more than the promises allow. Power failures and failed syncs occur only in sync mode `batch`, because
 `periodic` does not promise to keep unsynced writes. Only one machine of a history loses data, because no node could restore a
@@ -356,7 +356,7 @@ class Nemesis:
         self._partitions -= 1
         if not self._partitions:
             self._network.heal()
-            yield "the partition is over", 0.0
+            yield "the partition begins to heal", 0.0
 
     def _break(self) -> Fault:
         first, second = self._rng.sample(self._machines, 2)

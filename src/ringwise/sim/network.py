@@ -9,7 +9,8 @@ These are the ways in which frames travel:
     overflow   a link accepts no more frames when too many bytes are under way (B3)
     datagrams  each may be lost, repeated or delayed. A blocked direction loses it
 
-Directions are blocked one by one, so a partition may work one way only.
+Directions are blocked one by one, so a partition may work one way only. Its links heal one by one, too, as TCP tries each
+connection again at a time of its own.
 """
 
 import random
@@ -24,6 +25,7 @@ from ringwise.sim.scheduler import Scheduler
 from ringwise.sim.trace import Trace
 
 DATAGRAM_DELAY = 50  # a late datagram takes so many times as long as others
+HEALING_MS = 10.0, 300.0, 1_000.0  # the links of a partition heal within one of these times
 WAN_MS = 20.0  # from one data centre to another
 REMOTE_MS = 10.0  # to and from `Network.remote`
 
@@ -107,6 +109,8 @@ class Network:
         self.quality = self.usual_quality = quality
         self.disturbed_ms = -inf  # when the network was last worse than usual
         self.blocked: set[tuple[str, str]] = set()  # (sender, receiver)
+        self._healing: dict[tuple[str, str], float] = {}  # when these blocked directions open
+        self._healing_rng = random.Random(str(rng.getstate()))  # it takes no draw from the rest of the history
         self.datacenter_of: dict[str, str] = {}  # by host
         self.remote = ""  # a host that is farther from the others of its data centre, which is no fault
         self.ends: list[LinkEnd] = []  # both ends of every open connection, oldest first
@@ -167,16 +171,28 @@ class Network:
         """Block directions, each a pair of sender and receiver."""
         self.disturbed_ms = self._scheduler.now_ms
         self.blocked |= directions
+        self._healing = {each: at_ms for each, at_ms in self._healing.items() if each not in directions}
         for end in self.ends:
             if (end.host.name, end.other.host.name) in directions:
                 self._scheduler.after(500 + 9_500 * self._rng.random(), self._give_up, end)
 
     def heal(self) -> None:
-        if self.blocked:
-            self.disturbed_ms = self._scheduler.now_ms
-        self.blocked.clear()
+        """Open the blocked directions, those of each pair of hosts at a time of their own."""
+        within_ms = self._healing_rng.choice(HEALING_MS)
+        for direction in sorted(self.blocked - self._healing.keys()):
+            at_ms = self._healing.get(direction[::-1], self._scheduler.now_ms + self._healing_rng.uniform(0, within_ms))
+            self._healing[direction] = at_ms
+            self._scheduler.at(at_ms, self._open, direction)
+
+    def _open(self, direction: tuple[str, str]) -> None:
+        if self._healing.get(direction) != self._scheduler.now_ms:  # another partition has blocked it since
+            return
+        del self._healing[direction]
+        self.blocked.remove(direction)
+        self.disturbed_ms = self._scheduler.now_ms
+        self._trace.event(direction[0], f"reaches {direction[1]} again")
         for end in self.ends:
-            if end.wire:
+            if end.wire and (end.host.name, end.other.host.name) == direction:
                 frames, end.wire = end.wire, []
                 self._deliver_in_order(end, frames)
                 end._greeted_ms = end._last_ms  # the first frame may be among them

@@ -30,6 +30,10 @@ Mixed histories:
     restored              the same in a cluster that was restored from a backup
     serial                racing steps on a key or a group fit one order (`serial_order`)
 
+Histories of workers:
+
+    given, taken          no job is given twice, or lost with another node (`jobs`)
+
 The cluster, mostly when all faults are over:
 
     epoch                 no two nodes have different topologies of one epoch (T3)

@@ -1,0 +1,45 @@
+"""Workers at the default level, while one node at a time is cut off or dead (R2, R19).
+
+given      no job, no reply of INCR and no state that a WATCH has seen goes to two clients
+taken      a pop has a known outcome unless its own node fails, and only the other pops account for missing jobs
+"""
+
+from collections.abc import Callable, Collection, Iterator, Sequence
+
+from ringwise.sim.history import Operation, Violation
+
+
+def check_jobs(
+    operations: Sequence[Operation], jobs: Collection[bytes], was_away: Callable[[Operation], bool]
+) -> Iterator[Violation]:
+    """The operations on one key, which have left none of its `jobs` in it. A counter has no jobs."""
+    key, takers = operations[0].key, dict[object, Operation]()
+    for each in operations:
+        for got in _got_by(each) if each.outcome == "ok" else ():
+            if (first := takers.setdefault(got, each)) is not each:
+                yield Violation("given", key, f"{first} and {each} have both got {got!r}", (first, each))
+    unknown = [each for each in operations if each.outcome in ("unknown", "open")]
+    for each in unknown if jobs else ():
+        if not was_away(each):
+            yield Violation("taken", key, f"{each} may have lost a job, although its node had no fault", (each,))
+    if len(missing := [job for job in jobs if job not in takers]) > len(unknown):
+        yield Violation("taken", key, f"nobody has got {missing}")
+
+
+def _got_by(operation: Operation) -> Iterator[object]:
+    if operation.call[0] == b"WATCH":
+        watched, state, *_, executed = operation.reply
+        if executed and watched == b"OK" and not isinstance(state, Exception):
+            yield state
+    elif operation.call[0] == b"INCR":
+        yield operation.reply
+    else:
+        yield from _jobs_in(operation.reply)
+
+
+def _jobs_in(reply: object) -> Iterator[bytes]:
+    if isinstance(reply, list):
+        for part in reply:
+            yield from _jobs_in(part)
+    elif isinstance(reply, bytes) and reply.startswith(b"job"):
+        yield reply

@@ -1,0 +1,124 @@
+"""Histories of workers at five nodes, at the default level. One owner at a time is cut off alone, or killed.
+
+A majority of each key's owners stays connected, so all that checks/jobs.py asks must hold, also while the links heal.
+"""
+
+import random
+from collections.abc import Callable
+from dataclasses import replace
+from functools import partial
+from itertools import count
+
+from ringwise.core.cluster.bucket_rules import Settings, create
+from ringwise.sim.checks.jobs import check_jobs
+from ringwise.sim.history import Operation
+from ringwise.sim.machine import Machine
+from ringwise.sim.mixed_workload import Pipeline
+from ringwise.sim.nemesis import Nemesis
+from ringwise.sim.network import Quality
+from ringwise.sim.races import GROUPED
+from ringwise.sim.scenario import Scenario
+from ringwise.sim.simulator import HEAL_MS, Report, Simulation
+from ringwise.sim.small_ring import small_ring
+
+FAULTS, QUEUES = 3, 3  # of a history
+WORK_MS, BURST_MS = 4_500.0, 5.0  # from the start of a fault
+TAKES, BURST_TAKES = 24, 6  # of each key in these times
+JOBS = [b"job%d" % number for number in range(FAULTS * (TAKES + BURST_TAKES))]
+_NAMES = [job.decode() for job in JOBS]
+_LIST = "RPUSH " + " ".join(_NAMES), "LRANGE 0 -1"
+_SORTED = "ZADD 1 " + " 1 ".join(_NAMES), "ZRANGE 0 -1"
+_STREAM = "; ".join(["XGROUP CREATE @ g 0 MKSTREAM", *(f"XADD @ * name {name}" for name in _NAMES)])
+POPS = {  # with the command that fills the queue, and the one that shows what is left
+    "RPOP": _LIST,
+    "BRPOP 0.5": _LIST,
+    "LMPOP 2 @empty @ LEFT": _LIST,
+    "BLMOVE @ @taken LEFT RIGHT 0.5": _LIST,
+    "BLMOVE @ {@}taken LEFT RIGHT 0.5": _LIST,
+    "EVAL pop 1 @": _LIST,
+    "ZPOPMIN": _SORTED,
+    "BZPOPMIN 0.5": _SORTED,
+    "SPOP": ("SADD " + " ".join(_NAMES), "SMEMBERS"),
+    "XREADGROUP GROUP g c COUNT 1 STREAMS @ >": (_STREAM, "XREADGROUP GROUP g c STREAMS @ >"),
+}
+COUNTERS = "INCR", "WATCH @; GET @; MULTI; INCR @; EXEC"
+
+
+class JobSimulation(Simulation):
+    def __init__(self, seed: int, write: Callable[[str], None] | None = None) -> None:
+        rng = random.Random(seed)
+        scenario = Scenario(nodes=5, hints=True, repairs=True, witnessed=False)
+        super().__init__(seed, replace(scenario, network=Quality(rng.choice((0.1, 0.5, 5.0)))), rng, write)
+        self.command += " --queues"
+        self._bucket = GROUPED if seed % 3 == 0 else "0"
+        self._away: list[tuple[str, float, float]] = []  # machines, from when and until when
+
+    def run(self) -> None:
+        with small_ring(own_ranges=1):
+            self.form()
+            self.cluster.change_buckets(partial(create, name=GROUPED, settings=Settings(grouped=True)))
+            self._run()
+
+    def _run(self) -> None:
+        """All keys have the same first owner, which gets what other nodes forward. Most faults hit that one."""
+        rng, operations = self._rng, self.history.operations
+        names = (f"{self._bucket}:queue:{number}".encode() for number in count())
+        first, *others = self._owners(next(names))
+        keys = (key for key in names if self._owners(key)[0] is first)
+        takes = {next(keys): words for words in (*rng.sample(list(POPS), QUEUES), *COUNTERS)}
+        queues = {key: POPS[words] for key, words in takes.items() if words in POPS}
+        self._ask(first, [(key, fill, "all") for key, (fill, _) in queues.items()])
+        operations.clear()
+        for _ in range(FAULTS):
+            self._work(takes, rng.choice([first] * 4 + others))
+        self._ask(first, [(key, rest, "all") for key, (_, rest) in queues.items()])
+        self._acknowledged = sum(each.outcome == "ok" for each in operations)
+        for key in takes:
+            jobs = JOBS if key in queues else []
+            self.violations += check_jobs([each for each in operations if each.key == key], jobs, self._was_away)
+
+    def _work(self, takes: dict[bytes, str], victim: Machine) -> None:
+        """One fault, until all nodes reach each other again."""
+        cluster, scheduler, rng = self.cluster, self._scheduler, self._rng
+        from_ms, nemesis = scheduler.now_ms, Nemesis(cluster, rng, False)
+        nemesis.strike(victim, ("cut", "cut", "crash"))
+        for key, words in takes.items():
+            for within_ms in [BURST_MS] * BURST_TAKES + [WORK_MS] * TAKES:
+                scheduler.after(rng.uniform(0, within_ms), self._send, rng.choice(cluster.machines), key, words)
+        scheduler.run(from_ms + WORK_MS)
+        nemesis.mend()
+        if not scheduler.run_until(self._is_calm, 5 * HEAL_MS):
+            raise AssertionError("the cluster does not recover")
+        self._away.append((victim.name, from_ms, scheduler.now_ms))
+
+    def _send(self, machine: Machine, key: bytes, words: str) -> None:
+        if machine.up:
+            Pipeline(self.cluster, machine, [(key, words, "default")])
+
+    def _ask(self, machine: Machine, commands: list[tuple[bytes, str, str]]) -> None:
+        client = Pipeline(self.cluster, machine, commands)
+        self._scheduler.run_until(self._is_calm, HEAL_MS)
+        if failed := [each.describe() for each in client.operations if each.outcome != "ok"]:
+            raise AssertionError(f"without a fault: {failed}")
+
+    def _owners(self, key: bytes) -> list[Machine]:
+        node = self.cluster.nodes[0]
+        bucket, topology = node.buckets.find(self._bucket), node.topology
+        assert bucket is not None
+        return [self.cluster.machine(topology.members[each].name) for each in topology.serving[bucket.slot_of(key)]]
+
+    def _is_calm(self) -> bool:
+        nodes = self.cluster.nodes
+        are_up = len(nodes) == self.scenario.nodes and all(a.peers.is_up(b.id) for a in nodes for b in nodes)
+        are_answered = all(each.outcome != "open" for each in self.history.operations)
+        return are_up and are_answered and not self.cluster.network.blocked
+
+    def _was_away(self, operation: Operation) -> bool:
+        return any(name == operation.node and first <= operation.began_ms < last for name, first, last in self._away)
+
+    def _counts(self) -> bool:
+        return self._acknowledged >= len(self.history.operations) / 2 and self.history.faults > 0
+
+
+def run_jobs(seed: int, write: Callable[[str], None] | None = None) -> Report:
+    return JobSimulation(seed, write).run_and_report()

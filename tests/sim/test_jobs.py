@@ -1,0 +1,36 @@
+"""Histories of workers pass, and find a job that is given twice or lost when a rule of R2 or R19 is taken out."""
+
+import pytest
+
+from ringwise.core.coordinator.receipts import Receipts
+from ringwise.core.coordinator.updates.held_keys import HeldKeys
+from ringwise.core.handoff.fallbacks import Fallbacks
+from ringwise.sim.jobs import run_jobs
+
+
+def a_stale_owner_goes_on_with_a_fallback_node(patch):
+    patch.setattr(Fallbacks, "stands_in", lambda *_: True)
+    patch.setattr(HeldKeys, "has_regained_majority", lambda *_: False)
+
+
+def no_step_has_a_receipt(patch):
+    patch.setattr(Receipts, "send", lambda *_: False)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("fault", "check"), [(a_stale_owner_goes_on_with_a_fallback_node, "given"), (no_step_has_a_receipt, "taken")]
+)
+def test_random_seeds_find_a_planted_fault(fault, check, monkeypatch):
+    with monkeypatch.context() as patch:
+        fault(patch)
+        finding = (seed for seed in range(1, 40) if any(each.startswith(check) for each in run_jobs(seed).violations))
+        seed = next(finding, 0)
+    assert seed, "no seed finds it"
+    assert not run_jobs(seed).violations, "the seed fails without the fault, too"
+
+
+@pytest.mark.parametrize("seed", [2, *(pytest.param(each, marks=pytest.mark.long) for each in (3, 4, 5))])
+def test_a_history_of_workers_passes(seed):
+    report = run_jobs(seed)
+    assert not report.violations and report.counts, str(report)
