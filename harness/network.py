@@ -12,6 +12,7 @@ from __future__ import annotations
 import ctypes
 import fcntl
 import os
+import random
 import select
 import struct
 import subprocess
@@ -20,7 +21,7 @@ import time
 from collections import deque
 from collections.abc import Callable, Collection, Sequence
 from contextlib import ExitStack
-from itertools import permutations
+from itertools import combinations, permutations
 from pathlib import Path
 from socket import IPPROTO_TCP
 
@@ -45,7 +46,7 @@ class Network:
             Path("/proc/self", name).write_text(text)
         Path("/proc/sys/net/ipv4/ip_forward").write_text("1")
         self._holders: dict[int, int] = {}  # by host: a process that keeps its namespace alive
-        self._rules: list[str] = []
+        self._cut: list[tuple[int, int]] = []  # pairs of hosts
         for host in range(1, hosts + 1):
             self._add(stack, host)
 
@@ -55,13 +56,16 @@ class Network:
 
     def cut(self, side: Collection[int]) -> None:
         """Separates these hosts from all others."""
-        pairs = [(one, other) for one, other in permutations(self._holders, 2) if (one in side) != (other in side)]
-        self._rules = [f"from {address_of(one)} to {address_of(other)} blackhole" for one, other in pairs]
-        _ip([f"rule add {rule}" for rule in self._rules])
+        self._cut = [(one, other) for one, other in combinations(self._holders, 2) if (one in side) != (other in side)]
+        _blackholes("add", self._cut)
 
-    def heal(self) -> None:
-        _ip([f"rule del {rule}" for rule in self._rules])
-        self._rules = []
+    def heal(self, pause_s: float = 0.0) -> None:
+        """With a pause, the links heal one by one, in any order."""
+        while pause_s and len(self._cut) > 1:
+            _blackholes("del", [self._cut.pop(random.randrange(len(self._cut)))])
+            time.sleep(pause_s)
+        _blackholes("del", self._cut)
+        self._cut = []
 
     def move_away(self, host: int, delay_ms: float) -> Detour:
         """From now on, each packet between this host and another one takes so much longer. For one host only.
@@ -132,6 +136,11 @@ class Detour:
 def _has_tcp_data(packet: bytes) -> bool:
     tcp_at = (packet[0] & 15) * 4
     return packet[0] >> 4 == 4 and packet[9] == IPPROTO_TCP and len(packet) > tcp_at + (packet[tcp_at + 12] >> 4) * 4
+
+
+def _blackholes(action: str, pairs: list[tuple[int, int]]) -> None:
+    ways = [way for pair in pairs for way in permutations(map(address_of, pair))]
+    _ip([f"rule {action} from {sender} to {receiver} blackhole" for sender, receiver in ways])
 
 
 def _ip(commands: list[str], behind: Sequence[str] = ()) -> None:

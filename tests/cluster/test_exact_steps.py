@@ -15,6 +15,12 @@ def test_steps_stay_exact_under_faults(tmp_path):
     assert told["queue"]["errors"] and not told["queue"]["wrong"]
 
 
+@pytest.mark.long
+def test_no_job_is_given_twice_or_lost_with_an_owner(tmp_path):
+    told, _ = run_program("checks.jobs", tmp_path / "figures.json", "--cuts=1", "--kills=1", "--kills-with-events=1")
+    assert told["RPOP"]["given"] and told["events"]["commands"]
+
+
 def test_a_late_blmove_strands_no_job_of_a_worker_that_follows_the_recipe(cluster):
     client, late, done = client_of(cluster.port, db=4), client_of(cluster.port + 1, db=4), []
     client_of(cluster.port).execute_command("RW.BUCKET", "SET", "4", "GROUPED", "yes")
