@@ -165,3 +165,36 @@ def test_other_updates_need_no_agreement(line):
     queue.command("trace", "AcceptStep")
     (reply,) = queue.command("d>", line)
     assert reply.startswith(("d< 1", "d< [1, 1, 2"))
+
+
+def replies_with_key_events(line, rival="PING"):
+    """Those of b, for each message after which a may die. Before b notices that, a client of c sends `rival`."""
+    for hops in count(1):
+        scene = Scene(3, replace(FAST, request_timeout_ms=TIMEOUT_MS))
+        scene.command("a>", "SET k 1; CONFIG SET notify-keyspace-events Ex")
+        scene.command("c>", "SUBSCRIBE __keyevent@0__:expired")
+        scene.command("tick", str(2 * TIMEOUT_MS))
+        scene.send("b", line)
+        for _ in range(hops):
+            scene.hop()
+        if scene.output:
+            return
+        scene.do_hold("a>*")
+        told = scene.command("cut", "a>c") + scene.command("tick", "10") + scene.command("c>", rival)
+        told += scene.command("crash", "a") + scene.command("tick", str(6 * TIMEOUT_MS))
+        yield next(each for each in told if each.startswith("b<"))
+
+
+@pytest.mark.parametrize(
+    ("line", "rival", "reply"),
+    [
+        ("DEL k", "PING", "1"),
+        ("DEL k", "SET k 3", "1"),
+        ("DEL k; SET k 2", "PING", "OK"),
+        ("SET k 2; DEL k", "PING", "1"),
+        ("SET k 2", "INCR k", "OK"),
+        ("SET k 2; DEL k; SET k 4; GET k", "PING", "4"),
+    ],
+)
+def test_key_events_change_no_reply_at_an_owner_that_survives(line, rival, reply):
+    assert {*replies_with_key_events(line, rival)} == {f"b< {reply}"}

@@ -27,7 +27,6 @@ from ringwise.core.operations.receipt import StepWithReceipt, decode_receipt, de
 from ringwise.core.operations.table import (
     COMMANDS,
     DECIDE,
-    DELETE,
     DROP_REMOVED,
     HAS_PLACED,
     MARK,
@@ -95,9 +94,7 @@ class Receipts(NodeProtocol):
         """An owner forwards only for the sake of key events, which must not cost its clients an outcome (R13). HOT"""
         if step.decides or level.linearizable or (bucket.number in self.queues and sink.may_carry_job()):
             return True
-        if not bucket.has_events or (step.name == DELETE.name and not bucket.grouped):  # forwarding repeats a DEL
-            return False
-        return self._peers.me in self._topology.serving[bucket.slot_of(key)]
+        return bucket.has_events and self._peers.me in self._topology.serving[bucket.slot_of(key)]
 
     def show(self, sink: Sink, index: int, before: bytes, after: bytes) -> None:
         (Shown(sink, self._now) if is_linearizable(after) else sink).updated(index, before, after)
