@@ -174,6 +174,7 @@ class Forwarding(NodeProtocol):
         # By key. All keys of a grouped bucket count as the empty one.
         self._unfinished: dict[bytes, int] = {}  # operations under way
         self._waiting: dict[bytes, deque[Callable[[], None]]] = {}  # operations that start after these
+        self.held_back: dict[bytes, deque[Callable[[], None]]] = {}  # by group: those that start after all its writes
         # While key events are on, by slot and whether W was 1: the owner that has coordinated the last change, and when.
         self._coordinators: dict[tuple[int, bool], tuple[NodeId, float]] = {}
         self._deadlines = self._timers.watch(
@@ -239,11 +240,18 @@ class Forwarding(NodeProtocol):
     def holds_back(self, key: bytes, bucket: Bucket, again: Callable[[], None]) -> bool:
         """B1: whether an operation that this node would coordinate has to wait for forwarded ones of its group. Then `again`
         will start it."""
-        name = bucket.group_of(key)
-        busy = next((each for each, count in self._unfinished.items() if count > 0 and tag_of(each) == name), None)
-        if busy is not None:
-            self._waiting.setdefault(busy, deque()).append(again)
-        return busy is not None
+        if self._has_writes(name := bucket.group_of(key)):
+            self.held_back.setdefault(name, deque())
+        return self.follows_held(key, bucket, again)
+
+    def follows_held(self, key: bytes, bucket: Bucket, again: Callable[[], None]) -> bool:
+        """The same for any operation that comes after such a one."""
+        if (held := self.held_back.get(bucket.group_of(key))) is not None:
+            held.append(again)
+        return held is not None
+
+    def _has_writes(self, group: bytes) -> bool:
+        return any(count > 0 and tag_of(key) == group for key, count in self._unfinished.items())
 
     def has_own_keys(self, bucket: Bucket) -> bool:
         """Whether changes of keys that this node owns are on their way to another owner, or may wait for that."""
@@ -264,6 +272,8 @@ class Forwarding(NodeProtocol):
     def read(self, key: bytes, bucket: Bucket, sink: Sink, again: Callable[[], None]) -> Sink | None:
         """The sink for a read of a key that this node does not own, or for another operation that it does not forward. None if
         it has to wait: `again` will start it."""
+        if self.held_back and self.follows_held(key, bucket, again):
+            return None
         if bucket.grouped:
             key = b""
         unfinished = self._unfinished.get(key, 0)
@@ -287,7 +297,10 @@ class Forwarding(NodeProtocol):
             new_queue = self._waiting.get(key)
             if new_queue is not None:  # the operation has to wait again, and so do those behind it
                 new_queue.extend(waiting)
-                return
+                break
+        if self.held_back and (group := tag_of(key)) in self.held_back and not self._has_writes(group):
+            for again in self.held_back.pop(group):
+                again()
 
     def owners_up(self, operation: Operation, slot: int, tried: Tried) -> list[NodeId]:
         """The owners that may coordinate the operation, the best first."""

@@ -102,6 +102,8 @@ class EventRoutes(NodeProtocol):
             return
         slot, blind = bucket.slot_of(key), write.context is None and not write.tombstone
         again = partial(self._write, key, write, level, sink, index, bucket)
+        if self._forwarding.held_back and self._forwarding.follows_held(key, bucket, again):
+            return
         if not self._is_for_another(key, bucket):
             if not self._follows_forwarded(key, bucket, again):
                 self._write_here(key, write, level, sink, index, bucket, blind=blind)
@@ -115,12 +117,15 @@ class EventRoutes(NodeProtocol):
     def _run(self, key: bytes, step: Step, level: Level, sink: Sink, index: int, bucket: Bucket) -> None:
         if not bucket.has_events:
             self._updates.run(key, step, level, sink, index, bucket)
-        elif (is_wide := isinstance(step, WideStep)) and (rkey := self._earlier_load_in_group(key, bucket)):
-            again = partial(self._run, key, step, level, sink, index, bucket)
+            return
+        again = partial(self._run, key, step, level, sink, index, bucket)
+        if self._forwarding.held_back and self._forwarding.follows_held(key, bucket, again):
+            return
+        if (is_wide := isinstance(step, WideStep)) and (rkey := self._earlier_load_in_group(key, bucket)):
             self._loader.load(bucket.slot_of(key), rkey, again, partial(sink.failed, index))
         elif self._is_for_another(key, bucket, is_wide):
             self._forwarding.send_step(key, step, level, sink, index, bucket)
-        elif not self._follows_forwarded(key, bucket, partial(self._run, key, step, level, sink, index, bucket)):
+        elif not self._follows_forwarded(key, bucket, again):
             self._run_here(key, step, level, sink, index, bucket)
 
     def _follows_forwarded(self, key: bytes, bucket: Bucket, again: Callable[[], None]) -> bool:
