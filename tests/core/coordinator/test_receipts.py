@@ -9,6 +9,7 @@ from tests.core.replacing import FAST
 from tests.core.transcript import Scene
 
 from ringwise.core.coordinator import receipts
+from ringwise.core.data.causal_context import Context
 from ringwise.core.operations import receipt
 
 TIMEOUT_MS = 100
@@ -198,3 +199,11 @@ def replies_with_key_events(line, rival="PING"):
 )
 def test_key_events_change_no_reply_at_an_owner_that_survives(line, rival, reply):
     assert {*replies_with_key_events(line, rival)} == {f"b< {reply}"}
+
+
+def test_key_events_give_no_error_to_a_set_beside_another_one():
+    assert {*replies_with_key_events("SET k 2", "SET k 3")} == {"b< OK"}
+
+
+def test_key_events_give_no_error_to_a_write_with_a_context():
+    assert "b< -UNKNOWN" not in replies_with_key_events(f"RW.PUT k 2 CONTEXT {Context([]).token(b'k').decode()}")
