@@ -129,10 +129,11 @@ class EventRoutes(NodeProtocol):
             self._run_here(key, step, level, sink, index, bucket)
 
     def _follows_forwarded(self, key: bytes, bucket: Bucket, again: Callable[[], None]) -> bool:
-        """This node has taken the place of the first owner, and another one may be repeating what it had sent there."""
+        """This node has taken the place of the first owner, and another one may be repeating what it had sent there. In a
+        grouped bucket, the connection holds its later commands back (R19)."""
         owners = self._topology.serving[bucket.slot_of(key)]
         has_taken_over = bool(owners) and not self._peers.is_up(owners[0])
-        return has_taken_over and self._forwarding.holds_back(key, bucket, again)
+        return has_taken_over and not bucket.grouped and self._forwarding.holds_back(key, bucket, again)
 
     def _earlier_load_in_group(self, key: bytes, bucket: Bucket) -> bytes:
         """B1: the row key of a record for which a change from before the events may wait; b"" if there is none."""
