@@ -37,6 +37,7 @@ from bench.pages import PYTHON
 CONNECTIONS = 50
 FILL_MEMBERS = 400  # in one command
 VALUE = "v" * 100
+GROUPED = 1  # the number of that bucket
 LIGHT_KEYS = 1_000
 FIRST_SCRUB_S = 10.0  # a new node first reads all its slots
 _chance = random.Random(1)
@@ -110,37 +111,37 @@ def start(trial: Trial, title: str, source: Path, python: str, grouped: bool) ->
     program.chmod(0o755)
     cluster = DevCluster.of(trial, name=title, program=program)
     if grouped:
-        servers.ask(cluster.port, "FLUSHDB")
-        cluster.command("bucket", "set", "0", "--grouped", "--port", cluster.port)
+        cluster.command("bucket", "set", GROUPED, "--grouped", "--port", cluster.port)
     system = replace(cluster.system, title=title)
     for port in system.ports:
         servers.ask(port, "SCRIPT", "LOAD", LIMITER.decode())
     return system
 
 
-def send(ports: Sequence[int], lines: Sequence[Words], connections: int) -> Result:
-    result = Result.of(generator.measure_all(ports, generator.ANY, [encoded(*each) for each in lines], connections))
+def send(ports: Sequence[int], lines: Sequence[Words], connections: int, bucket: int) -> Result:
+    kind = replace(generator.ANY, bucket=bucket)
+    result = Result.of(generator.measure_all(ports, kind, [encoded(*each) for each in lines], connections))
     if result.failures:
         raise BenchmarkError(f"{lines[0][0]!r} has failed: {result.first_failure}")
     return result
 
 
-def fill(system: System, name: str, row: Row) -> None:
+def fill(system: System, name: str, row: Row, bucket: int) -> None:
     keys, members = [f"{name}:{number}" for number in range(row.keys)], range(row.members if row.fill else 0)
     parts = [
         [word for at in members[first:][:FILL_MEMBERS] for word in row.member(at)] for first in members[::FILL_MEMBERS]
     ]
     if parts:
-        send(system.ports[:1], [(row.fill, key, *part) for part in parts for key in keys], 4)
+        send(system.ports[:1], [(row.fill, key, *part) for part in parts for key in keys], 4, bucket)
     if row.expires:
-        send(system.ports[:1], [("EXPIRE", key, 3600) for key in keys], 4)
+        send(system.ports[:1], [("EXPIRE", key, 3600) for key in keys], 4, bucket)
 
 
-def load(ports: Sequence[int], name: str, row: Row) -> Load:
+def load(ports: Sequence[int], name: str, row: Row, bucket: int) -> Load:
     def line() -> Words:
         return row.request(f"{name}:{_chance.randrange(row.keys)}", _chance.randrange(row.members))
 
-    return lambda count: send(ports, [line() for _ in range(count)], CONNECTIONS)
+    return lambda count: send(ports, [line() for _ in range(count)], CONNECTIONS, bucket)
 
 
 def light_requests() -> list[bytes]:
@@ -171,14 +172,16 @@ def compare_rates(trial: Trial, theirs: System, ours: System, rates: list[int], 
     trial.table("Milliseconds of all nodes in a second", ["requests a second", "this", "other", *PAIR_HEADINGS], rows)
 
 
-def compare_commands(trial: Trial, theirs: System, ours: System, only: list[str], pairs: int, seconds: float) -> None:
+def compare_commands(
+    trial: Trial, theirs: System, ours: System, only: list[str], pairs: int, seconds: float, bucket: int
+) -> None:
     repetitions, found = Repetitions(pairs, seconds), list[Compared]()
 
     def cells(title: str, *sides: tuple[System, str, Row]) -> list[str]:
         """The time of each side, and how many times the first is of the second."""
         line = [title]
         for nodes in (1, servers.NODES):
-            loads = [(system, load(system.ports[:nodes], name, row)) for system, name, row in sides]
+            loads = [(system, load(system.ports[:nodes], name, row, bucket)) for system, name, row in sides]
             found.append(repetitions.compare(title, CONNECTIONS, loads))
             first, second = ([each.cpu_us for each in results] for results in found[-1].results.values())
             ratios = sorted(a / b for a, b in zip(first, second, strict=True))
@@ -194,14 +197,14 @@ def compare_commands(trial: Trial, theirs: System, ours: System, only: list[str]
     lines = []
     for name in [name for name in only if name in ROWS]:
         for system in (theirs, ours):
-            fill(system, name, ROWS[name])
+            fill(system, name, ROWS[name], bucket)
         lines.append(cells(ROWS[name].title, (theirs, name, ROWS[name]), (ours, name, ROWS[name])))
     table("Microseconds of all nodes for a command, and how many times as cheap", "other", "this", lines)
     lines = []
     for name in [name for name in only if name in STRINGS]:
         sides = []
         for size, keys in ((1_000_000, CONNECTIONS), (100, 10 * CONNECTIONS)):  # the short ones stay short with APPEND
-            send(ours.ports[:1], [("SETRANGE", f"{name}{size}:{key}", size - 1, "v") for key in range(keys)], 1)
+            send(ours.ports[:1], [("SETRANGE", f"{name}{size}:{key}", size - 1, "v") for key in range(keys)], 1, bucket)
             sides.append((replace(ours, title=f"{size} bytes"), f"{name}{size}", Row(name, STRINGS[name], keys, size)))
         lines.append(cells(name.upper(), *sides))
     table("The same for strings in this version, and how many times as dear", "1 MB", "100 bytes", lines)
@@ -218,7 +221,7 @@ def compare(
     if rates:
         compare_rates(trial, theirs, ours, rates, pairs, seconds or 10.0)
     else:
-        compare_commands(trial, theirs, ours, only, pairs, seconds or 0.5)
+        compare_commands(trial, theirs, ours, only, pairs, seconds or 0.5, GROUPED if grouped else 0)
 
 
 if __name__ == "__main__":
@@ -227,7 +230,8 @@ if __name__ == "__main__":
     parser.add_some_of("--only", [*ROWS, *STRINGS])
     parser.add_argument("--pairs", type=int, default=3)
     parser.add_argument("--seconds", type=float, default=0.0, help="of one run (default: 0.5, and 10 with --rates)")
-    parser.add_argument("--rates", type=numbers, default=[], help="requests a second, with commas between them")
-    parser.add_argument("--grouped", action="store_true", help="the keys are in a grouped bucket")
+    kinds = parser.add_mutually_exclusive_group()
+    kinds.add_argument("--rates", type=numbers, default=[], help="requests a second, with commas between them")
+    kinds.add_argument("--grouped", action="store_true", help="the keys are in a grouped bucket")
     parser.add_argument("--python", default=PYTHON)
     parser.run(compare)

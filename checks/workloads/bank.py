@@ -63,7 +63,8 @@ class Transfer:
 
 
 def _by_script(source: str, target: str, amount: int, receipt: str, client: redis.Redis) -> str:
-    return client.eval(TRANSFER, 2, source, target, amount, receipt)
+    keys = [source, target, receipt] if random.random() < 0.5 else [source, target]  # a script need not declare all
+    return client.eval(TRANSFER, len(keys), *keys, amount, receipt)
 
 
 def _by_watch(source: str, target: str, amount: int, receipt: str, client: redis.Redis) -> str:

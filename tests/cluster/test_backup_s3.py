@@ -125,6 +125,7 @@ def test_an_upload_that_breaks_removes_no_good_backup(s3, source, monkeypatch, f
     with monkeypatch.context() as patch:
         patch.setattr(Download, "_read", breaking)
         patch.setattr("ringwise.admin.object_store.PART_BYTES_MIN", 5 << 20)
+        patch.setattr("ringwise.admin.object_store.PATIENCE_S", 1.0)  # the parts of an aborted upload are tried again
         ringwise(*backup, code=1)
     assert objects(s3, fault) == good and not s3.list_multipart_uploads(Bucket="vault").get("Uploads")
     assert "removed: " in ringwise(*backup)
