@@ -102,6 +102,7 @@ class AwaitedKeys(NodeProtocol):
             if not heard:
                 del self.heard[line.rkey]
                 self._moves_ms.pop(line.rkey, None)
+                self._unsettled.pop(line.rkey, None)
 
     def is_spoken_for(self, slot: int, rkey: bytes, role: str) -> bool:
         """Whether the key has members here, and all of them are for commands that wait."""
