@@ -17,6 +17,8 @@ DECODES = re.compile(r"(msgpack|json)\.(Decoder|decode|loads)\(|unpack_from|hire
 NOT_FUZZED = {
     "core/data/merging/dots.py": "reads records that were checked before",
     "core/operations/copy.py": "has one typed decoder, for an argument that a node has made",
+    "core/operations/load.py": "has one typed decoder, for an argument that a node has made",
+    "admin/transfer/journal.py": "has one typed decoder, for a column that the import has written itself",
     "core/operations/source_changes.py": "has typed decoders, for arguments that a node has made",
     "server/commands/sorted_ranges.py": "reads a query and a reply that a node has made",
     "server/commands/operands.py": "reads a query and a reply that a node has made",

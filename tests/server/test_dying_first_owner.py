@@ -69,12 +69,14 @@ def test_a_repeated_step_does_not_overtake_a_repeated_set():
 
 
 @pytest.mark.parametrize("kind", ["tagged", "grouped"])
-def test_key_events_cost_the_clients_of_other_owners_no_outcome(kind):
+@pytest.mark.parametrize("letters", ["Ex", "KEA"])
+def test_key_events_cost_the_clients_of_other_owners_no_outcome(kind, letters):
     def with_subscribers(seed):
         cluster = Grouped(kind, 3, seed)
-        cluster.ask("CONFIG SET notify-keyspace-events Ex")
+        cluster.ask(f"CONFIG SET notify-keyspace-events {letters}")
         for node in cluster.nodes:
-            cluster.client(node)("PSUBSCRIBE __keyevent@*__:expired")
+            (subscriber := cluster.client(node))("PSUBSCRIBE __keyevent@*__:*")
+            subscriber.session._write = lambda _message: None
         return cluster
 
     turns = 0

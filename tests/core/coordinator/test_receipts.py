@@ -172,7 +172,7 @@ def replies_with_key_events(line, rival="PING"):
     """Those of b, for each message after which a may die. Before b notices that, a client of c sends `rival`."""
     for hops in count(1):
         scene = Scene(3, replace(FAST, request_timeout_ms=TIMEOUT_MS))
-        scene.command("a>", "SET k 1; CONFIG SET notify-keyspace-events Ex")
+        scene.command("a>", "SET k 1; CONFIG SET notify-keyspace-events EA")
         scene.command("c>", "SUBSCRIBE __keyevent@0__:expired")
         scene.command("tick", str(2 * TIMEOUT_MS))
         scene.send("b", line)

@@ -197,20 +197,23 @@ class Forwarding(NodeProtocol):
             return
         arguments, stamp = list(step.arguments()), self._clock.issue()
         update = ForwardedUpdate(key, level.name.encode(), step.name, arguments, stamp, False, bucket.number, step.kind)
-        if self._waiting and isinstance(step, WideStep):
+        if (self._waiting or bucket.has_events) and isinstance(step, WideStep):
             name = bucket.group_of(key)
-            others = [each for each in self._waiting if tag_of(each) == name]
+            others = [
+                each for each in (self._unfinished if bucket.has_events else self._waiting) if tag_of(each) == name
+            ]
             self._behind(others, partial(self.send, update, bucket.slot_of(key), sink, index))
         else:
             # R7: a read may need this step, which would wait for that read for ever.
             self.send(update, bucket.slot_of(key), sink, index, ordered=step.name != MARK)
 
     def _behind(self, keys: list[bytes], then: Callable[[], None]) -> None:
-        """B1: calls `then` when the operations that wait for these keys have started."""
+        """B1: calls `then` when those that wait for these keys have started, and those that are not forwarded have ended."""
         while keys:
-            if (waiting := self._waiting.get(keys.pop())) is not None:
-                waiting.append(partial(self._behind, keys, then))
+            if keys[-1] in self._waiting or self._unfinished.get(keys[-1], 0) < 0:
+                self._waiting.setdefault(keys[-1], deque()).append(partial(self._behind, keys, then))
                 return
+            keys.pop()
         then()
 
     def send(self, operation: Operation, slot: int, sink: Sink, index: int, *, ordered: bool = True) -> None:

@@ -10,7 +10,7 @@ MOVE writes its target before it deletes its source, but Redis tells of the sour
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Iterable
+from collections.abc import Callable, Container, Iterable, Iterator
 from math import inf
 
 from ringwise.core import turn_end
@@ -127,7 +127,7 @@ class KeyEvents(NodeProtocol):
         super().__init__(shared)
         self.letters: frozenset[str] = frozenset()  # of the setting, while any bucket has events
         self.tells_misses = False
-        self._publish, self._reads = broker.publish, reads
+        self._publish, self._receivers, self._reads = broker.publish, broker.receivers, reads
         self._queue: dict[Announcement, None] = {}
         self._is_due = False  # something in the queue may be ready
         self._is_leaving = False
@@ -254,10 +254,19 @@ class KeyEvents(NodeProtocol):
                 if event == EXPIRED or announcement.is_expiry
                 else KeyEvent(self.primaries(bucket.slot_of(key)))
             )
-            if BY_KEY in letters:
-                self._publish(b"__keyspace@%b__:%b" % (label, key), name, False, about)
-            if BY_EVENT in letters:
-                self._publish(b"__keyevent@%b__:%b" % (label, name), key, False, about)
+            for channel, message in self._messages(label, key, name):
+                self._publish(channel, message, False, about)
+
+    def _messages(self, label: bytes, key: bytes, name: bytes) -> Iterator[tuple[bytes, bytes]]:
+        if BY_KEY in self.letters:
+            yield b"__keyspace@%b__:%b" % (label, key), name
+        if BY_EVENT in self.letters:
+            yield b"__keyevent@%b__:%b" % (label, name), key
+
+    def is_heard(self, bucket: Bucket, key: bytes, events: Iterable[Event]) -> bool:
+        """Whether a subscriber is known who would get one of these events."""
+        label, names = bucket.label.encode(), (name for letter, name in events if letter in self.letters)
+        return any(self._receivers(channel) for name in names for channel, _ in self._messages(label, key, name))
 
     def primaries(self, slot: int, absent: Container[NodeId] = ()) -> list[NodeId]:
         """The node to which clients in cluster mode send this slot, in each data centre (server/connection/cluster_map.py).

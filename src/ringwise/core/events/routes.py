@@ -3,6 +3,7 @@
     any node ─▶ the first live owner of the key ─▶ the usual coordinator, with an announcement as its sink (publisher.py)
 
 One node coordinates all changes of a key, so it knows their order and what each has found, and its messages stay in that order.
+A plain write whose events nobody hears needs no such order, so any owner coordinates it.
 """
 
 from __future__ import annotations
@@ -20,10 +21,11 @@ from ringwise.core.coordinator.routes import Routes
 from ringwise.core.coordinator.updates.updates import Updates
 from ringwise.core.coordinator.writes.write import WriteCoordinator
 from ringwise.core.data.keys import key_of
+from ringwise.core.data.merging.lifetime import lifetime
 from ringwise.core.data.merging.linearizable import is_linearizable
 from ringwise.core.data.merging.versions import Write
 from ringwise.core.events.audience import Audience
-from ringwise.core.events.kinds import KINDS, OF_OPERATIONS, Look
+from ringwise.core.events.kinds import DEL, EXPIRE, KINDS, NEW, OF_OPERATIONS, Look
 from ringwise.core.events.publisher import Announcement, KeyEvents
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.group import WideStep
@@ -107,12 +109,25 @@ class EventRoutes(NodeProtocol):
         if not self._is_for_another(key, bucket):
             if not self._follows_forwarded(key, bucket, again):
                 self._write_here(key, write, level, sink, index, bucket, blind=blind)
-            return
-        if self._writes.batch_for(slot, bucket.row_key(key), level, blind, again, sink, index, bucket) is not None:
+        elif self._is_unheard(key, write, bucket):
+            if (in_order := self._forwarding.read(key, bucket, sink, again)) is not None:
+                self._write_here(key, write, level, in_order, index, bucket, blind=blind)
+        elif self._writes.batch_for(slot, bucket.row_key(key), level, blind, again, sink, index, bucket) is not None:
             forwarded = ForwardedWrite(
                 key, level.name.encode(), self._clock.issue(), write, blind, False, bucket.number
             )
             self._forwarding.send(forwarded, slot, sink, index)
+
+    def _is_unheard(self, key: bytes, write: Write, bucket: Bucket) -> bool:
+        """Whether this node is an owner, and the write has no event with a subscriber. One that replaces an expired value has."""
+        slot = bucket.slot_of(key)
+        if bucket.grouped or self._peers.me not in self._topology.serving[slot]:
+            return False
+        record = self._store.find(slot, bucket.row_key(key))
+        if record is None or (record and 0 < lifetime(record).ends_ms <= self._now.wall_ms):
+            return False
+        events = [DEL] if write.tombstone else [NEW, KINDS["set"].event, *[EXPIRE] * bool(write.expiry_ms)]
+        return not self._events.is_heard(bucket, key, events)
 
     def _run(self, key: bytes, step: Step, level: Level, sink: Sink, index: int, bucket: Bucket) -> None:
         if not bucket.has_events:
