@@ -326,8 +326,10 @@ def test_an_update_does_not_use_an_old_copy_that_most_owners_lack(through):
     assert set(versions.members(cache.read(a), cache.wall_ms)) == {b"last"}
 
 
+@pytest.mark.parametrize("decides", [False, True])
 @pytest.mark.parametrize("through", [0, 2])
-def test_an_update_does_not_use_a_copy_for_which_a_hint_waits(through):
+def test_an_update_does_not_use_a_copy_for_which_a_hint_waits(through, decides, monkeypatch):
+    monkeypatch.setattr(Step, "decides", decides)
     cache = Cache(3)
     a, b, c = cache.owners
     cache.update(a, "set_add", BYTES_MAX, b"first")

@@ -82,6 +82,7 @@ class GroupHold:
         self._agreement: Agreement | None = None
         self._compared: list[UsedKey] = []  # in the last prepare
         self._found = b""  # pending changes as the owners have told them, even if they are dropped
+        hold.is_remnant = hold.bucket.evicts and held.has_lost_last_write(hold)  # before any read repair
         self._afters: Afters = []
 
     # -- running
@@ -388,6 +389,8 @@ class GroupHold:
         if record and not is_same_record(local or b"", record):
             held.others, run.is_outdated = record, True
             self._held.holding.add(self)
+        if record and held.key == self._hold.key:
+            held.is_remnant |= self._hold.is_remnant
         run.is_outdated |= is_second or held.has_votes or held.is_remnant
         self.ended()
 

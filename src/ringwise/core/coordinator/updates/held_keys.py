@@ -31,6 +31,7 @@ from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.marking import converted, has_expired, without_expired
 from ringwise.core.operations.strings import DELETE_KEY
 from ringwise.core.replica.eviction import Eviction
+from ringwise.core.replica.reservations import EVICTED
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 from ringwise.core.replica.step_acceptor import StepAcceptor
 
@@ -169,6 +170,11 @@ class HeldKeys(NodeProtocol):
             return 0
         old = self._clock.last - stamp_at(PASSED_TIMEOUTS * self._config.request_timeout_ms)
         return max(old, self._eviction.may_lack_upto(hold.slot))
+
+    def has_lost_last_write(self, hold: Hold) -> bool:
+        """S7: whether an owner of the hold has evicted a write of its key that another owner has missed."""
+        own = self.acceptor.reservations.checksum(hold.rkey, self._store.find(hold.slot, hold.rkey))
+        return EVICTED in (own, *hold.told)
 
     def without_remnant(self, record: bytes) -> bytes:
         """S7: other owners may have evicted a later write. So the key begins anew, and its old copies stay hidden."""

@@ -128,7 +128,7 @@ class Hold(Claim, HeldKey):
 
     agree: bool  # the grants have told the checksum of this node's record
     is_doubted: bool  # a grant has told that the write of an earlier holder may still come
-    is_remnant: bool  # after a second read: a later write than its record may have been evicted (S7)
+    is_remnant: bool  # after a second read, or in a group: a later write than its record may have been evicted (S7)
     stored_ms: float  # since when it is FENCING or KEPT
     needs: int  # for steps that only read: NOTHING at first, a GRANT after a look has failed, and then a PROMISE
     undecided: Undecided | None  # with `failure`

@@ -395,8 +395,7 @@ class Updates(NodeProtocol):
 
     def _ask_all(self, hold: Hold) -> None:
         """S7: the owners that were read may only have evicted the key, or its last change."""
-        own = self._reservations.checksum(hold.rkey, self._store.find(hold.slot, hold.rkey))
-        hold.is_remnant = EVICTED in (own, *hold.told)
+        hold.is_remnant = self._keys.has_lost_last_write(hold)
         if hold.may_widen():
             self._widen(hold, is_read=True)
         else:
