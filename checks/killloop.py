@@ -60,7 +60,7 @@ BTREE_POINTS: dict[str, tuple[object, str]] = {
     "checkpoint: journal": (Engines, "_write_journal"),
     "checkpoint: one transaction": (BtreeEngine, "_commit"),
     "checkpoint: all transactions": (BtreeEngine, "write"),
-    "snapshot: copy": (BtreeEngine, "snapshot"),
+    "snapshot: copy": (BtreeEngine, "_copy"),
 }
 
 

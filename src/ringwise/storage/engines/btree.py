@@ -20,6 +20,7 @@ import threading
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from struct import Struct
 from tempfile import TemporaryDirectory
@@ -217,20 +218,20 @@ class BtreeEngine:
         flushed since. Writes go on meanwhile, but cannot reuse pages. Both raise FlushFailed and OSError."""
         name, db = f"state-{self._state.hex()}", self._db
         with _writing():
-            pinned = db.begin()
+            return partial(self._copy, db, db.begin(), name, directory, previous)
 
-        def copy() -> None:
-            with _writing(), pinned:
-                directory.mkdir()
-                if previous is not None and (previous / name).exists() and (previous / DATA_FILE).exists():
-                    os.link(previous / DATA_FILE, directory / DATA_FILE)
-                else:
-                    db.copy(str(directory), compact=True, txn=pinned)
-            sync_path(directory / DATA_FILE)
-            (directory / name).touch()
-            sync_path(directory)
-
-        return copy
+    def _copy(
+        self, db: lmdb.Environment, pinned: lmdb.Transaction, name: str, directory: Path, previous: Path | None
+    ) -> None:
+        with _writing(), pinned:
+            directory.mkdir()
+            if previous is not None and (previous / name).exists() and (previous / DATA_FILE).exists():
+                os.link(previous / DATA_FILE, directory / DATA_FILE)
+            else:
+                db.copy(str(directory), compact=True, txn=pinned)
+        sync_path(directory / DATA_FILE)
+        (directory / name).touch()
+        sync_path(directory)
 
     def close(self) -> None:
         self._db.close()
