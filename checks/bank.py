@@ -63,6 +63,15 @@ def _patiently(workload: Workload, request: Callable[[redis.Redis], object]) -> 
     servers.until(lambda: not workload.send(request)[1], f"{workload.title} can be read", PATIENCE_S)
 
 
+def _answered(bank: Bank) -> Counter[str]:
+    return Counter(each.way for each in bank.transfers if not each.code) + Counter(audits=len(bank.audits))
+
+
+def _rarely_answered(bank: Bank) -> bool:
+    answered = _answered(bank)
+    return any(answered[kind] < ANSWERED_MIN for kind in (*bank.ways, "audits"))
+
+
 def run(trial: Trial, nodes: int, rounds: int, backups: int, only: list[str]) -> list[Workload]:
     cluster = Cluster(trial, nodes)
     cluster.form()
@@ -80,6 +89,7 @@ def run(trial: Trial, nodes: int, rounds: int, backups: int, only: list[str]) ->
     cluster.network.move_away(busy_owners()[0], AWAY_MS)
     with Load([role for each in workloads for role in each.roles], pause_s=REQUEST_PAUSE_S):
         disturb(cluster, balancer, busy_owners, rounds)
+        servers.until(lambda: not any(map(_rarely_answered, banks)), "each bank has answers of each kind", PATIENCE_S)
         for directory in (trial.directory / f"backup{number}" for number in range(backups)):
             began_ns = time.monotonic_ns()
             _backups("backup", directory, cluster.serving[0])
@@ -102,16 +112,12 @@ def run(trial: Trial, nodes: int, rounds: int, backups: int, only: list[str]) ->
 
 def judge(trial: Trial, bank: Bank) -> list[list[object]]:
     """Returns the rows of Porcupine's verdicts."""
-    answered = Counter(each.way for each in bank.transfers if not each.code) + Counter(audits=len(bank.audits))
     trial.figures[f"history of {bank.title}"] = {
         "transfers": bank.transfers,
         "receipts": bank.receipts,
         "audits": bank.audits,
     }
-    if few := [kind for kind in (*bank.ways, "audits") if answered[kind] < ANSWERED_MIN]:
-        bank.wrong.append(f"too few answers to show anything: {', '.join(few)}")
-        return []
-    return [[bank.title, *each, answered.total()] for each in bank.judge().items()]
+    return [[bank.title, *each, _answered(bank).total()] for each in bank.judge().items()]
 
 
 def check(trial: Trial, nodes: int, rounds: int, backups: int, only: list[str]) -> None:
