@@ -24,7 +24,7 @@ help:
 	@echo "make up       set-up, then a three-node cluster on this machine"
 	@echo "make setup    only $(BIN)/ringwise"
 	@echo "make check    lint, strict types and the quick tests: before each commit"
-	@echo "make test     lint, strict types and the tests of every feature (fifteen minutes on two cores)"
+	@echo "make test     lint, strict types and the tests of every feature (three minutes on two cores)"
 	@echo "make test-slow  each test that make test leaves out; of the long cases, a share that rotates with the commit"
 	@echo "make long     all tests, with the slow ones and more examples: after a change of a protocol (over an hour)"
 	@echo "make bench    the highest rates with a p99 below 10 ms, beside Kvrocks and Redis; needs micromamba (about an hour)"
