@@ -10,6 +10,7 @@ import random
 import shutil
 import signal
 import subprocess
+import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing
 from functools import partial
@@ -22,6 +23,7 @@ from redis.backoff import NoBackoff
 from redis.retry import Retry
 from tests.cluster.served import Machine
 
+from ringwise.storage.disk import SLOW_SYNC_S
 from ringwise.storage.engines.lsm import LsmEngine
 from ringwise.storage.errors import FlushFailed
 
@@ -352,11 +354,14 @@ def test_a_disk_that_fails_under_a_btree_ends_the_process(n1: Node, n3: Node, di
 
 def test_a_slow_disk(n1: Node, n3: Node, disk: FileSystem) -> None:
     n3.start()
-    with disk.stalled():
-        assert n3.refusal_of("RW.AT", "all", "SET", "slow", "v"), "n3 has not synced the write"
-        until(lambda: n3.has("disk_slow"), "the condition")
-        for engine in ENGINES:  # ext4 may block these appends on n3, and with them its event loop
+    n3.wait_for_reserve()
+    n1.write("slow", b"before", "0")
+    with disk.stalled():  # ext4 may block any append on n3 during a sync, and with it the event loop
+        assert n1.refusal_of("RW.AT", "all", "SET", "slow", "v"), "n3 has not synced the write"
+        time.sleep(SLOW_SYNC_S)  # the length of the fault
+        for engine in ENGINES:
             n1.write("slow", b"v", engine, "quorum")
+    until(lambda: n3.has("disk_slow"), "the condition")
     check_mended(n3)
     until(lambda: not n3.has("disk_slow"), "the condition to end")
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from ringwise.storage.disk import OsDisk
+from ringwise.storage.disk import OsDisk, SyncTimes
 from ringwise.storage.errors import DirectoryInUse, DirectoryUnusable
 
 
@@ -63,3 +63,12 @@ def test_a_directory_that_cannot_be_created_is_named(tmp_path: Path) -> None:
     (tmp_path / "file").write_bytes(b"")
     with pytest.raises(DirectoryUnusable, match="cannot be used: Not a directory"):
         OsDisk(tmp_path / "file" / "below")
+
+
+def test_a_slow_sync_is_noticed_before_it_ends(monkeypatch):
+    syncs, seen = SyncTimes(), []
+    monkeypatch.setattr("ringwise.storage.disk.SLOW_SYNC_S", -1)
+    monkeypatch.setattr("ringwise.storage.disk.sync_descriptor", lambda *_, **__: seen.append(syncs.was_slow_since(0)))
+    assert not syncs.was_slow_since(0)
+    syncs.sync(0)
+    assert seen == [True]
