@@ -191,7 +191,7 @@ class Deadlines(Timer, Generic[K, V]):
 
 
 class Signal:
-    """Belongs to the code that changes a condition, which so need not know who waits for it."""
+    """The code that changes a condition notifies its signal, and need not know which timers wait for it."""
 
     def __init__(self) -> None:
         self.timers: list[Timer] = []
