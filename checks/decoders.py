@@ -716,7 +716,7 @@ def forwarded_step() -> Decoder:
     return Decoder(sent, decode, IN_MESSAGE)
 
 
-@covers("server/execute/group_step.py", "server/execute/group_call.py")
+@covers("server/execute/group_step.py", "server/execute/steps.py")
 def forwarded_group_step() -> Decoder:
     def decode(data: bytes) -> object:
         return forwarded_commands(None, [data, 0]).parts()

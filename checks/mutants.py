@@ -57,8 +57,8 @@ FILES = (
     # The proposer and the acceptor of R12.
     "core/coordinator/updates/agreement.py",
     "core/coordinator/updates/key_agreement.py",
-    "core/coordinator/updates/group_hold.py",
-    "core/coordinator/updates/group_write.py",
+    "core/coordinator/updates/proposer.py",
+    "core/coordinator/updates/write_set.py",
     "core/coordinator/updates/racing_sets.py",
     "core/coordinator/updates/settling.py",
     "core/coordinator/updates/inquiry.py",

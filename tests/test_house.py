@@ -157,7 +157,7 @@ def test_two_exceptions_steer_and_all_others_are_errors() -> None:
     """A private exception could only steer. The simulator's `Crash` is the end of a process."""
     texts = [file.read_text() for file in SOURCE.rglob("*.py")]
     uncaught = {name for text in texts for name in re.findall(r"(?m)^class (\w+)\(BaseException\)", text)}
-    assert uncaught == {"Later", "NeedsMore", "Crash"}
+    assert uncaught == {"Cancelled", "Interrupted", "PageCold", "Crash"}
     assert not [name for text in texts for name in re.findall(r"(?m)^class (_\w+)\(Exception\)", text)]
 
 

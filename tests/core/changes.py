@@ -11,7 +11,6 @@ from ringwise.core.data.types.or_map import HASH, score_bytes
 from ringwise.core.hybrid_clock import HybridClock
 from ringwise.core.operations import copy, counters, hyperloglogs, maps, sets
 from ringwise.core.operations.draft import Draft
-from ringwise.core.slices import Slices
 
 BUCKET = Bucket(BucketRules())
 
@@ -34,9 +33,7 @@ class Change:
 
     def apply(self, dots, record, stamp, wall_ms, bucket=BUCKET):
         draft = Draft(record, wall_ms, wall_ms, dots, Stopped(0, stamp), bucket)
-        slices = Slices()  # a long change may pause
-        slices.run(lambda: setattr(self, "result", draft.apply(self.operation, *self.arguments)), lambda: None)
-        slices.go_on()
+        self.result = draft.apply(self.operation, *self.arguments)
         return draft.record
 
 

@@ -9,6 +9,8 @@ from functools import cache, partial
 from types import SimpleNamespace
 from typing import Any, TypeVar
 
+from tests.fibers import in_slices
+
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.bucket_rules import find
 from ringwise.core.cluster.document import BucketRules, Document, Member, NodeId
@@ -27,12 +29,13 @@ from ringwise.core.data.keys import position_of
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.data.merging.versions import Write
-from ringwise.core.errors import Failure, QuorumNotReached, Refused
+from ringwise.core.errors import Failure, Interrupted, QuorumNotReached, Refused
+from ringwise.core.fibers import Fibers
 from ringwise.core.gossip.packets import State
 from ringwise.core.gossip.readiness import Readiness
 from ringwise.core.hybrid_clock import HybridClock
 from ringwise.core.operations.draft import Draft
-from ringwise.core.operations.group import NeedsMore, WideStep, _OneDraft
+from ringwise.core.operations.group import OutOfReach, WideStep, _OneDraft
 from ringwise.core.operations.table import Step, step_of
 from ringwise.core.peers.kept_replies import KeptReplies
 from ringwise.core.peers.requests import Peers
@@ -44,7 +47,7 @@ from ringwise.core.repair.bootstrap import Donor
 from ringwise.core.repair.tally import RepairTally
 from ringwise.core.replica.store_interface import Backlog
 from ringwise.core.sink import Sink
-from ringwise.core.slices import Later, Slices
+from ringwise.core.slices import Slices
 from ringwise.core.status_conditions import Conditions
 from ringwise.core.topology_requests import LostMember
 from ringwise.core.turn_clock import TurnClock
@@ -179,8 +182,8 @@ def _run_on_one_key(step, draft):
     """A fake node holds no groups."""
     try:
         return step.run_in(_OneDraft(step.key, draft)) if isinstance(step, WideStep) else step.run(draft)
-    except NeedsMore as needs:
-        raise needs.refusal(draft.bucket) from None
+    except Interrupted:
+        raise OutOfReach(draft.bucket).failure from None
 
 
 class FakeNode:
@@ -224,12 +227,13 @@ class FakeNode:
         self.peers = peers = Peers(self.id, self.config)
         self.transactions = SimpleNamespace(attempt=_no_majority)
         peers.set_dead(member.id for member in (*MEMBERS, FOURTH) if member.id != self.id)  # so nothing waits for them
-        self.slices = Slices()
+        self.fibers, self.slices = Fibers(), Slices()
         self.kept_replies = KeptReplies(peers, self.config.request_timeout_ms, 1)
-        self.loader: Any = SimpleNamespace(read_pages=lambda job, then: then(job()))
+        self.loader: Any = SimpleNamespace(read_pages=lambda job, then, **_: then(job()))
+        self.slices.in_worker = self.loader.read_pages
         self.member_clients: Any = SimpleNamespace(ask=lambda _connections, done: done([], False))
         self.events: Any = SimpleNamespace(letters=frozenset(), tells_misses=False)
-        self.scripts = Scripts(peers, self.topology, self.now)
+        self.scripts = Scripts(peers, self.topology, self.now, self.slices.later)
         self.pubsub = Broker(peers, self.topology, self.now, self.config, 1)
         self.publish, self.receivers = self.pubsub.publish, self.pubsub.receivers
         self.publishing_order = PublishingOrder(self.exclusions.enter, self.pubsub)
@@ -283,7 +287,7 @@ class FakeNode:
             wall_ms = self.now.wall_ms
             draft = Draft(before, wall_ms, wall_ms, self._dots, self._clock, self.bucket)
             try:
-                reply = self._to_its_end(partial(_run_on_one_key, step, draft), draft)
+                reply = in_slices(_run_on_one_key, step, draft)
             except Failure as refusal:
                 sink.failed(index, refusal)
                 return
@@ -294,16 +298,6 @@ class FakeNode:
             sink.updated(index, before, draft.record) if reply is None else sink.replied(index, reply)
 
         self._answer(second)
-
-    def _to_its_end(self, run, draft):
-        before, replies = draft.record, []
-        try:
-            return run()
-        except Later:
-            draft.record = before
-        self.slices.run(lambda: replies.append(run()), lambda: None)
-        self.slices.go_on()
-        return replies[0]
 
     def scan(self, cursor: int, count: int, level: Level, done: Done, names_only=False) -> None:
         self.log.append(("scan", b"%d" % cursor, level.name))

@@ -7,8 +7,9 @@ import pytest
 from tests.server.racing import Grouped, Racing, parsed, says
 
 from ringwise.core.coordinator.transactions.coordinator import Attempt
+from ringwise.core.fibers import wait
 from ringwise.core.peers.scripts import digest_of
-from ringwise.server.execute import across_view
+from ringwise.server.execute import used_groups
 
 ACCOUNTS = [f"account{number}" for number in range(6)]
 INCR_B = "return redis.call('INCR', 'b')"
@@ -138,32 +139,6 @@ def test_what_a_script_draws_is_what_it_stores():
     assert (ask("SCARD pool"), ask(f"SISMEMBER pool {drawn[0]}"), ask("XRANGE log - +")[0][0]) == (99, 0, drawn[1])
 
 
-def test_a_loop_that_ends_by_its_replies_takes_few_rounds(monkeypatch):
-    ask, runs, begin = Racing(7).client(), [], across_view.Replies.begin_run
-    monkeypatch.setattr(across_view.Replies, "begin_run", lambda self: runs.append(begin(self)))
-    ask("RPUSH from " + " ".join(map(str, range(300))))
-    source = (
-        "for each in function() return redis.call('LPOP', 'from') or nil end do redis.call('RPUSH', 'to', each) end"
-    )
-    assert ask(script(source)) is None
-    assert ask("LRANGE to 0 -1") == [*map(str, range(300))] and ask("EXISTS from") == 0
-    assert len(runs) < 12
-
-
-def test_replies_that_a_script_always_gets_cost_no_rounds_and_a_change_of_them_is_seen(monkeypatch):
-    ask, runs, begin = Racing(7).client(), [], across_view.Replies.begin_run
-    monkeypatch.setattr(across_view.Replies, "begin_run", lambda self: runs.append(begin(self)))
-    checks = (
-        "if redis.call('EXISTS', 'a') ~= 1 or redis.call('SCARD', 'b') ~= 0 or redis.call('GET', 'c') ~= 'open' then"
-        " return 0 end return redis.call('INCR', 'd')"
-    )
-    ask("MSET a 1 c open")
-    assert [ask(script(checks)), ask(script(checks))] == [1, 2]
-    runs.clear()
-    assert (ask(script(checks)), len(runs)) == (3, 2)
-    assert (ask("SADD b x"), ask(script(checks)), ask("GET d")) == (1, 0, "3")
-
-
 SET_UP = (
     "SET s 1; SET t 2; RPUSH l a b; RPUSH m c; SADD x 1 2; SADD y 2 3; ZADD z 1 a 2 b; ZADD w 5 b; PFADD p a; PFADD q b;"
     " XADD e 1-1 f v"
@@ -217,7 +192,7 @@ def test_an_error_keeps_the_earlier_changes_and_a_limit_keeps_none(monkeypatch):
     assert ask("MGET a b") == ["1", "1"]
     reply = ask(script("redis.call('DEL', 'a') redis.call('GET', 'b') redis.pcall('SETRANGE', 'c', 99999999, 'x')"))
     assert "has changed nothing" in reply
-    monkeypatch.setattr(across_view, "GROUPS_MAX", 5)
+    monkeypatch.setattr(used_groups, "GROUPS_MAX", 5)
     assert "may use 5 groups" in ask(script("for n = 1, 6 do redis.call('SET', 'key' .. n, 1) end"))
     assert ask("EXISTS a key1") == 1 and is_clean(cluster)
 
@@ -256,7 +231,7 @@ def test_two_nodes_that_disagree_on_the_first_owner_do_not_wait_for_ever(monkeyp
 
 def test_other_updates_wait_for_a_long_step_without_an_error(monkeypatch):
     cluster, due = Racing(5), []
-    monkeypatch.setattr(Attempt, "commit", lambda *given, commit=Attempt.commit: due.append(lambda: commit(*given)))
+    monkeypatch.setattr(Attempt, "commit", lambda *given, commit=Attempt.commit: wait(due.append) or commit(*given))
     (long,) = cluster.start([says("MSETNX a 1 b 1")])
     cluster.until(lambda: due)
     monkeypatch.undo()

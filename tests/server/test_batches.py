@@ -1,12 +1,15 @@
 """A MULTI is one step at any size if it has one group, and else one step for each group."""
 
+from unittest.mock import Mock
+
 import pytest
 from tests.server.fake import Connection, FakeNode, request
 from tests.server.racing import Racing, encoded, parsed, says
 
-from ringwise.core.coordinator.updates import group_run, updates
+from ringwise.core.coordinator.transactions.coordinator import Attempt
+from ringwise.core.coordinator.updates import read_set, short_cut
 from ringwise.core.errors import QuorumNotReached
-from ringwise.server.execute import short_step
+from ringwise.server.execute import used_groups
 
 
 def seen_by_readers(cluster, transaction, read):
@@ -107,17 +110,31 @@ def test_the_replies_are_those_of_the_commands_in_their_order(seed):
     assert cluster.client()(f"MULTI; {';'.join(lines)}; EXEC") == expected
 
 
-@pytest.mark.parametrize("seed", range(3))
-def test_a_short_transaction_gives_the_replies_of_a_long_one(seed, monkeypatch):
-    cluster = Racing(5, seed)
-    pick = cluster.rng.choice
-    lines = ["INCR {0}a", "DECR {0}b", "GET {0}a", "SET {0}a x", "SET {0}b 1 NX", "SET {0}a 1 EX", "DEL {0}a {0}b"]
-    lines += ["RPUSH {0}b 1", "BLPOP {0}b 0", "RENAME {0}a {0}b", "MGET {0}a {0}b", "COPY {0}a {0}b", "ECHO 1"]
-    transactions = [f"MULTI; {';'.join(pick(lines) for _ in range(pick([2, 3])))}; EXEC" for _ in range(60)]
-    short = [cluster.client()(each.format("{short}")) for each in transactions]
-    monkeypatch.setattr(short_step, "COMMANDS_MAX", 0)
-    long = [cluster.client()(each.format("{long}")) for each in transactions]
-    assert str(short).replace("{short}", "{long}") == str(long)
+def hours(times):
+    return says(*["MULTI; ZUNIONSTORE total 2 total hour; DEL hour; EXEC"] * times)
+
+
+@pytest.mark.parametrize("count", [3, 5])
+def test_a_command_that_reads_one_group_and_writes_another_makes_one_transaction(count):
+    cluster = Racing(count)
+    cluster.race([hours(10), *(says(*["ZINCRBY hour 1 ann"] * 25) for _ in range(4))])
+    cluster.race([hours(1)])
+    assert cluster.client()("ZSCORE total ann") == "100"
+
+
+@pytest.mark.parametrize("obstacle", ["a limit", "one", "local_quorum", "no majority"])
+def test_where_it_cannot_the_commands_run_group_by_group(obstacle, monkeypatch):
+    cluster = Racing(3)
+    ask = cluster.client(cluster.nodes[0])
+    ask("ZADD hour 3 ann")
+    monkeypatch.setattr(Attempt, "commit", lambda *_: pytest.fail("it is one transaction"))
+    if obstacle == "a limit":
+        monkeypatch.setattr(used_groups, "GROUPS_MAX", 1)
+    elif obstacle == "no majority":
+        monkeypatch.setattr(Attempt, "run", Mock(side_effect=QuorumNotReached(2, 1)))
+    else:
+        ask(f"RW.CONSISTENCY {obstacle}")
+    assert ask(next(hours(1))) == [1, 1] and ask("ZSCORE total ann") == "3"
 
 
 def test_if_the_step_of_a_group_fails_each_of_its_commands_says_so():
@@ -169,7 +186,7 @@ def test_commands_on_one_linearizable_key_that_are_no_step_are_not_divided_again
 
 
 def test_one_that_changes_too_much_is_refused(monkeypatch):
-    for module in (updates, group_run):
+    for module in (short_cut, read_set):
         monkeypatch.setattr(module, "CHANGES_BYTES_MAX", 300)
     client = Racing(3).client()
     assert "may change 300 bytes" in client("MULTI; SETRANGE {k}a 200 x; SETRANGE {k}b 200 x; EXEC")

@@ -8,7 +8,7 @@ from tests.server.fake import Connection, FakeNode, request
 from tests.server.racing import Grouped, Racing, says
 
 from ringwise.core.coordinator.keyspace import key_counts
-from ringwise.core.coordinator.updates import group_run
+from ringwise.core.coordinator.updates import read_set
 from ringwise.core.peers.chunks import decode_chunk
 from ringwise.server.execute import key_step
 from ringwise.wire.refusals import reason_in
@@ -210,7 +210,7 @@ def test_the_refusal_names_the_remedy(line):
 
 @pytest.mark.long
 def test_what_is_too_large_for_a_step(cluster, monkeypatch):
-    monkeypatch.setattr(group_run, "CHANGES_BYTES_MAX", 300)
+    monkeypatch.setattr(read_set, "CHANGES_BYTES_MAX", 300)
     assert cluster.ask(f"SET {{k}}a {'x' * 200}; SET {{k}}b {'y' * 200}; STRLEN {{k}}b") == 200
     assert "may change 300 bytes" in cluster.ask("WATCH {k}a; MULTI; APPEND {k}a x; APPEND {k}b y; EXEC")
     assert cluster.ask("STRLEN {k}a") == 200

@@ -3,6 +3,7 @@
 import random
 import re
 from functools import partial
+from unittest.mock import Mock
 
 import pytest
 from tests.server.fake import Connection
@@ -13,13 +14,15 @@ from ringwise.core.coordinator import copying
 from ringwise.core.coordinator.transactions.coordinator import Attempt
 from ringwise.core.coordinator.transactions.participant import Participant
 from ringwise.core.coordinator.updates.exclusion import Exclusions
-from ringwise.core.coordinator.updates.group_hold import GroupHold
+from ringwise.core.coordinator.updates.proposer import Proposer
+from ringwise.core.coordinator.updates.write_set import WriteSet
 from ringwise.core.data.collections import building, collection_sync, tree
 from ringwise.core.data.collections.head import collection_in
 from ringwise.core.data.collections.indexed_collection import index_state
 from ringwise.core.data.collections.pages import hash_of
 from ringwise.core.data.record import order
 from ringwise.core.errors import Busy, UnknownOutcome
+from ringwise.core.fibers import Cancelled
 from ringwise.core.peers.messages import PLACE
 from ringwise.server.commands import combined
 from ringwise.server.commands import copy as copy_commands
@@ -229,12 +232,21 @@ def test_a_rename_across_groups_is_one_step_among_busy_clients(at):
 )
 def test_a_rename_whose_coordinator_dies_follows_its_placement(monkeypatch, cut, are_bodies_lost, lengths):
     cluster, ended = Copies("plain"), []
+
+    def die(attempt, *_):
+        attempt._last_word = None
+        ended.append(attempt.end())
+        raise Cancelled
+
     cluster.ask(f"{BOARD};ZADD b 1 old")
     with monkeypatch.context() as patch:
-        last = "_prepared" if cut == "before the placement" else "_decide"
-        patch.setattr(Attempt, last, lambda attempt, *_: ended.append(attempt._end()))
+        if cut == "before the placement":
+            patch.setattr(
+                Attempt, "_prepare", lambda attempt, *given, go=Attempt._prepare: go(attempt, *given) and die(attempt)
+            )
+        patch.setattr(Attempt, "_decide", die)
         if cut == "amid the placement":
-            patch.setattr(GroupHold, "_store_chosen", lambda hold, _at: hold.not_agreed(UnknownOutcome(2, 1)))
+            patch.setattr(WriteSet, "store_chosen", Mock(side_effect=UnknownOutcome(2, 1)))
         cluster.client().start(says("RENAME a b"))
         cluster.until(lambda: ended)
     for node in cluster.nodes if are_bodies_lost else ():
@@ -420,7 +432,7 @@ def test_a_rename_in_a_group_that_is_cut_short_is_finished_or_dropped(monkeypatc
     cluster = Copies("grouped", 3)
     cluster.ask(f"{BOARD};ZADD b 1 old")
     with monkeypatch.context() as patch:
-        patch.setattr(GroupHold, "chosen", lambda hold, _at: hold.not_agreed(UnknownOutcome(2, 1)))
+        patch.setattr(Proposer, "chosen", lambda hold, _at: hold.not_agreed(UnknownOutcome(2, 1)))
         assert cluster.ask("RENAME a b", cluster.nodes[0]).startswith("-UNKNOWN")
     for node in cluster.nodes if are_bodies_lost else cluster.nodes[:1]:
         node.copying.local._copies.clear()
@@ -435,7 +447,7 @@ def test_a_rename_whose_copy_is_lost_keeps_its_source_if_the_target_has_become_l
     cluster = Copies("tagged", 3)
     cluster.ask(BOARD)
     with monkeypatch.context() as patch:
-        patch.setattr(GroupHold, "chosen", lambda hold, _at: hold.not_agreed(UnknownOutcome(2, 1)))
+        patch.setattr(Proposer, "chosen", lambda hold, _at: hold.not_agreed(UnknownOutcome(2, 1)))
         assert cluster.ask("RENAME $a $b", cluster.nodes[0]).startswith("-UNKNOWN")
     for node in cluster.nodes:
         node.copying.local._copies.clear()

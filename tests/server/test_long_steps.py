@@ -11,17 +11,16 @@ from tests.server.key_events import Listener, rest
 from tests.server.racing import Grouped, says
 
 from ringwise.core import slices
-from ringwise.core.coordinator.updates import group_fetch, group_hold, group_run, group_write
+from ringwise.core.coordinator.updates import proposer, read_set, write_set
 from ringwise.core.coordinator.updates.held_keys import HeldKeys
 from ringwise.core.data import record
 from ringwise.core.operations import copy, lists, long_change, maps, sets
 from ringwise.core.replica import large_writes
-from ringwise.server.execute.threaded_slices import ThreadedSlices
 
-OF_A_GROUP = group_hold, group_run, group_fetch, group_write
+OF_A_GROUP = proposer, read_set, write_set
 
 
-class ShortSlices(ThreadedSlices):
+class ShortSlices(slices.Slices):
     def __init__(self):
         super().__init__()
         self.clock_ms = count(0.0, slices.SLICE_MS).__next__
@@ -128,22 +127,6 @@ def test_scripts_that_have_paused_share_nothing(monkeypatch):
     lines = [script(text, f"1 k{number} {number}") for number in range(4)]
     history = cluster.race(map(says, lines), nodes=cluster.nodes[:1])
     assert [each.reply for each in history] == [1_000_000 * number for number in range(4)]
-
-
-def test_work_waits_if_too_much_is_under_way(monkeypatch):
-    monkeypatch.setattr(slices, "UNDER_WAY_MAX", 1)
-    node, log = ShortSlices(), []
-
-    def work(name, pauses):
-        for _ in range(pauses):
-            slices.pause()
-            log.append(name)
-
-    for name, pauses in (("a", 5), ("b", 2), ("short", 0)):
-        node.run(lambda name=name, pauses=pauses: work(name, pauses), lambda name=name: log.append(name.upper()))
-    for _ in range(12):
-        node.go_on()
-    assert log == ["a", "a", "SHORT", "a", "a", "a", "A", "b", "b", "B"]
 
 
 MANY = " ".join(map(str, range(12)))
@@ -268,22 +251,6 @@ def test_a_script_moves_2000_due_jobs():
     assert (cluster.ask("LRANGE ready 0 -1"), cluster.ask("EXISTS delayed")) == (jobs, 0)
 
 
-def test_short_work_does_not_wait_a_slice_for_each_long_one_that_came_before():
-    node, now_ms, ended_ms = ThreadedSlices(), [0.0], []
-    node.clock_ms = lambda: now_ms[0]
-
-    def long():
-        for _ in range(100):
-            now_ms[0] += 1
-            slices.pause()
-
-    for work in [long] * 12 + [lambda: ended_ms.append(now_ms[0])]:
-        node.run(work, lambda: None)
-    while now_ms[0] < 12 * 100 or node._under_way:
-        node.go_on()
-    assert ended_ms[0] <= 3 * slices.SLICE_MS
-
-
 @pytest.mark.parametrize("kind", ["tagged", "grouped"])
 def test_no_turn_touches_all_keys_of_a_wide_step(kind, monkeypatch):
     for module in (slices, *OF_A_GROUP):
@@ -295,7 +262,7 @@ def test_no_turn_touches_all_keys_of_a_wide_step(kind, monkeypatch):
 
     for owner, name in (
         (DictStore, "put"),
-        (group_run, "size_of_change"),
+        (read_set, "size_of_change"),
         (HeldKeys, "with_tombstone"),
         (HeldKeys, "ask_owners"),
     ):
@@ -341,14 +308,14 @@ def test_a_set_between_the_slices_of_a_wide_step_is_not_lost(monkeypatch):
 @pytest.mark.parametrize(("target", "is_one_step"), [("{k}copy", True), ("other", False)])
 def test_a_large_collection_is_copied_and_encoded_in_slices(target, is_one_step, monkeypatch):
     monkeypatch.setattr(copy, "COPIED_AT_ONCE", 100)
-    monkeypatch.setattr(group_run, "LARGE_BYTES", 10_000)
+    monkeypatch.setattr(write_set, "LARGE_BYTES", 10_000)
     cluster, paused = Sliced(count=3), Counter()
     assert cluster.ask("ZADD k " + " ".join(f"{number} m{number}" for number in range(400))) == 400
 
     def counting(module):
         def paced(items, _at_once=0):
             for item in slices.paced(items, 100):
-                paused[module] += slices._pause.get() is not None
+                paused[module] += slices.is_in_slices()
                 yield item
 
         return paced

@@ -10,7 +10,7 @@ from tests.server.fake import FakeNode
 from tests.server.racing import Grouped, Racing, says
 from tests.server.redis_client import Client
 
-from ringwise.core.coordinator.updates import group_run, key_agreement, updates
+from ringwise.core.coordinator.updates import key_agreement, read_set, short_cut
 from ringwise.core.data.record import unpack
 from ringwise.core.peers import scripts
 from ringwise.server.scripting.lua import interpreter
@@ -52,7 +52,7 @@ def test_scripts_run_one_after_another(cluster):
     ],
 )
 def test_a_script_that_needs_more_than_its_key_spoils_no_other_step_of_the_turn(cluster, monkeypatch, other, refusal):
-    for module in (updates, group_run):
+    for module in (short_cut, read_set):
         monkeypatch.setattr(module, "CHANGES_BYTES_MAX", 300)
     monkeypatch.setattr(key_agreement, "CHANGE_BYTES_MAX", 300)
     odd = line(f"local n = redis.call('incr', KEYS[1]) {other} return n", "1 k")

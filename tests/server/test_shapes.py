@@ -11,8 +11,9 @@ from tests.server.fake import Connection, FakeNode
 from tests.server.race_cases import CASES
 from tests.server.racing import Racing, encoded, says
 
-from ringwise.core.operations.group import NeedsMore
-from ringwise.core.slices import Later
+from ringwise.core.data.collections.page_faults import PageCold
+from ringwise.core.errors import Interrupted
+from ringwise.core.fibers import Cancelled
 from ringwise.server.commands.table import TABLE
 from ringwise.server.execute.function import Function
 from ringwise.server.execute.shapes import ReadFunction
@@ -116,7 +117,7 @@ def test_two_exceptions_steer_a_step():
         for each in BaseException.__subclasses__()
         if each.__module__.startswith(("ringwise.core", "ringwise.server"))
     }
-    assert ours == {NeedsMore, Later}
+    assert ours == {Cancelled, Interrupted, PageCold}
 
 
 def test_a_wrong_time_does_not_reach_the_register():

@@ -27,7 +27,6 @@ from ringwise.core.data.collections.deltas import combine_encoded
 from ringwise.core.data.merging import versions
 from ringwise.core.operations import long_change, stream_groups
 from ringwise.core.operations import streams as stream_operations
-from ringwise.core.slices import Slices
 from ringwise.server.commands import stream_reads, streams
 from ringwise.server.execute import long_replies
 
@@ -275,10 +274,10 @@ def test_work_on_a_whole_stream_pauses_and_has_the_same_result(level, request, m
 
     def run(command):
         client(";".join(f"RW.AT {level} {each}" for each in fill))
-        with patch.object(Slices, "run", autospec=True, side_effect=Slices.run) as in_slices:
+        with patch.object(slices, "is_in_slices", side_effect=slices.is_in_slices) as pause:
             reply = client(f"RW.AT {level} " + command.replace("STEP", "EVAL return(redis.call(unpack(ARGV))) 1 k"))
         return (
-            in_slices.called,
+            pause.called,
             reply if "XINFO" not in command else len(reply),
             client("XINFO GROUPS k"),
             client("XLEN k"),

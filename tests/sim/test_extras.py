@@ -1,18 +1,18 @@
 """Mixed histories with slices, messages and patches can be repeated, and find a planted fault in each of these."""
 
 import threading
-from copy import copy
 from functools import cache
 from itertools import count, islice
 
 import pytest
 from tests.sim.planted import planting_test
 
-from ringwise.core.coordinator.updates.group_run import GroupRun
+from ringwise.core.coordinator.updates.read_set import ReadSet
 from ringwise.core.data.strings import patches
 from ringwise.core.data.strings.pages import Pages
 from ringwise.core.events.expiries import ExpiryEvents
 from ringwise.core.events.publisher import Announcement, KeyEvents
+from ringwise.core.fibers import current
 from ringwise.core.pubsub.delivered_expiries import DeliveredExpiries
 from ringwise.core.pubsub.feed import Feed
 from ringwise.core.pubsub.publishing_order import PublishingOrder
@@ -25,14 +25,13 @@ def deadlines_run_during_a_long_step(patch):
     patch.setattr(LongSteps, "keep_busy", lambda *_: lambda: None)
 
 
-def a_long_step_keeps_the_changes_of_its_first_try(patch):
-    def run_long(self):
-        tried, draft_of = self.drafts, self._held.draft_of
-        self._held = copy(self._held)
-        self._held.draft_of = lambda held, *more: tried.pop(held.key, None) or draft_of(held, *more)
-        self.run_steps()
+def a_step_that_has_waited_runs_again_on_its_own_changes(patch):
+    def run_steps(self, run=ReadSet.run_steps):
+        run(self)
+        if current().is_long and not self.pending:
+            self.run_on_drafts()
 
-    patch.setattr(GroupRun, "run_long", run_long)
+    patch.setattr(ReadSet, "run_steps", run_steps)
 
 
 def steps_publish_without_an_exclusion(patch):
@@ -98,7 +97,7 @@ def a_reader_ignores_a_patch(patch):
 # The fault, what a history needs for it, and the checks that may find it.
 FAULTS = [
     (deadlines_run_during_a_long_step, "slices", "serial"),
-    (a_long_step_keeps_the_changes_of_its_first_try, "slices", "serial"),
+    (a_step_that_has_waited_runs_again_on_its_own_changes, "slices", "serial"),
     (steps_publish_without_an_exclusion, "messages", "published"),
     (a_repeated_batch_is_delivered, "messages", "published events"),
     (the_events_of_a_turn_leave_in_reverse, "messages", "events"),

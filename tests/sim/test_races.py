@@ -3,7 +3,7 @@
 import pytest
 
 from ringwise.core.coordinator.updates.agreement import Agreement
-from ringwise.core.coordinator.updates.group_hold import GroupHold
+from ringwise.core.coordinator.updates.proposer import Proposer
 from ringwise.core.coordinator.updates.updates import Updates
 from ringwise.core.data.merging.register import NO_BALLOT
 from ringwise.core.replica.step_acceptor import StepAcceptor
@@ -22,7 +22,7 @@ def a_late_update_is_not_fenced(patch):
 
 
 def a_group_needs_no_agreement(patch):
-    patch.setattr(GroupHold, "_needs_promise", lambda *_, **__: False)
+    patch.setattr(Proposer, "_needs_promise", lambda *_, **__: False)
 
 
 def an_owner_breaks_its_promise(patch):
@@ -38,9 +38,9 @@ def an_owner_breaks_its_promise(patch):
 
 def pending_changes_are_not_finished(patch):
     """As with five owners, none stores the changes when it accepts them. Otherwise it would take two faults."""
-    promised, accept = GroupHold.promised, Agreement.accept
+    promised, accept = Proposer.promised, Agreement.accept
     patch.setattr(Agreement, "accept", lambda self, changes, **_: accept(self, changes))
-    patch.setattr(GroupHold, "promised", lambda self, promise: promised(self, promise._replace(pending=b"")))
+    patch.setattr(Proposer, "promised", lambda self, promise: promised(self, promise._replace(pending=b"")))
 
 
 @pytest.mark.long

@@ -11,6 +11,7 @@ from ringwise.core.coordinator.transactions.coordinator import Attempt
 from ringwise.core.coordinator.transactions.part import Part
 from ringwise.core.data.keys import key_of
 from ringwise.core.data.merging.versions import context_of, value_of
+from ringwise.core.fibers import Future
 from ringwise.core.replica.intents import Placement
 from ringwise.storage.backups.backup import Backup
 
@@ -40,7 +41,7 @@ def test_a_restore_finishes_an_undecided_intent_if_its_copy_was_placed(is_placed
     ((actor, _),) = context_of(node.store.find(node.bucket.slot_of(b"target"), node.bucket.row_key(b"target"))).vector
     placement, prepare = Placement(actor if is_placed else actor[::-1], b"target"), Part.prepare
     monkeypatch.setattr(Part, "prepare", lambda part, _placement, is_last: prepare(part, placement, is_last))
-    monkeypatch.setattr(Attempt, "_decide", lambda *_: None)
+    monkeypatch.setattr(Attempt, "_decide", lambda *_: Future().get())
     scene.send("c", "MSETNX x 1 y 2")
     scene.command("tick", "5")
     assert restored(scene, tmp_path) == [b"target", *[b"x", b"y"] * is_placed]

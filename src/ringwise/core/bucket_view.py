@@ -24,6 +24,7 @@ from ringwise.core.coordinator.writes.write import WriteCoordinator
 from ringwise.core.data.merging.versions import Write
 from ringwise.core.errors import Failure
 from ringwise.core.events.publisher import KeyEvents
+from ringwise.core.fibers import Fibers
 from ringwise.core.operations.table import Arguments, Step, step_of
 from ringwise.core.peers.messages import NodeId
 from ringwise.core.peers.scripts import Scripts
@@ -51,6 +52,7 @@ class NodeParts(Protocol):
     dirty: list[Flushable]
     scripts: Scripts
     slices: Slices
+    fibers: Fibers
     reads: ReadCoordinator
     writes: WriteCoordinator
     routes: Routes
@@ -76,7 +78,7 @@ class BucketView:
     def __init__(self, node: NodeParts, bucket: Bucket) -> None:
         self._node, self.id, self.topology, self.now, self.dirty = node, node.id, node.topology, node.now, node.dirty
         self.config, self.rng, self.scripts = node.config, node.rng, node.scripts  # `__getattr__` is slow
-        self.slices, self.quotas = node.slices, node.quotas
+        self.fibers, self.slices, self.quotas = node.fibers, node.slices, node.quotas
         self._routes, self._get, self._put, self.events = node.routes, node.reads.get, node.writes.put, node.events
         self.bucket = bucket
         self.recent = RecentReads(node.reads, node.store, node.topology, node.id, node.now, bucket)

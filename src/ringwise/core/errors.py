@@ -29,6 +29,10 @@ class Failure(Exception):
         return f"{self.code} {self}"
 
 
+class Interrupted(BaseException):
+    """Ends a whole step. It is no `Failure`, which would be the reply of one command, after which a script or a MULTI goes on."""
+
+
 class Refused(Failure):
     """No node has applied the operation. It may be sent again."""
 

@@ -163,7 +163,7 @@ class Node:
         self.slices = slices = slices or Slices()
         self._shared = shared = SharedState(peers, topology, store, dots, clock, config, rng, self.conditions, slices)
         self.now = shared.now
-        self.loader, self.long_steps = shared.loader, shared.long_steps
+        self.loader, self.long_steps, self.fibers = shared.loader, shared.long_steps, shared.fibers
         self.buckets = shared.buckets
         self.bucket = self.buckets.home  # the default bucket
         self._views: dict[int, BucketView] = {}
@@ -225,8 +225,8 @@ class Node:
         self.routes = self._event_routes.routes
         steps = partial(commands, self)
         self.forward_receiver = ForwardReceiver(shared, reads, self.writes, self.routes, forwarding.receipts, steps)
-        self.participant = Participant(shared, self.routes, step_acceptor, partial(part_commands, self))
-        self.transactions = Transactions(shared, self.routes, self.participant)
+        self.participant = Participant(shared, self.routes, self.updates, step_acceptor, partial(part_commands, self))
+        self.transactions = Transactions(shared, self.routes, self.participant, step_acceptor.after_log)
         self.kept_replies = KeptReplies(peers, config.request_timeout_ms, started_ms)
         self.merging = MergeFunctions(shared, self.reads, self.writes, merger or NoMerger())
         self.key_counts = KeyCounter(shared)
@@ -251,7 +251,7 @@ class Node:
             shared, self._tombstones, expired_fields, self._purges, self._barrier, chance
         )
 
-        self.scripts = Scripts(peers, topology, self.now)
+        self.scripts = Scripts(peers, topology, self.now, step_acceptor.after_log)
         self.backup_stages = BackupStages(peers, topology)
         self.member_clients = MemberClients(peers, topology, partial(self.after, config.request_timeout_ms))
         self.publish, self.receivers = self.pubsub.publish, self.pubsub.receivers
@@ -300,6 +300,7 @@ class Node:
             messages.PrepareStep: step_acceptor.receive,
             messages.AcceptStep: step_acceptor.receive,
             messages.AcceptSteps: step_acceptor.receive_several,
+            messages.StepQuestions: step_acceptor.receive_questions,
             messages.Settled: step_acceptor.receive_settled,
             messages.PartRequest: self.participant.receive,
             messages.Granted: self.reserving.receive,

@@ -1,61 +1,62 @@
 """Work that may take long runs in *slices*, between which the node serves other clients (B6).
 
-    try: work()                     most work is short, and runs at once
-    except Later: slices.run(work)  it is long: it begins again, and now each `pause()` may let others come first
+    slices.run(work)      on a fiber (fibers.py). Within it, `pause()` waits for the next slice, and a cold page for the disk
 
-So work must have no effect until it has ended. Only one piece of code runs at a time, and work stops only where it calls `pause`.
-It can do so at any depth, also under a Lua script, because it has a stack of its own (server/execute/threaded_slices.py).
+Such work may stop at any depth, and the node changes meanwhile. So it reads only states that never change, and has no effect
+until it has ended. Anywhere else, as in a worker, `pause` does nothing.
 """
 
 from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Iterator
-from contextlib import AbstractContextManager, nullcontext
-from contextvars import Context, ContextVar
+from contextvars import Context
+from functools import partial
 from itertools import chain, islice
 from math import inf
-from typing import NamedTuple, TypeAlias, TypeVar
+from typing import TypeVar, TypeVarTuple
 
+from ringwise.core.fibers import Work, current, wait
 from ringwise.core.timers import SOON, Signal
 
 T = TypeVar("T")
+Ts = TypeVarTuple("Ts")
 
-SLICE_MS = 20.0  # for each `go_on`, and each of these: work that runs at once, work that begins, and work that goes on
-FIRST_SLICE_MS_MIN = (
-    2.0  # work that begins in one run shares its time, so short work does not wait behind each long one
-)
-UNDER_WAY_MAX = 16  # each may have the memory of a script. Further work waits
+SLICE_MS = 20.0  # for each `go_on`, and each of these: work that has not paused, that has paused once, and that goes on
+FIRST_SLICE_MS_MIN = 2.0  # work that has paused once shares its time, so short work does not wait behind each long one
+UNDER_WAY_MAX = 16  # that take turns, since each may grow to the memory of a script. Further long work waits
 REFILL_BELOW_MS = 0.9 * SLICE_MS  # so a short script does not wake the node again
 PACED_AT_ONCE = 1_000  # items that take a few microseconds each
 
-Work: TypeAlias = Callable[[], None]
-
-_pause: ContextVar[Work | None] = ContextVar("pause", default=None)
-# Work in slices reads the disk within this context, and touches nothing else there: the node may go on meanwhile.
-reading: ContextVar[Callable[[], AbstractContextManager[None]]] = ContextVar("reading", default=nullcontext)
-
-
-class Later(BaseException):
-    """Ends work that is too long to run at once. No command or script catches it."""
-
 
 def is_in_slices() -> bool:
-    return _pause.get() is not None
+    return getattr(current(), "slices", None) is not None
 
 
 def pause() -> None:
-    """For work that knows that it is long: others come first if its slice is used up. Raises Later if it runs at once."""
-    if (wait := _pause.get()) is None:
-        raise Later
-    wait()
+    """For work that knows that it is long: others come first if its slice is used up."""
+    if is_in_slices():
+        fiber = current()
+        fiber.is_long = True
+        fiber.slices.check()
 
 
-def beside_the_loop(work: Callable[[], T]) -> T:
-    """For long work that cannot pause, and touches only what never changes. The node goes on meanwhile, as beside a worker."""
-    pause()
-    with reading.get()():
-        return Context().run(work)
+def beside_the_loop(work: Callable[[], T], is_long: bool = True) -> T:
+    """For work that blocks or cannot pause, and touches only what never changes. In slices, it waits for a worker to do it."""
+    if not is_in_slices():
+        return work()
+    outcomes: list[T | Exception] = []
+
+    def job() -> None:
+        try:
+            outcomes.append(Context().run(work))
+        except Exception as error:  # the fiber raises it
+            outcomes.append(error)
+
+    wait(partial(current().slices.in_worker, job, is_long=is_long))
+    if isinstance(outcome := outcomes.pop(), Exception):
+        raise outcome
+    return outcome
 
 
 def parts(items: Iterable[T], at_once: int = 0) -> Iterator[Iterable[T]]:
@@ -77,101 +78,67 @@ def paced_if_many(items: Collection[T]) -> Iterable[T]:
     return paced(items) if len(items) > PACED_AT_ONCE else items
 
 
-class _Job(NamedTuple):
-    work: Work
-    then: Work
-    run_slice: Callable[[], bool]
-
-
 class Slices:
-    """Those of one node. This class has no clock, so its first slice lasts until the work ends: simulated time stands still."""
+    """Those of one node. Without a clock, no slice ever ends: simulated time stands still."""
 
-    clock_ms: Callable[[], float] = float
+    in_worker: Callable[..., None]  # `RecordLoader.read_pages`
 
-    def __init__(self) -> None:
-        self._new: deque[_Job] = deque()
-        self._under_way: deque[_Job] = deque()
-        self._waiting: deque[_Job] = deque()  # for room among those
-        self._left_ms = SLICE_MS  # until the next `go_on`, for work that runs at once
-        self._end_ms = 0.0  # of the present slice
-        self._has_room = True  # for the present job to go on later
+    def __init__(self, clock_ms: Callable[[], float] = float) -> None:
+        self.clock_ms = clock_ms
+        self._new: deque[Work] = deque()  # these resume work that has paused once
+        self._under_way: deque[Work] = deque()
+        self._left_ms = SLICE_MS  # of the present slice
         self.wanted = Signal()  # `go_on` is, for a slice or for new time
 
-    # -- for work whose length only the clock can tell: `with slices: … slices.check() …`
-
-    def __enter__(self) -> None:
-        """Raises Later if other work has used up the time. HOT"""
-        if _pause.get() is None:
-            if self._left_ms <= 0:
-                raise Later
-            self._end_ms = self.clock_ms() + self._left_ms
+    def run(self, work: Callable[[*Ts], T], *arguments: *Ts) -> T:
+        """Lets the work pause. Afterwards, `is_long` of its fiber tells whether it has come to a pause. HOT"""
+        fiber = current()
+        if fiber.slices is not None:
+            return work(*arguments)
+        fiber.slices, fiber.since_ms = self, None
+        fiber.is_long, fiber.pauses = False, 0
+        try:
+            return work(*arguments)
+        finally:
+            fiber.slices = None
+            if fiber.since_ms is not None:
+                self._left_ms -= self.clock_ms() - fiber.since_ms
+                if self._left_ms < REFILL_BELOW_MS:
+                    self.wanted.notify()
 
     def check(self) -> None:
-        """Within `with`: pauses if the time is used up."""
-        if self.clock_ms() >= self._end_ms:
-            pause()
+        """Within `run`, for work whose length only the clock can tell: pauses if the time is used up. HOT"""
+        fiber, now_ms = current(), self.clock_ms()
+        if fiber.since_ms is not None:
+            self._left_ms -= now_ms - fiber.since_ms
+        fiber.since_ms = now_ms
+        if self._left_ms <= 0:
+            fiber.is_long, fiber.pauses = True, fiber.pauses + 1
+            wait(partial(self._enqueue, fiber.pauses))
+            fiber.since_ms = self.clock_ms()
 
-    def __exit__(self, *_raised: object) -> None:
-        """HOT"""
-        self._left_ms = self._end_ms - self.clock_ms()
-        if self._left_ms < REFILL_BELOW_MS:
-            self.wanted.notify()
+    def later(self, work: Work) -> None:
+        """Calls it with the next slices."""
+        self._enqueue(1, work)
 
-    # -- for its caller
-
-    def run(self, work: Work, then: Work) -> None:
-        """Runs work in later turns, perhaps more than once. Calls `then` in the turn in which it has ended."""
-        self._new.append(self._job(work, then))
+    def _enqueue(self, pauses: int, resume: Work) -> None:
+        if pauses == 1:
+            self._new.append(resume)
+        elif pauses == 2:
+            self._under_way.append(resume)
+        else:  # it keeps its place among the first
+            self._under_way.insert(UNDER_WAY_MAX - 1, resume)
         self.wanted.notify()
 
     def go_on(self) -> float:
-        """New work comes first, because it may be short, and only have found the time used up."""
-        while self._waiting and len(self._under_way) < UNDER_WAY_MAX:
-            self._under_way.append(self._waiting.popleft())
+        """Work that has paused once comes first, because it may be short, and only have found the time used up."""
         for queue in (self._new, self._under_way) if self._new or self._under_way else ():
             end_ms = self.clock_ms() + SLICE_MS
             slice_ms = max(FIRST_SLICE_MS_MIN, SLICE_MS / len(queue)) if queue and queue is self._new else SLICE_MS
             for _ in range(len(queue)):
-                self._run_slice(queue.popleft(), queue is self._under_way, slice_ms)
+                self._left_ms = slice_ms
+                queue.popleft()()
                 if self.clock_ms() >= end_ms:
                     break
         self._left_ms = SLICE_MS
-        return SOON if self._new or self._under_way or self._waiting else inf
-
-    def _run_slice(self, job: _Job, is_under_way: bool, slice_ms: float) -> None:
-        self._end_ms = self.clock_ms() + slice_ms
-        self._has_room = is_under_way or len(self._under_way) < UNDER_WAY_MAX
-        try:
-            has_ended = job.run_slice()
-        except Later:
-            self._waiting.append(self._job(job.work, job.then))
-            return
-        if has_ended:
-            job.then()
-        else:
-            self._under_way.append(job)
-
-    def _job(self, work: Work, then: Work) -> _Job:
-        def with_pauses(stop: Work) -> None:
-            def wait() -> None:
-                if self.clock_ms() >= self._end_ms:
-                    if not self._has_room:
-                        raise Later
-                    stop()
-
-            token = _pause.set(wait)
-            try:
-                work()
-            finally:
-                _pause.reset(token)
-
-        return _Job(work, then, self._on_own_stack(with_pauses))
-
-    def _on_own_stack(self, work: Callable[[Work], None]) -> Callable[[], bool]:
-        """Returns a function that runs the work until it calls its argument, and tells whether it has ended."""
-
-        def run_all() -> bool:
-            work(lambda: None)
-            return True
-
-        return run_all
+        return SOON if self._new or self._under_way else inf

@@ -40,6 +40,7 @@ from ringwise.core.gossip.presets import PRESETS
 from ringwise.core.hybrid_clock import HybridClock
 from ringwise.core.node import Node
 from ringwise.core.peers.messages import NodeId
+from ringwise.core.slices import Slices
 from ringwise.core.status_conditions import Conditions
 from ringwise.runtime import log, systemd
 from ringwise.runtime.addresses import check_addresses, member_of, wait_for_own_host
@@ -67,7 +68,6 @@ from ringwise.server.commands.table import forwarded_commands, part_commands
 from ringwise.server.connection.clients import Clients, Usage, first_id_of
 from ringwise.server.connection.cluster_session import ClusterSession
 from ringwise.server.connection.sentinel_session import SentinelSession
-from ringwise.server.execute.threaded_slices import ThreadedSlices
 from ringwise.server.http.sites import Sites
 from ringwise.server.monitoring.slow_log import SlowLog
 from ringwise.storage.disk import OsDisk
@@ -225,7 +225,7 @@ class Process:
             self._merger,
             commands=forwarded_commands,
             part_commands=part_commands,
-            slices=ThreadedSlices(),
+            slices=Slices(lambda: 1000 * time.perf_counter()),
         )
         node.liveness.watchers.append(self._log_member_change)
         self._epoch = 0  # of the saved topology that `_apply_topology` has seen

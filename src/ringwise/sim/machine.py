@@ -35,7 +35,7 @@ from ringwise.sim.history import History, Violation
 from ringwise.sim.network import LinkEnd, Network
 from ringwise.sim.nodes import EPOCH_MS, build_node
 from ringwise.sim.scheduler import Scheduler
-from ringwise.sim.slices import SimulatedSlices
+from ringwise.sim.slices import simulated_slices
 from ringwise.sim.trace import Trace
 from ringwise.sim.witness import Witness
 from ringwise.sim.witnessed_node import WitnessedDots, WitnessedNode, WitnessedStore
@@ -136,7 +136,6 @@ class Machine:
         self._node: WitnessedNode
         self._worker: VirtualWorker
         self._identity: Identity
-        self._slices: SimulatedSlices | None = None
         self._reset()
 
     def _reset(self) -> None:
@@ -351,7 +350,6 @@ class Machine:
         member = Member(self.name, identity.node, f"{self.name}.sim", 9379, 7379, 8379, dc=self.datacenter)
         topology = Topology()
         store.owns = lambda slot: identity.node in topology.owners[slot]
-        self._slices = SimulatedSlices(rng) if world.has_slices else None
         self._node = node = build_node(
             WitnessedNode,
             member,
@@ -365,7 +363,7 @@ class Machine:
             dots=WitnessedDots(world.witness, self.name, identity.node, identity.incarnation, identity.next_epoch),
             last_stamp=store.stamp,
             merger=VirtualMerger(world, self._worker, rng),
-            slices=self._slices,
+            slices=simulated_slices(rng) if world.has_slices else None,
         )
         node.witness = world.witness
         node.set_dialing(True)
@@ -442,16 +440,16 @@ class Machine:
                 self._identity.stopped(log_end, node.dots.next_epoch)
         self._end("stopped", False)
 
-    def end_threads(self) -> None:
+    def end_fibers(self) -> None:
         """The process or the history is over."""
-        if self._slices is not None:
-            self._slices.kill()
+        if hasattr(self, "_node"):
+            self._node.fibers.cancel_all()
 
     def _end(self, reason: str, power: bool) -> None:
         self.world.trace.event(self.name, reason)
         self.up = False
         self.life += 1
-        self.end_threads()
+        self.end_fibers()
         connections = self.connections
         self._reset()
         if power:

@@ -118,7 +118,7 @@ class MixedSimulation(Simulation):
                 self._run()
             finally:
                 for machine in self.cluster.machines:
-                    machine.end_threads()
+                    machine.end_fibers()
 
     def _run(self) -> None:
         self._work()

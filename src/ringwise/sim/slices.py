@@ -1,59 +1,28 @@
 """Long steps in simulated time (B6): any step may turn out to be long, and pause wherever a real one could.
 
-The steps run on real threads, which take turns with the simulator. Only the seed says when, so a history can be repeated.
+Only the seed says when, so a history can be repeated.
 """
 
 import random
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from itertools import accumulate, count
 from typing import Any
 from unittest.mock import patch
 
 from ringwise.core import slices
-from ringwise.core.slices import SLICE_MS, Work
-from ringwise.server.execute.threaded_slices import ThreadedSlices
+from ringwise.core.fibers import Work
+from ringwise.core.slices import SLICE_MS, Slices
 from ringwise.server.scripting.lua.interpreter import Interpreter, RunCommand
-from ringwise.sim.disk import Crash
 from ringwise.wire.resp import Request
 
 SLOW_SHARE = 0.1  # of the readings of the clock: a whole slice has passed since the one before
 PACED_AT_ONCE = 2  # the steps of a history have few keys
 
 
-class SimulatedSlices(ThreadedSlices):
+def simulated_slices(rng: random.Random) -> Slices:
     """Those of one process."""
-
-    read_s = None
-
-    def __init__(self, rng: random.Random) -> None:
-        super().__init__()
-        self._rng, self._spent_ms, self._is_killed = rng, 0.0, False
-
-    def clock_ms(self) -> float:
-        self._spent_ms += SLICE_MS * (self._rng.random() < SLOW_SHARE)
-        return self._spent_ms
-
-    def kill(self) -> None:
-        """Ends the threads of the steps that have paused, and frees their interpreters."""
-        self._is_killed = True
-        while self._under_way:
-            with suppress(Crash):
-                self._under_way.popleft().run_slice()
-
-    def _on_own_stack(self, work: Callable[[Work], None]) -> Callable[[], bool]:
-        def until_killed(stop: Work) -> None:
-            def stop_and_check() -> None:
-                stop()
-                self._check_alive()
-
-            self._check_alive()
-            work(stop_and_check)
-
-        return super()._on_own_stack(until_killed)
-
-    def _check_alive(self) -> None:
-        if self._is_killed:
-            raise Crash
+    return Slices(accumulate(SLICE_MS * (rng.random() < SLOW_SHARE) for _ in count()).__next__)
 
 
 @contextmanager

@@ -1,6 +1,5 @@
 """The functions for the usual case give the bytes and the results of the general ones."""
 
-from functools import partial
 from random import Random
 
 import pytest
@@ -19,7 +18,6 @@ from ringwise.core.errors import Failure
 from ringwise.core.hybrid_clock import stamp_at
 from ringwise.core.operations import counters, expiry, maps, sets, strings
 from ringwise.core.operations.draft import Draft
-from ringwise.core.slices import Slices
 
 
 class GeneralDots(DotSource):
@@ -92,7 +90,5 @@ def test_a_large_sorted_set_is_in_order_before_its_first_range_is_read(parts):
     draft = Draft(b"", 1000, 1000, DotSource(bytes(6), b"inc1"), Stopped(0, stamp_at(1000)), BUCKET)
     for number, part in enumerate(parts):
         members = [(b"%d:%d" % (number, i), score_bytes(i)) for i in range(int(part * 500) - 1)]
-        slices = Slices()  # a long change may pause
-        slices.run(partial(maps.score_set, draft, 0, 0, *(each for pair in members for each in pair)), lambda: None)
-        slices.go_on()
+        maps.score_set(draft, 0, 0, *(each for pair in members for each in pair))
     assert draft.record.derived is not None

@@ -6,6 +6,7 @@ from random import Random
 import pytest
 from tests.core.data.replicas import replicas, run
 from tests.core.forms import ALWAYS
+from tests.fibers import in_slices
 from tests.server.fake import FakeNode
 from tests.server.racing import parsed
 from tests.storage.pages.paged_store import PagedStore
@@ -15,7 +16,6 @@ from ringwise.core.data.merging.lifetime import lifetime
 from ringwise.core.data.types.or_stream import stream_in
 from ringwise.core.data.types.stream_rows import Pending
 from ringwise.core.operations.field_expiry import FIELDS_AT_ONCE, drop_expired
-from ringwise.core.slices import Slices
 from ringwise.server.commands.table import TABLE
 from ringwise.server.execute.function import function_of
 from ringwise.server.execute.key_step import KeyView, reply_to
@@ -31,15 +31,14 @@ class Commands(PagedStore):
 
     def on(self, draft, lines):
         """The reply to the last one."""
-        node, replies, slices = self._node, [], Slices()
+        node, replies = self._node, []
 
         def work():
             for line in (each.encode().split() for each in lines):
                 view = KeyView(node, line, 2, node.bucket, draft.wall_ms, draft.now_ms, {}, draft)
                 replies.append(reply_to(view, function_of(TABLE, line)))
 
-        slices.run(work, lambda: None)
-        slices.go_on()
+        in_slices(work)
         return parsed(replies[-1])[0]
 
     def __call__(self, *lines):

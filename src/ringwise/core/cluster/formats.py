@@ -21,6 +21,7 @@ class Format(IntEnum):
     BACKUP_LAYOUTS = 14  # 0.6.0: the snapshots of a backup share their members and owners, and not their epoch (S8)
     RECORD_RECEIPTS = 14  # 0.6.0: a receipt may have the records before and after an operation (R19)
     FALLBACK_READS = 14  # 0.6.0: a fallback node learns whose place it takes, and refuses if it reaches that owner (R2)
+    STEP_QUESTIONS = 14  # 0.6.0: the prepares and accepts of a turn share a frame (R12)
 
 
 FORMAT = max(Format).value  # the newest that this version can read

@@ -21,6 +21,7 @@ from ringwise.core.data.collections.building import Content, Part, build
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.collections.tree import Tree
 from ringwise.core.errors import Busy, Failure, QuorumNotReached, WritesStopped
+from ringwise.core.fibers import Work
 from ringwise.core.operations.large_copy import Unstaged
 from ringwise.core.operations.table import failure_of
 from ringwise.core.peers import messages
@@ -28,7 +29,6 @@ from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import Answer, FindStaged, NodeId, StagedReply, StagePart, encode
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 from ringwise.core.replica.staged_copies import KEPT_TIMEOUTS, StagedCopies
-from ringwise.core.slices import Work
 
 BUILT_AT_ONCE = 3  # each may have the memory of two runs of a sort. Further copies wait
 SILENT_TIMEOUTS = KEPT_TIMEOUTS // 2  # an owner may have to wait for two flushes
@@ -100,8 +100,10 @@ class Copying(NodeProtocol):
             self._building += 1
             self._queued.popleft()()
 
-    def stage_in_step(self, command: object, sources: object, bucket: Bucket, key: bytes, content: Content) -> Outcome:
-        """Raises Unstaged, unless an earlier run of this very command has seen equal sources."""
+    def stage_in_step(
+        self, command: object, sources: object, bucket: Bucket, key: bytes, content: Content
+    ) -> Outcome | Unstaged:
+        """Returns Unstaged, unless an earlier run of this very command has seen equal sources."""
         last = self._attempts.get(id(command))
         if last is not None and (last.sources == sources or last.number == ATTEMPTS_MAX):
             return last.outcome if last.sources == sources else Busy(TOO_OFTEN)
@@ -116,7 +118,7 @@ class Copying(NodeProtocol):
             end_busy = self._long_steps.keep_busy(bucket.slot_of(key))
             self.stage(bucket, key, content, level, staged)
 
-        raise Unstaged(stage, is_first=last is None)
+        return Unstaged(stage, is_first=last is None)
 
     def ask_if_lost(self, slot: int, rkey: bytes, stub: bytes, then: Callable[[bool], None]) -> None:
         """`then` gets True if all owners have said that they have neither the state of a stub nor its body."""

@@ -7,7 +7,7 @@ may use any of them, and need not name them first.
 from __future__ import annotations
 
 from ringwise.core.cluster.bucket_catalog import Bucket
-from ringwise.core.errors import Refused
+from ringwise.core.errors import Failure, Interrupted, Refused
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.row_writes import ROWS_MAX
 from ringwise.core.operations.table import Arguments, Step
@@ -16,22 +16,28 @@ from ringwise.core.slices import paced_if_many
 Outcome = bytes | tuple[bytes, bytes]  # a reply, or the records before and after an operation
 
 
-class NeedsMore(BaseException):
-    """Ends a step that needs more than it holds: a key of another group, or the level `linearizable` (R7).
+class Aborted(Interrupted):
+    def __init__(self, failure: Failure) -> None:
+        self.failure = failure
 
-    This and `Later` (core/slices.py) are the only exceptions that steer a step at its holder. No command or script catches them.
-    """
 
-    def __init__(self, key: bytes, is_linearizable: bool = False, marks: bool = False) -> None:
-        self.key, self.marks = key, marks  # the step would make the key linearizable
-        self.is_linearizable = is_linearizable or marks  # or it is so
+class OutOfReach(Aborted):
+    """The step uses a key that its reservation does not cover. Without a key: another bucket, or all keys."""
 
-    def refusal(self, bucket: Bucket) -> Refused:
-        return no_step(bucket, "the keys of a script or of a watched transaction need the same {hashtag}")
+    def __init__(self, bucket: Bucket, key: bytes = b"") -> None:
+        super().__init__(no_step(bucket, "the keys of a script or of a watched transaction need the same {hashtag}"))
+        self.key = key
+
+
+class NeedsSync(Interrupted):
+    """R7: the step has met a linearizable key, or `marks` one as such. So it needs a promise that is on the disks."""
+
+    def __init__(self, marks: bool = False) -> None:
+        self.marks = marks
 
 
 class NoStep(Refused):
-    """These commands cannot be one step. It is also how an owner tells `NeedsMore` to the node of the client."""
+    """These commands cannot be one step. It is also how an owner tells `OutOfReach` to the node of the client."""
 
     code = "CROSSSLOT"
 
@@ -58,8 +64,8 @@ class Drafts:
         self._uses: list[dict[bytes, tuple[Draft, bytes]]] = [{}]
 
     def open(self, key: bytes, changes: bool) -> Draft:
-        """Raises NeedsMore."""
-        raise NeedsMore(key)
+        """Raises Interrupted."""
+        raise OutOfReach(self.bucket, key)
 
     def keys(self) -> list[bytes]:
         """All that exist in the bucket. Raises a Failure."""
@@ -87,7 +93,7 @@ class Drafts:
                 draft.record = record
 
     def used(self, mark: int) -> dict[bytes, tuple[bytes, bytes]]:
-        """The keys that were used since the mark, with their records then and now. Raises Later."""
+        """The keys that were used since the mark, with their records then and now. It may pause."""
         since = reversed(self._uses[mark:])
         return {key: (record, draft.whole()) for uses in since for key, (draft, record) in paced_if_many(uses.items())}
 
@@ -101,7 +107,7 @@ class _OneDraft(Drafts):
 
     def open(self, key: bytes, changes: bool) -> Draft:
         if key != self._key:
-            raise NeedsMore(key)
+            raise OutOfReach(self.bucket, key)
         return self._draft
 
 
@@ -121,12 +127,12 @@ class _Attempt(_OneDraft):
 
     def undo(self, mark: int) -> None:
         if self._has_added:
-            raise NeedsMore(self._key)
+            raise OutOfReach(self.bucket, self._key)
         super().undo(mark)
 
     def used(self, mark: int) -> dict[bytes, tuple[bytes, bytes]]:
         if self._has_added:
-            raise NeedsMore(self._key)
+            raise OutOfReach(self.bucket, self._key)
         return super().used(mark)
 
 
@@ -145,7 +151,7 @@ class WideStep(Step):
         raise NotImplementedError
 
     def run(self, draft: Draft) -> bytes:
-        """On `key` alone. If that is not enough, it raises NeedsMore."""
+        """On `key` alone. If that is not enough, it raises OutOfReach."""
         draft.is_unbounded = True
         drafts = _Attempt(self.key, draft)
         try:

@@ -28,16 +28,17 @@ from ringwise.core.data.types.or_map import (
 )
 from ringwise.core.data.types.or_set import MARK, MEMBER, deleted_below, mark_value
 from ringwise.core.data.types.or_stream import Stream, stream_in
-from ringwise.core.errors import Busy
+from ringwise.core.errors import Busy, Interrupted
+from ringwise.core.fibers import Work
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.streams import copied_group
 from ringwise.core.operations.strings import delete
-from ringwise.core.slices import Later, Work, pause
+from ringwise.core.slices import pause
 
 NOT_STAGED = "the owners of the target have changed during the copy, nothing was done; try again"
 
 
-class Unstaged(Later):
+class Unstaged(Interrupted):
     """Ends a step that has to make a copy of its own keys. It runs again when `stage` has called back."""
 
     def __init__(self, stage: Callable[[Level, Work], None], is_first: bool) -> None:

@@ -19,6 +19,7 @@ from ringwise.core.errors import CollectionTooLarge, Refused, WrongType
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.long_change import AT_ONCE, check_removal, in_parts
 from ringwise.core.operations.maps import replace_all
+from ringwise.core.slices import paced
 
 ELEMENT_BYTES = 64  # of the record for each element, beside its own
 
@@ -204,7 +205,7 @@ def list_remove(
     start, end, most = elements.index_of(low), elements.index_of(high + b"\0"), most or len(elements) + 1
     if equal:
         found = []
-        for _, each in islice(elements.find(equal[0], start, end, not left), most):
+        for _, each in paced(islice(elements.find(equal[0], start, end, not left), most)):
             found.append(each)
             check_removal(size_of(draft.written), len(found))
     elif left:

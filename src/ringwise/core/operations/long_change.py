@@ -16,6 +16,7 @@ WHOLE_BYTES_MAX = 62 * 1024 * 1024  # of a collection from which one step may re
 REMOVED_MAX = 100_000  # from a larger list or stream. The delta names each one
 SCATTERED_SHARE = 10  # a range of a sorted set may have this part of that, since each member changes another page
 TOO_MANY = "a transaction or script cannot remove so many members from such a large collection"
+TOO_MUCH = "a transaction may change"
 
 
 def check_removal(size_bytes: int, count: int, *, is_scattered: bool = False) -> None:
@@ -24,6 +25,11 @@ def check_removal(size_bytes: int, count: int, *, is_scattered: bool = False) ->
         raise OverLimit(
             f"{TOO_MANY}, the limit is {limit}; trim it by a command of its own, outside a MULTI or a script"
         )
+
+
+def is_too_large(failure: Failure) -> bool:
+    """Whether a step was refused for the size of its change. Of the failure at another node, only the text is known."""
+    return str(failure).startswith((TOO_MANY, TOO_MUCH))
 
 
 def in_parts(
@@ -35,7 +41,7 @@ def in_parts(
 ) -> int:
     """Returns the sum of the results. `first` takes the place of `change` for the first part. A Failure undoes all parts."""
     before, total = draft.record, 0
-    pause()  # no part is worth a try outside slices
+    pause()
     try:
         for at, part in enumerate(parts(items, at_once or AT_ONCE)):
             total += (first if first and not at else change)(list(part)) or 0

@@ -11,11 +11,10 @@ from typing import Any, NamedTuple
 
 from msgspec import msgpack
 
-from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.versions import Write
 from ringwise.core.errors import Busy, Failure, UnknownOutcome
-from ringwise.core.operations.group import Drafts, NeedsMore, WideStep
+from ringwise.core.operations.group import Drafts, OutOfReach, WideStep
 from ringwise.core.operations.table import COMMANDS, Arguments, LabelledStep, Step, for_sender
 
 WITH_RECEIPT = "with_receipt"  # the name under which such a step is forwarded
@@ -72,6 +71,9 @@ class StepWithReceipt(WideStep, kw_only=True):
         name, kind = self.step.name.encode(), self.step.kind.encode()
         return self.receipt_key, self.prefix, int(self.is_repeated), name, kind, *self.step.arguments()
 
+    def named_keys(self) -> Sequence[bytes]:
+        return self.step.named_keys()
+
     def parts(self) -> Sequence[bytes]:
         return [self.receipt_key, *self.step.parts()]
 
@@ -86,12 +88,12 @@ class StepWithReceipt(WideStep, kw_only=True):
         mark = drafts.mark()
         try:
             receipt = msgpack.encode(Receipt(self._reply(drafts), "", ""))
-        except (Failure, NeedsMore) as error:
-            if not self.is_repeated or (isinstance(error, NeedsMore) and error.is_linearizable):
+        except (Failure, OutOfReach) as error:
+            if not self.is_repeated:
                 raise
             drafts.undo(mark)
             self.forget_events()
-            receipt = msgpack.encode(Receipt.of(_failure_of(error, drafts.bucket)))
+            receipt = msgpack.encode(Receipt.of(error.failure if isinstance(error, OutOfReach) else error))
         if self.is_repeated or any(after is not before for before, after in drafts.used(mark).values()):
             write = Write(receipt if len(receipt) <= REPLY_BYTES_MAX else _TOO_LONG, tombstone=True)
             drafts.draft(self.receipt_key, True).write(write)
@@ -107,7 +109,3 @@ class StepWithReceipt(WideStep, kw_only=True):
         return msgpack.encode(
             [for_sender(step.name, step.arguments(), each, draft.wall_ms) for each in (before, draft.whole())]
         )
-
-
-def _failure_of(error: Failure | NeedsMore, bucket: Bucket) -> Failure:
-    return error.refusal(bucket) if isinstance(error, NeedsMore) else error

@@ -150,6 +150,10 @@ class Step(Struct, eq=False):
     def names(self) -> Collection[bytes] | None:
         return names_in(self.name, self._arguments)
 
+    def named_keys(self) -> Sequence[bytes]:
+        """Further keys that it is likely to use."""
+        return ()
+
     def parts(self) -> Sequence[bytes]:
         """The values and names in it, by which its work is estimated."""
         return [each for each in self._arguments if isinstance(each, bytes)]

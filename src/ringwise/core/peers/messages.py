@@ -588,6 +588,17 @@ class StepVote(Answer, frozen=True, tag=95):
     passed: tuple[tuple[bytes, bytes], ...] = ()
 
 
+class StepQuestions(_Message, frozen=True, tag=98):
+    """The prepares and accepts of one turn, such as those of the parts of a step across groups (R17). Each gets its own vote."""
+
+    id: int
+    questions: list[PrepareStep | AcceptStep]  # either all are synced, or none is
+
+
+class StepVotes(Answer, frozen=True, tag=99):
+    votes: list[StepVote]
+
+
 class SettledStep(NamedTuple):
     name: bytes
     slot: int

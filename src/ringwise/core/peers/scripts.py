@@ -8,11 +8,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from hashlib import sha1
-from typing import TypeAlias
 
 from xxhash import xxh3_64_intdigest
 
 from ringwise.core.cluster.topology import Topology
+from ringwise.core.fibers import Semaphore, Work
 from ringwise.core.peers.link import Link, Request
 from ringwise.core.peers.messages import Answer, NodeId, ScriptsReply, ShareScripts, encode
 from ringwise.core.peers.requests import Peers
@@ -20,10 +20,7 @@ from ringwise.core.turn_clock import TurnClock
 
 # Of loaded scripts, and again of those that EVAL has brought: texts with values in them must displace no loaded one.
 SCRIPTS_MAX, BYTES_MAX = 10_000, 16 * 1024 * 1024
-REMEMBERED_MAX = 256  # scripts whose last replies are kept
-
-# To the commands of one run of a script: by the name of a command, and the number of those before it with that name.
-RunReplies: TypeAlias = dict[tuple[str, int], bytes]
+RUNNING_MAX = 32  # on groups, and as many across groups. Each keeps a Lua state while it waits
 
 
 def digest_of(text: bytes) -> bytes:
@@ -46,10 +43,11 @@ class _Texts(dict[bytes, bytes]):
 class Scripts:
     """`load`, `fetch` and `flush` call back when all members that are up have answered, or are past the deadline."""
 
-    def __init__(self, peers: Peers, topology: Topology, now: TurnClock) -> None:
+    def __init__(self, peers: Peers, topology: Topology, now: TurnClock, later: Callable[[Work], None]) -> None:
         self._peers, self._topology, self._now = peers, topology, now
-        self._crossing: dict[int, int | None] = {}  # by the hash of the text, as `_publishers`
-        self._replies: dict[int, tuple[RunReplies, RunReplies]] = {}  # the last ones, and the usual ones
+        self._crossing: dict[int, Sequence[int]] = {}  # by the hash of the text, as `_publishers`
+        # A script across groups is admitted before it holds one, and those on a group never wait for it. So neither is stuck.
+        self.on_groups, self.across_groups = Semaphore(RUNNING_MAX, later), Semaphore(RUNNING_MAX, later)
         self._publishers: set[int] = set()  # hashes of texts (R13)
         self._forget()
 
@@ -79,27 +77,14 @@ class Scripts:
         """Whether it has needed keys of several groups for a client of this node (R17)."""
         return bool(self._crossing) and xxh3_64_intdigest(text) in self._crossing
 
-    def note_crossing(self, text: bytes) -> None:
+    def note_crossing(self, text: bytes, written_keys: Sequence[int]) -> None:
         if len(self._crossing) >= SCRIPTS_MAX:
             self._crossing.clear()
-        self._crossing.setdefault(xxh3_64_intdigest(text))
+        self._crossing[xxh3_64_intdigest(text)] = written_keys
 
-    def contended_key(self, text: bytes) -> int | None:
-        """Of such a script: the position among its keys of the last one that an older step has held."""
-        return self._crossing.get(xxh3_64_intdigest(text))
-
-    def note_contended(self, text: bytes, position: int) -> None:
-        self._crossing[xxh3_64_intdigest(text)] = position
-
-    def usual_replies(self, text: bytes) -> RunReplies:
-        """Of such a script: those that its last two steps have both got."""
-        return self._replies.get(xxh3_64_intdigest(text), ({}, {}))[1]
-
-    def note_replies(self, text: bytes, replies: RunReplies) -> None:
-        last, _ = self._replies.pop(name := xxh3_64_intdigest(text), ({}, {}))
-        self._replies[name] = replies, dict(replies.items() & last.items())
-        if len(self._replies) > REMEMBERED_MAX:
-            del self._replies[next(iter(self._replies))]
+    def written_keys(self, text: bytes) -> Sequence[int]:
+        """Of such a script: the positions among its keys of those that its last step has written."""
+        return self._crossing.get(xxh3_64_intdigest(text), ())
 
     def load(self, text: bytes, done: Callable[[], None]) -> None:
         self._loaded.add(text)

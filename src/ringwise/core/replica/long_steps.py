@@ -7,16 +7,24 @@ such a step: its reservation, other steps, and a forwarded request. If the node 
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Callable
+from functools import partial
 from math import inf
+from typing import TypeVar, TypeVarTuple
 
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.config import NodeConfig
+from ringwise.core.fibers import Work, current, wait
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import BusySlots
 from ringwise.core.peers.requests import Peers
-from ringwise.core.slices import Slices, Work
+from ringwise.core.slices import Slices
 from ringwise.core.timers import Signal
 
+T = TypeVar("T")
+Ts = TypeVarTuple("Ts")
+
+SHORT_WAITS_MAX = 10  # enough for the pages of a ZINCRBY. A step that waits more often is long
 TELL_TIMEOUTS = 0.1  # request timeouts between two messages
 KEEP_TIMEOUTS = 30  # longer than any deadline of a slow node
 
@@ -35,19 +43,24 @@ class LongSteps:
         self._timer = peers.timers.add(self._announce)
         peers.timers.add(slices.go_on, slices.wanted)
 
-    def run(self, slot: int, work: Work, then: Work) -> None:
-        """For work that has raised Later. It begins again in slices, and `then` is called when it has ended."""
+    def run(self, slot: int, work: Callable[[*Ts], T], *arguments: *Ts) -> T:
+        """`Slices.run` for a step. If that turns out to be long, its slot is busy while it waits. HOT"""
+        fiber = current()
+        watchers, fiber.watchers = fiber.watchers, (partial(self._while_waiting, slot),)
+        try:
+            return self._slices.run(work, *arguments)
+        finally:
+            fiber.watchers = watchers
+
+    def _while_waiting(self, slot: int) -> Work | None:
+        fiber = current()
+        return self.keep_busy(slot) if fiber.is_long or fiber.waits > SHORT_WAITS_MAX else None
+
+    def pause(self, slot: int) -> None:
+        """Between two parts of a step that each take a turn. The slot is busy meanwhile."""
         end = self.keep_busy(slot)
-
-        def ended() -> None:
-            end()
-            then()
-
-        self._slices.run(work, ended)
-
-    def in_later_turn(self, slot: int, action: Work) -> None:
-        """For the next part of a step. The slot is busy until then."""
-        self.run(slot, lambda: None, action)
+        wait(self._slices.later)
+        end()
 
     def keep_busy(self, slot: int) -> Work:
         """Until the result is called."""

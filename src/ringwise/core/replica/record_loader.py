@@ -22,6 +22,7 @@ from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import is_btree_row, split_storage_key
 from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.errors import Failure, Overloaded, RecordDamaged
+from ringwise.core.fibers import wait
 from ringwise.core.replica.journal import Journal
 from ringwise.core.replica.page_loads import Job, PageLoads, Then
 from ringwise.core.replica.store_interface import Store
@@ -110,6 +111,10 @@ class RecordLoader:
         elif lost is not None or not self._store.load(slot, rkey, loaded):
             fail(Overloaded("cold key", self._config.cold_queue_max))
 
+    def wait_for(self, slot: int, rkey: bytes) -> None:
+        """`load` for a fiber."""
+        wait(lambda then: self.load(slot, rkey, then, then))
+
     @property
     def has_room_for_pages(self) -> bool:
         return len(self._pages.waiting) + len(self._long_reads.waiting) < self._config.cold_queue_max
@@ -132,6 +137,10 @@ class RecordLoader:
             self.load(slot, rkey, again, refuse)
         else:
             refuse(fault.failure)
+
+    def wait_for_repair(self, fault: PageUnreadable) -> None:
+        """`recover` for a fiber."""
+        wait(lambda then: self.recover(fault, then, then))
 
     def repair_scrubbed(self, wall_ms: int) -> None:
         """Has the records repaired that the scrub has found damaged. If that fails, its next pass finds them again."""

@@ -14,6 +14,7 @@ from ringwise.core.cluster.topology import Topology
 from ringwise.core.config import NodeConfig
 from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.errors import StampTooFar
+from ringwise.core.fibers import Fibers
 from ringwise.core.hybrid_clock import HybridClock, wall_of
 from ringwise.core.peers import messages
 from ringwise.core.peers.requests import Peers
@@ -61,6 +62,7 @@ class SharedState:
         self.expiry_search = ExpirySearch(self.store, self.topology, self.peers.timers)
         self.late_writes = LateWrites(self.store, self.journal, self.dots, self.synced_log)
         self.long_steps = LongSteps(self.slices, self.peers, self.topology, self.config)
+        self.fibers, self.slices.in_worker = Fibers(), self.loader.read_pages
         self.requests = 0  # grows while this node serves clients, or their coordinators
         self.has_key_events = False  # in any bucket (R13)
         # Meanwhile: (row key, record) of the keys that this node has evicted, or found expired in a linearizable step.

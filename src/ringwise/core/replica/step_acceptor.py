@@ -44,7 +44,9 @@ from ringwise.core.peers.messages import (
     NodeId,
     PrepareStep,
     Settled,
+    StepQuestions,
     StepVote,
+    StepVotes,
     SyncedWrite,
     Wanted,
     Write,
@@ -115,6 +117,15 @@ def _marked_in(changes: bytes) -> Iterable[bytes]:
     """The row keys of those with the mark of a linearizable key."""
     chunk = decode_chunk(changes) if changes else Chunk([], [], [], [])
     return compress(chunk.rkeys, map(is_linearizable, chunk.records))
+
+
+def _only_reads(question: PrepareStep | AcceptStep) -> bool:
+    return isinstance(question, PrepareStep) and question.only_reads
+
+
+def _unlogged(vote: StepVote, only_reads: bool) -> StepVote:
+    """What an owner tells whose log has failed."""
+    return structs.replace(vote, is_logged=False) if only_reads else StepVote(vote.id, messages.NOT_WRITING)
 
 
 class _AllNames:
@@ -205,13 +216,29 @@ class StepAcceptor(NodeProtocol):
         if self._early is not None:
             self.when_loaded(partial(self.receive, link, message))
             return
+        vote = self._vote_for(link, message)
+        self.tell(vote, lambda told: self._peers.post(link, encode(told)), _only_reads(message), message.is_synced)
+
+    def receive_questions(self, link: Link, message: StepQuestions) -> None:
+        if self._early is not None:
+            self.when_loaded(partial(self.receive_questions, link, message))
+            return
+        votes = [self._vote_for(link, each) for each in message.questions]
+
+        def logged() -> None:
+            told = [*map(_unlogged, votes, map(_only_reads, message.questions))] if self._store.failed else votes
+            self._peers.post(link, encode(StepVotes(message.id, told)))
+
+        self.after_log(logged, any(each.is_synced for each in message.questions))
+
+    def _vote_for(self, link: Link, message: PrepareStep | AcceptStep) -> StepVote:
         self._shared.requests += 1
         if isinstance(message, PrepareStep):
-            vote, only_reads = self.vote(link.peer, message), message.only_reads
+            vote = self.vote(link.peer, message)
         else:
             if message.changes and not message.is_chosen:
                 decode_chunk(message.changes)  # bad bytes close the link now, and do not wait in the log
-            vote, only_reads = self.vote(link.peer, message), False
+            vote = self.vote(link.peer, message)
             if self.reservations.with_sets and message.changes and not vote.refused:
                 vote = self._with_passed_sets(vote, decode_chunk(message.changes))
             if message.is_chosen and not (vote.refused or vote.passed):
@@ -221,7 +248,7 @@ class StepAcceptor(NodeProtocol):
             self.reservations.when_wanted(
                 link.peer, message.slot, message.name, partial(self._want, link, message.name)
             )
-        self.tell(vote, lambda told: self._peers.post(link, encode(told)), only_reads, message.is_synced)
+        return vote
 
     def receive_several(self, link: Link, message: AcceptSteps) -> None:
         """HOT"""
@@ -409,14 +436,7 @@ class StepAcceptor(NodeProtocol):
         self, vote: StepVote, then: Callable[[StepVote], None], only_reads: bool = False, is_synced: bool = False
     ) -> None:
         """Calls `then` when the vote counts, or with a refusal if the log has failed."""
-
-        def logged() -> None:
-            if not self._store.failed:
-                then(vote)
-            else:
-                then(structs.replace(vote, is_logged=False) if only_reads else StepVote(vote.id, messages.NOT_WRITING))
-
-        self.after_log(logged, is_synced)
+        self.after_log(lambda: then(_unlogged(vote, only_reads) if self._store.failed else vote), is_synced)
 
     def after_log(self, then: Callable[[], None], is_synced: bool = False) -> None:
         """Calls `then` at the end of this turn, or when the log of this turn is synced (S3), behind its acknowledgements."""

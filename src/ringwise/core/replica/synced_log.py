@@ -10,8 +10,8 @@ from __future__ import annotations
 from collections import deque
 
 from ringwise.core import turn_end
+from ringwise.core.fibers import Work
 from ringwise.core.replica.store_interface import Store
-from ringwise.core.slices import Work
 from ringwise.core.turn_end import TurnEnd
 
 

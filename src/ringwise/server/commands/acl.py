@@ -12,6 +12,7 @@ from ringwise.core.cluster.document import Document, User
 from ringwise.core.cluster.document_changes import ChangeRefused
 from ringwise.core.cluster.users import with_users
 from ringwise.core.errors import Refused
+from ringwise.core.fibers import wait
 from ringwise.server.access.categories import CATEGORIES
 from ringwise.server.access.rights import DEFAULT_USER, Rights, default_rights, rights_of
 from ringwise.server.access.rules import Account, Selector
@@ -21,9 +22,8 @@ from ringwise.server.commands.unsupported import SUBCOMMANDS
 from ringwise.server.errors import SYNTAX, CommandError, printable, wrong_arity
 from ringwise.server.execute.arguments import integer_of
 from ringwise.server.execute.call import Call, Command, CommandTable
-from ringwise.server.execute.plan import wait
 from ringwise.server.execute.planned import planned
-from ringwise.server.execute.view import DONE, Plan
+from ringwise.server.execute.view import DONE
 from ringwise.server.node_interface import document_of
 from ringwise.wire.replies import Double, Value
 
@@ -73,28 +73,28 @@ def _described(selector: Selector) -> dict[bytes | str, Value]:
 
 
 @planned
-def setuser(call: Call, _name: bytes, name: bytes, *rules: bytes) -> Plan[Value]:
+def setuser(call: Call, _name: bytes, name: bytes, *rules: bytes) -> Value:
     check_name, name = partial(_check_name, call.table), checked_name(name)
 
     def changes(document: Document) -> Changes:
         present = rights_of(document, name)
         return {name: Account().with_rules(present.account.rules() if present else ()).with_rules(rules, check_name)}
 
-    yield from _change(call, changes)
+    _change(call, changes)
     return DONE
 
 
 @planned
-def deluser(call: Call, _name: bytes, *names: bytes) -> Plan[Value]:
+def deluser(call: Call, _name: bytes, *names: bytes) -> Value:
     if DEFAULT_USER in names:
         raise Refused("The 'default' user cannot be removed")
     present = document_of(call.node).users_by_name.keys() & names
-    yield from _change(call, lambda _: dict.fromkeys(names))
+    _change(call, lambda _: dict.fromkeys(names))
     return len(present)
 
 
 @planned
-def load(call: Call, _name: bytes, text: bytes | None = None, option: bytes = b"") -> Plan[Value]:
+def load(call: Call, _name: bytes, text: bytes | None = None, option: bytes = b"") -> Value:
     """ACL LOAD text [PRUNE]. The users of the text replace those of the same names. PRUNE removes all others."""
     if text is None:
         raise Refused("This Redis instance is not configured to use an ACL file; use 'ringwise user load FILE'")
@@ -105,11 +105,11 @@ def load(call: Call, _name: bytes, text: bytes | None = None, option: bytes = b"
     def changes(document: Document) -> Changes:
         return {**dict.fromkeys(document.users_by_name.keys() - {DEFAULT_USER} if option else ()), **accounts}
 
-    yield from _change(call, changes)
+    _change(call, changes)
     return len(accounts)
 
 
-def _change(call: Call, changes_of: Callable[[Document], Changes]) -> Plan[None]:
+def _change(call: Call, changes_of: Callable[[Document], Changes]) -> None:
     """The members may be asked more than once, so a change that has taken effect must then find nothing to do."""
     made: list[list[User]] = []
 
@@ -135,7 +135,7 @@ def _change(call: Call, changes_of: Callable[[Document], Changes]) -> Plan[None]
     if changed is not None and not client.has_admin_password and rights_of(changed, client.rights.name) is None:
         client.closing = True  # after this reply
     call.hold_back_others()
-    yield from wait(partial(call.node.change_buckets, following))
+    wait(partial(call.node.change_buckets, following))
 
 
 def _check_name(table: CommandTable, rule: str) -> None:

@@ -11,15 +11,15 @@ from ringwise.core.cluster.document import Document, User
 from ringwise.core.cluster.restoring import SavedBuckets, begin_restore, end_restore, layout_of
 from ringwise.core.errors import Busy, Failure, Refused
 from ringwise.core.events.setting import normalized
+from ringwise.core.fibers import wait
 from ringwise.server.access.rules import Account
 from ringwise.server.access.users_file import checked_name
 from ringwise.server.connection.clients import Jobs
 from ringwise.server.errors import SYNTAX, CommandError
 from ringwise.server.execute.arguments import integer_of
 from ringwise.server.execute.call import Call
-from ringwise.server.execute.plan import wait
 from ringwise.server.execute.planned import planned
-from ringwise.server.execute.view import DONE, Plan
+from ringwise.server.execute.view import DONE
 from ringwise.server.node_interface import document_of
 from ringwise.wire.replies import Value
 
@@ -27,7 +27,7 @@ OLDEST_COMMAND_FORMAT = 10  # that of release 0.2.0, the first whose command lin
 
 
 @planned
-def rw_backup(call: Call, action: bytes, *words: bytes) -> Plan[Value]:
+def rw_backup(call: Call, action: bytes, *words: bytes) -> Value:
     document = document_of(call.node)
     match action.upper(), words:
         case b"TOPOLOGY", []:
@@ -40,32 +40,32 @@ def rw_backup(call: Call, action: bytes, *words: bytes) -> Plan[Value]:
             if layout not in (layout_of(document).encode(), b"%d" % document.epoch):  # earlier commands send the epoch
                 raise Refused("buckets, members or owners have just changed, or this node is cut off: try again")
             _jobs(call).hold(_name(name), document)
-            yield from wait(_jobs(call).await_flush)
+            wait(_jobs(call).await_flush)
             return DONE
         case b"PAUSE", [name]:
-            yield from wait(partial(_jobs(call).pause_steps, _name(name)))
+            wait(partial(_jobs(call).pause_steps, _name(name)))
             return DONE
         case b"RESUME", [name]:
             _jobs(call).resume_steps(_name(name))
             return DONE
         case b"SNAPSHOT" | b"PREPARE" as step, [name, directory]:
             job = _jobs(call).back_up(_name(name), directory.decode("utf-8", "replace"), finish=step == b"SNAPSHOT")
-            yield from wait(_jobs(call).await_cut)
+            wait(_jobs(call).await_cut)
             return job.id
         case b"STAGE", [name]:
             job = _jobs(call).stage(_name(name))
-            yield from wait(_jobs(call).await_cut)
+            wait(_jobs(call).await_cut)
             return job.id
         case b"READ", [name, file, offset]:
             at = integer_of(offset, least=0)
-            return bytes((yield from wait(partial(_jobs(call).read, _name(name), file.decode("utf-8", "replace"), at))))
+            return bytes(wait(partial(_jobs(call).read, _name(name), file.decode("utf-8", "replace"), at)))
         case b"FINISH" | b"DISCARD" as step, [name]:
             return _jobs(call).end_backup(_name(name), keep=step == b"FINISH").id
     raise CommandError(SYNTAX)
 
 
 @planned
-def rw_restore(call: Call, action: bytes, backup: bytes, *words: bytes) -> Plan[Value]:
+def rw_restore(call: Call, action: bytes, backup: bytes, *words: bytes) -> Value:
     node, document, name = call.node, document_of(call.node), _name(backup)
     match action.upper(), words:
         case b"BEGIN", [buckets]:
@@ -79,7 +79,7 @@ def rw_restore(call: Call, action: bytes, backup: bytes, *words: bytes) -> Plan[
         case b"LOAD" | b"VERIFY", _ if not (document.formed or document.restoring):
             raise Busy("this node has not heard of a restore yet")
         case b"LOAD", [offset, size, piece]:
-            yield from wait(partial(node.restore.load, name, integer_of(offset), integer_of(size), piece))
+            wait(partial(node.restore.load, name, integer_of(offset), integer_of(size), piece))
             return DONE
         case b"VERIFY", []:
             return _jobs(call).verify(document).id
@@ -91,7 +91,7 @@ def rw_restore(call: Call, action: bytes, backup: bytes, *words: bytes) -> Plan[
             return DONE
         case _:
             raise CommandError(SYNTAX)
-    return _for_command_line((yield from wait(partial(node.change_buckets, change))))
+    return _for_command_line(wait(partial(node.change_buckets, change)))
 
 
 def _users_in(packed: bytes) -> list[User]:

@@ -15,7 +15,7 @@ from ringwise.server.execute.arguments import integer_of
 from ringwise.server.execute.function import always
 from ringwise.server.execute.parser import Key, Late, Rest, choice, integer
 from ringwise.server.execute.shapes import plan, read, step
-from ringwise.server.execute.view import Ending, Plan, View
+from ringwise.server.execute.view import View
 from ringwise.wire.replies import Value
 
 OFFSET_MAX = 2**32 - 1  # as in Redis. A change is also limited by the size of a value
@@ -86,7 +86,7 @@ def bitfield_ro(view: View, key: Key, accesses: _Accesses) -> Value:
 
 
 @step(read_if=_only_gets, decides_if=lambda *values: not _only_gets(*values))
-def bitfield(view: View, key: Key, accesses: _Accesses) -> Ending:
+def bitfield(view: View, key: Key, accesses: _Accesses) -> Value:
     return bitfield_ro.body(view, key, accesses) if _only_gets(key, accesses) else list(_change(view, key, accesses))
 
 
@@ -142,11 +142,11 @@ def _bits_in(value: Text, positions: range) -> int:
 
 
 @plan(stores=True, decides_if=always)
-def bitop(view: View, combine: _Operator, target: Key, *sources: bytes) -> Plan[Value]:
+def bitop(view: View, combine: _Operator, target: Key, *sources: bytes) -> Value:
     """Returns the length of the result, which is that of the longest source. The others go on with zeros."""
     if combine is None and len(sources) > 1:
         raise CommandError("ERR BITOP NOT must be called with a single source key.")
-    yield from view.fetch_outlines(sources)
+    view.fetch_outlines(sources)
     values = [view.string(key) or b"" for key in sources]
     size = max(map(len, values))
     if combine is None:  # NOT
@@ -155,9 +155,9 @@ def bitop(view: View, combine: _Operator, target: Key, *sources: bytes) -> Plan[
         result = int.from_bytes(values[0], "little")
         for value in values[1:]:
             if size > _PAUSE_FROM_BYTES:
-                yield from view.pause()
+                view.pause()
             result = combine(result, int.from_bytes(value, "little"))
-        yield from view.send(target, strings.set_, result.to_bytes(size, "little"))
+        view.send(target, strings.set_, result.to_bytes(size, "little"))
     else:
-        yield from view.send(target, strings.delete)
+        view.send(target, strings.delete)
     return size

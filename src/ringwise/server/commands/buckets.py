@@ -18,14 +18,14 @@ from ringwise.core.cluster.ring import is_grouped
 from ringwise.core.consistency import ALL
 from ringwise.core.coordinator.keyspace.key_counts import BucketKeys
 from ringwise.core.errors import NoSuchBucket, QuorumNotReached, Refused
+from ringwise.core.fibers import wait
 from ringwise.server.commands.keyspace import any_key
 from ringwise.server.errors import SYNTAX, CommandError, printable
 from ringwise.server.execute.arguments import integer_of
 from ringwise.server.execute.call import Call
 from ringwise.server.execute.parser import REPEATED, AnyOf, Options, choice, followed
-from ringwise.server.execute.plan import wait
 from ringwise.server.execute.planned import planned
-from ringwise.server.execute.view import DONE, Ending, Plan, View
+from ringwise.server.execute.view import DONE, View
 from ringwise.server.node_interface import Node, document_of
 from ringwise.wire.replies import OK, Value
 
@@ -57,7 +57,7 @@ def _bucket(call: Call | View, label: str) -> Node:
 
 
 @planned
-def rw_bucket(call: Call, action: bytes, *words: bytes) -> Ending:
+def rw_bucket(call: Call, action: bytes, *words: bytes) -> Value:
     document = document_of(call.node)
     match action.upper(), words:
         case b"LIST", []:
@@ -81,9 +81,9 @@ def _visible(call: Call, document: Document) -> list[BucketRules]:
     return [rules for rules in document.all_buckets() if call.client.rights.uses_bucket(rules.label)]
 
 
-def _usage(call: Call) -> Plan[Value]:
+def _usage(call: Call) -> Value:
     """Keys and bytes are those of one copy of the whole bucket. The requests are those of this node's clients."""
-    yield from wait(call.node.key_counts.update)
+    wait(call.node.key_counts.update)
     counts, usage = call.node.key_counts.buckets, []
     for rules in _visible(call, document_of(call.node)):
         bucket, counted = _bucket(call, rules.label).bucket, counts.get(rules.number, BucketKeys(0, 0, 0))
@@ -154,26 +154,26 @@ def _check_function(call: Call, policy: str) -> None:
         )
 
 
-def _change(call: Call, change: Callable[..., Document | None], label: str | None) -> Plan[Value]:
+def _change(call: Call, change: Callable[..., Document | None], label: str | None) -> Value:
     """Returns the bucket's new rules, or OK if the bucket is dropped (label None)."""
     try:
         change(document_of(call.node))  # a refusal needs no majority
     except buckets.NeedsEmpty as refusal:
         call.node, call.level = _bucket(call, label or ""), ALL
-        if (yield from _has_keys(call)):
+        if _has_keys(call):
             raise Refused(refusal.reason) from None
-        return (yield from _change(call, partial(change, is_empty=True), label))
+        return _change(call, partial(change, is_empty=True), label)
     except ChangeRefused as refusal:
         raise Refused(refusal.reason) from None
     call.hold_back_others()
-    decided = yield from wait(partial(call.node.change_buckets, change))
+    decided = wait(partial(call.node.change_buckets, change))
     # Another client may have dropped the bucket in the meantime.
     return DONE if label is None else described(_named(decided, label.encode()))
 
 
-def _has_keys(call: Call) -> Plan[bool]:
+def _has_keys(call: Call) -> bool:
     try:
-        return bool((yield from any_key(call)))
+        return bool(any_key(call))
     except QuorumNotReached as error:
         raise CommandError(
             f"{error.code} this change needs an empty bucket, and only {error.acknowledged} of {error.needed} owners can "
@@ -203,10 +203,10 @@ def described(rules: BucketRules) -> dict[bytes | str, Value]:
     }
 
 
-def flush(call: Call, _how: Annotated[None, choice(ASYNC=None, SYNC=None)] = None, *, of_all: bool) -> Plan[Value]:
+def flush(call: Call, _how: Annotated[None, choice(ASYNC=None, SYNC=None)] = None, *, of_all: bool) -> Value:
     """Removes all keys of the selected bucket, or of each, at once. ASYNC or SYNC, their space is freed in the background."""
     call.hold_back_others()
-    yield from wait(call.node.flush_all if of_all else call.node.flush)
+    wait(call.node.flush_all if of_all else call.node.flush)
     return DONE
 
 

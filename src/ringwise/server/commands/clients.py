@@ -14,6 +14,7 @@ from typing import Annotated
 from msgspec.structs import replace
 
 from ringwise.core.errors import UnknownOutcome
+from ringwise.core.fibers import wait
 from ringwise.core.peers.messages import ClientsReply, Connections
 from ringwise.server.access.rights import DEFAULT_USER, rights_of
 from ringwise.server.connection.clients import Client, Clients
@@ -21,9 +22,8 @@ from ringwise.server.errors import SYNTAX, CommandError, printable
 from ringwise.server.execute.arguments import integer_of
 from ringwise.server.execute.call import Call
 from ringwise.server.execute.parser import REPEATED, Options, choice, integer
-from ringwise.server.execute.plan import wait
 from ringwise.server.execute.planned import planned
-from ringwise.server.execute.view import DONE, Plan
+from ringwise.server.execute.view import DONE
 from ringwise.wire.replies import Value, Verbatim, error
 
 LIST, KILL, UNBLOCK, UNBLOCK_WITH_ERROR = "list", "kill", "unblock", "unblock with error"
@@ -78,14 +78,14 @@ def _matches(wanted: Connections, client: Client) -> bool:
 # -- on the node of the command
 
 
-def _ask_others(call: Call, wanted: Connections) -> Plan[tuple[list[ClientsReply], bool]]:
+def _ask_others(call: Call, wanted: Connections) -> tuple[list[ClientsReply], bool]:
     """Returns the answers, and whether some are missing."""
     client = call.client
     wanted = replace(wanted, for_admin=client.is_admin and client.clients.is_admin_password is not None)
     if (user := client.visible_user) is not None:
         wanted = replace(wanted, users=[*wanted.users, user])
     call.hold_back_others()
-    answers, is_partial = yield from wait(lambda done: call.node.member_clients.ask(wanted, lambda *both: done(both)))
+    answers, is_partial = wait(lambda done: call.node.member_clients.ask(wanted, lambda *both: done(both)))
     return answers, is_partial
 
 
@@ -103,7 +103,7 @@ def _type(_call: Call, text: bytes) -> str:
 
 
 @planned
-def client_list(call: Call, _name: bytes, *options: bytes) -> Plan[Value]:
+def client_list(call: Call, _name: bytes, *options: bytes) -> Value:
     """A member that is down or silent is left out."""
     scope, wanted = _usual_scope(call), Connections(LIST)
     if len(options) > 1 and options[-2].upper() == b"SCOPE":
@@ -119,17 +119,17 @@ def client_list(call: Call, _name: bytes, *options: bytes) -> Plan[Value]:
             raise CommandError(SYNTAX)
     count, lines = _act(wanted, call.client.visible_clients().values())
     if scope != NODE and (wanted.ids is None or count != len(set(wanted.ids))):
-        answers, _ = yield from _ask_others(call, replace(wanted, only_named=scope != CLUSTER and wanted.ids is None))
+        answers, _ = _ask_others(call, replace(wanted, only_named=scope != CLUSTER and wanted.ids is None))
         lines += "".join([each.lines for each in answers])
     return Verbatim(lines)
 
 
-def _end(call: Call, wanted: Connections, scope: bytes, skips_own: bool) -> Plan[int]:
+def _end(call: Call, wanted: Connections, scope: bytes, skips_own: bool) -> int:
     """Ends connections, or their waits. Returns how many."""
     own, is_one = call.client, wanted.ids is not None or bool(wanted.addresses)
     count, _ = _act(wanted, [each for each in own.visible_clients().values() if each is not own or not skips_own], own)
     if scope == CLUSTER or (scope != NODE and is_one and not count):
-        answers, is_partial = yield from _ask_others(call, wanted)
+        answers, is_partial = _ask_others(call, wanted)
         count += sum(each.count for each in answers)
         if is_partial and not (is_one and count):
             raise UnknownOutcome(len(answers) + 1, len(answers), "a member has not answered in time")
@@ -158,21 +158,21 @@ class _Filters(Options):
 
 
 @planned
-def client_kill(call: Call, _name: bytes, *words: bytes) -> Plan[Value]:
+def client_kill(call: Call, _name: bytes, *words: bytes) -> Value:
     """By address, the old form, or by filters, all of which must match."""
     if len(words) == 1:
-        if not (yield from _end(call, Connections(KILL, None, [_address(call, *words)]), _usual_scope(call), False)):
+        if not _end(call, Connections(KILL, None, [_address(call, *words)]), _usual_scope(call), False):
             raise CommandError("ERR No such client")
         return DONE
     filters = _Filters.of(call, words)
     ids = [filters.id[0]] * (len({*filters.id}) == 1) if filters.id else None
     age_ms = 1000 * min(max(0, *filters.maxage), 2**52) if filters.maxage else None
     wanted = Connections(KILL, ids, [*filters.addr], [*filters.laddr], [*filters.type], age_ms, users=[*filters.user])
-    return (yield from _end(call, wanted, filters.scope or _usual_scope(call), bool(filters.skipme)))
+    return _end(call, wanted, filters.scope or _usual_scope(call), bool(filters.skipme))
 
 
 @planned
-def client_unblock(call: Call, _name: bytes, client_id: bytes, *words: bytes) -> Plan[int]:
+def client_unblock(call: Call, _name: bytes, client_id: bytes, *words: bytes) -> int:
     """CLIENT UNBLOCK id [TIMEOUT | ERROR]."""
     how = [word.upper() for word in words]
     if how not in ([], [b"TIMEOUT"], [b"ERROR"]):

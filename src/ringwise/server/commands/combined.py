@@ -20,8 +20,7 @@ from ringwise.core.slices import paced
 from ringwise.server.execute.arguments import limit_for
 from ringwise.server.execute.large_copies import place_large
 from ringwise.server.execute.long_replies import PIECE_ELEMENTS, REPLY_BYTES_MAX, array_reply
-from ringwise.server.execute.plan import at_length
-from ringwise.server.execute.view import Plan, View
+from ringwise.server.execute.view import View
 from ringwise.wire.replies import Value, bulk
 
 MEMBER_BYTES = 36  # of a record for each member, beside its name, at least
@@ -31,12 +30,12 @@ Result: TypeAlias = Callable[[], Combination]  # each call begins anew
 
 
 def count(result: Combination, limit: int) -> int:
-    """Up to a limit, unless that is 0. Raises Later."""
+    """Up to a limit, unless that is 0. It may pause."""
     return sum(islice((1 for _, score in paced(result.candidates) if score is not None), limit or None))
 
 
 def as_set(view: View, result: Result) -> Value:
-    """A long reply is counted first, and computed again while it is sent. Raises Later."""
+    """A long reply is counted first, and computed again while it is sent. It may pause."""
     found, first, first_bytes = (name for name, score in paced(result().candidates) if score is not None), [], 0
     for name in found:
         first.append(name)
@@ -51,15 +50,15 @@ def as_set(view: View, result: Result) -> Value:
 
 
 def by_score(result: Result) -> list[ScoredMember]:
-    """For a reply. It is sorted in memory. Raises Later and OverLimit."""
+    """For a reply. It is sorted in memory. It may pause, and raises OverLimit."""
     text = f"the result has more than {REPLY_BYTES_MAX} bytes; store it under a key, and read that"
     return list(paced(sorted_in_runs(_members(result(), REPLY_BYTES_MAX, lambda: OverLimit(text)))))
 
 
-def store(view: View, target: bytes, role: str, sources: Sequence[bytes], result: Result) -> Plan[int]:
+def store(view: View, target: bytes, role: str, sources: Sequence[bytes], result: Result) -> int:
     """Replaces what is under the key by a collection with this content type, and returns the number of its members."""
-    whole = yield from at_length(view, result)
-    size = yield from place_large(view, target, sources, whole.size, partial(content_of_result, role, whole))
+    whole = view.at_length(result)
+    size = place_large(view, target, sources, whole.size, partial(content_of_result, role, whole))
     if size is not None:
         return size
     limit = _bytes_max(view)
@@ -70,11 +69,11 @@ def store(view: View, target: bytes, role: str, sources: Sequence[bytes], result
             return [name for _, name in members]
         return [part for score, name in members for part in (name, score_bytes(score))]
 
-    values = yield from at_length(view, as_arguments)
+    values = view.at_length(as_arguments)
     names = values if role == MEMBER else values[::2]
     bytes_max = limit_for(view, names, "set" if role == MEMBER else SORTED.noun)
     replaces, expiry_ms, flags = True, 0, 0
-    yield from view.send(target, place, replaces, bytes_max, expiry_ms, flags, role.encode(), *values)
+    view.send(target, place, replaces, bytes_max, expiry_ms, flags, role.encode(), *values)
     return len(names)
 
 

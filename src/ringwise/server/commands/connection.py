@@ -7,6 +7,7 @@ from math import inf
 from typing import Annotated
 
 from ringwise import __version__
+from ringwise.core.fibers import wait
 from ringwise.server.access.denial_log import AUTH
 from ringwise.server.access.login import NO_USERS, log_in
 from ringwise.server.access.rights import DEFAULT_USER, OF_ADMIN
@@ -16,9 +17,8 @@ from ringwise.server.errors import SYNTAX, CommandError, printable, wrong_arity
 from ringwise.server.execute.arguments import integer_of
 from ringwise.server.execute.call import Call, level_in, parts_of_at
 from ringwise.server.execute.parser import Options
-from ringwise.server.execute.plan import wait
 from ringwise.server.execute.planned import planned
-from ringwise.server.execute.view import DONE, Plan
+from ringwise.server.execute.view import DONE
 from ringwise.wire.replies import OK, Simple, Value, Verbatim
 
 REDIS_VERSION = "7.4.0"  # clients that expect this version work. The cache of redis-py refuses an earlier one
@@ -55,21 +55,21 @@ def reset(call: Call) -> None:
 
 
 @planned
-def auth(call: Call, first: bytes, second: bytes | None = None) -> Plan[Value]:
+def auth(call: Call, first: bytes, second: bytes | None = None) -> Value:
     if second is None and call.client.clients.passwords is None and call.client.clients.needs_no_login(call.node):
         raise CommandError(NO_USERS)
-    yield from _log_in(call, DEFAULT_USER, first) if second is None else _log_in(call, first, second)
+    _log_in(call, DEFAULT_USER, first) if second is None else _log_in(call, first, second)
     return DONE
 
 
-def _log_in(call: Call, user: bytes, password: bytes) -> Plan[None]:
+def _log_in(call: Call, user: bytes, password: bytes) -> None:
     """Raises CommandError unless the password is right. Later commands of the client wait."""
     client, clients = call.client, call.client.clients
     if call.is_queued and (document := call.node.topology.document) is not None and document.users:
         raise CommandError("ERR AUTH inside MULTI is not allowed")  # its commands were judged for the present user
     call.hold_back_others()
     client.logs_in = True
-    outcome = yield from wait(partial(log_in, call.node, clients, user, password, client.address))
+    outcome = wait(partial(log_in, call.node, clients, user, password, client.address))
     client.logs_in = False
     if outcome == WRONG_PASSWORD:
         clients.denials.add(AUTH, TOP_LEVEL, call.arguments[0].upper(), user, client.describe(), client.now.wall_ms)
@@ -97,7 +97,7 @@ class _HelloOptions(Options):
 
 
 @planned
-def hello(call: Call, version: bytes | None = None, *words: bytes) -> Plan[Value]:
+def hello(call: Call, version: bytes | None = None, *words: bytes) -> Value:
     client = call.client
     protocol = client.protocol
     if version is not None:
@@ -106,7 +106,7 @@ def hello(call: Call, version: bytes | None = None, *words: bytes) -> Plan[Value
             raise CommandError("NOPROTO unsupported protocol version")
     options = _HelloOptions.of(call, words)
     if options.auth is not NO_LOGIN:
-        yield from _log_in(call, *options.auth)
+        _log_in(call, *options.auth)
     elif not client.authenticated:
         raise CommandError(client.refusal_before_login(HELLO_NEEDS_AUTH))
     client.name = client.name if options.setname is None else options.setname

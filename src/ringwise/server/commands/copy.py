@@ -32,10 +32,10 @@ from ringwise.server.errors import CommandError
 from ringwise.server.execute.function import always
 from ringwise.server.execute.large_copies import place_large
 from ringwise.server.execute.parser import Key, Options
-from ringwise.server.execute.plan import PlanView, after_writes, at_length
+from ringwise.server.execute.plan import PlanView, after_writes
 from ringwise.server.execute.renaming import Renaming
 from ringwise.server.execute.shapes import plan
-from ringwise.server.execute.view import DONE, Plan, View
+from ringwise.server.execute.view import DONE, View
 from ringwise.server.node_interface import Node
 from ringwise.wire.replies import Value
 
@@ -52,70 +52,70 @@ def _is_elsewhere(view: View, bucket: Node | None) -> bool:
 
 
 @plan(reads=True, copies=True, apart_if=lambda view, _source, _target, options: _is_elsewhere(view, options.db))
-def copy(view: View, source: Key, target: Key, options: _CopyOptions) -> Plan[Value]:
+def copy(view: View, source: Key, target: Key, options: _CopyOptions) -> Value:
     if source == target and not _is_elsewhere(view, options.db):
         raise CommandError(_SAME)
-    yield from view.fetch([source])
-    if (size := (yield from _place_large(view, source, target, options.db, options.replace))) is not None:
+    view.fetch([source])
+    if (size := _place_large(view, source, target, options.db, options.replace)) is not None:
         return int(size > 0)
-    return int((yield from _place(view, view.read(source), target, options.db, options.replace)))
+    return int(_place(view, view.read(source), target, options.db, options.replace))
 
 
 @plan(reads=True, copies=True, moves=True)
-def rename(view: View, source: Key, target: Key, *, replaces: bool = True) -> Plan[Value]:
+def rename(view: View, source: Key, target: Key, *, replaces: bool = True) -> Value:
     """Outside a step, both keys exist in between."""
-    yield from view.exclude(source, lasts=True)
-    yield from view.fetch([source])
-    is_moved = source != target and (yield from _move(view, source, target, None, replaces))
+    view.exclude(source, lasts=True)
+    view.fetch([source])
+    is_moved = source != target and _move(view, source, target, None, replaces)
     if not is_moved and view.visible(source) is None:
         raise CommandError("ERR no such key")
     return DONE if replaces else int(is_moved)
 
 
 @plan(reads=True, apart_if=always)
-def move(view: View, key: Key, bucket: Annotated[Node, numbered_bucket]) -> Plan[Value]:
+def move(view: View, key: Key, bucket: Annotated[Node, numbered_bucket]) -> Value:
     """In between, both buckets have the key."""
     if not _is_elsewhere(view, bucket):
         raise CommandError(_SAME)
-    yield from view.exclude(key, lasts=True)
-    yield from view.fetch([key])
-    return int((yield from _move(view, key, key, bucket, False)))
+    view.exclude(key, lasts=True)
+    view.fetch([key])
+    return int(_move(view, key, key, bucket, False))
 
 
-def _move(view: View, source: bytes, target: bytes, bucket: Node | None, replaces: bool) -> Plan[bool]:
+def _move(view: View, source: bytes, target: bytes, bucket: Node | None, replaces: bool) -> bool:
     record, to = view.read(source), bucket or view.node
     if (shown := view.visible(source)) is None:
         return False
-    size = yield from _place_large(view, source, target, bucket, replaces, moves=True)
+    size = _place_large(view, source, target, bucket, replaces, moves=True)
     may_follow = not (view.is_atomic or versions.is_plain(shown))
-    if not ((yield from _place(view, record, target, bucket, replaces, may_follow)) if size is None else size):
+    if not (_place(view, record, target, bucket, replaces, may_follow) if size is None else size):
         return False
     if not isinstance(view, PlanView):
-        yield from view.delete([source])
+        view.delete([source])
         return True
     renaming = Renaming(view, shown.content_type, source, target, to, (view.visible(source) or shown).expiry_ms)
     if size:
         with after_writes(1, "of 2 keys were written"):
-            yield from renaming.end_large(record)
+            renaming.end_large(record)
         return True
-    last, _ = yield from view.send(source, move_out, context := read_context(record))
-    if has_later_increments(last, context) and (yield from _place(view, last, target, bucket, True)):
+    last, _ = view.send(source, move_out, context := read_context(record))
+    if has_later_increments(last, context) and _place(view, last, target, bucket, True):
         return True
     if may_follow and not versions.has_seen_all(record, last):
         with after_writes(1, "of 2 keys were written"):
-            yield from renaming.end(record, last)
+            renaming.end(record, last)
     return True
 
 
 def _place_large(
     view: View, source: bytes, target: bytes, bucket: Node | None, replaces: bool, *, moves: bool = False
-) -> Plan[int | None]:
+) -> int | None:
     """As `place_large`. Raises CopyTooLarge if the source can go in neither way."""
     if (shown := view.visible(source)) is None or versions.is_plain(shown):
         return None
     record, at_once = view.read(source), max(view.node.config.collection_limit(in_pages=False), WHOLE_BYTES)
     content = partial(content_of, shown.content_type, record, view.wall_ms)
-    size = yield from place_large(
+    size = place_large(
         view,
         target,
         [source],
@@ -134,15 +134,15 @@ def _place_large(
 
 def _place(
     view: View, record: bytes, target: bytes, bucket: Node | None, replaces: bool, keeps_positions: bool = False
-) -> Plan[bool]:
+) -> bool:
     """Returns whether the target has got what the record shows."""
     if (version := versions.visible_version(record, view.wall_ms)) is None:
         return False
     flags, copied = version.flags, partial(copied_values, record, version)
     if keeps_positions and version.content_type == LIST.entry:
         flags, copied = WITH_POSITIONS, partial(copied_entries, record)
-    values = yield from at_length(view, partial(copied, view.wall_ms))
+    values = view.at_length(copied, view.wall_ms)
     limit = view.node.config.collection_limit((bucket or view).bucket.has_pages)
     head = replaces, limit, version.expiry_ms, flags, version.content_type.encode()
-    before, after = yield from view.send(target, place, *head, *values, to=bucket, agreed=not replaces)
+    before, after = view.send(target, place, *head, *values, to=bucket, agreed=not replaces)
     return replaces or before != after

@@ -31,7 +31,7 @@ from ringwise.server.execute.plan import PlanView
 from ringwise.server.execute.planned import planned
 from ringwise.server.execute.queries import ON_COPIES, ask_owner
 from ringwise.server.execute.shapes import read, step
-from ringwise.server.execute.view import DONE, Plan, View
+from ringwise.server.execute.view import DONE, View
 from ringwise.wire.replies import Encoded, LongArray, Value
 
 FIRST_BYTES_MAX = 16 * 1024  # of a collection that comes with the first reply
@@ -52,7 +52,7 @@ def rw_dump(view: View, key: Key, cursor: Cursor = None) -> Value:
 
 
 @planned
-def rw_dumpcopy(call: Call, key: Key, cursor: Cursor = None) -> Plan[Value]:
+def rw_dumpcopy(call: Call, key: Key, cursor: Cursor = None) -> Value:
     """As RW.DUMP, but takes a linearizable key as the owners that answer have it, without the agreement of a majority (V10).
 
     Without a cursor, the reply has all members of a collection if they fit, because no other command could read them.
@@ -64,19 +64,19 @@ def rw_dumpcopy(call: Call, key: Key, cursor: Cursor = None) -> Plan[Value]:
         node.reads.get(key, call.level, view, index, node.bucket, raw=True)
 
     try:
-        record = yield read_copies
+        record = PlanView.of(call).outcome(read_copies)
     except NotHere:
-        return Encoded((yield from ask_owner(PlanView.of(call), key, [b"RW.DUMP", *call.arguments[1:]], ON_COPIES))[1])
+        return Encoded(ask_owner(PlanView.of(call), key, [b"RW.DUMP", *call.arguments[1:]], ON_COPIES)[1])
     return dumped(key, decode(record).state, node.bucket, node.now.wall_ms, cursor, WHOLE_BYTES_MAX)
 
 
 @read
-def rw_xdump(view: View, key: Key) -> Plan[Value]:
+def rw_xdump(view: View, key: Key) -> Value:
     stream_of(view, key)  # raises WrongType
     check_shown(view.bucket, view.read(key), view.wall_ms)
     values, reply = copied_rows(stream) if (stream := stream_of(view, key)) else [], LongArray()
     for at in range(0, len(values), READ_AT_ONCE):
-        yield from view.pause()
+        view.pause()
         reply.add_strings(values[at : at + READ_AT_ONCE])
     return reply.reply()
 

@@ -26,12 +26,11 @@ from ringwise.core.data.types import hyperloglog, stream_rows
 from ringwise.core.data.types.counter import CONTRIBUTION, EXPIRY, amount_in, is_value
 from ringwise.core.data.types.or_map import FIELD_EXPIRY, HASH, KINDS, LIST, STREAM, as_text, time_in
 from ringwise.core.data.types.or_set import MARK, MEMBER
+from ringwise.core.fibers import wait
 from ringwise.server.commands.clock_text import Names
 from ringwise.server.execute.call import Call
 from ringwise.server.execute.parser import Key
-from ringwise.server.execute.plan import wait
 from ringwise.server.execute.planned import planned
-from ringwise.server.execute.view import Plan
 from ringwise.wire.replies import Value
 
 LEVELS = (ONE, QUORUM, STRONG, ALL)
@@ -39,9 +38,9 @@ LOCAL_LEVELS = (LOCAL_ONE, LOCAL_QUORUM, LOCAL_STRONG)
 
 
 @planned
-def rw_explain(call: Call, key: Key) -> Plan[Value]:
+def rw_explain(call: Call, key: Key) -> Value:
     node = call.node
-    explanation = yield from wait(partial(node.explain, key))
+    explanation = wait(partial(node.explain, key))
     return explanation_reply(explanation, node.topology, node.now.wall_ms, node.bucket.number)
 
 

@@ -12,14 +12,14 @@ import hiredis
 from ringwise.core.cluster.document import Document, Library
 from ringwise.core.cluster.document_changes import ChangeRefused, check_libraries
 from ringwise.core.errors import Refused
+from ringwise.core.fibers import wait
 from ringwise.server.commands.pages import Pattern
 from ringwise.server.connection.cluster_map import cluster_port
 from ringwise.server.errors import CommandError, printable
 from ringwise.server.execute.call import Call
 from ringwise.server.execute.parser import Options
-from ringwise.server.execute.plan import wait
 from ringwise.server.execute.planned import planned
-from ringwise.server.execute.view import DONE, Plan
+from ringwise.server.execute.view import DONE
 from ringwise.server.node_interface import document_of
 from ringwise.server.scripting.lua.interpreter import interpreter
 from ringwise.wire.replies import Value
@@ -28,7 +28,7 @@ _FIRST_LINE = re.compile(rb"#!(?i:lua) +(?i:name)=(\w+)[ \r]*\n")
 
 
 @planned
-def load(call: Call, _name: bytes, *words: bytes) -> Plan[Value]:
+def load(call: Call, _name: bytes, *words: bytes) -> Value:
     """FUNCTION LOAD [REPLACE] code."""
     *options, code = words
     if [each.upper() for each in options] not in ([], [b"REPLACE"]):
@@ -62,7 +62,7 @@ def _library_of(code: bytes) -> Library:
 
 
 @planned
-def delete(call: Call, _name: bytes, library: bytes) -> Plan[Value]:
+def delete(call: Call, _name: bytes, library: bytes) -> Value:
     may_repeat = _asks_every_primary(call)
 
     def remove(libraries: list[Library]) -> list[Library]:
@@ -84,13 +84,13 @@ def _asks_every_primary(call: Call) -> bool:
 
 
 @planned
-def flush(call: Call, _name: bytes, *words: bytes) -> Plan[Value]:
+def flush(call: Call, _name: bytes, *words: bytes) -> Value:
     if [each.upper() for each in words] not in ([], [b"SYNC"], [b"ASYNC"]):
         raise CommandError("ERR FUNCTION FLUSH only supports SYNC|ASYNC option")
     return _change(call, lambda _: [], DONE)
 
 
-def _change(call: Call, change: Callable[[list[Library]], list[Library]], reply: Value) -> Plan[Value]:
+def _change(call: Call, change: Callable[[list[Library]], list[Library]], reply: Value) -> Value:
     """The members may be asked more than once, so a change that has taken effect must then find nothing to do."""
     made: list[list[Library]] = []
 
@@ -109,7 +109,7 @@ def _change(call: Call, change: Callable[[list[Library]], list[Library]], reply:
         raise Refused(refusal.reason) from None
     made.clear()
     call.hold_back_others()
-    yield from wait(partial(call.node.change_buckets, following))
+    wait(partial(call.node.change_buckets, following))
     return reply
 
 

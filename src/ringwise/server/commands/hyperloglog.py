@@ -8,7 +8,7 @@ from ringwise.core.operations import hyperloglogs
 from ringwise.server.errors import CommandError
 from ringwise.server.execute.parser import Data, Key
 from ringwise.server.execute.shapes import plan, read, step
-from ringwise.server.execute.view import DONE, Plan, View
+from ringwise.server.execute.view import DONE, View
 from ringwise.wire.replies import Value
 
 
@@ -29,18 +29,16 @@ def pfcount(view: View, *keys: bytes) -> Value:
 
 
 @plan(stores=True)
-def pfmerge(view: View, target: Key, *sources: bytes) -> Plan[Value]:
-    yield from view.fetch_outlines([target, *sources])
-    yield from view.send(
-        target, hyperloglogs.estimate_add, hyperloglog.union(view.each(_estimate, [target, *sources])[1:])
-    )
+def pfmerge(view: View, target: Key, *sources: bytes) -> Value:
+    view.fetch_outlines([target, *sources])
+    view.send(target, hyperloglogs.estimate_add, hyperloglog.union(view.each(_estimate, [target, *sources])[1:]))
     return DONE
 
 
 @plan
-def rw_pfload(view: View, key: Key, dense: bytes) -> Plan[Value]:
+def rw_pfload(view: View, key: Key, dense: bytes) -> Value:
     """As PFMERGE, but the source is given as the string that GET shows."""
     if not hyperloglog.is_redis_dense(dense):
         raise CommandError("ERR the value is no HyperLogLog in the dense encoding of Redis, which GET shows")
-    yield from view.send(key, hyperloglogs.estimate_add, hyperloglog.from_redis(dense))
+    view.send(key, hyperloglogs.estimate_add, hyperloglog.from_redis(dense))
     return DONE

@@ -160,9 +160,9 @@ def announce(announcement: Announcement, view: View, run: Callable[[], bytes]) -
     return reply
 
 
-def kind_of_change(line: Request, key: bytes) -> str:
-    """Empty if the command has no events on this key."""
-    return next((kind for each, kind in _changes_of(line) if each == key), "")
+def kinds_of_changes(line: Request) -> dict[bytes, str]:
+    """By key: the first one on which the command has events."""
+    return dict(reversed([*_changes_of(line)]))
 
 
 def announce_operation(announcement: Announcement, view: View, key: bytes, name: str, run: Callable[[], T]) -> T:

@@ -19,15 +19,14 @@ from ringwise.core.cluster.ring import SLOTS, slot_of
 from ringwise.core.data.keys import POSITION_BITS
 from ringwise.core.data.merging import versions
 from ringwise.core.data.record import head_of
+from ringwise.core.fibers import wait
 from ringwise.core.replica.counts import Counts
 from ringwise.server.commands.key_info import type_of
 from ringwise.server.commands.pages import ScanOptions
 from ringwise.server.errors import CommandError
 from ringwise.server.execute.arguments import integer_of
 from ringwise.server.execute.call import Call
-from ringwise.server.execute.plan import wait
 from ringwise.server.execute.planned import planned
-from ringwise.server.execute.view import Plan
 from ringwise.server.execute.walk import PAGE_NAMES, Walk, matching_keys
 from ringwise.wire.replies import Encoded, Value, bulk
 
@@ -39,13 +38,13 @@ READ_KEYS_MAX = 5_000  # that DBSIZE reads: a fraction of a second
 READ_RECORDS_MAX = 20_000  # with those of deleted and expired keys
 
 
-def scan(call: Call, cursor: int, options: ScanOptions) -> Plan[Value]:
+def scan(call: Call, cursor: int, options: ScanOptions) -> Value:
     now, walk = call.node.now, Walk(call, cursor)
     count = asked = min(options.count, PAGE_NAMES_MAX)
     found: list[Value] = []
     alive = names = 0  # `alive` includes keys that do not match: as in Redis, the client asks again for more
     end_ms = now.now_ms + SCAN_MS
-    while page := (yield from walk.page(asked, not options.type)):
+    while page := walk.page(asked, not options.type):
         alive, names = alive + len(page.found), names + asked
         found += [
             key
@@ -60,19 +59,19 @@ def scan(call: Call, cursor: int, options: ScanOptions) -> Plan[Value]:
     return [b"%d" % walk.cursor, found]
 
 
-def keys(call: Call, pattern: bytes) -> Plan[Value]:
-    matching = yield from matching_keys(call, pattern)
+def keys(call: Call, pattern: bytes) -> Value:
+    matching = matching_keys(call, pattern)
     return Encoded(b"*%d\r\n%b" % (len(matching), b"".join(map(bulk, matching))))
 
 
-def dbsize(call: Call) -> Plan[Value]:
+def dbsize(call: Call) -> Value:
     """The owners' counts include keys that have just expired. So a small bucket is read, as is one on whose
     count too few owners agree. The first page may have all keys, and fails if the level cannot be reached."""
     node, walk, count, is_first = call.node, Walk(call), 0, True
-    while page := (yield from walk.page()):
+    while page := walk.page():
         count += len(page.found)
         if is_first and not walk.is_over:
-            counts: Counts | None = yield from wait(partial(node.key_counts.count, node.bucket, call.level))
+            counts: Counts | None = wait(partial(node.key_counts.count, node.bucket, call.level))
             if counts is not None and (counts.keys > READ_KEYS_MAX or counts.records > READ_RECORDS_MAX):
                 return counts.keys
         is_first = False
@@ -80,28 +79,28 @@ def dbsize(call: Call) -> Plan[Value]:
 
 
 @planned
-def randomkey(call: Call) -> Plan[Value]:
+def randomkey(call: Call) -> Value:
     """One of the first keys behind a random position; each position has about as many."""
     start = call.node.rng.randrange(len(call.node.bucket.slots) << POSITION_BITS)
     return any_key(call, start)
 
 
-def any_key(call: Call, start: int = 0) -> Plan[bytes | None]:
+def any_key(call: Call, start: int = 0) -> bytes | None:
     """None if the bucket is empty."""
     for walk in (Walk(call, start), Walk(call, end=start))[: 2 if start else 1]:
-        while page := (yield from walk.page()):
+        while page := walk.page():
             if page.found:
                 return call.node.rng.choice(page.found)[0]
     return None
 
 
 @planned
-def keys_in_slot(call: Call, *_words: bytes) -> Plan[Value]:
+def keys_in_slot(call: Call, *_words: bytes) -> Value:
     """CLUSTER GETKEYSINSLOT: names of keys of a slot in the whole cluster, from any node."""
     if (most := integer_of(call.arguments[3])) < 0:
         raise CommandError("ERR Invalid number of keys")
     matching, (slot, walk) = list[Value](), _slot(call)
-    while page := (yield from walk.page()):
+    while page := walk.page():
         matching.extend(key for key, _ in page.found if slot_of(key) == slot)
         if len(matching) >= most:
             break
@@ -109,9 +108,9 @@ def keys_in_slot(call: Call, *_words: bytes) -> Plan[Value]:
 
 
 @planned
-def count_keys_in_slot(call: Call, *_words: bytes) -> Plan[Value]:
+def count_keys_in_slot(call: Call, *_words: bytes) -> Value:
     count, (slot, walk) = 0, _slot(call)
-    while page := (yield from walk.page()):
+    while page := walk.page():
         count += sum(slot_of(key) == slot for key, _ in page.found)
     return count
 

@@ -6,11 +6,11 @@ from ringwise.server.commands import keyspace
 from ringwise.server.commands.pages import Cursor, ScanOptions
 from ringwise.server.execute.call import Call
 from ringwise.server.execute.planned import planned
-from ringwise.server.execute.view import Ending
+from ringwise.wire.replies import Value
 
 
 @planned
-def scan(call: Call, cursor: Cursor, options: ScanOptions) -> Ending:
+def scan(call: Call, cursor: Cursor, options: ScanOptions) -> Value:
     """In doubt, a node lists all keys: a scan may repeat a key, but not miss one. Any node finishes a scan that has begun."""
     client = call.client
     if client.on_cluster_port:
@@ -26,12 +26,12 @@ def scan(call: Call, cursor: Cursor, options: ScanOptions) -> Ending:
 
 
 @planned
-def keys(call: Call, pattern: bytes) -> Ending:
+def keys(call: Call, pattern: bytes) -> Value:
     return keyspace.keys(call, pattern) if _lists_keys(call) else []
 
 
 @planned
-def dbsize(call: Call) -> Ending:
+def dbsize(call: Call) -> Value:
     return keyspace.dbsize(call) if _lists_keys(call) else 0
 
 

@@ -2,22 +2,22 @@
 
 from __future__ import annotations
 
+from functools import partial
 from itertools import islice
 from typing import Annotated
 
 from ringwise.core.data.record import size_of
 from ringwise.core.data.types.or_list import Elements, elements, span
 from ringwise.core.operations import lists
-from ringwise.core.slices import pause
 from ringwise.server.commands.sets import PopCount
 from ringwise.server.errors import CommandError
 from ringwise.server.execute.arguments import integer_of, limit_for
 from ringwise.server.execute.function import always
 from ringwise.server.execute.long_replies import STORED_BYTES_MIN, array_reply, check_reply_size
 from ringwise.server.execute.parser import ENDS_ARITY, Data, Key, Options, choice, integer
-from ringwise.server.execute.plan import after_writes, whole_members_max
+from ringwise.server.execute.plan import after_writes, whole_or_first_part
 from ringwise.server.execute.shapes import Members, plan, read, step
-from ringwise.server.execute.view import DONE, Plan, View
+from ringwise.server.execute.view import DONE, View
 from ringwise.wire.replies import NULL_ARRAY, PIECE_BYTES, LongArray, Value, bulk
 
 _LONG_MAX = 2**63 - 1
@@ -95,15 +95,13 @@ class _SearchOptions(Options):
 
 
 @read
-def lpos(view: View, key: Key, element: bytes, options: _SearchOptions) -> Plan[Value]:
+def lpos(view: View, key: Key, element: bytes, options: _SearchOptions) -> Value:
     found, rank, count = _elements(view, key), options.rank, options.count
     size, skipped, reply = len(found), abs(rank) - 1, LongArray()
     wanted = 1 if count is None else count or size
     for at in range(0, most := min(size, options.maxlen or size), READ_AT_ONCE):
-        if at and view.is_atomic:
-            pause()
-        elif at:
-            yield from view.pause()
+        if at:
+            view.pause()
         end = min(most, at + READ_AT_ONCE)
         matches = found.find(element, size - end, size - at, True) if rank < 0 else found.find(element, at, end)
         places = [place for place, _ in islice(matches, min(size, skipped + wanted - reply.size))]
@@ -134,26 +132,31 @@ def linsert(
 
 def _remove(
     view: View, key: bytes, left: bool, most: int, stretch: lists.Stretch | None, *equal: bytes, total: int = 0
-) -> Plan[int]:
+) -> int:
     """Returns how many there were, with the `total` so far."""
     while stretch is not None and total < most:
-        at_once = CHANGED_AT_ONCE if total or not equal else whole_members_max(view)
         with after_writes(total, "elements were removed"):
-            count, stretch = yield from view.ask(
-                key, lists.list_remove, left, min(at_once, most - total), *stretch, *equal
+            count, stretch = view.ask(
+                key, lists.list_remove, left, min(CHANGED_AT_ONCE, most - total), *stretch, *equal
             )
         total += count
     return total
 
 
 @plan(long_if=always)
-def lrem(view: View, key: Key, count: Annotated[int, _negatable], element: bytes) -> Plan[int]:
-    return _remove(view, key, count >= 0, abs(count) or _LONG_MAX, lists.WHOLE, element)
+def lrem(view: View, key: Key, count: Annotated[int, _negatable], element: bytes) -> int:
+    left, most = count >= 0, abs(count) or _LONG_MAX
+
+    def remove(at_once: int) -> tuple[int, lists.Stretch | None]:
+        return view.ask(key, lists.list_remove, left, min(at_once, most), *lists.WHOLE, element)
+
+    total, stretch = whole_or_first_part(view, remove, CHANGED_AT_ONCE)
+    return _remove(view, key, left, most, stretch, element, total=total)
 
 
 @plan(long_if=always)
-def ltrim(view: View, key: Key, start: int, stop: int) -> Plan[Value]:
-    total, most = 0, whole_members_max(view)
-    for left, stretch in (yield from view.ask(key, lists.list_trim, start, stop, most)):
-        total = yield from _remove(view, key, left, _LONG_MAX, stretch, total=total)
+def ltrim(view: View, key: Key, start: int, stop: int) -> Value:
+    total, trim = 0, partial(view.ask, key, lists.list_trim, start, stop)
+    for left, stretch in whole_or_first_part(view, trim, CHANGED_AT_ONCE):
+        total = _remove(view, key, left, _LONG_MAX, stretch, total=total)
     return DONE

@@ -17,6 +17,7 @@ from ringwise.core.data.types.counter import is_session
 from ringwise.core.data.types.or_map import HASH, LIST, SORTED, score_bytes
 from ringwise.core.data.types.or_set import MEMBER
 from ringwise.core.errors import BadContext, CopyTooLarge, OverLimit, WrongType
+from ringwise.core.fibers import wait
 from ringwise.core.operations.copy import copied_values
 from ringwise.core.operations.large_copy import content_of
 from ringwise.core.operations.load import load_collection, load_staged, load_strings
@@ -28,74 +29,72 @@ from ringwise.server.execute import large_copies
 from ringwise.server.execute.arguments import FLAGS_MAX, integer_of
 from ringwise.server.execute.function import always
 from ringwise.server.execute.parser import Data, Key
-from ringwise.server.execute.plan import PlanView, after_writes, at_length, wait
+from ringwise.server.execute.plan import PlanView, after_writes
 from ringwise.server.execute.shapes import plan
-from ringwise.server.execute.view import DONE, Plan, View
+from ringwise.server.execute.view import DONE, View
 from ringwise.wire.replies import Value
 
 WORDS_MAX = 4_000  # of a value: a few milliseconds
 
 
 @plan(apart_if=always)
-def rw_load(view: View, key: Key, context: bytes, kind: bytes, head: bytes, *words: Data) -> Plan[Value]:
+def rw_load(view: View, key: Key, context: bytes, kind: bytes, head: bytes, *words: Data) -> Value:
     """`head` is the expiry. For a string, whose siblings have their own, it is the context of its sessions."""
     expected = _expected(view, key, context)
     if len(words) > WORDS_MAX:
         raise OverLimit(f"RW.LOAD takes a value of at most {WORDS_MAX} arguments")
     if kind.lower() == b"string":
-        yield from view.ask(key, load_strings, expected, _sessions(head), _siblings(view, words))
+        view.ask(key, load_strings, expected, _sessions(head), _siblings(view, words))
     else:
         expiry_ms, (role, values) = integer_of(head, least=0), _collection(kind.lower(), words)
-        yield from view.ask(
-            key, load_collection, expected, view.collection_bytes_max, expiry_ms, role.encode(), *values
-        )
+        view.ask(key, load_collection, expected, view.collection_bytes_max, expiry_ms, role.encode(), *values)
     return DONE
 
 
 @plan(reads=True, apart_if=always)
-def rw_place(view: View, source: Key, key: Key, context: bytes, expiry: bytes) -> Plan[Value]:
+def rw_place(view: View, source: Key, key: Key, context: bytes, expiry: bytes) -> Value:
     """Unlike RENAME, it relies on nobody writing to the source.
 
     With STRING for the expiry, the source is a list with the arguments that follow this word in RW.LOAD.
     """
     assert isinstance(view, PlanView), "it is never part of a step"
     expected = _expected(view, key, context)
-    yield from view.exclude(source, lasts=True)
-    yield from view.fetch([source])
+    view.exclude(source, lasts=True)
+    view.fetch([source])
     record, shown = view.read(source), view.visible(source)
     if shown is None or versions.is_plain(shown) or source == key:
         raise CommandError("ERR the source must be another key, with a collection")
     if expiry.lower() != b"string":
-        yield from _place_collection(view, record, shown, key, expected, integer_of(expiry, least=0))
+        _place_collection(view, record, shown, key, expected, integer_of(expiry, least=0))
     elif shown.content_type == LIST.entry:
-        sessions, *words = yield from _values(view, record, shown)
-        siblings = yield from at_length(view, partial(_siblings, view, words))
-        yield from view.ask(key, load_strings, expected, _sessions(sessions), siblings)
+        sessions, *words = _values(view, record, shown)
+        siblings = view.at_length(_siblings, view, words)
+        view.ask(key, load_strings, expected, _sessions(sessions), siblings)
     else:
         raise WrongType
     with after_writes(1, "of 2 keys were written"):
-        yield from view.delete([source])
+        view.delete([source])
     return DONE
 
 
 def _place_collection(
     view: PlanView, record: bytes, shown: Sibling, key: bytes, expected: bytes, expiry_ms: int
-) -> Plan[None]:
+) -> None:
     if view.bucket.has_pages and size_of(record) >= large_copies.FROM_BYTES:
-        content = yield from at_length(view, partial(content_of, shown.content_type, record, view.wall_ms))
-        staged = yield from wait(partial(view.node.copying.stage, view.bucket, key, content, view.call.level))
+        content = view.at_length(content_of, shown.content_type, record, view.wall_ms)
+        staged = wait(partial(view.node.copying.stage, view.bucket, key, content, view.call.level))
         if staged is not None:
-            yield from view.ask(key, load_staged, expected, staged.actor, expiry_ms)
+            view.ask(key, load_staged, expected, staged.actor, expiry_ms)
             return
-    role, values = shown.content_type.encode(), (yield from _values(view, record, shown))
-    yield from view.ask(key, load_collection, expected, view.collection_bytes_max, expiry_ms, role, *values)
+    role, values = shown.content_type.encode(), _values(view, record, shown)
+    view.ask(key, load_collection, expected, view.collection_bytes_max, expiry_ms, role, *values)
 
 
-def _values(view: View, record: bytes, shown: Sibling) -> Plan[list[bytes]]:
+def _values(view: View, record: bytes, shown: Sibling) -> list[bytes]:
     """Raises CopyTooLarge unless they fit into one step."""
     if size_of(record) > WHOLE_BYTES_MAX:
         raise CopyTooLarge(WHOLE_BYTES_MAX)
-    return (yield from at_length(view, partial(copied_values, record, shown, view.wall_ms)))
+    return view.at_length(copied_values, record, shown, view.wall_ms)
 
 
 def _expected(view: View, key: bytes, context: bytes) -> bytes:

@@ -25,6 +25,7 @@ from ringwise.core.cluster.losses import needs_recovery
 from ringwise.core.cluster.regrouping import count_sets, is_worth_regrouping
 from ringwise.core.cluster.ring import SLOTS
 from ringwise.core.errors import Refused
+from ringwise.core.fibers import wait
 from ringwise.server.commands.replace import copying
 from ringwise.server.errors import SYNTAX, CommandError, printable
 from ringwise.server.execute.arguments import integer_of
@@ -37,9 +38,7 @@ from ringwise.server.execute.parser import (
     Options,
     integer,
 )
-from ringwise.server.execute.plan import wait
 from ringwise.server.execute.planned import planned
-from ringwise.server.execute.view import Plan
 from ringwise.server.node_interface import Node, document_of, is_up
 from ringwise.wire.replies import Value
 
@@ -60,7 +59,7 @@ class _Removal(Options):
 
 
 @planned
-def rw_members(call: Call, action: bytes | None = None, *words: bytes) -> Plan[Value]:
+def rw_members(call: Call, action: bytes | None = None, *words: bytes) -> Value:
     """A change answers with the epoch of the topology that has it."""
     node = call.node
     change: Callable[..., None]
@@ -71,14 +70,14 @@ def rw_members(call: Call, action: bytes | None = None, *words: bytes) -> Plan[V
         case b"DATACENTERS", []:
             return [*_addresses(node)]
         case b"STATUS", []:
-            yield from wait(node.key_counts.update)
+            wait(node.key_counts.update)
             return _status(node)
         case b"PLAN", [option] if option.upper() == b"REGROUP":
-            return (yield from _plan(call, preview_regrouping))
+            return _plan(call, preview_regrouping)
         case b"PLAN", _:
             options = _PlanOptions.of(call, words)
             weights = [(printable(name), _weight_of(weight)) for name, weight in options.weight]
-            return (yield from _plan(call, partial(preview, added=options.add, leaving=options.leave, weights=weights)))
+            return _plan(call, partial(preview, added=options.add, leaving=options.leave, weights=weights))
         case b"REGROUP", []:
             change = node.regroup
         case b"LEAVE", [name]:
@@ -99,7 +98,7 @@ def rw_members(call: Call, action: bytes | None = None, *words: bytes) -> Plan[V
         case _:
             raise CommandError(SYNTAX)
     call.hold_back_others()
-    return {"epoch": (yield from wait(change)).epoch}
+    return {"epoch": wait(change).epoch}
 
 
 def _addresses(node: Node) -> list[list[Value]]:
@@ -188,12 +187,12 @@ def moves_made(document: Document) -> int:
     return 0 if document.unplanned or not document.settled else document.planned_moves - document.moves_left()
 
 
-def _plan(call: Call, change: Callable[[Document], Preview]) -> Plan[Value]:
+def _plan(call: Call, change: Callable[[Document], Preview]) -> Value:
     """Computes what a change would move, and changes nothing."""
     node, document = call.node, document_of(call.node)
     call.hold_back_others()
-    yield from wait(node.key_counts.update)
-    result = yield from wait(partial(node.compute, partial(change, document)))
+    wait(node.key_counts.update)
+    result = wait(partial(node.compute, partial(change, document)))
     if isinstance(result, BaseException):
         raise Refused(result.reason) if isinstance(result, ChangeRefused) else result
     return _described(node, document, result)

@@ -10,12 +10,12 @@ from ringwise.core.data.record import size_of
 from ringwise.core.slices import PACED_AT_ONCE
 from ringwise.server.execute.long_replies import REPLY_BYTES_MAX, check_reply_size
 from ringwise.server.execute.shapes import read
-from ringwise.server.execute.view import Ending, Plan, View
+from ringwise.server.execute.view import View
 from ringwise.wire.replies import PIECE_BYTES, Pieces, Value
 
 
 @read(outlines=True)
-def mget(view: View, *keys: bytes) -> Ending:
+def mget(view: View, *keys: bytes) -> Value:
     records = list(map(view.read, keys))
     size = sum(map(size_of, records))
     if size <= PIECE_BYTES and len(records) <= PACED_AT_ONCE:
@@ -23,7 +23,7 @@ def mget(view: View, *keys: bytes) -> Ending:
     return _long_reply(view, deque(records), size)
 
 
-def _long_reply(view: View, records: deque[bytes], records_bytes: int) -> Plan[Value]:
+def _long_reply(view: View, records: deque[bytes], records_bytes: int) -> Value:
     wall_ms = view.wall_ms
     if records_bytes > REPLY_BYTES_MAX:  # their values may still fit
         size = paused_at = 0
@@ -32,7 +32,7 @@ def _long_reply(view: View, records: deque[bytes], records_bytes: int) -> Plan[V
             check_reply_size(size)
             if size > paused_at + PIECE_BYTES:
                 paused_at = size
-                yield from view.pause()
+                view.pause()
     return Pieces.of_strings(len(records), _take_strings(records, wall_ms), view.protocol)
 
 

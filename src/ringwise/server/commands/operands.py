@@ -7,18 +7,21 @@ one query. So each operand is of one moment.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from functools import partial
 
 from msgspec import msgpack
 
 from ringwise.core.data.merging.outline import is_outline, whole_size_of
 from ringwise.core.data.types.combinations import Combine, Operand, any_set_in, difference, set_in, union
+from ringwise.core.data.types.or_set import MEMBER
 from ringwise.core.sink import MEMBERS
 from ringwise.core.slices import paced
-from ringwise.server.execute.plan import PlanView, at_length
+from ringwise.server.errors import CommandError
+from ringwise.server.execute.across_view import AcrossView
+from ringwise.server.execute.part_commands import LINE_3
+from ringwise.server.execute.plan import PlanView
 from ringwise.server.execute.queries import query, run_query
 from ringwise.server.execute.reply_cache import Decoder
-from ringwise.server.execute.view import Plan, View
+from ringwise.server.execute.view import View
 from ringwise.wire.replies import Encoded
 
 WALKED_BYTES_MAX = 4 * 1024 * 1024  # its members travel in one frame
@@ -27,28 +30,42 @@ LARGER_BY = 4  # to ask for a member costs as much as to fetch so many
 _NAMES, _SCORES = msgpack.Decoder(list[bytes]), msgpack.Decoder(dict[bytes, float])
 
 
-def operands_of(view: View, how: Combine, decoder: Decoder[Operand], keys: Sequence[bytes]) -> Plan[list[Operand]]:
+def operands_of(view: View, how: Combine, decoder: Decoder[Operand], keys: Sequence[bytes]) -> list[Operand]:
     """After `fetch_outlines`. Raises WrongType."""
-    if not isinstance(view, PlanView):
-        yield from view.fetch(keys)
-    if not isinstance(view, PlanView) or not any(map(is_outline, view.records.values())):
-        return (yield from at_length(view, partial(view.each, decoder, keys)))
-    outlines, view.needed = view.records, MEMBERS
+    outlines = {key: view.read(key) for key in keys}
+    if not any(map(is_outline, outlines.values())):
+        return view.at_length(view.each, decoder, keys)
+    if isinstance(view, PlanView):
+        view.needed = MEMBERS
     sizes = {key: whole_size_of(record) for key, record in outlines.items()}
     walked = keys[0] if how is difference else min(keys, key=sizes.__getitem__)
     may_ask = how is not union and sizes[walked] <= WALKED_BYTES_MAX
     lacking = [key for key, record in outlines.items() if is_outline(record)]
     asked = [key for key in lacking if may_ask and sizes[key] > LARGER_BY * sizes[walked]]
-    yield from at_length(view, partial(view.each, decoder, keys))  # a wrong type is found before anything is fetched
-    yield from view.fetch([key for key in lacking if key not in asked])
+    view.at_length(view.each, decoder, keys)  # a wrong type is found before anything is fetched
+    view.fetch([key for key in lacking if key not in asked])
     view.records = {**outlines, **view.records}
-    operands = dict(zip(keys, (yield from at_length(view, partial(view.each, decoder, keys))), strict=True))
-    names = yield from at_length(view, lambda: list(paced(operands[walked].members if asked else ())))
+    operands = dict(zip(keys, view.at_length(view.each, decoder, keys), strict=True))
+    names = view.at_length(lambda: list(paced(operands[walked].members if asked else ())))
     for key in asked:
-        reply = yield from run_query(view, scores_of, key, b"%d" % (decoder is set_in), msgpack.encode(names))
-        scores = _SCORES.decode(reply)
+        if isinstance(view, AcrossView):
+            scores = _scores_at_holder(view, key, names)
+        else:
+            scores = _SCORES.decode(run_query(view, scores_of, key, b"%d" % (decoder is set_in), msgpack.encode(names)))
         operands[key] = Operand(scores, scores, sizes[key], is_excerpt=True)
     return [operands[key] for key in keys]
+
+
+def _scores_at_holder(view: AcrossView, key: bytes, names: list[bytes]) -> dict[bytes, float]:
+    """As `scores_of`, within a step across groups (R17)."""
+    if not names or (shown := view.visible(key)) is None:
+        return {}
+    is_set = shown.content_type == MEMBER
+    reply = view.run_items([([key], (LINE_3, (b"SMISMEMBER" if is_set else b"ZMSCORE", key, *names)), False)])[0]
+    if reply[:1] == b"-":
+        raise CommandError(reply[1:-2].decode())
+    lines = paced(zip(names, reply.split()[1:], strict=True))  # in RESP3, each score or flag is one line
+    return {name: float(line[1:]) for name, line in lines if line not in (b"_", b":0")}
 
 
 @query

@@ -20,7 +20,7 @@ from ringwise.server.execute.function import always
 from ringwise.server.execute.parser import ONCE, Counted, Key, Late, Options, Rest, choice, integer
 from ringwise.server.execute.plan import after_writes
 from ringwise.server.execute.shapes import PlanFunction
-from ringwise.server.execute.view import Plan, View
+from ringwise.server.execute.view import View
 from ringwise.wire.replies import NULL_ARRAY, Double, Value
 from ringwise.wire.resp import Request
 
@@ -59,17 +59,17 @@ def _of_many_until(
     return (_of_many(view, keys, end, options, kind=kind)[0]._replace(timeout_ms=timeout_in(timeout)),)
 
 
-def _pop(view: View, pop: Pop) -> Plan[Value]:
+def _pop(view: View, pop: Pop) -> Value:
     keys, nothing = distinct(pop.keys), NULL_ARRAY[view.protocol]
     if len(keys) > 1:
-        yield from view.fetch_outlines(keys)
+        view.fetch_outlines(keys)
         keys = [key for key in keys if view.visible(key) is not None]
     for key in keys:
         if pop.kind is not LIST:
-            if members := (yield from view.ask(key, maps.score_take, pop.most or 1, not pop.first)):
+            if members := view.ask(key, maps.score_take, pop.most or 1, not pop.first):
                 pairs: list[Any] = [[member, Double(score)] for score, member in members]
                 return [key, pairs] if pop.most else [key, *pairs[0]]
-        elif taken := (yield from view.ask(key, lists.list_pop, pop.first, pop.most or 1)):
+        elif taken := view.ask(key, lists.list_pop, pop.first, pop.most or 1):
             return [key, [*taken] if pop.most else taken[0]]
     return nothing
 
@@ -98,33 +98,33 @@ blocking_mpop, blocking_pop = (
 
 def _move(
     view: View, source: Key, target: Key, from_left: _IsLeft, to_left: _IsLeft, _timeout_ms: _Timeout = 0
-) -> Plan[Value]:
+) -> Value:
     """Outside a step these are a read and two steps, and the moves from one source exclude each other. If another command
     takes the element meanwhile, the move takes its copy back and begins again."""
     if view.is_atomic:
         return _move_at_once(view, source, target, from_left, to_left)
-    yield from view.exclude(source)
-    yield from view.fetch_outlines((source, target))
+    view.exclude(source)
+    view.fetch_outlines((source, target))
     end = view.decode(elements, view.read(source)).end(from_left)
     if end and is_outline(view.read(source)):
-        end = yield from view.ask(source, lists.list_peek, from_left)
+        end = view.ask(source, lists.list_peek, from_left)
     while end:
         position, element = end
-        copy = yield from view.ask(target, lists.list_put, view.collection_bytes_max, to_left, element)
+        copy = view.ask(target, lists.list_put, view.collection_bytes_max, to_left, element)
         with after_writes(1, "of 2 keys were written"):
-            is_moved = yield from view.ask(source, lists.list_drop, position, element)
-            if is_moved or not (yield from view.ask(target, lists.list_drop, copy, element)):
+            is_moved = view.ask(source, lists.list_drop, position, element)
+            if is_moved or not view.ask(target, lists.list_drop, copy, element):
                 return element
-        end = yield from view.ask(source, lists.list_peek, from_left)
+        end = view.ask(source, lists.list_peek, from_left)
     return None
 
 
 def _move_at_once(view: View, source: bytes, target: bytes, from_left: bool, to_left: bool) -> Value:
     if (end := view.apply(source, lists.list_peek, from_left)) is None:
         return None
-    position, element = end
-    view.change(target, lists.list_put, view.collection_bytes_max, to_left, element)
-    view.change(source, lists.list_drop, position, element)
+    view.apply(target, lists.list_push, view.collection_bytes_max, to_left, True, element := end[1])
+    # If it was pushed to the same end of the same list, it is taken from there again.
+    view.apply(source, lists.list_pop, from_left, 1)
     return element
 
 

@@ -10,7 +10,7 @@ from ringwise.server.execute.call import Call
 from ringwise.server.execute.key_step import KeyStep
 from ringwise.server.execute.plan import PlanView, after_writes
 from ringwise.server.execute.shapes import StepFunction
-from ringwise.server.execute.view import NO_RECORDS, Plan, View
+from ringwise.server.execute.view import NO_RECORDS, View
 from ringwise.wire.replies import Encoded, Value
 
 REMOVED_AT_ONCE = 250  # each may read a page
@@ -21,20 +21,19 @@ class RangeRemoval(StepFunction):
         if call.is_queued or not _may_be_large(call):
             super().__call__(call)
         else:
-            view = PlanView.of(call)
-            view.run(self._in_one_step_or_many(view))
+            PlanView.of(call).start(self._in_one_step_or_many)
 
-    def _in_one_step_or_many(self, view: PlanView) -> Plan[Value]:
+    def _in_one_step_or_many(self, view: PlanView) -> Value:
         name, key, start, stop = line = view.arguments
         sent = View(view.node, line, view.protocol, view.bucket, view.wall_ms, view.now_ms, NO_RECORDS)
-        reply = yield view.step(key, KeyStep(COMMANDS, line, sent, self, self.parse(sent)))
+        reply = view.outcome(view.step(key, KeyStep(COMMANDS, line, sent, self, self.parse(sent))))
         if long_change.TOO_MANY.encode() not in reply:
             return Encoded(reply)
         by, total = name.upper().removeprefix(b"ZREMRANGEBY"), 0
         rest: list[bytes] = []
         while True:
             with after_writes(total, "members were removed"):
-                count, rest = yield from view.ask(key, maps.score_remove_part, by, start, stop, REMOVED_AT_ONCE, *rest)
+                count, rest = view.ask(key, maps.score_remove_part, by, start, stop, REMOVED_AT_ONCE, *rest)
             total += count
             if not rest:
                 return total

@@ -6,21 +6,20 @@ from functools import partial
 
 from ringwise.core.cluster.ring import SLOTS
 from ringwise.core.cluster.topology import Topology
+from ringwise.core.fibers import wait
 from ringwise.server.errors import printable
 from ringwise.server.execute.call import Call
-from ringwise.server.execute.plan import wait
 from ringwise.server.execute.planned import planned
-from ringwise.server.execute.view import Plan
 from ringwise.server.node_interface import Node, members_up
 from ringwise.wire.replies import Value
 
 
 @planned
-def rw_replace(call: Call, name: bytes = b"STATUS") -> Plan[Value]:
+def rw_replace(call: Call, name: bytes = b"STATUS") -> Value:
     if name.upper() == b"STATUS":
         return _status(call.node)
     call.hold_back_others()
-    member, epoch = yield from wait(partial(call.node.replace, printable(name)))
+    member, epoch = wait(partial(call.node.replace, printable(name)))
     return {"node": member.name, "id": member.id.hex(), "address": f"{member.host}:{member.peer_port}", "epoch": epoch}
 
 

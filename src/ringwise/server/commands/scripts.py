@@ -6,14 +6,14 @@ from collections.abc import Sequence
 from functools import partial
 
 from ringwise.core.errors import OverLimit, OverQuota
+from ringwise.core.fibers import wait
 from ringwise.core.peers.scripts import digest_of
 from ringwise.server.connection.clients import Client
 from ringwise.server.errors import CommandError
 from ringwise.server.execute.call import Call
 from ringwise.server.execute.group_step import GroupView
-from ringwise.server.execute.plan import wait
 from ringwise.server.execute.planned import planned
-from ringwise.server.execute.view import DONE, Plan
+from ringwise.server.execute.view import DONE
 from ringwise.server.node_interface import Node, document_of
 from ringwise.server.scripting.calls import ScriptCalls
 from ringwise.server.scripting.lua.interpreter import STOPPED, ScriptLimit, interpreter
@@ -51,12 +51,14 @@ def run_script(
     may_grow = not view.task.is_full or b"allow-oom" in (flags or ())
     if not (may_grow or is_read_only or flags is None):
         raise OverQuota(view.bucket.label, view.bucket.rules.quota_mb)
-    lua = interpreter()
-    view.begin_script()
-    calls, seed = ScriptCalls(view, not is_read_only, may_grow, lua.hold), view.rng.getrandbits(31)
     limit_ms = node.config.script_ms_max
     try:
-        reply = lua.run(text, arguments, key_count, calls.run, protocol, seed, node.slices.check, function, limit_ms)
+        with view.begin_script():
+            lua = interpreter()
+            calls, seed = ScriptCalls(view, not is_read_only, may_grow, lua.hold), view.rng.getrandbits(31)
+            reply = lua.run(
+                text, arguments, key_count, calls.run, protocol, seed, node.slices.check, function, limit_ms
+            )
     except ScriptLimit:
         raise
     except OverLimit as limit:
@@ -68,7 +70,7 @@ def run_script(
 
 
 def _noted(client: Client, line: Request) -> Request:
-    """Keeps the script for EVALSHA. Raises a Failure, or Later."""
+    """Keeps the script for EVALSHA. Raises a Failure."""
     if client.node.scripts.get(digest_of(line[1])) is None:
         _check(client, line[1])
         _compile(client.node, line[1])
@@ -92,8 +94,9 @@ def _check(client: Client, text: bytes) -> None:
 
 
 def _compile(node: Node, text: bytes) -> None:
-    """Raises CommandError, or Later."""
-    with node.slices:
+    """Raises CommandError."""
+    with node.scripts.on_groups:
+        node.slices.check()
         interpreter().check(text, False, node.slices.check, node.config.script_ms_max)
 
 
@@ -143,31 +146,31 @@ fcall = ScriptFunction(_fcall, resolve=lambda client, line: _with_code(client.no
 
 
 @planned
-def script_load(call: Call, _name: bytes, text: bytes) -> Plan[Value]:
+def script_load(call: Call, _name: bytes, text: bytes) -> Value:
     _check(call.client, text)
     interpreter().check(text)
     call.hold_back_others()
-    yield from wait(partial(call.node.scripts.load, text))
+    wait(partial(call.node.scripts.load, text))
     # The reply waits for a later turn, so that a pipeline of scripts that are slow to compile holds up no other client.
-    yield from wait(call.client.in_next_turn)
+    call.client.wait_for_next_turn()
     return digest_of(text)
 
 
 @planned
-def script_exists(call: Call, _name: bytes, *words: bytes) -> Plan[Value]:
+def script_exists(call: Call, _name: bytes, *words: bytes) -> Value:
     scripts, digests = call.node.scripts, [each.lower() for each in words]
     if missing := [each for each in digests if len(each) == DIGEST_BYTES and scripts.get(each) is None]:
         call.hold_back_others()
-        yield from wait(partial(scripts.fetch, missing))
+        wait(partial(scripts.fetch, missing))
     return [int(scripts.get(each) is not None) for each in digests]
 
 
 @planned
-def script_flush(call: Call, _name: bytes, *words: bytes) -> Plan[Value]:
+def script_flush(call: Call, _name: bytes, *words: bytes) -> Value:
     if [each.upper() for each in words] not in ([], [b"SYNC"], [b"ASYNC"]):
         raise CommandError("ERR SCRIPT FLUSH only support SYNC|ASYNC option")
     call.hold_back_others()
-    yield from wait(call.node.scripts.flush)
+    wait(call.node.scripts.flush)
     return DONE
 
 

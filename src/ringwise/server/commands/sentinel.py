@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Annotated, TypeAlias
 
 from ringwise.core.cluster.document import Member
+from ringwise.core.fibers import wait
 from ringwise.core.gossip.readiness import PROBES_MISSED_MAX
 from ringwise.core.gossip.ready_probes import PROBE_INTERVAL_MS
 from ringwise.core.pubsub.sentinel import SERVICE_NAMES
@@ -13,9 +14,7 @@ from ringwise.server.connection.clients import Client
 from ringwise.server.connection.cluster_map import cluster_port
 from ringwise.server.errors import CommandError
 from ringwise.server.execute.call import Call
-from ringwise.server.execute.plan import wait
 from ringwise.server.execute.planned import planned
-from ringwise.server.execute.view import Plan
 from ringwise.wire.replies import NULL_ARRAY, Simple, Value
 
 NO_SUCH_MASTER = "ERR No such master with that name"  # Redis's words
@@ -34,33 +33,31 @@ _Service: TypeAlias = Annotated[bytes, _service]
 
 
 @planned
-def master_address(call: Call, _name: bytes, service: bytes) -> Plan[Value]:
+def master_address(call: Call, _name: bytes, service: bytes) -> Value:
     """Without an address, a client asks the next node of its list."""
-    named = (yield from wait(call.node.sentinel.ask)) if service in SERVICE_NAMES else None
+    named = wait(call.node.sentinel.ask) if service in SERVICE_NAMES else None
     return [named.public_host, str(named.port)] if named else NULL_ARRAY[call.client.protocol]
 
 
 @planned
-def masters(call: Call, _name: bytes) -> Plan[Value]:
-    named = yield from wait(call.node.sentinel.ask)
+def masters(call: Call, _name: bytes) -> Value:
+    named = wait(call.node.sentinel.ask)
     return [_master(call, name, named) for name in SERVICE_NAMES]
 
 
 @planned
-def master(call: Call, _name: bytes, service: _Service) -> Plan[Value]:
-    return _master(call, service, (yield from wait(call.node.sentinel.ask)))
+def master(call: Call, _name: bytes, service: _Service) -> Value:
+    return _master(call, service, wait(call.node.sentinel.ask))
 
 
 @planned
-def replicas(call: Call, _name: bytes, _service: _Service) -> Plan[Value]:
+def replicas(call: Call, _name: bytes, _service: _Service) -> Value:
     """One ready node. With an empty list, clients would go on to ask every other node, also one that hangs.
 
     Ruby's client refuses a replica whose ROLE is master. It gets the cluster port of this node, where `role` expects it.
     """
     is_ruby = call.arguments[:2] == RUBY_ASKS and _may_be_ruby(call.client)
-    if (is_ruby and call.node.readiness.why_not() is not None) or not (
-        named := (yield from wait(call.node.sentinel.ask))
-    ):
+    if (is_ruby and call.node.readiness.why_not() is not None) or not (named := wait(call.node.sentinel.ask)):
         return []  # it asks the next node
     replica = call.node.member if is_ruby else call.node.sentinel.replica_of(named)
     port = cluster_port(replica) if is_ruby else replica.port
@@ -122,8 +119,8 @@ def sentinels(call: Call, _name: bytes, _service: _Service) -> Value:
 
 
 @planned
-def check_quorum(call: Call, _name: bytes, _service: _Service) -> Plan[Value]:
-    if (named := (yield from wait(call.node.sentinel.ask))) is None:
+def check_quorum(call: Call, _name: bytes, _service: _Service) -> Value:
+    if (named := wait(call.node.sentinel.ask)) is None:
         raise CommandError(NO_QUORUM)
     return Simple(f"OK {named.name} is ready")
 

@@ -17,6 +17,7 @@ from ringwise.core.data.record import alarms
 from ringwise.core.data.types.or_stream import is_for_group
 from ringwise.core.errors import Failure
 from ringwise.core.events.setting import normalized, with_key_events
+from ringwise.core.fibers import wait
 from ringwise.core.pubsub.subscriptions import CHANNEL, PATTERN, SHARD_CHANNEL
 from ringwise.core.replica.store_interface import Backlog
 from ringwise.server.access.categories import CATEGORIES
@@ -29,18 +30,17 @@ from ringwise.server.errors import SYNTAX, CommandError, printable, wrong_arity
 from ringwise.server.execute.arguments import integer_of
 from ringwise.server.execute.call import Call, Command
 from ringwise.server.execute.parser import ONCE, Options
-from ringwise.server.execute.plan import wait
 from ringwise.server.execute.planned import planned
-from ringwise.server.execute.view import DONE, Plan
+from ringwise.server.execute.view import DONE
 from ringwise.server.monitoring.hot_keys import NAMED_MAX
 from ringwise.server.node_interface import default_level, members_up
 from ringwise.wire.replies import OK, Simple, Value, Verbatim
 
 
 @planned
-def save(call: Call) -> Plan[Value]:
+def save(call: Call) -> Value:
     """Answers when the engines of this node have all writes so far."""
-    if (error := (yield from wait(call.client.clients.save))) is not None:
+    if (error := wait(call.client.clients.save)) is not None:
         raise Failure(f"this node cannot flush: {' '.join(str(error).split())}")
     return DONE
 
@@ -170,7 +170,7 @@ def config_get(call: Call) -> None:
 
 
 @planned
-def config_set(call: Call, _name: bytes, *pairs: bytes) -> Plan[Value]:
+def config_set(call: Call, _name: bytes, *pairs: bytes) -> Value:
     """All of the settings or none. Most are fixed when the node starts; they may be set to the value that they have."""
     if len(pairs) % 2:
         raise CommandError(wrong_arity("config|set"))
@@ -202,7 +202,7 @@ def config_set(call: Call, _name: bytes, *pairs: bytes) -> Plan[Value]:
         changes[name] = value
     if changes.get(KEY_EVENTS, settings[KEY_EVENTS]) != settings[KEY_EVENTS]:
         call.hold_back_others()
-        yield from wait(partial(call.node.change_buckets, partial(with_key_events, setting=changes[KEY_EVENTS])))
+        wait(partial(call.node.change_buckets, partial(with_key_events, setting=changes[KEY_EVENTS])))
     call.client.clients.encodings |= {name: value for name, value in changes.items() if name in ENCODING_SETTINGS}
     if "rw.multi" in changes:
         call.client.clients.multi = changes["rw.multi"] == "yes"

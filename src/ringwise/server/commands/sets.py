@@ -20,10 +20,9 @@ from ringwise.server.commands.random_members import by_chance
 from ringwise.server.execute.function import always
 from ringwise.server.execute.long_replies import array_reply
 from ringwise.server.execute.parser import Counted, Key, Late, Member, NewMember, Options, integer
-from ringwise.server.execute.plan import at_length
 from ringwise.server.execute.queries import query, run_query
 from ringwise.server.execute.shapes import Members, plan, read, step
-from ringwise.server.execute.view import Plan, View
+from ringwise.server.execute.view import View
 from ringwise.wire.replies import PIECE_BYTES, Encoded, Value, bulk
 
 PopCount: TypeAlias = Annotated[int | None, integer("ERR value is out of range, must be positive", 0)]
@@ -84,16 +83,16 @@ def sscan(view: View, key: bytes, cursor: Cursor, options: Late[PageOptions]) ->
 
 
 @read(fetches=True)
-def combine(view: View, *keys: bytes, how: Combine) -> Plan[Value]:
-    operands = yield from operands_of(view, how, set_in, keys)
-    return (yield from at_length(view, lambda: combined.as_set(view, partial(how, operands, max))))
+def combine(view: View, *keys: bytes, how: Combine) -> Value:
+    operands = operands_of(view, how, set_in, keys)
+    return view.at_length(lambda: combined.as_set(view, partial(how, operands, max)))
 
 
 @plan(stores=True, decides_if=always)
-def store(view: View, target: Key, *keys: bytes, how: Combine) -> Plan[Value]:
-    yield from view.fetch_outlines(keys)
-    operands = yield from operands_of(view, how, set_in, keys)
-    return (yield from combined.store(view, target, MEMBER, keys, partial(how, operands, max)))
+def store(view: View, target: Key, *keys: bytes, how: Combine) -> Value:
+    view.fetch_outlines(keys)
+    operands = operands_of(view, how, set_in, keys)
+    return combined.store(view, target, MEMBER, keys, partial(how, operands, max))
 
 
 class CountOptions(Options):
@@ -104,9 +103,9 @@ _Keys: TypeAlias = Annotated[list[bytes], Counted(KEY_COUNT, "ERR Number of keys
 
 
 @read(fetches=True)
-def sintercard(view: View, keys: _Keys, options: CountOptions) -> Plan[Value]:
-    operands = yield from operands_of(view, intersection, set_in, keys)
-    return (yield from at_length(view, lambda: combined.count(intersection(operands, max), options.limit)))
+def sintercard(view: View, keys: _Keys, options: CountOptions) -> Value:
+    operands = operands_of(view, intersection, set_in, keys)
+    return view.at_length(lambda: combined.count(intersection(operands, max), options.limit))
 
 
 @query
@@ -115,16 +114,16 @@ def has_member(view: View, key: bytes, member: bytes) -> Encoded:
 
 
 @plan(reads=True, moves=True)
-def smove(view: View, source: Key, target: Key, member: bytes) -> Plan[Value]:
+def smove(view: View, source: Key, target: Key, member: bytes) -> Value:
     """Removed from one set, then added to the other. Outside a step, it is in neither in between."""
-    yield from view.fetch_outlines((source, target))
+    view.fetch_outlines((source, target))
     if view.members(source):
         view.members(target)  # raises WrongType
     is_asked = source == target or not view.is_atomic  # else the removal tells
-    is_present = int((yield from run_query(view, has_member, source, member))) if is_asked else 1
+    is_present = int(run_query(view, has_member, source, member)) if is_asked else 1
     if source == target or not is_present:
         return is_present
-    before, after = yield from view.send(source, sets.set_remove, member)
+    before, after = view.send(source, sets.set_remove, member)
     if before != after:
-        yield from view.send(target, sets.set_add, view.collection_bytes_max, member)
+        view.send(target, sets.set_add, view.collection_bytes_max, member)
     return int(before != after)

@@ -27,9 +27,8 @@ from ringwise.server.execute.arguments import integer_of
 from ringwise.server.execute.function import always
 from ringwise.server.execute.long_replies import array_reply
 from ringwise.server.execute.parser import EACH_KEY, Counted, Key, Late, Options, choice
-from ringwise.server.execute.plan import at_length
 from ringwise.server.execute.shapes import plan, read
-from ringwise.server.execute.view import Plan, View
+from ringwise.server.execute.view import View
 from ringwise.wire.replies import Value, bulk
 
 
@@ -52,8 +51,8 @@ class _Weighing(Options):
 class _CombineOptions(_Weighing, WithScores): ...
 
 
-def _result(view: View, how: Combine, keys: Sequence[bytes], options: Late[Any]) -> Plan[combined.Result]:
-    operands = yield from operands_of(view, how, any_set_in, keys)
+def _result(view: View, how: Combine, keys: Sequence[bytes], options: Late[Any]) -> combined.Result:
+    operands = operands_of(view, how, any_set_in, keys)
     if not isinstance(given := options.get(), _Weighing):
         return partial(how, operands, add)
     if given.weights:
@@ -61,40 +60,40 @@ def _result(view: View, how: Combine, keys: Sequence[bytes], options: Late[Any])
     return partial(how, operands, given.aggregate or add)
 
 
-def _reply(view: View, how: Combine, keys: Sequence[bytes], options: Late[Any]) -> Plan[Value]:
-    result = yield from _result(view, how, keys, options)
-    members, scores = (yield from at_length(view, partial(combined.by_score, result))), options.get().withscores
+def _reply(view: View, how: Combine, keys: Sequence[bytes], options: Late[Any]) -> Value:
+    result = _result(view, how, keys, options)
+    members, scores = view.at_length(combined.by_score, result), options.get().withscores
     header = b"*%d\r\n" % (len(members) * (2 if scores and view.protocol == 2 else 1))
     elements = scored_replies(members, view.protocol) if scores else (bulk(name) for _, name in members)
     return array_reply(header, len(members), elements)
 
 
-def _store(view: View, target: bytes, how: Combine, keys: Sequence[bytes], options: Late[Any]) -> Plan[Value]:
-    yield from view.fetch_outlines(keys)
-    return (yield from combined.store(view, target, SORTED.entry, keys, (yield from _result(view, how, keys, options))))
+def _store(view: View, target: bytes, how: Combine, keys: Sequence[bytes], options: Late[Any]) -> Value:
+    view.fetch_outlines(keys)
+    return combined.store(view, target, SORTED.entry, keys, _result(view, how, keys, options))
 
 
 @read(fetches=True)
-def combine(view: View, keys: _Keys, options: Late[_CombineOptions], *, how: Combine) -> Plan[Value]:
+def combine(view: View, keys: _Keys, options: Late[_CombineOptions], *, how: Combine) -> Value:
     return _reply(view, how, keys, options)
 
 
 @plan(stores=True, decides_if=always)
-def store(view: View, target: Key, keys: _Keys, options: Late[_Weighing], *, how: Combine) -> Plan[Value]:
+def store(view: View, target: Key, keys: _Keys, options: Late[_Weighing], *, how: Combine) -> Value:
     return _store(view, target, how, keys, options)
 
 
 @read(fetches=True)
-def zdiff(view: View, keys: _Keys, options: Late[WithScores]) -> Plan[Value]:
+def zdiff(view: View, keys: _Keys, options: Late[WithScores]) -> Value:
     return _reply(view, difference, keys, options)
 
 
 @plan(stores=True, decides_if=always)
-def zdiffstore(view: View, target: Key, keys: _Keys, no_options: Late[Options]) -> Plan[Value]:
+def zdiffstore(view: View, target: Key, keys: _Keys, no_options: Late[Options]) -> Value:
     return _store(view, target, difference, keys, no_options)
 
 
 @read(fetches=True)
-def zintercard(view: View, keys: _Keys, options: Late[CountOptions]) -> Plan[Value]:
-    result = yield from _result(view, intersection, keys, options)
-    return (yield from at_length(view, lambda: combined.count(result(), options.get().limit)))
+def zintercard(view: View, keys: _Keys, options: Late[CountOptions]) -> Value:
+    result = _result(view, intersection, keys, options)
+    return view.at_length(lambda: combined.count(result(), options.get().limit))

@@ -28,7 +28,7 @@ from ringwise.server.execute.long_replies import array_reply
 from ringwise.server.execute.parser import ENDS_ARITY, ONCE, Key, OneOf, Options, choice, integer
 from ringwise.server.execute.queries import query, run_query
 from ringwise.server.execute.shapes import plan, read
-from ringwise.server.execute.view import Plan, View
+from ringwise.server.execute.view import View
 from ringwise.wire.replies import NULL_ARRAY, Double, Encoded, Value, bulk
 
 
@@ -61,17 +61,17 @@ def zrange_by(
 
 
 @plan(stores=True, decides_if=always)
-def zrangestore(view: View, target: Key, source: Key, start: bytes, stop: bytes, options: _Order) -> Plan[Value]:
+def zrangestore(view: View, target: Key, source: Key, start: bytes, stop: bytes, options: _Order) -> Value:
     range_ = _checked(Range(options.by, start, stop, options.rev, *options.limit))
-    yield from view.fetch_outlines([source])
+    view.fetch_outlines([source])
     result: combined.Result = partial(_range_of, view, source, range_)
     if is_outline(view.read(source)):
-        members = msgpack.decode((yield from run_query(view, short_range, source, msgpack.encode(range_))))
+        members = msgpack.decode(run_query(view, short_range, source, msgpack.encode(range_)))
         if members is None:
-            yield from view.fetch([source])
+            view.fetch([source])
         else:
             result = partial(Combination, members, 0, is_by_hash=False)
-    return (yield from combined.store(view, target, SORTED.entry, [source], result))
+    return combined.store(view, target, SORTED.entry, [source], result)
 
 
 def _range_of(view: View, key: bytes, range_: Range) -> Combination:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable
-from functools import partial, wraps
+from functools import wraps
 from typing import Annotated, TypeAlias
 
 import hiredis
@@ -30,7 +30,6 @@ from ringwise.server.execute.arguments import integer_of
 from ringwise.server.execute.function import Function
 from ringwise.server.execute.long_replies import array_reply, within_limit
 from ringwise.server.execute.parser import Convert
-from ringwise.server.execute.plan import at_length
 from ringwise.server.execute.shapes import read
 from ringwise.server.execute.view import View
 from ringwise.wire.replies import NULL_ARRAY, Encoded, Pieces, Value, encode
@@ -151,4 +150,4 @@ def range_reply(view: View, key: bytes, count: int, entries: Iterable[Sibling]) 
 
 def long_read(body: Callable[..., Value]) -> Function:
     """The shape of a read that may pause."""
-    return read(wraps(body)(lambda view, *values, **named: at_length(view, partial(body, view, *values, **named))))
+    return read(wraps(body)(lambda view, *values, **named: view.at_length(body, view, *values, **named)))

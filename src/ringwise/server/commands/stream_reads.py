@@ -33,7 +33,7 @@ from ringwise.server.execute.parser import Options, Rest
 from ringwise.server.execute.plan import ANSWERED, PlanView
 from ringwise.server.execute.queries import query, run_query
 from ringwise.server.execute.shapes import PlanFunction
-from ringwise.server.execute.view import Plan, View
+from ringwise.server.execute.view import View
 from ringwise.wire.replies import NULL_ARRAY, Encoded, Pieces, Value, bulk
 
 DELIVERED_AT_ONCE = 200  # entries: a few milliseconds of the event loop
@@ -125,50 +125,50 @@ def has_group(view: View, key: bytes, group: bytes) -> Encoded:
     return Encoded(b"%d" % (stream_of(view, key).group(group) is not None))
 
 
-def _after(view: View, key: bytes, word: bytes) -> Plan[Id]:
+def _after(view: View, key: bytes, word: bytes) -> Id:
     stream_of(view, key)  # raises WrongType
     if word == b">":
         raise CommandError(_NEW_WITHOUT_GROUP)
     if word in (b"$", b"+"):
-        return (yield from run_query(view, last_id if word == b"$" else before_last_entry, key))[1:]
+        return run_query(view, last_id if word == b"$" else before_last_entry, key)[1:]
     return id_in(word)
 
 
-def _read(view: View, options: _ReadOptions, reading: _Streams) -> Plan[Value]:
-    yield from view.fetch_outlines(reading.keys)
+def _read(view: View, options: _ReadOptions, reading: _Streams) -> Value:
+    view.fetch_outlines(reading.keys)
     ids, found = list(reading.ids), []
     for key, word in () if ids else zip(reading.keys, reading.words, strict=True):
-        ids.append((yield from _after(view, key, word)))
+        ids.append(_after(view, key, word))
     reading.ids = ids
     for key, id_ in zip(reading.keys, ids, strict=True):
-        if (entries := (yield from run_query(view, entries_after, key, id_, b"%d" % options.count))) != b"*0\r\n":
+        if (entries := run_query(view, entries_after, key, id_, b"%d" % options.count)) != b"*0\r\n":
             found.append((key, entries))
     return _reply(view, found)
 
 
-def _after_in_group(view: View, key: bytes, group: bytes, word: bytes) -> Plan[Id]:
-    if not int((yield from run_query(view, has_group, key, group))):
+def _after_in_group(view: View, key: bytes, group: bytes, word: bytes) -> Id:
+    if not int(run_query(view, has_group, key, group)):
         raise no_group(key, group, _WHERE)
     if word == b"$":
         raise CommandError(_LAST_IN_GROUP)
     return NEW if word == b">" else id_in(word)
 
 
-def _read_in_group(view: View, options: _GroupOptions, reading: _Streams) -> Plan[Value]:
+def _read_in_group(view: View, options: _GroupOptions, reading: _Streams) -> Value:
     """If a later key or part is refused, the client gets the entries of the earlier ones. If its outcome is unknown, the client
     gets that error, and the entries are pending."""
     if options.group is _NO_GROUP:
         raise CommandError("ERR Missing GROUP option for XREADGROUP")
     keys, group, ids = reading.keys, options.group[0], [NEW]
     if reading.words != [b">"]:  # nothing is delivered unless all keys and ids are right
-        yield from view.fetch_outlines(keys)
+        view.fetch_outlines(keys)
         ids = []
         for key, word in zip(keys, reading.words, strict=True):
-            ids.append((yield from _after_in_group(view, key, group, word)))
+            ids.append(_after_in_group(view, key, group, word))
     found: list[tuple[bytes, list[bytes]]] = [(key, []) for key in keys]
     try:
         for (key, values), id_ in zip(found, ids, strict=True):
-            yield from _deliver(view, options, key, id_, values)
+            _deliver(view, options, key, id_, values)
     except Failure as failure:
         refuses_step = view.is_atomic and isinstance(failure, OverLimit)
         if refuses_step or failure.code == UnknownOutcome.code or not any(values for _, values in found):
@@ -184,14 +184,14 @@ def _delivered(view: View, values: list[bytes]) -> Encoded | Pieces:
     return Encoded(header + b"".join(paced(entries))) if view.is_atomic else array_reply(header, len(values), entries)
 
 
-def _deliver(view: View, options: _GroupOptions, key: bytes, after: Id, values: list[bytes]) -> Plan[None]:
+def _deliver(view: View, options: _GroupOptions, key: bytes, after: Id, values: list[bytes]) -> None:
     (group, consumer), bytes_max = options.group, view.collection_bytes_max
     size = 0
     for at in range(0, most := options.count or COUNT_MAX, DELIVERED_AT_ONCE):
         if at and view.is_atomic:
             pause()
         count = min(DELIVERED_AT_ONCE, most - at)
-        more = yield from view.ask(key, group_read, bytes_max, group, consumer, after, count, not options.noack)
+        more = view.ask(key, group_read, bytes_max, group, consumer, after, count, not options.noack)
         if more is None:
             raise no_group(key, group, _WHERE)
         values += more

@@ -23,9 +23,9 @@ from ringwise.server.errors import SYNTAX, CommandError, wrong_arity
 from ringwise.server.execute.arguments import check_value, limit_for
 from ringwise.server.execute.function import always
 from ringwise.server.execute.parser import ONCE, SIGNED, Key, Late, OneOf, Options
-from ringwise.server.execute.plan import after_writes, whole_members_max
+from ringwise.server.execute.plan import after_writes, whole_or_first_part
 from ringwise.server.execute.shapes import plan, read, step
-from ringwise.server.execute.view import DONE, Plan, View
+from ringwise.server.execute.view import DONE, View
 from ringwise.wire.replies import NULL_ARRAY, Encoded, Value
 
 TRIMMED_AT_ONCE = 1_000  # entries: a few milliseconds of the event loop
@@ -100,11 +100,13 @@ def _trimmed(_view: View, key: Key, options: _TrimOptions) -> tuple[bytes, Trim 
 
 
 @plan(prepare=_trimmed, long_if=always)
-def xtrim(view: View, key: bytes, trim: Trim) -> Plan[int]:
-    total, below = yield from view.ask(key, streams.stream_trim, whole_members_max(view), *trim)
+def xtrim(view: View, key: bytes, trim: Trim) -> int:
+    total, below = whole_or_first_part(
+        view, lambda most: view.ask(key, streams.stream_trim, most, *trim), TRIMMED_AT_ONCE
+    )
     while below:
         with after_writes(total, "entries were removed"):
-            count, below = yield from view.ask(key, streams.stream_trim, TRIMMED_AT_ONCE, *Trim(ANY, below))
+            count, below = view.ask(key, streams.stream_trim, TRIMMED_AT_ONCE, *Trim(ANY, below))
         total += count
     return total
 

@@ -24,7 +24,7 @@ from ringwise.server.execute.arguments import Unit, can_be, check_key, check_val
 from ringwise.server.execute.function import always
 from ringwise.server.execute.parser import ONCE, Data, Key, OneOf, Options, Rest, followed
 from ringwise.server.execute.shapes import Deletion, plan, read, step
-from ringwise.server.execute.view import DONE, Ending, Plan, View
+from ringwise.server.execute.view import DONE, View
 from ringwise.wire.replies import Value
 
 Condition: TypeAlias = tuple[int, bytes]  # with the expected value
@@ -62,7 +62,7 @@ def _checked(view: View, key: Key, value: Data, options: _SetOptions) -> tuple[b
     decides_if=lambda _key, _value, options: options.get or options.lifetime is _KEEP_TTL,
     blind_if=always,
 )
-def set_(view: View, key: bytes, value: bytes, options: _SetOptions) -> Ending:
+def set_(view: View, key: bytes, value: bytes, options: _SetOptions) -> Value:
     expiry_ms = expiry_of(view, *options.lifetime) if options.lifetime else 0
     keeps_expiry, returns_old = options.lifetime is _KEEP_TTL, options.get
     is_met, old = True, None
@@ -88,7 +88,7 @@ def getdel(view: View, key: Key) -> Value:
 
 
 @plan(blind_if=always)
-def setex(view: View, key: Key, lifetime: bytes, value: Data, *, unit: Unit) -> Ending:
+def setex(view: View, key: Key, lifetime: bytes, value: Data, *, unit: Unit) -> Value:
     return view.put({key: value}, expiry_of(view, unit, lifetime))
 
 
@@ -145,11 +145,11 @@ def delifeq(view: View, key: Key, expected: bytes) -> Value:
 
 
 @plan(blind_if=always)
-def mset(view: View, values: _Values) -> Ending:
+def mset(view: View, values: _Values) -> Value:
     return view.put(values)
 
 
 @partial(Deletion, blind_if=always)
-def delete(view: View, *names: bytes) -> Plan[int]:
+def delete(view: View, *names: bytes) -> int:
     """A key that is named twice counts once, and one that cannot exist does not count."""
     return view.delete([key for key in distinct(names) if can_be(view, key)])

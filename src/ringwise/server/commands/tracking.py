@@ -8,14 +8,14 @@ from itertools import chain, combinations, product
 from typing import Annotated
 
 from ringwise.core.errors import Refused
+from ringwise.core.fibers import wait
 from ringwise.server.connection.clients import Client
 from ringwise.server.connection.tracker import Tracker
 from ringwise.server.errors import SYNTAX, CommandError, printable
 from ringwise.server.execute.call import Call
 from ringwise.server.execute.parser import REPEATED, Options, choice, integer
-from ringwise.server.execute.plan import wait
 from ringwise.server.execute.planned import planned
-from ringwise.server.execute.view import DONE, Plan
+from ringwise.server.execute.view import DONE
 from ringwise.wire.replies import OK, Encoded, Value, bulk
 
 PREFIXES_MAX = 256  # of a node. Each owner compares every written key with all of them
@@ -32,7 +32,7 @@ class _TrackingOptions(Options):
 
 
 @planned
-def tracking(call: Call, _name: bytes, is_on: Annotated[int, choice(ON=True, OFF=False)], *words: bytes) -> Plan[Value]:
+def tracking(call: Call, _name: bytes, is_on: Annotated[int, choice(ON=True, OFF=False)], *words: bytes) -> Value:
     client, options = call.client, _TrackingOptions.of(call, words)
     if not is_on:
         client.stop_tracking()
@@ -49,7 +49,7 @@ def tracking(call: Call, _name: bytes, is_on: Annotated[int, choice(ON=True, OFF
     client.tracker = tracker
     client.choose_paths()
     call.hold_back_others()
-    yield from wait(partial(call.node.tracking.add, tracker))
+    wait(partial(call.node.tracking.add, tracker))
     return DONE
 
 

@@ -32,7 +32,7 @@ from ringwise.server.execute.arguments import (
 from ringwise.server.execute.function import always
 from ringwise.server.execute.parser import ONCE, Data, Key, OneOf, Options, followed
 from ringwise.server.execute.shapes import plan, read, step
-from ringwise.server.execute.view import Plan, View
+from ringwise.server.execute.view import View
 from ringwise.wire.replies import Value
 
 
@@ -108,8 +108,8 @@ def _makes_siblings(_view: View, _key: bytes, write: Write | None) -> bool:
     decides_if=_is_if_current,
     apart_if=_makes_siblings,
 )
-def rw_put(view: View, key: bytes, write: Write) -> Plan[Value]:
-    return _outcome(view, key, (yield from view.write(key, write)), write.context)
+def rw_put(view: View, key: bytes, write: Write) -> Value:
+    return _outcome(view, key, view.write(key, write), write.context)
 
 
 class _CasOptions(Options):
@@ -163,8 +163,8 @@ def _to_delete(view: View, key: Key, options: _DeleteOptions) -> tuple[bytes, Wr
 
 
 @plan(prepare=_to_delete, blind_if=always, decides_if=_is_if_current, apart_if=_makes_siblings)
-def rw_del(view: View, key: bytes, write: Write | None) -> Plan[Value]:
+def rw_del(view: View, key: bytes, write: Write | None) -> Value:
     """Without a context it deletes as DEL does, including siblings that a plain GET hides."""
     if write is None:
-        return _outcome(view, key, (yield from view.send(key, delete))[1])
-    return _outcome(view, key, (yield from view.write(key, write)))
+        return _outcome(view, key, view.send(key, delete)[1])
+    return _outcome(view, key, view.write(key, write))

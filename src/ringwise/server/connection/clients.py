@@ -10,6 +10,7 @@ from typing import NamedTuple, Protocol, TypeVar
 from ringwise.core.cluster.document import BucketRules, Document
 from ringwise.core.consistency import Level
 from ringwise.core.errors import Failure
+from ringwise.core.fibers import Cancelled, wait
 from ringwise.core.peers.kept_replies import Source
 from ringwise.core.pubsub.subscriptions import CHANNEL, PATTERN, SHARD_CHANNEL
 from ringwise.server.access.denial_log import DenialLog
@@ -393,6 +394,12 @@ class Client:
     def in_next_turn(self, callback: Callable[[], None]) -> None:
         """Runs a callback after what other connections have to do; not at all once this one is closed."""
         self._later(lambda: None if self.gone else callback())
+
+    def wait_for_next_turn(self, may_cancel: bool = True) -> None:
+        """The same for a fiber. `may_cancel`: it has nothing left to write, so it ends if the connection is closed."""
+        wait(self._later)
+        if self.gone and may_cancel:
+            raise Cancelled
 
     def kill(self) -> None:
         """Ends the connection, whether its client reads or not: CLIENT KILL."""

@@ -11,10 +11,8 @@ If the commands of a group cannot be one step, each key at the level `linearizab
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping, Sequence
-from functools import partial
 from typing import NamedTuple
 
-from ringwise.core.slices import Later
 from ringwise.server.connection.command_queue import Watch
 from ringwise.server.connection.order import Order, TransactionOrder
 from ringwise.server.connection.reply_batch import ReplyBatch
@@ -23,14 +21,13 @@ from ringwise.server.execute.function import Function
 from ringwise.server.execute.long_replies import REPLY_BYTES_MAX
 from ringwise.server.execute.one_step import CHANGE_THE_MEANING, Known, OneStep
 from ringwise.server.execute.plan import ANSWERED, PlanView
-from ringwise.server.execute.short_step import COMMANDS_MAX, begin_short_step
-from ringwise.server.execute.view import Plan
 from ringwise.wire.replies import Value, error
 from ringwise.wire.resp import Request
 
 # Commands of a batch that are under way at once, since their values are in memory before their sizes are known. As many begin in
 # one turn; then other connections are served.
 UNDER_WAY_MAX = 256
+JOB_COMMANDS_MAX = 32  # a longer MULTI is not taken for one that moves a job (R19)
 # Replies beyond the limit are errors; the batch goes on, since its writes cannot be undone.
 TOO_LONG = error(f"ERR the replies of this batch have more than {REPLY_BYTES_MAX} bytes; ask for less at once")
 TOO_LONG_WRITTEN = error(
@@ -52,7 +49,7 @@ class _Stage(NamedTuple):
 
 
 def _stage_from(call: Call, commands: Sequence[Request], start: int, linearizable: Collection[bytes]) -> _Stage:
-    """Raises Later."""
+    """It may pause."""
     bucket, slices = call.client.node.bucket, call.node.slices
     open_: dict[object, list[int]] = {}  # by group
     spanned: set[object] = set()
@@ -60,37 +57,36 @@ def _stage_from(call: Call, commands: Sequence[Request], start: int, linearizabl
     groups: dict[int, list[int]] = {}
     waiting: set[int] = set()
     is_cut = False
-    with slices:
-        for at in range(start, len(commands)):
-            slices.check()
-            command, line = call.table.innermost(commands[at])
-            assert command is not None, "or it would not have been queued"
-            keys, is_function = command.keys_of(line), isinstance(command.handler, Function)
-            names = {(key,) if key in linearizable else bucket.group_of(key) for key in keys}
-            if linearizable and not names <= open_.keys() and was_linearizable != (tuple in map(type, names)):
-                was_linearizable = not was_linearizable
-                waiting.add(at)  # so a lock is released after the writes before it
-            if is_function and (len(names) == 1 or (bucket.grouped and not names)):
-                members = open_.setdefault(name := names.pop() if names else b"", [])
-                members.append(at)
-                if len(members) > 1 and type(name) is tuple:  # its last command may release a lock
-                    groups[members[-2]], groups[at] = [], members
-                    waiting.add(at)
-                elif len(members) > 1:
-                    groups[members[0]], groups[at] = members, []
-                    waiting.update(members[:1] if name in spanned or start else ())
-            elif names:
-                spanned |= names
-                if max([len(open_.pop(name, ())) for name in names]) > 1:
-                    waiting.add(at)
-            elif (
-                command.is_script
-                or command.name in CHANGE_THE_MEANING
-                or (command.barrier and command.group != "pubsub" and command.name != "wait")
-            ):
-                waiting.update([at] if groups else ())
-                is_cut = bucket.grouped and command.name not in CHANGE_THE_MEANING
-                break
+    for at in range(start, len(commands)):
+        slices.check()
+        command, line = call.table.innermost(commands[at])
+        assert command is not None, "or it would not have been queued"
+        keys, is_function = command.keys_of(line), isinstance(command.handler, Function)
+        names = {(key,) if key in linearizable else bucket.group_of(key) for key in keys}
+        if linearizable and not names <= open_.keys() and was_linearizable != (tuple in map(type, names)):
+            was_linearizable = not was_linearizable
+            waiting.add(at)  # so a lock is released after the writes before it
+        if is_function and (len(names) == 1 or (bucket.grouped and not names)):
+            members = open_.setdefault(name := names.pop() if names else b"", [])
+            members.append(at)
+            if len(members) > 1 and type(name) is tuple:  # its last command may release a lock
+                groups[members[-2]], groups[at] = [], members
+                waiting.add(at)
+            elif len(members) > 1:
+                groups[members[0]], groups[at] = members, []
+                waiting.update(members[:1] if name in spanned or start else ())
+        elif names:
+            spanned |= names
+            if max([len(open_.pop(name, ())) for name in names]) > 1:
+                waiting.add(at)
+        elif (
+            command.is_script
+            or command.name in CHANGE_THE_MEANING
+            or (command.barrier and command.group != "pubsub" and command.name != "wait")
+        ):
+            waiting.update([at] if groups else ())
+            is_cut = bucket.grouped and command.name not in CHANGE_THE_MEANING
+            break
     used = frozenset([(bucket.number, name) for name in open_.keys() | ({b""} if is_cut else set())])
     return _Stage(at + 1, groups, frozenset(waiting), used, is_cut and bool(open_))
 
@@ -107,42 +103,38 @@ class Batch(ReplyBatch):
 
     def begin(self, watch: Watch | None = None) -> None:
         """Runs the commands as one step, if they are one. Otherwise, those of each group."""
-        if watch is not None or not begin_short_step(self._call, self._commands, self):
-            self.begin_at_length(watch)
-
-    def answer_all(self, replies: list[bytes]) -> None:
-        for at, reply in enumerate(replies):
-            self.keep(at, reply)
-        self._end()
-
-    def begin_at_length(self, watch: Watch | None = None) -> None:
         self._next = self._under_way = 0
         self._order = TransactionOrder()
-        self._order.is_of_long_multi = self._call.order.is_of_long_multi or len(self._commands) > COMMANDS_MAX
+        self._order.is_of_long_multi = self._call.order.is_of_long_multi or len(self._commands) > JOB_COMMANDS_MAX
         self._stage = _Stage(len(self._commands))
         self._running = False
         self._resumes = False  # in a coming turn
         self._known: Known = {}
         self._linearizable: Collection[bytes] = ()
         self._used: set[object] | None = set()  # by the stages so far; None: they have divided a group
-        view = PlanView.of(self._call)
-        view.run(self._begin(view, watch))
+        PlanView.of(self._call).start(self._begin, watch)
 
-    def _begin(self, view: PlanView, watch: Watch | None) -> Plan[Value]:
-        step = yield from view.at_length(partial(OneStep, self._call, watch, self._commands))
-        if not step.run(partial(self._go_on_with, step)):
-            if watch is not None:
-                raise step.refusal(watch.bucket)
-            self._stage = _Stage(0) if self._may_divide and not step.is_whole else self._stage
-            self._go_on_with(step, {})
-        return ANSWERED
-
-    def _go_on_with(self, step: OneStep, known: Known) -> None:
-        """The step has ended, with the replies to the commands at these positions."""
-        self._known = known
-        if step.apart:
+    def _begin(self, view: PlanView, watch: Watch | None) -> Value:
+        step = view.at_length(OneStep, self._call, watch, self._commands, self._may_divide)
+        if step.run(view, self._go_on_with):
+            return ANSWERED
+        if watch is not None:
+            raise step.refusal(watch.bucket)
+        if step.apart or (self._may_divide and (step.spans or not step.is_whole)):
             self._stage, self._linearizable = _Stage(0), step.apart
         self._run_ready()
+        return ANSWERED
+
+    def _go_on_with(self, known: Known) -> None:
+        """The step has ended, with the replies to the commands at these positions. Mostly, these are all."""
+        replies = [(at, reply) for at, reply in known.items() if isinstance(reply, bytes)]
+        if len(replies) == len(self._commands) <= UNDER_WAY_MAX:
+            for at, reply in replies:
+                self.keep(at, reply)
+            self._end()
+        else:
+            self._known = known
+            self._run_ready()
 
     def _run_ready(self) -> None:
         """Runs commands until one has to wait."""
@@ -156,8 +148,8 @@ class Batch(ReplyBatch):
                     self._resumes = True
                     self.client.in_next_turn(self._resume)
                 elif self._next == self._stage.end:
-                    self._resumes, view = True, PlanView.of(self._call)
-                    view.run(self._find_stage(view))
+                    self._resumes = True
+                    PlanView.of(self._call).start(self._find_stage)
                 elif not self._run_next():
                     break
         except Exception as mistake:
@@ -167,10 +159,8 @@ class Batch(ReplyBatch):
         if self._next == len(self._commands) and not self._under_way:
             self._end()
 
-    def _find_stage(self, view: PlanView) -> Plan[Value]:
-        self._stage = yield from view.at_length(
-            partial(_stage_from, self._call, self._commands, self._next, self._linearizable)
-        )
+    def _find_stage(self, view: PlanView) -> Value:
+        self._stage = view.at_length(_stage_from, self._call, self._commands, self._next, self._linearizable)
         if self._used is not None and not self._linearizable:
             if self._stage.is_cut or not self._used.isdisjoint(self._stage.used):
                 self._used = None
@@ -200,22 +190,15 @@ class Batch(ReplyBatch):
             _Part(self, self._call, members).begin()
         elif (known := self._known.get(at)) is None:
             table.run(client, self._commands[at], client.level, self, at, self._order)
+        elif isinstance(known, bytes):
+            self.fill(at, known)
         else:
-            self._fill_known(at, known)
+            self._resumes = True
+            PlanView.of(self._call).start(self._fill_at_length, at, known)
         return True
 
-    def _fill_known(self, at: int, known: bytes | Callable[[], bytes]) -> None:
-        if isinstance(known, bytes):
-            self.fill(at, known)
-            return
-        try:
-            self.fill(at, known())
-        except Later:
-            self._resumes, view = True, PlanView.of(self._call)
-            view.run(self._fill_at_length(view, at, known))
-
-    def _fill_at_length(self, view: PlanView, at: int, read: Callable[[], bytes]) -> Plan[Value]:
-        self.fill(at, (yield from view.at_length(read, holds_back=False)))
+    def _fill_at_length(self, view: PlanView, at: int, read: Callable[[], bytes]) -> Value:
+        self.fill(at, read())
         self._resume()
         return ANSWERED
 

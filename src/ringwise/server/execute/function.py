@@ -12,7 +12,8 @@ from ringwise.core.errors import Failure
 from ringwise.server.connection.clients import Client
 from ringwise.server.execute.call import Call, CommandTable
 from ringwise.server.execute.parser import Parser
-from ringwise.server.execute.view import Ending, View
+from ringwise.server.execute.view import View
+from ringwise.wire.replies import Value
 from ringwise.wire.resp import Request
 
 When: TypeAlias = Callable[..., bool]  # gets the parsed arguments of a command
@@ -30,7 +31,7 @@ def always(*_values: object) -> bool:
 class Function:
     """A command on keys (view.py), and its handler in the table. A subclass is a shape (shapes.py)."""
 
-    body: Callable[..., Ending]
+    body: Callable[..., Value]
     prepare: Callable[..., Sequence[Any]] | None = None  # takes the arguments of the line, and returns those of `body`
     # Rewrites a command line that depends on the connection or its node, so that it means the same on every node.
     resolve: Callable[[Client, Request], Request] | None = None
@@ -45,7 +46,7 @@ class Function:
         self.parse, self.members = parser.parse, parser.members
         self.chooses_level = self.conditional_if is not never or self.needs_level is not None
         self.may_decide = self.conditional_if is not never or self.decides_if is not never
-        self.is_ordinary = self.resolve is None and self.needs_level is None  # in a transaction (short_step.py)
+        self.is_ordinary = self.resolve is None and self.needs_level is None  # in a pipeline (shared_step.py)
 
     def __call__(self, call: Call) -> None:
         """Begins the command for a connection. Raises a Failure."""
@@ -76,6 +77,11 @@ class Function:
 
     @property
     def takes_outlines(self) -> bool:
+        return False
+
+    @property
+    def carries_values(self) -> bool:
+        """Whether what it writes under one key depends on what it reads under another."""
         return False
 
     def is_long(self, line: Request) -> bool:

@@ -1,5 +1,5 @@
 """The read of one key in a grouped bucket (R12). At an owner, the step only finds the record, and the command runs outside it,
-as it does in other buckets. Any other node sends the whole command (group_call.py), since the record may be large."""
+as it does in other buckets. Any other node sends the whole command (steps.py), since the record may be large."""
 
 from __future__ import annotations
 

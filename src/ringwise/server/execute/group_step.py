@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import AbstractContextManager
 from functools import partial
-from itertools import chain
+from itertools import chain, islice
 from typing import Any, Concatenate, NamedTuple, ParamSpec, TypeVar
 
 from msgspec import Struct, msgpack
@@ -18,9 +19,9 @@ from ringwise.core.data.record import size_of
 from ringwise.core.errors import ConditionNotChecked, Failure, OverLimit, Refused, ScriptNeedsMajority
 from ringwise.core.events.publisher import Announcement
 from ringwise.core.operations.draft import Draft
-from ringwise.core.operations.group import Drafts, NeedsMore, NoStep, WideStep
+from ringwise.core.operations.group import Drafts, NeedsSync, NoStep, OutOfReach, WideStep
 from ringwise.core.operations.table import COMMANDS, Arguments, Step
-from ringwise.core.slices import pause
+from ringwise.core.slices import PACED_AT_ONCE, pause
 from ringwise.server.commands.key_events import announce, announce_misses
 from ringwise.server.connection.clients import Client
 from ringwise.server.errors import FailedAfterWrite
@@ -30,7 +31,7 @@ from ringwise.server.execute.function import Function, function_of
 from ringwise.server.execute.key_step import ARGUMENTS_MAX, KeyStep, reply_to
 from ringwise.server.execute.long_replies import REPLY_BYTES_MAX, ticket_for
 from ringwise.server.execute.queries import ForwardedQuery
-from ringwise.server.execute.view import NO_RECORDS, Plan, View, view_of
+from ringwise.server.execute.view import NO_RECORDS, View, view_of
 from ringwise.server.node_interface import Node
 from ringwise.wire.replies import Pieces, Value
 from ringwise.wire.resp import Request
@@ -62,7 +63,7 @@ class Task(Struct, array_like=True, gc=False):
     is_optional: bool  # the lines can also run one after another
     exclusion: int = AMONG_ALL
     publishes: bool = False  # the node of the client has messages of its own to send with it
-    scripts_may_write: bool = True  # False: no majority of the owners has answered (scripting/majority.py)
+    scripts_may_write: bool = True  # False: no majority of the owners has answered (steps.py)
     only_reads: bool = False  # as in `Step`
     is_pipeline: bool = False  # the lines only share the step, and run one by one if it is refused (shared_step.py)
     user: bytes = b""  # whose rights its scripts have, unless they may do everything (P5)
@@ -156,9 +157,8 @@ class GroupView(View):
             versions.with_agreed_fields(record) if self.drafts.is_linearizable and is_linearizable(record) else record
         )
 
-    def fetch(self, keys: Sequence[bytes]) -> Plan[None]:
+    def fetch(self, keys: Sequence[bytes]) -> None:
         """So one read finds them all, however early the command ends."""
-        yield from ()
         for key in keys:
             self.read(key)
 
@@ -184,9 +184,9 @@ class GroupView(View):
         *given: bytes | int,
         to: Node | None = None,
         agreed: bool = False,
-    ) -> Plan[tuple[bytes, bytes]]:
+    ) -> tuple[bytes, bytes]:
         if to is not None and to.bucket is not self.bucket:
-            raise NeedsMore(b"")
+            raise OutOfReach(self.bucket)
         self.is_conditional |= agreed
         return super().send(key, operation, *given)
 
@@ -200,7 +200,7 @@ class GroupView(View):
                 given if is_large_collection(record) else max(given, size_of(record) - size_of(before))
             )
 
-    def write(self, key: bytes, write: Write) -> Plan[bytes]:
+    def write(self, key: bytes, write: Write) -> bytes:
         if write.context is not None and not write.if_current:
             raise Refused("in a script, a write with a CONTEXT needs IFCURRENT")
         return super().write(key, write)
@@ -208,12 +208,14 @@ class GroupView(View):
     def listed(self, pattern: bytes) -> list[bytes]:
         """All keys that match the pattern, and perhaps others."""
         if not self.bucket.grouped:
-            raise NeedsMore(b"")
+            raise OutOfReach(self.bucket)
         return self.drafts.keys()
 
-    def begin_script(self) -> None:
+    def begin_script(self) -> AbstractContextManager[None]:
+        """Within the result, it may take a Lua state."""
         if self.time or self.pending_bytes:
             self.time, self.pending_bytes, self._record_bytes = None, 0, {}
+        return self.node.scripts.on_groups
 
 
 class GroupStep(WideStep):
@@ -253,6 +255,10 @@ class GroupStep(WideStep):
     def arguments(self) -> Arguments:
         return msgpack.encode(self.task), 0  # two of them, unlike a `KeyStep`
 
+    def named_keys(self) -> Sequence[bytes]:
+        keys = chain(self.task.watched, *map(self._table.keys_of, self.task.lines[:PACED_AT_ONCE]))
+        return [key for key in islice(keys, PACED_AT_ONCE) if 0 < len(key) <= self._node.config.key_bytes_max]
+
     def parts(self) -> Sequence[bytes]:
         parts: list[bytes] = []
         for line in self.task.lines:
@@ -282,28 +288,27 @@ class GroupStep(WideStep):
         elif task.is_pipeline:
             room = PIPELINE_BYTES_MAX
         needed = AMONG_ALL if drafts.is_linearizable else AMONG_LOCAL
-        with slices:
-            for line in task.lines if fingerprints == task.watched or not any(task.watched.values()) else ():
-                if len(line) > ARGUMENTS_MAX:
-                    pause()
-                elif replies:
-                    slices.check()
-                view.later = []
-                try:
-                    replies.append(view.run(function_of(self._table, line), line, task.protocol))
-                except OverLimit as limit:
-                    if len(task.lines) > 1 or task.watched or task.publishes:
-                        raise Discarded(limit) from None
-                    raise
-                if (view.later or task.publishes) and task.exclusion < needed:
-                    drafts.undo(mark)
-                    if self.announcement is not None:
-                        self.announcement.begin()
-                    return NEEDS_EXCLUSION + bytes([needed])
-                later.append(view.later)
-                room -= len(replies[-1]) + (sum(map(len, chain.from_iterable(view.later))) if view.later else 0)
-                if room < 0:
-                    raise NeedsMore(b"") if task.is_optional and len(task.lines) == 1 else TooLong()
+        for line in task.lines if fingerprints == task.watched or not any(task.watched.values()) else ():
+            if len(line) > ARGUMENTS_MAX:
+                pause()
+            else:
+                slices.check()
+            view.later = []
+            try:
+                replies.append(view.run(function_of(self._table, line), line, task.protocol))
+            except OverLimit as limit:
+                if len(task.lines) > 1 or task.watched or task.publishes:
+                    raise Discarded(limit) from None
+                raise
+            if (view.later or task.publishes) and task.exclusion < needed:
+                drafts.undo(mark)
+                if self.announcement is not None:
+                    self.announcement.begin()
+                return NEEDS_EXCLUSION + bytes([needed])
+            later.append(view.later)
+            room -= len(replies[-1]) + (sum(map(len, chain.from_iterable(view.later))) if view.later else 0)
+            if room < 0:
+                raise OutOfReach(view.bucket) if task.is_optional and len(task.lines) == 1 else TooLong()
         if view.script_has_written and not task.scripts_may_write:
             raise ScriptNeedsMajority(drafts.bucket.label)
         if view.is_conditional and drafts.bucket.rules.conditions == "agreed" and not drafts.is_linearizable:
@@ -323,11 +328,11 @@ class GroupStep(WideStep):
         used = drafts.used(mark)
         if self.is_several or used.keys() != {self.key}:
             if self.task.is_optional and len(self.task.lines) == 1:
-                raise NeedsMore(b"", marks=True)
+                raise NeedsSync(marks=True)
             if drafts.is_sloppy:
                 raise ConditionNotChecked
         elif drafts.is_sloppy or not drafts.is_reserved or used[self.key][0] is not used[self.key][1]:
-            raise NeedsMore(self.key, marks=True)
+            raise NeedsSync(marks=True)
 
 
 def forwarded(table: CommandTable, node: Node, arguments: Any) -> Step:

@@ -7,8 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from types import GeneratorType
-from typing import Any, Concatenate, ParamSpec, TypeVar, cast
+from typing import Any, Concatenate, ParamSpec, TypeVar
 
 from msgspec import msgpack
 
@@ -21,9 +20,9 @@ from ringwise.server.commands.key_events import announce
 from ringwise.server.commands.unsupported import unknown_command
 from ringwise.server.execute.call import CommandTable
 from ringwise.server.execute.function import Function, function_of
-from ringwise.server.execute.view import NO_RECORDS, Names, Plan, View
+from ringwise.server.execute.view import NO_RECORDS, Names, View
 from ringwise.server.node_interface import Node
-from ringwise.wire.replies import Encoded, Pieces, Value, encode, error
+from ringwise.wire.replies import Encoded, Pieces, encode, error
 from ringwise.wire.resp import Request
 
 P = ParamSpec("P")
@@ -52,7 +51,7 @@ class KeyView(View):
 
 
 def reply_to(view: View, function: Function | None, values: Sequence[Any] | None = None) -> bytes:
-    """Runs the command of the view at once, whatever its shape. `values`: its arguments, if they are parsed already. HOT"""
+    """Runs the command of the view, whatever its shape. `values`: its arguments, if they are parsed already. HOT"""
     if function is None:  # it comes from a later version
         return error(unknown_command(view.arguments))
     try:
@@ -61,18 +60,9 @@ def reply_to(view: View, function: Function | None, values: Sequence[Any] | None
             return b":%d\r\n" % reply
         if type(reply) is Encoded:
             return bytes(reply)
-        value: Any = _at_once(reply) if isinstance(reply, GeneratorType) else reply
-        return view.long_reply(value) if type(value) is Pieces else encode(value, view.protocol)
+        return view.long_reply(reply) if type(reply) is Pieces else encode(reply, view.protocol)
     except Failure as failure:
         return view.error_reply(failure)
-
-
-def _at_once(plan: Plan[Value]) -> Value:
-    try:
-        next(plan)
-    except StopIteration as end:
-        return cast("Value", end.value)
-    raise AssertionError("in a step, a plan waits for nothing")
 
 
 class KeyStep(Step):

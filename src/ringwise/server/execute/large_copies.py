@@ -10,12 +10,13 @@ from msgspec import msgpack
 from ringwise.core.data.collections.building import Content
 from ringwise.core.data.record import CHECKSUM
 from ringwise.core.errors import Failure
-from ringwise.core.operations.group import NeedsMore
-from ringwise.core.operations.large_copy import is_absent, place_staged
+from ringwise.core.fibers import wait
+from ringwise.core.operations.group import OutOfReach
+from ringwise.core.operations.large_copy import Unstaged, is_absent, place_staged
 from ringwise.core.operations.table import Step, name_of
 from ringwise.server.execute.group_step import GroupView
-from ringwise.server.execute.plan import PlanView, at_length, wait
-from ringwise.server.execute.view import Plan, View
+from ringwise.server.execute.plan import PlanView
+from ringwise.server.execute.view import View
 from ringwise.server.node_interface import Node
 
 FROM_BYTES = 512 * 1024  # a smaller result travels as the arguments of its step. The tests change it
@@ -32,7 +33,7 @@ def place_large(
     replaces: bool = True,
     expiry_ms: int = 0,
     moves: bool = False,
-) -> Plan[int | None]:
+) -> int | None:
     """Returns how many versions the target has got; None if a result of about `size` bytes has to go in the ordinary way.
     `moves`: the one source is read again before the copy is placed. Nothing is done if it has gone."""
     node = to or view.node
@@ -41,29 +42,31 @@ def place_large(
         return None
     if isinstance(view, PlanView):
         level = view.call.level if replaces else bucket.conditional(view.call.level)
-        if not (replaces or msgpack.decode((yield view.step(target, Step(name_of(is_absent)), level, to)))):
+        if not (replaces or msgpack.decode(view.outcome(view.step(target, Step(name_of(is_absent)), level, to)))):
             return 0
-        made = yield from at_length(view, content)
-        staged = yield from wait(partial(node.copying.stage, bucket, target, made, level))
+        made = view.at_length(content)
+        staged = wait(partial(node.copying.stage, bucket, target, made, level))
         if staged is None:
             return None
         if moves:
-            yield from view.fetch(sources)
+            view.fetch(sources)
             if (shown := view.visible(sources[0])) is None:
                 return 0
             expiry_ms = shown.expiry_ms if shown.content_type == made.role else expiry_ms
         step = Step(name_of(place_staged), [staged.actor, int(replaces), expiry_ms])
-        return staged.size if msgpack.decode((yield view.step(target, step, level, to))) else 0
+        return staged.size if msgpack.decode(view.outcome(view.step(target, step, level, to))) else 0
     if bucket is not view.bucket:
-        raise NeedsMore(b"")
-    exists = view.visible(target) is not None  # before any work: it raises NeedsMore for a linearizable key
+        raise OutOfReach(view.bucket)
+    exists = view.visible(target) is not None  # before any work: it raises NeedsSync for a linearizable key
     if isinstance(view, GroupView) and not replaces:
         view.is_conditional = True
         is_to_mark = view.task.is_optional and bucket.rules.conditions == "agreed" and not view.drafts.is_linearizable
         if exists or is_to_mark:
             return 0  # in the second case, the step is undone, and runs again as a linearizable one
     seen = [(view.read(key)[CHECKSUM], view.visible(key) is None) for key in sources]
-    outcome = node.copying.stage_in_step(view.arguments, seen, bucket, target, content())
+    find_staged = partial(node.copying.stage_in_step, view.arguments, seen, bucket, target, content())
+    while isinstance(outcome := find_staged(), Unstaged):
+        view.stage(outcome)
     if isinstance(outcome, Failure):
         raise outcome
     if outcome is None:

@@ -1,4 +1,4 @@
-"""A transaction on one group of keys (R12): isolated, all or nothing, and at one time. If it only reads a key, it is one read."""
+"""A transaction as one step (R12, R17): isolated, all or nothing, and at one time. If it only reads a key, it is one read."""
 
 from __future__ import annotations
 
@@ -10,33 +10,27 @@ from typing import TypeAlias
 
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.consistency import Level, covering
-from ringwise.core.data.collections.page_faults import PageUnreadable, without_waiting
-from ringwise.core.errors import Failure, NotHere, OverLimit
-from ringwise.core.operations.group import NoStep, no_step
+from ringwise.core.data.collections.page_faults import PageUnreadable
+from ringwise.core.errors import Busy, Failure, NotHere, OverLimit
+from ringwise.core.operations.group import no_step
 from ringwise.core.sink import OWN_COPY
+from ringwise.core.slices import paced_if_many
 from ringwise.server.commands import pubsub
 from ringwise.server.connection.command_queue import Watch
 from ringwise.server.connection.order import Order
 from ringwise.server.connection.reply_batch import ReplyBatch
-from ringwise.server.errors import CommandError
-from ringwise.server.execute.across import may_cross, run_across
+from ringwise.server.errors import CommandError, is_refusal
 from ringwise.server.execute.arguments import can_be
 from ringwise.server.execute.call import Call, Command, level_in, parts_of_at
 from ringwise.server.execute.function import Function, function_of
-from ringwise.server.execute.group_call import (
-    NOT_ONE,
-    channels_of,
-    exclude_publishers,
-    exclusion_for,
-    is_one_group,
-    run_group,
-)
 from ringwise.server.execute.group_step import ABSENT, Discarded, Result
+from ringwise.server.execute.groups import is_one_group, may_cross, moves_across
 from ringwise.server.execute.key_step import reply_to
-from ringwise.server.execute.plan import ANSWERED, PlanView
-from ringwise.server.execute.view import Plan, View, view_of
-from ringwise.server.scripting.majority import level_to_write, run_scripts
-from ringwise.wire.replies import NULL_ARRAY, Value, error, integer
+from ringwise.server.execute.plan import PlanView
+from ringwise.server.execute.publishing import channels_of, exclude_publishers, exclusion_for
+from ringwise.server.execute.steps import NOT_ONE, Lines, level_to_write, run_step
+from ringwise.server.execute.view import View, view_of
+from ringwise.wire.replies import NULL_ARRAY, error, integer
 from ringwise.wire.resp import Request
 
 NOT_ONE_STEP = (
@@ -54,10 +48,12 @@ class OneStep:
     """Collects the commands of a transaction that are on keys. Others, such as PING, run afterwards. TIME is part of the
     step, and messages leave as soon as it is stored."""
 
-    def __init__(self, call: Call, watch: Watch | None, commands: list[Request]) -> None:
-        """Raises Later."""
+    def __init__(self, call: Call, watch: Watch | None, commands: list[Request], may_span: bool) -> None:
+        """It may pause. `may_span`: a command that reads one group and writes another makes it a step across groups."""
         self._call, self._watch = call, watch
         self._may_cross = (watch is not None or call.node.bucket.rules.atomic) and may_cross(call)
+        self._may_span, self._commands = may_span and not self._may_cross, commands
+        self.spans = False  # it crosses groups only for that reason, so it can also do without
         self._keys = dict.fromkeys(watch.fingerprints if watch else ())
         self._on_keys: list[tuple[Function, Request]] = []  # all but scripts
         self._levels: dict[int, Level] = {}
@@ -71,10 +67,9 @@ class OneStep:
         self._linearizable: set[bytes] = set()  # the keys that are known to be so
         self.apart: Collection[bytes] = ()  # those, if they have kept the commands from being one step
         self._writes = self._has_script = self._script_may_write = False
-        with call.node.slices:
-            self.is_whole = all(map(self._add, count(), commands))  # nothing keeps them from being one step so far
-            self._needs = _Needs(call, self._on_keys if self.is_whole else [], self._common_level())
-            self._possible = [key for key in self._keys if can_be(call, key)]
+        self.is_whole = all(map(self._add, count(), commands))  # nothing keeps them from being one step so far
+        self._needs = _Needs(call, self._on_keys if self.is_whole else [], self._common_level())
+        self._possible = [key for key in self._keys if can_be(call, key)]
 
     def _add(self, position: int, line: Request) -> bool:
         """Takes the next command. Returns whether they can still be one step."""
@@ -105,7 +100,16 @@ class OneStep:
         self._writes |= "write" in command.flags
         self._has_script |= command.is_script
         self._script_may_write |= command.is_script and not command.only_reads
-        return self._may_cross or is_one_group(self._call.node.bucket, {*keys, *islice(self._keys, 1)})
+        if self._may_cross or is_one_group(self._call.node.bucket, {*keys, *islice(self._keys, 1)}):
+            return True
+        self._may_cross = self.spans = self._may_span and any(map(self._is_spanning, paced_if_many(self._commands)))
+        return self.spans
+
+    def _is_spanning(self, line: Request) -> bool:
+        command, line = self._call.table.innermost(line)
+        if command is None or not (isinstance(command.handler, Function) and command.handler.carries_values):
+            return False
+        return not is_one_group(self._call.node.bucket, command.keys_of(line))
 
     def _common_level(self) -> Level:
         if len(self._levels) < 2:
@@ -140,17 +144,19 @@ class OneStep:
             return command.name == "wait" or command.group == "pubsub"
         return command.name not in CHANGE_THE_MEANING
 
-    def run(self, done: Done) -> bool:
+    def run(self, view: PlanView, done: Done) -> bool:
         """Returns False if they are no step after all. Otherwise `done` gets the replies of those that have run, or EXEC is
-        answered here. Raises Discarded."""
+        answered here. Raises a Failure."""
         call, node, watch, lines = self._call, self._call.node, self._watch, self._lines
         keys, grouped = self._possible, node.bucket.grouped
+        if self.spans and (self._limit or self._linearizable or not moves_across(call, self._needs.level)):
+            return False
         if self._limit is not None and self.is_whole and lines:
             raise Discarded(self._limit)
-        is_plain = not lines or len(lines) + len(self._messages) < 2
+        is_plain = not lines or (len(lines) + len(self._messages) < 2 and not self.spans)
         if not (self.is_whole and (keys or grouped)) or (watch.bucket is not node.bucket if watch else is_plain):
             return False
-        needs, level, view = self._needs, self._needs.level, PlanView.of(call)
+        needs, level = self._needs, self._needs.level
         if needs.is_conditional and not (watch and len(keys) > 1):  # beside other keys, a condition marks none
             is_like_a_script = len(keys) > 1 and len(lines) > 1
             level = level_to_write(node, keys[0], level) if is_like_a_script else node.bucket.conditional(level)
@@ -158,33 +164,39 @@ class OneStep:
         was_absent = watch and any(each[:1] == ABSENT for each in watch.fingerprints.values())
         is_read = len(self._keys) == 1 and not (self._writes or self._has_script or self._messages or watch or grouped)
         if is_read and all(level.repair >= each.repair for each in self._levels.values()):
-            view.run(self._read(view, keys[0], level, needs.names, done))
-        elif needs.is_apart or needs_merge:
-            if not watch:
+            return self._read(view, keys[0], level, needs.names, done)
+        if needs.is_apart or needs_merge:
+            if not (watch or self.spans):
                 self._report_parts()
             return False
-        elif watch and was_absent and node.now.now_ms - watch.since_ms > node.config.kept_dead_ms:
+        if watch and was_absent and node.now.now_ms - watch.since_ms > node.config.kept_dead_ms:
             call.reply(NULL_ARRAY[call.client.protocol])  # it may have come and gone without a trace (V8)
-        elif len(lines) == 1 and (needs.is_blind if self._writes else needs.reads) and not (watch or grouped):
-            view.run(self._run_alone(view, keys[0], done))
+        elif (
+            len(lines) == 1
+            and (needs.is_blind if self._writes else needs.reads)
+            and not (watch or grouped or self.spans)
+        ):
+            self._run_alone(view, keys[0], done)
         else:
-            view.run(self._run_step(view, keys, level, done))
+            return self._run_step(view, keys, level, done)
         return True
 
-    def _read(self, view: PlanView, key: bytes, level: Level, names: set[bytes] | None, done: Done) -> Plan[Value]:
+    def _read(self, view: PlanView, key: bytes, level: Level, names: set[bytes] | None, done: Done) -> bool:
         view.needed = OWN_COPY
         try:
-            records = {key: (yield partial(view.node.get, key, level, about=None if names is None else lambda: names))}
+            records = {
+                key: view.outcome(partial(view.node.get, key, level, about=None if names is None else lambda: names))
+            }
         except NotHere:
-            return (yield from self._run_step(view, [key], level, done))
+            return self._run_step(view, [key], level, done)
         for position, line in self._lines.items():
             at_read = view_of(view.node, line, view.protocol, records)
             self._replies[position] = partial(_reply_to_read, at_read, function_of(self._call.table, line))
         self._count_calls()
         done(self._replies)
-        return ANSWERED
+        return True
 
-    def _run_step(self, view: PlanView, keys: list[bytes], level: Level, done: Done) -> Plan[Value]:
+    def _run_step(self, view: PlanView, keys: list[bytes], level: Level, done: Done) -> bool:
         watched = self._watch.fingerprints if self._watch else {}
 
         def publish(result: Result) -> None:
@@ -192,45 +204,35 @@ class OneStep:
                 self._count_calls()
                 done(self._replies | self._finished(result))
 
-        run = partial(
-            run_group,
-            view,
-            keys,
-            list(self._lines.values()),
-            writes=self._writes,
-            is_optional=self._watch is None,
-            watched=watched,
-            messages=list(self._messages.values()),
-            publish=publish,
+        step = Lines([*self._lines.values()], keys, level, self._writes, self._watch is None, self._may_cross)
+        step.crosses, step.script_may_write = (
+            self._may_cross and not is_one_group(view.bucket, keys),
+            self._script_may_write,
         )
-        needs_majority = self._script_may_write and keys
-        is_across = self._may_cross and not is_one_group(view.bucket, keys)
+        step.watched, step.messages, step.publish = watched, [*self._messages.values()], publish
         try:
-            if not is_across:
-                result = yield from run_scripts(view.node, keys[0], level, run) if needs_majority else run(level=level)
-                is_across = self._may_cross and result is NOT_ONE
-        except Failure as failure:  # a script has needed another group
-            if not (is_across := self._may_cross and failure.code == NoStep.code):
-                raise
-        if is_across:
-            lines, messages = list(self._lines.values()), list(self._messages.values())
-            result = yield from run_across(view, lines, level, watched, messages=messages, publish=publish)
+            result = run_step(view, step)
+        except Failure as failure:
+            if self.spans and is_refusal(failure) and failure.code != Busy.code:  # a limit, or no majority
+                return False
+            raise
         if result is NOT_ONE:
             self._report_parts()
-            done({})
-            return ANSWERED
-        return ANSWERED if result.fingerprints == watched else NULL_ARRAY[view.protocol]
+        elif result.fingerprints != watched:
+            self._call.reply(NULL_ARRAY[view.protocol])
+        return result is not NOT_ONE
 
-    def _run_alone(self, view: PlanView, key: bytes, done: Done) -> Plan[Value]:
+    def _run_alone(self, view: PlanView, key: bytes, done: Done) -> None:
         """One read or blind write with messages. Unlike a step, it may go on to another owner if the first one hangs."""
         call, (line,), (level,) = self._call, self._lines.values(), self._levels.values()
-        leave = yield from exclude_publishers(view, key, exclusion_for(call, level))
-        reply = yield lambda _view, index: call.table.run(call.client, line, level, _OneReply(view), index, Order())
-        try:  # it does not wait, so `finally` is safe
+        leave = exclude_publishers(view, key, exclusion_for(call, level))
+        reply = view.outcome(
+            lambda _view, index: call.table.run(call.client, line, level, _OneReply(view), index, Order())
+        )
+        try:
             done(self._finished(Result({}, [reply], [[]])))
         finally:
             leave(channels_of([*self._messages.values()]))
-        return ANSWERED
 
     def _report_parts(self) -> None:
         client, self.apart = self._call.client, self._linearizable if len(self._keys) > 1 else ()
@@ -288,13 +290,13 @@ class _OneReply(ReplyBatch):
         self._view = view
 
     def fill(self, index: int, reply: bytes) -> None:
-        self._view.resume(reply)
+        self._view.replied(0, reply)
 
 
 def _reply_to_read(view: View, function: Function | None) -> bytes:
-    """Raises Later."""
+    """It may pause."""
     try:
-        return without_waiting(reply_to, view, function)
+        return view.at_length(reply_to, view, function)
     except PageUnreadable as fault:
         return error(fault.failure.reply())
 

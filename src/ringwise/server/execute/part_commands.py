@@ -1,13 +1,15 @@
 """The commands of a step across groups, where their group is held (R17).
 
-The coordinator sends a list of *items*, and may later take back some from its end, and add others. Those before stay as they
-have run, because a second run could draw other members or ids.
+The coordinator sends a list of *items*, and may later take back some from its end, and add others. Items that it has run on its
+own copies already come with their time and their seed, so that they give the same replies here.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
-from typing import TypeAlias
+from random import Random
+from typing import Concatenate, ParamSpec, TypeAlias, TypeVar
 
 from msgspec import Struct, msgpack
 
@@ -18,35 +20,37 @@ from ringwise.core.data.merging.outline import outline
 from ringwise.core.data.record import encoded, size_of
 from ringwise.core.errors import Failure, OverLimit, Refused
 from ringwise.core.events.publisher import Announcement
+from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.group import Drafts
 from ringwise.core.operations.table import OPERATIONS, REPLYING
+from ringwise.core.slices import beside_the_loop
 from ringwise.server.commands.key_events import announce_operation
 from ringwise.server.execute import large_copies
 from ringwise.server.execute.call import CommandTable
 from ringwise.server.execute.function import function_of
 from ringwise.server.execute.group_step import REPLIES_BYTES_MAX, GroupView, Task, fingerprint_of
-from ringwise.server.execute.key_step import BYTES_MAX
 from ringwise.server.execute.view import NO_RECORDS
 from ringwise.server.node_interface import Node
 from ringwise.wire.replies import error
 
+P = ParamSpec("P")
+T = TypeVar("T")
+
 # An item is its kind and its words. A command on one group is a line, and one on several groups is taken apart into the others.
-# SOURCE is a RECORD for a command by itself. If that is a large collection, it gets the outline, and fetches the rest.
+# SOURCE is a RECORD, but of a large collection it gets the outline, and the coordinator fetches the rest.
 LINE_2, LINE_3, OPERATION, OUTLINE, RECORD, FINGERPRINT, SOURCE = range(7)
 Item: TypeAlias = tuple[int, tuple[bytes | int, ...]]
 # The first byte of the reply to an item that is no line, unless that is an error. Any item may meet a limit.
 VALUE, OVER_LIMIT = b"=", b"?"
-
-TOO_LARGE = (
-    "a command on keys of different groups may read {} bytes of each in a script or a transaction; "
-    "give the keys one {{hashtag}}, or send the command by itself"
-)
+TOO_LONG = f"the replies of one group have more than {REPLIES_BYTES_MAX} bytes"
 
 
 class Change(Struct, array_like=True, gc=False):
     sent_ms: int
     kept: int  # of the items so far
     items: list[Item]
+    seed: int = 0  # if they have run before, at `sent_ms`
+    defers: bool = False  # see `Commands`
 
 
 class News(Struct, array_like=True, gc=False):
@@ -58,26 +62,82 @@ _CHANGE, NEWS = msgpack.Decoder(Change), msgpack.Decoder(News)
 NO_TASK = Task(b"", True, 2, 0, [], {}, False)  # so no command is by itself, and stages a copy (V11)
 
 
+class ItemView(GroupView):
+    """Runs items, on the drafts of a part or on the copies of its coordinator."""
+
+    seed: int = 0  # of the present item
+
+    @staticmethod
+    def of(table: CommandTable, node: Node, drafts: Drafts) -> ItemView:
+        return ItemView(
+            node, [], 2, drafts.bucket, drafts.wall_ms, drafts.now_ms, NO_RECORDS, table, drafts, [], NO_TASK
+        )
+
+    @property
+    def rng(self) -> Random:
+        return Random(self.seed) if self.seed else self.node.rng
+
+    def apply(
+        self, key: bytes, operation: Callable[Concatenate[Draft, P], T], /, *given: P.args, **named: P.kwargs
+    ) -> T:
+        draft = self.drafts.draft(key, True)
+        draft.now_ms = self.now_ms
+        return draft.apply(operation, *given, **named)
+
+    def reply_to(self, item: Item) -> bytes:
+        self.node.slices.check()
+        try:
+            return self._reply_to(*item)
+        except OverLimit as limit:
+            return OVER_LIMIT + str(limit).encode()
+        except Failure as failure:
+            return error(failure.reply())
+
+    def _reply_to(self, kind: int, words: tuple[bytes | int, ...]) -> bytes:
+        if kind in (LINE_2, LINE_3):
+            line = list(map(_bytes, words))
+            return self.run(function_of(self.table, line), line, 2 if kind == LINE_2 else 3)
+        key = _bytes(words[0])
+        if kind == FINGERPRINT:
+            return VALUE + fingerprint_of(self.drafts.draft(key))
+        if kind == OPERATION:
+            return VALUE + _operate(self, key, _bytes(words[1]).decode(), _bytes(words[2]).decode(), words[3:])
+        record = self.for_coordinator(key)
+        if kind == OUTLINE or (kind == SOURCE and size_of(record) >= large_copies.FROM_BYTES):
+            return VALUE + encoded(outline(record, self.wall_ms))
+        if size_of(record) > REPLIES_BYTES_MAX:
+            raise OverLimit(TOO_LONG)
+        return VALUE + (
+            encoded(record) if size_of(record) < large_copies.FROM_BYTES else beside_the_loop(partial(encoded, record))
+        )
+
+    def for_coordinator(self, key: bytes) -> bytes:
+        """The record. R7: the clock of the coordinator may be ahead."""
+        return versions.with_agreed_expiry(record, self.now_ms) if is_linearizable(record := self.read(key)) else record
+
+
 class PartCommands:
     """See `Commands` in core/coordinator/transactions/part.py."""
 
-    def __init__(self, table: CommandTable, node: Node, bucket: Bucket) -> None:
-        self._table, self._node, self._bucket = table, node, bucket
-        self._sent_ms = 0
-        self._items: list[Item] = []
+    view: ItemView  # of its last run
+
+    def __init__(self, table: CommandTable, node: Node, _bucket: Bucket) -> None:
+        self._table, self._node, self.defers = table, node, False
+        self._items: list[tuple[Item, Change]] = []
         self._replies: list[bytes] = []  # of those that have run, and stay
         self._told: list[bytes] = []
+        self._has_run_anew = False  # since it has told them
         self._marks: list[tuple[int, int]] = []  # before each that has run: of the drafts, and the number of key events
 
     def change(self, packed: bytes) -> None:
         change = _CHANGE.decode(packed)
-        self._sent_ms, self._items[change.kept :] = change.sent_ms, change.items
+        self.defers, self._items[change.kept :] = change.defers, [(item, change) for item in change.items]
         del self._replies[change.kept :], self._told[change.kept :]
 
     def news(self) -> bytes:
-        pairs = enumerate(zip(self._told, self._replies, strict=False))
+        pairs = enumerate(zip(self._told, self._replies, strict=False)) if self._has_run_anew else ()
         kept = next((at for at, (told, reply) in pairs if told != reply), len(self._told))
-        self._told = self._replies.copy()
+        self._told[kept:], self._has_run_anew = self._replies[kept:], False
         return msgpack.encode(News(kept, self._replies[kept:]))
 
     @property
@@ -86,52 +146,26 @@ class PartCommands:
 
     def run(self, drafts: Drafts, announcement: Announcement | None, is_anew: bool) -> None:
         if is_anew:
-            self._replies, self._marks = [], []
+            self._replies, self._marks, self._has_run_anew, self._room = [], [], True, REPLIES_BYTES_MAX
+            self.view = ItemView.of(self._table, self._node, drafts)
             if announcement is not None:
+                self.view.announcement = announcement
                 announcement.begin()
         elif undone := self._marks[len(self._replies) :]:
             del self._marks[len(self._replies) :]
+            self._room = REPLIES_BYTES_MAX - sum(map(len, self._replies))
             drafts.undo(undone[0][0])
             if announcement is not None:
                 del announcement.events[undone[0][1] :]
-        node, now_ms = self._node, max(drafts.now_ms, self._sent_ms)
-        view = GroupView(
-            node, [], 2, self._bucket, drafts.wall_ms, now_ms, NO_RECORDS, self._table, drafts, [], NO_TASK
-        )
-        view.announcement = announcement
-        room = REPLIES_BYTES_MAX - sum(map(len, self._replies))
-        with node.slices:
-            for kind, words in self._items[len(self._replies) :]:
-                node.slices.check()
-                self._marks.append((drafts.mark(), len(announcement.events) if announcement else 0))
-                try:
-                    reply = self._reply_to(view, kind, words)
-                    if len(reply) > room:
-                        raise OverLimit(f"the replies of one group have more than {REPLIES_BYTES_MAX} bytes")
-                except OverLimit as limit:  # the coordinator may only have guessed that it needs this item
-                    reply = OVER_LIMIT + str(limit).encode()
-                except Failure as failure:
-                    reply = error(failure.reply())
-                room -= len(reply)
-                self._replies.append(reply)
-
-    def _reply_to(self, view: GroupView, kind: int, words: tuple[bytes | int, ...]) -> bytes:
-        if kind in (LINE_2, LINE_3):
-            line = list(map(_bytes, words))
-            return view.run(function_of(self._table, line), line, 2 if kind == LINE_2 else 3)
-        key = _bytes(words[0])
-        if kind == FINGERPRINT:
-            return VALUE + fingerprint_of(view.drafts.draft(key))
-        if kind == OPERATION:
-            return VALUE + _operate(view, key, _bytes(words[1]).decode(), _bytes(words[2]).decode(), words[3:])
-        record = view.read(key)
-        if is_linearizable(record):  # R7: the clock of the coordinator may be ahead
-            record = versions.with_agreed_expiry(record, self._sent_ms)
-        if kind == OUTLINE or (kind == SOURCE and size_of(record) >= large_copies.FROM_BYTES):
-            return VALUE + encoded(outline(record, view.wall_ms))
-        if size_of(record) > BYTES_MAX:
-            raise OverLimit(TOO_LARGE.format(BYTES_MAX))
-        return VALUE + encoded(record)
+        view = self.view
+        for item, change in self._items[len(self._replies) :]:
+            view.seed = change.seed and change.seed + len(self._replies)
+            view.now_ms = change.sent_ms if change.seed else max(drafts.now_ms, change.sent_ms)
+            view.wall_ms = change.sent_ms if change.seed else drafts.wall_ms
+            self._marks.append((drafts.mark(), len(announcement.events) if announcement else 0))
+            reply = view.reply_to(item)
+            self._replies.append(reply if len(reply) <= self._room else OVER_LIMIT + TOO_LONG.encode())
+            self._room -= len(self._replies[-1])
 
 
 def _operate(view: GroupView, key: bytes, name: str, kind: str, arguments: tuple[bytes | int, ...]) -> bytes:

@@ -8,14 +8,16 @@ from typing import cast
 from ringwise.server.execute.call import Call, Handler
 from ringwise.server.execute.parser import Parser
 from ringwise.server.execute.plan import PlanView
-from ringwise.server.execute.view import Ending, View
+from ringwise.server.execute.view import View
+from ringwise.wire.replies import Value
 
 
-def planned(body: Callable[..., Ending]) -> Handler:
-    """The parameters of `body` are its grammar (parser.py). It returns its reply, or a plan (plan.py)."""
+def planned(body: Callable[..., Value]) -> Handler:
+    """The parameters of `body` are its grammar (parser.py). It runs on a fiber (plan.py), and returns its reply."""
     parse = Parser(body, None).parse
 
     def handler(call: Call) -> None:
-        PlanView.of(call).run(body(call, *parse(cast("View", call))))
+        values = parse(cast("View", call))
+        PlanView.of(call).start(lambda _view: body(call, *values))
 
     return handler

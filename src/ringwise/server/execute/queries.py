@@ -15,20 +15,19 @@ from msgspec import Struct, msgpack
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.consistency import Level
 from ringwise.core.coordinator.reads.at_owner import Query
-from ringwise.core.data.collections.page_faults import COLD_RUNS_MAX, PageCold, PageUnreadable, without_waiting
+from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.merging.outline import is_outline
 from ringwise.core.data.merging.register import decode
 from ringwise.core.errors import Failure
 from ringwise.core.operations.table import MISTAKES, QUERY, failure_of
 from ringwise.core.sink import OWN_COPY, Sink
-from ringwise.core.slices import Later
 from ringwise.server.errors import CommandError
 from ringwise.server.execute.call import CommandTable
 from ringwise.server.execute.function import Function, function_of
 from ringwise.server.execute.group_read import read_as_step
 from ringwise.server.execute.key_step import reply_to
-from ringwise.server.execute.plan import PlanView, at_length
-from ringwise.server.execute.view import Plan, ReadView, View
+from ringwise.server.execute.plan import PlanView
+from ringwise.server.execute.view import ReadView, View
 from ringwise.server.node_interface import Node
 from ringwise.wire.replies import Encoded, Pieces
 from ringwise.wire.resp import Request
@@ -48,22 +47,22 @@ def query(body: Callable[..., R]) -> Callable[..., R]:
     return body
 
 
-def run_query(view: View, body: Callable[..., R], key: bytes, *arguments: bytes) -> Plan[R | bytes]:
+def run_query(view: View, body: Callable[..., R], key: bytes, *arguments: bytes) -> R | bytes:
     """After `fetch_outlines`. Runs it here if that has found the whole record. Otherwise the result may be a ticket."""
     if view.is_atomic and is_outline(view.read(key)):  # in a step across groups (R17)
-        yield from view.fetch([key])
+        view.fetch([key])
     if not (isinstance(view, PlanView) and is_outline(view.read(key))):
-        return (yield from at_length(view, partial(without_waiting, body, view, key, *arguments)))
-    _, reply = yield from ask_owner(view, key, [body.__name__.encode(), key, *arguments], FUNCTION)
+        return view.at_length(body, view, key, *arguments)
+    _, reply = ask_owner(view, key, [body.__name__.encode(), key, *arguments], FUNCTION)
     if reply[:1] == b"-":
         raise CommandError(reply[1:-2].decode())
     return reply
 
 
-def ask_owner(view: PlanView, key: bytes, line: Request, form: int = COMMAND) -> Plan[tuple[bool, bytes]]:
+def ask_owner(view: PlanView, key: bytes, line: Request, form: int = COMMAND) -> tuple[bool, bytes]:
     """Returns whether the key exists, and the reply or its ticket."""
     arguments = msgpack.encode(line), view.protocol, form
-    outcome = yield partial(view.node.reads.at_owner.ask, key, arguments, view.call.level, bucket=view.bucket)
+    outcome = view.outcome(partial(view.node.reads.at_owner.ask, key, arguments, view.call.level, bucket=view.bucket))
     return bool(outcome[0]), outcome[1:]
 
 
@@ -100,7 +99,6 @@ class _Run(Struct, Sink, eq=False):
     _sink: Sink
     _index: int
     _is_sloppy: bool = False
-    _outcome: bytes | Failure = b""
 
     def need(self) -> int:
         return OWN_COPY
@@ -119,33 +117,21 @@ class _Run(Struct, Sink, eq=False):
         asked, wall_ms = self._query, self._query.node.now.wall_ms
         record = decode(record).state if asked.form == ON_COPIES else record
         node, records = asked.node.view(self._bucket), {self._key: record}
-        self._try(ReadView(node, asked.line, asked.protocol, self._bucket, wall_ms, wall_ms, records, self._is_sloppy))
+        node.fibers.start(
+            self._answer,
+            ReadView(node, asked.line, asked.protocol, self._bucket, wall_ms, wall_ms, records, self._is_sloppy),
+        )
 
-    def _try(self, view: View, runs: int = 0, fault: PageUnreadable | None = None) -> None:
-        """B4, B6. If a page is damaged, the sender asks another owner."""
-        if fault is not None:
-            self.failed(0, fault.failure)
-            return
+    def _answer(self, view: View) -> None:
+        """If a page is damaged, the sender asks another owner."""
         try:
-            without_waiting(self._run, view)
-        except Later as later:
-            if isinstance(later, PageCold) and runs < COLD_RUNS_MAX:
-                view.node.loader.read_pages(later.read, partial(self._try, view, runs + 1))
-            else:
-                view.node.long_steps.run(self._bucket.slot_of(self._key), partial(self._run, view), self._end)
-        else:
-            self._end()
-
-    def _run(self, view: View) -> None:
-        try:
-            self._outcome = bytes([view.visible(self._key) is not None]) + reply_to(view, self._query.function)
+            outcome = view.node.long_steps.run(self._bucket.slot_of(self._key), self._outcome, view)
         except PageUnreadable as fault:
-            self._outcome = fault.failure
+            self.failed(0, fault.failure)
         except MISTAKES as mistake:  # amid a peer's frame, it would cost the link
-            self._outcome = failure_of(mistake, view.node.conditions)
-
-    def _end(self) -> None:
-        if isinstance(self._outcome, Failure):
-            self.failed(0, self._outcome)
+            self.failed(0, failure_of(mistake, view.node.conditions))
         else:
-            self._sink.replied(self._index, self._outcome)
+            self._sink.replied(self._index, outcome)
+
+    def _outcome(self, view: View) -> bytes:
+        return bytes([view.visible(self._key) is not None]) + reply_to(view, self._query.function)

@@ -11,6 +11,7 @@ from msgspec import msgpack
 
 from ringwise.core.data.merging import versions
 from ringwise.core.errors import OverLimit
+from ringwise.core.fibers import wait
 from ringwise.core.operations.copy import SOURCE_STAYS, read_context
 from ringwise.core.operations.source_changes import (
     Change,
@@ -21,8 +22,7 @@ from ringwise.core.operations.source_changes import (
     takes_away,
 )
 from ringwise.core.operations.table import Step, name_of
-from ringwise.server.execute.plan import PlanView, wait
-from ringwise.server.execute.view import Plan
+from ringwise.server.execute.plan import PlanView
 from ringwise.server.node_interface import Node
 
 T = TypeVar("T")
@@ -41,21 +41,21 @@ class Renaming(NamedTuple):
     to: Node
     expiry_ms: int
 
-    def end_large(self, copied: bytes) -> Plan[None]:
+    def end_large(self, copied: bytes) -> None:
         """The changes follow in rounds, until so few have come meanwhile that the step which deletes the source can tell them."""
         view = self.view
         for _ in range(ROUNDS_MAX):
             if self._follows(later := view.read(self.source), copied):
-                yield from self._put(changes_between(self.role, copied, later, view.wall_ms))
+                self._put(changes_between(self.role, copied, later, view.wall_ms))
                 copied = later
-            if left := (yield from view.ask(self.source, leave, self.role.encode(), read_context(copied))):
+            if left := view.ask(self.source, leave, self.role.encode(), read_context(copied)):
                 break
-            yield from view.fetch([self.source])
+            view.fetch([self.source])
         else:
             raise OverLimit(SOURCE_STAYS)
         unseen, has_all_gone = left
         if unseen:
-            yield from self.end(copied, unseen, has_all_gone)
+            self.end(copied, unseen, has_all_gone)
 
     def _follows(self, later: bytes, copied: bytes) -> bool:
         """Whether the members that a later read lacks were removed. It may be that of an owner which has missed them."""
@@ -68,13 +68,13 @@ class Renaming(NamedTuple):
         before, now = (dict(versions.context_of(each).vector).keys() for each in (copied, later))
         return before.isdisjoint(now) and view.call.level.r != 1 and not view.sloppy
 
-    def end(self, copied: bytes, unseen: bytes, has_all_gone: bool = False) -> Plan[None]:
+    def end(self, copied: bytes, unseen: bytes, has_all_gone: bool = False) -> None:
         """`unseen`: a record with the last changes that the deletion of the source has found."""
-        last = yield from self._in_worker(partial(versions.merge, copied, unseen))
+        last = self._in_worker(partial(versions.merge, copied, unseen))
         changes = changes_between(self.role, copied, last, self.view.wall_ms)
-        yield from self._put(changes if has_all_gone else filter(partial(takes_away, self.role), changes))
+        self._put(changes if has_all_gone else filter(partial(takes_away, self.role), changes))
 
-    def _put(self, changes: Iterator[Change]) -> Plan[None]:
+    def _put(self, changes: Iterator[Change]) -> None:
         """These steps have no key events."""
         to = self.to
 
@@ -88,11 +88,11 @@ class Renaming(NamedTuple):
 
         # Both states are within the limit, but additions may come before removals.
         head = 2 * to.config.collection_limit(to.bucket.has_pages), self.role.encode(), self.expiry_ms
-        while some := (yield from self._in_worker(next_changes)):
+        while some := self._in_worker(next_changes):
             step = Step(name_of(put_changes), (*head, msgpack.encode(some)))
-            yield partial(to.run, self.target, step, self.view.call.level)
+            self.view.outcome(partial(to.run, self.target, step, self.view.call.level))
 
-    def _in_worker(self, job: Callable[[], T]) -> Plan[T]:
-        if isinstance(result := (yield from wait(partial(self.to.compute, job))), BaseException):
+    def _in_worker(self, job: Callable[[], T]) -> T:
+        if isinstance(result := wait(partial(self.to.compute, job)), BaseException):
             raise result
         return cast("T", result)

@@ -3,7 +3,7 @@
 | shape   | its function               | runs                                                                    |
 | `@read` | reads its keys             | at the node of the client, when the records are there                   |
 | `@step` | reads and changes its key  | at an owner that has reserved the key, and returns the reply (R11)      |
-| `@plan` | yields reads and steps     | at the node of the client: unrelated keys, very many elements, blocking |
+| `@plan` | waits for reads and steps  | at the node of the client: unrelated keys, very many elements, blocking |
 
 If the keys of a read or a plan are in one group, all of it is one step on that group (R12), as it is in a MULTI or a script.
 """
@@ -15,32 +15,32 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, ClassVar, NamedTuple, overload
 
-from ringwise.core.data.collections.page_faults import PageUnreadable, without_waiting
+from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.merging.hits import is_hit
 from ringwise.core.data.merging.outline import is_outline, whole_size_of
+from ringwise.core.data.record import CHECKSUM
 from ringwise.core.errors import Failure, NotHere, OverLimit, QuorumNotReached
 from ringwise.core.events.kinds import KEY_MISS
+from ringwise.core.operations.long_change import is_too_large
 from ringwise.core.operations.table import COMMANDS, DELETE
 from ringwise.core.peers.kept_replies import TICKET
 from ringwise.core.sink import OWN_COPY
-from ringwise.core.slices import Later
 from ringwise.server.connection.reply_batch import LARGE_BYTES
 from ringwise.server.errors import CommandError
-from ringwise.server.execute.across import may_cross, moves_across, run_across
 from ringwise.server.execute.arguments import can_be
 from ringwise.server.execute.blocking import Blocked, Wait
 from ringwise.server.execute.call import Call
 from ringwise.server.execute.function import Function, When, never
 from ringwise.server.execute.gather import Gather, Outlines, OwnOrOutlines
-from ringwise.server.execute.group_call import as_one_step, is_one_group, keys_of, keys_of_step, run_group
 from ringwise.server.execute.group_read import read_as_step, reads_here
+from ringwise.server.execute.groups import is_one_group, keys_of, keys_of_step, may_cross, moves_across
 from ringwise.server.execute.key_step import ARGUMENTS_MAX, BYTES_MAX, KeyStep
 from ringwise.server.execute.long_replies import LongReply
-from ringwise.server.execute.paged_reads import reply_after, reply_at_once
-from ringwise.server.execute.plan import ANSWERED, READS_AT_ONCE, PlanView, after_writes, finished, whole_members_max
+from ringwise.server.execute.plan import ANSWERED, READS_AT_ONCE, PlanView, after_writes, whole_members_max
 from ringwise.server.execute.queries import ask_owner
-from ringwise.server.execute.view import NO_RECORDS, Ending, Plan, View
-from ringwise.wire.replies import Encoded, Pieces, Value
+from ringwise.server.execute.steps import Lines, as_one_step, run_step
+from ringwise.server.execute.view import NO_RECORDS, Names, View
+from ringwise.wire.replies import Encoded, Pieces, Value, encode
 from ringwise.wire.resp import Request
 
 MEMBERS_AT_ONCE = 500  # a few milliseconds of the event loop
@@ -53,7 +53,7 @@ _OF_ABSENT_KEYS = tuple(each + b"\r\n" for each in b"$-1 _ *-1 *0 %0 ~0 :0 :-2 +
 
 @dataclass(eq=False)
 class ReadFunction(Function):
-    """A long one may return a plan that only pauses. Its reply is still of one moment."""
+    """A long one pauses. Its reply is still of one moment."""
 
     outlines: bool = False  # it needs no members of collections (core/data/merging/outline.py)
     fetches: bool = False  # it may get the outline of a collection that this node lacks, and fetches what it needs
@@ -72,26 +72,29 @@ class ReadFunction(Function):
         view = PlanView.of(call)
         values = self.parse(view)
         is_snapshot = self.outlines and view.bucket.rules.atomic and _is_across(call)
-        view.run(_across(view) if is_snapshot else _read(self, view, values, self._kind))
+        if is_snapshot:
+            view.start(_across)
+        else:
+            view.start(_read, self, values, self._kind)
 
     def reads_first(self, values: Sequence[Any]) -> bool:
         return True
 
 
-def _read(function: Function, view: PlanView, values: Sequence[Any], kind: type[Gather] = Gather) -> Plan[Value]:
+def _read(view: PlanView, function: Function, values: Sequence[Any], kind: type[Gather] = Gather) -> Value:
     """Equal reads of one key in one turn share their reply (B5)."""
     call, clients = view.call, view.call.client.clients
     keys, cache, of_step = call.command.keys_of(call.arguments), clients.replies, keys_of_step(call)
     view.needed = OWN_COPY
     try:
         if of_step and len(keys) == 1 and call.command.only_reads and reads_here(view.node, call.level):
-            view.records = {keys[0]: (yield partial(read_as_step, view.node, keys[0], call.level))}
-        elif of_step and (reply := (yield from as_one_step(view, of_step))) is not None:
+            view.records = {keys[0]: view.outcome(partial(read_as_step, view.node, keys[0], call.level))}
+        elif of_step and (reply := as_one_step(view, of_step)) is not None:
             return _send(call, reply)
         else:
-            yield from view.fetch(keys, function.members(values), kind)
+            view.fetch(keys, function.members(values), kind)
     except NotHere:
-        return (yield from _read_at_owner(view, keys[0]))
+        return _read_at_owner(view, keys[0])
     if not cache.in_use:
         cache.in_use = True
         view.node.dirty.append(cache)
@@ -102,16 +105,15 @@ def _read(function: Function, view: PlanView, values: Sequence[Any], kind: type[
         encoded = cache.reply
     else:
         try:
-            result = without_waiting(reply_at_once, function, view, values)
-            encoded = result if isinstance(result, bytes) or isinstance(result, Pieces) else (yield from result)  # noqa: SIM101 - HOT
-        except (Later, PageUnreadable) as fault:
-            encoded = yield from reply_after(fault, function, view, values)
-        else:
-            if shared and isinstance(result, bytes) and not view.is_random:
-                cache.answered, cache.question, cache.reply = shared, question, result
+            encoded = view.node.slices.run(_encoded_reply, view, function, values)
+        except PageUnreadable as fault:
+            _fetch_again(view, fault, function.members(values))
+            encoded = view.at_length(_encoded_reply, view, function, values)
+        if shared and cache.in_use and isinstance(encoded, bytes) and not view.is_random:
+            cache.answered, cache.question, cache.reply = shared, question, encoded
     for number, key in enumerate(keys if call.command.only_reads else (), 1):
         if not number % READS_AT_ONCE:
-            yield from view.pause()
+            view.pause()
         if is_hit(view.read(key), encoded, _OF_ABSENT_KEYS, view.wall_ms):
             clients.hits += 1
         else:
@@ -119,8 +121,25 @@ def _read(function: Function, view: PlanView, values: Sequence[Any], kind: type[
     return _send(call, encoded)
 
 
-def _read_at_owner(view: PlanView, key: bytes) -> Plan[Value]:
-    exists, reply = yield from ask_owner(view, key, view.arguments)
+def _encoded_reply(view: PlanView, function: Function, values: Sequence[Any]) -> bytes | Pieces:
+    """HOT"""
+    reply = function.body(view, *values)
+    return reply if type(reply) is Pieces else encode(reply, view.protocol)
+
+
+def _fetch_again(view: PlanView, fault: PageUnreadable, names: Names) -> None:
+    """S4: the reply has to be of the same states, because later commands of its connection may have changed the keys since."""
+    before = view.records
+    if not view.call.command.only_reads:  # `fetch` would hold its keys, though later commands have begun
+        raise fault.failure
+    view.node.loader.wait_for_repair(fault)
+    view.fetch(list(before), names)
+    if any(record[CHECKSUM] != view.records[key][CHECKSUM] for key, record in before.items()):
+        raise fault.failure
+
+
+def _read_at_owner(view: PlanView, key: bytes) -> Value:
+    exists, reply = ask_owner(view, key, view.arguments)
     if exists:
         view.call.client.clients.hits += view.call.command.only_reads
     elif view.call.command.only_reads:
@@ -147,8 +166,8 @@ def _send(call: Call, reply: bytes | Pieces) -> Value:
 
 
 class Members(NamedTuple):
-    """Declares that a command ends with any number of members. With many, its step pauses for other clients (B6). With
-    very many, it is several commands with some of them."""
+    """Declares that a command ends with any number of members. With many, its step pauses for other clients (B6). Beyond
+    the limits of a transaction, it is several commands with some of them."""
 
     width: int = 1  # words of each
     first: Callable[..., int] = lambda _view, *_values: 2  # the position of the first one
@@ -169,17 +188,9 @@ class StepFunction(Function):
         view = View(node, line, call.client.protocol, node.bucket, wall_ms, wall_ms, NO_RECORDS)
         values = self.parse(view)
         if self.read_if and self.read_if(*values):
-            view = PlanView.of(call)
-            view.run(_read(self, view, values))
+            PlanView.of(call).start(_read, self, values)
         elif len(line) > MEMBERS_AT_ONCE and self.splits and not (call.is_queued or keys_of_step(call)):
-            view, first = PlanView.of(call), self.splits.first(view, *values)
-            is_whole = (
-                len(line) - first <= whole_members_max(view) * self.splits.width and sum(map(len, line)) <= BYTES_MAX
-            )
-            if is_whole or view.bucket.rules.evicts:  # S7: after an eviction, the last parts would look like the whole
-                view.run(_as_long_step(view))
-            else:
-                view.run(self._in_parts(self.splits, view, first))
+            PlanView.of(call).start(self._whole_or_in_parts, self.splits, self.splits.first(view, *values))
         else:
             level = self.level_for(view, call.level, values) if self.chooses_level else call.level
             decides = self.may_decide and self.decides(view, values)
@@ -198,26 +209,29 @@ class StepFunction(Function):
     def is_long(self, line: Request) -> bool:
         return self.splits is not None and len(line) > ARGUMENTS_MAX
 
-    def _in_parts(self, members: Members, view: PlanView, first: int) -> Plan[Value]:
-        """A hundred thousand members in one step would hold the event loop for a second. Each part has a deadline of its own, and
-        other clients may see the first members before the last ones are there."""
+    def _whole_or_in_parts(self, view: PlanView, members: Members, first: int) -> Value:
+        line, may_divide = view.arguments, not view.bucket.rules.evicts  # S7: the last parts could look like the whole
+        if not may_divide or len(line) - first <= whole_members_max(view) * members.width:
+            try:
+                return Encoded(run_step(view, Lines.of(view, line[1:2])).replies[0])
+            except Failure as failure:
+                if not (may_divide and is_too_large(failure)):
+                    raise
+        return self._in_parts(view, members, first)
+
+    def _in_parts(self, view: PlanView, members: Members, first: int) -> Value:
+        """Each part has a deadline of its own, and other clients may see the first members before the last ones are there."""
         line, width, total = view.arguments, members.width, 0
         key, count = line[1], (len(line) - first) // width
         for at in range(0, count, MEMBERS_AT_ONCE):
             shorter = line[:first] + line[first + at * width : first + (at + MEMBERS_AT_ONCE) * width]
             with after_writes(at, f"of {count} members were written"):
                 sent = View(view.node, shorter, view.protocol, view.bucket, view.wall_ms, view.now_ms, NO_RECORDS)
-                reply = yield view.step(key, KeyStep(COMMANDS, shorter, sent, self, None, self.decides(sent)))
+                reply = view.outcome(view.step(key, KeyStep(COMMANDS, shorter, sent, self, None, self.decides(sent))))
                 if reply[:1] == b"-":
                     raise CommandError(reply[1:-2].decode())
             total += int(reply[1:]) if reply[:1] == b":" else 0
         return total if members.adds_up and reply[:1] == b":" else Encoded(reply)
-
-
-def _as_long_step(view: PlanView) -> Plan[Value]:
-    """B6: it pauses for other clients."""
-    result = yield from run_group(view, [view.arguments[1]], [view.arguments])
-    return Encoded(result.replies[0])
 
 
 # -- plans
@@ -259,48 +273,48 @@ class PlanFunction(Function):
             step = KeyStep(COMMANDS, call.arguments, view, self, values, self.decides(view, values))
             call.begin_step(command.keys_of(call.arguments)[0], step, self.level_for(view, call.level, values), call)
         elif (self.crosses or (view.bucket.rules.atomic and self.blind_if(*values))) and _is_across(call):
-            view.run(_across(view))
+            view.start(_across)
         elif self.moves and not is_one_group(view.bucket, keys_of(call)) and moves_across(call):
-            view.run(self._move_across(view, values))
+            view.start(self._move_across, values)
         elif not (keys := keys_of_step(call)) or self.long_if(*values) or self.apart_if(view, *values):
-            view.run(self._apart(view, values))
+            view.start(self._apart, values)
         elif command.keys[1] == 1:
             call.begin_step(keys[0], KeyStep(COMMANDS, call.arguments, view, self, values), call.level, call)
         else:
-            view.run(self._in_group(view, keys, values))
+            view.start(self._in_group, keys, values)
 
-    def _in_group(self, view: PlanView, keys: list[bytes], values: Sequence[Any]) -> Plan[Value]:
+    def _in_group(self, view: PlanView, keys: list[bytes], values: Sequence[Any]) -> Value:
         if self.moves and self.copies and not (view.bucket.grouped or moves_across(view.call)):
-            yield from view.exclude(keys[0], lasts=True)  # a RENAME to another group is several steps then
+            view.exclude(keys[0], lasts=True)  # a RENAME to another group is several steps then
         if self.copies or self.stores:  # no later command of its connection on the group may pass it
             view.call.begin_update([*keys, view.bucket.group_of(keys[0])])
-        reply = yield from as_one_step(view, keys)
+        reply = as_one_step(view, keys)
         if reply is None:
-            return (yield from finished(self._apart(view, values)))
+            return self._apart(view, values)
         return _send(view.call, reply) if reply[0] == _TICKET else Encoded(reply)
 
-    def _move_across(self, view: PlanView, values: Sequence[Any]) -> Plan[Value]:
+    def _move_across(self, view: PlanView, values: Sequence[Any]) -> Value:
         try:
-            return (yield from _across(view, self.copies))
+            return _across(view, self.copies)
         except Failure as failure:
             if failure.code != QuorumNotReached.code and not isinstance(failure, OverLimit):
                 raise
-        return (yield from finished(self._apart(view, values)))
+        return self._apart(view, values)
 
-    def _apart(self, view: PlanView, values: Sequence[Any]) -> Ending:
+    def _apart(self, view: PlanView, values: Sequence[Any]) -> Value:
         if self.stores and (keys := view.call.command.keys_of(view.arguments)).count(keys[0]) > 1:
             return self._store_in_source(view, keys[0], [key for key in keys if key != keys[0]], values)
         return self.body(view, *values)
 
-    def _store_in_source(self, view: PlanView, key: bytes, others: list[bytes], values: Sequence[Any]) -> Plan[Value]:
+    def _store_in_source(self, view: PlanView, key: bytes, others: list[bytes], values: Sequence[Any]) -> Value:
         """SUNIONSTORE k k other is a step on `k`, or it would lose the changes between its read and its write."""
-        yield from view.fetch_outlines(others)
+        view.fetch_outlines(others)
         if sum(map(whole_size_of, found := view.records.values())) <= BYTES_MAX and any(map(is_outline, found)):
-            yield from view.fetch(others)
+            view.fetch(others)
         if sum(map(whole_size_of, view.records.values())) > BYTES_MAX or len(view.arguments) > ARGUMENTS_MAX:
-            return (yield from finished(self.body(view, *values)))
+            return self.body(view, *values)
         step = KeyStep(COMMANDS, view.arguments, view, self, values, self.decides(view, values))
-        return Encoded((yield view.step(key, step)))
+        return Encoded(view.outcome(view.step(key, step)))
 
     def as_shared(self, view: View) -> Request | None:
         is_step = self.is_ordinary and self.waits_for is None and self.step_if(*(values := self.parse(view)))
@@ -308,6 +322,10 @@ class PlanFunction(Function):
 
     def reads_first(self, values: Sequence[Any]) -> bool:
         return (self.reads or self.stores) and not self.step_if(*values)
+
+    @property
+    def carries_values(self) -> bool:
+        return self.stores or self.moves or self.copies or self.crosses
 
     def is_blind(self, values: Sequence[Any]) -> bool:
         return self.blind_if(*values) and not self.step_if(*values)
@@ -320,8 +338,8 @@ def _is_across(call: Call) -> bool:
     return not is_one_group(call.node.bucket, keys_of(call)) and may_cross(call)
 
 
-def _across(view: PlanView, copies: bool = False) -> Plan[Value]:
-    result = yield from run_across(view, [view.arguments], view.call.level, copies=copies)
+def _across(view: PlanView, copies: bool = False) -> Value:
+    result = run_step(view, Lines.of(view, crosses=True, copies=copies))
     return Encoded(result.replies[0])
 
 

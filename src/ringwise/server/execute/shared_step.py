@@ -17,9 +17,9 @@ from ringwise.server.errors import is_refusal
 from ringwise.server.execute.call import Command, CommandTable
 from ringwise.server.execute.function import Function
 from ringwise.server.execute.group_step import NO_EXCLUSION, PACKED, GroupStep, Task, result_of
+from ringwise.server.execute.steps import level_to_write
 from ringwise.server.execute.view import view_of
 from ringwise.server.node_interface import Node
-from ringwise.server.scripting.majority import level_to_write
 from ringwise.wire.replies import error
 from ringwise.wire.resp import Request
 

@@ -16,14 +16,14 @@ from ringwise.server.connection.clients import Client
 from ringwise.server.connection.command_queue import CommandQueue, Watch
 from ringwise.server.connection.reply_batch import ReplyBatch
 from ringwise.server.errors import CommandError
-from ringwise.server.execute.across import may_cross
-from ringwise.server.execute.across_view import GROUPS_MAX
 from ringwise.server.execute.arguments import check_key, distinct
 from ringwise.server.execute.batch import Transaction
 from ringwise.server.execute.call import Call, CommandTable, misfit, parts_of_at, subcommand_of
-from ringwise.server.execute.group_call import is_one_group, run_group
+from ringwise.server.execute.groups import is_one_group, may_cross
 from ringwise.server.execute.plan import PlanView
-from ringwise.server.execute.view import DONE, Plan
+from ringwise.server.execute.steps import Lines, run_step
+from ringwise.server.execute.used_groups import GROUPS_MAX
+from ringwise.server.execute.view import DONE
 from ringwise.wire.replies import OK, Value
 from ringwise.wire.resp import Request
 
@@ -104,11 +104,10 @@ def watch(call: Call) -> None:
         raise CommandError(SWITCHED_OFF)
 
     call.hold_back_others()
-    view = PlanView.of(call)
-    view.run(_note(view, keys, before))
+    PlanView.of(call).start(_note, keys, before)
 
 
-def _note(view: PlanView, keys: list[bytes], before: Watch) -> Plan[Value]:
+def _note(view: PlanView, keys: list[bytes], before: Watch) -> Value:
     groups: dict[bytes, list[bytes]] = {}
     for key in keys:
         groups.setdefault(view.bucket.group_of(key), []).append(key)
@@ -116,8 +115,8 @@ def _note(view: PlanView, keys: list[bytes], before: Watch) -> Plan[Value]:
         raise OverLimit(f"a transaction may watch {GROUPS_MAX} groups of keys")
     fingerprints: dict[bytes, bytes] = {}
     for some in groups.values():
-        fingerprints |= (
-            yield from run_group(view, some, [], writes=False, watched=dict.fromkeys(some, b""))
+        fingerprints |= run_step(
+            view, Lines([], some, view.call.level, False, watched=dict.fromkeys(some, b""))
         ).fingerprints
     view.call.client.watch = before._replace(fingerprints=fingerprints | before.fingerprints)
     return DONE

@@ -11,9 +11,9 @@ of command may use.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Generator, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from random import Random
-from typing import Any, ClassVar, Concatenate, ParamSpec, TypeAlias, TypeVar
+from typing import Any, ClassVar, Concatenate, ParamSpec, TypeAlias, TypeVar, TypeVarTuple
 
 from msgspec import Struct
 
@@ -24,7 +24,9 @@ from ringwise.core.data.record import Sibling, head_of
 from ringwise.core.errors import Failure, WrongType
 from ringwise.core.operations import strings
 from ringwise.core.operations.draft import Draft
+from ringwise.core.operations.large_copy import Unstaged
 from ringwise.core.operations.table import OPERATIONS, step_of
+from ringwise.core.slices import pause
 from ringwise.server.execute.long_replies import joined, ticket_for
 from ringwise.server.execute.reply_cache import Decoder
 from ringwise.server.node_interface import Node
@@ -33,12 +35,9 @@ from ringwise.wire.resp import Request
 
 P = ParamSpec("P")
 T = TypeVar("T")
+Ts = TypeVarTuple("Ts")
 Names = Collection[bytes] | None  # the members or fields that matter; None: all. Owners send only these of a large key
 Begin: TypeAlias = Callable[[Any, int], None]  # a read or a step of the node. It gets the sink and its index
-Plan: TypeAlias = Generator[
-    Begin, Any, T
-]  # it yields what it waits for, and gets the outcome, or a Failure is raised in it
-Ending: TypeAlias = "Value | Plan[Value]"  # of a command: its reply, or the plan that returns it
 
 DONE = Encoded(OK)
 NO_RECORDS: Mapping[bytes, bytes] = {}
@@ -118,10 +117,6 @@ class View(Struct, eq=False):
         """Changes a key by a function of core/operations."""
         raise AssertionError("only a step changes a key at once")
 
-    def change(self, key: bytes, operation: Callable[..., object], *given: bytes | int) -> None:
-        """As `apply`, for a command that needs no result. Across groups, that saves a round (R17)."""
-        self.apply(key, operation, *given)
-
     def error_reply(self, failure: Failure) -> bytes:
         """The encoded reply to a command that has failed."""
         return error(failure.reply())
@@ -130,28 +125,33 @@ class View(Struct, eq=False):
         """The encoded reply, or its ticket. It may pause (B6), and raises OverLimit."""
         return joined(reply)
 
-    # -- for plans. Here is what they do in a step, where nothing waits. plan.py has them for the node of the client
+    # -- for plans. Here is what they do in a step. plan.py has them for the node of the client
 
-    def fetch(self, keys: Sequence[bytes]) -> Plan[None]:
+    def fetch(self, keys: Sequence[bytes]) -> None:
         """Afterwards, these keys can be read."""
-        yield from ()
 
-    def fetch_outlines(self, keys: Sequence[bytes]) -> Plan[None]:
+    def fetch_outlines(self, keys: Sequence[bytes]) -> None:
         """The same, but of a large collection that this node lacks it gets only the outline (core/data/merging/outline.py)."""
         return self.fetch(keys)
 
-    def pause(self) -> Plan[None]:
-        """Lets other clients be served."""
-        yield from ()
+    def at_length(self, work: Callable[[*Ts], T], *arguments: *Ts) -> T:
+        """For work on what was read, which may pause (B6), or wait for a page (B4)."""
+        return self.node.slices.run(work, *arguments)
 
-    def exclude(self, key: bytes, lasts: bool = False) -> Plan[None]:
+    def pause(self) -> None:
+        """Lets other clients be served."""
+        pause()
+
+    def stage(self, unstaged: Unstaged) -> None:
+        """V11: the holder of a group lets other steps pass while it makes a large copy."""
+        raise unstaged
+
+    def exclude(self, key: bytes, lasts: bool = False) -> None:
         """Until this command ends, it keeps away the others that exclude each other on this key. Unless it `lasts`, that
         ends after a request timeout."""
-        yield from ()
 
-    def ask(self, key: bytes, operation: Callable[..., T], *given: bytes | int) -> Plan[T]:
+    def ask(self, key: bytes, operation: Callable[..., T], *given: bytes | int) -> T:
         """A step of one operation that replies (core/operations/table.py)."""
-        yield from ()
         return self.apply(key, operation, *given)
 
     def send(
@@ -161,25 +161,23 @@ class View(Struct, eq=False):
         *given: bytes | int,
         to: Node | None = None,
         agreed: bool = False,
-    ) -> Plan[tuple[bytes, bytes]]:
+    ) -> tuple[bytes, bytes]:
         """A step of any other operation. Returns the records before and after it. `to` has another bucket. `agreed`: it rests on
         a condition that has to hold in a partition too (R7)."""
-        yield from ()
         before = self.read(key)
         self.apply(key, operation, *given)
         return before, self.read(key)
 
-    def write(self, key: bytes, write: Write) -> Plan[bytes]:
+    def write(self, key: bytes, write: Write) -> bytes:
         """Returns the record that it leaves."""
         step = step_of(write)
-        return (yield from self.send(key, OPERATIONS[step.name], *step.arguments()))[1]
+        return self.send(key, OPERATIONS[step.name], *step.arguments())[1]
 
-    def delete(self, keys: Sequence[bytes]) -> Plan[int]:
+    def delete(self, keys: Sequence[bytes]) -> int:
         """Returns how many there were."""
-        yield from ()
         return sum([self.apply(key, strings.delete) for key in keys])
 
-    def put(self, values: Mapping[bytes, bytes], expiry_ms: int = 0) -> Ending:
+    def put(self, values: Mapping[bytes, bytes], expiry_ms: int = 0) -> Value:
         """Ends a command with OK. Plain values need no read."""
         for key, value in values.items():
             self.apply(key, strings.set_, value, expiry_ms)

@@ -8,11 +8,10 @@ from math import inf
 
 from ringwise.core.consistency import Level
 from ringwise.core.coordinator.keyspace.scan import Page
+from ringwise.core.fibers import wait
 from ringwise.server.commands.pages import matcher_of
 from ringwise.server.errors import CommandError
 from ringwise.server.execute.call import Call
-from ringwise.server.execute.plan import wait
-from ringwise.server.execute.view import Plan
 
 PAGE_NAMES = 256  # about two milliseconds of a turn
 # A reply is built in memory; clients that want more keys read them in pages.
@@ -29,27 +28,27 @@ class Walk:
     is_over: bool = False
     level: Level | None = None  # in the place of the call's
 
-    def page(self, names: int = 0, names_only: bool = True) -> Plan[Page | None]:
+    def page(self, names: int = 0, names_only: bool = True) -> Page | None:
         """The next one, or None after the last. Each but the first of a command is read in a turn of its own."""
         call = self.call
         if self.is_over:
             return None
         if call.updating:
-            yield from wait(call.client.in_next_turn)
+            call.client.wait_for_next_turn(may_cancel=not call.command.is_script and call.command.name != "exec")
         else:
             call.hold_back_others()
         request = partial(
             call.node.scan, self.cursor, names or PAGE_NAMES, self.level or call.level, names_only=names_only
         )
-        page: Page = yield from wait(request)
+        page: Page = wait(request)
         self.cursor, self.is_over = page.cursor, not 0 < page.cursor < self.end
         return page
 
 
-def matching_keys(call: Call, pattern: bytes, level: Level | None = None) -> Plan[list[bytes]]:
+def matching_keys(call: Call, pattern: bytes, level: Level | None = None) -> list[bytes]:
     matches, matching, walk = matcher_of(pattern), list[bytes](), Walk(call, level=level)
     size = 0
-    while page := (yield from walk.page()):
+    while page := walk.page():
         matching += (found := [key for key, _ in page.found if matches is None or matches(key)])
         if (size := size + sum(map(len, found))) > KEYS_BYTES_MAX:
             raise CommandError(

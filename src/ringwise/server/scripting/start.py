@@ -1,6 +1,6 @@
 """Starts a script, which is always one step: on a group (R12), or across groups (R17).
 
-It may use keys that it does not name, and name keys that it does not use. So it begins on one group, unless it has
+It may use keys that it does not name, and name keys that it does not use. It begins on one group, unless it names several, or has
 needed more before. Later commands of its connection wait for it, unless its text shows that it uses only the keys that it names.
 """
 
@@ -9,20 +9,20 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
+from typing import TypeVar
 
 from msgspec import Struct
 
 from ringwise.core.cluster.ring import HASHTAG
 from ringwise.core.consistency import Level
 from ringwise.core.errors import Failure, QuorumNotReached
-from ringwise.core.operations.group import Drafts, NeedsMore, NoStep
+from ringwise.core.fibers import current, wait
+from ringwise.core.operations.group import Drafts, NoStep, OutOfReach
 from ringwise.core.sink import Sink
 from ringwise.server.errors import CommandError
-from ringwise.server.execute.across import may_cross, run_across
 from ringwise.server.execute.arguments import can_be
 from ringwise.server.execute.call import Call
 from ringwise.server.execute.function import Function
-from ringwise.server.execute.group_call import is_one_group, keys_of, run_group
 from ringwise.server.execute.group_step import (
     AMONG_LOCAL,
     NEEDS_EXCLUSION,
@@ -32,15 +32,17 @@ from ringwise.server.execute.group_step import (
     Task,
     result_of,
 )
-from ringwise.server.execute.plan import ANSWERED, PlanView, wait
-from ringwise.server.execute.view import Plan, View
+from ringwise.server.execute.groups import is_one_group, keys_of, may_cross, moves_across
+from ringwise.server.execute.plan import ANSWERED, PlanView
+from ringwise.server.execute.steps import Lines, level_to_write, run_step
+from ringwise.server.execute.view import View
 from ringwise.server.node_interface import Node
 from ringwise.server.scripting.lua.interpreter import PASSED_BYTES_MAX
-from ringwise.server.scripting.majority import level_to_write, run_scripts
 from ringwise.server.scripting.named_keys import uses_only_named_keys
 from ringwise.wire.replies import Value
 from ringwise.wire.resp import Request
 
+T = TypeVar("T")
 DIGEST_BYTES = 40
 
 
@@ -52,7 +54,7 @@ class ScriptFunction(Function):
     )  # as `resolve`, but it compiles nothing
 
     def __call__(self, call: Call) -> None:
-        """The usual script is known here, names one key without a hash tag, and publishes nothing. It needs no plan. HOT"""
+        """The usual script is known here, names one key without a hash tag, and publishes nothing. It needs no fiber here. HOT"""
         node, line = call.node, call.arguments
         if self.by_digest and line[2] == b"1" and len(line) > 3 and (text := node.scripts.get(line[1])) is not None:
             line, key = [line[0], text, *line[2:]], line[3]
@@ -63,127 +65,107 @@ class ScriptFunction(Function):
                 if call.client.is_screened:
                     task.of_client(call.client)
                 level = level_to_write(node, key, call.level)
-                call.begin_step(key, GroupStep.of(node, call.table, task), level, _Usual(call, task, level))
+                call.begin_step(key, GroupStep.of(node, call.table, task), level, _Usual(call, line, level))
                 return
-        view = PlanView.of(call)
-        view.run(self._run(view, call))
+        PlanView.of(call).start(self._run, call)
 
     def as_shared(self, view: View) -> Request | None:
         line = self.if_known(view.node, view.arguments)
         scripts = view.node.scripts
         return None if line is None or scripts.has_published(line[1]) or scripts.has_crossed(line[1]) else line
 
-    def _run(self, view: PlanView, call: Call) -> Plan[Value]:
+    def _run(self, view: PlanView, call: Call) -> Value:
         """HOT"""
         scripts, name = view.node.scripts, call.arguments[1]
         if self.by_digest and scripts.get(name.lower()) is None and len(name) == DIGEST_BYTES:
             call.hold_back_others()
-            yield from wait(partial(scripts.fetch, [name.lower()]))
+            wait(partial(scripts.fetch, [name.lower()]))
         assert self.resolve is not None, "the node that runs a script gets its text"
-        line = yield from view.at_length(partial(self.resolve, call.client, call.arguments))
+        line = _held_back_if_long(view, partial(self.resolve, call.client, call.arguments))
         if sum(map(len, line)) > PASSED_BYTES_MAX:
             raise CommandError(f"ERR a script and its arguments have at most {PASSED_BYTES_MAX} bytes")
         if not uses_only_named_keys(call.table, line[1]) and may_cross(call):
             call.hold_back_others()
-        if scripts.has_crossed(line[1]) and may_cross(call):
+        keys = keys_of(call)
+        is_on_one = is_one_group(view.bucket, keys)
+        if (scripts.has_crossed(line[1]) and may_cross(call)) or (not is_on_one and moves_across(call)):
             try:
-                return (yield from _across(view, line))
+                return _as_step(view, line, keys, crosses=True)
             except Failure as failure:
                 if failure.code != QuorumNotReached.code:  # else one group may be enough this time
                     raise
-        return (yield from _or_across(view, line, self._on_one_group(view, keys_of(call), line)))
-
-    def _on_one_group(self, view: PlanView, keys: list[bytes], line: Request) -> Plan[None]:
-        if view.bucket.grouped or (keys and is_one_group(view.bucket, keys)):
-            yield from _on_group(view, keys, line)
-        else:
-            yield from _on_first_key_used(view, keys, line)
+        return (
+            _as_step(view, line, keys)
+            if view.bucket.grouped or (keys and is_on_one)
+            else _on_first_key_used(view, line, keys)
+        )
 
 
-def _or_across(view: PlanView, line: Request, on_one_group: Plan[object]) -> Plan[Value]:
+def _held_back_if_long(view: PlanView, work: Callable[[], T]) -> T:
+    """B1: later commands of its connection must not pass it during a pause."""
+    fiber = current()
+    fiber.watchers = (view.hold_back_others,)
     try:
-        yield from on_one_group
-    except Failure as failure:
-        if failure.code != NoStep.code or not may_cross(view.call):
-            raise
-        yield from _across(view, line)
-    return ANSWERED
+        return view.at_length(work)
+    finally:
+        fiber.watchers = ()
 
 
-def _across(view: PlanView, line: Request) -> Plan[Value]:
-    view.node.scripts.note_crossing(line[1])
-    yield from run_across(view, [line], view.call.level, publish=partial(_answer, view.call, line, True))
+def _as_step(
+    view: PlanView, line: Request, keys: list[bytes], crosses: bool = False, exclusion: int = NO_EXCLUSION
+) -> Value:
+    call, writes = view.call, not view.call.command.only_reads
+    if not call.updating and (not keys or HASHTAG in keys[0]):
+        call.hold_back_others()
+    step = Lines([line], keys, call.level, writes, may_cross=may_cross(call), crosses=crosses, script_may_write=writes)
+    step.exclusion = exclusion or (AMONG_LOCAL if view.node.scripts.has_published(line[1]) else NO_EXCLUSION)
+    step.publish = partial(_answer, call, line, step.exclusion != NO_EXCLUSION)
+    run_step(view, step)
     return ANSWERED
 
 
 class _Usual(Struct, Sink):
-    """The sink of the usual script."""
+    """The sink of the usual script. If that turns out to need more, it goes the way of all others."""
 
     call: Call
-    task: Task
+    line: Request
     level: Level
 
     def replied(self, index: int, reply: bytes) -> None:
         if reply[0] != NEEDS_EXCLUSION[0]:
             self.call.replied(index, reply)
         else:
-            view = PlanView.of(self.call)
-            view.run(self._publish(view, reply))
+            PlanView.of(self.call).start(_as_step, self.line, self.line[3:4], False, reply[1])
 
     def failed(self, index: int, error: Failure) -> None:
-        if error.code == NoStep.code and may_cross(self.call):
-            view = PlanView.of(self.call)
-            view.run(_across(view, self.task.lines[0]))
-        elif self.level is self.call.level or error.code != QuorumNotReached.code:
-            self.call.fail(error)
+        crosses = error.code == NoStep.code and may_cross(self.call)
+        if crosses or (error.code == QuorumNotReached.code and self.level is not self.call.level):
+            PlanView.of(self.call).start(_as_step, self.line, self.line[3:4], crosses)
         else:
-            view = PlanView.of(self.call)
-            view.run(self._read_only(view))
-
-    def _read_only(self, view: PlanView) -> Plan[Value]:
-        (line,) = self.task.lines
-        run = _runner(view, [self.task.key], line, NO_EXCLUSION)
-        return _or_across(view, line, run(level=self.call.level, scripts_may_write=False))
-
-    def _publish(self, view: PlanView, outcome: bytes) -> Plan[Value]:
-        (line,) = self.task.lines
-        return _or_across(view, line, _on_group(view, [self.task.key], line, outcome[1]))
+            self.call.fail(error)
 
     def hold_back_others(self) -> None:
         self.call.hold_back_others()
 
 
-def _on_group(view: PlanView, keys: list[bytes], line: Request, needed: int = NO_EXCLUSION) -> Plan[Result]:
-    call, run = view.call, _runner(view, keys, line, needed)
-    return run_scripts(view.node, keys[0], call.level, run) if keys and not call.command.only_reads else run()
-
-
-def _runner(view: PlanView, keys: list[bytes], line: Request, needed: int) -> Callable[..., Plan[Result]]:
-    call = view.call
-    if not call.updating and (not keys or HASHTAG in keys[0]):
-        call.hold_back_others()
-    needed = needed or (AMONG_LOCAL if view.node.scripts.has_published(line[1]) else NO_EXCLUSION)
-    publish = partial(_answer, call, line, needed != NO_EXCLUSION)
-    return partial(run_group, view, keys, [line], publish=publish, needed=needed)
-
-
-def _on_first_key_used(view: PlanView, named: list[bytes], line: Request) -> Plan[None]:
+def _on_first_key_used(view: PlanView, line: Request, named: list[bytes]) -> Value:
     """The step begins here, without a reservation. If it needs a key, it begins again on the group of that one."""
     call, node, bucket = view.call, view.node, view.bucket
     task = Task(b"", False, view.protocol, view.now_ms, [line], {}, False)  # without a key, it follows no other step
     step = GroupStep.of(node, call.table, task.of_client(call.client))
     try:
-        outcome = yield from view.at_length(lambda: step.run_in(Drafts(bucket, view.wall_ms, view.now_ms)))
-    except NeedsMore as need:
+        outcome = _held_back_if_long(view, lambda: step.run_in(Drafts(bucket, view.wall_ms, view.now_ms)))
+    except OutOfReach as need:
         # Its connection has kept other commands away only from the groups that it names (B1).
-        if not need.key or (named and bucket.group_of(need.key) not in map(bucket.group_of, named)):
-            raise need.refusal(bucket) from None
         key = need.key
+        crosses = not key or (bool(named) and bucket.group_of(key) not in map(bucket.group_of, named))
+        if crosses and not may_cross(call):
+            raise need.failure from None
     else:
         _answer(call, line, True, result_of(outcome))
-        return
+        return ANSWERED
     call.hold_back_others()
-    yield from _on_group(view, [key], line)
+    return _as_step(view, line, [key], crosses)
 
 
 def _answer(call: Call, line: Request, may_have_published: bool, result: Result) -> None:

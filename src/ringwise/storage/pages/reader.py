@@ -128,12 +128,9 @@ class StoredSnapshot(Snapshot):
         return page
 
     def _wait_for(self, key: bytes, reference: Reference) -> bytes:
-        if slices.is_in_slices():
-            slices.pause()
-        elif not may_wait.get():
+        if not may_wait.get():
             raise PageCold(partial(self.load, reference))
-        with slices.reading.get()():
-            return self.reader.row(key)
+        return slices.beside_the_loop(partial(self.reader.row, key), is_long=False)
 
     def fault(self, reference: Reference, reason: str, is_lasting: bool) -> PageUnreadable:
         self.reader.faults.append(PageFault(self, reference, is_lasting))

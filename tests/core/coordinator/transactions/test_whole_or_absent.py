@@ -10,7 +10,7 @@ from tests.core.transcript import Scene
 
 from ringwise.core.coordinator.transactions import coordinator, participant
 from ringwise.core.coordinator.transactions.part import Part
-from ringwise.core.coordinator.updates import group_hold
+from ringwise.core.coordinator.updates import proposer
 
 MOVE = "redis.call('SET', KEYS[1], redis.call('GET', KEYS[1]) - ARGV[1]) return redis.call('INCRBY', KEYS[2], ARGV[1])"
 READ = "return {redis.call('GET', KEYS[1]), redis.call('GET', KEYS[2])}"
@@ -104,12 +104,12 @@ def test_so_it_is_with_a_linearizable_key():
 
 
 def decides(commits):
-    return lambda _run, _bucket, _key, then, **_: then(commits)
+    return lambda _run, _bucket, _key, **_: commits
 
 
 PLANTED = {
-    "the next holder finishes every intent": ("a holder", "dies", group_hold, "resolve", decides(True)),
-    "the next holder drops every intent": ("a holder", "dies", group_hold, "resolve", decides(False)),
+    "the next holder finishes every intent": ("a holder", "dies", proposer, "resolve", decides(True)),
+    "the next holder drops every intent": ("a holder", "dies", proposer, "resolve", decides(False)),
     "a part aborts when its coordinator is silent": (
         "the coordinator",
         "is paused",

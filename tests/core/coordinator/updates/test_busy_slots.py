@@ -7,6 +7,8 @@ from tests.core.rebalancing.moves import SLOT
 from tests.core.replacing import FAST
 from tests.core.transcript import Scene
 
+from ringwise.core.coordinator.updates.proposer import _LeaseLost
+
 TIMEOUT_MS = 100
 CONFIG = replace(FAST, request_timeout_ms=TIMEOUT_MS)
 
@@ -36,6 +38,6 @@ def test_a_part_that_has_lost_its_group_keeps_no_slot_busy():
     assert SLOT in owner._shared.long_steps._running
     (part,) = (each for step in owner.participant.steps.values() for each in step.parts.values() if each.slot == SLOT)
     scene.command("hold", "a>bc")
-    part.holder._begin_again()
+    part._request.set(_LeaseLost())
     scene.command("tick", 0.6 * TIMEOUT_MS)  # a step that has just ended gives the others half a timeout
     assert SLOT not in owner._shared.long_steps._running

@@ -7,7 +7,7 @@ from tests.core.replacing import FAST, LIVE, lose
 from tests.core.transcript import Scene, plays_as_written
 
 from ringwise.core.coordinator.updates.agreement import Agreement
-from ringwise.core.coordinator.updates.group_hold import GroupHold
+from ringwise.core.coordinator.updates.proposer import Proposer
 from ringwise.core.coordinator.updates.held_keys import HeldKeys
 from ringwise.core.coordinator.updates.racing_sets import RacingSets
 from ringwise.core.coordinator.updates.roll_call import RollCalls
@@ -23,7 +23,7 @@ from ringwise.core.replica.step_rows import STEPS
 from ringwise.server.execute.group_read import _Reader
 
 
-def ignore_pending(self, promise, promised=GroupHold.promised):
+def ignore_pending(self, promise, promised=Proposer.promised):
     promised(self, promise._replace(pending=b""))
 
 
@@ -67,8 +67,8 @@ PLANTED = {
     ),
     "a look ignores an open step": ("steps/look_meets_an_open_step", StepAcceptor, "_look", calm_look),
     "a read sees a later expiry": ("steps/key_expires_during_a_read", _Reader, "_has_just_expired", lambda *_: False),
-    "no agreement": ("steps/next_holder_finishes", GroupHold, "_needs_promise", lambda *_, **__: False),
-    "pending changes are ignored": ("steps/next_holder_finishes", GroupHold, "promised", ignore_pending),
+    "no agreement": ("steps/next_holder_finishes", Proposer, "_needs_promise", lambda *_, **__: False),
+    "pending changes are ignored": ("steps/next_holder_finishes", Proposer, "promised", ignore_pending),
     "a reader has no doubt": (
         "steps/reader_has_not_seen_it",
         Agreement,

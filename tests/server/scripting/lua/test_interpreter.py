@@ -6,7 +6,7 @@ import time
 import pytest
 from msgspec import json
 
-from ringwise.core.slices import Later
+from ringwise.core.fibers import Cancelled
 from ringwise.server.errors import CommandError
 from ringwise.server.scripting.lua import interpreter as module
 from ringwise.server.scripting.lua.interpreter import Interpreter, ScriptLimit, interpreter
@@ -106,9 +106,9 @@ def test_a_script_cannot_catch_its_stop(catcher):
 @pytest.mark.parametrize("catcher", CATCHERS[:-1])
 def test_nor_a_lack_of_memory_or_what_a_command_raises(catcher):
     def call(_line, _protocol):
-        raise Later
+        raise Cancelled
 
-    with pytest.raises(Later):
+    with pytest.raises(Cancelled):
         run(f"local function f() redis.pcall('get', 'k') end {catcher}", call=call)
     with pytest.raises(ScriptLimit, match="memory"):
         run(f"local function f() local s = ('x'):rep(1e5) return s{'..s' * 180} end {catcher}")
@@ -195,7 +195,7 @@ def test_others_come_first_while_the_garbage_of_a_script_is_collected(may_pause)
         if has_ended and lua.memory_bytes < 8_000_000:
             sizes.append(lua.memory_bytes)
             if not may_pause:
-                raise Later
+                raise Cancelled
 
     script = b"local t for _ = 1, 150000 do t = {t} end return redis.call('ping')"
     assert lua.run(script, (), 0, call, 2, 7, check, time_ms_max=60_000) == b"+OK\r\n"

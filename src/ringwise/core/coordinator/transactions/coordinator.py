@@ -1,8 +1,9 @@
 """The coordinator of a step across groups (R17). It is the node of the client, where server/execute/across.py runs the commands.
 
-    run ─▶ run ─▶ … ─▶ commit: all parts are prepared ─▶ the decision ─▶ all parts are stored
+    lock ─▶ run ─▶ … ─▶ commit: all parts are prepared ─▶ the decision ─▶ all parts are stored
 
-A part that places a large copy is stored before the decision, which then follows from it (core/replica/intents.py).
+A lone part at this node needs no decision. A part that places a large copy is stored before the decision, which then follows
+from it (core/replica/intents.py).
 
 Invariants
 * It proposes a commit only when each part has an intent, has placed its copy, or has confirmed that it changes nothing.
@@ -11,19 +12,16 @@ Invariants
 
 from __future__ import annotations
 
-from collections import deque
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass
-from enum import Enum
-from functools import partial
 from typing import ClassVar, TypeAlias
 
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.consistency import EACH, MAJORITY, STRONG, Level
 from ringwise.core.coordinator.routes import Routes
 from ringwise.core.coordinator.transactions.decisions import decide, resolve
-from ringwise.core.coordinator.transactions.part import ABORTED, CONFIRMED, HAS_SYNCED_INTENT
-from ringwise.core.coordinator.transactions.participant import OLD_SHARE, MustYield, Participant
+from ringwise.core.coordinator.transactions.part import ABORTED, CONFIRMED, HAS_SYNCED_INTENT, Commands
+from ringwise.core.coordinator.transactions.participant import OLD_SHARE, Participant, Reply
 from ringwise.core.errors import (
     WHOLE_OR_NOT,
     Busy,
@@ -34,6 +32,7 @@ from ringwise.core.errors import (
     TooLate,
     UnknownOutcome,
 )
+from ringwise.core.fibers import Work, wait, wait_for_each
 from ringwise.core.operations.internal_keys import decision_key
 from ringwise.core.operations.table import READ_LATEST, Step
 from ringwise.core.peers.link import Link, Request
@@ -55,26 +54,30 @@ from ringwise.core.peers.messages import (
 from ringwise.core.replica.intents import Intent, Placement
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 from ringwise.core.sink import Then
+from ringwise.core.slices import paced_if_many
 
 UNDER_WAY_MAX = 64  # requests of one step: a few milliseconds of a turn
 ALIVE_SHARE = 0.25  # of a request timeout
-IDLE_TIMEOUTS = 10  # beside the time of a script. Then the command that made the attempt has crashed
 DECISION_TRIES, SLOT_TRIES = 3, 32
 LOST = "an owner has not answered, nothing was done; try again"
 
-Phase = Enum("Phase", "RUNNING PREPARING DECIDING STORING ENDED")
-RUNNING, PREPARING, DECIDING, STORING, ENDED = Phase
 
 Outcomes: TypeAlias = dict[bytes, bytes | Failure]  # by the name of a group
+Changes: TypeAlias = Mapping[
+    bytes, tuple[bytes, bytes]
+]  # likewise: one of its keys, and what has changed in its commands
 
 
 class Transactions(NodeProtocol):
     """Those that this node coordinates."""
 
-    def __init__(self, shared: SharedState, routes: Routes, participant: Participant) -> None:
+    def __init__(
+        self, shared: SharedState, routes: Routes, participant: Participant, after_turn: Callable[[Work], None]
+    ) -> None:
         super().__init__(shared)
-        self.routes, self.participant = routes, participant
+        self.routes, self.participant, self.after_turn = routes, participant, after_turn
         self.attempts: dict[Attempt, Attempt] = {}  # the oldest come first
+        self.last_in_line: dict[bytes, Attempt] = {}  # by the row key of the name of a group
         alive_ms = ALIVE_SHARE * self._config.request_timeout_ms
         self.deadlines = self._timers.watch(self.attempts, alive_ms, Attempt.keep_alive, self._long_steps.announced)
 
@@ -113,26 +116,24 @@ class _Asked(Request):
 
 
 class Attempt(NodeProtocol):
-    """One try of a step. Its methods call back once, and only one is under way at a time."""
+    """One try of a step, on a fiber. A failure is raised, and only `commit` can have an effect. The caller has to `end` it."""
 
     def __init__(
         self, shared: SharedState, transactions: Transactions, bucket: Bucket, level: Level, earlier: Attempt | None
     ) -> None:
         super().__init__(shared)
-        self._transactions, self._bucket, self._level = transactions, bucket, level
-        self.began: int = earlier.began if earlier else self._clock.issue()
+        self._transactions, self._bucket, self.level = transactions, bucket, level
+        self._began: int = earlier._began if earlier else 0  # the stamp of the step's first request
         self.avoided: set[NodeId] = earlier.avoided if earlier else set()  # owners that have failed it
-        self.yielded: bytes | None = None  # a key of the group that an older step has held
-        self.phase, self.decision, self._prefix = RUNNING, self._new_decision(), bucket.prefix
-        self.since_ms = self._used_ms = self._alive_ms = self._now.now_ms
-        self._parts: dict[bytes, tuple[bytes, NodeId]] = {}  # by the name of the group: a key of it, and its holder
-        self.is_working = False  # its command copies or scans, which may take any time
-        self._placement: Placement | None = None
+        self.decision, self._prefix = self._new_decision(), bucket.prefix
+        self.since_ms = self._alive_ms = self._now.now_ms
+        self.parts: dict[bytes, tuple[bytes, NodeId]] = {}  # by the name of the group: a key of it, and its holder
+        self._last_word: int | None = ABORT  # for the parts that are left at its end; None: they ask for the decision
         self._is_silent = False  # so that its parts let go by themselves
         self._holders: set[NodeId] = set()
-        self._due: deque[Callable[[], None]] = deque()
-        self._under_way, self._is_sending = 0, False
         self._unanswered: dict[_Asked, None] = {}
+        self._lines: list[bytes] = []  # in which it has stood
+        self._followers: list[Work] = []
         transactions.attempts[self] = self
         transactions.deadlines.note_new()
 
@@ -146,111 +147,113 @@ class Attempt(NodeProtocol):
 
     # -- the phases
 
-    def run(self, commands: Mapping[bytes, tuple[bytes, bytes]], then: Callable[[Outcomes | Failure], None]) -> None:
-        """`commands`: by the name of a group, one of its keys, and what has changed in its commands."""
-        if self.phase is not RUNNING:
-            then(Busy(ABORTED))
-            return
-        holds_nothing, requests = len(commands) == 1 and not self._parts, {}
-        for name, (key, packed) in commands.items():
-            if is_new := name not in self._parts:
-                if (holder := self._holder_of(key)) is None:
-                    replicas = self._topology.sets[self._topology.owner_set[self._bucket.slot_of(key)]]
-                    then(QuorumNotReached(replicas.needed(MAJORITY), 0))
-                    return
-                self._parts[name] = key, holder
-                self._holders.add(holder)
-            requests[name] = BEGIN if is_new else RUN, packed
-        self._ask_all(requests, lambda outcomes: then(self._failure_in(outcomes) or outcomes), holds_nothing)
+    def wait_in_line(self, groups: Iterable[bytes]) -> None:
+        """For the attempts of this node that have named one of these groups before. It holds nothing meanwhile."""
+        last, self._lines = self._transactions.last_in_line, [*map(self._bucket.row_key, groups)]
+        ahead = dict.fromkeys(filter(None, map(last.get, self._lines)))
+        last.update(dict.fromkeys(self._lines, self))
+        for attempt in ahead:
+            if attempt in self._transactions.attempts:
+                wait(attempt._followers.append)
 
-    def commit(
-        self, used: Collection[bytes], placement: Placement | None, then: Callable[[Failure | None], None]
-    ) -> None:
-        """`used`: the groups on which the result rests. The failure is UnknownOutcome, or else nothing was done."""
-        if self.phase is not RUNNING:
-            then(Busy(ABORTED))
-            return
-        self.phase, self._placement = PREPARING, placement
-        requests = dict.fromkeys(used, (PREPARE, placement.encode() if placement else b""))
-        if placement is not None:
-            del requests[self._bucket.group_of(placement.key)]
-        self._ask_all(requests, partial(self._prepared, then))
-
-    def _prepared(self, then: Callable[[Failure | None], None], outcomes: Outcomes) -> None:
-        failure = self._failure_in(outcomes)
-        if failure is None and self._prefix not in self._live:
-            failure = Flushed()
-        changed = [name for name, outcome in outcomes.items() if outcome != CONFIRMED]
-        if failure is not None or not (changed or self._placement):
-            self.abort()
-            then(Busy(ABORTED) if failure and failure.code == UnknownOutcome.code else failure)
-            return
-        self.phase, go_on = DECIDING, partial(self._decide, changed, HAS_SYNCED_INTENT in outcomes.values(), then)
-
-        def placed(outcome: Outcomes) -> None:
-            # A part that has not got the request would keep the group, of which the decision needs an answer.
-            self._is_silent = self._failure_in(outcome) is not None
-            go_on(int(self._is_silent))
-
-        if self._placement is None:
-            go_on(0)
-        else:
-            self._ask_all({self._bucket.group_of(self._placement.key): (PLACE, b"")}, placed)
-
-    def _decide(
-        self, changed: list[bytes], is_synced: bool, then: Callable[[Failure | None], None], tries: int
-    ) -> None:
-        """After a failure, it does as anybody who finds an intent, which tells what has become of the commit."""
-
-        def decided(decision: bool | Failure) -> None:
-            is_refused = isinstance(decision, Failure) and decision.code == QuorumNotReached.code
-            if decision is True:
-                self.phase = STORING
-                self._ask_all(dict.fromkeys(changed, (COMMIT, b"")), partial(self._stored, then))
-            elif decision is False or (is_refused and not (tries or self._placement)):
-                self.abort()
-                then(decision or Busy(ABORTED))
-            elif tries + 1 < DECISION_TRIES:
-                self._decide(changed, is_synced, then, tries + 1)
+    def run(self, changes: Changes) -> dict[bytes, bytes]:
+        """Returns the news of the parts. New groups are locked by their sets of owners, which all steps take in one order. The
+        groups of a set enter the queues of its first owner together. So steps seldom wait for each other."""
+        requests: dict[bytes, tuple[int, bytes]] = {}
+        new: dict[tuple[NodeId, ...], list[bytes]] = {}
+        for name, (key, packed) in paced_if_many(changes.items()):
+            if name in self.parts:
+                requests[name] = RUN, packed
             else:
-                self._end()
-                then(UnknownOutcome(2, 1, WHOLE_OR_NOT))
+                new.setdefault(tuple(sorted(self._topology.serving[self._bucket.slot_of(key)])), []).append(name)
+        news, self._began = self._ask_parts(requests), self._began or self._clock.issue()
+        for _, names in sorted(new.items()):
+            for name in paced_if_many(names):
+                self.parts[name] = changes[name][0], self._holder_of(changes[name][0])
+            news |= self._ask_parts({name: (BEGIN, changes[name][1]) for name in names})
+        return news
 
-        run, bucket, key = self._transactions.routes.run, self._bucket, self.decision
-        if tries:
-            resolve(run, bucket, Intent(bucket.slot_of(key), bucket.row_key(key), is_synced, self._placement), decided)
-        else:
-            decide(run, bucket, key, decided, commits=True, is_synced=is_synced)
-
-    def _stored(self, then: Callable[[Failure | None], None], outcomes: Outcomes) -> None:
-        """Any other step on a group finishes the intent that its holder has not stored, but only on a majority."""
-        self.abort()  # the parts that were not used
-        left = [self._parts[name][0] for name, outcome in outcomes.items() if outcome != CONFIRMED]
-        if (left or self._is_silent) and (self._level.w != MAJORITY or self._level.write_scope == EACH):
-            then(UnknownOutcome(2, 1, WHOLE_OR_NOT))
+    def commit(self, used: Collection[bytes], placement: Placement | None) -> None:
+        """`used`: the parts on which the result rests. The failure is UnknownOutcome, or else nothing was done."""
+        if len(used) == 1 and self.parts[lone := next(iter(used))][1] == self._peers.me:
+            self._ask_parts({lone: (PLACE, b"")})
             return
-        errors: list[Failure | None] = []
+        last = self._bucket.group_of(placement.key) if placement else None
+        prepared = self._prepare([name for name in used if name != last], placement)
+        changed = [name for name, outcome in prepared.items() if outcome != CONFIRMED]
+        if not (changed or placement):
+            return
+        self._last_word = None
+        if last is not None:
+            # A part that has not got the request would keep the group, of which the decision needs an answer.
+            self._is_silent = self._ask_all({last: (PLACE, b"")})[last] != CONFIRMED
+        self._decide(HAS_SYNCED_INTENT in prepared.values(), placement)
+        self._store_parts(changed)
 
-        def finished(error: Failure | None) -> None:
-            errors.append(error)
-            if len(errors) > len(left):
-                then(UnknownOutcome(2, 1, WHOLE_OR_NOT) if any(errors) else None)
+    def _prepare(self, names: list[bytes], placement: Placement | None) -> dict[bytes, bytes]:
+        try:
+            outcomes = self._ask_parts(dict.fromkeys(names, (PREPARE, placement.encode() if placement else b"")))
+        except Failure as failure:
+            if failure.code == UnknownOutcome.code:  # of an intent, which will be aborted
+                raise Busy(ABORTED) from None
+            raise
+        if self._prefix not in self._live:
+            raise Flushed
+        return outcomes
 
-        for key in left:
-            sink = Then(lambda _record: finished(None), finished)
-            self._transactions.routes.run(key, Step(READ_LATEST), STRONG, sink, 0, self._bucket)
-        finished(None)
+    def _decide(self, is_synced: bool, placement: Placement | None) -> None:
+        """After a failure, it does as anybody who finds an intent, which tells what has become of the commit."""
+        run, bucket, key = self._transactions.routes.run, self._bucket, self.decision
+        for tries in range(self._is_silent, DECISION_TRIES):
+            try:
+                if tries:
+                    commits = resolve(
+                        run, bucket, Intent(bucket.slot_of(key), bucket.row_key(key), is_synced, placement)
+                    )
+                else:
+                    commits = decide(run, bucket, key, commits=True, is_synced=is_synced)
+            except Failure as failure:
+                if failure.code != QuorumNotReached.code or tries or placement:
+                    continue
+                self._last_word = ABORT
+                raise
+            self._last_word = RELEASE if commits else ABORT
+            if not commits:
+                raise Busy(ABORTED)
+            return
+        raise UnknownOutcome(2, 1, WHOLE_OR_NOT)
 
-    def abort(self) -> None:
+    def _store_parts(self, changed: list[bytes]) -> None:
+        """Any other step on a group finishes the intent that its holder has not stored, but only on a majority."""
+        outcomes = self._ask_all(dict.fromkeys(changed, (COMMIT, b"")), until_failure=False)
+        self.end()
+        left = [self.parts[name][0] for name, outcome in outcomes.items() if outcome != CONFIRMED]
+        if (left or self._is_silent) and (self.level.w != MAJORITY or self.level.write_scope == EACH):
+            raise UnknownOutcome(2, 1, WHOLE_OR_NOT)
+
+        def finish(key: bytes, then: Callable[[object], None]) -> None:
+            self._transactions.routes.run(key, Step(READ_LATEST), STRONG, Then(then, then), 0, self._bucket)
+
+        if any(isinstance(each, Failure) for each in wait_for_each(finish, left, UNDER_WAY_MAX).values()):
+            raise UnknownOutcome(2, 1, WHOLE_OR_NOT)
+
+    def end(self) -> None:
         """Its parts let go. After a commit, these are the ones that it has not used."""
-        if self.phase is not ENDED:
-            self._tell_all(RELEASE if self.phase is STORING else ABORT)
-            self._end()
+        if self._transactions.attempts.pop(self, None) is None:
+            return
+        if self._last_word is not None:
+            self._tell_all(self._last_word)
+        last = self._transactions.last_in_line
+        for name in self._lines:
+            if last.get(name) is self:
+                del last[name]
+        for go_on in self._followers:
+            self._transactions.after_turn(go_on)
 
-    def _end(self) -> None:
-        self.phase = ENDED
-        self._due.clear()
-        del self._transactions.attempts[self]
+    @property
+    def patience_ms(self) -> float:
+        """For a wait while it holds groups."""
+        return self._transactions.participant.patience_ms(self._began, self.decision)
 
     def keep_alive(self) -> float:
         now_ms, config = self._now.now_ms, self._config
@@ -259,104 +262,72 @@ class Attempt(NodeProtocol):
             is_busy = self._long_steps.since_ms(asked.slot, asked.started_ms) > asked.started_ms
             if is_busy and self._peers.is_up(asked.holder):
                 self._peers.renew(asked.holder, asked)
-        if self.is_working:
-            self._used_ms = now_ms
-        is_idle = now_ms - self._used_ms > config.script_ms_max + IDLE_TIMEOUTS * self._timeout_ms
-        if is_idle and self.phase is RUNNING and not self._under_way:
-            self.abort()
-        elif now_ms - self._alive_ms >= ALIVE_SHARE * config.request_timeout_ms and not self._is_silent:
+        if now_ms - self._alive_ms >= ALIVE_SHARE * config.request_timeout_ms and not self._is_silent:
             self._alive_ms = now_ms
             self._tell_all(ALIVE)
         return (now_ms if self._is_silent else self._alive_ms) + ALIVE_SHARE * config.request_timeout_ms
 
     # -- requests
 
-    def _holder_of(self, key: bytes) -> NodeId | None:
-        """Only a holder in this data centre reserves a majority here, which the steps at local levels meet (R12)."""
-        owners = [*filter(self._peers.is_up, self._topology.serving[self._bucket.slot_of(key)])]
-        return min(owners, key=lambda each: (each in self._topology.distant, each in self.avoided), default=None)
+    def _holder_of(self, key: bytes) -> NodeId:
+        """This node if it can be, and else one that has other parts. With key events it is the first owner (R13). Only a holder
+        in this data centre reserves a majority here, which the steps at local levels meet (R12)."""
+        topology, slot, me, is_free = (
+            self._topology,
+            self._bucket.slot_of(key),
+            self._peers.me,
+            not self._bucket.has_events,
+        )
+
+        def rank(owner: NodeId) -> tuple[bool, ...]:
+            return owner in topology.distant, owner in self.avoided, is_free and owner not in self._holders
+
+        if is_free and me in topology.serving[slot] and me not in self.avoided:
+            holder = me
+        elif owners := [*filter(self._peers.is_up, topology.serving[slot])]:
+            holder = min(owners, key=rank)
+        else:
+            raise QuorumNotReached(topology.sets[topology.owner_set[slot]].needed(MAJORITY), 0)
+        self._holders.add(holder)
+        return holder
 
     def avoid_holder_of(self, key: bytes) -> None:
         """In later attempts."""
-        self.avoided.add(self._parts[self._bucket.group_of(key)][1])
+        self.avoided.add(self.parts[self._bucket.group_of(key)][1])
 
-    def _failure_in(self, outcomes: Outcomes) -> Failure | None:
-        for name, outcome in outcomes.items():
-            if isinstance(outcome, Failure):
-                key, holder = self._parts[name]
-                if outcome.code == MustYield.code:
-                    self.yielded = key
-                    return Busy(ABORTED)
-                if outcome.code == TooLate.code:  # V4: it lacks a large collection
-                    self.avoided.add(holder)
-                    return Busy(LOST)
-                return outcome
-        return None
+    def commands_here(self, name: bytes) -> Commands | None:
+        """Those of a part, if this node holds it."""
+        step = self._transactions.participant.steps.get(self.decision)
+        part = step.parts.get(self._bucket.row_key(name)) if step else None
+        return part.commands if part else None
 
-    def _ask_all(
-        self, requests: Mapping[bytes, tuple[int, bytes]], then: Callable[[Outcomes], None], holds_nothing: bool = False
-    ) -> None:
-        """Before the decision, the first failure ends the wait."""
-        outcomes: Outcomes = {}
-        is_over = False
+    def _ask_parts(self, requests: Mapping[bytes, tuple[int, bytes]]) -> dict[bytes, bytes]:
+        answers = {}
+        for name, outcome in self._ask_all(requests).items():
+            if not isinstance(outcome, Failure):
+                answers[name] = outcome
+            elif outcome.code == TooLate.code:  # V4: it lacks a large collection
+                self.avoided.add(self.parts[name][1])
+                raise Busy(LOST)
+            else:
+                raise outcome
+        return answers
 
-        def note(name: bytes, outcome: bytes | Failure) -> None:
-            nonlocal is_over
-            self._under_way, self._used_ms = self._under_way - 1, self._now.now_ms
-            if not is_over:
-                outcomes[name] = outcome
-                if len(outcomes) == len(requests) or (isinstance(outcome, Failure) and self.phase is not STORING):
-                    is_over = True
-                    self._due.clear()
-                    then(outcomes)
-            self._send_due()
+    def _ask_all(self, requests: Mapping[bytes, tuple[int, bytes]], until_failure: bool = True) -> Outcomes:
+        def ask(name: bytes, then: Reply) -> None:
+            self._ask(*self.parts[name], *requests[name], then)
 
-        self._due += [
-            partial(self._ask, *self._parts[name], *each, holds_nothing, partial(note, name))
-            for name, each in requests.items()
-        ]
-        if requests:
-            self._send_due()
-        else:
-            then(outcomes)
+        return wait_for_each(ask, requests, UNDER_WAY_MAX, until_failure)
 
-    def ask_members(self, members: list[NodeId], kind: int, packed: bytes, then: Callable[[Outcomes], None]) -> None:
-        """Those that are up. `then` gets all their answers, by node."""
-        asked, answers = [*filter(self._peers.is_up, members)], Outcomes()
+    def ask_members(self, members: list[NodeId], kind: int, packed: bytes) -> Outcomes:
+        """Those that are up. Returns all their answers, by node."""
+        self._holders.update(asked := [*filter(self._peers.is_up, members)])
+        return wait_for_each(lambda member, then: self._ask(b"", member, kind, packed, then), asked, len(asked))
 
-        def note(member: NodeId, answer: bytes | Failure) -> None:
-            answers[member] = answer
-            if len(answers) == len(asked):
-                then(answers)
-
-        self._holders.update(asked)
-        for member in asked:
-            self._ask(b"", member, kind, packed, False, partial(note, member))
-        if not asked:
-            then(answers)
-
-    def _send_due(self) -> None:
-        if not self._is_sending:
-            self._is_sending = True
-            while self._due and self._under_way < UNDER_WAY_MAX:
-                self._under_way += 1
-                self._due.popleft()()
-            self._is_sending = False
-
-    def _ask(
-        self,
-        key: bytes,
-        holder: NodeId,
-        kind: int,
-        packed: bytes,
-        holds_nothing: bool,
-        then: Callable[[bytes | Failure], None],
-    ) -> None:
+    def _ask(self, key: bytes, holder: NodeId, kind: int, packed: bytes, then: Reply) -> None:
         peers = self._peers
-        head = peers.next_id(), self._clock.last, kind, self.decision
-        request = PartRequest(
-            *head, self.began, self._bucket.number, key, self._level.name.encode(), packed, holds_nothing
-        )
+        head = peers.next_id(), self._clock.last, kind, self.decision, self._began, self._bucket.number
+        request = PartRequest(*head, key, self.level.name.encode(), packed, len(self.parts) == 1)
         if holder == peers.me:
             self._transactions.participant.serve(request, then)
             return

@@ -2,7 +2,7 @@
 
     all members watch the pattern ─▶ a scan ─▶ the step runs ─▶ they report the keys that agreed steps have used meanwhile
                                                     ▲                │ none is new: it commits
-                                                    └── it asks their parts whether these exist ◀─┘
+                                                    └── it reads whether these exist ◀────────────┘
 
 Invariant: a majority of the owners of each slot has watched from before the scan until the step held all its groups. Each agreed
 step has a vote of one of them. So at that moment, the scan is right about every key that was not reported.
@@ -10,17 +10,14 @@ step has a vote of one of them. So at that moment, the scan is right about every
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from functools import partial
-
 from msgspec import msgpack
 
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.coordinator.transactions.coordinator import Attempt
 from ringwise.core.coordinator.transactions.participant import NOT_WATCHED, WatchRound
-from ringwise.core.errors import Busy, Failure, QuorumNotReached
-from ringwise.core.peers.messages import WATCH, NodeId
+from ringwise.core.errors import Busy, QuorumNotReached
+from ringwise.core.peers.messages import WATCH
 
 _decode_keys = msgpack.Decoder(list[bytes]).decode
 
@@ -32,22 +29,19 @@ class Listing:
         self._attempt, self._round = attempt, WatchRound(pattern, topology.epoch, 0)
         self._sets = [topology.sets[each] for each in {*map(topology.owner_set.__getitem__, bucket.slots)}]
         self._watchers = sorted(topology.members)
-        self.scanned: list[bytes] = []
+        self.scanned: set[bytes] = set()
         self.reported: set[bytes] = set()
 
-    def ask(self, then: Callable[[bool | Failure], None]) -> None:
-        """The first call begins the watch. `then` gets whether a key is new."""
-        self._attempt.ask_members(self._watchers, WATCH, msgpack.encode(self._round), partial(self._answered, then))
-
-    def _answered(self, then: Callable[[bool | Failure], None], answers: dict[NodeId, bytes | Failure]) -> None:
+    def ask(self) -> set[bytes]:
+        """The first call begins the watch. Returns the keys that are new."""
+        answers = self._attempt.ask_members(self._watchers, WATCH, msgpack.encode(self._round))
         reports = {node: answer for node, answer in answers.items() if isinstance(answer, bytes)}
         self._watchers, self._round = sorted(reports), self._round._replace(number=self._round.number + 1)
         for replicas in self._sets:
             if not replicas.is_majority([each for each in replicas.writers if each in reports]):
                 asked = [each for each in replicas.writers if each in answers]
                 is_cut_off = self._round.number == 1 and not replicas.is_majority(asked)
-                then(QuorumNotReached(len(replicas.owners) // 2 + 1, len(asked)) if is_cut_off else Busy(NOT_WATCHED))
-                return
-        known = len(self.reported)
-        self.reported.update(*map(_decode_keys, reports.values()))
-        then(len(self.reported) > known)
+                raise QuorumNotReached(len(replicas.owners) // 2 + 1, len(asked)) if is_cut_off else Busy(NOT_WATCHED)
+        new = set[bytes]().union(*map(_decode_keys, reports.values())) - self.reported
+        self.reported |= new
+        return new

@@ -1,7 +1,7 @@
-"""The part of a step across groups that lies in one group (R17). It has a hold of its own (updates/group_hold.py).
+"""The part of a step across groups that lies in one group (R17). It has a proposer of its own (updates/proposer.py).
 
     QUEUED ─▶ RUNNING ⇄ RAN ─▶ PREPARING ─┬─ it changes nothing: the owners confirm their promise ─────────▶ ENDED
-                                          ├─ it places a copy: an ordinary accept and write ───────────────▶ ENDED
+                                          ├─ it is the last one: an ordinary accept and write ─────────────▶ ENDED
                                           └─ they accept its intent ─▶ PREPARED ─▶ STORING, or it is dropped ─▶ ENDED
 
 Invariants
@@ -14,10 +14,12 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from enum import Enum
+from math import inf
 from typing import Any, ClassVar, Protocol
 
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.errors import Busy, Failure
+from ringwise.core.fibers import Future
 from ringwise.core.operations.group import Drafts, WideStep
 from ringwise.core.replica.intents import Intent, Placement
 from ringwise.core.sink import Sink
@@ -33,6 +35,8 @@ ABORTED = "the transaction across groups was given up, nothing was done; try aga
 
 class Commands(Protocol):
     """Of one part (server/execute/part_commands.py)."""
+
+    defers: bool  # the owners need not compare the keys of the last change before its replies are told
 
     def change(self, packed: bytes) -> None:
         """Takes what the coordinator has sent."""
@@ -51,21 +55,12 @@ def no_commands(_node: object, _bucket: Bucket) -> Commands:
     raise AssertionError("this node was made without the commands of clients")
 
 
-class Holder(Protocol):
-    """The hold of the group, while it waits for the coordinator."""
-
-    def run_further(self) -> None: ...
-    def prepare_part(self) -> None: ...
-    def store_part(self) -> None: ...
-    def drop_part(self, failure: Failure, is_decided: bool) -> None: ...
-
-
 @dataclass(eq=False, slots=True)
 class Part(Sink):
     """It is the sink of its step."""
 
     decision: bytes  # its key, which names the step
-    began: int  # the stamp of the step's first attempt. The older of two waits for the younger one
+    name: bytes  # the row key of the name of its group
     bucket: Bucket
     slot: int
     commands: Commands
@@ -74,12 +69,13 @@ class Part(Sink):
     stage: Stage = QUEUED
     is_anew: bool = True  # its holder has dropped its drafts
     is_synced: bool = False
-    is_last: bool = False  # it places a copy, and is stored without an intent
+    is_last: bool = False  # it places a copy, or is the only part. So it is stored without an intent
     placement: Placement | None = None  # of another part
     is_given_up: bool = False
     is_waiting: bool = True  # for the reservation of its group
-    asked_ms: float = 0.0  # when the last request has come, if its step holds other groups
-    holder: Holder | None = field(default=None, repr=False)  # whose run it has told last
+    yields_ms: float = inf  # when it stops waiting for other steps
+    proposer: object = field(default=None, repr=False)  # whose run it has told last
+    _request: Future = field(default_factory=Future)  # for which that waits
 
     @property
     def intent(self) -> Intent:
@@ -87,8 +83,8 @@ class Part(Sink):
         return Intent(bucket.slot_of(self.decision), bucket.row_key(self.decision), self.is_synced, self.placement)
 
     @property
-    def may_wait_for_others(self) -> bool:
-        return self.stage in (QUEUED, RUNNING, RAN) and not self.is_given_up
+    def defers(self) -> bool:
+        return self.stage is RUNNING and self.commands.defers
 
     def answer(self, outcome: bytes | Failure) -> None:
         reply, self.reply = self.reply, None
@@ -98,52 +94,50 @@ class Part(Sink):
     # -- for its coordinator
 
     def run_further(self, packed: bytes) -> None:
-        assert self.stage is RAN and self.holder is not None
+        assert self.stage is RAN
         self.stage = RUNNING
         self.commands.change(packed)
-        self.holder.run_further()
+        self._request.set()
 
     def prepare(self, placement: Placement | None, is_last: bool) -> None:
-        assert self.stage is RAN and self.holder is not None
+        assert self.stage is RAN
         self.stage, self.placement, self.is_last = PREPARING, placement, is_last
-        self.holder.prepare_part()
+        self._request.set()
 
     def end(self, decision: bool | Failure) -> None:
         """`decision`: whether its step commits, or why that is not known. A step commits without the parts that it has not
         used in the end."""
-        holder = self.holder
-        if self.stage is PREPARED and holder is not None:
+        if self.stage is PREPARED:
             self.stage = STORING
-            if decision is True:
-                holder.store_part()
-            else:
-                holder.drop_part(decision or Busy(ABORTED), decision is False)
+            self._request.set(decision)
         elif self.stage not in (STORING, ENDED):
             self.is_given_up = True
-            if self.stage is RAN and holder is not None:
-                holder.drop_part(Busy(ABORTED), False)
+            self._request.set(Busy(ABORTED))
 
-    # -- for its holder
+    # -- for its proposer. These raise a Failure
 
-    def has_run(self, holder: Holder) -> bool:
-        """The owners have compared all that it has used. Returns whether the holder goes on. Raises Busy."""
+    def wait_for_request(self, proposer: object) -> None:
+        """Tells its replies, and returns when it has more commands, or is PREPARING."""
         if self.is_given_up:
             raise Busy(ABORTED)
-        if self.stage is PREPARING:
-            if holder is not self.holder or not self.commands.are_as_told:
-                raise Busy(CHANGED)
-            return True
-        self.stage, self.holder = RAN, holder
+        self.stage, self.proposer, self._request = RAN, proposer, Future()
         self.answer(self.commands.news())
-        return False
+        self._request.get()
 
-    def has_intent(self) -> None:
-        assert self.stage is PREPARING
-        self.stage = PREPARED
+    def check_replies(self, proposer: object) -> None:
         if self.is_given_up:
-            self.end(False)
-        else:
-            self.answer(HAS_SYNCED_INTENT if self.is_synced else HAS_INTENT)
+            raise Busy(ABORTED)
+        if proposer is not self.proposer or not self.commands.are_as_told:
+            raise Busy(CHANGED)
+
+    def wait_for_decision(self) -> bool:
+        """Its intent is chosen. Returns whether its step commits."""
+        assert self.stage is PREPARING
+        if self.is_given_up:
+            return False
+        self.stage, self._request = PREPARED, Future()
+        self.answer(HAS_SYNCED_INTENT if self.is_synced else HAS_INTENT)
+        return bool(self._request.get())
 
     def is_forwarded(self) -> bool:
         """So no node passes it on, or runs it again."""
@@ -156,7 +150,7 @@ class Part(Sink):
         self._end(error)
 
     def _end(self, outcome: bytes | Failure) -> None:
-        self.stage, self.holder = ENDED, None
+        self.stage, self.proposer = ENDED, None
         self.forget(self)
         self.answer(outcome)
 

@@ -1,9 +1,7 @@
 """The parts that this node holds for coordinators (R17).
 
-All parts of a group go to its first live owner, which so knows who waits for whom. A step that holds other groups waits only for
-younger steps, and for those that wait for nobody. Otherwise it has to let go, and begins again with this group (*wait-die*). So
-there is no deadlock, and the oldest step is never given up. Each data centre has a first owner of its own. A step that waits for
-another holder lets go after a while, which differs from step to step, so that two of them do not let go together.
+Two steps may each hold a group for which the other one waits. So a step that holds groups waits for another step only for about
+as long as it is old. Then it lets go, and begins again. The younger of two lets go first, so none starves.
 """
 
 from __future__ import annotations
@@ -14,7 +12,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
 from math import inf
-from typing import NamedTuple
+from typing import NamedTuple, Protocol
 
 from msgspec import msgpack
 
@@ -22,8 +20,19 @@ from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.consistency import level_named
 from ringwise.core.coordinator.routes import Routes
 from ringwise.core.coordinator.transactions.decisions import resolve
-from ringwise.core.coordinator.transactions.part import ABORTED, PREPARED, RAN, STORING, Commands, Part, PartStep
+from ringwise.core.coordinator.transactions.part import (
+    ABORTED,
+    PREPARED,
+    QUEUED,
+    RAN,
+    STORING,
+    Commands,
+    Part,
+    PartStep,
+)
 from ringwise.core.errors import Busy, Failure, Flushed
+from ringwise.core.fibers import Work
+from ringwise.core.hybrid_clock import wall_of
 from ringwise.core.operations.table import COMMANDS
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import (
@@ -44,11 +53,10 @@ from ringwise.core.replica.intents import placement_in
 from ringwise.core.replica.phantoms import NOTED_MAX
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 from ringwise.core.replica.step_acceptor import StepAcceptor
-from ringwise.core.slices import Work
 from ringwise.core.timers import SOON
 
 Reply = Callable[[bytes | Failure], None]
-LONG_SHARE, JITTER_SHARE = 0.25, 0.5  # of a request timeout
+LONG_SHARE = 0.25  # of a request timeout
 ENDED_AT_ONCE = 64  # parts: a few milliseconds
 OLD_SHARE = 0.5  # of the time for which a tombstone is kept at least
 SHARED_ROUNDS = 2  # of a watch. Each further one keeps other steps back, for LONG_SHARE at most
@@ -63,9 +71,16 @@ class WatchRound(NamedTuple):
     number: int  # 0 begins the watch
 
 
+class Queues(Protocol):
+    """In which parts wait for their groups (updates/updates.py)."""
+
+    def is_queued(self, part: Part) -> bool: ...
+    def withdraw(self, part: Part) -> None: ...
+
+
 class MustYield(Busy):
     code = "YIELD"  # no client gets it
-    text = "an older step holds this group"
+    text = "another step holds this group"
 
 
 @dataclass(eq=False, slots=True)
@@ -81,17 +96,21 @@ class _Step:
 
 class Participant(NodeProtocol):
     def __init__(
-        self, shared: SharedState, routes: Routes, acceptor: StepAcceptor, commands: Callable[[Bucket], Commands]
+        self,
+        shared: SharedState,
+        routes: Routes,
+        updates: Queues,
+        acceptor: StepAcceptor,
+        commands: Callable[[Bucket], Commands],
     ) -> None:
         super().__init__(shared)
-        self._routes, self._commands = routes, commands
+        self._routes, self._updates, self._commands = routes, updates, commands
         self._acceptor, self._phantoms = acceptor, acceptor.phantoms
         self.steps: dict[bytes, _Step] = {}  # by the key of their decision; the oldest come first
-        self._by_group: dict[bytes, list[Part]] = {}
         self._ending: deque[Work] = deque()
         self._long_ms = LONG_SHARE * self._config.request_timeout_ms
         self._ending_timer, self._watch_timer = self._timers.add(self._end_some), self._timers.add(self._drop_watches)
-        self._deadlines = self._timers.watch(self.steps, self._long_ms, self._check)
+        self._deadlines = self._timers.watch(self.steps, self._config.hedge_ms, self._check)
 
     @property
     def is_quiescent(self) -> bool:
@@ -136,7 +155,7 @@ class Participant(NodeProtocol):
         elif part is None or part.stage is not (PREPARED if request.kind == COMMIT else RAN):
             reply(Busy(ABORTED))
         else:
-            part.reply, part.asked_ms = reply, self._now.now_ms
+            part.reply, part.yields_ms = reply, self._now.now_ms + self._timeout_ms
             if request.kind == RUN:
                 part.run_further(request.commands)
             elif request.kind in (PREPARE, PLACE):
@@ -157,34 +176,30 @@ class Participant(NodeProtocol):
         return msgpack.encode(sorted(watch.keys))
 
     def _begin(self, request: PartRequest, bucket: Bucket, name: bytes, reply: Reply) -> None:
-        others, age = self._by_group.get(name, ()), (request.began, request.decision)
-        if not request.holds_nothing and any(
-            each.may_wait_for_others and (each.began, each.decision) < age for each in others
-        ):
-            reply(MustYield())
-            return
         (commands := self._commands(bucket)).change(request.commands)
-        head, now_ms = (request.decision, request.began, bucket, bucket.slot_of(request.key)), self._now.now_ms
-        part = Part(*head, commands, partial(self._forget, name), reply)
-        part.asked_ms = inf if request.holds_nothing else now_ms
-        if self._topology.spans_datacenters:
-            part.asked_ms -= self._config.request_timeout_ms * JITTER_SHARE * crc32(request.decision) / 2**32
-        self.steps.setdefault(request.decision, _Step(now_ms, now_ms)).parts[name] = part
-        self._deadlines.note_new()
-        self._by_group.setdefault(name, []).append(part)
+        slot, now_ms = bucket.slot_of(request.key), self._now.now_ms
+        part = Part(request.decision, name, bucket, slot, commands, self._forget, reply)
+        if not request.holds_nothing:
+            part.yields_ms = now_ms + self.patience_ms(request.began, request.decision)
+        if request.decision not in self.steps:
+            self.steps[request.decision] = _Step(now_ms, now_ms)
+            self._deadlines.note_new()
+        self.steps[request.decision].parts[name] = part
         step = PartStep(COMMANDS, (), request.key, True, part=part)
         self._routes.run_here(request.key, step, level_named(request.level), part, 0, bucket)
 
-    def _forget(self, name: bytes, part: Part) -> None:
-        step, others = self.steps[part.decision], self._by_group[name]
-        del step.parts[name]
+    def patience_ms(self, began: int, decision: bytes) -> float:
+        """Of an attempt. It differs from one to the next, so that two steps of the same age do not let go together."""
+        age_ms = min(wall_of(self._clock.last - began), self._timeout_ms / 2)
+        return max(self._config.hedge_ms * self._now.slowness, age_ms) * (1 + crc32(decision) / 2**32)
+
+    def _forget(self, part: Part) -> None:
+        step = self.steps[part.decision]
+        del step.parts[part.name]
         if part in step.busy:
             step.busy.pop(part)()
-        others.remove(part)
         if not step.parts:
             del self.steps[part.decision]
-        if not others:
-            del self._by_group[name]
 
     def _end(self, step: _Step, decision: bool | Failure) -> None:
         step.is_ending = True
@@ -194,18 +209,23 @@ class Participant(NodeProtocol):
         """B6: most of very many end in later turns. None of them gets an intent meanwhile."""
         for part in parts:
             part.is_given_up |= part.stage not in (PREPARED, STORING)
-        self._ending += [partial(part.end, decision) for part in parts[ENDED_AT_ONCE:]]
+        self._ending += [partial(self._end_part, part, decision) for part in parts[ENDED_AT_ONCE:]]
         if self._ending:
             self._ending_timer.wake()
         for part in parts[:ENDED_AT_ONCE]:
-            part.end(decision)
+            self._end_part(part, decision)
+
+    def _end_part(self, part: Part, decision: bool | Failure) -> None:
+        part.end(decision)
+        if part.stage is QUEUED:
+            self._updates.withdraw(part)
 
     def _keep_busy(self, step: _Step) -> None:
         """So that other steps wait for it without a deadline. A part that has lost its group may need a grant to lapse."""
         for part in [each for each in step.busy if each.is_waiting]:
             step.busy.pop(part)()
         for part in step.parts.values() if len(step.busy) < len(step.parts) else ():
-            if part.holder is not None and not part.is_waiting and part not in step.busy:
+            if part.proposer is not None and not part.is_waiting and part not in step.busy:
                 step.busy[part] = self._long_steps.keep_busy(part.slot)
 
     def _end_some(self) -> float:
@@ -218,17 +238,15 @@ class Participant(NodeProtocol):
         return min((each.heard_ms for each in self._phantoms.watches.values()), default=inf) + self._timeout_ms
 
     def _check(self, step: _Step) -> float:
-        now_ms, timeout_ms = self._now.now_ms, self._timeout_ms
-        if now_ms <= step.since_ms + self._long_ms:
-            return step.since_ms + self._long_ms
-        self._keep_busy(step)
-        waiting = [each for each in step.parts.values() if each.is_waiting]
-        for part in [each for each in waiting if each.asked_ms + timeout_ms < now_ms]:
-            part.answer(MustYield())  # the holder that it waits for may be on another node, and wait for its step
-        if step.heard_ms + timeout_ms < now_ms and not step.is_ending:
-            self._abandon(step)
-        deadlines_ms = [each.asked_ms + timeout_ms for each in waiting]
-        return self._timers.first(now_ms + self._long_ms, step.heard_ms + timeout_ms, *deadlines_ms)
+        now_ms = self._now.now_ms
+        if now_ms > step.since_ms + self._long_ms:
+            self._keep_busy(step)
+        for part in [each for each in step.parts.values() if each.is_waiting and each.yields_ms <= now_ms]:
+            if self._updates.is_queued(part):
+                part.answer(MustYield())
+        if step.heard_ms + self._timeout_ms < now_ms and not step.is_ending:
+            self._shared.fibers.start(self._abandon, step)
+        return now_ms + self._config.hedge_ms
 
     def _abandon(self, step: _Step) -> None:
         """Ends the parts of a coordinator that is silent. If one has an intent, the step is aborted unless it has committed."""
@@ -238,6 +256,9 @@ class Participant(NodeProtocol):
         )
         if prepared:
             step.is_ending, first, is_synced = True, prepared[0], any(each.is_synced for each in prepared)
-            resolve(
-                self._routes.run, first.bucket, first.intent._replace(is_synced=is_synced), partial(self._end, step)
-            )
+            decision: bool | Failure
+            try:
+                decision = resolve(self._routes.run, first.bucket, first.intent._replace(is_synced=is_synced))
+            except Failure as failure:
+                decision = failure
+            self._end(step, decision)

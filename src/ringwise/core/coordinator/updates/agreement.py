@@ -30,7 +30,7 @@ from ringwise.core.data.merging.register import NO_BALLOT
 from ringwise.core.data.merging.validation import is_state
 from ringwise.core.data.record import head_of
 from ringwise.core.errors import WHOLE_OR_NOT, Failure, QuorumNotReached, UnknownOutcome, WritesStopped
-from ringwise.core.operations.group import Drafts, NeedsMore
+from ringwise.core.operations.group import Drafts, OutOfReach
 from ringwise.core.peers import messages
 from ringwise.core.peers.chunks import decode_chunk
 from ringwise.core.peers.link import Link
@@ -64,7 +64,7 @@ class Promise(NamedTuple):
 
 
 class Proposer(Protocol):
-    """Gets one of these calls for each `prepare` and `accept` (group_hold.py)."""
+    """Gets one of these calls for each `prepare` and `accept` (proposer.py)."""
 
     def promised(self, promise: Promise) -> None: ...
 
@@ -84,7 +84,7 @@ class Unmerged(NamedTuple):
 
 
 def merge_pending(drafts: Drafts, changes: bytes, staged: StagedCopies, evicted_upto: int) -> Unmerged:
-    """Merges pending changes into the drafts. S7: an absent key gets none up to the stamp `evicted_upto`. Raises Later."""
+    """Merges pending changes into the drafts. S7: an absent key gets none up to the stamp `evicted_upto`. It may pause."""
     chunk, unmerged = decode_chunk(changes), Unmerged({}, {}, set())
     for rkey, sent in paced(zip(chunk.rkeys, chunk.records, strict=True)):
         if not sent:  # it names the decision on an intent (R17)
@@ -92,7 +92,7 @@ def merge_pending(drafts: Drafts, changes: bytes, staged: StagedCopies, evicted_
         change = (is_stub(sent) and staged.resolve(rkey, sent)) or sent
         try:
             draft = drafts.open(key_of(rkey), False)
-        except NeedsMore:
+        except OutOfReach:
             draft = None
         if evicted_upto and draft is not None and not draft.record and _is_evictable(change, evicted_upto):
             continue
@@ -169,6 +169,8 @@ class _Round(Voting):
 
     def send(self) -> None:
         self.frame = encode(self.question)
+        if not (isinstance(self.question, AcceptStep) and self.question.is_chosen):  # that is answered as a write, too
+            self.shared = self.question
         self.ask(self._agreement.hold.owners)
 
     def check(self, is_slow: bool, is_late: bool) -> None:

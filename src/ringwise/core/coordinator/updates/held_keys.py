@@ -37,7 +37,7 @@ from ringwise.core.replica.step_acceptor import StepAcceptor
 
 
 class HeldKeys(NodeProtocol):
-    """For the holds of one key (updates.py), and of a group (group_hold.py)."""
+    """For the holds of one key (updates.py), and of a group (proposer.py)."""
 
     def __init__(
         self,

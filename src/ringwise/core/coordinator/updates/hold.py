@@ -18,6 +18,7 @@ from msgspec import Struct
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.consistency import Level
 from ringwise.core.coordinator.reads.batch import Names
+from ringwise.core.coordinator.transactions.part import Part, PartStep
 from ringwise.core.coordinator.updates.reserving import Claim, Reserving
 from ringwise.core.coordinator.updates.roll_call import Roll, RollCalls
 from ringwise.core.errors import Failure
@@ -195,6 +196,16 @@ class Hold(Claim, HeldKey):
                 break
             count += 1
         self.running, self.waiting = waiting[:count], waiting[count:]
+
+    def keep(self, count: int) -> None:
+        """The other steps wait for the next reservation."""
+        if count < len(self.running):
+            self.running, self.waiting[:0] = self.running[:count], self.running[count:]
+
+    def place_of(self, part: Part) -> int | None:
+        """Among the steps that wait."""
+        steps = (each.step for each in self.waiting)
+        return next((at for at, step in enumerate(steps) if isinstance(step, PartStep) and step.part is part), None)
 
     def _called(self, call: Roll) -> None:
         self.stamp = call.stamp

@@ -3,7 +3,7 @@
     the grant brings a promise and a checksum ─▶ the steps run ─▶ this node accepts the change ─▶ so does the other owner,
         which stores it at once ─▶ this node stores it, and sends it to the third one ─▶ settled, with the release
 
-The ballots, votes and rows are those of agreement.py. So whatever is unusual goes to group_hold.py before anything is proposed,
+The ballots, votes and rows are those of agreement.py. So whatever is unusual goes to proposer.py before anything is proposed,
 and the next holder finishes or drops a step that was cut short. The accepts of a turn share their frames.
 
 Invariant: no step is open at the other owner when it promises, nor at this node when it accepts, and none has ended here in
@@ -13,7 +13,7 @@ between. So two equal checksums are a read. tests/core/replica/test_late_holder_
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from functools import partial
 
 from msgspec import Struct
@@ -22,15 +22,17 @@ from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.consistency import EVERYWHERE, MAJORITY, Level, without_fallbacks
 from ringwise.core.coordinator.updates.agreement import Voting
 from ringwise.core.coordinator.updates.held_keys import HeldKeys
-from ringwise.core.coordinator.updates.hold import WRITING, HeldKey, Hold, Holds, Undecided
+from ringwise.core.coordinator.updates.hold import HELD, WRITING, HeldKey, Hold, Holds, Undecided
 from ringwise.core.coordinator.updates.reserving import Prepare
+from ringwise.core.coordinator.updates.short_cut import ShortCut
 from ringwise.core.coordinator.updates.step_records import size_of_change, to_store
 from ringwise.core.data.collections.collection_sync import as_sent
-from ringwise.core.data.collections.page_faults import PageCold, PageUnreadable, without_waiting
+from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.merging.linearizable import refuses
 from ringwise.core.data.record import CHECKSUM
 from ringwise.core.data.strings.large_string import LargeString
 from ringwise.core.errors import WHOLE_OR_NOT, Failure, UnknownOutcome
+from ringwise.core.fibers import current
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.marking import mark
 from ringwise.core.peers.chunks import OFFERED, Row, encode_chunk
@@ -42,71 +44,71 @@ FRAME_STEPS_MAX = 250
 
 
 class KeyAgreements(NodeProtocol):
-    """Of the holds on this node. `run_steps` returns the record after the steps, or None if their key is not enough."""
+    """Of the holds on this node."""
 
-    def __init__(
-        self, shared: SharedState, holds: Holds, keys: HeldKeys, run_steps: Callable[[Hold, Draft], bytes | None]
-    ) -> None:
+    def __init__(self, shared: SharedState, holds: Holds, keys: HeldKeys, short_cut: ShortCut) -> None:
         super().__init__(shared)
         self.holds, self.keys, self.store, self.dots = holds, keys, self._store, self._dots
         self.late_writes, self.topology = shared.late_writes, self._topology
-        self._run_steps, self._acceptor = run_steps, keys.acceptor
+        self._short_cut, self._acceptor = short_cut, keys.acceptor
         # Those that this node has accepted in this turn: by granting owner, set of owners, bucket, epoch and sync.
         self._unsent: defaultdict[tuple[NodeId, int, int, int, bool], list[_Proposal]] = defaultdict(list)
 
-    def run(self, hold: Hold, prepare: Prepare) -> bool:
-        """Returns False if the steps need group_hold.py. Then nothing has happened. HOT"""
-        record = self._store.find(hold.slot, prepare.rkey)
-        if record is None or not (
-            self._is_usual(hold, prepare, record) and self.keys.is_promised(hold, prepare, record)
-        ):
-            return False
-        level = without_fallbacks(hold.level) if hold.level.sloppy else hold.level
-        proposal = _Proposal(self, hold, prepare.ballot, prepare.key, hold.slot, prepare.rkey, hold.bucket, level)
-        try:
-            draft = self.keys.draft_of(proposal, record, False, hold)
-            if level.synced:
-                after = without_waiting(self._run_linearizable, hold, draft, prepare.rkey)
-            elif type(record) is bytes:
-                after = self._run_steps(hold, draft)
-            else:
-                after = without_waiting(self._run_steps, hold, draft)
-            if after is record:
-                hold.prepare = None
-                if level.synced:  # the replies rest on this node's record, too
-                    self._acceptor.after_log(proposal.settle, is_synced=True)
-                else:
-                    proposal.settle()
-                return True
-            row = None if after is None else _as_row(proposal, after)
-        except (PageCold, PageUnreadable):
-            return False
-        if after is None or row is None:
-            return False
-        if self.keys.writes.batch_for(hold.slot, prepare.rkey, level, False, hold.read, hold, 0, hold.bucket):
-            self._accept(proposal, after, row, prepare.peer)  # afterwards it is too late to refuse
-        return True
-
-    def _run_linearizable(self, hold: Hold, draft: Draft, rkey: bytes) -> bytes | None:
-        """HOT"""
-        self.keys.make_linearizable(draft, rkey)
-        before, draft.marks = draft.written, hold.marks()
-        after = self._run_steps(hold, draft)
-        if after is not None and after is not before and draft.marks:
-            mark(draft)
-            return draft.written
-        return after
-
-    def _is_usual(self, hold: Hold, prepare: Prepare, record: bytes) -> bool:
+    def is_usual(self, hold: Hold, prepare: Prepare) -> bool:
         """HOT"""
         for each in hold.running:
             if each.key != prepare.key or each.step.is_several:
                 return False
-        return not (self.keys.pause.is_on or type(record) is LargeString or (not record and hold.bucket.evicts))
+        record = self._store.find(hold.slot, prepare.rkey)
+        if (
+            record is None
+            or self.keys.pause.is_on
+            or type(record) is LargeString
+            or (not record and hold.bucket.evicts)
+        ):
+            return False
+        return self.keys.is_promised(hold, prepare, record)
+
+    def run(self, hold: Hold, prepare: Prepare) -> None:
+        """On a fiber, if all `is_usual`. HOT"""
+        record = self._store.find(hold.slot, prepare.rkey)
+        assert record is not None and hold.state is HELD
+        level = without_fallbacks(hold.level) if hold.level.sloppy else hold.level
+        proposal = _Proposal(self, hold, prepare.ballot, prepare.key, hold.slot, prepare.rkey, hold.bucket, level)
+        draft, fiber = self.keys.draft_of(proposal, record, False, hold), current()
+        try:
+            after, row = self._long_steps.run(hold.slot, self._run_steps, proposal, draft)
+        except PageUnreadable:  # the proposer meets it again, and has the record repaired
+            after = row = None
+        if after is None or fiber.waits or fiber.is_long or (row is None and after is not record):
+            self._short_cut.give_way(hold, prepare.key, record, None if after is None else draft, is_read=False)
+        elif row is None:
+            hold.prepare = None
+            if level.synced:  # the replies rest on this node's record, too
+                self._acceptor.after_log(proposal.settle, is_synced=True)
+            else:
+                proposal.settle()
+        elif self.keys.writes.batch_for(hold.slot, prepare.rkey, level, False, hold.read, hold, 0, hold.bucket):
+            self._accept(proposal, after, row, prepare.peer)  # afterwards it is too late to refuse
+
+    def _run_steps(self, proposal: _Proposal, draft: Draft) -> tuple[bytes | None, Row | None]:
+        """Returns the record after them, and its change, if they have made a small one. HOT"""
+        before = proposal.record
+        if proposal.level.synced:
+            self.keys.make_linearizable(draft, proposal.rkey)
+            before, draft.marks = draft.written, proposal.hold.marks()
+        if (after := self._short_cut.run_steps(proposal.hold, draft)) is None or after is proposal.record:
+            return after, None
+        if draft.marks and after is not before:
+            mark(draft)
+            after = draft.written
+        return after, _as_row(proposal, after)
 
     def _accept(self, proposal: _Proposal, after: bytes, row: Row, granter: NodeId) -> None:
         """HOT"""
         hold, topology = proposal.hold, self._topology
+        assert hold.state is HELD and not hold.has_lapsed, "it has not waited since its grant"
+        assert not self._acceptor.is_open(hold.rkey), "no step is open at this node when it accepts"
         hold.prepare, hold.state, proposal.after, proposal.row = None, WRITING, after, row
         self.keys.pause.enter(proposal)
         self.keys.writes.batches.proposed[proposal.rkey] = proposal.record, after
@@ -135,12 +137,12 @@ class KeyAgreements(NodeProtocol):
 
 
 def _as_row(proposal: _Proposal, after: bytes) -> Row | None:
-    """The change as other owners get it; None if it is large. Raises PageCold and PageUnreadable. HOT"""
+    """The change as other owners get it; None if it is large. Raises PageUnreadable. HOT"""
     base, sent = proposal.record[CHECKSUM], after
     if type(after) is not bytes:
-        if type(after) is LargeString or without_waiting(size_of_change, proposal.record, after) > CHANGE_BYTES_MAX:
+        if type(after) is LargeString or size_of_change(proposal.record, after) > CHANGE_BYTES_MAX:
             return None
-        base, sent = without_waiting(as_sent, base, after)
+        base, sent = as_sent(base, after)
     return None if base == OFFERED or len(sent) > CHANGE_BYTES_MAX else (proposal.slot, proposal.rkey, base, sent)
 
 
@@ -212,6 +214,7 @@ class _Proposal(Struct, HeldKey, eq=False):
     def settle(self) -> None:
         """HOT"""
         agreements, hold = self._agreements, self.hold
+        assert self.is_chosen or not self.after, "a change is settled only when it is chosen"
         step = SettledStep(hold.rkey, self.slot, EVERYWHERE, self.ballot)
         agreements.keys.acceptor.settle(*step)
         # The third owner needs it only if it has voted, or for a look at the other keys of the group.

@@ -377,6 +377,11 @@ class Reserving(NodeProtocol):
             return False
         return claim.request is None or 0 < claim.request.id <= self._answered.get(claim.request.peer, 0)
 
+    def withdraw(self, claim: Claim) -> None:
+        """Gives up its place in the queues, unless it is held."""
+        if self._claims.get(claim.rkey) is claim:
+            self._begin_again([claim])
+
     def _silent_ms(self, request: _Request) -> float:
         if request.id <= self._answered.get(request.peer, 0):
             return 0.0

@@ -6,8 +6,8 @@ before the first cut, it is whole in the snapshots, or pending in that of its ho
 
 from __future__ import annotations
 
+from ringwise.core.fibers import Work
 from ringwise.core.replica.long_steps import LongSteps
-from ringwise.core.slices import Work
 
 
 class StepPause:
@@ -31,14 +31,10 @@ class StepPause:
         for go_on in waiting:
             go_on()
 
-    def admits(self, hold: object, slot: int, again: Work) -> bool:
-        """Whether the hold may write, until it `leave`s. Else `again` is called later, and no deadline runs meanwhile (B6)."""
-        if self.is_on:
-            self._waiting += self._long_steps.keep_busy(slot), again
-            self.leave(hold)
-            return False
-        self.enter(hold)
-        return True
+    def after_end(self, hold: object, slot: int, then: Work) -> None:
+        """For a hold that has found the pause on. No deadline runs meanwhile (B6)."""
+        self._waiting += self._long_steps.keep_busy(slot), then
+        self.leave(hold)
 
     def enter(self, hold: object) -> None:
         """For a hold that has seen that there is no pause."""

@@ -8,7 +8,7 @@ A node has one hold of a key at a time (hold.py). Steps that come meanwhile shar
 writes. The keys of a group have one name and one hold.
 
 That is the way of updates that merge. Steps that *decide*, and those on keys with a hash tag or on linearizable keys, are agreed
-instead (R12): by key_agreement.py if they use one key and nothing is unusual, and otherwise by group_hold.py.
+instead (R12): by key_agreement.py if they use one key and nothing is unusual, and otherwise by proposer.py.
 
 Invariant: a step uses only a read that began after it arrived, because a plain SET reserves nothing.
 """
@@ -25,9 +25,8 @@ from ringwise.core.consistency import EVERYWHERE, LINEARIZABLE, SYNCED, SYNCED_I
 from ringwise.core.coordinator.forwarding import Forwarding
 from ringwise.core.coordinator.linearizable.keys import LinearizableKeys
 from ringwise.core.coordinator.linearizable.shown import Shown
+from ringwise.core.coordinator.transactions.part import ABORTED, Part
 from ringwise.core.coordinator.updates.fence import Fence
-from ringwise.core.coordinator.updates.group_hold import GroupHold
-from ringwise.core.coordinator.updates.group_run import CHANGES_BYTES_MAX
 from ringwise.core.coordinator.updates.held_keys import HeldKeys
 from ringwise.core.coordinator.updates.hold import (
     FENCING,
@@ -44,15 +43,17 @@ from ringwise.core.coordinator.updates.hold import (
 from ringwise.core.coordinator.updates.hold_timers import HoldTimers
 from ringwise.core.coordinator.updates.inquiry import Inquiry
 from ringwise.core.coordinator.updates.key_agreement import KeyAgreements
+from ringwise.core.coordinator.updates.proposer import Proposer
 from ringwise.core.coordinator.updates.reserving import Prepare, Reserving
-from ringwise.core.coordinator.updates.step_records import size_of_change
-from ringwise.core.data.collections.indexed_collection import IndexedCollection
-from ringwise.core.data.collections.page_faults import COLD_RUNS_MAX, PageCold, PageUnreadable, without_waiting
+from ringwise.core.coordinator.updates.short_cut import ShortCut
+from ringwise.core.coordinator.writes.batch import WriteBatch
+from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.linearizable import is_linearizable
 from ringwise.core.data.record import CHECKSUM, UNKNOWN
 from ringwise.core.errors import (
+    Busy,
     Failure,
     NoMajority,
     NotHere,
@@ -62,13 +63,13 @@ from ringwise.core.errors import (
     UnknownOutcome,
     as_unknown,
 )
+from ringwise.core.fibers import current
 from ringwise.core.operations.draft import Draft
-from ringwise.core.operations.group import Drafts, NeedsMore, WideStep
-from ringwise.core.operations.table import COMMANDS, DECIDE, MISTAKES, READ_LATEST, Step, failure_of
+from ringwise.core.operations.group import Drafts, WideStep
+from ringwise.core.operations.table import COMMANDS, DECIDE, READ_LATEST, Step
 from ringwise.core.replica.reservations import EVICTED, IN_GROUP, IN_REGISTER, Reservations
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 from ringwise.core.sink import NullSink, Sink
-from ringwise.core.slices import Later
 
 WAITING_MAX = 10_000  # steps on one key or group
 KEPT_MS = 20  # without a step. If its node hangs meanwhile, others have to wait for a request timeout
@@ -101,13 +102,15 @@ class Updates(NodeProtocol):
     ) -> None:
         super().__init__(shared)
         self._me = self._peers.me
+        self._fibers = shared.fibers
         self._forming = forming
         self._forwarding = forwarding
         self._linearizable = linearizable
         self._keys, self._writes, self.roll_calls = keys, keys.writes, keys.roll_calls
         self._reservations, self.raise_set = reservations, keys.racing_sets.raise_set
         self.reserving = Reserving(shared, reservations)
-        self._agreements = KeyAgreements(shared, self, keys, self._run_steps)
+        self._short_cut = ShortCut(shared, self, keys)
+        self._agreements = KeyAgreements(shared, self, keys, self._short_cut)
         self._holds: dict[bytes, Hold] = {}  # by the row key of their name
         self._hold_timers = HoldTimers(shared, self._holds, keys.acceptor)
         self._deadlines = self._hold_timers.deadlines
@@ -168,6 +171,20 @@ class Updates(NodeProtocol):
             record = b"" if waiting.step.is_several else self._store.find(slot, bucket.row_key(waiting.key))
             if self._linearizable.is_first_in_each(bucket, record or b""):
                 waiting.level = SYNCED_IN_EACH
+
+    def is_queued(self, part: Part) -> bool:
+        """Whether the part of a step across groups waits for other steps, here or at another owner (R17)."""
+        if (hold := self._holds.get(part.name)) is None or (at := hold.place_of(part)) is None:
+            return False
+        return bool(at or hold.running) or self.reserving.is_queued(hold)
+
+    def withdraw(self, part: Part) -> None:
+        """If it still waits for its reservation, it leaves the queues."""
+        if (hold := self._holds.get(part.name)) is not None and (at := hold.place_of(part)) is not None:
+            waiting = hold.waiting.pop(at)
+            if not hold.waiting:
+                self.reserving.withdraw(hold)
+            waiting.refuse(Busy(ABORTED))
 
     def has_step_from(self, until_ms: float) -> bool:
         """Whether one that had arrived by then is unanswered."""
@@ -276,8 +293,8 @@ class Updates(NodeProtocol):
             self.end(hold)
         elif agree and checksum not in _NO_RECORD and not (hold.is_wide or hold.may_decide):
             self.apply(hold, b"", local)
-        elif hold.prepare is not None and self._agreements.run(hold, hold.prepare):
-            return
+        elif hold.prepare is not None and self._agreements.is_usual(hold, hold.prepare):
+            self._fibers.start(self._agreements.run, hold, hold.prepare)
         elif checksum == IN_GROUP or IN_GROUP in hold.told or hold.level.synced:
             self._widen(hold, is_read=False)
         elif hold.must_agree() and IN_REGISTER not in (checksum, *told):
@@ -299,11 +316,11 @@ class Updates(NodeProtocol):
         """Runs the steps, from the first, on the whole group."""
         for each in hold.running:
             each.outcome = b""
-        GroupHold(self, self._keys, self._shared, hold, is_read).run()
+        self._fibers.start(Proposer(self, self._keys, self._shared, hold, is_read).run)
 
-    def apply(self, hold: Hold, found: bytes, local: bytes | None = None, runs: int = 0) -> None:
+    def apply(self, hold: Hold, found: bytes, local: bytes | None = None) -> None:
         """Runs the steps on this node's record, merged with what the other owners have. `local`: that record, if the caller has
-        just seen that it is an ordinary one. `runs`: that have met a cold page. HOT"""
+        just seen that it is an ordinary one. HOT"""
         assert hold.state is HELD
         slot, rkey, bucket = hold.slot, hold.rkey, hold.bucket
         if (
@@ -313,7 +330,7 @@ class Updates(NodeProtocol):
         ):
             self.begin_again(hold)
             return
-        if local is None and (local := self._ordinary_record(hold, found, runs)) is None:
+        if local is None and (local := self._ordinary_record(hold, found)) is None:
             return
         try:
             record = versions.merge(local, found) if found else local
@@ -327,25 +344,27 @@ class Updates(NodeProtocol):
             if record and hold.all_answered is not None and hold.is_remnant:
                 record = self._keys.without_remnant(record)
         batch = self._writes.batch_for(slot, rkey, hold.level, False, hold.read, hold, 0, bucket)
-        if batch is None:
-            return
-        try:
-            draft = self._keys.draft_of(hold, record, found != b"", hold)
-            after = (
-                self._run_steps(hold, draft) if type(record) is bytes else without_waiting(self._run_steps, hold, draft)
+        if batch is not None:
+            self._fibers.start(
+                self._run_and_write, hold, local, self._keys.draft_of(hold, record, found != b"", hold), batch
             )
-            if after is None or (draft.is_unbounded and size_of_change(record, after) > CHANGES_BYTES_MAX):
-                hold.is_wide = True
-                self._widen(hold, is_read=not found)
+
+    def _run_and_write(self, hold: Hold, local: bytes, draft: Draft, batch: WriteBatch) -> None:
+        """HOT"""
+        record = hold.record
+        try:
+            after = self._long_steps.run(hold.slot, self._short_cut.run_steps, hold, draft)
+            if after is None or (fiber := current()).waits or fiber.is_long:
+                is_plain = record is local and not hold.differs and hold.all_answered is None
+                self._short_cut.give_way(
+                    hold, hold.key, record, draft if after is not None and is_plain else None, is_plain
+                )
                 return
             if draft.evicted_stamp is not None:
                 after = self._keys.with_tombstone(draft)
             if after is not record:
-                self._writes.batches.add(batch, slot, rkey, local, after, hold, 0)
+                self._writes.batches.add(batch, hold.slot, hold.rkey, local, after, hold, 0)
                 hold.written, hold.writes = after[CHECKSUM], 1
-        except PageCold as cold:
-            self._wait_for_pages(hold, found, record, cold, runs + 1)
-            return
         except PageUnreadable as fault:
             self._recover(hold, fault)
             return
@@ -353,36 +372,16 @@ class Updates(NodeProtocol):
         if after is record or type(record) is not bytes:
             self._confirm(hold, record, after)
 
-    def _wait_for_pages(self, hold: Hold, found: bytes, record: bytes, cold: PageCold, runs: int) -> None:
-        """B4: for the one that the steps have met, and for those of the members that they name."""
-        if runs > COLD_RUNS_MAX:
-            hold.is_wide = True
-            self._widen(hold, is_read=not found)
-            return
-        names, read_page = hold.names() if runs == 1 else None, cold.read
-        for each in hold.running:
-            each.outcome = b""
-
-        def read() -> None:
-            read_page()
-            if names and isinstance(record, IndexedCollection):
-                record.versions_of(names)
-
-        self._loader.read_pages(
-            read, lambda fault: self._recover(hold, fault) if fault else self.apply(hold, found, None, runs)
-        )
-
     def _recover(self, hold: Hold, fault: PageUnreadable) -> None:
         """S4: none of the steps has had an effect."""
         for each in hold.running:
             each.outcome = b""
         self._loader.recover(fault, partial(self.begin_again, hold), partial(hold.failed, 0))
 
-    def _ordinary_record(self, hold: Hold, found: bytes, runs: int) -> bytes | None:
-        """That of this node; None if the hold goes on in another way. The runs go on counting, because in a small cache the
-        record and its pages may evict each other for ever."""
+    def _ordinary_record(self, hold: Hold, found: bytes) -> bytes | None:
+        """That of this node; None if the hold goes on in another way."""
         if (local := self._store.find(hold.slot, hold.rkey)) is None:
-            again = partial(self.apply, hold, found, None, runs)
+            again = partial(self.apply, hold, found)
             self._loader.load(hold.slot, hold.rkey, again, partial(hold.failed, 0))
         elif is_linearizable(local) or is_linearizable(found):
             self._begin_linearizable(hold)
@@ -409,22 +408,6 @@ class Updates(NodeProtocol):
             self._writes.confirm(hold.key, after, hold.level, hold, 0, hold.bucket, names)
         elif not hold.writes:
             self.end(hold)
-
-    def _run_steps(self, hold: Hold, draft: Draft) -> bytes | None:
-        """Returns the record after them; None if the key was not enough. A mistake in one must not cost the others. HOT"""
-        for each in hold.running:
-            before = b"" if each.step.name == COMMANDS else draft.whole()
-            try:
-                each.outcome = each.step.run(draft) or (before, draft.whole())
-            except Failure as failure:
-                each.outcome = failure
-            except MISTAKES as mistake:
-                each.outcome = failure_of(mistake, self._conditions)
-            except PageCold:
-                raise
-            except (NeedsMore, Later):
-                return None
-        return draft.whole()
 
     def fence(self, hold: Hold) -> None:
         """Its writes have ended. It ends, too, when it is known whether another update of the key has run beside it."""

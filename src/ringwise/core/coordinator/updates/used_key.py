@@ -16,7 +16,7 @@ from ringwise.core.sink import NullSink
 
 
 class Group(Protocol):
-    """The hold of the keys (group_hold.py)."""
+    """All keys of the steps (read_set.py)."""
 
     def note_fallback(self) -> None: ...
     def found(self, held: UsedKey, record: bytes, is_second: bool) -> None: ...
@@ -43,7 +43,7 @@ class UsedKey(Struct, HeldKey, eq=False):
     shared: bytes | None = None  # the checksum of a record that was brought to W owners; b"" if that has failed
     is_target: bool = False  # of an operation that may change it
     others: bytes = b""  # what other owners have added
-    local: bytes | None = None  # as the last run has found it; None: on disk
+    local: bytes = b""  # as the last run has found it
     record: bytes = b""
     floor: int = 0
 

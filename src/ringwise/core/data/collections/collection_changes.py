@@ -109,7 +109,7 @@ def after_delta(state: IndexedCollection, delta: Delta, generic: Join, encoded_d
     encoded_delta = encoded_delta or deltas.encode_delta(delta)
     try:
         after = with_delta(state, delta, encoded_delta)
-    except PageCold:  # the worker reads all its pages, in all trees, so the step has to begin again only once
+    except PageCold:  # the worker reads all its pages, in all trees, so the work has to begin again only once
         raise PageCold(partial(with_delta, state, delta, encoded_delta)) from None
     return after or encode(
         generic(state.state(), records.unpack(encoded_delta)), _missing_changes(state.progress, delta, delta.changes())

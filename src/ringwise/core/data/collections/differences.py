@@ -62,7 +62,7 @@ def _differing(
     """Part by part: versions of the state among which are all that the other has not seen, and those that only the other has."""
     if isinstance(other, IndexedCollection) and share_a_type(state, other):
         rows = differing_rows(state, other)
-        for here, there in slices.paced(rows) if slices.is_in_slices() else rows:
+        for here, there in slices.paced(rows):
             yield here, set(there).difference(here)
         yield state.others, set(other.others).difference(state.others)
         return

@@ -11,14 +11,13 @@ Invariant: each name is checked against its row. So a wrong guess costs time, an
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from itertools import chain, islice
 from typing import Protocol, TypeVar
 
 from xxhash import xxh3_64_digest
 
 from ringwise.core import slices
-from ringwise.core.data.collections.page_faults import may_wait
 from ringwise.core.data.collections.rows import Row, Rows, sorted_in_runs
 from ringwise.core.data.record import pack
 from ringwise.core.data.types.or_map import FIELD_EXPIRY, HASH, Field, FieldRows, Kind
@@ -44,8 +43,8 @@ def living_names(state: _State, wall_ms: int) -> list[bytes]:
     index = state.expiries
     expiring = () if index is None else index.names_from(state.count_expired(wall_ms))
     lasting = _lasting_names(state, len(state.rows) - len(state.removed) - len(index or ()))
-    in_order = sorted_in_runs((xxh3_64_digest(name), name) for name in _paced(chain(lasting, expiring)))
-    return [name for _, name in _paced(in_order)]
+    in_order = sorted_in_runs((xxh3_64_digest(name), name) for name in slices.paced(chain(lasting, expiring)))
+    return [name for _, name in slices.paced(in_order)]
 
 
 def is_lasting(kind: Kind, row: Row) -> bool:
@@ -61,7 +60,9 @@ def _lasting_names(state: _State, count: int) -> list[bytes]:
     remembered = rows.snapshot.found_names
     guesses = chain(remembered.get(_TOPIC, ()), islice(state.recent_names(), RECENT_MAX), _likely_names(kind, rows))
     found: dict[bytes, None] = {}
-    for name, row in _paced(chain(((name, rows.get(name, ())) for name in guesses), rows.items()), LOOKUPS_AT_ONCE):
+    for name, row in slices.paced(
+        chain(((name, rows.get(name, ())) for name in guesses), rows.items()), LOOKUPS_AT_ONCE
+    ):
         if name not in found and is_lasting(kind, row):
             found[name] = None
             if len(found) == count:
@@ -74,13 +75,8 @@ def _lasting_names(state: _State, count: int) -> list[bytes]:
 def _likely_names(kind: Kind, rows: Rows) -> Iterator[bytes]:
     """Of the rows whose bytes look like those of a lasting field. It decodes none."""
     removal = pack(kind.removal)
-    for keys, values in _paced(rows.runs(0, rows.size), LEAVES_AT_ONCE):
+    for keys, values in slices.paced(rows.runs(0, rows.size), LEAVES_AT_ONCE):
         for key, row in zip(keys, values, strict=True):
             has_expiry = row.rfind(_EXPIRY) >= 0
             if row.endswith(_NEVER) if has_expiry else not (row.startswith(_ONE_VERSION) and removal in row):
                 yield key[rows.hash_bytes :]
-
-
-def _paced(items: Iterable[T], at_once: int = 0) -> Iterable[T]:
-    """A worker needs no pauses."""
-    return slices.paced(items, at_once) if slices.is_in_slices() or not may_wait.get() else items

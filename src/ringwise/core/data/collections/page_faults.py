@@ -7,12 +7,10 @@ from contextvars import ContextVar
 from typing import TypeVar, TypeVarTuple
 
 from ringwise.core.errors import Busy, Failure, RecordDamaged
-from ringwise.core.slices import Later
 
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
 
-COLD_RUNS_MAX = 10  # enough for the three paths of a ZINCRBY. Then work goes on in slices, where it waits for each page
 
 may_wait: ContextVar[bool] = ContextVar("may_wait", default=True)
 
@@ -26,8 +24,8 @@ def without_waiting(work: Callable[[*Ts], T], *arguments: *Ts) -> T:
         may_wait.reset(token)
 
 
-class PageCold(Later):
-    """The work begins again when a worker has called `read`, or in slices."""
+class PageCold(BaseException):
+    """Ends work that cannot wait, such as the merge of a peer's write. It begins again when a worker has called `read`."""
 
     def __init__(self, read: Callable[[], object]) -> None:
         self.read = read

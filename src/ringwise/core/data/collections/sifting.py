@@ -75,7 +75,7 @@ class LargeSides(NamedTuple):
 
 
 class AllPagesNeeded(PageCold):
-    """Its `read` does nothing, so a command goes on in slices, and does not hold up the loads of single pages."""
+    """Its `read` does nothing, so it does not hold up the loads of single pages."""
 
 
 class _Noted(Totals, dict=True, gc=True):
@@ -153,12 +153,10 @@ def all_versions(state: IndexedCollection) -> Iterator[Sibling]:
 
 
 def in_one_pass(rows: Iterable[T], count: int) -> Iterable[T]:
-    """In slices, it pauses. Raises AllPagesNeeded where it must not hold the event loop."""
-    if slices.is_in_slices():
-        return slices.paced(rows)
+    """In slices, it pauses. Raises AllPagesNeeded where it must neither wait nor hold the event loop."""
     if count > slices.PACED_AT_ONCE and not may_wait.get():
         raise AllPagesNeeded(lambda: None)
-    return rows
+    return slices.paced(rows)
 
 
 def remembered(state: IndexedCollection, question: Hashable, find: Callable[[], T]) -> T:

@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from ringwise.core.data import record as records
 from ringwise.core.data.collections.indexed_collection import IndexedCollection, as_indexed
-from ringwise.core.data.collections.page_faults import COLD_RUNS_MAX, PageCold, PageUnreadable, without_waiting
+from ringwise.core.data.collections.page_faults import PageCold, PageUnreadable, without_waiting
 from ringwise.core.data.collections.replaced_types import replaced_types
 from ringwise.core.data.collections.sifting import AllPagesNeeded
 from ringwise.core.data.merging import versions
@@ -22,6 +22,7 @@ from ringwise.core.hybrid_clock import wall_of
 
 NEVER = 1 << 64  # behind every expiry
 LINGER_MS = 10_000
+COLD_PAGES_MAX = 10  # that the event loop reads one by one
 ROWS_AT_ONCE = 2_000  # that the event loop may look at
 
 _COUNTER_ROLES = frozenset(["", CONTRIBUTION, EXPIRY])
@@ -104,7 +105,7 @@ def quick_lifetime(record: bytes) -> Lifetime | None:
         or record.count_rows() <= ROWS_AT_ONCE
     ):
         return lifetime(record)
-    for _ in range(COLD_RUNS_MAX if record.rows.snapshot.is_in_store else 0):
+    for _ in range(COLD_PAGES_MAX if record.rows.snapshot.is_in_store else 0):
         try:
             return without_waiting(lifetime, record)
         except AllPagesNeeded:

@@ -19,6 +19,7 @@ from typing import Any, TypeAlias
 from lupa.lua51 import LuaRuntime  # type: ignore[import-untyped]
 
 from ringwise.core.errors import OverLimit
+from ringwise.core.fibers import Work, current
 from ringwise.core.peers.scripts import digest_of
 from ringwise.server.errors import CommandError
 from ringwise.server.scripting.lua.ticker import Ticker
@@ -64,6 +65,7 @@ class Interpreter:
 
     def __init__(self) -> None:
         self.ticker = Ticker()
+        self.is_in_use = False
         self._text, self._digest = b"", digest_of(b"")  # of the last script
         self._arguments: Sequence[bytes] = ()
         self._call: RunCommand | None = None
@@ -93,7 +95,7 @@ class Interpreter:
         With `function`, the text is a library, and this function of it runs.
         `check` is called every few milliseconds, and may pause. Raises ScriptLimit, or what `call` or `check` raises.
         """
-        assert not self.ticker.running, "a script runs no script"
+        assert not self.is_in_use, "a script runs no script"
         self._bytes_max, self._held_bytes = self._lua.get_memory_used() + MEMORY_BYTES_MAX, 0
         self._passed_bytes = MEMORY_BYTES_MAX // COPIES
         if (size := len(text) + sum(map(len, arguments))) > self._passed_bytes:
@@ -105,6 +107,8 @@ class Interpreter:
         time_ms_max = time_ms_max or TIME_MS_MAX
         self._began_s, self._time_ms_max = thread_time(), time_ms_max
         self.ticker.start()
+        self.is_in_use, watchers = True, getattr(fiber := current(), "watchers", ())
+        fiber.watchers = (*watchers, self._stop_clock)
         try:
             reply: bytes | None
             first = arguments[:_SLICE]
@@ -114,7 +118,8 @@ class Interpreter:
             if self._lua.get_memory_used() > _KEPT_BYTES_MAX:
                 self._collect()
         finally:
-            self.ticker.running = False
+            self.ticker.running = self.is_in_use = False
+            fiber.watchers = watchers
             self._arguments, self._call, self._check, self._line = (), None, None, []
         if reply is not None:
             return reply
@@ -123,6 +128,17 @@ class Interpreter:
             raise raised or ScriptLimit(limit, time_ms_max)
         finally:
             del raised  # or it would form a circle with its traceback
+
+    def _stop_clock(self) -> Work:
+        """While the script waits, the processor works for others."""
+        used_s, self.ticker.running = thread_time() - self._began_s, False
+        self.ticker.turn_hook_on()  # a script that always waits before the next tick has a limit, too
+
+        def go_on() -> None:
+            self._began_s = thread_time() - used_s
+            self.ticker.start()
+
+        return go_on
 
     def _make_room(self, passed_bytes: int) -> None:
         """Raises ScriptLimit."""
@@ -262,9 +278,9 @@ _INTERPRETERS: list[Interpreter] = []
 
 
 def interpreter() -> Interpreter:
-    """One in which no script has paused. HOT"""
+    """One in which no script waits. HOT"""
     for each in _INTERPRETERS:
-        if not each.ticker.running:
+        if not each.is_in_use:
             return each
     _INTERPRETERS.append(Interpreter())
     return _INTERPRETERS[-1]

@@ -53,6 +53,11 @@ class Ticker:
         if not self._wanted.is_set():
             self._wanted.set()
 
+    def turn_hook_on(self) -> None:
+        with self._lock:
+            for thread in self._threads.values():
+                _library.lua_sethook(thread, self._hook, _AT_CALLS_AND_INSTRUCTIONS, 1)
+
     def turn_hook_off(self) -> None:
         for thread in self._threads.values():
             _library.lua_sethook(thread, None, 0, 0)
@@ -63,6 +68,4 @@ class Ticker:
             self._wanted.clear()  # before `running` is read, or a script that starts now would be missed
             if self.running:
                 self._wanted.set()
-                with self._lock:
-                    for thread in self._threads.values():
-                        _library.lua_sethook(thread, self._hook, _AT_CALLS_AND_INSTRUCTIONS, 1)
+                self.turn_hook_on()

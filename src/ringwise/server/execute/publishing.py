@@ -1,4 +1,4 @@
-"""Keeps the messages of a step across groups in order with those of all other steps on its groups (R13, R17).
+"""Keeps the messages of a step in order with those of all other steps on its groups (R13, R17).
 
 It commits only while it has the exclusion of each group that it uses. A step on one group takes its exclusion before its group,
 so a step that holds groups may wait for an exclusion only for a while. Then it lets go of everything, waits for these
@@ -10,17 +10,36 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable, Sequence
 from functools import partial
 
-from ringwise.core.consistency import QUORUM
-from ringwise.core.pubsub.publishing_order import exclusion_name
-from ringwise.server.execute.group_call import channels_of
-from ringwise.server.execute.plan import PlanView, wait
-from ringwise.server.execute.view import Plan
+from ringwise.core.consistency import LOCAL, LOCAL_QUORUM, QUORUM, Level
+from ringwise.core.fibers import wait
+from ringwise.core.pubsub.broker import Channel
+from ringwise.core.pubsub.publishing_order import Leave, exclusion_name
+from ringwise.server.execute.call import Call
+from ringwise.server.execute.group_step import AMONG_ALL, AMONG_LOCAL
+from ringwise.server.execute.plan import PlanView
 from ringwise.wire.resp import Request
 
 AT_ONCE = 64  # exclusions that it asks for, renews or ends in one turn
 PATIENCE_GROUPS = 16  # with each so many, a step waits once more as long, because it has more to do again
 RENEWAL_SHARE = 0.25  # of a request timeout
 RENEWALS_MAX = 400  # then the command has crashed, because no attempt lasts so long
+
+
+def exclusion_for(call: Call, level: Level, needed: int = AMONG_LOCAL) -> int:
+    is_local = needed == AMONG_LOCAL and level.read_scope == LOCAL and call.node.topology.spans_datacenters
+    return AMONG_LOCAL if is_local else AMONG_ALL
+
+
+def exclude_publishers(view: PlanView, key: bytes, exclusion: int) -> Leave:
+    """It waits for the earlier commands of the connection, too, whose messages and writes come first."""
+    call, level = view.call, LOCAL_QUORUM if exclusion == AMONG_LOCAL else QUORUM
+    wait(partial(call.client.after_earlier, call.batch, call.index))
+    leave: Leave = wait(partial(view.node.publishing_order.enter, key, level, view.bucket))
+    return leave
+
+
+def channels_of(published: Sequence[Request]) -> set[Channel]:
+    return {(line[1], line[0].lower() == b"spublish") for line in published}
 
 
 class StepExclusions:
@@ -38,19 +57,19 @@ class StepExclusions:
     def are_wanted(self) -> bool:
         return bool(self._wanted) and not self._held
 
-    def take_wanted(self) -> Plan[None]:
+    def take_wanted(self) -> None:
         """While the step holds no group."""
         for group in sorted(self._wanted):
-            yield from wait(partial(self._enter, [group], None))
+            wait(partial(self._enter, [group], None))
 
-    def take_rest(self, used: Collection[bytes]) -> Plan[bool]:
+    def take_rest(self, used: Collection[bytes]) -> bool:
         """While the step holds these groups. Returns whether it has all their exclusions; otherwise it has to begin again."""
         missing = sorted(group for group in used if group not in self._held)
         patience_ms = self._patience_ms * (1 + len(used) / PATIENCE_GROUPS)
         patience_ms = min(patience_ms, self._node.config.request_timeout_ms)
         for at in range(0, len(missing), AT_ONCE):
             some = missing[at : at + AT_ONCE]
-            yield from wait(partial(self._enter, some, patience_ms))
+            wait(partial(self._enter, some, patience_ms))
             if late := {group for group in some if group not in self._held}:
                 self._wanted |= late
                 self._patience_ms = 2 * patience_ms

@@ -1,0 +1,56 @@
+"""Runs steps on one reserved key, without a proposer. That halves their cost, whether they are fenced (R11) or agreed (R12).
+
+Invariant: nothing comes between the read of the key and the write or the accept. So if the steps have had to wait, for a page or
+for a slice, a proposer (proposer.py) takes over their run, and checks it.
+"""
+
+from __future__ import annotations
+
+from ringwise.core.coordinator.updates.held_keys import HeldKeys
+from ringwise.core.coordinator.updates.hold import Hold, Holds
+from ringwise.core.coordinator.updates.proposer import Proposer
+from ringwise.core.coordinator.updates.read_set import CHANGES_BYTES_MAX
+from ringwise.core.coordinator.updates.step_records import size_of_change
+from ringwise.core.errors import Failure, Interrupted
+from ringwise.core.fibers import current
+from ringwise.core.operations.draft import Draft
+from ringwise.core.operations.table import COMMANDS, MISTAKES, failure_of
+from ringwise.core.replica.shared_state import NodeProtocol, SharedState
+
+
+class ShortCut(NodeProtocol):
+    """Its methods are for a fiber."""
+
+    def __init__(self, shared: SharedState, holds: Holds, keys: HeldKeys) -> None:
+        super().__init__(shared)
+        self._holds, self._keys = holds, keys
+
+    def run_steps(self, hold: Hold, draft: Draft) -> bytes | None:
+        """Returns the record after them; None if the key was not enough. A mistake in one must not cost the others. HOT"""
+        record, fiber = draft.whole(), current()
+        for each in hold.running:
+            before = b"" if each.step.name == COMMANDS else draft.whole()
+            try:
+                each.outcome = each.step.run(draft) or (before, draft.whole())
+            except Failure as failure:
+                each.outcome = failure
+            except MISTAKES as mistake:
+                each.outcome = failure_of(mistake, self._conditions)
+            except Interrupted:
+                return None
+            if fiber.is_long:
+                hold.keep(hold.running.index(each) + 1)
+                break
+        after = draft.whole()
+        return None if draft.is_unbounded and size_of_change(record, after) > CHANGES_BYTES_MAX else after
+
+    def give_way(self, hold: Hold, key: bytes, record: bytes, draft: Draft | None, is_read: bool) -> None:
+        """Becomes the proposer. `draft`: what the steps have made of this node's `record`; None if they have to run again."""
+        proposer = Proposer(self._holds, self._keys, self._shared, hold, is_read)
+        if draft is None:
+            hold.is_wide = True
+        else:
+            proposer.reads.adopt(key, record, draft)
+        for each in hold.running:
+            each.outcome = b""
+        proposer.run()

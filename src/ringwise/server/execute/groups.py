@@ -1,0 +1,46 @@
+"""Which groups the keys of a command are in (R12), and whether its step may cross them (R17)."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+from ringwise.core.cluster.bucket_catalog import Bucket
+from ringwise.core.cluster.ring import HASHTAG
+from ringwise.core.consistency import LOCAL, Level
+from ringwise.server.execute.arguments import can_be, distinct
+from ringwise.server.execute.call import Call
+from ringwise.server.execute.key_step import ARGUMENTS_MAX, BYTES_MAX
+
+
+def is_one_group(bucket: Bucket, keys: Collection[bytes]) -> bool:
+    return len(keys) < 2 or len({*map(bucket.group_of, keys)}) == 1
+
+
+def keys_of_step(call: Call) -> list[bytes]:
+    """The keys of a command, if it runs as one step on their group; else none."""
+    bucket, command, line = call.node.bucket, call.command, call.arguments
+    if not (bucket.grouped or (command.keys[1] != 1 and HASHTAG in b"".join(command.keys_of(line)))):
+        return []
+    if len(line) > ARGUMENTS_MAX or bucket.merge or command.group == "ringwise":
+        return []
+    keys = keys_of(call)
+    is_step = (bucket.grouped or len(keys) > 1) and is_one_group(bucket, keys) and sum(map(len, line)) <= BYTES_MAX
+    return keys if is_step else []
+
+
+def keys_of(call: Call) -> list[bytes]:
+    """Those that can exist, each once."""
+    keys = call.command.keys_of(call.arguments)
+    return keys if len(keys) == 1 and can_be(call, keys[0]) else [key for key in distinct(keys) if can_be(call, key)]
+
+
+def may_cross(call: Call) -> bool:
+    """Whether its client can have a step across groups. A client of Redis Cluster expects the error."""
+    return not (call.node.bucket.grouped or call.client.on_cluster_port)
+
+
+def moves_across(call: Call, level: Level | None = None) -> bool:
+    """The same for a command that can also do without, as it has to if its client has chosen speed or availability."""
+    level = level or call.level
+    has_majority = level.read_scope != LOCAL and level.write_scope != LOCAL and 1 not in (level.r, level.w)
+    return has_majority and call.node.bucket.rules.conditions == "agreed" and may_cross(call)

@@ -1,0 +1,159 @@
+"""Runs a command, a transaction or a script as one step for a connection: on a group of keys (R12), or across groups (R17).
+
+Where conditions are agreed, a script that writes needs a majority of all owners, at any level (R11). It may be a lock,
+and its commands do not tell. So each one that may write asks for a majority. Without one, it runs at the level of its client, and
+is refused if it writes.
+
+A step with messages runs in an exclusion, so that they leave in the order of the steps (R13). That a script has some is known
+only when it has first run; then it is undone, and runs again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from itertools import chain
+from typing import Any
+
+from msgspec import Struct
+
+from ringwise.core.consistency import QUORUM, STRONG, Level, covering
+from ringwise.core.errors import Busy, Failure, QuorumNotReached
+from ringwise.core.operations.group import NoStep
+from ringwise.server.errors import is_refusal
+from ringwise.server.execute.across import run_across
+from ringwise.server.execute.group_read import NOT_READ
+from ringwise.server.execute.group_step import (
+    AMONG_LOCAL,
+    NEEDS_EXCLUSION,
+    NO_EXCLUSION,
+    GroupStep,
+    Result,
+    Task,
+    result_of,
+)
+from ringwise.server.execute.plan import PlanView
+from ringwise.server.execute.publishing import channels_of, exclude_publishers, exclusion_for
+from ringwise.server.node_interface import Node
+from ringwise.wire.resp import Request
+
+NOT_ONE = Result({}, [], [])  # the lines are not one step, and have not run
+
+
+class Lines(Struct, eq=False):
+    """The commands of a step, and what their client asks of it."""
+
+    lines: list[Request]
+    keys: Sequence[bytes]  # that they name
+    level: Level
+    writes: bool
+    is_optional: bool = False  # they can also run one after another, so fallback nodes may serve them
+    may_cross: bool = False
+    crosses: bool = False  # they are known to use several groups
+    copies: bool = False  # the one line may move a collection of any size across groups
+    script_may_write: bool = False
+    watched: dict[bytes, bytes] = {}
+    messages: Sequence[Request] = ()
+    publish: Callable[[Result], object] = lambda _result: None  # sends these, and those of the result
+    exclusion: int = NO_EXCLUSION  # that they are known to need
+
+    @staticmethod
+    def of(view: PlanView, keys: Sequence[bytes] = (), **more: Any) -> Lines:
+        """The command of the view alone."""
+        return Lines([view.arguments], keys, view.call.level, not view.call.command.only_reads, **more)
+
+
+def run_step(view: PlanView, step: Lines) -> Result:
+    """Returns NOT_ONE if optional lines are not one step. For others, that is an error."""
+    if not step.crosses:
+        try:
+            result = (
+                _with_majority(view, step) if step.script_may_write and step.keys else _on_group(view, step, step.level)
+            )
+            if result is not NOT_ONE or not step.may_cross:
+                return result
+        except Failure as failure:
+            if failure.code != NoStep.code or not step.may_cross:
+                raise
+    return run_across(view, step.lines, step.level, step.watched, step.copies, step.messages, step.publish)
+
+
+def as_one_step(view: PlanView, keys: list[bytes]) -> bytes | None:
+    """The encoded reply to the command, or None if it has to run apart."""
+    result = run_step(view, Lines.of(view, keys, is_optional=True))
+    return None if result is NOT_ONE else result.replies[0]
+
+
+def level_to_write(node: Node, key: bytes, level: Level) -> Level:
+    """For a script on the group of this key, whose client asks for `level`. HOT"""
+    if node.bucket.rules.conditions == "ordered" or level.linearizable:
+        return level
+    if level is QUORUM:
+        return STRONG
+    topology = node.topology
+    raised = covering((level, STRONG), len(topology.owners[node.bucket.slot_of(key)]), topology.spans_datacenters)
+    return level if raised.code == level.code else raised
+
+
+def _with_majority(view: PlanView, step: Lines) -> Result:
+    raised = level_to_write(view.node, step.keys[0], step.level)
+    try:
+        return _on_group(view, step, raised)
+    except Failure as failure:
+        if raised is step.level or failure.code != QuorumNotReached.code:
+            raise
+    return _on_group(view, step, step.level, scripts_may_write=False)
+
+
+def _on_group(view: PlanView, step: Lines, level: Level, scripts_may_write: bool = True) -> Result:
+    call, node, keys, lines, writes, messages = view.call, view.node, step.keys, step.lines, step.writes, step.messages
+    level = STRONG if level.linearizable and not keys else level  # there is no key to agree on
+    key, needed = keys[0] if keys else b"", AMONG_LOCAL if messages else step.exclusion
+    exclusion = NO_EXCLUSION if needed == NO_EXCLUSION else exclusion_for(call, level, needed)
+    task = Task(
+        key, len(keys) > 1, view.protocol, view.now_ms, lines, step.watched, step.is_optional, exclusion, bool(messages)
+    )
+    task.scripts_may_write = scripts_may_write
+    if call.client.is_screened:
+        task.of_client(call.client)
+    task.only_reads = not (writes or any(map(call.table.is_script, lines)))
+    if writes and not call.updating:
+        call.begin_update(keys)
+    leave, may_repeat = None, not writes
+    while True:
+        if task.exclusion != NO_EXCLUSION and leave is None:
+            leave = exclude_publishers(view, key, task.exclusion)
+        for each in (keys or [b""]) if writes else ():
+            call.client.note_write(node, each, level)
+            if node.bucket.rules.cache_ms:
+                node.view(node.bucket).recent.forget(each)
+        try:
+            outcome = view.outcome(partial(node.run, key, GroupStep.of(node, call.table, task), level))
+        except Failure as failure:
+            if may_repeat and not is_refusal(failure):
+                may_repeat = False
+                continue
+            if leave is not None:
+                leave(())
+            if step.is_optional and _may_run_apart(node, key, level, failure):
+                return NOT_ONE
+            raise (failure if writes or is_refusal(failure) else Busy(NOT_READ)) from None
+        if not outcome.startswith(NEEDS_EXCLUSION):
+            break
+        if leave is not None:
+            leave(())
+        leave, task.exclusion = None, exclusion_for(call, level, outcome[1])
+    result = result_of(outcome)
+    try:
+        step.publish(result)
+    finally:
+        if leave is not None:
+            leave(channels_of([*messages, *chain.from_iterable(result.later)]))
+    return result
+
+
+def _may_run_apart(node: Node, key: bytes, level: Level, failure: Failure) -> bool:
+    """Of the lines of a step that has failed. R2: if no owner can be reached, fallback nodes may still serve single keys."""
+    owners = node.topology.serving[node.bucket.slot_of(key)]
+    is_cut_off = node.id not in owners and not any(map(node.is_up, owners)) and isinstance(failure, QuorumNotReached)
+    return failure.code == NoStep.code or (level.sloppy and is_cut_off)

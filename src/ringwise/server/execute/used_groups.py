@@ -1,0 +1,322 @@
+"""The read set and the write set of a step across groups (R17), at its coordinator.
+
+    a group runs on copies ─┬─ it was written: it is locked, and its items run again there ─┬─ all as before ─▶ commit
+                            └─ it was only read: afterwards, a majority is asked for it ────┘└ one is stale ──▶ another run
+    a locked group runs at its holder, item by item
+
+A copy is this node's own record, or one that it has read from the owners. A group is locked early if it is known to be written,
+if it was stale, or if a copy would not do: for a linearizable key, or a large collection that this node lacks.
+
+Invariant: a group that is not locked is checked only when all others are. Otherwise two steps could each miss the other's write.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Container, Iterable, Sequence
+from functools import partial
+from itertools import filterfalse, islice
+from math import inf
+
+from msgspec import Struct, msgpack
+
+from ringwise.core.cluster.bucket_catalog import Bucket
+from ringwise.core.consistency import QUORUM, without_fallbacks
+from ringwise.core.coordinator.transactions.coordinator import Attempt
+from ringwise.core.coordinator.transactions.part import CHANGED
+from ringwise.core.coordinator.transactions.participant import MustYield
+from ringwise.core.coordinator.updates.step_records import exists
+from ringwise.core.data.collections.indexed_collection import indexed_if_large
+from ringwise.core.data.merging.linearizable import is_linearizable
+from ringwise.core.data.merging.outline import is_outline
+from ringwise.core.data.merging.versions import context_of, with_agreed_expiry
+from ringwise.core.errors import Busy, Failure, OverLimit
+from ringwise.core.fibers import wait
+from ringwise.core.operations import lists
+from ringwise.core.operations.draft import Draft
+from ringwise.core.operations.group import Drafts
+from ringwise.core.operations.table import name_of
+from ringwise.core.slices import beside_the_loop, paced_if_many
+from ringwise.server.errors import CommandError, is_refusal
+from ringwise.server.execute.gather import Gather, OwnOrOutlines
+from ringwise.server.execute.group_step import GroupStep, Task, fingerprint_of, result_of
+from ringwise.server.execute.part_commands import (
+    FINGERPRINT,
+    NEWS,
+    OPERATION,
+    OUTLINE,
+    OVER_LIMIT,
+    RECORD,
+    SOURCE,
+    VALUE,
+    Change,
+    Item,
+    ItemView,
+    PartCommands,
+)
+from ringwise.server.execute.plan import PlanView
+
+GROUPS_MAX = 10_000
+KEYS_AT_ONCE = 250  # that are read or checked in one turn
+RUN_TIMEOUTS = 60  # request timeouts for which an attempt may keep a group while it runs
+TOO_SLOW = "the transaction has not found all its keys in time, nothing was done; try again"
+_PEEK = name_of(lists.list_peek).encode()  # its reply has a position, which differs from run to run for a new element
+
+
+class Stale(Busy):
+    """The run has seen what is no longer true. It can be repeated under the locks that the attempt has."""
+
+    text = CHANGED
+
+
+class Group(Struct, eq=False):
+    """As one run uses it."""
+
+    name: bytes
+    keys: dict[bytes, bytes]  # with the fingerprints of their copies
+    items: list[Item]
+    replies: list[bytes]
+    sent: int = 0  # of the items
+    compared: int = 0  # of the keys, by the owners
+    writes: bool = False  # or so its commands say
+    is_stale: bool = False
+
+
+class Copies(Drafts):
+    """The records on which a run begins, and its drafts of them."""
+
+    def __init__(self, view: PlanView) -> None:
+        super().__init__(view.bucket, view.node.now.wall_ms, view.node.now.wall_ms)
+        self._view, self._node, self._dots, self._clock = view, view.node, view.node.dots, view.node.clock
+        self.records: dict[bytes, bytes | None] = {}  # None: only its holder can use the key
+        self._drafts: dict[bytes, Draft] = {}
+        self._early, self._began_ms = set[bytes](), view.node.now.now_ms
+
+    def are_early(self, keys: Iterable[bytes]) -> bool:
+        """Whether their copies are this node's own, from the turn in which the run began."""
+        return all(key in self._early and self.records[key] is not None for key in keys)
+
+    def fetch(self, keys: Iterable[bytes]) -> None:
+        bucket, find, others = self.bucket, self._node.store.find, []
+        for key in keys:
+            if key not in self.records:
+                slot = bucket.slot_of(key)
+                record = find(slot, bucket.row_key(key)) if self._node.id in self._node.topology.serving[slot] else None
+                self._keep(key, record)
+                if record is None:
+                    others.append(key)
+                elif self._node.now.now_ms == self._began_ms:
+                    self._early.add(key)
+        for at in range(0, len(others), KEYS_AT_ONCE):
+            gather = self.read(some := others[at : at + KEYS_AT_ONCE], OwnOrOutlines)
+            for index, key in enumerate(some):
+                self._keep(key, None if index in gather.failures else gather.records[index])
+
+    def read(self, keys: Sequence[bytes], kind: type[Gather] = Gather) -> Gather:
+        """The step may hold groups, so this must wait for no other one: neither for a forwarded step, nor for that which ends
+        what has expired in a linearizable key (R7)."""
+        get = partial(self._node.reads.get, bucket=self.bucket, ordered=False, raw=True)
+        return self._view.gather([partial(get, key, without_fallbacks(QUORUM)) for key in keys], kind)
+
+    def _keep(self, key: bytes, record: bytes | None) -> None:
+        self.records[key] = None if record is None or is_linearizable(record) else record
+
+    def draft(self, key: bytes, changes: bool = False) -> Draft:
+        """Nothing is ever undone here."""
+        if (draft := self._drafts.get(key)) is None:
+            record = self.records[key]
+            assert record is not None, "only its holder can use the key"
+            draft = self._drafts[key] = Draft(record, self.wall_ms, self.now_ms, self._dots, self._clock, self.bucket)
+        draft.whole()
+        return draft
+
+
+class UsedGroups:
+    """Of one run. Its methods wait, and raise a Failure if the run cannot count."""
+
+    def __init__(self, view: PlanView, attempt: Attempt) -> None:
+        self._view, self._node, self._attempt, self._group_of = view, view.node, attempt, view.bucket.group_of
+        self.groups: dict[bytes, Group] = {}  # by name
+        self.copies = Copies(view)
+        self._on_copies = ItemView.of(view.call.table, view.node, self.copies)
+        self._seed = 1 + view.node.rng.getrandbits(48)
+        self.until_ms = inf
+
+    def is_locked(self, key: bytes) -> bool:
+        return self._group_of(key) in self._attempt.parts
+
+    def prefetch(self, keys: Collection[bytes]) -> None:
+        """To wait for them one by one would be slow."""
+        self.copies.fetch(filterfalse(self.is_locked, paced_if_many(keys)))
+
+    def run(self, items: Sequence[tuple[Sequence[bytes], Item, bool]], on_copies: bool = True) -> list[bytes]:
+        """Returns the replies to some items, which depend on no reply among them. Each comes with its keys, which are of one
+        group, and with whether it writes."""
+        places, due, records = [], dict[bytes, Group](), self.copies.records
+        if on_copies:
+            self.prefetch([key for keys, _, _ in items for key in keys if key not in records])
+        for keys, item, writes in paced_if_many(items):
+            group = self._group(keys[0])
+            group.writes |= writes
+            if on_copies and group.name not in due and self._has_copies(group, keys, item[0] == FINGERPRINT):
+                self._note(group, keys)
+                self._on_copies.seed = self._seed + len(group.items)
+                group.replies.append(self._on_copies.reply_to(item))
+            else:
+                group.keys.update(dict.fromkeys(keys, b""))
+                due[group.name] = group
+            places.append((group, len(group.items)))
+            group.items.append(item)
+        if due:
+            self._send(due.values(), defers=True)
+        replies = [group.replies[at] for group, at in places]
+        for reply in replies:
+            if reply.startswith(OVER_LIMIT):
+                raise OverLimit(reply[1:].decode())
+        return replies
+
+    def read(self, keys: Sequence[bytes], is_whole: bool) -> dict[bytes, bytes]:
+        """Their records, with the changes so far. Unless `is_whole`, a large collection at another node is an outline."""
+        self.prefetch(keys)
+        found, asked = {}, {}
+        for key in paced_if_many(keys):
+            if self._has_copies(group := self._group(key), [key], may_be_outlines=True):
+                self._note(group, [key])
+                found[key] = self.copies.draft(key).record
+            elif self._attempt.commands_here(group.name) is not None:
+                asked[key] = FINGERPRINT
+            else:
+                asked[key] = SOURCE if is_whole else OUTLINE
+        replies = self.run([([key], (kind, (key,)), False) for key, kind in asked.items()], on_copies=False)
+        for (key, kind), reply in zip(asked.items(), replies, strict=True):
+            found[key] = self._record_in_part(key) if kind == FINGERPRINT else indexed_if_large(value_in(reply))
+        return {
+            key: self._whole(key, record) if is_whole and is_outline(record) else record
+            for key, record in found.items()
+        }
+
+    def _record_in_part(self, key: bytes) -> bytes:
+        if not isinstance(commands := self._attempt.commands_here(self._group_of(key)), PartCommands):
+            raise Busy(CHANGED)
+        return commands.view.for_coordinator(key)
+
+    def _whole(self, key: bytes, outline: bytes) -> bytes:
+        """This node makes a mirror of the collection (V4). Only the holder has one that the step has changed."""
+        group, began_ms = self._group(key), self._node.now.now_ms
+        if (gather := self.copies.read([key])).failures:
+            raise gather.worst()
+        self.until_ms += self._node.now.now_ms - began_ms
+        if context_of(record := gather.records[0]) == context_of(outline):
+            return with_agreed_expiry(record, self.copies.wall_ms) if is_linearizable(record) else record
+        if not self.is_locked(key):
+            group.is_stale = True
+            raise Stale
+        (reply,) = self.run([([key], (RECORD, (key,)), False)])
+        return beside_the_loop(partial(indexed_if_large, value_in(reply)))
+
+    def _group(self, key: bytes) -> Group:
+        if (group := self.groups.get(name := self._group_of(key))) is None:
+            if len(self.groups) == GROUPS_MAX:
+                raise OverLimit(f"a script or a transaction may use {GROUPS_MAX} groups of keys; divide it")
+            group = self.groups[name] = Group(name, {}, [], [])
+        return group
+
+    def _has_copies(self, group: Group, keys: Sequence[bytes], may_be_outlines: bool) -> bool:
+        if group.name in self._attempt.parts:
+            return False
+        copies = map(self.copies.records.__getitem__, keys)
+        return all(each is not None and (may_be_outlines or not is_outline(each)) for each in copies)
+
+    def _note(self, group: Group, keys: Sequence[bytes]) -> None:
+        """Before the first use of each copy."""
+        for key in keys:
+            if key not in group.keys:
+                group.keys[key] = fingerprint_of(self.copies.draft(key))
+                group.items.append((FINGERPRINT, (key,)))
+                group.replies.append(VALUE + group.keys[key])
+
+    def _send(self, groups: Collection[Group], defers: bool) -> None:
+        """Their holders run the items that they lack, and lock them first if need be."""
+        now_ms, changes = self._node.now.now_ms, {}
+        self.until_ms = min(self.until_ms, now_ms + RUN_TIMEOUTS * self._node.config.request_timeout_ms)
+        if now_ms > self.until_ms:
+            raise Busy(TOO_SLOW)
+        for group in paced_if_many(groups):
+            if not defers or group.name not in self._attempt.parts:
+                group.compared = len(group.keys)
+            seed = self._seed if len(group.replies) > group.sent else 0
+            change = Change(self.copies.now_ms, group.sent, group.items[group.sent :], seed, defers)
+            changes[group.name] = next(iter(group.keys)), msgpack.encode(change)
+        for name, packed in paced_if_many(self._attempt.run(changes).items()):
+            group, news = self.groups[name], NEWS.decode(packed)
+            group.is_stale = not all(map(_is_same, group.items[news.kept :], group.replies[news.kept :], news.replies))
+            group.replies[news.kept :], group.sent = news.replies, len(group.items)
+        if any(group.is_stale for group in groups):
+            raise Stale
+
+    # -- after the run
+
+    def has_existed(self, key: bytes) -> bool | None:
+        """Before the run; None unless that has used a copy of the key."""
+        group, record = self.groups.get(self._group_of(key)), self.copies.records.get(key)
+        return exists(record, self.copies.wall_ms) if group and group.keys.get(key) and record is not None else None
+
+    def lock_and_check(self, compared: Container[bytes], writes: bool) -> None:
+        """`compared`: the keys with which groups were locked before the run. Unless it `writes`, no further one is locked."""
+        parts, due = self._attempt.parts, []
+        for name, group in paced_if_many(self.groups.items()):
+            if name in parts:
+                if not all(map(compared.__contains__, islice(group.keys, group.compared, None))):
+                    due.append(group)
+            elif writes and group.writes:
+                due.append(group)
+        if due:
+            self._send(due, defers=False)
+        unlocked = [group for name, group in self.groups.items() if name not in parts and group.keys]
+        for at in range(0, len(unlocked), KEYS_AT_ONCE):
+            self._check(unlocked[at : at + KEYS_AT_ONCE])
+        if any(group.is_stale for group in unlocked):
+            raise Stale
+
+    def _check(self, groups: list[Group]) -> None:
+        """By the step of a WATCH. It takes no reservation, unless it finds a step open. Then it waits for that one."""
+        node, call, attempt = self._node, self._view.call, self._attempt
+
+        def begin(then: Callable[[Gather | Failure], None]) -> None:
+            gather = Gather(call, len(groups), then, then)
+            for index, group in enumerate(groups):
+                task = Task(
+                    next(iter(group.keys)), True, 2, 0, [], dict.fromkeys(group.keys, b""), False, only_reads=True
+                )
+                node.run(task.key, GroupStep.of(node, call.table, task), attempt.level, gather, index)
+            if attempt.parts:
+                node.after(attempt.patience_ms, partial(then, MustYield()))
+
+        gather: Gather = wait(begin)
+        if gather.failures:
+            raise gather.worst() if is_refusal(gather.worst()) else Busy(CHANGED)
+        for group, outcome in zip(groups, gather.records, strict=True):
+            group.is_stale = result_of(outcome).fingerprints != group.keys
+
+
+def lock(attempt: Attempt, bucket: Bucket, keys: Collection[bytes]) -> None:
+    """Their groups, before a run. The owners compare the keys, and the first change of each part takes these items back."""
+    groups: dict[bytes, list[bytes]] = {}
+    for key in paced_if_many(keys):
+        groups.setdefault(bucket.group_of(key), []).append(key)
+    changes = {
+        name: (some[0], msgpack.encode(Change(0, 0, [(FINGERPRINT, (key,)) for key in some])))
+        for name, some in paced_if_many(groups.items())
+    }
+    if changes:
+        attempt.run(changes)
+
+
+def _is_same(item: Item, before: bytes, now: bytes) -> bool:
+    return before == now or (item[0] == OPERATION and item[1][1] == _PEEK and before[:1] == now[:1] == VALUE)
+
+
+def value_in(reply: bytes) -> bytes:
+    """Of an item that is no line."""
+    if not reply.startswith(VALUE):
+        raise CommandError(reply[1:-2].decode(errors="replace"))
+    return reply[1:]
