@@ -348,6 +348,7 @@ class Process:
         await self._merger.close()
         is_flushed = await self._flush_for_stop()
         await self._worker.close()
+        self._node.fibers.cancel_all()
         clean = not self._store.failed
         log_end = self._store.close() if clean else 0
         # Without the mark, the next start draws a new incarnation (V2).

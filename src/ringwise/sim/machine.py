@@ -442,7 +442,7 @@ class Machine:
 
     def end_fibers(self) -> None:
         """The process or the history is over."""
-        if hasattr(self, "_node"):
+        if hasattr(self, "_node"):  # else it has never started
             self._node.fibers.cancel_all()
 
     def _end(self, reason: str, power: bool) -> None:

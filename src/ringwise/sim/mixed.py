@@ -8,6 +8,7 @@ from collections.abc import Callable, Sequence
 from contextlib import nullcontext
 from dataclasses import replace
 from functools import partial
+from traceback import format_stack
 from unittest.mock import patch
 
 from msgspec import structs
@@ -43,6 +44,7 @@ RACES, GROUP_RACES = 16, 6  # without faults
 STRIKES = "pause", "pause", "pause", "crash", "crash", "cut", "split", "mute"  # faults that hit a race
 RACE_STRIKES = 10  # in a history of races only
 SEQUENCES = 8  # keys with plain SETs between their updates
+FIBERS_MS = 30_000  # for the last steps to end
 CALM_MS = 500.0  # before the first fault. Half of the keys begin in it
 FAULTS_MS = 8_000.0
 AFTER_MS = 1_000.0  # clients go on for so long after the last fault
@@ -116,9 +118,19 @@ class MixedSimulation(Simulation):
             try:
                 self._prepare()
                 self._run()
+                self._check_fibers()
             finally:
                 for machine in self.cluster.machines:
                     machine.end_fibers()
+
+    def _check_fibers(self) -> None:
+        """One whose callback was forgotten would stay in memory for ever."""
+        nodes = [each.node for each in self.cluster.machines if each.node is not None]
+        if not self._scheduler.run_until(lambda: not any(node.fibers.waiting for node in nodes), FIBERS_MS):
+            fiber = next(each for node in nodes for each in node.fibers.waiting)
+            self.violations.append(
+                Violation("exception", b"", f"a fiber still waits:\n{''.join(format_stack(fiber.gr_frame))}")
+            )
 
     def _run(self) -> None:
         self._work()

@@ -21,6 +21,7 @@ from typing import Protocol
 
 from msgspec import structs
 
+from ringwise.core import turn_end
 from ringwise.core.cluster.ring import group_row, slot_of_row
 from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.data.merging.linearizable import is_linearizable
@@ -105,6 +106,8 @@ class Reservations(NodeProtocol):
         self._lapsing = b""  # the name whose reservation is just ending early
         self.open_groups: Container[bytes] = ()  # their names (step_acceptor.py)
         self._timer = self._timers.add(self._expire)
+        self._untold: dict[_Remote, dict[bytes, int]] = {}  # the grants of this turn after a wait, with their slots
+        self._turn.on(turn_end.GRANTS, self._tell_all)
 
     def holder_of(self, rkey: bytes) -> NodeId:
         """Of the key, or of its group; b"" if it is free."""
@@ -275,16 +278,26 @@ class Reservations(NodeProtocol):
 
     def tell(self, asker: _Remote, slot: int, rkey: bytes) -> None:
         """Tells another node that it holds the key, as soon as the record is in memory (B4)."""
-        holder = self._holders.get(rkey)
-        term = self.term if holder is not None and holder[0] is asker else 0
+        self._untold.setdefault(asker, {})[rkey] = slot
+        self._turn.asked |= turn_end.GRANTS
 
-        def post(checksum: bytes) -> None:
-            self._grant(asker, Granted(asker.id, {rkey: checksum}, 0, self._clock.last, term, {}))
+    def _tell_all(self) -> None:
+        untold, self._untold = self._untold, {}
+        for asker, slots in untold.items():
+            checksums = {}
+            for rkey, slot in slots.items():
+                if (checksum := self.checksum(rkey, self._store.find(slot, rkey))) is None:
+                    unreadable = partial(self._tell_now, asker, {rkey: UNKNOWN})
+                    self._loader.load(slot, rkey, partial(self.tell, asker, slot, rkey), unreadable)
+                else:
+                    checksums[rkey] = checksum
+            if checksums:
+                self._tell_now(asker, checksums)
 
-        if (checksum := self.checksum(rkey, self._store.find(slot, rkey))) is None:
-            self._loader.load(slot, rkey, lambda: self.tell(asker, slot, rkey), lambda _error: post(UNKNOWN))
-        else:
-            post(checksum)
+    def _tell_now(self, asker: _Remote, checksums: dict[bytes, bytes], _error: object = None) -> None:
+        """Without a term if one of the grants has ended meanwhile."""
+        holds_all = all(rkey in self._holders and self._holders[rkey][0] is asker for rkey in checksums)
+        self._grant(asker, Granted(asker.id, checksums, 0, self._clock.last, self.term if holds_all else 0, {}))
 
     def renew(self, peer: NodeId, rkey: bytes) -> bool:
         """Returns whether the node holds the key, and has done so all the time. Then its time begins anew."""

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext, suppress
 from functools import partial
-from itertools import compress
+from itertools import chain, compress
 from typing import Any, Concatenate, ParamSpec, TypeVar, TypeVarTuple, cast
 
 from msgspec import msgpack
@@ -30,13 +30,14 @@ from ringwise.core.slices import paced, paced_if_many
 from ringwise.server.commands.key_events import kinds_of_changes
 from ringwise.server.errors import CommandError
 from ringwise.server.execute.arguments import can_be
-from ringwise.server.execute.function import Function
-from ringwise.server.execute.group_step import GroupView
+from ringwise.server.execute.function import Function, function_of
+from ringwise.server.execute.group_step import REPLIES_BYTES_MAX, GroupView, Result, TooLong
 from ringwise.server.execute.groups import is_one_group
 from ringwise.server.execute.key_step import ARGUMENTS_MAX, reply_to
-from ringwise.server.execute.part_commands import FINGERPRINT, LINE_2, LINE_3, OPERATION, Item
-from ringwise.server.execute.used_groups import UsedGroups, value_in
-from ringwise.server.execute.view import DONE
+from ringwise.server.execute.part_commands import FINGERPRINT, LINE_2, LINE_3, NO_TASK, OPERATION, Item
+from ringwise.server.execute.plan import PlanView
+from ringwise.server.execute.used_groups import KEYS_AT_ONCE, UsedGroups, value_in
+from ringwise.server.execute.view import DONE, NO_RECORDS
 from ringwise.wire.replies import Value
 from ringwise.wire.resp import Request
 
@@ -53,7 +54,45 @@ class AcrossView(GroupView, kw_only=True):
     listing_of: Callable[[bytes], Listing]  # a pattern
     written: dict[bytes, None] = {}  # noqa: RUF012 - keys, or so their commands say
     placement: Placement | None = None
+    has_told_time: bool = False
     _records: dict[bytes, bytes] = {}  # noqa: RUF012 - that the present command has read
+
+    @staticmethod
+    def of(view: PlanView, attempt: Attempt, listing_of: Callable[[bytes], Listing]) -> AcrossView:
+        used = UsedGroups(view, attempt)
+        head = (
+            view.node,
+            view.arguments,
+            2,
+            view.bucket,
+            used.copies.wall_ms,
+            used.copies.now_ms,
+            NO_RECORDS,
+            view.call.table,
+        )
+        return AcrossView(*head, used.copies, [], NO_TASK, attempt=attempt, used=used, listing_of=listing_of)
+
+    def run_lines(self, lines: list[Request], watched: dict[bytes, bytes], protocol: int) -> Result:
+        """Successive commands on single groups travel together."""
+        result, room = Result(self._fingerprints(watched) if watched else {}, [], []), REPLIES_BYTES_MAX
+        items, lines = [], lines if result.fingerprints == watched else []
+        for number, line in enumerate(lines, 1):
+            self.node.slices.check()
+            if (item := self._as_item(line, protocol)) is not None:
+                items.append(item)
+                if number < len(lines) and len(items) < KEYS_AT_ONCE:
+                    continue
+            replies, self.later = self.run_items(items) if items else [], []
+            result.later.extend([] for _ in items)
+            items = []
+            if item is None:
+                replies.append(self.run(function_of(self.table, line), line, protocol))
+                result.later.append(self.later)
+            result.replies.extend(replies)
+            if (room := room - sum(map(len, chain(replies, *self.later)))) < 0:
+                raise TooLong
+        self.has_told_time, self.time = self.has_told_time or self.time is not None, None
+        return result
 
     def begin_script(self) -> AbstractContextManager[None]:
         """Its step was admitted before it took any group."""
@@ -62,14 +101,14 @@ class AcrossView(GroupView, kw_only=True):
 
     def run(self, function: Function | None, line: Request, protocol: int) -> bytes:
         self.arguments, self.protocol = line, protocol
-        if (item := self.as_item(line, protocol)) is not None:
+        if (item := self._as_item(line, protocol)) is not None:
             return self.run_items([item])[0]
         self._records = {}
         if function is not None and function.is_read:
             self._fetch(self.table.keys_of(line), is_whole=not function.takes_outlines)
         return reply_to(self, function)
 
-    def as_item(self, line: Request, protocol: int) -> tuple[Sequence[bytes], Item, bool] | None:
+    def _as_item(self, line: Request, protocol: int) -> tuple[Sequence[bytes], Item, bool] | None:
         """None unless it is a command on one group."""
         command = self.table.innermost(line)[0]
         if command is None or command.is_script:
@@ -94,7 +133,7 @@ class AcrossView(GroupView, kw_only=True):
         exist = self.run_items([([key], (LINE_2, (b"EXISTS", key)), False) for key in paced(asked)])
         return sorted((listing.scanned - doubted).union(compress(asked, map(b":1\r\n".__eq__, exist))))
 
-    def fingerprints(self, keys: Collection[bytes]) -> dict[bytes, bytes]:
+    def _fingerprints(self, keys: Collection[bytes]) -> dict[bytes, bytes]:
         replies = self.run_items([([key], (FINGERPRINT, (key,)), False) for key in keys])
         return dict(zip(keys, map(value_in, replies), strict=True))
 

@@ -26,9 +26,10 @@ from ringwise.server.execute.function import Function, function_of
 from ringwise.server.execute.group_step import ABSENT, Discarded, Result
 from ringwise.server.execute.groups import is_one_group, may_cross, moves_across
 from ringwise.server.execute.key_step import reply_to
+from ringwise.server.execute.lines import Lines
 from ringwise.server.execute.plan import PlanView
 from ringwise.server.execute.publishing import channels_of, exclude_publishers, exclusion_for
-from ringwise.server.execute.steps import NOT_ONE, Lines, level_to_write, run_step
+from ringwise.server.execute.steps import NOT_ONE, level_to_write, run_step
 from ringwise.server.execute.view import View, view_of
 from ringwise.wire.replies import NULL_ARRAY, error, integer
 from ringwise.wire.resp import Request

@@ -35,10 +35,11 @@ from ringwise.server.execute.gather import Gather, Outlines, OwnOrOutlines
 from ringwise.server.execute.group_read import read_as_step, reads_here
 from ringwise.server.execute.groups import is_one_group, keys_of, keys_of_step, may_cross, moves_across
 from ringwise.server.execute.key_step import ARGUMENTS_MAX, BYTES_MAX, KeyStep
+from ringwise.server.execute.lines import Lines
 from ringwise.server.execute.long_replies import LongReply
 from ringwise.server.execute.plan import ANSWERED, READS_AT_ONCE, PlanView, after_writes, whole_members_max
 from ringwise.server.execute.queries import ask_owner
-from ringwise.server.execute.steps import Lines, as_one_step, run_step
+from ringwise.server.execute.steps import as_one_step, run_step
 from ringwise.server.execute.view import NO_RECORDS, Names, View
 from ringwise.wire.replies import Encoded, Pieces, Value, encode
 from ringwise.wire.resp import Request

@@ -10,12 +10,8 @@ only when it has first run; then it is undone, and runs again.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import chain
-from typing import Any
-
-from msgspec import Struct
 
 from ringwise.core.consistency import QUORUM, STRONG, Level, covering
 from ringwise.core.errors import Busy, Failure, QuorumNotReached
@@ -32,35 +28,12 @@ from ringwise.server.execute.group_step import (
     Task,
     result_of,
 )
+from ringwise.server.execute.lines import Lines
 from ringwise.server.execute.plan import PlanView
 from ringwise.server.execute.publishing import channels_of, exclude_publishers, exclusion_for
 from ringwise.server.node_interface import Node
-from ringwise.wire.resp import Request
 
 NOT_ONE = Result({}, [], [])  # the lines are not one step, and have not run
-
-
-class Lines(Struct, eq=False):
-    """The commands of a step, and what their client asks of it."""
-
-    lines: list[Request]
-    keys: Sequence[bytes]  # that they name
-    level: Level
-    writes: bool
-    is_optional: bool = False  # they can also run one after another, so fallback nodes may serve them
-    may_cross: bool = False
-    crosses: bool = False  # they are known to use several groups
-    copies: bool = False  # the one line may move a collection of any size across groups
-    script_may_write: bool = False
-    watched: dict[bytes, bytes] = {}
-    messages: Sequence[Request] = ()
-    publish: Callable[[Result], object] = lambda _result: None  # sends these, and those of the result
-    exclusion: int = NO_EXCLUSION  # that they are known to need
-
-    @staticmethod
-    def of(view: PlanView, keys: Sequence[bytes] = (), **more: Any) -> Lines:
-        """The command of the view alone."""
-        return Lines([view.arguments], keys, view.call.level, not view.call.command.only_reads, **more)
 
 
 def run_step(view: PlanView, step: Lines) -> Result:
@@ -75,7 +48,7 @@ def run_step(view: PlanView, step: Lines) -> Result:
         except Failure as failure:
             if failure.code != NoStep.code or not step.may_cross:
                 raise
-    return run_across(view, step.lines, step.level, step.watched, step.copies, step.messages, step.publish)
+    return run_across(view, step)
 
 
 def as_one_step(view: PlanView, keys: list[bytes]) -> bytes | None:

@@ -20,8 +20,9 @@ from ringwise.server.execute.arguments import check_key, distinct
 from ringwise.server.execute.batch import Transaction
 from ringwise.server.execute.call import Call, CommandTable, misfit, parts_of_at, subcommand_of
 from ringwise.server.execute.groups import is_one_group, may_cross
+from ringwise.server.execute.lines import Lines
 from ringwise.server.execute.plan import PlanView
-from ringwise.server.execute.steps import Lines, run_step
+from ringwise.server.execute.steps import run_step
 from ringwise.server.execute.used_groups import GROUPS_MAX
 from ringwise.server.execute.view import DONE
 from ringwise.wire.replies import OK, Value

@@ -255,6 +255,18 @@ class UsedGroups:
 
     # -- after the run
 
+    def keys_to_lock(self, only_contended: bool) -> dict[bytes, None]:
+        """Before the next run."""
+        parts, groups = self._attempt.parts, self.groups.values()
+        chosen = (each for each in groups if each.writes or each.is_stale or each.name in parts or not only_contended)
+        return {key: None for group in chosen for key in group.keys}
+
+    def are_writes_early(self, locked: set[bytes]) -> bool:
+        """R11: whether TIME was later than that of all earlier steps on the written groups. This node's clock had seen the steps
+        on the keys that were `locked` before the run, and those whose writes it had stored."""
+        late = (each for each in self.groups.values() if each.writes and locked.isdisjoint(each.keys))
+        return all(self.copies.are_early(each.keys) for each in late)
+
     def has_existed(self, key: bytes) -> bool | None:
         """Before the run; None unless that has used a copy of the key."""
         group, record = self.groups.get(self._group_of(key)), self.copies.records.get(key)

@@ -33,8 +33,9 @@ from ringwise.server.execute.group_step import (
     result_of,
 )
 from ringwise.server.execute.groups import is_one_group, keys_of, may_cross, moves_across
+from ringwise.server.execute.lines import Lines
 from ringwise.server.execute.plan import ANSWERED, PlanView
-from ringwise.server.execute.steps import Lines, level_to_write, run_step
+from ringwise.server.execute.steps import level_to_write, run_step
 from ringwise.server.execute.view import View
 from ringwise.server.node_interface import Node
 from ringwise.server.scripting.lua.interpreter import PASSED_BYTES_MAX

@@ -12,13 +12,14 @@ Invariants
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass
 from typing import ClassVar, TypeAlias
 
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.consistency import EACH, MAJORITY, STRONG, Level
 from ringwise.core.coordinator.routes import Routes
+from ringwise.core.coordinator.transactions.batches import StepBatches
 from ringwise.core.coordinator.transactions.decisions import decide, resolve
 from ringwise.core.coordinator.transactions.part import ABORTED, CONFIRMED, HAS_SYNCED_INTENT, Commands
 from ringwise.core.coordinator.transactions.participant import OLD_SHARE, Participant, Reply
@@ -32,7 +33,7 @@ from ringwise.core.errors import (
     TooLate,
     UnknownOutcome,
 )
-from ringwise.core.fibers import Work, wait, wait_for_each
+from ringwise.core.fibers import Work, wait_for_each
 from ringwise.core.operations.internal_keys import decision_key
 from ringwise.core.operations.table import READ_LATEST, Step
 from ringwise.core.peers.link import Link, Request
@@ -75,9 +76,8 @@ class Transactions(NodeProtocol):
         self, shared: SharedState, routes: Routes, participant: Participant, after_turn: Callable[[Work], None]
     ) -> None:
         super().__init__(shared)
-        self.routes, self.participant, self.after_turn = routes, participant, after_turn
+        self.routes, self.participant, self.batches = routes, participant, StepBatches(after_turn)
         self.attempts: dict[Attempt, Attempt] = {}  # the oldest come first
-        self.last_in_line: dict[bytes, Attempt] = {}  # by the row key of the name of a group
         alive_ms = ALIVE_SHARE * self._config.request_timeout_ms
         self.deadlines = self._timers.watch(self.attempts, alive_ms, Attempt.keep_alive, self._long_steps.announced)
 
@@ -132,8 +132,6 @@ class Attempt(NodeProtocol):
         self._is_silent = False  # so that its parts let go by themselves
         self._holders: set[NodeId] = set()
         self._unanswered: dict[_Asked, None] = {}
-        self._lines: list[bytes] = []  # in which it has stood
-        self._followers: list[Work] = []
         transactions.attempts[self] = self
         transactions.deadlines.note_new()
 
@@ -146,15 +144,6 @@ class Attempt(NodeProtocol):
         return key
 
     # -- the phases
-
-    def wait_in_line(self, groups: Iterable[bytes]) -> None:
-        """For the attempts of this node that have named one of these groups before. It holds nothing meanwhile."""
-        last, self._lines = self._transactions.last_in_line, [*map(self._bucket.row_key, groups)]
-        ahead = dict.fromkeys(filter(None, map(last.get, self._lines)))
-        last.update(dict.fromkeys(self._lines, self))
-        for attempt in ahead:
-            if attempt in self._transactions.attempts:
-                wait(attempt._followers.append)
 
     def run(self, changes: Changes) -> dict[bytes, bytes]:
         """Returns the news of the parts. New groups are locked by their sets of owners, which all steps take in one order. The
@@ -243,12 +232,6 @@ class Attempt(NodeProtocol):
             return
         if self._last_word is not None:
             self._tell_all(self._last_word)
-        last = self._transactions.last_in_line
-        for name in self._lines:
-            if last.get(name) is self:
-                del last[name]
-        for go_on in self._followers:
-            self._transactions.after_turn(go_on)
 
     @property
     def patience_ms(self) -> float:

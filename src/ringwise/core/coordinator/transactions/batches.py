@@ -1,0 +1,53 @@
+"""The steps across groups that write the same group wait for each other at their own node, and commit together (R17, B5).
+
+So a node has one of them at a time in the queues of the owners, and a busy task queue takes one set of rounds for several jobs.
+This saves work, and nothing depends on it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Hashable
+from typing import Any
+
+from ringwise.core.fibers import Work, wait
+
+STEPS_MAX = 16  # in a batch
+
+
+class StepBatch:
+    """Its first member runs all of them."""
+
+    def __init__(self, kind: Hashable | None) -> None:
+        self.kind = kind  # of the steps that may join it; None: no further one
+        self.members: list[Any] = []
+        self.names: list[bytes] = []  # the row keys of the names of their groups
+        self.followers: list[Work] | None = []  # None: it has left the line
+
+
+class StepBatches:
+    """`later` calls its argument after the present work."""
+
+    def __init__(self, later: Callable[[Work], None]) -> None:
+        self._later = later
+        self.last: dict[bytes, StepBatch] = {}  # by name
+
+    def enter(self, member: object, kind: Hashable | None, names: list[bytes]) -> StepBatch:
+        """Joins an open batch that writes one of these groups. Or it begins one, and waits until the earlier ones have left."""
+        ahead = dict.fromkeys(filter(None, map(self.last.get, names)))
+        fitting = (each for each in ahead if kind is not None and each.kind == kind and len(each.members) < STEPS_MAX)
+        batch = next(fitting, None) or StepBatch(kind)
+        batch.members.append(member)
+        batch.names += names
+        self.last.update(dict.fromkeys(names, batch))
+        for each in ahead if len(batch.members) == 1 else ():
+            if each.followers is not None:
+                wait(each.followers.append)
+        return batch
+
+    def leave(self, batch: StepBatch) -> None:
+        followers, batch.followers = batch.followers, None
+        for name in batch.names:
+            if self.last.get(name) is batch:
+                del self.last[name]
+        for go_on in followers or ():
+            self._later(go_on)

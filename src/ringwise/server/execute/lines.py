@@ -1,0 +1,36 @@
+"""What a connection hands to `run_step` (steps.py)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any
+
+from msgspec import Struct
+
+from ringwise.core.consistency import Level
+from ringwise.server.execute.group_step import NO_EXCLUSION, Result
+from ringwise.server.execute.plan import PlanView
+from ringwise.wire.resp import Request
+
+
+class Lines(Struct, eq=False):
+    """The commands of a step, and what their client asks of it."""
+
+    lines: list[Request]
+    keys: Sequence[bytes]  # that they name
+    level: Level
+    writes: bool
+    is_optional: bool = False  # they can also run one after another, so fallback nodes may serve them
+    may_cross: bool = False
+    crosses: bool = False  # they are known to use several groups
+    copies: bool = False  # the one line may move a collection of any size across groups
+    script_may_write: bool = False
+    watched: dict[bytes, bytes] = {}
+    messages: Sequence[Request] = ()
+    publish: Callable[[Result], None] = lambda _result: None  # sends these, and those of the result
+    exclusion: int = NO_EXCLUSION  # that they are known to need
+
+    @staticmethod
+    def of(view: PlanView, keys: Sequence[bytes] = (), **more: Any) -> Lines:
+        """The command of the view alone."""
+        return Lines([view.arguments], keys, view.call.level, not view.call.command.only_reads, **more)
