@@ -23,7 +23,7 @@ from ringwise.core.coordinator.routes import Run
 from ringwise.core.data.merging.linearizable import is_linearizable
 from ringwise.core.errors import Busy, Failure, QuorumNotReached, Relayed, UnknownOutcome, as_unknown
 from ringwise.core.operations.internal_keys import receipt_key
-from ringwise.core.operations.receipt import StepWithReceipt, decode_receipt, decode_records
+from ringwise.core.operations.receipt import EMPTIED, StepWithReceipt, decode_receipt, decode_records
 from ringwise.core.operations.table import (
     COMMANDS,
     DECIDE,
@@ -38,12 +38,25 @@ from ringwise.core.operations.table import (
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 from ringwise.core.sink import Sink
 
-REPEATS_MAX = 3
+REPEATS_MAX = 3  # at once
+# Request timeouts for which an unknown outcome waits for late owners, and between two tries. By then, TCP has given a link up.
+PATIENCE_TIMEOUTS, PAUSE_TIMEOUTS = 10, 0.25
 _REPLYING = frozenset((COMMANDS, *REPLYING))
 _HARMLESS_TWICE = frozenset(
     (READ_LATEST, MARK, MERGE_LATE, DROP_REMOVED, DECIDE, HAS_PLACED)
 )  # their callers repeat them
+_PASSING = frozenset((UnknownOutcome.code, QuorumNotReached.code, Busy.code))
 _ANY_TAG = b"g"  # for the receipts of a grouped bucket
+
+
+def asks_later(shared: SharedState, slot: int, level: Level, began_ms: float, ask: Callable[[], None]) -> bool:
+    """Whether a majority may still tell the outcome of a step. Then it calls `ask` after a pause."""
+    topology, peers, timeout_ms = shared.topology, shared.peers, shared.config.request_timeout_ms
+    replicas = topology.in_scope(topology.owner_set[slot], level.read_scope)
+    has_time = shared.now.now_ms < began_ms + PATIENCE_TIMEOUTS * timeout_ms
+    if is_worth := has_time and replicas.is_majority([*filter(peers.may_answer, replicas.writers)]):
+        peers.timers.after(PAUSE_TIMEOUTS * timeout_ms, ask)
+    return is_worth
 
 
 class Receipts(NodeProtocol):
@@ -86,7 +99,8 @@ class Receipts(NodeProtocol):
 
         first = StepWithReceipt.of(key, step, name, bucket.prefix, False)
         without_majority = partial(self._forward, key, step, level, sink, index, bucket) if level.sloppy else None
-        self.begin(tries := _Forwarded(self, first, sink, forward, without_majority))
+        later = partial(asks_later, self._shared, bucket.slot_of(key), strict, self._now.now_ms)
+        self.begin(tries := _Forwarded(self, first, sink, forward, without_majority, later))
         forward(first, tries)
         return True
 
@@ -122,6 +136,7 @@ class _Forwarded(Sink):
     _sink: Sink
     _forward: Callable[[StepWithReceipt, Sink], None]
     _without_majority: Callable[[], None] | None
+    _asks_later: Callable[[Callable[[], None]], bool]
     _repeats: int = 0
 
     def replied(self, index: int, reply: bytes) -> None:
@@ -141,6 +156,9 @@ class _Forwarded(Sink):
         if (self._step.is_repeated or has_waited) and self._repeats < REPEATS_MAX:
             self._repeats += 1
             self._forward(self._step, self)
+            return
+        may_pass = self._step.is_repeated and error.code in _PASSING and str(error) != EMPTIED
+        if may_pass and self._asks_later(partial(self._forward, self._step, self)):
             return
         self._receipts.end(self)
         if self._step.is_repeated:

@@ -265,6 +265,10 @@ class Peers:
         link = self.links.get(peer)
         return link is not None and peer not in self._unavailable and link.connected()
 
+    def may_answer(self, peer: NodeId) -> bool:
+        """Whether it is up, or only late. After a partition, TCP may take seconds to send again on a link that has stood."""
+        return peer == self.me or (peer in self.links and peer not in self.dead)
+
     def doubtful(self, members: Mapping[NodeId, object]) -> set[NodeId]:
         """The members that are down, or get no more requests. HOT"""
         doubtful = members.keys() - self.links

@@ -2,7 +2,7 @@
 
     a step that changes nothing finishes or drops them, and looks for their dot ─┬─ it is there ─▶ their replies
                                                                                  ├─ it is not ───▶ they run again
-                                                                                 └─ no majority ─▶ UNKNOWN
+                                                                                 └─ no majority ─▶ again later, or UNKNOWN
 
 Invariant: no other write covers that dot unless it has seen the change. The node has retired the actor (V2), and asks nothing if
 one of its own plain SETs has passed the proposal. No tombstone is collected meanwhile (V8).
@@ -14,6 +14,7 @@ from functools import partial
 from typing import ClassVar
 
 from ringwise.core.consistency import EACH, MAJORITY, without_fallbacks
+from ringwise.core.coordinator.receipts import asks_later
 from ringwise.core.coordinator.updates.held_keys import HeldKeys
 from ringwise.core.coordinator.updates.hold import Hold, Holds, Undecided, Waiting
 from ringwise.core.data.merging.versions import seen_dots
@@ -70,10 +71,13 @@ class Inquiry(NodeProtocol, Sink):
         replicas = topology.in_scope(topology.owner_set[self._slot], level.read_scope)
         is_enough = level.w == MAJORITY and level.write_scope == level.read_scope != EACH
         is_up = replicas.is_majority([self._peers.me, *self._peers.up(replicas.writers)])
-        if change is None or self._dot is None or not (is_enough and is_up):
+        if change is None or self._dot is None or not is_enough:
             self._give_up()
             return
         self._keys.holding.add(self)
+        if not is_up:
+            self._wait_for_majority()
+            return
         question = _Question(READ_LATEST, key=change.key, rkey=change.rkey, dot=self._dot)
         self._holds.run(change.key, question, without_fallbacks(level), self, 0, self._bucket)
 
@@ -94,7 +98,13 @@ class Inquiry(NodeProtocol, Sink):
         self._give_up()
 
     def failed(self, index: int, error: Failure) -> None:
-        self._give_up()
+        self._wait_for_majority()
+
+    def _wait_for_majority(self) -> None:
+        """Only for a step that decides. The sender of a forwarded one does the waiting itself (R19)."""
+        own = next((each for each in self._steps if each.decides and not each.sink.is_forwarded()), None)
+        if own is None or not asks_later(self._shared, self._slot, self._level, own.arrived_ms, self.begin):
+            self._give_up()
 
     def _give_up(self) -> None:
         """A step that was refused stays so, and a sink may keep a reply for later (R14)."""
