@@ -412,3 +412,25 @@ def test_an_agreed_step_does_not_use_an_old_copy_that_most_owners_lack(through, 
     cache.level = level
     cache.update(cache.owners[through], "append", b"x", BYTES_MAX)
     assert versions.value_of(cache.read(a), cache.wall_ms) == b"x"
+
+
+@pytest.mark.parametrize("key", [KEY, b"{k}other"])
+@pytest.mark.parametrize("level", [QUORUM, STRONG, ALL, LINEARIZABLE], ids=lambda level: level.name)
+@pytest.mark.parametrize("through", [0, 1, 2])
+def test_no_key_of_a_group_goes_on_from_a_copy_for_which_a_hint_waits(through, level, key):
+    cache = Cache(3)
+    a, b, c = cache.owners
+    cache.rkey = cache.view(a).bucket.row_key(key)
+
+    def append(node, value, level):
+        cache.view(node).update(key, "append", (value, BYTES_MAX), level, heard := Heard(), 0)
+        assert cache.is_acknowledged(heard)
+        return versions.value_of(heard.outcomes[0][1][1], cache.wall_ms)
+
+    append(a, b"first", ALL)
+    a.hints._timer.call = lambda: SOON
+    cache.split(c)
+    append(a, b"missed", QUORUM)
+    cache.evict(a, b)
+    cache.heal()
+    assert append(cache.owners[through], b"last", level) == b"last"
