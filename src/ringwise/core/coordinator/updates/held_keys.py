@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection
+from dataclasses import dataclass
 
 from msgspec import structs
 
@@ -30,10 +31,28 @@ from ringwise.core.hybrid_clock import stamp_at
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.marking import converted, has_expired, without_expired
 from ringwise.core.operations.strings import DELETE_KEY
+from ringwise.core.peers.link import Link, Request
+from ringwise.core.peers.messages import Answer, Read, ReadReply, encode
+from ringwise.core.peers.requests import Peers
 from ringwise.core.replica.eviction import Eviction
 from ringwise.core.replica.reservations import EVICTED
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 from ringwise.core.replica.step_acceptor import StepAcceptor
+
+
+@dataclass(eq=False)
+class _HintQuestion(Request):
+    """S7: calls `then` for each owner that has a hint for a key, and no record."""
+
+    id: int
+    started_ms: float
+    peers: Peers
+    then: Callable[[], None]
+
+    def answer(self, link: Link, message: Answer) -> None:
+        self.peers.answered(link.peer, self.id)
+        if isinstance(message, ReadReply) and message.hinted and not message.differing:
+            self.then()
 
 
 class HeldKeys(NodeProtocol):
@@ -74,7 +93,29 @@ class HeldKeys(NodeProtocol):
             held.all_answered = count == len(serving)  # type: ignore[misc]
             level = level_named(b"r=%d,w=1" % count)
             level = with_sync(level, len(serving)) if held.level.synced else level
+        if held.bucket.evicts:
+            self._ask_for_hints(held)
         self._reads.get(held.key, level, held, SECOND_READ * again, held.bucket, held.names, ordered=False, raw=True)
+
+    def _ask_for_hints(self, held: HeldKey) -> None:
+        """S7: finds out whether an owner has evicted a write that another one has missed. The read follows on the same links, so
+        nothing has to wait for the answers. A miss asks nobody, unless repair has still to compare the owners."""
+        peers, slot, rkey = self._peers, held.slot, held.rkey
+        own = self._store.find(slot, rkey)
+
+        def note_remnant() -> None:
+            if self._store.find(slot, rkey) == own:  # else the answer is late
+                held.is_remnant = True  # type: ignore[attr-defined]
+                held.all_answered = bool(held.all_answered)  # type: ignore[misc]  # no second read could help
+
+        owners = [each for each in peers.up(self._topology.serving[slot]) if each not in self._topology.distant]
+        if own == b"" and self._eviction.has_evicted_missed_write(rkey):
+            note_remnant()
+        elif own or not self._eviction.compared.issuperset(owners):
+            question = _HintQuestion(peers.next_id(), self._now.now_ms, peers, note_remnant)
+            frame = encode(Read(question.id, self._topology.epoch, False, [slot], [rkey], [b""]))
+            for owner in owners:
+                peers.ask(owner, question, frame)
 
     def is_stale(self, hold: Hold) -> bool:
         """Whether it was reserved at other owners than the present ones, or its bucket was emptied."""
