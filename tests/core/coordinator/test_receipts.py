@@ -7,6 +7,8 @@ from urllib.parse import quote
 import pytest
 from tests.core.replacing import FAST
 from tests.core.transcript import Scene
+from tests.server.fake import Connection
+from tests.server.racing import encoded
 
 from ringwise.core.coordinator import receipts
 from ringwise.core.data.causal_context import Context
@@ -168,12 +170,12 @@ def test_other_updates_need_no_agreement(line):
     assert reply.startswith(("d< 1", "d< [1, 1, 2"))
 
 
-def replies_with_key_events(line, rival="PING"):
+def replies_with_key_events(line, rival="PING", event="expired"):
     """Those of b, for each message after which a may die. Before b notices that, a client of c sends `rival`."""
     for hops in count(1):
         scene = Scene(3, replace(FAST, request_timeout_ms=TIMEOUT_MS))
         scene.command("a>", "SET k 1; CONFIG SET notify-keyspace-events EA")
-        scene.command("c>", "SUBSCRIBE __keyevent@0__:expired")
+        Connection(scene.node("c")).session.receive(encoded(f"SUBSCRIBE __keyevent@0__:{event}"))
         scene.command("tick", str(2 * TIMEOUT_MS))
         scene.send("b", line)
         for _ in range(hops):
@@ -201,8 +203,15 @@ def test_key_events_change_no_reply_at_an_owner_that_survives(line, rival, reply
     assert {*replies_with_key_events(line, rival)} == {f"b< {reply}"}
 
 
-def test_key_events_give_no_error_to_a_set_beside_another_one():
-    assert {*replies_with_key_events("SET k 2", "SET k 3")} == {"b< OK"}
+@pytest.mark.parametrize("event", ["expired", "set"])
+@pytest.mark.parametrize("rival", ["SET k 3", "INCR k", "DEL k"])
+def test_key_events_give_no_error_to_a_set_beside_another_write(rival, event):
+    assert {*replies_with_key_events("SET k 2", rival, event)} == {"b< OK"}
+
+
+@pytest.mark.parametrize("line", ["SET k 4; GET k", "SET k 2; SET k 4; GET k", "SET k 3; INCR k"])
+def test_a_set_that_is_forwarded_for_its_event_keeps_its_place(line):
+    assert {*replies_with_key_events(line, event="set")} == {"b< 4"}
 
 
 def test_key_events_give_no_error_to_a_write_with_a_context():

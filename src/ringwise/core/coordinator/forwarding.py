@@ -40,13 +40,13 @@ from ringwise.core.errors import (
 )
 from ringwise.core.hybrid_clock import wall_of
 from ringwise.core.operations.group import WideStep
-from ringwise.core.operations.table import MARK, QUERY, READ_LATEST, Step
+from ringwise.core.operations.table import MARK, QUERY, READ_LATEST, Step, step_of
 from ringwise.core.peers import messages
 from ringwise.core.peers.link import Link, Request
 from ringwise.core.peers.messages import Answer, Forward, ForwardedUpdate, ForwardedWrite, ForwardReply, NodeId, encode
 from ringwise.core.peers.topology_sync import sync_topology
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
-from ringwise.core.sink import Sink
+from ringwise.core.sink import Sink, Then
 
 Operation: TypeAlias = ForwardedWrite | ForwardedUpdate
 Tried: TypeAlias = tuple[NodeId, ...]  # the owners that have had an operation before, in that order
@@ -166,7 +166,7 @@ class Forwarding(NodeProtocol):
 
     def __init__(self, shared: SharedState) -> None:
         super().__init__(shared)
-        self.receipts = Receipts(shared, self._send_step)
+        self.receipts = Receipts(shared)
         self.open: dict[NodeId, ForwardBatch] = {}  # the last one for each owner, which so gets all in their order
         self._full: list[ForwardBatch] = []  # the earlier batches of this turn
         self._sent: dict[int, ForwardBatch] = {}  # unanswered, by id
@@ -183,10 +183,12 @@ class Forwarding(NodeProtocol):
         self._turn.on(turn_end.FORWARDS, self.seal)
 
     def send_step(self, key: bytes, step: Step, level: Level, sink: Sink, index: int, bucket: Bucket) -> None:
-        if not self.receipts.send(key, step, level, sink, index, bucket):
+        if not self.receipts.send(self._send_step, key, step, level, sink, index, bucket):
             self._send_step(key, step, level, sink, index, bucket)
 
-    def _send_step(self, key: bytes, step: Step, level: Level, sink: Sink, index: int, bucket: Bucket) -> None:
+    def _send_step(
+        self, key: bytes, step: Step, level: Level, sink: Sink, index: int, bucket: Bucket, ordered: bool = True
+    ) -> None:
         try:
             self._topology.check_member(self._peers.me)
             bucket.check()
@@ -197,7 +199,7 @@ class Forwarding(NodeProtocol):
             return
         arguments, stamp = list(step.arguments()), self._clock.issue()
         update = ForwardedUpdate(key, level.name.encode(), step.name, arguments, stamp, False, bucket.number, step.kind)
-        if (self._waiting or bucket.has_events) and isinstance(step, WideStep):
+        if ordered and (self._waiting or bucket.has_events) and isinstance(step, WideStep):
             name = bucket.group_of(key)
             others = [
                 each for each in (self._unfinished if bucket.has_events else self._waiting) if tag_of(each) == name
@@ -205,7 +207,7 @@ class Forwarding(NodeProtocol):
             self._behind(others, partial(self.send, update, bucket.slot_of(key), sink, index))
         else:
             # R7: a read may need this step, which would wait for that read for ever.
-            self.send(update, bucket.slot_of(key), sink, index, ordered=step.name != MARK)
+            self.send(update, bucket.slot_of(key), sink, index, ordered=ordered and step.name != MARK)
 
     def _behind(self, keys: list[bytes], then: Callable[[], None]) -> None:
         """B1: calls `then` when those that wait for these keys have started, and those that are not forwarded have ended."""
@@ -230,7 +232,20 @@ class Forwarding(NodeProtocol):
                 return
             self._unfinished[key] = unfinished + WRITE
             sink = _InOrder(self, key, sink, WRITE)
+            if self._shared.has_key_events and self._send_as_step(operation, sink, index):
+                if key in self._unfinished:  # B1: its connection holds nothing back, and it may be repeated
+                    self._waiting.setdefault(key, deque())
+                return
         self.add(operation, slot, sink, index, ())
+
+    def _send_as_step(self, operation: Operation, sink: Sink, index: int) -> bool:
+        """R19: a plain SET that an owner forwards gets a receipt. All its tries share one place in the order."""
+        bucket = self._buckets.get(operation.bucket)
+        if bucket is None or not (isinstance(operation, ForwardedWrite) and operation.blind):
+            return False
+        outcome, level = Then(partial(sink.stored, index), partial(sink.failed, index)), level_named(operation.level)
+        send = partial(self._send_step, ordered=False)
+        return self.receipts.send(send, operation.key, step_of(operation.write), level, outcome, index, bucket)
 
     def is_busy(self, key: bytes, bucket: Bucket) -> bool:
         """Whether operations on a key are under way, or wait for these."""

@@ -60,11 +60,10 @@ def asks_later(shared: SharedState, slot: int, level: Level, began_ms: float, as
 
 
 class Receipts(NodeProtocol):
-    """Chooses the steps that get a receipt, and knows which are under way. `forward` sends a step to an owner as it is."""
+    """Chooses the steps that get a receipt, and knows which are under way."""
 
-    def __init__(self, shared: SharedState, forward: Run) -> None:
+    def __init__(self, shared: SharedState) -> None:
         super().__init__(shared)
-        self._forward = forward
         self.queues: set[int] = set()  # the buckets in which a client of this node has used a blocking pop
         # The steps that this node has sent or got, each with a request id. The oldest is first.
         self._unfinished: dict[object, int] = {}
@@ -79,8 +78,8 @@ class Receipts(NodeProtocol):
         """V8: until a step has ended, its sender may repeat it and a late owner may run it. Both have to find its receipt."""
         return next(iter(self._unfinished.values()), last_id + 1) <= last_id
 
-    def send(self, key: bytes, step: Step, level: Level, sink: Sink, index: int, bucket: Bucket) -> bool:
-        """Returns False if the step gets no receipt, and was not sent. HOT"""
+    def send(self, send: Run, key: bytes, step: Step, level: Level, sink: Sink, index: int, bucket: Bucket) -> bool:
+        """Returns False if the step gets no receipt, and was not sent. `send` forwards a step as it is. HOT"""
         if not self._is_wanted(key, step, level, sink, bucket):
             return False
         if bucket.evicts or step.only_reads or step.is_part or step.name in _HARMLESS_TWICE:
@@ -95,10 +94,10 @@ class Receipts(NodeProtocol):
             sink.hold_back_others()
 
         def forward(attempt: StepWithReceipt, outcome: Sink) -> None:
-            self._forward(key, attempt, strict, outcome, index, bucket)
+            send(key, attempt, strict, outcome, index, bucket)
 
         first = StepWithReceipt.of(key, step, name, bucket.prefix, False)
-        without_majority = partial(self._forward, key, step, level, sink, index, bucket) if level.sloppy else None
+        without_majority = partial(send, key, step, level, sink, index, bucket) if level.sloppy else None
         later = partial(asks_later, self._shared, bucket.slot_of(key), strict, self._now.now_ms)
         self.begin(tries := _Forwarded(self, first, sink, forward, without_majority, later))
         forward(first, tries)
