@@ -12,8 +12,10 @@ import hiredis
 from ringwise.core.data.merging.outline import is_outline
 from ringwise.core.data.types.or_list import elements
 from ringwise.core.data.types.or_map import LIST, SORTED, Kind
+from ringwise.core.errors import Failure
 from ringwise.core.operations import lists, maps
 from ringwise.server.commands.sets import KEY_COUNT
+from ringwise.server.errors import is_refusal
 from ringwise.server.execute.arguments import check_key, distinct
 from ringwise.server.execute.blocking import Wait, timeout_in
 from ringwise.server.execute.function import always
@@ -100,7 +102,7 @@ def _move(
     view: View, source: Key, target: Key, from_left: _IsLeft, to_left: _IsLeft, _timeout_ms: _Timeout = 0
 ) -> Value:
     """Outside a step these are a read and two steps, and the moves from one source exclude each other. If another command
-    takes the element meanwhile, the move takes its copy back and begins again."""
+    takes the element meanwhile, the move takes its copy back and begins again. It also takes it back if it is refused."""
     if view.is_atomic:
         return _move_at_once(view, source, target, from_left, to_left)
     view.exclude(source)
@@ -112,11 +114,27 @@ def _move(
         position, element = end
         copy = view.ask(target, lists.list_put, view.collection_bytes_max, to_left, element)
         with after_writes(1, "of 2 keys were written"):
-            is_moved = view.ask(source, lists.list_drop, position, element)
-            if is_moved or not view.ask(target, lists.list_drop, copy, element):
+            dropped = _drop(view, source, position, element)
+            if dropped is True:
                 return element
+            if not view.ask(target, lists.list_drop, copy, element):  # another client has the copy by now
+                if isinstance(dropped, Failure):
+                    raise dropped
+                return element
+        if isinstance(dropped, Failure):
+            raise dropped
         end = view.ask(source, lists.list_peek, from_left)
     return None
+
+
+def _drop(view: View, key: bytes, position: bytes, element: bytes) -> bool | Failure:
+    """Whether the element was still there, or the refusal of that step."""
+    try:
+        return view.ask(key, lists.list_drop, position, element)
+    except Failure as failure:
+        if not is_refusal(failure):
+            raise
+        return failure
 
 
 def _move_at_once(view: View, source: bytes, target: bytes, from_left: bool, to_left: bool) -> Value:

@@ -18,6 +18,7 @@ from typing import ClassVar, TypeAlias
 
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.consistency import EACH, MAJORITY, STRONG, Level
+from ringwise.core.coordinator.receipts import asks_later
 from ringwise.core.coordinator.routes import Routes
 from ringwise.core.coordinator.transactions.batches import StepBatches
 from ringwise.core.coordinator.transactions.decisions import decide, resolve
@@ -33,7 +34,7 @@ from ringwise.core.errors import (
     TooLate,
     UnknownOutcome,
 )
-from ringwise.core.fibers import Work, wait_for_each
+from ringwise.core.fibers import Future, Work, wait_for_each
 from ringwise.core.operations.internal_keys import decision_key
 from ringwise.core.operations.table import READ_LATEST, Step
 from ringwise.core.peers.link import Link, Request
@@ -223,8 +224,13 @@ class Attempt(NodeProtocol):
         def finish(key: bytes, then: Callable[[object], None]) -> None:
             self._transactions.routes.run(key, Step(READ_LATEST), STRONG, Then(then, then), 0, self._bucket)
 
-        if any(isinstance(each, Failure) for each in wait_for_each(finish, left, UNDER_WAY_MAX).values()):
-            raise UnknownOutcome(2, 1, WHOLE_OR_NOT)
+        began_ms = self._now.now_ms
+        while left := [
+            key for key, each in wait_for_each(finish, left, UNDER_WAY_MAX).items() if isinstance(each, Failure)
+        ]:
+            if not asks_later(self._shared, self._bucket.slot_of(left[0]), STRONG, began_ms, (pause := Future()).set):
+                raise UnknownOutcome(2, 1, WHOLE_OR_NOT)
+            pause.get()
 
     def end(self) -> None:
         """Its parts let go. After a commit, these are the ones that it has not used."""

@@ -29,7 +29,6 @@ from ringwise.core.coordinator.updates.hold import (
     WRITING,
     Hold,
     Holds,
-    Undecided,
     Waiting,
 )
 from ringwise.core.coordinator.updates.read_set import ReadSet, Survey
@@ -95,6 +94,8 @@ class Proposer:
             self._holds.begin_again(hold)
             return
         except Failure as failure:
+            if isinstance(failure, UnknownOutcome) and self._writes is not None:
+                hold.undecided = self._writes.undecided()
             hold.failure = (as_unknown(failure) if self._has_changes else failure).with_traceback(None)
         self._end()
 
@@ -333,16 +334,13 @@ class Proposer:
 
     def _accept(self, agreement: Agreement, writes: WriteSet) -> NodeId:
         """Returns an owner that has the changes as ordinary records already, or b""."""
-        proposed, self._answer, part = self._keys.writes.batches.proposed, Future(), self.reads.own_part
-        proposed.update(writes.proposed)
+        self._answer = Future()
+        self._keys.writes.batches.proposed.update(writes.proposed)
         agreement.accept(writes.chunk, may_be_stored=bool(writes.proposed) and writes.is_alike)
         try:
             stored_at: NodeId = self._answer.get()
         except UnknownOutcome:
             writes.may_take_effect = True
-            if writes.proposed and (part is None or part.is_last):
-                held, after = writes.changed[0]
-                self._hold.undecided = Undecided(held.key, held.rkey, held.record, after, held.rkey in proposed)
             raise
         return stored_at
 

@@ -6,7 +6,7 @@ from collections.abc import Collection
 
 from ringwise.core.consistency import SYNCED, without_fallbacks
 from ringwise.core.coordinator.updates.held_keys import HeldKeys
-from ringwise.core.coordinator.updates.hold import WRITING, Hold
+from ringwise.core.coordinator.updates.hold import WRITING, Hold, Undecided
 from ringwise.core.coordinator.updates.read_set import ReadSet
 from ringwise.core.coordinator.updates.step_records import size_of_change, to_store
 from ringwise.core.coordinator.updates.used_key import Afters, UsedKey
@@ -37,7 +37,7 @@ class WriteSet:
     def __init__(self, reads: ReadSet, keys: HeldKeys, shared: SharedState, hold: Hold) -> None:
         self._reads, self._keys, self._shared, self._hold = reads, keys, shared, hold
         self._afters: Afters = []
-        self.changed: Afters = []
+        self._changed: Afters = []
         self.chunk = reads.pending  # for the accept; b"" if there is nothing to agree on
         self.proposed: Proposals = {}  # empty if the changes are those of an earlier holder
         self.is_alike = True  # the other owners can store the chunk at once
@@ -49,7 +49,7 @@ class WriteSet:
             self._afters.append((held, after := self._keys.with_tombstone(reads.drafts[held.key])))
             if after is held.record:
                 continue
-            self.changed.append((held, after))
+            self._changed.append((held, after))
             if (
                 isinstance(after, IndexedCollection)
                 and size_of_change(held.record, after) == size_of(after) >= LARGE_BYTES
@@ -76,7 +76,7 @@ class WriteSet:
 
     def is_admitted(self) -> bool:
         """After the accept, it is too late to refuse the write. False if it has had to wait."""
-        return not self.changed or self._batch_for([self.changed[0][0]]) is not None
+        return not self._changed or self._batch_for([self._changed[0][0]]) is not None
 
     def _batch_for(self, changed: Collection[UsedKey]) -> WriteBatch | None:
         """None if it has had to wait."""
@@ -87,6 +87,14 @@ class WriteSet:
         else:
             reads.awaited -= 1
         return batch
+
+    def undecided(self) -> Undecided | None:
+        """What an inquiry can ask for, if the accept or the write has failed. An intent has its decision instead."""
+        if not self.proposed or ((part := self._reads.own_part) is not None and not part.is_last):
+            return None
+        held, after = self._changed[0]
+        is_traceable = self._hold.state is WRITING or held.rkey in self._keys.writes.batches.proposed
+        return Undecided(held.key, held.rkey, held.record, after, is_traceable)
 
     def store_chosen(self, stored_at: NodeId) -> None:
         self._hold.state, self.may_take_effect = WRITING, bool(self.proposed or self._reads.pending)
