@@ -110,12 +110,19 @@ class Run:
         self._settings = f"RUNS={self._file}", f"ABANDONED_S={abandoned_s}", f"PYTHONPATH={APPS}{os.pathsep}{LIBRARIES}"
         self._programs: list[Process] = []
 
-    def start(self, name: str, server: Server, words: str) -> Process:
+    def start(self, name: str, server: Server, words: str, *settings: str) -> Process:
         first, *rest = words.split()
         command = [sys.executable, "-m", first]
         if (script := APPS / f"{first}.js").exists():
             command = [f"NODE_PATH={libraries.install('node') / 'node_modules'}", "node", str(script)]
-        line = ["env", f"BROKER=redis://127.0.0.1:{server.port}/{self._database}", *self._settings, *command, *rest]
+        line = [
+            "env",
+            f"BROKER=redis://127.0.0.1:{server.port}/{self._database}",
+            *self._settings,
+            *settings,
+            *command,
+            *rest,
+        ]
         self._programs.append(program := Process(line, self._trial.directory / f"{name}.log"))
         self._trial.callback(_end, program)
         return program

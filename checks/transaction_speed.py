@@ -2,8 +2,9 @@
 
     python -m checks.transaction_speed [--other OTHER/src] [--only bullmq,lock] [--nodes 3] [--pairs 3] [--size 1.0]
 
-A task queue has a worker at each of two nodes, and its sender at a third one. Its tasks are empty. The processor time is that of
-all nodes, on Debian's Python. With `--other`, the two versions take turns, and a ratio is the median of the pairs.
+A task queue has a worker at each of two nodes, and sends empty tasks to a third one. BullMQ sends on four connections,
+and each of its workers takes four jobs at a time. The processor time is that of all nodes, on Debian's Python.
+With `--other`, the two versions take turns, and a ratio is the median of the pairs.
 """
 
 import time
@@ -45,7 +46,7 @@ def queue(library: str, trial: Trial, system: System, size: float) -> Measured:
         run.start(f"worker{at}", nodes[at], task_queues.WORKERS[library].format(number=at))
     run.start("first", nodes[2], f"{library}_app 1")
     run.wait_for(bool)
-    sender = run.start("sender", nodes[2], f"{library}_app {tasks}")
+    sender = run.start("sender", nodes[2], f"{library}_app {tasks}", "SENDERS=4")
     run.wait_for(lambda counts: len(counts) > 1)
 
     def work() -> int:

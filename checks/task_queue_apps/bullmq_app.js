@@ -5,15 +5,17 @@ const { setTimeout: sleep } = require("node:timers/promises");
 const { Queue, Worker } = require("bullmq");
 const Redis = require("ioredis");
 
-const connection = new Redis(process.env.BROKER, { maxRetriesPerRequest: null });
+const senders = Number(process.env.SENDERS ?? 1); // each has a connection of its own
+const connect = () => new Redis(process.env.BROKER, { maxRetriesPerRequest: null });
 const abandonedMs = 1000 * process.env.ABANDONED_S;
 
-async function send(count) {
+async function send(first, count) {
+  const connection = connect();
   const queue = new Queue("notes", { connection });
-  for (let number = 0; number < count; ) {
+  for (let number = first; number < count; ) {
     try {
       await queue.add("note", { number }, { jobId: `job${number}` }); // with its id, a second try adds nothing
-      number++;
+      number += senders;
     } catch (error) {
       if (abandonedMs > 60_000) throw error;
       console.error(error);
@@ -24,9 +26,9 @@ async function send(count) {
 }
 
 if (process.argv[2]) {
-  send(Number(process.argv[2]));
+  for (let first = 0; first < senders; first++) send(first, Number(process.argv[2]));
 } else {
   const note = async (job) => appendFileSync(process.env.RUNS, `${job.data.number}\n`);
   const times = { lockDuration: abandonedMs, stalledInterval: abandonedMs, maxStalledCount: 9, runRetryDelay: 500 };
-  new Worker("notes", note, { connection, concurrency: 4, ...times }).on("error", console.error);
+  new Worker("notes", note, { connection: connect(), concurrency: 4, ...times }).on("error", console.error);
 }

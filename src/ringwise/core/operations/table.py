@@ -131,6 +131,7 @@ class Step(Struct, eq=False):
     _arguments: Arguments = ()
 
     is_several: ClassVar[bool] = False  # it names several keys (group.py)
+    is_brief: ClassVar[bool] = False  # on a record without pages, it never has to pause, so it needs no fiber
     is_part: ClassVar[bool] = False  # of a step across groups, so it shares its hold with no other one (R17)
     # It changes nothing, and does not ask for TIME. So on a group, it may do without a reservation (R12).
     only_reads: ClassVar[bool] = False
@@ -178,7 +179,11 @@ class _Read(Step):
     def run(self, draft: Draft) -> None: ...
 
 
-DELETE, READ = Step("delete"), _Read(READ_LATEST)
+class _Brief(Step):
+    is_brief: ClassVar[bool] = True
+
+
+DELETE, READ = _Brief("delete"), _Read(READ_LATEST)
 
 
 def failure_of(mistake: BaseException, conditions: Conditions) -> Failure:

@@ -508,7 +508,12 @@ class Session(Client):
         has_next = index + 1 < len(requests)
         if self._unshared:
             self._unshared -= 1
-        elif has_next and not self._updating and (step := shared_step(self, table, requests, index)):
+        elif (
+            has_next
+            and not self._updating
+            and (step := shared_step(self, table, requests, index))
+            and (not step.crosses or self._is_answered_before(requests, batch, index))
+        ):
             self._put_back(requests, batch, index)
             self._updating.add(ALL_KEYS)
             step.begin(partial(self._end_shared, step, batch.began_ms))

@@ -35,7 +35,7 @@ from ringwise.server.execute.lines import Lines
 from ringwise.server.execute.part_commands import NO_TASK
 from ringwise.server.execute.plan import PlanView
 from ringwise.server.execute.publishing import AT_ONCE, StepExclusions
-from ringwise.server.execute.used_groups import TOO_SLOW, Stale, lock
+from ringwise.server.execute.used_groups import KEYS_AT_ONCE, TOO_SLOW, Stale, lock
 from ringwise.server.execute.walk import matching_keys
 from ringwise.wire.resp import Request
 
@@ -44,7 +44,7 @@ OPTIMISTIC_RUNS = 3  # afterwards, it locks what it only reads, too
 RUNS_MAX = 20  # of one attempt
 ATTEMPTS_AT_ONCE, PAUSE_MS = 3, 20  # afterwards, it pauses between those that have not yielded
 TIMES_MAX = 3  # runs for the sake of a later TIME, since the names of its keys may depend on the time
-LINES_SEEN_MAX = 64  # and keys, by which a step is planned. One with more shares no batch
+LINES_SEEN_MAX = 64  # or keys, by which a step is planned. One with more shares no batch
 NOT_ONE_BUCKET = "a script or a watched transaction can use only one bucket"
 
 
@@ -85,7 +85,7 @@ def run_across(view: PlanView, step: Lines) -> Result:
     call.hold_back_others()
     wait(partial(call.client.after_earlier, call.batch, call.index))
     member = view.at_length(_Member, view, step)
-    is_short = len(step.lines) <= LINES_SEEN_MAX and len(member.named) <= LINES_SEEN_MAX and not step.copies
+    is_short = len(step.lines) <= LINES_SEEN_MAX and len(member.named) <= KEYS_AT_ONCE and not step.copies
     names = [bucket.row_key(bucket.group_of(key)) for key in islice(member.written, LINES_SEEN_MAX)]
     batch = batches.enter(member, (step.level.name, bool(member.scripts)) if is_short else None, names)
     if batch.members[0] is member:

@@ -91,12 +91,12 @@ class AcrossView(GroupView, kw_only=True):
             result.replies.extend(replies)
             if (room := room - sum(map(len, chain(replies, *self.later)))) < 0:
                 raise TooLong
-        self.has_told_time, self.time = self.has_told_time or self.time is not None, None
+        self.has_told_time |= self.time is not None
         return result
 
     def begin_script(self) -> AbstractContextManager[None]:
         """Its step was admitted before it took any group."""
-        self.pending_bytes = 0
+        self.has_told_time, self.time, self.pending_bytes = self.has_told_time or self.time is not None, None, 0
         return nullcontext()
 
     def run(self, function: Function | None, line: Request, protocol: int) -> bytes:

@@ -7,6 +7,7 @@ from collections.abc import Collection
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.ring import HASHTAG
 from ringwise.core.consistency import LOCAL, Level
+from ringwise.server.connection.clients import Client
 from ringwise.server.execute.arguments import can_be, distinct
 from ringwise.server.execute.call import Call
 from ringwise.server.execute.key_step import ARGUMENTS_MAX, BYTES_MAX
@@ -34,13 +35,13 @@ def keys_of(call: Call) -> list[bytes]:
     return keys if len(keys) == 1 and can_be(call, keys[0]) else [key for key in distinct(keys) if can_be(call, key)]
 
 
-def may_cross(call: Call) -> bool:
-    """Whether its client can have a step across groups. A client of Redis Cluster expects the error."""
-    return not (call.node.bucket.grouped or call.client.on_cluster_port)
+def may_cross(client: Client) -> bool:
+    """Whether it can have a step across groups. A client of Redis Cluster expects the error."""
+    return not (client.node.bucket.grouped or client.on_cluster_port)
 
 
 def moves_across(call: Call, level: Level | None = None) -> bool:
     """The same for a command that can also do without, as it has to if its client has chosen speed or availability."""
     level = level or call.level
     has_majority = level.read_scope != LOCAL and level.write_scope != LOCAL and 1 not in (level.r, level.w)
-    return has_majority and call.node.bucket.rules.conditions == "agreed" and may_cross(call)
+    return has_majority and call.node.bucket.rules.conditions == "agreed" and may_cross(call.client)

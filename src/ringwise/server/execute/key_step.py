@@ -73,6 +73,7 @@ class KeyStep(Step):
     function: Function | None
     values: Sequence[Any] | None  # if this node has parsed the command already
     decides: bool = False
+    is_brief: bool = False  # type: ignore[misc]
     announcement: Announcement | None = None  # gets its key events (R13)
 
     def arguments(self) -> Arguments:
@@ -85,7 +86,8 @@ class KeyStep(Step):
         protocol, sent_ms, line, others = _FORWARDED.decode(data)
         sent = View(node, line, protocol, node.bucket, sent_ms, sent_ms, others or NO_RECORDS)
         function = function_of(table, line)
-        return KeyStep(COMMANDS, line, sent, function, None, function is not None and function.decides(sent))
+        decides, is_brief = function is not None and function.decides(sent), len(line) <= ARGUMENTS_MAX and not others
+        return KeyStep(COMMANDS, line, sent, function, None, decides, is_brief)
 
     def names(self) -> Names:
         try:

@@ -38,6 +38,7 @@ NOT_ONE_STEP = (
     "Transaction discarded because after WATCH it must be atomic: no command with a CONTEXT but without IFCURRENT, "
     "and all keys with one {hashtag}"
 )
+UNTIMED_MAX = 8  # commands that it takes without a look at the clock
 CHANGE_THE_MEANING = frozenset(("select", "rw.consistency"))  # of later commands
 _TIME = [b"EVAL_RO", b"return redis.call('time')", b"0"]  # as a line that every owner can run in a step
 
@@ -52,7 +53,7 @@ class OneStep:
     def __init__(self, call: Call, watch: Watch | None, commands: list[Request], may_span: bool) -> None:
         """It may pause. `may_span`: a command that reads one group and writes another makes it a step across groups."""
         self._call, self._watch = call, watch
-        self._may_cross = (watch is not None or call.node.bucket.rules.atomic) and may_cross(call)
+        self._may_cross = (watch is not None or call.node.bucket.rules.atomic) and may_cross(call.client)
         self._may_span, self._commands = may_span and not self._may_cross, commands
         self.spans = False  # it crosses groups only for that reason, so it can also do without
         self._keys = dict.fromkeys(watch.fingerprints if watch else ())
@@ -69,16 +70,24 @@ class OneStep:
         self.apart: Collection[bytes] = ()  # those, if they have kept the commands from being one step
         self._writes = self._has_script = self._script_may_write = False
         self.is_whole = all(map(self._add, count(), commands))  # nothing keeps them from being one step so far
-        self._needs = _Needs(call, self._on_keys if self.is_whole else [], self._common_level())
+        on_keys = self._on_keys if self.is_whole else []
+        if self._writes and len(on_keys) > 1 and not call.node.bucket.merge:  # then the others need not be parsed
+            on_keys = [each for each in on_keys if each[0].chooses_level or not each[0].is_ordinary]
+        self._needs = _Needs(call, on_keys, self._common_level())
         self._possible = [key for key in self._keys if can_be(call, key)]
 
     def _add(self, position: int, line: Request) -> bool:
         """Takes the next command. Returns whether they can still be one step."""
         client, table = self._call.client, self._call.table
-        client.node.slices.check()
+        if position >= UNTIMED_MAX:
+            client.node.slices.check()
         level, line = parts_of_at(client, table, line) if line[0].lower() == b"rw.at" else (self._level, line)
-        command, function, keys = table.find(line[0]), function_of(table, line), table.keys_of(line)
+        command = table.find(line[0])
         assert command is not None, "or it would not have been queued"
+        function, keys = (
+            command.handler if isinstance(command.handler, Function) else function_of(table, line),
+            command.keys_of(line),
+        )
         if function is None:
             return not keys and self._add_without_keys(command, position, line)
         if command.is_script and keys:  # it may name keys that it does not use. If it uses them, it is no step

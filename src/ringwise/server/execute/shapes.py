@@ -195,7 +195,9 @@ class StepFunction(Function):
         else:
             level = self.level_for(view, call.level, values) if self.chooses_level else call.level
             decides = self.may_decide and self.decides(view, values)
-            call.begin_step(line[1], KeyStep(COMMANDS, line, view, self, values, decides), level, call)
+            call.begin_step(
+                line[1], KeyStep(COMMANDS, line, view, self, values, decides, len(line) <= ARGUMENTS_MAX), level, call
+            )
 
     def as_shared(self, view: View) -> Request | None:
         if (self.read_if or self.chooses_level) and (
@@ -336,7 +338,7 @@ class PlanFunction(Function):
 
 
 def _is_across(call: Call) -> bool:
-    return not is_one_group(call.node.bucket, keys_of(call)) and may_cross(call)
+    return not is_one_group(call.node.bucket, keys_of(call)) and may_cross(call.client)
 
 
 def _across(view: PlanView, copies: bool = False) -> Value:

@@ -2,25 +2,32 @@
 
 Each would have to wait for the one before. Together they take one reservation and one write, and one message if they are
 forwarded, so none can overtake another. If the step is refused, nothing of it is done, and they run one by one.
+Scripts that are known to cross groups are one step, too, whatever keys they name (R17).
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from itertools import chain
 
 from ringwise.core.coordinator.updates.hold import HOLD_BYTES_MAX, HOLD_PARTS_MAX
 from ringwise.core.errors import Failure
 from ringwise.core.sink import Sink
 from ringwise.server.access.screening import passes
 from ringwise.server.connection.clients import Client
+from ringwise.server.connection.order import Order
+from ringwise.server.connection.reply_batch import ReplyBatch
 from ringwise.server.errors import is_refusal
-from ringwise.server.execute.call import Command, CommandTable
+from ringwise.server.execute.call import Call, Command, CommandTable
 from ringwise.server.execute.function import Function
-from ringwise.server.execute.group_step import NO_EXCLUSION, PACKED, GroupStep, Task, result_of
-from ringwise.server.execute.steps import level_to_write
+from ringwise.server.execute.group_step import NO_EXCLUSION, PACKED, GroupStep, Result, Task, result_of
+from ringwise.server.execute.groups import may_cross
+from ringwise.server.execute.lines import Lines
+from ringwise.server.execute.plan import ANSWERED, PlanView
+from ringwise.server.execute.steps import level_to_write, run_step
 from ringwise.server.execute.view import view_of
 from ringwise.server.node_interface import Node
-from ringwise.wire.replies import error
+from ringwise.wire.replies import Value, error
 from ringwise.wire.resp import Request
 
 COMMANDS_MAX, SCRIPTS_MAX = 64, 16  # a few milliseconds
@@ -35,6 +42,7 @@ class SharedStep(Sink):
         self._lines: list[Request] = []
         self._keys: dict[bytes, None] = {}
         self._parts = self._bytes = 0
+        self.crosses = False
         for line in requests:
             if not self._add(line):
                 break
@@ -60,8 +68,6 @@ class SharedStep(Sink):
         if self._parts > HOLD_PARTS_MAX or (client.order.reading and client.order.follows_read(command, line)):
             return False
         keys = command.keys_of(line)
-        if not keys or not all(key in self._keys or self._fits(key, next(iter(self._keys), keys[0])) for key in keys):
-            return False
         try:
             shared = command.handler.as_shared(view_of(client.node, line, client.protocol))
         except Failure:  # which it will reply with
@@ -69,6 +75,12 @@ class SharedStep(Sink):
         self._bytes += sum(map(len, shared or ()))
         if shared is None or self._bytes > HOLD_BYTES_MAX:
             return False
+        crosses = command.is_script and client.node.scripts.has_crossed(shared[1]) and may_cross(client)
+        if (self._lines and crosses != self.crosses) or not keys:
+            return False
+        if not (crosses or all(key in self._keys or self._fits(key, next(iter(self._keys), keys[0])) for key in keys)):
+            return False
+        self.crosses = crosses
         self._commands.append(command)
         self._lines.append(shared)
         self._keys.update(dict.fromkeys(keys))
@@ -82,14 +94,32 @@ class SharedStep(Sink):
     def begin(self, done: Callable[[list[bytes] | None], None]) -> None:
         """`done` gets the replies, or None if the step was refused."""
         client, node, key = self._client, self._client.node, next(iter(self._keys))
+        self._done = done
+        if self.crosses:
+            head = client, node, self._table, self._commands[0], self._lines[0], client.level
+            PlanView.of(Call(*head, ReplyBatch(client, 1), 0, Order())).start(self._run_across)
+            return
         level = level_to_write(node, key, client.level) if self._commands[0].is_script else client.level
         for each in self._keys:
             client.note_write(node, each, level)
         task = Task(key, len(self._keys) > 1, client.protocol, node.now.wall_ms, self._lines, {}, False, NO_EXCLUSION)
-        task.is_pipeline, self._done = True, done
+        task.is_pipeline = True
         if client.is_screened:
             task.of_client(client)
         node.run(key, GroupStep.of(node, self._table, task), level, self, 0)
+
+    def _run_across(self, view: PlanView) -> Value:
+        def publish(result: Result) -> None:
+            for message in chain.from_iterable(result.later):
+                view.call.run_unheard(message)
+
+        try:
+            result = run_step(view, Lines(self._lines, (), view.call.level, True, crosses=True, publish=publish))
+        except Failure as failure:
+            self.failed(0, failure)
+        else:
+            self._end(result.replies)
+        return ANSWERED
 
     def replied(self, index: int, reply: bytes) -> None:
         self._end(result_of(reply).replies if reply[0] == PACKED else None)

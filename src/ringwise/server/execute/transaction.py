@@ -99,7 +99,7 @@ def watch(call: Call) -> None:
     before = client.watch or Watch(node.bucket, {}, node.now.now_ms)
     if before.bucket is not node.bucket:
         raise NoStep(NO_WATCH)
-    if not (may_cross(call) or is_one_group(node.bucket, {*keys, *before.fingerprints})):
+    if not (may_cross(call.client) or is_one_group(node.bucket, {*keys, *before.fingerprints})):
         raise no_step(node.bucket, NO_WATCH)
     if not client.clients.multi:
         raise CommandError(SWITCHED_OFF)

@@ -73,7 +73,7 @@ class ScriptFunction(Function):
     def as_shared(self, view: View) -> Request | None:
         line = self.if_known(view.node, view.arguments)
         scripts = view.node.scripts
-        return None if line is None or scripts.has_published(line[1]) or scripts.has_crossed(line[1]) else line
+        return None if line is None or scripts.has_published(line[1]) else line
 
     def _run(self, view: PlanView, call: Call) -> Value:
         """HOT"""
@@ -85,11 +85,11 @@ class ScriptFunction(Function):
         line = _held_back_if_long(view, partial(self.resolve, call.client, call.arguments))
         if sum(map(len, line)) > PASSED_BYTES_MAX:
             raise CommandError(f"ERR a script and its arguments have at most {PASSED_BYTES_MAX} bytes")
-        if not uses_only_named_keys(call.table, line[1]) and may_cross(call):
+        if not uses_only_named_keys(call.table, line[1]) and may_cross(call.client):
             call.hold_back_others()
         keys = keys_of(call)
         is_on_one = is_one_group(view.bucket, keys)
-        if (scripts.has_crossed(line[1]) and may_cross(call)) or (not is_on_one and moves_across(call)):
+        if (scripts.has_crossed(line[1]) and may_cross(call.client)) or (not is_on_one and moves_across(call)):
             try:
                 return _as_step(view, line, keys, crosses=True)
             except Failure as failure:
@@ -118,7 +118,9 @@ def _as_step(
     call, writes = view.call, not view.call.command.only_reads
     if not call.updating and (not keys or HASHTAG in keys[0]):
         call.hold_back_others()
-    step = Lines([line], keys, call.level, writes, may_cross=may_cross(call), crosses=crosses, script_may_write=writes)
+    step = Lines(
+        [line], keys, call.level, writes, may_cross=may_cross(call.client), crosses=crosses, script_may_write=writes
+    )
     step.exclusion = exclusion or (AMONG_LOCAL if view.node.scripts.has_published(line[1]) else NO_EXCLUSION)
     step.publish = partial(_answer, call, line, step.exclusion != NO_EXCLUSION)
     run_step(view, step)
@@ -139,7 +141,7 @@ class _Usual(Struct, Sink):
             PlanView.of(self.call).start(_as_step, self.line, self.line[3:4], False, reply[1])
 
     def failed(self, index: int, error: Failure) -> None:
-        crosses = error.code == NoStep.code and may_cross(self.call)
+        crosses = error.code == NoStep.code and may_cross(self.call.client)
         if crosses or (error.code == QuorumNotReached.code and self.level is not self.call.level):
             PlanView.of(self.call).start(_as_step, self.line, self.line[3:4], crosses)
         else:
@@ -160,7 +162,7 @@ def _on_first_key_used(view: PlanView, line: Request, named: list[bytes]) -> Val
         # Its connection has kept other commands away only from the groups that it names (B1).
         key = need.key
         crosses = not key or (bool(named) and bucket.group_of(key) not in map(bucket.group_of, named))
-        if crosses and not may_cross(call):
+        if crosses and not may_cross(call.client):
             raise need.failure from None
     else:
         _answer(call, line, True, result_of(outcome))

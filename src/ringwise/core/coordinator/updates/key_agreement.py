@@ -97,7 +97,7 @@ class KeyAgreements(NodeProtocol):
         if proposal.level.synced:
             self.keys.make_linearizable(draft, proposal.rkey)
             before, draft.marks = draft.written, proposal.hold.marks()
-        if (after := self._short_cut.run_steps(proposal.hold, draft)) is None or after is proposal.record:
+        if (after := self._short_cut.run_steps(proposal.hold, draft, current())) is None or after is proposal.record:
             return after, None
         if draft.marks and after is not before:
             mark(draft)

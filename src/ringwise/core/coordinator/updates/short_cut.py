@@ -12,22 +12,22 @@ from ringwise.core.coordinator.updates.proposer import Proposer
 from ringwise.core.coordinator.updates.read_set import CHANGES_BYTES_MAX
 from ringwise.core.coordinator.updates.step_records import size_of_change
 from ringwise.core.errors import Failure, Interrupted
-from ringwise.core.fibers import current
+from ringwise.core.fibers import Fiber
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.table import COMMANDS, MISTAKES, failure_of
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 
 
 class ShortCut(NodeProtocol):
-    """Its methods are for a fiber."""
+    """For the holds of this node."""
 
     def __init__(self, shared: SharedState, holds: Holds, keys: HeldKeys) -> None:
         super().__init__(shared)
         self._holds, self._keys = holds, keys
 
-    def run_steps(self, hold: Hold, draft: Draft) -> bytes | None:
+    def run_steps(self, hold: Hold, draft: Draft, fiber: Fiber | None) -> bytes | None:
         """Returns the record after them; None if the key was not enough. A mistake in one must not cost the others. HOT"""
-        record, fiber = draft.whole(), current()
+        record = draft.whole()
         for each in hold.running:
             before = b"" if each.step.name == COMMANDS else draft.whole()
             try:
@@ -38,14 +38,14 @@ class ShortCut(NodeProtocol):
                 each.outcome = failure_of(mistake, self._conditions)
             except Interrupted:
                 return None
-            if fiber.is_long:
+            if fiber is not None and fiber.is_long:
                 hold.keep(hold.running.index(each) + 1)
                 break
         after = draft.whole()
         return None if draft.is_unbounded and size_of_change(record, after) > CHANGES_BYTES_MAX else after
 
     def give_way(self, hold: Hold, key: bytes, record: bytes, draft: Draft | None, is_read: bool) -> None:
-        """Becomes the proposer. `draft`: what the steps have made of this node's `record`; None if they have to run again."""
+        """Starts the proposer. `draft`: what the steps have made of this node's `record`; None if they have to run again."""
         proposer = Proposer(self._holds, self._keys, self._shared, hold, is_read)
         if draft is None:
             hold.is_wide = True
@@ -53,4 +53,4 @@ class ShortCut(NodeProtocol):
             proposer.reads.adopt(key, record, draft)
         for each in hold.running:
             each.outcome = b""
-        proposer.run()
+        self._shared.fibers.start(proposer.run)

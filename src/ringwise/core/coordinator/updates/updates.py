@@ -344,17 +344,24 @@ class Updates(NodeProtocol):
             if record and hold.all_answered is not None and hold.is_remnant:
                 record = self._keys.without_remnant(record)
         batch = self._writes.batch_for(slot, rkey, hold.level, False, hold.read, hold, 0, bucket)
-        if batch is not None:
-            self._fibers.start(
-                self._run_and_write, hold, local, self._keys.draft_of(hold, record, found != b"", hold), batch
-            )
+        if batch is None:
+            return
+        draft = self._keys.draft_of(hold, record, found != b"", hold)
+        for each in hold.running:
+            if not each.step.is_brief or type(record) is not bytes:
+                self._fibers.start(self._run_and_write, hold, local, draft, batch, True)
+                return
+        self._run_and_write(hold, local, draft, batch, False)
 
-    def _run_and_write(self, hold: Hold, local: bytes, draft: Draft, batch: WriteBatch) -> None:
+    def _run_and_write(self, hold: Hold, local: bytes, draft: Draft, batch: WriteBatch, is_on_fiber: bool) -> None:
         """HOT"""
-        record = hold.record
+        record, fiber = hold.record, current() if is_on_fiber else None
         try:
-            after = self._long_steps.run(hold.slot, self._short_cut.run_steps, hold, draft)
-            if after is None or (fiber := current()).waits or fiber.is_long:
+            if fiber is None:
+                after = self._short_cut.run_steps(hold, draft, None)
+            else:
+                after = self._long_steps.run(hold.slot, self._short_cut.run_steps, hold, draft, fiber)
+            if after is None or (fiber is not None and (fiber.waits or fiber.is_long)):
                 is_plain = record is local and not hold.differs and hold.all_answered is None
                 self._short_cut.give_way(
                     hold, hold.key, record, draft if after is not None and is_plain else None, is_plain
