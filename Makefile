@@ -105,6 +105,7 @@ long: test-bytecode slow-programs
 bench: $(VENV)/.test
 	@scripts/debian-packages redis-server redis-tools
 	$(BIN)/python -m bench.capacity
+	$(BIN)/python -m checks.transaction_speed --only bullmq,celery,lock
 
 cost: $(VENV)/.test
 	@scripts/debian-packages valgrind

@@ -58,6 +58,7 @@ FILES = (
     "core/coordinator/updates/agreement.py",
     "core/coordinator/updates/key_agreement.py",
     "core/coordinator/updates/proposer.py",
+    "core/coordinator/updates/read_set.py",
     "core/coordinator/updates/write_set.py",
     "core/coordinator/updates/racing_sets.py",
     "core/coordinator/updates/settling.py",

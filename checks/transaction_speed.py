@@ -63,6 +63,7 @@ def calls(
 ) -> Measured:
     lines = [*map(line, range(round(size * CALLS)))]
     servers.ask(system.ports[0], "SET", "limit", "100")
+    servers.ask(system.ports[0], "RPUSH", "list", *map(str, range(100)))
     return measured(system, lambda: send(system.ports[:nodes], lines, clients, 0).requests)
 
 

@@ -139,6 +139,61 @@ def test_what_a_script_draws_is_what_it_stores():
     assert (ask("SCARD pool"), ask(f"SISMEMBER pool {drawn[0]}"), ask("XRANGE log - +")[0][0]) == (99, 0, drawn[1])
 
 
+@pytest.mark.parametrize("count", [3, 7])
+@pytest.mark.parametrize("is_checked", [True, False])
+def test_of_two_scripts_that_each_read_what_the_other_writes_only_one_goes_ahead(count, is_checked, monkeypatch):
+    if not is_checked:
+        monkeypatch.setattr(used_groups.UsedGroups, "_check", lambda *_: None)
+    cluster, source = Racing(count), "return redis.call('EXISTS', KEYS[2]) == 0 and redis.call('INCR', KEYS[1]) or 0"
+    races = (
+        cluster.race([says(script(source, f"a{n}", f"b{n}")), says(script(source, f"b{n}", f"a{n}"))])
+        for n in range(12)
+    )
+    assert ({sum(each.reply for each in race) for race in races} == {1}) == is_checked
+
+
+@pytest.mark.parametrize("count", [3, 7])
+def test_a_key_that_is_only_read_keeps_nobody_waiting(count, monkeypatch):
+    cluster, due, source = Racing(count), [], "return redis.call('INCRBY', KEYS[1], redis.call('GET', KEYS[2]))"
+    cluster.client()("SET shared 2")
+    cluster.run()
+    monkeypatch.setattr(Attempt, "commit", lambda *given, commit=Attempt.commit: wait(due.append) or commit(*given))
+    clients = cluster.start([says(script(source, f"own{number}", "shared")) for number in range(5)], cluster.nodes[:1])
+    cluster.until(lambda: len(due) == 5)
+    cluster.due[cluster.nodes[0].id] += due
+    assert [each.reply for each in cluster.finish(clients)] == [2] * 5
+
+
+@pytest.mark.parametrize("is_pipeline", [False, True])
+def test_scripts_that_wait_for_one_key_commit_together_and_a_limit_refuses_only_its_own(is_pipeline, monkeypatch):
+    cluster, commits = Racing(3), []
+    source = "local n = redis.call('INCR', KEYS[1]) redis.call('SET', KEYS[2] == 'bad' and string.rep('k', 20000) or KEYS[2], n)"
+    monkeypatch.setattr(Attempt, "commit", lambda *given, commit=Attempt.commit: commits.append(commit(*given)))
+
+    def send(*keys):
+        lines = [script(source, "count", key) for key in keys]
+        return cluster.race([says(";".join(lines))] if is_pipeline else map(says, lines), cluster.nodes[:1])
+
+    send("first")
+    send(*"abcdefgh")
+    assert len(commits) <= 3 and sorted(cluster.client()("MGET a b c d e f g h")) == [*"23456789"]
+    assert "has changed nothing" in send("x", "y", "bad")[-1].reply
+    assert sorted(cluster.client()("MGET x y count")) == ["10", "11", "11"] and is_clean(cluster)
+
+
+@pytest.mark.parametrize(
+    "add",
+    ["ZADD k " + " ".join(f"1 m{n}" for n in range(2_000)), "SADD k " + " ".join(f"m{n}" for n in range(2_000))],
+    ids=["zset", "set"],
+)
+def test_an_intersection_fetches_no_large_operand(add, monkeypatch):
+    cluster = Racing(7)
+    ask = cluster.client(next(node for node in cluster.nodes if node not in cluster.owners))
+    ask(f"{add}; ZADD friends 5 m7 5 nobody")
+    monkeypatch.setattr(used_groups.UsedGroups, "_whole", lambda *_: pytest.fail("it has travelled"))
+    assert ask("WATCH w; MULTI; ZINTERSTORE ranks 2 friends k; ZSCORE ranks m7; EXEC") == [1, "6"]
+
+
 SET_UP = (
     "SET s 1; SET t 2; RPUSH l a b; RPUSH m c; SADD x 1 2; SADD y 2 3; ZADD z 1 a 2 b; ZADD w 5 b; PFADD p a; PFADD q b;"
     " XADD e 1-1 f v"

@@ -4,6 +4,7 @@ That the agreed steps of one group run one after another is the result of test_l
 here. A group's value is the writes that it has. Any client may stop for ever between two actions, and a part may lose its
 promise at any moment: its holder is late or dead, or its slot has moved.
 
+A step on copies has read any earlier state of each group. It locks only those that it writes, and then checks the others.
 A large RENAME stores its last part without an intent, and its decision follows from that.
 """
 
@@ -30,6 +31,7 @@ class Step(NamedTuple):
     done: int = 0
     read: tuple = (None, None)
     places: int | None = None  # the last group in `order`, if that gets a large copy
+    on_copies: bool = False
 
 
 def stored(group, step, read):
@@ -64,6 +66,24 @@ def finished(shared, at, fault):
     return put(shared, at, group._replace(promised=None, intent=None))
 
 
+def copy_moves(number, me, shared, fault):
+    if None in me.read:
+        at = me.read.index(None)
+        for length in range(len(shared[at].writes) + 1):
+            yield me._replace(read=put(me.read, at, shared[at].writes[:length])), shared
+        return
+    at = sorted(me.order, key=me.changes.__contains__, reverse=fault != "a check comes before the locks")[me.done]
+    if at in me.changes:
+        after = finished(shared, at, fault)
+        if after[at].writes == me.read[at] or fault == "a lock compares nothing":
+            yield me._replace(done=me.done + 1), put(after, at, after[at]._replace(promised=number))
+    elif shared[at].writes == me.read[at] or fault == "a check compares nothing":
+        is_locked = shared[at].promised is not None and fault != "a check passes a lock"
+        has_intent = shared[at].intent is not None and fault != "a check passes an intent"
+        if not (is_locked or has_intent):
+            yield me._replace(done=me.done + 1), shared
+
+
 def step_moves(number, me, shared, fault):
     at = me.order[me.done] if me.done < 2 else None
     if me.phase == DECIDING:
@@ -73,6 +93,10 @@ def step_moves(number, me, shared, fault):
         return
     elif at is None:
         yield me._replace(phase=me.phase + 1, done=0), shared
+    elif me.on_copies and me.phase == RUNNING:
+        yield from copy_moves(number, me, shared, fault)
+    elif me.on_copies and at not in me.changes:
+        yield me._replace(done=me.done + 1), shared
     elif me.phase == RUNNING:
         after = finished(shared, at, fault)
         read = put(me.read, at, after[at].writes)
@@ -150,6 +174,10 @@ def explore_steps(clients, fault=""):
 TRANSFERS = [Step((0, 1)), Step((0, 1), order=(1, 0)), SET, INCREMENT, CLEANER, MOVE]
 LARGE_RENAME = [Step((0, 1), places=1), *TRANSFERS[1:]]
 EACH_WRITES_ONE = [Step((0,), order=(1, 0)), Step((1,)), CLEANER]
+ON_COPIES = [Step((0,), on_copies=True), Step((1,), on_copies=True), CLEANER, MOVE]
+BESIDE_LOCKS = [ON_COPIES[0], *EACH_WRITES_ONE[1:]]
+LONE_PARTS = [Step((0,), (1, 0), places=0, on_copies=True), Step((1,), places=1, on_copies=True), CLEANER]
+TRANSFER_ON_COPIES = [Step((0, 1), on_copies=True), TRANSFERS[1], CLEANER]
 
 
 @pytest.mark.parametrize(
@@ -157,6 +185,10 @@ EACH_WRITES_ONE = [Step((0,), order=(1, 0)), Step((1,)), CLEANER]
     [
         TRANSFERS[:2] + TRANSFERS[4:],
         EACH_WRITES_ONE,
+        ON_COPIES,
+        BESIDE_LOCKS,
+        LONE_PARTS,
+        TRANSFER_ON_COPIES,
         *(pytest.param(each, marks=pytest.mark.long) for each in (TRANSFERS, LARGE_RENAME)),
     ],
 )
@@ -172,6 +204,11 @@ def test_steps_are_whole_and_have_an_order(clients):
         ("the coordinator decides alone", TRANSFERS, f"{HALF}|{LOST}"),
         ("a prepare needs no promise", TRANSFERS, f"{HALF}|{LOST}"),
         ("a read is not confirmed", EACH_WRITES_ONE, SKEW),
+        ("a check comes before the locks", ON_COPIES, SKEW),
+        ("a check compares nothing", ON_COPIES, SKEW),
+        ("a check passes a lock", ON_COPIES, SKEW),
+        ("a check passes an intent", ON_COPIES, SKEW),
+        ("a lock compares nothing", TRANSFER_ON_COPIES, LOST),
         ("a decision goes before its intents", TRANSFERS, f"{HALF}|{LOST}"),
         ("a decision goes before its coordinator has ended", TRANSFERS, f"{HALF}|{LOST}"),
         ("a move leaves an intent behind", TRANSFERS, f"{HALF}|{LOST}"),
