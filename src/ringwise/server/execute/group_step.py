@@ -248,7 +248,10 @@ class GroupStep(WideStep):
                 return True
             if command is None or not isinstance(function := command.handler, Function) or not function.may_decide:
                 continue
-            if is_long or function.decides(view_of(self._node, line, task.protocol)):
+            head = (
+                line[: ARGUMENTS_MAX + len(line) % 2] if function.is_long(line) else line
+            )  # options come before members
+            if is_long or function.decides(view_of(self._node, head, task.protocol)):
                 return True
         return False
 

@@ -58,6 +58,7 @@ from ringwise.server.execute.plan import PlanView
 GROUPS_MAX = 10_000
 KEYS_AT_ONCE = 250  # that are read or checked in one turn
 RUN_TIMEOUTS = 60  # request timeouts for which an attempt may keep a group while it runs
+CHECK_SHARE = 0.25  # of a request timeout: a check that takes longer probably waits for another step
 TOO_SLOW = "the transaction has not found all its keys in time, nothing was done; try again"
 _PEEK = name_of(lists.list_peek).encode()  # its reply has a position, which differs from run to run for a new element
 
@@ -291,7 +292,8 @@ class UsedGroups:
 
     def _check(self, groups: list[Group]) -> None:
         """By the step of a WATCH. It takes no reservation, unless it finds a step open. Then it waits for that one."""
-        node, call, attempt = self._node, self._view.call, self._attempt
+        node, call, attempt, began_ms = self._node, self._view.call, self._attempt, self._node.now.now_ms
+        patience_ms = attempt.patience_ms
 
         def begin(then: Callable[[Gather | Failure], None]) -> None:
             gather = Gather(call, len(groups), then, then)
@@ -301,7 +303,16 @@ class UsedGroups:
                 )
                 node.run(task.key, GroupStep.of(node, call.table, task), attempt.level, gather, index)
             if attempt.parts:
-                node.after(attempt.patience_ms, partial(then, MustYield()))
+                node.after(patience_ms, partial(yield_if_blocked, gather, then))
+
+        def yield_if_blocked(gather: Gather, then: Callable[[Failure], None]) -> None:
+            """The other step may wait for this one. Of a forwarded check, only its age tells that."""
+            left = [each for at, each in enumerate(groups) if not (gather.records[at] or at in gather.failures)]
+            is_old = node.now.now_ms - began_ms > patience_ms + CHECK_SHARE * node.config.request_timeout_ms
+            if is_old or any(node.updates.is_blocked(node.bucket.row_key(each.name)) for each in left):
+                then(MustYield())
+            elif left:
+                node.after(node.config.hedge_ms, partial(yield_if_blocked, gather, then))
 
         gather: Gather = wait(begin)
         if gather.failures:

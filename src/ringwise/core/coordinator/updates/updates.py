@@ -178,6 +178,11 @@ class Updates(NodeProtocol):
             return False
         return bool(at or hold.running) or self.reserving.is_queued(hold)
 
+    def is_blocked(self, name: bytes) -> bool:
+        """Whether the steps of this node on a group wait for such a part, or for another holder."""
+        hold = self._holds.get(name)
+        return hold is not None and (any(each.step.is_part for each in hold.running) or self.reserving.is_queued(hold))
+
     def withdraw(self, part: Part) -> None:
         """If it still waits for its reservation, it leaves the queues."""
         if (hold := self._holds.get(part.name)) is not None and (at := hold.place_of(part)) is not None:
