@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any
 
 from msgspec import Struct
 
 from ringwise.core.consistency import Level
 from ringwise.server.execute.group_step import NO_EXCLUSION, Result
-from ringwise.server.execute.plan import PlanView
 from ringwise.wire.resp import Request
 
 
@@ -29,8 +27,3 @@ class Lines(Struct, eq=False):
     messages: Sequence[Request] = ()
     publish: Callable[[Result], None] = lambda _result: None  # sends these, and those of the result
     exclusion: int = NO_EXCLUSION  # that they are known to need
-
-    @staticmethod
-    def of(view: PlanView, keys: Sequence[bytes] = (), **more: Any) -> Lines:
-        """The command of the view alone."""
-        return Lines([view.arguments], keys, view.call.level, not view.call.command.only_reads, **more)

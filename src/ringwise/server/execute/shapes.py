@@ -216,7 +216,7 @@ class StepFunction(Function):
         line, may_divide = view.arguments, not view.bucket.rules.evicts  # S7: the last parts could look like the whole
         if not may_divide or len(line) - first <= whole_members_max(view) * members.width:
             try:
-                return Encoded(run_step(view, Lines.of(view, line[1:2])).replies[0])
+                return Encoded(run_step(view, Lines([line], line[1:2], view.call.level, True)).replies[0])
             except Failure as failure:
                 if not (may_divide and is_too_large(failure)):
                     raise
@@ -273,7 +273,8 @@ class PlanFunction(Function):
     def _begin(self, view: PlanView, values: Sequence[Any]) -> None:
         call, command = view.call, view.call.command
         if self.step_if(*values) or (self.long_if(*values) and call.is_queued):
-            step = KeyStep(COMMANDS, call.arguments, view, self, values, self.decides(view, values))
+            is_brief = len(call.arguments) <= ARGUMENTS_MAX
+            step = KeyStep(COMMANDS, call.arguments, view, self, values, self.decides(view, values), is_brief)
             call.begin_step(command.keys_of(call.arguments)[0], step, self.level_for(view, call.level, values), call)
         elif (self.crosses or (view.bucket.rules.atomic and self.blind_if(*values))) and _is_across(call):
             view.start(_across)
@@ -342,7 +343,7 @@ def _is_across(call: Call) -> bool:
 
 
 def _across(view: PlanView, copies: bool = False) -> Value:
-    result = run_step(view, Lines.of(view, crosses=True, copies=copies))
+    result = run_step(view, Lines([view.arguments], (), view.call.level, True, crosses=True, copies=copies))
     return Encoded(result.replies[0])
 
 

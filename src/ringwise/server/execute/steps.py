@@ -53,7 +53,8 @@ def run_step(view: PlanView, step: Lines) -> Result:
 
 def as_one_step(view: PlanView, keys: list[bytes]) -> bytes | None:
     """The encoded reply to the command, or None if it has to run apart."""
-    result = run_step(view, Lines.of(view, keys, is_optional=True))
+    level = view.call.level
+    result = _on_group(view, Lines([view.arguments], keys, level, not view.call.command.only_reads, True), level)
     return None if result is NOT_ONE else result.replies[0]
 
 

@@ -47,7 +47,7 @@ def test_both_clients_get_the_replies_of_a_serial_order(race, key, late, other, 
 
 
 def only_fenced(monkeypatch):
-    monkeypatch.setattr(KeyAgreements, "is_usual", lambda *_: False)
+    monkeypatch.setattr(KeyAgreements, "run", lambda *_: False)
     monkeypatch.setattr(Hold, "must_agree", lambda _: False)
 
 

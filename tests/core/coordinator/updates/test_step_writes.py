@@ -34,7 +34,7 @@ def test_only_the_change_is_proposed_if_the_revisions_do_not_reach_back(scene, m
     and_then = Revisions.and_then
     monkeypatch.setattr(reconciliation, "FROM_BYTES", 1000)
     monkeypatch.setattr(Revisions, "and_then", lambda _, *given: and_then(Revisions(), *given))
-    monkeypatch.setattr(KeyAgreements, "is_usual", lambda *_: False)
+    monkeypatch.setattr(KeyAgreements, "run", lambda *_: False)
     scene.command("drop", "a>*", "AcceptStep")
     scene.send("a", "LPOP k")
     scene.command("a>", "LSET k 5 y")

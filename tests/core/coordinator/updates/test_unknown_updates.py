@@ -83,7 +83,7 @@ def test_no_read_shows_the_write_of_a_holder_that_was_overtaken(race, key):
 
 @pytest.mark.parametrize("race", RACES)
 def test_a_fence_is_not_enough(race, monkeypatch):
-    monkeypatch.setattr(KeyAgreements, "is_usual", lambda *_: False)
+    monkeypatch.setattr(KeyAgreements, "run", lambda *_: False)
     monkeypatch.setattr(Hold, "must_agree", lambda _: False)
     monkeypatch.setattr(ReadRepair, "_has_old_news", lambda *_: False)  # R3 would keep some late values from the reader
     assert not (has_serial_order(race, "k", 1) and has_serial_order(race, "k", 2))

@@ -24,7 +24,7 @@ from ringwise.core.coordinator.updates.agreement import Voting
 from ringwise.core.coordinator.updates.held_keys import HeldKeys
 from ringwise.core.coordinator.updates.hold import HELD, WRITING, HeldKey, Hold, Holds, Undecided
 from ringwise.core.coordinator.updates.reserving import Prepare
-from ringwise.core.coordinator.updates.short_cut import ShortCut
+from ringwise.core.coordinator.updates.short_cut import ShortCut, needs_fiber
 from ringwise.core.coordinator.updates.step_records import size_of_change, to_store
 from ringwise.core.data.collections.collection_sync import as_sent
 from ringwise.core.data.collections.page_faults import PageUnreadable
@@ -32,7 +32,7 @@ from ringwise.core.data.merging.linearizable import refuses
 from ringwise.core.data.record import CHECKSUM
 from ringwise.core.data.strings.large_string import LargeString
 from ringwise.core.errors import WHOLE_OR_NOT, Failure, UnknownOutcome
-from ringwise.core.fibers import current
+from ringwise.core.fibers import Fiber, current
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.marking import mark
 from ringwise.core.peers.chunks import OFFERED, Row, encode_chunk
@@ -54,8 +54,8 @@ class KeyAgreements(NodeProtocol):
         # Those that this node has accepted in this turn: by granting owner, set of owners, bucket, epoch and sync.
         self._unsent: defaultdict[tuple[NodeId, int, int, int, bool], list[_Proposal]] = defaultdict(list)
 
-    def is_usual(self, hold: Hold, prepare: Prepare) -> bool:
-        """HOT"""
+    def run(self, hold: Hold, prepare: Prepare) -> bool:
+        """Returns False if the steps need a proposer from the beginning. Then nothing has happened. HOT"""
         for each in hold.running:
             if each.key != prepare.key or each.step.is_several:
                 return False
@@ -67,20 +67,31 @@ class KeyAgreements(NodeProtocol):
             or (not record and hold.bucket.evicts)
         ):
             return False
-        return self.keys.is_promised(hold, prepare, record)
+        if not self.keys.is_promised(hold, prepare, record):
+            return False
+        if needs_fiber(hold, record):
+            self._shared.fibers.start(self._run_and_accept, hold, prepare, record, True)
+        else:
+            self._run_and_accept(hold, prepare, record, False)
+        return True
 
-    def run(self, hold: Hold, prepare: Prepare) -> None:
-        """On a fiber, if all `is_usual`. HOT"""
-        record = self._store.find(hold.slot, prepare.rkey)
-        assert record is not None and hold.state is HELD
+    def _run_and_accept(self, hold: Hold, prepare: Prepare, record: bytes, is_on_fiber: bool) -> None:
+        """HOT"""
         level = without_fallbacks(hold.level) if hold.level.sloppy else hold.level
         proposal = _Proposal(self, hold, prepare.ballot, prepare.key, hold.slot, prepare.rkey, hold.bucket, level)
-        draft, fiber = self.keys.draft_of(proposal, record, False, hold), current()
+        draft, fiber = self.keys.draft_of(proposal, record, False, hold), current() if is_on_fiber else None
         try:
-            after, row = self._long_steps.run(hold.slot, self._run_steps, proposal, draft)
+            if fiber is None:
+                after, row = self._run_steps(proposal, draft, None)
+            else:
+                after, row = self._long_steps.run(hold.slot, self._run_steps, proposal, draft, fiber)
         except PageUnreadable:  # the proposer meets it again, and has the record repaired
             after = row = None
-        if after is None or fiber.waits or fiber.is_long or (row is None and after is not record):
+        if (
+            after is None
+            or (fiber is not None and (fiber.waits or fiber.is_long))
+            or (row is None and after is not record)
+        ):
             self._short_cut.give_way(hold, prepare.key, record, None if after is None else draft, is_read=False)
         elif row is None:
             hold.prepare = None
@@ -91,13 +102,13 @@ class KeyAgreements(NodeProtocol):
         elif self.keys.writes.batch_for(hold.slot, prepare.rkey, level, False, hold.read, hold, 0, hold.bucket):
             self._accept(proposal, after, row, prepare.peer)  # afterwards it is too late to refuse
 
-    def _run_steps(self, proposal: _Proposal, draft: Draft) -> tuple[bytes | None, Row | None]:
+    def _run_steps(self, proposal: _Proposal, draft: Draft, fiber: Fiber | None) -> tuple[bytes | None, Row | None]:
         """Returns the record after them, and its change, if they have made a small one. HOT"""
         before = proposal.record
         if proposal.level.synced:
             self.keys.make_linearizable(draft, proposal.rkey)
             before, draft.marks = draft.written, proposal.hold.marks()
-        if (after := self._short_cut.run_steps(proposal.hold, draft, current())) is None or after is proposal.record:
+        if (after := self._short_cut.run_steps(proposal.hold, draft, fiber)) is None or after is proposal.record:
             return after, None
         if draft.marks and after is not before:
             mark(draft)

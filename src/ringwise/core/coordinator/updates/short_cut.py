@@ -18,6 +18,14 @@ from ringwise.core.operations.table import COMMANDS, MISTAKES, failure_of
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 
 
+def needs_fiber(hold: Hold, record: bytes) -> bool:
+    """Whether its steps may have to wait. To start one takes a twelfth of an INCR. HOT"""
+    for each in hold.running:
+        if not each.step.is_brief:
+            return True
+    return type(record) is not bytes
+
+
 class ShortCut(NodeProtocol):
     """For the holds of this node."""
 

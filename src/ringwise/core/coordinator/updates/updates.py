@@ -45,7 +45,7 @@ from ringwise.core.coordinator.updates.inquiry import Inquiry
 from ringwise.core.coordinator.updates.key_agreement import KeyAgreements
 from ringwise.core.coordinator.updates.proposer import Proposer
 from ringwise.core.coordinator.updates.reserving import Prepare, Reserving
-from ringwise.core.coordinator.updates.short_cut import ShortCut
+from ringwise.core.coordinator.updates.short_cut import ShortCut, needs_fiber
 from ringwise.core.coordinator.writes.batch import WriteBatch
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import BUCKET_BYTES
@@ -298,8 +298,8 @@ class Updates(NodeProtocol):
             self.end(hold)
         elif agree and checksum not in _NO_RECORD and not (hold.is_wide or hold.may_decide):
             self.apply(hold, b"", local)
-        elif hold.prepare is not None and self._agreements.is_usual(hold, hold.prepare):
-            self._fibers.start(self._agreements.run, hold, hold.prepare)
+        elif hold.prepare is not None and self._agreements.run(hold, hold.prepare):
+            return
         elif checksum == IN_GROUP or IN_GROUP in hold.told or hold.level.synced:
             self._widen(hold, is_read=False)
         elif hold.must_agree() and IN_REGISTER not in (checksum, *told):
@@ -352,11 +352,10 @@ class Updates(NodeProtocol):
         if batch is None:
             return
         draft = self._keys.draft_of(hold, record, found != b"", hold)
-        for each in hold.running:
-            if not each.step.is_brief or type(record) is not bytes:
-                self._fibers.start(self._run_and_write, hold, local, draft, batch, True)
-                return
-        self._run_and_write(hold, local, draft, batch, False)
+        if needs_fiber(hold, record):
+            self._fibers.start(self._run_and_write, hold, local, draft, batch, True)
+        else:
+            self._run_and_write(hold, local, draft, batch, False)
 
     def _run_and_write(self, hold: Hold, local: bytes, draft: Draft, batch: WriteBatch, is_on_fiber: bool) -> None:
         """HOT"""
