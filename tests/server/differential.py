@@ -49,7 +49,7 @@ def redis(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
     program = shutil.which("redis-server")
     if program is None:
         pytest.skip("redis-server is not installed")
-    yield from _serving(program, tmp_path_factory.mktemp("redis"))
+    yield from serving(program, tmp_path_factory.mktemp("redis"))
 
 
 @pytest.fixture(scope="module")
@@ -58,10 +58,10 @@ def redis_8(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
     program = Path(__file__).parents[2] / "build" / "redis" / "bin" / "redis-server"
     if not program.exists():
         pytest.skip("Redis 8 is not installed; see scripts/install-redis")
-    yield from _serving(str(program), tmp_path_factory.mktemp("redis"))
+    yield from serving(str(program), tmp_path_factory.mktemp("redis"))
 
 
-def _serving(program: str, folder: Path) -> Iterator[Path]:
+def serving(program: str, folder: Path, *options: str) -> Iterator[Path]:
     path = folder / "s"
     arguments = [
         program,
@@ -75,6 +75,7 @@ def _serving(program: str, folder: Path) -> Iterator[Path]:
         "16",
         "--dir",
         str(folder),
+        *options,
     ]
     process = subprocess.Popen(arguments, stdout=subprocess.DEVNULL)
     try:

@@ -1,14 +1,15 @@
-"""`ringwise export` and `ringwise import`: keys go to a file of JSON Lines, and come from such a file or from a Redis."""
+"""`ringwise export` and `ringwise import`: keys go to JSON Lines or an RDB file, and come from such a file or from a Redis."""
 
 from __future__ import annotations
 
 import os
 import sqlite3
+import sys
 import tempfile
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager, redirect_stdout
 from itertools import chain
 from pathlib import Path
 from typing import IO
@@ -16,23 +17,24 @@ from typing import IO
 import click
 
 from ringwise.admin.node_client import NodeClient
-from ringwise.admin.transfer import json_lines, libraries
-from ringwise.admin.transfer.cluster import Cluster, has_default_rules
+from ringwise.admin.transfer import files, libraries
+from ringwise.admin.transfer.cluster import Cluster
 from ringwise.admin.transfer.entry import Rules, TransferError
 from ringwise.admin.transfer.fingerprint import EXPIRY_TOLERANCE_MS, wall_ms
 from ringwise.admin.transfer.importer import Findings, Importer
 from ringwise.admin.transfer.journal import Journal
+from ringwise.admin.transfer.rdb_writer import SERVERS, RdbWriter
 from ringwise.admin.transfer.redis_layout import Primary
 from ringwise.admin.transfer.redis_server import SENTINEL_PASSWORD
 from ringwise.admin.transfer.redis_source import RedisSource, milliseconds_of
-from ringwise.cli.import_report import print_report
+from ringwise.cli.export_formats import LinesWriter, chosen_databases, databases_for
+from ringwise.cli.import_report import print_findings, print_report
 from ringwise.cli.jobs import status_line
 from ringwise.cli.node_options import at_node
 from ringwise.cli.options import FILE, NonEmptyPath, as_json
-from ringwise.cli.output import counted, escaped_json, warn
+from ringwise.cli.output import counted, warn
 from ringwise.core.cluster.ring import slot_of
 from ringwise.runtime.sockets import address_text
-from ringwise.runtime.text_files import lines_of
 from ringwise.storage.disk import sync_descriptor
 
 NEEDS_ATTENTION, KEYS_DIFFER = 3, 4  # exit codes
@@ -45,31 +47,57 @@ _level = click.option("--level", default="strong", show_default=True, help="Cons
 @click.command()
 @click.argument("file", default="-", type=NonEmptyPath(dir_okay=False, allow_dash=True))
 @click.option("--bucket", "only", multiple=True, metavar="BUCKET", help="Only this bucket; may be repeated.")
+@click.option(
+    "--rdb",
+    "server",
+    type=click.Choice(list(SERVERS)),
+    metavar="SERVER",
+    help=f"Write an RDB file for the last of these releases that is not newer than yours: {', '.join(SERVERS)}.",
+)
+@click.option(
+    "--database",
+    "chosen",
+    multiple=True,
+    metavar="BUCKET=NUMBER",
+    callback=chosen_databases,
+    help="With --rdb: the database that gets this bucket; may be repeated.",
+)
 @_level
 @at_node
-def export(file: str, only: tuple[str, ...], level: str, node: NodeClient) -> None:
-    """Write all buckets, keys and libraries of functions as JSON Lines, to FILE or to stdout."""
+def export(
+    file: str, only: tuple[str, ...], server: str | None, chosen: dict[str, int], level: str, node: NodeClient
+) -> int:
+    """Write all buckets, keys and libraries of functions as JSON Lines or as an RDB file, to FILE or to stdout.
+
+    Exit code 3: the RDB file is written, but lacks something that its server has no place for.
+    """
+    if chosen and not server:
+        raise click.UsageError("--database needs --rdb")
+    if file.endswith(".rdb") and not server:
+        warn("the file will have JSON Lines; for one that Redis loads, add an option such as --rdb redis-8.8")
     cluster = Cluster(node, level, warn)
     rules = cluster.buckets()
+    databases = databases_for(cluster, only or rules, chosen) if server else {}
     codes = libraries.ClusterLibraries(node).all()
     count = unagreed = 0
+    losses = Findings(LISTED_MAX)
     with _output(file) as output, key_progress() as progress:
-        is_terminal = output.isatty()
-        output.write(json_lines.BEGIN)
+        if server and output.isatty():
+            raise click.UsageError("an RDB file is no text; name a FILE, or redirect the output")
+        writer = RdbWriter(output, server, databases, losses) if server else LinesWriter(output)
         for name, code in codes:
-            line = json_lines.library_line(name, code)
-            output.write(escaped_json(line) if is_terminal else line)
-        for bucket in dict.fromkeys(only or rules):
+            writer.library(name, code)
+        for bucket in databases if server else dict.fromkeys(only or rules):
             with cluster.open(bucket, exports=True) as client:
-                if not bucket.isdigit() or not has_default_rules(rules[bucket]):
-                    output.write(json_lines.bucket_line(bucket, rules[bucket]))
+                writer.bucket(bucket, rules[bucket])
                 for entry in (entry for keys in client.pages() for entry in client.read(keys) if entry.versions):
-                    for line in json_lines.key_lines(bucket, entry):
-                        output.write(escaped_json(line) if is_terminal else line)
+                    writer.key(bucket, entry)
                     count += 1
                     progress("exporting", 1)
                 unagreed += client.unagreed
-        output.write(json_lines.END)
+        writer.end()
+    with redirect_stdout(sys.stderr):
+        print_findings("incomplete", losses, advice="")
     if unagreed:
         warn(
             f"no majority could agree on {counted(unagreed, 'linearizable key')}; the file has the state of one copy, "
@@ -78,6 +106,7 @@ def export(file: str, only: tuple[str, ...], level: str, node: NodeClient) -> No
     if codes:
         click.echo(f"libraries exported: {len(codes):,}", err=True)
     click.echo(f"keys exported: {count:,}", err=True)
+    return NEEDS_ATTENTION if losses.count else 0
 
 
 @contextmanager
@@ -138,7 +167,7 @@ def import_(
     """Copy keys and functions from a running Redis or from a file, and compare.
 
     SOURCE is redis://[[USER]:PASSWORD@]HOST[:PORT][/DB], rediss://… for TLS, a file of `ringwise export`, or - for stdin.
-    A file may be in UTF-8 or UTF-16, and compressed with gzip.
+    A file may also be an RDB file of Redis or Valkey. JSON Lines may be in UTF-8 or UTF-16, and any file compressed with gzip.
     A node of a Redis Cluster stands for the whole cluster, and a Sentinel for its master.
     The password of Redis may also be in REDISCLI_AUTH. Run the command again to catch up with Redis.
 
@@ -151,7 +180,7 @@ def import_(
         raise click.UsageError("--source-master needs the URL of a Sentinel as SOURCE")
     cluster = Cluster(node, level, warn)
     listed_max = None if list_all else LISTED_MAX
-    source: RedisSource | json_lines.FileSource
+    source: RedisSource | files.LoadedFile
     expired = Findings(listed_max)
     try:
         with ExitStack() as stack:
@@ -168,8 +197,8 @@ def import_(
                 journal.recognize(layout.ids, map(address_text, layout.members))
                 buckets = _redis_buckets(redis, journal, may_be_empty=replace or compare_only)
             else:
-                source = file = stack.enter_context(closing(json_lines.FileSource(listed_max)))
-                file.load(lines_of(stack.enter_context(click.open_file(origin, "rb"))))
+                stream = stack.enter_context(click.open_file(origin, "rb"))
+                source = file = stack.enter_context(files.loaded(stream, cluster.limits, listed_max))
                 expired = file.expired
                 warnings += file.warnings()
                 journal = stack.enter_context(closing(Journal()))

@@ -7,18 +7,18 @@ import io
 import json
 import zlib
 from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import IO, Any
 
 BYTE_ORDER_MARK = "\ufeff"
 
-_HEAD_BYTES = 6
+_HEAD_BYTES = 8
 _GZIP = b"\x1f\x8b"
 _OTHER_FORMATS = {
     b"PK\x03\x04": "a zip archive; unpack it first",
     b"BZh": "compressed with bzip2; unpack it first",
     b"\xfd7zXZ": "compressed with xz; unpack it first",
     b"\x28\xb5\x2f\xfd": "compressed with Zstandard; unpack it first",
-    b"REDIS0": "a dump of Redis; start a redis-server on it, and import from that",
 }
 
 
@@ -42,6 +42,20 @@ def lines_of(stream: IO[bytes]) -> Iterator[bytes]:
 
     Bytes that are no UTF-8 stay as they are, for the caller to name their line.
     """
+    with unpacked(stream) as (head, content):
+        encoding = json.detect_encoding(head)
+        errors = "surrogateescape" if encoding.startswith("utf-8") else "strict"
+        try:
+            with io.TextIOWrapper(content, encoding, errors) as lines:
+                for line in lines:  # files that were joined have a mark each
+                    yield line.removeprefix(BYTE_ORDER_MARK).encode("utf-8", "surrogateescape")
+        except UnicodeError as error:
+            raise NoText(f"begins like UTF-16, but is damaged or cut off ({error})") from error
+
+
+@contextmanager
+def unpacked(stream: IO[bytes]) -> Iterator[tuple[bytes, IO[bytes]]]:
+    """The first bytes and the whole content of a file or pipe, which may be compressed with gzip. Raises NoText and OSError."""
     try:
         head = stream.read(_HEAD_BYTES)
         if head.startswith(_GZIP):
@@ -50,15 +64,9 @@ def lines_of(stream: IO[bytes]) -> Iterator[bytes]:
         for magic, name in _OTHER_FORMATS.items():
             if head.startswith(magic):
                 raise NoText(f"is {name}")
-        encoding = json.detect_encoding(head)
-        errors = "surrogateescape" if encoding.startswith("utf-8") else "strict"
-        with io.TextIOWrapper(io.BufferedReader(_Rewound(head, stream)), encoding, errors) as lines:
-            for line in lines:  # files that were joined have a mark each
-                yield line.removeprefix(BYTE_ORDER_MARK).encode("utf-8", "surrogateescape")
+        yield head, io.BufferedReader(_Rewound(head, stream))
     except (EOFError, zlib.error, gzip.BadGzipFile) as error:
         raise NoText(f"is compressed with gzip, and damaged or cut off ({error})") from error
-    except UnicodeError as error:
-        raise NoText(f"begins like UTF-16, but is damaged or cut off ({error})") from error
 
 
 class _Rewound(io.RawIOBase):

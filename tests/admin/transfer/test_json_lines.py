@@ -107,7 +107,6 @@ def test_a_file_is_read_however_it_was_saved(encoding, end, packed) -> None:
         (gzip.compress(GOOD, mtime=0)[:-5], "gzip, and damaged or cut off"),
         (TEXT.encode("utf-16")[:-1], "UTF-16, but is damaged"),
         (b"PK\x03\x04", "zip archive"),
-        (b"REDIS0011", "dump of Redis"),
         (b" \n\n", "empty"),
     ],
 )
