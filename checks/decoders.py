@@ -7,6 +7,7 @@ module decodes bytes and is not named here. TLS and the framing of HTTP are left
 from __future__ import annotations
 
 import base64
+import io
 import random
 import re
 import tempfile
@@ -24,10 +25,12 @@ import zstandard
 from msgspec import inspect
 from xxhash import xxh3_64_digest, xxh32_digest, xxh32_intdigest
 
+from checks import rdb_samples
 from ringwise.admin.autoscaling.provider import Drain, decode_drain
 from ringwise.admin.supervision.dev_layout import ClusterState, Layout
 from ringwise.admin.transfer.entry import Collector, TransferError
 from ringwise.admin.transfer.json_lines import FileSource
+from ringwise.admin.transfer.rdb_source import RdbSource
 from ringwise.client import connection
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.copies import parse_copies
@@ -56,6 +59,7 @@ from ringwise.core.data.merging import register, register_changes, versions
 from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.data.merging.outline import encode_outline, whole_size_of
 from ringwise.core.data.merging.validation import check_record
+from ringwise.core.data.rdb.primitives import RdbError
 from ringwise.core.data.record import Delta, Record, Sibling
 from ringwise.core.data.strings import large_string, pages, patches
 from ringwise.core.data.types import stream_rows
@@ -63,7 +67,7 @@ from ringwise.core.data.types.counter import number_of
 from ringwise.core.data.types.hyperloglog import as_redis_dense
 from ringwise.core.data.types.or_map import entry_of, score_bytes
 from ringwise.core.data.types.sorted_ranges import score_of
-from ringwise.core.errors import BadContext, NotANumber, RecordDamaged, UnknownLevel
+from ringwise.core.errors import BadContext, Failure, NotANumber, RecordDamaged, UnknownLevel
 from ringwise.core.glob import matcher
 from ringwise.core.gossip import packets
 from ringwise.core.hybrid_clock import HybridClock
@@ -78,6 +82,7 @@ from ringwise.core.replica.restored_parts import parts_of
 from ringwise.runtime.datagram_encryption import DatagramCipher
 from ringwise.runtime.peer_authentication import NotAMember, PasswordAuthenticator
 from ringwise.runtime.settings import StartError
+from ringwise.server.commands.serialized import decode_payload
 from ringwise.server.commands.table import TABLE, forwarded_commands, part_commands
 from ringwise.server.execute.group_step import GroupStep, Task
 from ringwise.server.execute.part_commands import LINE_2, OPERATION, Change
@@ -512,6 +517,27 @@ def export_line() -> Decoder:
         b'{"bucket":"sessions","rules":{"policy":"lww","ttl":3600}}',
     ]
     return Decoder(samples, decode, (TransferError,), cost=2)
+
+
+@covers("core/data/rdb/primitives.py")
+def rdb_file() -> Decoder:
+    def decode(data: bytes) -> object:
+        with closing(RdbSource(1000)) as source:
+            source.load(io.BytesIO(data))
+            pages = [source.read(bucket, keys) for bucket in source.buckets() for keys in source.pages(bucket)]
+            return [(entry.key, entry.fingerprint()) for page in pages for entry in page]
+
+    return Decoder(rdb_samples.FILES, decode, (TransferError,), repair=rdb_samples.repaired)
+
+
+@covers("core/data/rdb/primitives.py")
+def restore_payload() -> Decoder:
+    view = SimpleNamespace(node=SimpleNamespace(config=NodeConfig()), wall_ms=1)
+
+    def decode(data: bytes) -> object:
+        return decode_payload(view, data)
+
+    return Decoder(rdb_samples.PAYLOADS, decode, (RdbError, Failure), has_checksum=True, repair=rdb_samples.repaired)
 
 
 @covers("core/data/types/hyperloglog.py")

@@ -26,6 +26,7 @@ from harness.trials import Parser, Trial
 
 FILES = {"stream": "unit/type/stream", "stream-cgroups": "unit/type/stream-cgroups"}
 FILES |= {name: f"unit/{name}" for name in ("pubsub", "acl", "acl-v2", "tracking", "multi", "scripting")}
+FILES["dump"] = "unit/dump"
 IN_BOTH_BUCKETS = {"multi", "scripting"}
 USUAL_DATABASE = "9"  # of the tests, unless they get --singledb
 ONLY_OWN_SERVER, ANY_SERVER = 'start_server {tags {"acl external:skip"}}', 'start_server {tags {"acl"}}'
@@ -38,7 +39,6 @@ class Expected(NamedTuple):
 
 
 _BLOCKS = "`~` trims in blocks of 100 entries, whatever `stream-node-max-entries` is set to"
-_NO_RESTORE = Expected("Redis's own format for values", "DUMP and RESTORE are not served")
 _NO_DOCTOR = Expected("DOCTOR is not served", "MEMORY DOCTOR is not served")
 _EVICTION = "eviction is a rule of a bucket, which CONFIG SET does not change"
 _NOT_BUSY = "a long script does not make its node reply BUSY"
@@ -48,10 +48,10 @@ EXPECTED_FAILURES = {
         "XADD with LIMIT consecutive calls": Expected("[r xlen mystream] == 71", _BLOCKS),
         "XTRIM with LIMIT delete entries no more than limit": Expected("MAXLEN ~ 0 LIMIT 2] == 2", _BLOCKS),
     },
-    "stream-cgroups": {
-        "Consumer seen-time and active-time": _NO_RESTORE,
-        "Loading from legacy (Redis <= v6.2.x, rdb_ver < 10) persistence": _NO_RESTORE,
-        "Loading from legacy (Redis <= v7.0.x, rdb_ver < 11) persistence": _NO_RESTORE,
+    "stream-cgroups": {},
+    "dump": {
+        "RESTORE can set LRU": Expected("maxmemory-policy", _EVICTION),
+        "RESTORE can set LFU": Expected("maxmemory-policy", _EVICTION),
     },
     "pubsub": {
         "Keyspace notifications: evicted events": Expected("maxmemory-policy", _EVICTION),
@@ -80,6 +80,7 @@ EXPECTED_FAILURES = {
 # These fail, too. But they would leave unread messages or an open MULTI, on which the later tests of their file fail.
 # A title that begins with / is a pattern.
 SKIPPED = {
+    "dump": {"/MIGRATE": "MIGRATE is not served"},
     "multi": {
         "/OOM|use-memory|queueing commands #2": _EVICTION,
         "/script timeout": _NOT_BUSY,

@@ -10,6 +10,7 @@ from __future__ import annotations
 from hashlib import sha1
 from urllib.parse import quote
 
+from checks.rdb_samples import payload_of
 from redis.lock import Lock
 
 from ringwise.core.data.types import hyperloglog
@@ -36,6 +37,7 @@ SWAP = quote(
     "#!lua name=race\nredis.register_function('swap', function(k, v) return redis.call('getset', k[1], v[1]) end)"
 )
 DENSE = quote(hyperloglog.as_redis(hyperloglog.of_elements([b"e1"])))
+PAYLOAD = quote(payload_of(0, b"\x0250", 9))
 
 NO_UPDATES = {"mset", "setex", "psetex", "flushdb", "flushall"}  # neither reply nor result depends on a key
 CASES = {
@@ -110,6 +112,7 @@ CASES = {
         ("MSET $a 1 $b 2", "RENAMENX $a $k", "RENAMENX $b $k", *["SETNX $k 3"] * 10),
         (SET, "RENAMENX $k $a", "RENAMENX $k $b"),
     ],
+    "restore": [(ABSENT, f"RESTORE $k 0 {PAYLOAD}"), (NUMBER, f"RESTORE $k 0 {PAYLOAD} REPLACE", "INCR $k")],
     "rpop": [(SHORT_LIST, "RPOP $k 2")],
     "rpoplpush": [(LIST, "RPOPLPUSH $k $a")],
     "rpush": [(ABSENT, "RPUSH $k $i $i")],

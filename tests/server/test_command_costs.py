@@ -3,6 +3,7 @@
 from itertools import count
 
 import pytest
+from tests.server.race_cases import PAYLOAD
 from tests.server.racing import Racing
 
 from ringwise.core.data.collections import indexed_collection
@@ -58,6 +59,7 @@ ARGUMENTS = {
     "K BEFORE m n": "linsert",
     "K 1 -1": "ltrim",
     "K %00 set 0 m": "rw.load",
+    f"K 0 {PAYLOAD} REPLACE": "restore",
     "K 1 SESSION s SEQ 1": "rw.incr",
     "strong TYPE K": "rw.at",
     "return(redis.call('type',KEYS[1])) 1 K": "eval eval_ro evalsha evalsha_ro fcall fcall_ro",
@@ -73,7 +75,7 @@ ARGUMENTS = {
 }
 LINES = {name: f"{name.replace('|', ' ')} {words}" for words, names in ARGUMENTS.items() for name in names.split()}
 RETURN_ALL = {"hash": {"hgetall", "hkeys", "hvals"}, "set": {"smembers"}, "stream": {"rw.xdump"}}
-TOUCH_ALL = """copy move rename renamenx rw.get rw.place
+TOUCH_ALL = """copy dump move rename renamenx rw.get rw.place
     sdiff sdiffstore sinter sintercard sinterstore sunion sunionstore zdiff zdiffstore
     zinter zintercard zinterstore zrangestore zunion zunionstore"""
 BY_CHANCE_OR_TIME = """hpttl hrandfield httl memory|usage pttl rw.del rw.dump rw.dumpcopy rw.explain rw.put spop srandmember

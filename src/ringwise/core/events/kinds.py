@@ -131,7 +131,8 @@ def _removal(name: bytes) -> Kind:
 # Nodes forward these names with an operation (T6).
 KINDS: dict[str, Kind] = {
     **{name: _removal(name.encode()) for name in ("del", "rename_from", "move_from")},
-    **{name: Kind(("g", name.encode()), is_new=True) for name in ("rename_to", "move_to", "copy_to", "restore")},
+    **{name: Kind(("g", name.encode()), is_new=True) for name in ("rename_to", "move_to", "copy_to")},
+    "restore": Kind(("g", b"restore"), ends_with=(DEL,), is_new=True),
     **of_class("g", "expire", replaces=True),
     "set": Kind(("$", b"set"), ends_with=(DEL,), sets_expiry=True),
     "set_value": Kind(("$", b"set"), ends_with=(DEL,)),

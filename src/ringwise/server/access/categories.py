@@ -13,7 +13,7 @@ _OF_GROUPS = {"generic": "keyspace", "sorted-set": "sortedset", "transactions": 
 _ADDED = {
     "connection": "asking command readonly readwrite rw.consistency rw.members wait",
     "admin": "client|list client|no-evict client|unpause role sentinel",
-    "dangerous": "client|list client|no-evict client|unpause flushall flushdb info keys role rw.hot sentinel",
+    "dangerous": "client|list client|no-evict client|unpause flushall flushdb info keys restore role rw.hot sentinel",
     "keyspace": "dbsize flushall flushdb rw.del rw.dump rw.dumpcopy rw.explain rw.load rw.place",
     "fast": "dbsize",
     "blocking": "wait",

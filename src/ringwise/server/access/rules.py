@@ -28,7 +28,7 @@ _HASH = re.compile(rb"[0-9a-f]{64}")
 _KEY_RULE = re.compile(rb"(?:%([RW]+))?~(.*)", re.IGNORECASE | re.DOTALL)
 _SECRET = re.compile(rb"(^|[ (])[><#!].*", re.DOTALL)
 _KEY_SIGNS = {READ: b"%R~", WRITE: b"%W~", BOTH: b"~"}
-_PAYLOAD_FLAGS = b"sanitize-payload", b"skip-sanitize-payload"  # for RESTORE, which is not served
+_PAYLOAD_FLAGS = b"sanitize-payload", b"skip-sanitize-payload"  # without effect: RESTORE checks every payload
 _ALIASES = {b"allkeys": b"~*", b"allchannels": b"&*", b"allcommands": b"+@all", b"nocommands": b"-@all"}
 _WITH_SIGN = re.compile(rb"[-+~%&(><#!]|db=", re.IGNORECASE)
 _WORDS = {

@@ -38,7 +38,7 @@ def page_at(kind: str, record: bytes, wall_ms: int, cursor: bytes, *, whole: boo
     members: list[bytes] = []
     expiries_ms: list[Value] = []
     size, last, following = 0, b"", b""
-    for place, parts, expiry_ms in _members_from(kind, record, wall_ms, cursor[len(FIRST) :]):
+    for place, parts, expiry_ms in members_from(kind, record, wall_ms, cursor[len(FIRST) :]):
         if (len(expiries_ms) >= MEMBERS_MAX or size >= BYTES_MAX) and place != last and not whole:
             following = FIRST + place
             break
@@ -50,7 +50,7 @@ def page_at(kind: str, record: bytes, wall_ms: int, cursor: bytes, *, whole: boo
     return Page([*members], following, expiries_ms if any(expiries_ms) else [])
 
 
-def _members_from(kind: str, record: bytes, wall_ms: int, place: bytes) -> Iterator[tuple[bytes, Sequence[bytes], int]]:
+def members_from(kind: str, record: bytes, wall_ms: int, place: bytes) -> Iterator[tuple[bytes, Sequence[bytes], int]]:
     """Of each: its place, its words in a reply, and its expiry."""
     start = int.from_bytes(place[:8])
     if kind == "set":

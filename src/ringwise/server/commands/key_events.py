@@ -85,7 +85,7 @@ def _of_group(line: Request) -> Changes:
 
 _ALL_KEYS, _BUT_LAST, _SECOND = slice(1, None), slice(1, -1), slice(2, 3)
 _NAMED_AS_THEIR_KIND = """append expire hdel hincrby hincrbyfloat hset incrby incrbyfloat linsert lpop lpush lrem lset ltrim pfadd
-    pfmerge rpop rpush sadd sdiffstore setbit setrange sinterstore spop srem sunionstore xdel xsetid xtrim zdiffstore
+    pfmerge restore rpop rpush sadd sdiffstore setbit setrange sinterstore spop srem sunionstore xdel xsetid xtrim zdiffstore
     zinterstore zpopmax zpopmin zrangestore zrem zremrangebylex zremrangebyrank zremrangebyscore zunionstore"""
 _OTHERS: dict[str, Declaration] = {
     "set": _set,

@@ -10,7 +10,7 @@ _SORT = "sorts in the node; read the members, and sort them in the client"
 _REPLICATION = (
     "belongs to replication from a primary; here every node is a replica and `ringwise status` shows the cluster"
 )
-_FORMAT = "uses Redis's own format for values; read the value, and write it with an ordinary command"
+_MIGRATION = "moves keys between servers of Redis; use DUMP and RESTORE"
 _DISK = "is not needed: each node syncs its commit log as `--sync` says, and `ringwise backup` saves the data"
 _GEO = "searches by place, which Ringwise does not do"
 
@@ -25,7 +25,7 @@ NEVER: dict[str, str] = {
     **dict.fromkeys(("pfdebug", "pfselftest"), "tests the HyperLogLogs of Redis itself"),
     **_groups(_GEO, "geo"),
     **dict.fromkeys(("failover", "psync", "replconf", "replicaof", "slaveof", "sync"), _REPLICATION),
-    **dict.fromkeys(("dump", "migrate", "restore", "restore-asking"), _FORMAT),
+    **dict.fromkeys(("migrate", "restore-asking"), _MIGRATION),
     "swapdb": "needs one order of all changes to two buckets",
     **dict.fromkeys(("bgrewriteaof", "bgsave", "lastsave"), _DISK),
     "waitaof": "waits for a file of Redis; with `--sync batch`, a node confirms a write only when it is on its disk",
