@@ -4,7 +4,10 @@ import random
 from urllib.parse import quote
 
 import pytest
-from tests.server.racing import Grouped, Racing, parsed, says
+from tests.core.replacing import FAST
+from tests.core.transcript import Scene
+from tests.server.fake import Connection
+from tests.server.racing import Grouped, Racing, encoded, parsed, says
 
 from ringwise.core.coordinator.transactions.coordinator import Attempt
 from ringwise.core.fibers import wait
@@ -192,6 +195,22 @@ def test_an_intersection_fetches_no_large_operand(add, monkeypatch):
     ask(f"{add}; ZADD friends 5 m7 5 nobody")
     monkeypatch.setattr(used_groups.UsedGroups, "_whole", lambda *_: pytest.fail("it has travelled"))
     assert ask("WATCH w; MULTI; ZINTERSTORE ranks 2 friends k; ZSCORE ranks m7; EXEC") == [1, "6"]
+
+
+def test_a_step_that_comes_while_another_one_locks_sees_a_set_that_has_ended():
+    scene, source = Scene(3, FAST), "redis.call('INCR', KEYS[2]) return redis.call('INCR', KEYS[1])"
+    first, second = Connection(scene.node("a")), Connection(scene.node("a"))
+    first.session.receive(line := encoded(script(source, "x", "y")))
+    scene.command("tick", "5")
+    scene.command("hold", "bc>a")
+    first.session.receive(line)
+    scene.command("tick", "5")
+    scene.command("drop", "b>a", "Write")
+    assert scene.command("b>", "SET x 100") == ["b< OK"]
+    second.session.receive(line)
+    scene.command("deliver")
+    scene.command("tick", "100")
+    assert parsed(second.output)[0] > 100
 
 
 SET_UP = (

@@ -194,6 +194,8 @@ def test_a_holder_that_is_paused_within_its_turn_hides_no_later_update(update, r
 
 def _release_before_the_write(self, turn, *records, apply=Updates.apply):
     self.reserving.release(turn)
+    self.reserving.seal()
+    self._reservations._tell_all()
     apply(self, turn, *records)
 
 

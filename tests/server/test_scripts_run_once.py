@@ -97,6 +97,22 @@ def test_new_ids_drawn_members_and_times_to_live_need_no_second_run(commands, co
     assert len(commands) == 3 * count
 
 
+def test_equal_sets_give_different_random_members():
+    ask, members = Racing(3).client(), " ".join(map(str, range(100)))
+    ask(f"SADD a {members}; SADD b {members}")
+    first, second = ask(script("return {redis.call('SRANDMEMBER', 'a', 9), redis.call('SRANDMEMBER', 'b', 9)}"))
+    assert first != second
+
+
+def test_large_values_stay_at_their_owners(monkeypatch):
+    monkeypatch.setattr(used_groups, "FETCHED_BYTES_MAX", 1_000)
+    ask, fetched, read, keys = Racing(7).client(), [], used_groups.Copies.read, [f"k{number}" for number in range(50)]
+    monkeypatch.setattr(used_groups.Copies, "read", lambda *given: fetched.extend(given[1]) or read(*given))
+    ask(";".join(f"SET {key} {'v' * 500}" for key in keys))
+    text = quote("local sum = 0 for _, key in ipairs(KEYS) do sum = sum + redis.call('STRLEN', key) end return sum")
+    assert ask(f"EVAL {text} 50 {' '.join(keys)}") == 25_000 and len(fetched) == used_groups.FIRST_AT_ONCE
+
+
 def test_a_closed_connection_only_discards_the_reply(commands):
     cluster = Racing(7)
     client = cluster.client().start(

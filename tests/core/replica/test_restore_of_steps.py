@@ -59,7 +59,7 @@ def back_up_around_two_transfers():
 
 def test_steps_wait_for_the_last_snapshot(monkeypatch):
     assert back_up_around_two_transfers() == ["10", "0", "0"]
-    monkeypatch.setattr(StepPause, "admits", lambda *_: True)
+    monkeypatch.setattr(StepPause, "begin", lambda _pause, then: then())
     assert back_up_around_two_transfers() == ["10", "0", "10"]
 
 

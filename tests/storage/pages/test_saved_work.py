@@ -99,14 +99,13 @@ def test_the_flush_of_a_small_change_is_prepared_without_a_worker(key, monkeypat
     assert key.used_pages() > 1 and all(were_prepared)
 
 
-def test_long_work_lets_others_go_first_before_each_read_from_the_disk(key, monkeypatch):
+def test_long_work_leaves_each_read_from_the_disk_to_a_worker(key, monkeypatch):
     set_fields(key, range(300))
     key.flush()
     key.crash()
     pages, rows, pauses = key.used_pages(), key.find().rows, []
     monkeypatch.setattr(PageReader, "row_now", lambda *_: None)
-    monkeypatch.setattr(slices, "is_in_slices", lambda: True)
-    monkeypatch.setattr(slices, "pause", lambda: pauses.append(1))
+    monkeypatch.setattr(slices, "beside_the_loop", lambda read, **_: pauses.append(1) or read())
     assert sum(len(keys) for keys, _ in rows.runs(0, 300)) == 300 and len(pauses) >= pages > 1
 
 

@@ -115,7 +115,9 @@ class _RestoreOptions(Options):
             raise CommandError("ERR Invalid FREQ value, must be >= 0 and <= 255")
 
 
-@step(conditional_if=lambda _key, _ttl, _payload, options: not options.replace, decides_if=always)
+@step(
+    conditional_if=lambda _key, _ttl, _payload, options: not options.replace, decides_if=always, brief_arguments_max=0
+)
 def restore(view: View, key: Key, ttl: bytes, payload: bytes, options: _RestoreOptions) -> Value:
     options.check()
     if not options.replace and view.visible(key) is not None:

@@ -10,7 +10,7 @@ An attempt that has waited too long for another step, or loses a part, changes n
 from __future__ import annotations
 
 from collections.abc import Iterable
-from contextlib import nullcontext
+from contextlib import ExitStack
 from copy import copy
 from functools import partial
 from itertools import chain, islice, repeat
@@ -42,7 +42,7 @@ from ringwise.wire.resp import Request
 PATIENCE_TIMEOUTS = 10  # request timeouts for new attempts after a failure
 OPTIMISTIC_RUNS = 3  # afterwards, it locks what it only reads, too
 RUNS_MAX = 20  # of one attempt
-ATTEMPTS_AT_ONCE, PAUSE_MS = 3, 20  # afterwards, it pauses between those that have not yielded
+ATTEMPTS_AT_ONCE, PAUSE_MS = 3, 20  # afterwards, it pauses between them
 TIMES_MAX = 3  # runs for the sake of a later TIME, since the names of its keys may depend on the time
 LINES_SEEN_MAX = 64  # or keys, by which a step is planned. One with more shares no batch
 NOT_ONE_BUCKET = "a script or a watched transaction can use only one bucket"
@@ -110,6 +110,7 @@ class _Transaction:
         self._to_lock = {key: None for each in self._members for key in each.written}  # before the next run
         self._listings: dict[bytes, Listing | None] = {}  # by pattern; None: this attempt has still to scan
         self._runs = 0
+        self._admission = ExitStack()  # to the Lua states
 
     def run(self) -> None:
         """Sets the result of each member, or None if it has to run alone."""
@@ -144,19 +145,18 @@ class _Transaction:
             try:
                 return self._try(attempt)
             except Failure as failure:
-                if failure.code == MustYield.code or self._exclusions.are_wanted:  # its turn will come
-                    continue
-                node.transactions.batches.leave(self._batch)  # the others may not need the group that fails
-                until_ms = min(until_ms, node.now.now_ms + PATIENCE_TIMEOUTS * node.config.request_timeout_ms)
-                is_passing = failure.code == Busy.code and str(failure) != TOO_SLOW
-                if not is_passing or len(self._members) > 1 or node.now.now_ms > until_ms:
-                    raise
+                if failure.code != MustYield.code and not self._exclusions.are_wanted:  # else its turn will come
+                    node.transactions.batches.leave(self._batch)  # the others may not need the group that fails
+                    until_ms = min(until_ms, node.now.now_ms + PATIENCE_TIMEOUTS * node.config.request_timeout_ms)
+                    is_passing = failure.code == Busy.code and str(failure) != TOO_SLOW
+                    if not is_passing or len(self._members) > 1 or node.now.now_ms > until_ms:
+                        raise
             if (failed := failed + 1) >= ATTEMPTS_AT_ONCE:
                 wait(partial(node.after, PAUSE_MS * node.rng.random()))
 
     def _try(self, attempt: Attempt) -> list[Result]:
         try:
-            with self._node.scripts.across_groups if self._members[0].scripts else nullcontext():
+            with self._admission:
                 view, results = self._view.at_length(self._run_until_current, attempt)
             pairs = zip(self._members, results, strict=True)
             publishes = any((each.step.messages and result.replies) or any(result.later) for each, result in pairs)
@@ -180,9 +180,12 @@ class _Transaction:
             self._listing_of(attempt, pattern)
         locked: set[bytes] = set()
         for _ in range(RUNS_MAX):
+            if self._members[0].scripts and not attempt.parts:
+                self._admission.close()
+                self._admission.enter_context(self._node.scripts.across_groups)
             lock(attempt, self._view.bucket, [key for key in self._to_lock if key not in locked])
             locked.update(self._to_lock)
-            self._batch.kind, self._runs = None, self._runs + 1
+            self._runs += 1
             view = AcrossView.of(self._view, attempt, partial(self._listing_of, attempt))
             try:
                 return view, self._run_and_check(view, locked)
@@ -209,6 +212,8 @@ class _Transaction:
         else:
             if view.has_told_time and self._runs < TIMES_MAX and not view.used.are_writes_early(locked):
                 raise Stale
+            if not (view.attempt.parts or view.written):  # it will hold nothing, so it can wait for another admission
+                self._admission.close()
             view.used.lock_and_check(locked, writes=True)
             self._check_listings(view)
             return results
@@ -231,7 +236,7 @@ class _Transaction:
         """A scan takes long, and may have to wait for a step on any key. So it comes before the attempt holds any group."""
         if (listing := self._listings.setdefault(pattern)) is None:
             if attempt.parts:
-                raise MustYield
+                raise Busy(ABORTED)
             listing = self._listings[pattern] = Listing(self._node.topology, self._node.bucket, attempt, pattern)
             listing.ask()
             listing.scanned = {*matching_keys(self._view.call, pattern, without_fallbacks(QUORUM))}

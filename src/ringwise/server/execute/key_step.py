@@ -86,8 +86,10 @@ class KeyStep(Step):
         protocol, sent_ms, line, others = _FORWARDED.decode(data)
         sent = View(node, line, protocol, node.bucket, sent_ms, sent_ms, others or NO_RECORDS)
         function = function_of(table, line)
-        decides, is_brief = function is not None and function.decides(sent), len(line) <= ARGUMENTS_MAX and not others
-        return KeyStep(COMMANDS, line, sent, function, None, decides, is_brief)
+        if function is None:
+            return KeyStep(COMMANDS, line, sent, None, None)
+        is_brief = len(line) <= function.brief_arguments_max and not others
+        return KeyStep(COMMANDS, line, sent, function, None, function.decides(sent), is_brief)
 
     def names(self) -> Names:
         try:

@@ -196,7 +196,10 @@ class StepFunction(Function):
             level = self.level_for(view, call.level, values) if self.chooses_level else call.level
             decides = self.may_decide and self.decides(view, values)
             call.begin_step(
-                line[1], KeyStep(COMMANDS, line, view, self, values, decides, len(line) <= ARGUMENTS_MAX), level, call
+                line[1],
+                KeyStep(COMMANDS, line, view, self, values, decides, len(line) <= self.brief_arguments_max),
+                level,
+                call,
             )
 
     def as_shared(self, view: View) -> Request | None:
@@ -273,7 +276,7 @@ class PlanFunction(Function):
     def _begin(self, view: PlanView, values: Sequence[Any]) -> None:
         call, command = view.call, view.call.command
         if self.step_if(*values) or (self.long_if(*values) and call.is_queued):
-            is_brief = len(call.arguments) <= ARGUMENTS_MAX
+            is_brief = len(call.arguments) <= self.brief_arguments_max
             step = KeyStep(COMMANDS, call.arguments, view, self, values, self.decides(view, values), is_brief)
             call.begin_step(command.keys_of(call.arguments)[0], step, self.level_for(view, call.level, values), call)
         elif (self.crosses or (view.bucket.rules.atomic and self.blind_if(*values))) and _is_across(call):

@@ -5,7 +5,7 @@
     a locked group runs at its holder, item by item
 
 A copy is this node's own record, or one that it has read from the owners. A group is locked early if it is known to be written,
-if it was stale, or if a copy would not do: for a linearizable key, or a large collection that this node lacks.
+if it was stale, or if a copy would not do: for a linearizable key, or for large data that this node lacks.
 
 Invariant: a group that is not locked is checked only when all others are. Otherwise two steps could each miss the other's write.
 """
@@ -29,6 +29,7 @@ from ringwise.core.data.collections.indexed_collection import indexed_if_large
 from ringwise.core.data.merging.linearizable import is_linearizable
 from ringwise.core.data.merging.outline import is_outline
 from ringwise.core.data.merging.versions import context_of, with_agreed_expiry
+from ringwise.core.data.record import memory_size_of
 from ringwise.core.errors import Busy, Failure, OverLimit
 from ringwise.core.fibers import wait
 from ringwise.core.operations import lists
@@ -57,6 +58,8 @@ from ringwise.server.execute.plan import PlanView
 
 GROUPS_MAX = 10_000
 KEYS_AT_ONCE = 250  # that are read or checked in one turn
+FIRST_AT_ONCE = 8  # before anything is known of their sizes
+FETCHED_BYTES_MAX = 1024 * 1024  # of copies. Further keys stay at their holders
 RUN_TIMEOUTS = 60  # request timeouts for which an attempt may keep a group while it runs
 CHECK_SHARE = 0.25  # of a request timeout: a check that takes longer probably waits for another step
 TOO_SLOW = "the transaction has not found all its keys in time, nothing was done; try again"
@@ -73,6 +76,7 @@ class Group(Struct, eq=False):
     """As one run uses it."""
 
     name: bytes
+    seed: int  # of the random numbers of its items
     keys: dict[bytes, bytes]  # with the fingerprints of their copies
     items: list[Item]
     replies: list[bytes]
@@ -90,6 +94,7 @@ class Copies(Drafts):
         self._view, self._node, self._dots, self._clock = view, view.node, view.node.dots, view.node.clock
         self.records: dict[bytes, bytes | None] = {}  # None: only its holder can use the key
         self._drafts: dict[bytes, Draft] = {}
+        self._fetched_bytes = 0
         self._early, self._began_ms = set[bytes](), view.node.now.now_ms
 
     def are_early(self, keys: Iterable[bytes]) -> bool:
@@ -107,8 +112,11 @@ class Copies(Drafts):
                     others.append(key)
                 elif self._node.now.now_ms == self._began_ms:
                     self._early.add(key)
-        for at in range(0, len(others), KEYS_AT_ONCE):
-            gather = self.read(some := others[at : at + KEYS_AT_ONCE], OwnOrOutlines)
+        at_once = FIRST_AT_ONCE
+        while others and self._fetched_bytes < FETCHED_BYTES_MAX:
+            some, others, at_once = others[:at_once], others[at_once:], min(2 * at_once, KEYS_AT_ONCE)
+            gather = self.read(some, OwnOrOutlines)
+            self._fetched_bytes += sum(map(memory_size_of, gather.records))
             for index, key in enumerate(some):
                 self._keep(key, None if index in gather.failures else gather.records[index])
 
@@ -139,8 +147,8 @@ class UsedGroups:
         self.groups: dict[bytes, Group] = {}  # by name
         self.copies = Copies(view)
         self._on_copies = ItemView.of(view.call.table, view.node, self.copies)
-        self._seed = 1 + view.node.rng.getrandbits(48)
         self.until_ms = inf
+        self._tells_misses = view.node.events.tells_misses and view.bucket.has_events  # which only a holder can (R13)
 
     def is_locked(self, key: bytes) -> bool:
         return self._group_of(key) in self._attempt.parts
@@ -160,7 +168,7 @@ class UsedGroups:
             group.writes |= writes
             if on_copies and group.name not in due and self._has_copies(group, keys, item[0] == FINGERPRINT):
                 self._note(group, keys)
-                self._on_copies.seed = self._seed + len(group.items)
+                self._on_copies.seed = group.seed + len(group.items)
                 group.replies.append(self._on_copies.reply_to(item))
             else:
                 group.keys.update(dict.fromkeys(keys, b""))
@@ -218,11 +226,11 @@ class UsedGroups:
         if (group := self.groups.get(name := self._group_of(key))) is None:
             if len(self.groups) == GROUPS_MAX:
                 raise OverLimit(f"a script or a transaction may use {GROUPS_MAX} groups of keys; divide it")
-            group = self.groups[name] = Group(name, {}, [], [])
+            group = self.groups[name] = Group(name, 1 + self._node.rng.getrandbits(48), {}, [], [])
         return group
 
     def _has_copies(self, group: Group, keys: Sequence[bytes], may_be_outlines: bool) -> bool:
-        if group.name in self._attempt.parts:
+        if group.name in self._attempt.parts or self._tells_misses:
             return False
         copies = map(self.copies.records.__getitem__, keys)
         return all(each is not None and (may_be_outlines or not is_outline(each)) for each in copies)
@@ -244,7 +252,7 @@ class UsedGroups:
         for group in paced_if_many(groups):
             if not defers or group.name not in self._attempt.parts:
                 group.compared = len(group.keys)
-            seed = self._seed if len(group.replies) > group.sent else 0
+            seed = group.seed if len(group.replies) > group.sent else 0
             change = Change(self.copies.now_ms, group.sent, group.items[group.sent :], seed, defers)
             changes[group.name] = next(iter(group.keys)), msgpack.encode(change)
         for name, packed in paced_if_many(self._attempt.run(changes).items()):

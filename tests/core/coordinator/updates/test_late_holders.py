@@ -7,8 +7,8 @@ from tests.core.replacing import FAST, LIVE, lose
 from tests.core.transcript import Scene, plays_as_written
 
 from ringwise.core.coordinator.updates.agreement import Agreement
-from ringwise.core.coordinator.updates.proposer import Proposer
 from ringwise.core.coordinator.updates.held_keys import HeldKeys
+from ringwise.core.coordinator.updates.proposer import Proposer
 from ringwise.core.coordinator.updates.racing_sets import RacingSets
 from ringwise.core.coordinator.updates.roll_call import RollCalls
 from ringwise.core.coordinator.updates.settling import Settling

@@ -1,7 +1,7 @@
 """The steps across groups that write the same group wait for each other at their own node, and commit together (R17, B5).
 
 So a node has one of them at a time in the queues of the owners, and a busy task queue takes one set of rounds for several jobs.
-This saves work, and nothing depends on it.
+Invariant: a batch is closed before it asks any owner. A later step could otherwise miss a plain SET that has ended before it.
 """
 
 from __future__ import annotations
@@ -39,9 +39,14 @@ class StepBatches:
         batch.members.append(member)
         batch.names += names
         self.last.update(dict.fromkeys(names, batch))
-        for each in ahead if len(batch.members) == 1 else ():
+        if len(batch.members) > 1:
+            return batch
+        for each in ahead:
             if each.followers is not None:
                 wait(each.followers.append)
+        if names and kind is not None and not ahead:
+            wait(self._later)  # for the other steps of this turn
+        batch.kind = None
         return batch
 
     def leave(self, batch: StepBatch) -> None:

@@ -14,6 +14,7 @@ from ringwise.core.coordinator.updates.step_records import size_of_change
 from ringwise.core.errors import Failure, Interrupted
 from ringwise.core.fibers import Fiber
 from ringwise.core.operations.draft import Draft
+from ringwise.core.operations.group import OutOfReach
 from ringwise.core.operations.table import COMMANDS, MISTAKES, failure_of
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 
@@ -44,6 +45,10 @@ class ShortCut(NodeProtocol):
                 each.outcome = failure
             except MISTAKES as mistake:
                 each.outcome = failure_of(mistake, self._conditions)
+            except OutOfReach as beyond:
+                if not beyond.key or hold.bucket.group_of(beyond.key) == hold.key:
+                    return None
+                each.outcome = beyond.failure  # a proposer could not reach that key either
             except Interrupted:
                 return None
             if fiber is not None and fiber.is_long:
