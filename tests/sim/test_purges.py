@@ -227,7 +227,9 @@ def test_the_shown_type_serves_while_an_owner_is_away_and_the_hidden_one_goes_wh
 
 
 @pytest.mark.parametrize("level", ["quorum", "strong", "linearizable"])
-def test_writes_go_on_during_the_purge_of_a_hidden_type(level):
+def test_writes_go_on_during_the_purge_of_a_hidden_type(level, monkeypatch):
+    # A tenth of a simulated memtable holds one revision, and the purge has to find all that came during its last join.
+    monkeypatch.setattr("ringwise.storage.store.REVISIONS_SHARE", 2)
     race = merged(1, "hash", "set")
     for number in range(300):
         race.left |= race.add(race.machines[number % 3], f"m{number}-", 1, level)
