@@ -6,7 +6,7 @@ Five nodes run the earlier version, which `git archive` takes from the history o
 processes (checks.workloads.keys, "mixed") use every node at `quorum`: GET, SET, DEL and INCR. At each step, the keys of
 checks.releases change through a node of each version, and have to read as on a lone node that keeps the earlier version.
 Then a client of each node updates the same keys at once, so that updates are forwarded from either version to the other.
-All the time, transfers race in a grouped bucket and on a hash tag (checks.workloads.bank).
+All the time, transfers race in a grouped bucket, on a hash tag and across groups (checks.workloads.bank).
 
     for each node:  its clients end ─▶ it stops ─▶ the clients of the others go on ─▶ it starts with this version ─▶ new clients
 
@@ -61,7 +61,7 @@ BANK_PAUSE_S = 0.05  # between two requests of a client
 
 
 class Banks:
-    """Two banks whose clients use any of the nodes in `ports`."""
+    """Banks whose clients use any of the nodes in `ports`."""
 
     def __init__(self, ports: list[int]) -> None:
         self.ports = ports
@@ -73,6 +73,7 @@ class Banks:
         self._banks = [
             Bank("grouped bank", partial(connect, int(GROUPED_NUMBER)), "bank", "script"),
             Bank("bank on a hash tag", partial(connect, 0), "{bank}", "SETs"),
+            Bank("bank across groups", partial(connect, 0), "account", "script", "WATCH", is_one_group=False),
         ]
         for bank in self._banks:
             servers.until(bank.open, f"the {bank.title} is open")
