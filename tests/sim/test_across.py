@@ -3,7 +3,7 @@
 import pytest
 
 from ringwise.core.coordinator.transactions import coordinator, decisions
-from ringwise.sim.mixed import run_across
+from ringwise.sim.mixed import run_across, run_races
 
 
 @pytest.mark.parametrize("seed", [1, *(pytest.param(each, marks=pytest.mark.long) for each in range(2, 10))])
@@ -14,8 +14,13 @@ def test_a_history_passes(seed):
 @pytest.mark.long
 @pytest.mark.parametrize(("module", "commits"), [(decisions, False), (coordinator, True)])
 def test_a_decision_that_is_not_agreed_is_found(module, commits, monkeypatch):
-    monkeypatch.setattr(module, "decide", lambda _run, _bucket, _key, then, **_: then(commits))
+    monkeypatch.setattr(module, "decide", lambda _run, _bucket, _key, **_: commits)
     assert any(run_across(seed).violations for seed in range(1, 60))
+
+
+@pytest.mark.found_a_bug
+def test_a_peer_that_is_still_quiet_after_an_old_answer_is_probed_again():
+    assert run_races(3200003).violations == []
 
 
 @pytest.mark.found_a_bug

@@ -18,6 +18,7 @@ from ringwise.core.config import NodeConfig
 from ringwise.core.peers.link import Link, Receiver
 from ringwise.core.peers.messages import Answer, NodeId, Read, Silent, encode
 from ringwise.core.peers.requests import OVERDUE_SHARE, QUIET_SHARE, Peers
+from ringwise.core.timers import SOON
 
 TELL_SHARE = 0.5  # of a request timeout
 
@@ -65,6 +66,8 @@ class SilentPeers:
                 del self._silences[peer]
                 peers.set_silent(peer, False)
                 peers.end_in_background(peer, silence.id)
+                if peer in peers.quiet:  # its answer is old, because this node has stood still since
+                    due_ms = SOON
             elif peer not in peers.dead:  # else probes would only fill its link
                 due_ms = min(due_ms, self._go_on(peer, silence))
         return due_ms
