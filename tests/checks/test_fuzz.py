@@ -29,7 +29,6 @@ NOT_FUZZED = {
     "server/commands/backup.py": "has one typed decoder, and refuses all its errors",
     "server/execute/plan.py": "reads the reply that a step has packed, from a frame with a checksum",
     "server/execute/across_view.py": "reads the results that parts have packed, from frames with a checksum",
-    "server/execute/used_groups.py": "reads the replies of parts, from frames with a checksum",
     "core/operations/receipt.py": "has one typed decoder, for the reply that a step has packed",
     "core/coordinator/transactions/decisions.py": "has one typed decoder, for the reply that a step has packed",
     "core/coordinator/transactions/listings.py": "has one typed decoder, for a reply in a frame with a checksum",

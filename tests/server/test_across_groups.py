@@ -10,9 +10,11 @@ from tests.server.fake import Connection
 from tests.server.racing import Grouped, Racing, encoded, parsed, says
 
 from ringwise.core.coordinator.transactions.coordinator import Attempt
+from ringwise.core.errors import QuorumNotReached
 from ringwise.core.fibers import wait
 from ringwise.core.peers.scripts import digest_of
 from ringwise.server.execute import used_groups
+from ringwise.server.execute.plan import PlanView
 
 ACCOUNTS = [f"account{number}" for number in range(6)]
 INCR_B = "return redis.call('INCR', 'b')"
@@ -211,6 +213,18 @@ def test_a_step_that_comes_while_another_one_locks_sees_a_set_that_has_ended():
     scene.command("deliver")
     scene.command("tick", "100")
     assert parsed(second.output)[0] > 100
+
+
+def test_a_move_in_parts_takes_its_copy_back_if_its_source_refuses(monkeypatch):
+    def ask(view, key, *given, go_on=PlanView.ask):
+        if key == b"jobs":
+            raise QuorumNotReached(2, 1)
+        return go_on(view, key, *given)
+
+    client = Racing(3).client()
+    monkeypatch.setattr(PlanView, "ask", ask)
+    assert client("RPUSH jobs x; RW.AT one LMOVE jobs taken LEFT RIGHT").startswith("-NOQUORUM")
+    assert (client("LLEN jobs"), client("LLEN taken")) == (1, 0)
 
 
 SET_UP = (

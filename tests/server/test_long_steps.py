@@ -11,11 +11,12 @@ from tests.server.key_events import Listener, rest
 from tests.server.racing import Grouped, says
 
 from ringwise.core import slices
-from ringwise.core.coordinator.updates import proposer, read_set, write_set
+from ringwise.core.coordinator.updates import proposer, read_set, short_cut, write_set
 from ringwise.core.coordinator.updates.held_keys import HeldKeys
 from ringwise.core.data import record
 from ringwise.core.operations import copy, lists, long_change, maps, sets
 from ringwise.core.replica import large_writes
+from ringwise.server.commands import lists as list_commands
 
 OF_A_GROUP = proposer, read_set, write_set
 
@@ -76,6 +77,35 @@ def test_a_long_step_keeps_its_group_and_others_wait_for_it(kind, is_forwarded):
     assert sorted(each.reply for each in cluster.finish(waiting)) == [*range(251, 256)]
     assert [each.reply for each in cluster.finish(deleting)] == [0] * 5
     assert not any(node.reservations.ended_early or node.peers.late for node in cluster.nodes)
+
+
+@pytest.mark.parametrize("is_within_limits", [True, False])
+def test_a_command_with_many_members_runs_in_parts_only_beyond_the_limits_of_a_transaction(
+    is_within_limits, monkeypatch
+):
+    for module in () if is_within_limits else (read_set, short_cut):
+        monkeypatch.setattr(module, "CHANGES_BYTES_MAX", 100_000)
+    cluster, sizes = Sliced(), set()
+    writer = cluster.client(cluster.outsider).start(says("SADD k " + " ".join(map(str, range(10_500)))))
+    while writer in cluster.busy:
+        sizes.add(cluster.ask("SCARD k", cluster.holders[0]))
+        cluster.advance()
+        cluster.now_ms += 1
+    assert writer.history[0].reply == 10_500 and (sizes <= {0, 10_500}) == is_within_limits
+
+
+@pytest.mark.parametrize("line", ["LTRIM k 0 9", "LREM k 20 x"])
+def test_a_removal_beyond_the_limits_goes_on_in_parts(line, monkeypatch):
+    for module, name, value in (
+        (long_change, "WHOLE_BYTES_MAX", 0),
+        (long_change, "REMOVED_MAX", 5),
+        (lists, "AT_ONCE", 5),
+        (list_commands, "CHANGED_AT_ONCE", 5),
+    ):
+        monkeypatch.setattr(module, name, value)
+    cluster = Sliced()
+    assert "cannot remove" in cluster.ask(f"RPUSH k {'x ' * 30};" + transaction(line, "LLEN k"))
+    assert cluster.ask(f"{line}; LLEN k", cluster.outsider) == 10
 
 
 def test_other_keys_are_served_meanwhile():
