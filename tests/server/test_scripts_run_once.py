@@ -9,7 +9,7 @@ from tests.server.differential import redis as redis
 from tests.server.racing import Racing, encoded, parsed, says
 
 from ringwise.core.peers import scripts
-from ringwise.server.execute import used_groups
+from ringwise.server.execute import copies, used_groups
 from ringwise.server.scripting.calls import ScriptCalls
 
 # `x` depends on all replies so far, and chooses keys, values, branches and the lengths of loops.
@@ -105,12 +105,12 @@ def test_equal_sets_give_different_random_members():
 
 
 def test_large_values_stay_at_their_owners(monkeypatch):
-    monkeypatch.setattr(used_groups, "FETCHED_BYTES_MAX", 1_000)
-    ask, fetched, read, keys = Racing(7).client(), [], used_groups.Copies.read, [f"k{number}" for number in range(50)]
-    monkeypatch.setattr(used_groups.Copies, "read", lambda *given: fetched.extend(given[1]) or read(*given))
+    monkeypatch.setattr(copies, "FETCHED_BYTES_MAX", 1_000)
+    ask, fetched, read, keys = Racing(7).client(), [], copies.Copies.read, [f"k{number}" for number in range(50)]
+    monkeypatch.setattr(copies.Copies, "read", lambda *given: fetched.extend(given[1]) or read(*given))
     ask(";".join(f"SET {key} {'v' * 500}" for key in keys))
     text = quote("local sum = 0 for _, key in ipairs(KEYS) do sum = sum + redis.call('STRLEN', key) end return sum")
-    assert ask(f"EVAL {text} 50 {' '.join(keys)}") == 25_000 and len(fetched) == used_groups.FIRST_AT_ONCE
+    assert ask(f"EVAL {text} 50 {' '.join(keys)}") == 25_000 and len(fetched) == copies.FIRST_AT_ONCE
 
 
 def test_a_closed_connection_only_discards_the_reply(commands):

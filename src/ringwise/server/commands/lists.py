@@ -135,10 +135,9 @@ def _remove(
 ) -> int:
     """Returns how many there were, with the `total` so far."""
     while stretch is not None and total < most:
+        at_once = min(CHANGED_AT_ONCE, most - total)
         with after_writes(total, "elements were removed"):
-            count, stretch = view.ask(
-                key, lists.list_remove, left, min(CHANGED_AT_ONCE, most - total), *stretch, *equal
-            )
+            count, stretch = view.ask(key, lists.list_remove, left, at_once, *stretch, *equal)
         total += count
     return total
 

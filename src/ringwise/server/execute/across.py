@@ -30,12 +30,13 @@ from ringwise.core.slices import paced, paced_if_many
 from ringwise.server.errors import is_refusal
 from ringwise.server.execute.across_view import AcrossView
 from ringwise.server.execute.arguments import can_be
+from ringwise.server.execute.copies import KEYS_AT_ONCE
 from ringwise.server.execute.group_step import Discarded, Result
 from ringwise.server.execute.lines import Lines
 from ringwise.server.execute.part_commands import NO_TASK
 from ringwise.server.execute.plan import PlanView
 from ringwise.server.execute.publishing import AT_ONCE, StepExclusions
-from ringwise.server.execute.used_groups import KEYS_AT_ONCE, TOO_SLOW, Stale, lock
+from ringwise.server.execute.used_groups import TOO_SLOW, Stale, lock
 from ringwise.server.execute.walk import matching_keys
 from ringwise.wire.resp import Request
 

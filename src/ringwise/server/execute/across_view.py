@@ -30,13 +30,14 @@ from ringwise.core.slices import paced, paced_if_many
 from ringwise.server.commands.key_events import kinds_of_changes
 from ringwise.server.errors import CommandError
 from ringwise.server.execute.arguments import can_be
+from ringwise.server.execute.copies import KEYS_AT_ONCE
 from ringwise.server.execute.function import Function, function_of
 from ringwise.server.execute.group_step import REPLIES_BYTES_MAX, GroupView, Result, TooLong
 from ringwise.server.execute.groups import is_one_group
 from ringwise.server.execute.key_step import ARGUMENTS_MAX, reply_to
 from ringwise.server.execute.part_commands import FINGERPRINT, LINE_2, LINE_3, NO_TASK, OPERATION, Item
 from ringwise.server.execute.plan import PlanView
-from ringwise.server.execute.used_groups import KEYS_AT_ONCE, UsedGroups, value_in
+from ringwise.server.execute.used_groups import UsedGroups, value_in
 from ringwise.server.execute.view import DONE, NO_RECORDS
 from ringwise.wire.replies import Value
 from ringwise.wire.resp import Request

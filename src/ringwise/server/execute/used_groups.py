@@ -4,15 +4,15 @@
                             └─ it was only read: afterwards, a majority is asked for it ────┘└ one is stale ──▶ another run
     a locked group runs at its holder, item by item
 
-A copy is this node's own record, or one that it has read from the owners. A group is locked early if it is known to be written,
-if it was stale, or if a copy would not do: for a linearizable key, or for large data that this node lacks.
+A group is locked early if it is known to be written, if it was stale, or if a copy (copies.py) would not do:
+for a linearizable key, or for large data that this node lacks.
 
 Invariant: a group that is not locked is checked only when all others are. Otherwise two steps could each miss the other's write.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Container, Iterable, Sequence
+from collections.abc import Callable, Collection, Container, Sequence
 from functools import partial
 from itertools import filterfalse, islice
 from math import inf
@@ -20,7 +20,6 @@ from math import inf
 from msgspec import Struct, msgpack
 
 from ringwise.core.cluster.bucket_catalog import Bucket
-from ringwise.core.consistency import QUORUM, without_fallbacks
 from ringwise.core.coordinator.transactions.coordinator import Attempt
 from ringwise.core.coordinator.transactions.part import CHANGED
 from ringwise.core.coordinator.transactions.participant import MustYield
@@ -29,16 +28,14 @@ from ringwise.core.data.collections.indexed_collection import indexed_if_large
 from ringwise.core.data.merging.linearizable import is_linearizable
 from ringwise.core.data.merging.outline import is_outline
 from ringwise.core.data.merging.versions import context_of, with_agreed_expiry
-from ringwise.core.data.record import memory_size_of
 from ringwise.core.errors import Busy, Failure, OverLimit
 from ringwise.core.fibers import wait
 from ringwise.core.operations import lists
-from ringwise.core.operations.draft import Draft
-from ringwise.core.operations.group import Drafts
 from ringwise.core.operations.table import name_of
 from ringwise.core.slices import beside_the_loop, paced_if_many
 from ringwise.server.errors import CommandError, is_refusal
-from ringwise.server.execute.gather import Gather, OwnOrOutlines
+from ringwise.server.execute.copies import KEYS_AT_ONCE, Copies
+from ringwise.server.execute.gather import Gather
 from ringwise.server.execute.group_step import GroupStep, Task, fingerprint_of, result_of
 from ringwise.server.execute.part_commands import (
     FINGERPRINT,
@@ -57,9 +54,6 @@ from ringwise.server.execute.part_commands import (
 from ringwise.server.execute.plan import PlanView
 
 GROUPS_MAX = 10_000
-KEYS_AT_ONCE = 250  # that are read or checked in one turn
-FIRST_AT_ONCE = 8  # before anything is known of their sizes
-FETCHED_BYTES_MAX = 1024 * 1024  # of copies. Further keys stay at their holders
 RUN_TIMEOUTS = 60  # request timeouts for which an attempt may keep a group while it runs
 CHECK_SHARE = 0.25  # of a request timeout: a check that takes longer probably waits for another step
 TOO_SLOW = "the transaction has not found all its keys in time, nothing was done; try again"
@@ -84,59 +78,6 @@ class Group(Struct, eq=False):
     compared: int = 0  # of the keys, by the owners
     writes: bool = False  # or so its commands say
     is_stale: bool = False
-
-
-class Copies(Drafts):
-    """The records on which a run begins, and its drafts of them."""
-
-    def __init__(self, view: PlanView) -> None:
-        super().__init__(view.bucket, view.node.now.wall_ms, view.node.now.wall_ms)
-        self._view, self._node, self._dots, self._clock = view, view.node, view.node.dots, view.node.clock
-        self.records: dict[bytes, bytes | None] = {}  # None: only its holder can use the key
-        self._drafts: dict[bytes, Draft] = {}
-        self._fetched_bytes = 0
-        self._early, self._began_ms = set[bytes](), view.node.now.now_ms
-
-    def are_early(self, keys: Iterable[bytes]) -> bool:
-        """Whether their copies are this node's own, from the turn in which the run began."""
-        return all(key in self._early and self.records[key] is not None for key in keys)
-
-    def fetch(self, keys: Iterable[bytes]) -> None:
-        bucket, find, others = self.bucket, self._node.store.find, []
-        for key in keys:
-            if key not in self.records:
-                slot = bucket.slot_of(key)
-                record = find(slot, bucket.row_key(key)) if self._node.id in self._node.topology.serving[slot] else None
-                self._keep(key, record)
-                if record is None:
-                    others.append(key)
-                elif self._node.now.now_ms == self._began_ms:
-                    self._early.add(key)
-        at_once = FIRST_AT_ONCE
-        while others and self._fetched_bytes < FETCHED_BYTES_MAX:
-            some, others, at_once = others[:at_once], others[at_once:], min(2 * at_once, KEYS_AT_ONCE)
-            gather = self.read(some, OwnOrOutlines)
-            self._fetched_bytes += sum(map(memory_size_of, gather.records))
-            for index, key in enumerate(some):
-                self._keep(key, None if index in gather.failures else gather.records[index])
-
-    def read(self, keys: Sequence[bytes], kind: type[Gather] = Gather) -> Gather:
-        """The step may hold groups, so this must wait for no other one: neither for a forwarded step, nor for that which ends
-        what has expired in a linearizable key (R7)."""
-        get = partial(self._node.reads.get, bucket=self.bucket, ordered=False, raw=True)
-        return self._view.gather([partial(get, key, without_fallbacks(QUORUM)) for key in keys], kind)
-
-    def _keep(self, key: bytes, record: bytes | None) -> None:
-        self.records[key] = None if record is None or is_linearizable(record) else record
-
-    def draft(self, key: bytes, changes: bool = False) -> Draft:
-        """Nothing is ever undone here."""
-        if (draft := self._drafts.get(key)) is None:
-            record = self.records[key]
-            assert record is not None, "only its holder can use the key"
-            draft = self._drafts[key] = Draft(record, self.wall_ms, self.now_ms, self._dots, self._clock, self.bucket)
-        draft.whole()
-        return draft
 
 
 class UsedGroups:
