@@ -20,7 +20,6 @@ from ringwise.server.commands.stream_parts import (
     entry_reply,
     existing,
     group_of,
-    long_read,
     range_reply,
     start_in,
     with_group,
@@ -30,6 +29,7 @@ from ringwise.server.errors import SYNTAX, CommandError
 from ringwise.server.execute.arguments import integer_of
 from ringwise.server.execute.long_replies import joined
 from ringwise.server.execute.parser import Key, Late, Rest
+from ringwise.server.execute.shapes import read
 from ringwise.server.execute.view import View
 from ringwise.wire.replies import NULL_ARRAY, Encoded, Pieces, Value
 
@@ -62,7 +62,7 @@ def _wanted(_view: View, words: list[bytes]) -> _Wanted | None:
     return _Wanted(idle_ms, most, start_in(words[0]), end_in(words[1]), consumer)
 
 
-@long_read
+@read
 def xpending(view: View, key: Key, name: bytes, wanted: Annotated[_Wanted | None, Rest(_wanted)]) -> Value:
     stream, section = with_group(view, key, name)[0], section_of(rows.PENDING, name)
     if wanted:
@@ -83,7 +83,7 @@ def xpending(view: View, key: Key, name: bytes, wanted: Annotated[_Wanted | None
     return [counts.total(), *ends, array_of(view, ([each, b"%d" % counts[each]] for each in sorted(counts)))]
 
 
-@long_read
+@read
 def consumers(view: View, _name: bytes, key: Key, group: bytes) -> Value:
     stream, now_ms = existing(view, key), view.now_ms
     counts = stream.pending_counts(group_of(stream, key, group).name)
@@ -108,7 +108,7 @@ def _progress(stream: Stream, group: Group) -> Described:
     }
 
 
-@long_read
+@read
 def groups(view: View, _name: bytes, key: Key) -> Value:
     stream = existing(view, key)
     described: Iterator[Described] = (
@@ -131,7 +131,7 @@ def _full_count(view: View, words: list[bytes]) -> int | None:
     return None if not words else FULL_COUNT_DEFAULT if count < 0 else count
 
 
-@long_read
+@read
 def stream_info(view: View, _name: bytes, key: Key, full: Late[Annotated[int | None, Rest(_full_count)]]) -> Value:
     stream, count = existing(view, key), full.get()
     head, length, first = Counts.of(stream)

@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable
-from functools import wraps
+from collections.abc import Iterable
 from typing import Annotated, TypeAlias
 
 import hiredis
@@ -27,10 +26,8 @@ from ringwise.core.data.types.stream_rows import (
 from ringwise.core.slices import paced
 from ringwise.server.errors import CommandError
 from ringwise.server.execute.arguments import integer_of
-from ringwise.server.execute.function import Function
 from ringwise.server.execute.long_replies import array_reply, within_limit
 from ringwise.server.execute.parser import Convert
-from ringwise.server.execute.shapes import read
 from ringwise.server.execute.view import View
 from ringwise.wire.replies import NULL_ARRAY, Encoded, Pieces, Value, encode
 
@@ -146,8 +143,3 @@ def range_reply(view: View, key: bytes, count: int, entries: Iterable[Sibling]) 
     """Of any length."""
     size = size_of(view.read(key)) if count > _FEW and count == stream_of(view, key).length() else 0
     return array_reply(b"*%d\r\n" % count, count, (entry_reply(view, each.value) for each in entries), size)
-
-
-def long_read(body: Callable[..., Value]) -> Function:
-    """The shape of a read that may pause."""
-    return read(wraps(body)(lambda view, *values, **named: view.at_length(body, view, *values, **named)))
