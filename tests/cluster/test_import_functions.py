@@ -6,7 +6,7 @@ from contextlib import ExitStack
 import pytest
 import redis
 from click.testing import CliRunner
-from tests.cluster.redis_sources import RedisCluster, Server
+from harness.redis_sources import RedisCluster, Server
 
 from ringwise.cli import cli
 

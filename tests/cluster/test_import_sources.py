@@ -11,13 +11,13 @@ import pytest
 import redis
 from checks.moving_in import contents, differences
 from click.testing import CliRunner
+from harness.redis_sources import RedisCluster, Server
 
 from ringwise.admin.transfer.entry import Entry, TransferError, Version
 from ringwise.cli import cli
 from ringwise.client.backends.blocking import Connection
 
 from .conftest import Cluster, until
-from .redis_sources import RedisCluster, Server
 
 REDIS_8 = Path(__file__).parents[2] / "build" / "redis" / "bin"
 RELEASED_SCHEMA = """

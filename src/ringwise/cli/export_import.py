@@ -21,6 +21,7 @@ from ringwise.admin.transfer import files, libraries
 from ringwise.admin.transfer.cluster import Cluster
 from ringwise.admin.transfer.entry import Rules, TransferError
 from ringwise.admin.transfer.fingerprint import EXPIRY_TOLERANCE_MS, wall_ms
+from ringwise.admin.transfer.following.follower import Follower
 from ringwise.admin.transfer.importer import Findings, Importer
 from ringwise.admin.transfer.journal import Journal
 from ringwise.admin.transfer.rdb_writer import SERVERS, RdbWriter
@@ -28,6 +29,7 @@ from ringwise.admin.transfer.redis_layout import Primary
 from ringwise.admin.transfer.redis_server import SENTINEL_PASSWORD
 from ringwise.admin.transfer.redis_source import RedisSource, milliseconds_of
 from ringwise.cli.export_formats import LinesWriter, chosen_databases, databases_for
+from ringwise.cli.import_follow import follow_until_stopped
 from ringwise.cli.import_report import print_findings, print_report
 from ringwise.cli.jobs import status_line
 from ringwise.cli.node_options import at_node
@@ -136,6 +138,7 @@ def _output(file: str) -> Iterator[IO[bytes]]:
 
 @click.command("import")
 @click.argument("origin", metavar="SOURCE")
+@click.option("--follow", is_flag=True, help="Go on copying what changes in Redis, until Ctrl-C or SIGTERM.")
 @click.option("--replace", is_flag=True, help="The source also wins over keys that were changed in the cluster.")
 @click.option("--compare-only", is_flag=True, help="Change nothing; only list what differs or would be left out.")
 @click.option("--list-all", is_flag=True, help=f"List all keys that differ, not only {LISTED_MAX}.")
@@ -154,6 +157,7 @@ def _output(file: str) -> Iterator[IO[bytes]]:
 @as_json
 def import_(
     origin: str,
+    follow: bool,
     replace: bool,
     compare_only: bool,
     list_all: bool,
@@ -178,6 +182,8 @@ def import_(
     is_redis = "://" in origin
     if source_master is not None and not is_redis:
         raise click.UsageError("--source-master needs the URL of a Sentinel as SOURCE")
+    if follow and (compare_only or not is_redis):
+        raise click.UsageError("--follow needs the URL of a Redis as SOURCE, and does not go with --compare-only")
     cluster = Cluster(node, level, warn)
     listed_max = None if list_all else LISTED_MAX
     source: RedisSource | files.LoadedFile
@@ -206,7 +212,21 @@ def import_(
             of_libraries = _import_libraries(source.libraries(), node, journal, replace, compare_only)
             progress = stack.enter_context(key_progress(source.count()))
             importer = Importer(source, journal, cluster.limits, progress, replace=replace, listed_max=listed_max)
-            warnings += _run(importer, cluster, buckets, compare_only)
+            if follow:
+                follower = Follower(
+                    redis,
+                    cluster,
+                    journal,
+                    importer,
+                    of_libraries,
+                    all_buckets=lambda: _redis_buckets(redis, journal, may_be_empty=replace),
+                    import_libraries=lambda: _import_libraries(redis.libraries(), node, journal, replace, False),
+                    warn=warn,
+                )
+                follow_until_stopped(stack.enter_context(closing(follower)), warnings)
+                of_libraries = follower.of_libraries
+            else:
+                warnings += _run(importer, cluster, buckets, compare_only)
             if is_redis:
                 warnings += [warning for warning in redis.warnings() if warning not in warnings]
     except OSError as error:

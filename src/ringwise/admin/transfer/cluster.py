@@ -40,6 +40,7 @@ from ringwise.client.errors import (
 from ringwise.client.pipeline import batches
 from ringwise.core.cluster.bucket_rules import copies_decided_by
 from ringwise.core.errors import RECOVER
+from ringwise.wire.replies import json_value
 
 PATIENCE_S = 60.0  # for a cluster that is overloaded or has lost its quorum: enough for the restart of a node
 PAUSE_S = 0.5
@@ -141,7 +142,7 @@ class BucketClient(Client):
             ssl=credentials.tls or False,
         )
         self.label: str = description["bucket"]
-        self.incarnation = f"{description['number']}.{description['flushes']}"
+        self.incarnation = _incarnation_in(description)
         self.unagreed = 0  # linearizable keys that were read from one copy
         self._knows_cursors = True  # RW.DUMP of release 0.4.0 does not (T6)
         self._has_ttl = bool(description["ttl"])
@@ -154,6 +155,12 @@ class BucketClient(Client):
     def pages(self) -> Iterator[list[bytes]]:
         """All keys that exist throughout the iteration, each once. Temporary ones are left out."""
         return ([key for key in keys if not is_temporary(key)] for keys in self._scan())
+
+    def renew_incarnation(self) -> bool:
+        """Returns whether the bucket was flushed since the last call."""
+        flat: Any = json_value(self._checked(*self._ask([(b"RW.BUCKET", b"SHOW", self.label.encode())])))
+        earlier, self.incarnation = self.incarnation, _incarnation_in(dict(zip(flat[::2], flat[1::2], strict=True)))
+        return self.incarnation != earlier
 
     def _scan(self, *options: bytes) -> Iterator[list[bytes]]:
         cursor = b""
@@ -310,6 +317,8 @@ class BucketClient(Client):
 
     def _level_of(self, words: Words) -> str | None:
         """A temporary key is copied as it is read, so that read must see all its writes."""
+        if words[0] == b"RW.BUCKET":  # it takes no level
+            return None
         if (
             self._level is None
             or self._level.lower() in ("all", "linearizable")
@@ -371,6 +380,10 @@ class BucketClient(Client):
         if isinstance(reply, RingwiseError):
             raise TransferError(f"bucket {self.label}: {reply}")
         return reply
+
+
+def _incarnation_in(description: Mapping[str, Any]) -> str:
+    return f"{description['number']}.{description['flushes']}"
 
 
 def _cause(error: object) -> str:

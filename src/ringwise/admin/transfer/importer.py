@@ -15,8 +15,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
+from enum import StrEnum, auto
 from itertools import chain
-from typing import TypeVar
+from typing import NamedTuple, TypeVar
 
 from ringwise.admin.transfer.entry import OVERTAKEN, Entry, Limits, Source, Target
 from ringwise.admin.transfer.fingerprint import ABSENT, Fingerprint
@@ -39,6 +40,21 @@ class Findings:
         self.count += 1
         if self.listed_max is None or self.count <= self.listed_max:
             self.listed.append((bucket, key, reason))
+
+
+class Verdict(StrEnum):
+    EQUAL = auto()  # it was so already
+    COPIED = auto()  # written or deleted
+    OVERTAKEN = auto()  # it has changed or expired in the cluster between the read and the write
+    DIFFERENT = auto()
+    LEFT_OUT = auto()
+    ONLY_IN_CLUSTER = auto()
+
+
+class Outcome(NamedTuple):
+    entry: Entry  # of the source
+    verdict: Verdict
+    reason: str = ""
 
 
 class Importer:
@@ -67,48 +83,67 @@ class Importer:
 
     def copy(self, target: Target) -> None:
         """Brings one bucket up to date."""
-        self._journal.select(target.label, target.incarnation)
+        for outcomes in self.copy_all(target):
+            for entry, verdict, reason in outcomes:
+                if verdict is Verdict.LEFT_OUT and not entry.refusal:
+                    self._refusals[target.label, entry.key] = reason
+            self._progress("copying", len(outcomes))
+
+    def copy_all(self, target: Target) -> Iterator[list[Outcome]]:
+        """As `copy_pages`, for all keys of the source and of the journal."""
         deleted = (self._source.missing(target.label, keys) for keys in self._journal.pages())
-        for batch in self._batches(target.label, chain(deleted, self._source.pages(target.label))):
-            for pairs in _bounded(self._pairs(target, batch), lambda pair: pair[0].memory_bytes()):
-                self._copy_keys(target, pairs)
-            self._progress("copying", len(batch))
+        yield from self.copy_pages(target, chain(deleted, self._source.pages(target.label)))
         self._journal.finish()
 
-    def _copy_keys(self, target: Target, pairs: list[tuple[Entry, Entry]]) -> None:
+    def copy_pages(self, target: Target, pages: Iterable[list[bytes]]) -> Iterator[list[Outcome]]:
+        """Brings these keys up to date, as far as the caller iterates."""
+        self._journal.select(target.label, target.incarnation)
+        for batch in self._batches(target.label, pages):
+            outcomes = [Outcome(entry, Verdict.LEFT_OUT, entry.refusal) for entry in batch if entry.refusal]
+            for pairs in _bounded(self._pairs(target, batch), lambda pair: pair[0].memory_bytes()):
+                outcomes += self._copy_keys(target, pairs)
+            yield outcomes
+
+    def _copy_keys(self, target: Target, pairs: list[tuple[Entry, Entry]]) -> Iterable[Outcome]:
         changes: list[tuple[Entry, Entry]] = []
         before: dict[bytes, Fingerprint] = {}
         after: dict[bytes, Fingerprint] = {}
+        outcomes: dict[bytes, Outcome] = {}
         for old, new in pairs:
             before[new.key] = last = self._journal.get(new.key)
-            must_write, result = self._decide(old, new, last)
+            present, wanted = old.fingerprint(), new.fingerprint()
+            must_write, result = self._decide(new.key, present, wanted, last)
             if must_write:
                 changes.append((old, new))
             if must_write or result != last:
                 after[new.key] = result
+            if present.matches(wanted):
+                outcomes[new.key] = Outcome(new, Verdict.EQUAL)
+            else:
+                outcomes[new.key] = Outcome(new, Verdict.COPIED) if must_write else self._difference(old, new, present)
         self._journal.update({new.key: either(before[new.key], after[new.key]) for _, new in changes})
         refusals = target.write(changes, overwrites=self._replace)
         self._journal.update(after | {key: before[key] for key in refusals})
         for _, new in changes:
-            if new.key not in refusals:
+            if reason := refusals.get(new.key):
+                outcomes[new.key] = Outcome(new, Verdict.OVERTAKEN if reason == OVERTAKEN else Verdict.LEFT_OUT, reason)
+            else:
                 self.written += bool(new.versions)
                 self.deleted += not new.versions
-            elif refusals[new.key] != OVERTAKEN:  # which the comparison lists as different
-                self._refusals[target.label, new.key] = refusals[new.key]
+        return outcomes.values()
 
-    def _decide(self, old: Entry, new: Entry, last: Fingerprint) -> tuple[bool, Fingerprint]:
+    def _decide(
+        self, key: bytes, present: Fingerprint, wanted: Fingerprint, last: Fingerprint
+    ) -> tuple[bool, Fingerprint]:
         """Whether to write the key, and what the journal says of it afterwards."""
-        if new.refusal:
-            return False, last
-        present, wanted = old.fingerprint(), new.fingerprint()
-        if not new.versions:
-            return self._release(new.key, present, last)
-        if old.versions and present.matches(wanted):
+        if wanted == ABSENT:
+            return self._release(key, present, last)
+        if present != ABSENT and present.matches(wanted):
             return False, present
         if self._replace or _is_ours(present, last):
             return True, wanted
-        if _holders(present, self._journal.claims(new.key)):
-            return not old.versions, wanted  # the claim keeps the other source from deleting the key
+        if _holders(present, self._journal.claims(key)):
+            return present == ABSENT, wanted  # the claim keeps the other source from deleting the key
         return False, last
 
     def _release(self, key: bytes, present: Fingerprint, last: Fingerprint) -> tuple[bool, Fingerprint]:
@@ -139,11 +174,25 @@ class Importer:
                 if self._journal.get(key) != ABSENT:
                     imported.append(key)
                 else:
-                    claims = self._journal.claims(key)
-                    self.only_in_cluster.add(bucket, key, f"it came from {claims[0].source}" if claims else "it stays")
+                    self.note(bucket, self.not_imported(key))
             for old in target.read(imported):
                 self._compare_key(bucket, old, Entry(old.key))
             self._progress("comparing", 0)
+
+    def not_imported(self, key: bytes) -> Outcome:
+        """Of a key in the cluster that neither the source nor its journal has."""
+        claims = self._journal.claims(key)
+        reason = f"it came from {claims[0].source}" if claims else "it stays"
+        return Outcome(Entry(key), Verdict.ONLY_IN_CLUSTER, reason)
+
+    def note(self, bucket: str, outcome: Outcome) -> None:
+        """Adds a key that is not equal to the findings."""
+        findings = {
+            Verdict.DIFFERENT: self.differing,
+            Verdict.LEFT_OUT: self.left_out,
+            Verdict.ONLY_IN_CLUSTER: self.only_in_cluster,
+        }
+        findings[outcome.verdict].add(bucket, outcome.entry.key, outcome.reason)
 
     def compare_absent(self, bucket: str) -> None:
         """As `compare`, for a bucket that the cluster does not have."""
@@ -163,11 +212,13 @@ class Importer:
         present = old.fingerprint()
         if present.matches(new.fingerprint()):
             self.equal += bool(new.versions)
-            return
+        else:
+            self.note(bucket, self._difference(old, new, present))
+
+    def _difference(self, old: Entry, new: Entry, present: Fingerprint) -> Outcome:
         holders = _holders(present, self._journal.claims(new.key))
         if not new.versions and (newer := [holder for holder in holders if holder.is_newer]):
-            self.only_in_cluster.add(bucket, new.key, f"it came from {newer[0].source}")
-            return
+            return Outcome(new, Verdict.ONLY_IN_CLUSTER, f"it came from {newer[0].source}")
         if len(new.versions) > 1 and old.of_newest() == new.of_newest():
             reason = "the cluster has its newest value, but not the same siblings"
         elif _is_ours(present, self._journal.get(new.key)):
@@ -178,7 +229,7 @@ class Importer:
             reason = f"it is gone here, but {holders[0].source} had it; import that source, or delete it with --replace"
         else:
             reason = "it was written, deleted or evicted in the cluster; --replace overrides that"
-        self.differing.add(bucket, new.key, reason)
+        return Outcome(new, Verdict.DIFFERENT, reason)
 
     def _batches(self, bucket: str, pages: Iterable[list[bytes]]) -> Iterator[list[Entry]]:
         def checked(entry: Entry) -> Entry:
@@ -190,7 +241,7 @@ class Importer:
 
     def _pairs(self, target: Target, batch: list[Entry]) -> Iterator[tuple[Entry, Entry]]:
         """(in the cluster, in the source) for each key that the cluster can have."""
-        possible = [entry for entry in batch if 0 < len(entry.key) <= self._limits.key_bytes]
+        possible = [entry for entry in batch if not entry.refusal]
         return zip(target.read([entry.key for entry in possible]), possible, strict=True)
 
 

@@ -42,12 +42,11 @@ class RedisRouter:
         self.layout = Layout("", [])
         self.may_have_missed_keys = False
         self._seeds = [address]
-        self._login = login
+        self.login = login
         self._master = master
         self._is_cluster = False
         self._servers: dict[Address, RedisServer] = {}
         self._owners: dict[int, RedisServer] = {}  # by slot
-        self._run_ids: dict[Address, str | None] = {}  # of the primaries
 
     def open(self) -> None:
         seed = self._connect(self._seeds[0])
@@ -58,7 +57,7 @@ class RedisRouter:
         elif self._master is not None:
             raise TransferError(f"--source-master needs the address of a Sentinel, and {seed.name} is none")
         self._is_cluster = seed.greeting.get("cluster_enabled") == "1"
-        self._patiently(self._refresh)
+        self._patiently(self.refresh)
 
     def close(self) -> None:
         for server in self._servers.values():
@@ -82,7 +81,7 @@ class RedisRouter:
 
     def _scans(self, bucket: str) -> Iterator[list[bytes]]:
         for _ in range(SCANS_MAX):
-            layout = self._patiently(self._refresh)
+            layout = self._patiently(self.refresh)
             try:
                 for server in (primary.server for primary in layout.primaries):
                     cursor = b""
@@ -93,7 +92,7 @@ class RedisRouter:
                 if not self._can_fail_over():
                     raise
             else:
-                if layout.is_scannable() and self._patiently(self._refresh).primaries == layout.primaries:
+                if layout.is_scannable() and self._patiently(self.refresh).primaries == layout.primaries:
                     return
             time.sleep(PAUSE_S)
         self.may_have_missed_keys = True
@@ -130,7 +129,7 @@ class RedisRouter:
 
     def _connect(self, address: Address) -> RedisServer:
         if address not in self._servers or not self._servers[address].is_open:
-            self._servers[address] = RedisServer(address, self._login)
+            self._servers[address] = RedisServer(address, self.login)
         return self._servers[address]
 
     def _can_fail_over(self) -> bool:
@@ -141,7 +140,7 @@ class RedisRouter:
         while True:
             try:
                 if deadline is not None:
-                    self._refresh()
+                    self.refresh()
                 return attempt()
             except Unavailable:
                 deadline = deadline or time.monotonic() + PATIENCE_S
@@ -149,17 +148,18 @@ class RedisRouter:
                     raise
                 time.sleep(PAUSE_S)
 
-    def _refresh(self) -> Layout:
+    def refresh(self) -> Layout:
+        """Finds the primaries anew, and replaces broken connections to them."""
         try:
             layout = self._layout_from(self._connect(self._seeds[0]))
         except Unavailable:
             self._seeds.append(self._seeds.pop(0))
             raise
-        run_ids = {each.server.address: each.server.greeting.get("run_id") for each in layout.primaries}
-        for (host, port), run_id in run_ids.items():
-            if self._run_ids.get((host, port), run_id) != run_id:
-                raise TransferError(f"Redis at {host}:{port} has restarted; check its data, and run this command again")
-        self.layout, self._run_ids = layout, run_ids
+        earlier = {primary.server.address: primary.server for primary in self.layout.primaries}
+        for server in (primary.server for primary in layout.primaries):
+            if not server.continues(earlier.get(server.address, server)):
+                raise TransferError(f"Redis at {server.name} has restarted; check its data, and run this command again")
+        self.layout = layout
         self._seeds = list(dict.fromkeys([self._seeds[0], *layout.seeds]))
         self._owners = {slot: primary.server for primary in layout.primaries for slot in primary.slots}
         return layout

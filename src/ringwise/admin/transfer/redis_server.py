@@ -39,13 +39,14 @@ class Login(NamedTuple):
 class RedisServer:
     """It never connects again, so the cursors that it returns stay valid. All methods raise TransferError."""
 
-    def __init__(self, address: Address, login: Login) -> None:
+    def __init__(self, address: Address, login: Login, kind: type[Connection] = Connection) -> None:
         self.address = address
         self.name = f"{address[0]}:{address[1]}"  # journals of earlier runs have it in this form
         self.is_open = True
         self._bucket = "0"
+        self._alive_s = 0.0  # when the last request that it has answered was sent
         try:
-            self._connection = Connection.open(address, time.monotonic() + CONNECT_TIMEOUT_S, login.tls)
+            self.connection = kind.open(address, time.monotonic() + CONNECT_TIMEOUT_S, login.tls)
         except OSError as error:
             raise self._unreachable(error) from error
         try:
@@ -56,10 +57,10 @@ class RedisServer:
 
     def close(self) -> None:
         self.is_open = False
-        self._connection.close()
+        self.connection.close()
 
-    def info(self) -> dict[str, str]:
-        return _fields(self.call(b"INFO"))
+    def info(self, *sections: bytes) -> dict[str, str]:
+        return _fields(self.call(b"INFO", *sections))
 
     def call(self, *words: bytes, bucket: str = "") -> Any:
         return self.checked(words, *self.exchange([words], bucket))
@@ -69,11 +70,22 @@ class RedisServer:
         if bucket and bucket != self._bucket:
             self.call(b"SELECT", bucket.removeprefix("db").encode())
             self._bucket = bucket
+        sent_s = time.monotonic()
         try:
-            return self._connection.exchange(b"".join(map(pack, requests)), len(requests), time.monotonic() + TIMEOUT_S)
+            replies = self.connection.exchange(b"".join(map(pack, requests)), len(requests), sent_s + TIMEOUT_S)
         except (OSError, hiredis.HiredisError) as error:
             self.close()
             raise self._unreachable(error) from error
+        self._alive_s = sent_s
+        return replies
+
+    def continues(self, earlier: RedisServer) -> bool:
+        """Whether this is the same process, or a replica that ran beside it and has got its address, as in a hosted service."""
+        if self.greeting.get("run_id") == earlier.greeting.get("run_id"):
+            return True
+        info = self.info()
+        ran_beside = int(info.get("uptime_in_seconds", 0)) - 1 > time.monotonic() - earlier._alive_s
+        return ran_beside and info.get("master_replid2") == earlier.greeting.get("master_replid", "")
 
     def checked(self, words: Words, reply: Any) -> Any:
         """The reply, unless it is an error."""
@@ -106,4 +118,4 @@ def is_sentinel(info: dict[str, str]) -> bool:
 
 
 def _fields(info: bytes) -> dict[str, str]:
-    return dict(re.findall(r"^(\w+):([^\r\n]*)", info.decode(errors="replace"), re.MULTILINE))
+    return dict(re.findall(r"^([\w|]+):([^\r\n]*)", info.decode(errors="replace"), re.MULTILINE))

@@ -62,7 +62,7 @@ class RedisSource:
         self.only_bucket = _bucket_of(parts.path[1:]) if parts.path[1:] else None
         self._limits = limits
         self._libraries_refusal = ""
-        self._has_field_expiries = False
+        self._with_field_expiries: set[str] = set()  # buckets
         login = Login(access.options.get("username"), access.options.get("password"), sentinel_password, access.tls)
         self.router = RedisRouter((host, port), login, master)
 
@@ -106,9 +106,31 @@ class RedisSource:
         return [primary for primary, info in infos if primary.slots and not self._keyspace(info)]
 
     def pages(self, bucket: str) -> Iterator[list[bytes]]:
-        lines = (self._keyspace(info).get(bucket, "") for info in self._infos())
-        self._has_field_expiries = any(map(_FIELD_EXPIRIES.search, lines))
+        self.survey()
         return self.router.pages(bucket)
+
+    def survey(self) -> set[str]:
+        """Returns the buckets that have keys now, and notes in which of them `read` must ask for the expiries of fields."""
+        lines = [pair for info in self._infos() for pair in self._keyspace(info).items()]
+        self._with_field_expiries = {bucket for bucket, line in lines if _FIELD_EXPIRIES.search(line)}
+        return {bucket for bucket, _ in lines}
+
+    def stream_states(self, bucket: str, keys: list[bytes]) -> dict[bytes, bytes]:
+        """The `streams.state_digest` of each key. It lacks a stream if that or one of its groups has just gone."""
+        found = {key: Collector("stream") for key in keys}
+        readers = {key: streams.read_state(key, found[key].stream) for key in keys}
+        reads = {key: next(reader) for key, reader in readers.items()}
+        digests = {}
+        while reads:
+            answers = self.router.ask(bucket, [(key, [(b"MULTI",), read, (b"EXEC",)]) for key, read in reads.items()])
+            asked, reads = reads, {}
+            for key, (_, (reply,)) in zip(asked, answers, strict=True):
+                if not isinstance(reply, Exception):
+                    try:
+                        reads[key] = readers[key].send(reply)
+                    except StopIteration:
+                        digests[key] = streams.state_digest(found.pop(key).members)
+        return digests
 
     def missing(self, bucket: str, keys: list[bytes]) -> list[bytes]:
         return [key for key, kind in self._types(bucket, keys) if kind == "none"]
@@ -159,7 +181,7 @@ class RedisSource:
             cursor, page = (
                 reply if kind != "list" else (b"%d" % (int(cursor) + count if len(reply) == count else 0), reply)
             )
-            if not (kind == "hash" and page and self._has_field_expiries):
+            if not (kind == "hash" and page and bucket in self._with_field_expiries):
                 found.add(page)
             elif not self._add_expiring(bucket, key, page, found):
                 return False

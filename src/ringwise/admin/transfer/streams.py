@@ -11,8 +11,9 @@ from typing import Annotated, Any, Generic, TypeVar
 
 import msgspec
 from msgspec import Meta
+from xxhash import xxh3_128
 
-from ringwise.admin.transfer.members import PAGE_MEMBERS, Members, MemberTable, Pair, next_count
+from ringwise.admin.transfer.members import PAGE_MEMBERS, Members, MemberTable, Pair, in_order, next_count
 from ringwise.core.data.types import stream_rows as rows
 from ringwise.core.data.types.stream_rows import (
     COUNT_MAX,
@@ -108,12 +109,12 @@ def value_of(values: Iterable[bytes], text: Callable[[bytes], Text]) -> StreamVa
     """Of the values of rows, in any order."""
     stream: StreamValue[Text] = StreamValue()
     groups: dict[bytes, GroupValue[Text]] = {}
-    for value in (in_order := sorted(values)):
+    for value in (ordered := sorted(values)):
         if value.startswith(rows.GROUPS):
             group = rows.group_in(value)
             read = None if group.read == UNKNOWN else group.read
             groups[value[rows.GROUP_HASH]] = GroupValue(text(group.name), text_of(group.last).decode(), read)
-    for value in in_order:
+    for value in ordered:
         if value.startswith(ENTRIES):
             stream.entries.append((text_of(value[ENTRY_ID]).decode(), [*map(text, rows.unpack_fields(value[PAYLOAD]))]))
         elif value.startswith(rows.HEAD):
@@ -128,6 +129,15 @@ def value_of(values: Iterable[bytes], text: Callable[[bytes], Text]) -> StreamVa
             own.pending.append((text_of(id_).decode(), text(consumer), deliveries))
     stream.groups = list(groups.values())
     return stream
+
+
+def state_digest(members: Members) -> bytes:
+    """Of the rows that `read_state` reads."""
+    digest = xxh3_128()
+    for name, rest in in_order(members):
+        if not name.startswith(ENTRIES):
+            digest.update(name + rest)
+    return digest.digest()
 
 
 def _named(flat: Sequence[Any]) -> dict[bytes, Any]:
@@ -148,14 +158,19 @@ def read_from_redis(key: bytes, count: int, stream: StreamRows) -> Generator[tup
         stream.add(StreamValue(found), bytes)
         start = _behind(found[-1][0]) if len(found) == count else None
         count = next_count(count, sum(sum(map(len, fields)) for _, fields in found))
+    yield from read_state(key, stream)
+
+
+def read_state(key: bytes, stream: StreamRows) -> Generator[tuple[bytes, ...], Any, None]:
+    """As `read_from_redis`, for all but the entries: the last id, the counters and the groups."""
     info = _named((yield b"XINFO", b"STREAM", key))
     last, deleted = info[b"last-generated-id"].decode(), info.get(b"max-deleted-entry-id", b"0-0").decode()
-    stream.add(StreamValue([], last, info.get(b"entries-added", 0), deleted), bytes)
+    stream.add(StreamValue([], last, info.get(b"entries-added", info[b"length"]), deleted), bytes)
     groups = (yield b"XINFO", b"GROUPS", key) if info[b"groups"] else ()
     for info in map(_named, groups):
         group = GroupValue(info[b"name"], info[b"last-delivered-id"].decode(), info.get(b"entries-read"))
         group.consumers = [_named(each)[b"name"] for each in (yield b"XINFO", b"CONSUMERS", key, group.name)]
-        start = b"-"
+        start: bytes | None = b"-"
         while start:
             pending = yield b"XPENDING", key, group.name, start, b"+", b"%d" % PAGE_MEMBERS
             group.pending = [(id_.decode(), consumer, deliveries) for id_, consumer, _, deliveries in pending]

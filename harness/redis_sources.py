@@ -1,11 +1,11 @@
 """Real servers to import from: single ones, a Redis Cluster, and a master with Sentinels."""
 
 import redis
-from harness import servers
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 
-from .conftest import until
+from harness import servers
+from harness.servers import until
 
 SLOTS = 16384
 

@@ -1,0 +1,1 @@
+"""`ringwise import --follow`: an import that goes on copying what changes in Redis."""
