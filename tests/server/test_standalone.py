@@ -2,6 +2,7 @@
 
 import pytest
 from tests.server.fake import Connection, FakeNode
+from tests.server.terminals import EVERYTHING, SharedCluster
 
 from ringwise.server.connection.clients import Clients
 from ringwise.server.connection.cluster_session import ClusterSession
@@ -28,3 +29,13 @@ def test_the_three_signs_that_stackexchange_redis_reads(standalone, kind, is_clu
 @pytest.mark.parametrize("line", ["CLUSTER SLOTS", "CLUSTER SHARDS", "CLUSTER NODES", "CLUSTER INFO", "INFO cluster"])
 def test_cluster_clients_get_the_same_replies(line):
     assert connect(True).run(*line.split()) == connect(False).run(*line.split())
+
+
+@pytest.mark.parametrize(("rules", "first"), [("", 0), ("db=1,2 ", 1)])
+def test_a_connection_that_has_selected_a_database_is_offered_no_cluster_mode(rules, first):
+    site = SharedCluster()
+    site.add_user("tool", rules + EVERYTHING)
+    tool = site.open(user="tool")
+    assert "cluster_enabled:1" in tool("INFO cluster")
+    assert "cluster_enabled:0" in tool("SELECT 2; INFO cluster")
+    assert "cluster_enabled:1" in tool(f"SELECT {first}; INFO cluster")

@@ -381,6 +381,11 @@ def _blocking_keys(call: Call) -> dict[str, int]:
     }
 
 
+def _offers_cluster_mode(call: Call) -> bool:
+    """A tool that detects cluster mode connects anew without its SELECT, and would then show the keys of another bucket."""
+    return call.client.on_cluster_port or call.node.bucket.label == call.client.rights.first_bucket
+
+
 def _sections(call: Call) -> dict[str, dict[str, object]]:
     node, clients = call.node, call.client.clients
     topology = node.topology
@@ -447,7 +452,7 @@ def _sections(call: Call) -> dict[str, dict[str, object]]:
         "cpu": {"used_cpu_sys": f"{usage.system_s:.6f}", "used_cpu_user": f"{usage.user_s:.6f}"},
         "commandstats": counted["commandstats"],
         "errorstats": counted["errorstats"],
-        "cluster": {"cluster_enabled": 1},
+        "cluster": {"cluster_enabled": int(_offers_cluster_mode(call))},
         "keyspace": _keyspace(call),
         "ringwise": {
             "node": node.name,
