@@ -25,6 +25,7 @@ CHANGES = [
     "RW.BACKUP READ b manifest 0",
     "RW.RESTORE END b",
     "RW.COMPACT",
+    "MONITOR",
     "CONFIG SET slowlog-max-len 5 RW.MULTI no",
 ]
 

@@ -30,7 +30,7 @@ _LOGGED: dict[str, set[bytes] | None] = {
     "rw.backup": {b"HOLD"},
     "rw.restore": {b"BEGIN", b"END", b"BUCKET"},
     "rw.dev": {b"PARTITION", b"HEAL"},
-    **dict.fromkeys(("rw.bucket", "rw.compact", "rw.members", "rw.replace")),
+    **dict.fromkeys(("monitor", "rw.bucket", "rw.compact", "rw.members", "rw.replace")),
 }
 
 

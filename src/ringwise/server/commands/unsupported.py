@@ -20,7 +20,6 @@ def _groups(reason: str, *groups: str) -> dict[str, str]:
 
 
 NEVER: dict[str, str] = {
-    "monitor": "shows the commands of all clients, which no single node sees",
     **dict.fromkeys(("sort", "sort_ro"), _SORT),
     **dict.fromkeys(("pfdebug", "pfselftest"), "tests the HyperLogLogs of Redis itself"),
     **_groups(_GEO, "geo"),

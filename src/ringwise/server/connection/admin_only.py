@@ -1,5 +1,5 @@
-"""The commands that need the admin password, if the node has one (P3): those that change members, buckets or users, or
-handle files.
+"""The commands that need the admin password, if the node has one (P3): those that change members, buckets or users,
+handle files, or show the commands of others.
 
 `Client.visible_clients` keeps applications away from the connections of admins.
 """
@@ -12,6 +12,7 @@ from collections.abc import Sequence
 GUARDED: dict[str, set[bytes]] = {
     "acl": {b"CAT", b"GENPASS", b"HELP", b"WHOAMI"},
     "config": {b"GET"},  # and all that names none of `_SETTINGS`
+    "monitor": set(),
     "rw.backup": {b"TOPOLOGY"},
     "rw.bucket": {b"LIST", b"SHOW", b"USAGE"},
     "rw.compact": set(),

@@ -172,7 +172,8 @@ class Client:
         self.reset()
 
     def reset(self) -> None:
-        """As a new connection: undoes AUTH, HELLO, SELECT, CLIENT SETNAME and TRACKING, SUBSCRIBE and RW.CONSISTENCY."""
+        """As a new connection: undoes AUTH, HELLO, SELECT, CLIENT SETNAME and TRACKING, SUBSCRIBE, MONITOR and RW.CONSISTENCY."""
+        self.set_monitoring(False)
         self.unsubscribe_all()
         if self.tracker is not None:
             self.stop_tracking()
@@ -262,6 +263,21 @@ class Client:
 
     def newest_replies(self) -> list[bytes | None]:
         raise NotImplementedError
+
+    def follow_monitors(self) -> None:
+        """Chooses how requests are read, so that no request has to ask whether the node has monitors."""
+        raise NotImplementedError
+
+    def set_monitoring(self, is_on: bool) -> None:
+        monitors = self.clients.monitors
+        had_some = bool(monitors)
+        if is_on:
+            monitors[self.id] = self
+        else:
+            monitors.pop(self.id, None)
+        if had_some != bool(monitors):
+            for client in self.clients.sessions.values():
+                client.follow_monitors()
 
     def hears_events_of(self, label: str) -> bool:
         return self.rights.uses_bucket(label)
@@ -425,6 +441,7 @@ class Client:
     def describe(self) -> str:
         """The connection in one line, as CLIENT LIST shows it."""
         now_ms = self.now.wall_ms
+        flags = {"O": self.id in self.clients.monitors, "P": self.topics, "b": self.is_blocked, "t": self.tracker}
         fields: dict[str, object] = {
             "id": self.id,
             "addr": self.address,
@@ -433,7 +450,7 @@ class Client:
             "name": self.name.decode("ascii", "replace"),
             "age": max(0, now_ms - self.connected_ms) // 1000,
             "idle": max(0, now_ms - self.last_active_ms) // 1000,
-            "flags": "P" * bool(self.topics) + "b" * self.is_blocked + "t" * (self.tracker is not None) or "N",
+            "flags": "".join(letter for letter, is_set in flags.items() if is_set) or "N",
             "db": self.node.bucket.label if self.node.bucket.rules.is_numbered else self.node.bucket.number,
             "sub": self.subscriptions_of(CHANNEL),
             "psub": self.subscriptions_of(PATTERN),
@@ -522,6 +539,7 @@ class Clients:
     replies: ReplyCache = field(default_factory=ReplyCache)
     hot_keys: HotKeys = field(default_factory=HotKeys)
     sessions: dict[int, Client] = field(default_factory=dict)  # by connection number, in order of arrival
+    monitors: dict[int, Client] = field(default_factory=dict)  # those of them that have sent MONITOR
 
     def needs_no_login(self, node: Node) -> bool:
         """Whether a new client is the default user at once."""

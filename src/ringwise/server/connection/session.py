@@ -22,6 +22,7 @@ from ringwise.core.errors import Failure
 from ringwise.core.peers.kept_replies import Source
 from ringwise.server.access.rights import Rights
 from ringwise.server.commands.audit import without_secrets
+from ringwise.server.commands.monitor import show_to_monitors
 from ringwise.server.connection.clients import Client, Clients
 from ringwise.server.connection.command_queue import CommandQueue
 from ringwise.server.connection.order import ALL_KEYS, runs_alone
@@ -106,6 +107,7 @@ class Session(Client):
         "_client_is_slow",
         "_close",
         "_deferred",
+        "_feed",
         "_get_key_max",
         "_grouped_key_max",
         "_is_amid_reply",
@@ -166,6 +168,7 @@ class Session(Client):
         config = node.config
         self._value_max = config.value_bytes_max
         self._parser = RequestParser(limits_for(config.value_bytes_max))
+        self.follow_monitors()
         self._write = write
         self._close = close
         self._unsent_bytes = unsent_bytes
@@ -205,6 +208,14 @@ class Session(Client):
         self._get_key_max = limit if gets and not bucket.grouped else 0
         self._grouped_key_max = limit if gets and bucket.grouped else 0
         self._set_key_max = limit if sets and not (bucket.grouped or bucket.is_full) else 0
+
+    def follow_monitors(self) -> None:
+        self._feed: Callable[[bytes], list[Request]] = self._feed_shown if self.clients.monitors else self._parser.feed
+
+    def _feed_shown(self, data: bytes) -> list[Request]:
+        requests = self._parser.feed(data)
+        show_to_monitors(self, self._table, requests, self._backlog)
+        return requests
 
     def busy(self) -> bool:
         """Whether anything is still unanswered, and does not wait for another client."""
@@ -298,7 +309,7 @@ class Session(Client):
         """Bytes from the client."""
         if self.closing:
             return
-        requests = self._parser.feed(data)
+        requests = self._feed(data)
         if self._backlog or self._updating or self._client_is_slow or len(requests) > self._window - self._open:
             if not self._batches:
                 self._round_began_ms, self._round_commands = self.node.now.now_ms, 0
@@ -413,6 +424,7 @@ class Session(Client):
         self.clients.remove(self)
         self.unsubscribe_all()
         self.stop_tracking()
+        self.set_monitoring(False)
         for batch in self._batches if self._deferred else ():
             for index in range(len(batch.replies)):
                 if answer := self._deferred.pop((batch, index), None):

@@ -1,0 +1,66 @@
+"""MONITOR: an admin sees the commands of this node's other connections as they arrive, in Redis's format and without passwords."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from functools import reduce
+
+from ringwise.server.access.screening import selected_after
+from ringwise.server.connection.clients import Client
+from ringwise.server.errors import CommandError
+from ringwise.server.execute.call import Call, CommandTable
+from ringwise.wire.replies import OK
+from ringwise.wire.resp import Request
+
+# Quoting a whole large request would hold the event loop.
+WORDS_MAX = 128
+WORD_BYTES_MAX = 1024
+_NAMED = {"\\": "\\\\", '"': '\\"', "\n": "\\n", "\r": "\\r", "\t": "\\t", "\a": "\\a", "\b": "\\b"}
+_ESCAPES = [_NAMED.get(chr(code), chr(code) if 32 <= code < 127 else f"\\x{code:02x}") for code in range(256)]
+
+
+def monitor(call: Call) -> None:
+    if call.is_queued:
+        raise CommandError("ERR MONITOR inside MULTI is not allowed")
+    call.reply(OK)
+    call.client.set_monitoring(True)
+
+
+def show_to_monitors(sender: Client, table: CommandTable, requests: list[Request], waiting: Iterable[Request]) -> None:
+    """`waiting`: earlier requests of the sender that have not run yet. A monitor that has lost its right is closed."""
+    node, lines = reduce(selected_after, waiting, sender.node), []
+    for request in requests:
+        node = selected_after(node, request)
+        if words := _without_passwords(table, request):
+            database = node.bucket.label if node.bucket.rules.is_numbered else node.bucket.number
+            lines.append(f"+{sender.now.wall_ms / 1000:.6f} [{database} {sender.address}] {_quoted(words)}\r\n")
+    message = "".join(lines).encode()
+    for client in list(sender.clients.monitors.values()):
+        if not client.is_admin or client.rights.denial(table.commands["monitor"], [b"MONITOR"], "0"):
+            client.set_monitoring(False)
+            client.kill()
+        elif message and client is not sender:
+            client.push(message)
+
+
+def _without_passwords(table: CommandTable, request: Request) -> Request:
+    """Empty for admin commands, as in Redis, and for unknown ones, which may be misspelled logins."""
+    command, inner = table.innermost(request)
+    if command is None or command.name == "rw.at" or (command.is_family and inner[1:]) or "admin" in command.flags:
+        return []
+    if "no_auth" in command.flags:
+        hidden = len(inner) - 1
+        return request[: len(request) - hidden] + [b"(redacted)"] * hidden
+    return request
+
+
+def _quoted(words: Request) -> str:
+    shown = [_shortened(word) for word in words[:WORDS_MAX]]
+    if len(words) > WORDS_MAX:
+        shown.append(b"... (%d more arguments)" % (len(words) - WORDS_MAX))
+    return " ".join(f'"{word.decode("latin-1").translate(_ESCAPES)}"' for word in shown)
+
+
+def _shortened(word: bytes) -> bytes:
+    more = len(word) - WORD_BYTES_MAX
+    return word if more <= 0 else b"%b... (%d more bytes)" % (word[:WORD_BYTES_MAX], more)
