@@ -1,6 +1,6 @@
-"""Redis's own tests of streams, messages, users, tracking, transactions and scripts, against real nodes.
+"""Redis's own tests of streams, messages, users, tracking, transactions, scripts, places and SORT, against real nodes.
 
-    python -m checks.redis_suite FOLDER [--only stream,stream-cgroups,pubsub,acl,acl-v2,tracking,multi,scripting]
+    python -m checks.redis_suite FOLDER [--only stream,stream-cgroups,pubsub,acl,acl-v2,tracking,multi,scripting,geo,sort]
 
 FOLDER has the source of Redis 7.2.6, which need not be built. The tests need `tclsh`. Those that need DEBUG, replicas or a server
 of their own are left out. Redis does not run its tests of users against an external server, so a copy of them loses that tag.
@@ -25,7 +25,7 @@ from harness.servers import BenchmarkError
 from harness.trials import Parser, Trial
 
 FILES = {"stream": "unit/type/stream", "stream-cgroups": "unit/type/stream-cgroups"}
-FILES |= {name: f"unit/{name}" for name in ("pubsub", "acl", "acl-v2", "tracking", "multi", "scripting")}
+FILES |= {name: f"unit/{name}" for name in ("pubsub", "acl", "acl-v2", "tracking", "multi", "scripting", "geo", "sort")}
 FILES["dump"] = "unit/dump"
 IN_BOTH_BUCKETS = {"multi", "scripting"}
 USUAL_DATABASE = "9"  # of the tests, unless they get --singledb
@@ -53,6 +53,8 @@ EXPECTED_FAILURES = {
         "RESTORE can set LRU": Expected("maxmemory-policy", _EVICTION),
         "RESTORE can set LFU": Expected("maxmemory-policy", _EVICTION),
     },
+    "geo": {},
+    "sort": {},
     "pubsub": {
         "Keyspace notifications: evicted events": Expected("maxmemory-policy", _EVICTION),
     },
@@ -69,7 +71,7 @@ EXPECTED_FAILURES = {
     },
     "acl-v2": {
         "Test various odd commands for key permissions": Expected("'MIGRATE' not found", "MIGRATE is not served"),
-        "Test sort with ACL permissions": Expected("SORT is not served", "SORT is not served"),
+        "Test sort with ACL permissions": Expected("NOPERM", "a pattern is denied with NOPERM, as any key is"),
     },
     "tracking": {
         "Unblocked BLMOVE gets notification after response": Expected(

@@ -137,7 +137,7 @@ SMALL = NodeConfig(key_bytes_max=100, value_bytes_max=6_000, collection_bytes_ma
         (f"RPUSH k {' '.join(['v' * 5_000] * 3)}", "collection_size", "(--collection-bytes-max): RPUSH 1"),
         (f"KEYS {'x' * 5_000}", "size", "too large: KEYS 1"),
         (script("while true do end", "k"), "script_time", "(--script-ms-max): EVAL 1"),
-        (script("return redis.call('geoadd', KEYS[1])", "k"), "command_in_script", "a script calls a command"),
+        (script("return redis.call('swapdb', KEYS[1])", "k"), "command_in_script", "a script calls a command"),
     ],
     ids=lambda value: value[:16],
 )

@@ -123,8 +123,8 @@ def test_redis_pys_default_pipeline_is_a_batch_in_order(shared: Cluster) -> None
                 0,
                 1,
             ]
-            with pytest.raises(redis.ResponseError, match="SORT is not served"):
-                client.pipeline().set("batch", "lost").sort("other").execute()
+            with pytest.raises(redis.ResponseError, match="SWAPDB is not served"):
+                client.pipeline().set("batch", "lost").swapdb(0, 1).execute()
             with client.pipeline() as watching, pytest.raises(redis.WatchError):
                 watching.watch("batch", "other")
                 client.set("other", node)

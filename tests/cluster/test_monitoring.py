@@ -44,7 +44,7 @@ def test_the_exporter_the_slow_log_and_status_show_what_has_happened(cluster):
             client.set(f"k{number}", "v")
             client.get(f"k{number + number % 2}")
         with pytest.raises(redis.ResponseError):
-            client.geopos("places", "home")
+            client.swapdb(0, 1)
         paused = cluster.pid(3)
         os.kill(paused, signal.SIGSTOP)
         threading.Timer(0.4, os.kill, (paused, signal.SIGCONT)).start()
@@ -56,8 +56,8 @@ def test_the_exporter_the_slow_log_and_status_show_what_has_happened(cluster):
     assert series["redis_up",] == 1
     assert series["redis_keyspace_hits_total",] == series["redis_keyspace_misses_total",] == 50
     assert series["redis_commands_total", "get"] == 100 and series["redis_commands_duration_seconds_total", "get"] > 0
-    assert series["redis_commands_rejected_calls_total", "geopos"] == 1
+    assert series["redis_commands_rejected_calls_total", "swapdb"] == 1
     assert min(series[f"redis_net_{way}_bytes_total",] for way in ("input", "output")) > 1_000
     assert series["redis_slowlog_length",] >= 1
     assert series["redis_expired_keys_total",] == series["redis_rejected_connections_total",] == 0
-    assert "GEOPOS 1" in cluster.command("status", "--port", str(cluster.port), code=None)
+    assert "SWAPDB 1" in cluster.command("status", "--port", str(cluster.port), code=None)

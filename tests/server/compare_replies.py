@@ -79,7 +79,6 @@ DIFFERENCES = (
     Difference(LIMITS, (b"SET", b"a", LONG_VALUE), b"-ERR the value has 16777217 bytes, the limit is 16777216", sent=False),
     Difference(LIMITS, (b"SETRANGE", b"absent", b"16777216", b"x"), b"-ERR the value has 16777217 bytes", sent=False),
     Difference("decimal sums are exact", (b"INCRBYFLOAT", b"big", b"123456789012345678901.5"), b"$", b"$"),
-    Difference("the client can sort", (b"SORT", b"a"), b"-ERR SORT is not served: it sorts", sent=False),
     Difference("settings belong to the start", (b"CONFIG", b"SET", b"port", b"1"), b"-ERR CONFIG SET failed", sent=False),
     Difference("nothing is kept", (b"CONFIG", b"REWRITE"), b"-ERR CONFIG REWRITE is not served", b"-ERR"),
     *(

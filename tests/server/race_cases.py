@@ -19,6 +19,7 @@ from ringwise.core.data.types.stream_rows import Head, make_id
 TEXT, NUMBER, EXPIRING, ABSENT = "SET $k v", "SET $k 5", "SET $k v EX 9000", "PING"
 SET, HASH, SORTED = "SADD $k m1 m2 m3 m4", "HSET $k m1 1 m2 2 m3 3", "ZADD $k 1 m1 2 m2 3 m3 4 m4"
 SETS, SORTED_SETS = f"{SET}; SADD $a m1 m2; SADD $b m2 m5", f"{SORTED}; ZADD $a 1 m1 2 m2; ZADD $b 2 m2 5 m5"
+PLACES = f"{SORTED}; GEOADD $k 1 1 here"
 _TWELVE = range(1, 13)  # one for each client, so that none blocks
 LIST, SHORT_LIST = (f"{name} $k {' '.join(f'm{at}' for at in _TWELVE)}" for name in ("RPUSH", "LPUSH"))
 RANKING = "ZADD $k " + " ".join(f"{at} m{at}" for at in _TWELVE)
@@ -64,6 +65,10 @@ CASES = {
     "expire": [(TEXT, "EXPIRE $k ${j}000 NX"), (SET, "EXPIRE $k 0", "SADD $k m$j")],
     "expireat": [(EXPIRING, "EXPIREAT $k 180000${j}000 GT")],
     "fcall": [(f"FUNCTION LOAD REPLACE {SWAP}", "FCALL swap 1 $k $i")],
+    "geoadd": [(SORTED, "GEOADD $k CH $j 1 m1"), (ABSENT, "GEOADD $k NX $i 1 m$j")],
+    "georadius": [(PLACES, "GEORADIUS $k 1 1 200 km STORE $k", "GEOADD $k $j 1 m$i")],
+    "georadiusbymember": [(PLACES, "GEORADIUSBYMEMBER $k here 200 km STORE $k", "GEOADD $k $j 1 m$i")],
+    "geosearchstore": [(PLACES, "GEOSEARCHSTORE $k $k FROMLONLAT 1 1 BYBOX 300 300 km", "GEOADD $k $j 1 m$i")],
     "getdel": [(TEXT, "GETDEL $k"), (NUMBER, "GETDEL $k", "INCR $k")],
     "getex": [(TEXT, "GETEX $k EX ${j}000", "PERSIST $k"), (TEXT, "GETEX $k PXAT 1")],
     "getset": [(TEXT, "GETSET $k $i")],
@@ -140,6 +145,7 @@ CASES = {
     "setrange": [(TEXT, "SETRANGE $k $j x")],
     "sinterstore": [(SETS, "SINTERSTORE $k $a $b", "SADD $k n"), (SETS, "SINTERSTORE $k $k $a", "SREM $k m$j")],
     "smove": [(SET, "SMOVE $k $a m$j", "SMOVE $k $b m$j")],
+    "sort": [(LIST, "SORT $k ALPHA LIMIT 1 -1 STORE $k", "LPOP $k")],
     "spop": [(SET, "SPOP $k")],
     "srem": [(SET, "SREM $k m$j"), (SET, "SREM $k m1", "SADD $k m1")],
     "sunionstore": [(SETS, "SUNIONSTORE $k $a $b", "SADD $k n"), (SETS, "SUNIONSTORE $k $k $b", "SADD $k n$j")],

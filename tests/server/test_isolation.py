@@ -136,6 +136,14 @@ def test_reports_show_a_user_only_its_own_part(teams, line):
     assert "SECRET" in str(teams.admin(line)), "an unconfined user would see it"
 
 
+def test_the_patterns_of_sort_stay_in_the_own_bucket(teams):
+    line = "DEL names; RPUSH names k a; SORT names ALPHA BY * GET * GET *->SECRET; DEL names"
+    assert len(teams.expect_isolated(line)[2]) == 4
+    assert teams.admin.all(line)[2].count("SECRET") == 2, "a user of that bucket would see it"
+    teams.wait(100)
+    teams.before = teams.state()
+
+
 def test_the_keyspace_of_info_has_only_the_own_bucket(teams):
     told = teams.tried("SET k mine; INFO keyspace; RW.BUCKET USAGE; RW.BUCKET LIST")
     assert "mine" in str(told) and "db0" not in str(told) and "theirs" not in str(told)

@@ -203,7 +203,7 @@ def test_past_a_limit_it_changes_nothing(cluster, first):
         ("return redis.call('eval', 'return 1', 0)", "EVAL", "ERR This Redis command is not allowed"),
         ("return redis.call('rw.bucket', 'list')", "EVAL", "ERR This Redis command is not allowed"),
         ("return redis.call('select', 1)", "EVAL", "ERR a script can use only the bucket"),
-        ("return redis.call('sort', 'k')", "EVAL", "ERR SORT is not served"),
+        ("return redis.call('swapdb', 0, 1)", "EVAL", "ERR SWAPDB is not served"),
         ("return redis.call('get')", "EVAL", "ERR Wrong number of args"),
         ("return redis.call('other')", "EVAL", "ERR Unknown Redis command"),
     ],

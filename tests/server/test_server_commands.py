@@ -171,7 +171,7 @@ def test_commands_are_counted_by_family_and_errors_by_their_first_word() -> None
     lines = [
         "SET k v",
         "GET k",
-        "SORT k",
+        "LASTSAVE",
         "SADD k v",
         "MULTI",
         "SADD k v",

@@ -29,10 +29,14 @@ MORE_LINES = {
     "eval_ro": ["EVAL_RO return%201 1 k"],
     "evalsha_ro": ["SCRIPT LOAD return%201; EVALSHA_RO e0e1f9fabfc9d4800c877a703b823ac0578ff8db 1 k"],
     "fcall_ro": [f"{CASES['fcall'][0][0]}; FCALL_RO swap 1 k 1"],
+    "georadius_ro": ["GEORADIUS_RO k 1 1 1 m"],
+    "georadiusbymember_ro": ["GEORADIUSBYMEMBER_RO k a 1 m"],
+    "geosearch": ["GEOSEARCH k FROMMEMBER a BYRADIUS 1 m"],
     "get": ["Get k"],  # the session serves the usual spellings itself
     **{name: [f"{name} k FIELDS 1 f"] for name in ("httl", "hpttl", "hexpiretime", "hpexpiretime")},
     "rw.del": ["RW.DEL k"],
     "rw.put": ["RW.PUT k v"],
+    "sort_ro": ["MULTI; LLEN k; SORT_RO k; EXEC"],
     "unlink": ["UNLINK k a"],
     "xread": ["XREAD STREAMS k 0"],
 }
@@ -108,6 +112,7 @@ def test_it_runs_once_in_the_whole_cluster_if_another_node_owns_its_key(runs, li
 def test_the_commands_that_only_read_are_reads_unless_they_are_scripts_or_may_block():
     for name, row in ROWS.items():
         is_read = row.only_reads and not row.is_script and "blocking" not in row.flags
+        is_read &= name != "sort_ro"  # it finds the keys of its patterns only while it runs
         assert isinstance(row.handler, ReadFunction) == is_read, name
 
 
@@ -161,5 +166,6 @@ def test_the_table_says_which_commands_decide():
         lpop rpop lmpop blpop brpop blmpop lmove blmove rpoplpush brpoplpush xreadgroup xclaim xautoclaim
         append setrange setbit bitfield getset lset zadd expire pexpire expireat pexpireat hexpire hpexpire hexpireat hpexpireat
         bitop sunionstore sinterstore sdiffstore zunionstore zinterstore zdiffstore zrangestore
+        geoadd georadius georadiusbymember geosearchstore sort sort_ro
     """
     assert {name for name, row in ROWS.items() if row.handler.may_decide} == set(always_or_by_arguments.split())

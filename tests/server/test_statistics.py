@@ -69,9 +69,9 @@ def test_expired_keys_are_counted_once_and_deleted_ones_are_not(ask):
 
 
 def test_refused_commands_are_counted_by_name(ask):
-    ask("GEOPOS s a", "geopos s a", "JSON.SET k . 1", "CLIENT PAUSE 1", "Pa55word", "GET", "MULTI", "SORT k", "EXEC")
-    assert ask.info("stats")["refused_commands"] == "geopos=2,json.set=1,client|pause=1,other=1,sort=1"
-    assert ask.info("commandstats")["cmdstat_geopos"].endswith("rejected_calls=2,failed_calls=0")
+    ask("SWAPDB 0 1", "swapdb 0 1", "JSON.SET k . 1", "CLIENT PAUSE 1", "Pa55word", "GET", "MULTI", "LASTSAVE", "EXEC")
+    assert ask.info("stats")["refused_commands"] == "swapdb=2,json.set=1,client|pause=1,other=1,lastsave=1"
+    assert ask.info("commandstats")["cmdstat_swapdb"].endswith("rejected_calls=2,failed_calls=0")
 
 
 def test_a_refused_subcommand_is_told_from_those_that_are_served():

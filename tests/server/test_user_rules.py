@@ -78,6 +78,9 @@ def test_commands_need_the_access_to_keys_that_they_need_in_redis(real, keys):
         for name, row in ROWS.items()
         if row.only_reads and row.keys[0]
     }
+    lines |= {"SORT $k STORE $a", "SORT $a STORE $b STORE $k", "SORT $k BY store GET # ALPHA", "SORT_RO $k"}
+    lines |= {"GEOSEARCHSTORE $a $k FROMMEMBER m BYRADIUS 1 m", "GEORADIUS $k 1 1 1 m STOREDIST $a"}
+    lines |= {"GEORADIUSBYMEMBER $k store 1 m", "GEORADIUSBYMEMBER $a m 1 m STORE $k"}
     for line in sorted(lines):
         if line.split()[0].lower() in known and "IFEQ" not in line:
             expect_same_verdict(real, rights, line)

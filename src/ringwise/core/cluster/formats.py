@@ -20,6 +20,7 @@ class Format(IntEnum):
     WHOLE_LOADS = 14  # 0.6.0: an import replaces a key by one operation (S8)
     BACKUP_LAYOUTS = 14  # 0.6.0: the snapshots of a backup share their members and owners, and not their epoch (S8)
     RECORD_RECEIPTS = 14  # 0.6.0: a receipt may have the records before and after an operation (R19)
+    STORED_SEARCHES = 14  # 0.6.0: owners know the key events of SORT and of geo searches that store (R13)
     FALLBACK_READS = 14  # 0.6.0: a fallback node learns whose place it takes, and refuses if it reaches that owner (R2)
     STEP_QUESTIONS = 14  # 0.6.0: the prepares and accepts of a turn share a frame (R12)
 

@@ -13,7 +13,9 @@ _OF_GROUPS = {"generic": "keyspace", "sorted-set": "sortedset", "transactions": 
 _ADDED = {
     "connection": "asking command readonly readwrite rw.consistency rw.members wait",
     "admin": "client|list client|no-evict client|unpause role sentinel",
-    "dangerous": "client|list client|no-evict client|unpause flushall flushdb info keys restore role rw.hot sentinel",
+    "dangerous": (
+        "client|list client|no-evict client|unpause flushall flushdb info keys restore role rw.hot sentinel sort sort_ro"
+    ),
     "keyspace": "dbsize flushall flushdb rw.del rw.dump rw.dumpcopy rw.explain rw.load rw.place",
     "fast": "dbsize",
     "blocking": "wait",
@@ -21,8 +23,9 @@ _ADDED = {
     "string": "rw.cas rw.get rw.incr rw.put",
     "stream": "rw.xdump rw.xload",
     "hyperloglog": "rw.pfload",
+    **dict.fromkeys(("list", "set", "sortedset"), "sort sort_ro"),
 }
-_REMOVED = {"fast": "client", "read": "cluster", "keyspace": "wait"}
+_REMOVED = {"fast": "client", "read": "cluster", "keyspace": "sort sort_ro wait"}
 
 
 def categories_of(name: str, flags: str, group: str) -> frozenset[str]:

@@ -17,10 +17,12 @@ _NAMES = {
         "hgetex hincrby hincrbyfloat incr incrby incrbyfloat lmpop lpop move rpop rw.incr setbit spop "
         "zincrby zmpop zpopmax zpopmin"
     ),
-    (WRITE, READ): "bitop sdiffstore sinterstore sunionstore zdiffstore zinterstore zrangestore zunionstore",
+    (WRITE, READ): (
+        "bitop geosearchstore sdiffstore sinterstore sunionstore zdiffstore zinterstore zrangestore zunionstore"
+    ),
     (BOTH, WRITE): "blmove brpoplpush lmove rename renamenx rpoplpush rw.place smove",
     (READ, READ): "xreadgroup",
-    (READ, WRITE): "copy",
+    (READ, WRITE): "copy georadius georadiusbymember sort",
     (BOTH, READ): "pfmerge",
 }
 _BY_NAME = {name: needs for needs, names in _NAMES.items() for name in names.split()}

@@ -19,6 +19,7 @@ from ringwise.core.pubsub.subscriptions import bucket_of_events
 from ringwise.server.access.categories import ADMIN
 from ringwise.server.access.key_access import BOTH, READ, WRITE, needs_of
 from ringwise.server.access.rules import EVERYTHING, Account, Selector, hash_of
+from ringwise.server.commands.option_keys import patterns_in
 from ringwise.server.connection.admin_only import GUARDED, needs_admin
 from ringwise.server.errors import printable
 from ringwise.server.node_interface import Node
@@ -117,6 +118,8 @@ class _Selector:
             for at, key in enumerate(keys):
                 if not self.uses_key(key, others if at else first):
                     return Denial(KEY, key, at)
+            if name in ("sort", "sort_ro") and not self.all_keys & READ and (patterns := patterns_in(line)):
+                return Denial(KEY, patterns[0], len(keys))  # the elements decide which keys it reads
         for at, channel in enumerate(_channels_in(name, line)):
             if not (
                 self._has_channel(channel) if name in _PUBLISHING else self.subscribes(channel, name == "psubscribe")

@@ -9,6 +9,7 @@ from ringwise.core.events.kinds import KEY_MISS, KINDS, NEW, fields_at
 from ringwise.core.events.publisher import Announcement
 from ringwise.core.operations.table import LabelledStep, Step
 from ringwise.server.commands import stream_keys
+from ringwise.server.commands.option_keys import source_and_target
 from ringwise.server.execute.arguments import can_be
 from ringwise.server.execute.call import CommandTable
 from ringwise.server.execute.view import View
@@ -74,6 +75,10 @@ def _multiple_pop(count_at: int) -> Declaration:
     return changes
 
 
+def _on_target(kind: str) -> Declaration:
+    return lambda line: [(key, kind) for key in source_and_target(line)[1:]]
+
+
 def _rename(line: Request) -> Changes:
     return [(line[1], "rename_from"), (line[2], "rename_to")]
 
@@ -118,6 +123,10 @@ _OTHERS: dict[str, Declaration] = {
     "blmpop bzmpop": _multiple_pop(2),
     "smove": lambda line: [(line[1], "srem"), (line[2], "sadd")],
     "zadd": _zadd,
+    "geoadd": on("zadd"),
+    "georadius georadiusbymember": _on_target("georadiusstore"),
+    "geosearchstore": on("geosearchstore"),
+    "sort": _on_target("sortstore"),
     "zincrby": on("zincr"),
     "bzpopmin": on("zpopmin", _BUT_LAST),
     "bzpopmax": on("zpopmax", _BUT_LAST),

@@ -1,4 +1,4 @@
-"""MONITOR: an admin sees the commands of this node's other connections as they arrive, in Redis's format and without passwords."""
+"""MONITOR: an admin sees the commands of this node's other connections as they arrive, without passwords."""
 
 from __future__ import annotations
 

@@ -27,6 +27,7 @@ from ringwise.server.commands import (
     explain,
     field_expiry,
     functions,
+    geo,
     hashes,
     hot,
     hyperloglog,
@@ -49,6 +50,7 @@ from ringwise.server.commands import (
     serialized,
     server_info,
     sets,
+    sort,
     sorted_combined,
     sorted_ranges,
     sorted_sets,
@@ -65,6 +67,7 @@ from ringwise.server.commands import (
     wait,
 )
 from ringwise.server.commands.audit import audited
+from ringwise.server.commands.option_keys import source_and_target
 from ringwise.server.commands.redis_commands import GROUPS
 from ringwise.server.execute import group_step, transaction
 from ringwise.server.execute.arguments import EX, EXAT, PX, PXAT
@@ -347,6 +350,21 @@ TABLE = CommandTable((
     _row("flushall", -1, "write", NO_KEYS, buckets.flushall, "Empties all buckets, on every node", barrier=True),
     _row("flushdb", -1, "write", NO_KEYS, buckets.flushdb,
          "Empties the selected bucket, on every node: [ASYNC | SYNC], which do the same", barrier=True),
+    _row("geoadd", -5, "write denyoom", ONE_KEY, geo.geoadd,
+         "Puts members of a sorted set at places: key [NX | XX] [CH] longitude latitude member …"),
+    _row("geodist", -4, "readonly", ONE_KEY, geo.geodist, "Returns the distance between two members"),
+    _row("geohash", -2, "readonly", ONE_KEY, geo.geohash, "Returns the geohashes of members"),
+    _row("geopos", -2, "readonly", ONE_KEY, geo.geopos, "Returns the longitudes and latitudes of members"),
+    _row("georadius", -6, "write denyoom movablekeys", NO_KEYS, geo.georadius,
+         "Returns or stores the members in a circle around a place", find_keys=source_and_target),
+    _row("georadius_ro", -6, "readonly", ONE_KEY, geo.georadius_ro, "Does what GEORADIUS does without STORE"),
+    _row("georadiusbymember", -5, "write denyoom movablekeys", NO_KEYS, geo.georadiusbymember,
+         "Returns or stores the members in a circle around a member", find_keys=source_and_target),
+    _row("georadiusbymember_ro", -5, "readonly", ONE_KEY, geo.georadiusbymember_ro,
+         "Does what GEORADIUSBYMEMBER does without STORE"),
+    _row("geosearch", -7, "readonly", ONE_KEY, geo.geosearch, "Returns the members in a circle or a box"),
+    _row("geosearchstore", -8, "write denyoom", (1, 2, 1), geo.geosearchstore,
+         "Stores the result of GEOSEARCH on the second key under the first key"),
     _row("get", 2, "readonly fast", ONE_KEY, strings.get, "Returns the newest value of a key"),
     _row("getbit", 3, "readonly fast", ONE_KEY, bits.getbit, "Returns one bit of a value"),
     _row("getdel", 2, "write fast", ONE_KEY, strings.getdel, "Returns the value of a key, and deletes the key"),
@@ -561,6 +579,11 @@ TABLE = CommandTable((
     _row("smembers", 2, "readonly", ONE_KEY, sets.smembers, "Returns all members"),
     _row("smismember", -3, "readonly fast", ONE_KEY, sets.smismember, "Returns 1 for each member that is in the set"),
     _row("smove", 4, "write fast", (1, 2, 1), sets.smove, "Moves a member from one set to another"),
+    _row("sort", -2, "write denyoom movablekeys", NO_KEYS, sort.sort,
+         "Sorts a list, a set or a sorted set: key [BY pattern] [LIMIT offset count] [GET pattern …] [DESC] [ALPHA] [STORE key]",
+         find_keys=source_and_target, barrier=True),
+    _row("sort_ro", -2, "readonly movablekeys", NO_KEYS, sort.sort, "Does what SORT does without STORE",
+         find_keys=lambda line: line[1:2], barrier=True),
     _row("spop", -2, "write fast", ONE_KEY, sets.spop, "Removes random members, and returns them: key [count]"),
     _row("spublish", 3, PUBLISHES, NO_KEYS, pubsub.publish, "Does what PUBLISH does, for a shard channel", barrier=True),
     _row("srandmember", -2, "readonly", ONE_KEY, sets.srandmember, "Returns random members: key [count]"),

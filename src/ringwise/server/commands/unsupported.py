@@ -2,27 +2,17 @@
 
 from __future__ import annotations
 
-from ringwise.server.commands.redis_commands import GROUPS
 from ringwise.server.errors import printable
 from ringwise.wire.resp import Request
 
-_SORT = "sorts in the node; read the members, and sort them in the client"
 _REPLICATION = (
     "belongs to replication from a primary; here every node is a replica and `ringwise status` shows the cluster"
 )
 _MIGRATION = "moves keys between servers of Redis; use DUMP and RESTORE"
 _DISK = "is not needed: each node syncs its commit log as `--sync` says, and `ringwise backup` saves the data"
-_GEO = "searches by place, which Ringwise does not do"
-
-
-def _groups(reason: str, *groups: str) -> dict[str, str]:
-    return {name: reason for name, group in GROUPS.items() if group in groups}
-
 
 NEVER: dict[str, str] = {
-    **dict.fromkeys(("sort", "sort_ro"), _SORT),
     **dict.fromkeys(("pfdebug", "pfselftest"), "tests the HyperLogLogs of Redis itself"),
-    **_groups(_GEO, "geo"),
     **dict.fromkeys(("failover", "psync", "replconf", "replicaof", "slaveof", "sync"), _REPLICATION),
     **dict.fromkeys(("migrate", "restore-asking"), _MIGRATION),
     "swapdb": "needs one order of all changes to two buckets",
