@@ -41,6 +41,12 @@ ARGUMENTS = {
     "K 1 m": "lrem lset rw.cas setrange zadd zincrby",
     "K 9000 m": "psetex setex",
     "K m 1": "hincrby hincrbyfloat hmset hset hsetnx",
+    "K 1 1 m": "geoadd",
+    "K m m": "geodist geohash geopos",
+    "K 1 1 1 km": "georadius georadius_ro",
+    "K m 1 km": "georadiusbymember georadiusbymember_ro",
+    "K FROMLONLAT 1 1 BYBOX 1 1 km": "geosearch",
+    "K BY nosort LIMIT 1 1": "sort sort_ro",
     "K [m [m": "zlexcount zrangebylex zremrangebylex zrevrangebylex",
     "K 0 COUNT 2": "hscan sscan zscan",
     "K GET u8 0": "bitfield bitfield_ro",
@@ -74,8 +80,9 @@ ARGUMENTS = {
     "GROUP g c COUNT 999 STREAMS K 0": "xreadgroup",
 }
 LINES = {name: f"{name.replace('|', ' ')} {words}" for words, names in ARGUMENTS.items() for name in names.split()}
-RETURN_ALL = {"hash": {"hgetall", "hkeys", "hvals"}, "set": {"smembers"}, "stream": {"rw.xdump"}}
-TOUCH_ALL = """copy dump move rename renamenx rw.get rw.place
+RETURN_ALL = {"hash": {"hgetall", "hkeys", "hvals"}, "set": {"smembers", "sort", "sort_ro"}, "stream": {"rw.xdump"}}
+RETURN_ALL["zset"] = {"georadiusbymember", "georadiusbymember_ro"}  # equal scores are one place
+TOUCH_ALL = """copy dump geosearchstore move rename renamenx rw.get rw.place
     sdiff sdiffstore sinter sintercard sinterstore sunion sunionstore zdiff zdiffstore
     zinter zintercard zinterstore zrangestore zunion zunionstore"""
 BY_CHANCE_OR_TIME = """hpttl hrandfield httl memory|usage pttl rw.del rw.dump rw.dumpcopy rw.explain rw.put spop srandmember
