@@ -61,6 +61,14 @@ class Import:
 
         servers.until(is_close, "the import follows closely", COPY_S_MAX)
 
+    def wait_until_nothing_is_left(self) -> float:
+        """Returns the seconds until a new line says so. An old one may be from a stall of the writer."""
+        text = "nothing is left"
+        before = self.process.said().count(text)
+        return servers.until(
+            lambda: self.status().startswith(text) and self.process.said().count(text) > before, text, 600
+        )
+
 
 def fill(clients: list[Any], keys: int, members: int) -> None:
     chance = random.Random(1)
@@ -116,7 +124,7 @@ def disturb(run: Import, source: Server, target: redis.Redis) -> None:
 
 def move(
     trial: Trial, scenario: str, ports: list[int], keys: int, rate: int, members: int, seconds: float, behind: float
-) -> list[object]:
+) -> list[Any]:
     """Needs an empty cluster. Returns a row of the table."""
     if scenario == "cluster":
         shards = RedisCluster(trial, trial.directory)
@@ -140,14 +148,13 @@ def move(
     time.sleep(seconds)
     stop.set()
     reached = writer.result()
-    downtime_s = servers.until(lambda: run.status().startswith("nothing is left"), "nothing is left", 600)
+    downtime_s = run.wait_until_nothing_is_left()
     run.kill()
     report.say(f"{scenario}: close behind after {copy_s:.0f} s; nothing is left {downtime_s:.1f} s after the writes")
     time.sleep(max(0.0, BRIEF_MS / 1000 - downtime_s))
     count = compare(trial, readers, targets)
     trial.expect(targets[0].xpending("jobs", "workers")["pending"] == 3, "the last XREADGROUP is missing")
-    trial.expect(downtime_s <= DOWNTIME_S_MAX, f"something was left for {downtime_s:.1f} s")
-    return [scenario, count, round(reached), round(copy_s), f"{downtime_s:.1f}"]
+    return [scenario, count, round(reached), round(copy_s), round(downtime_s, 1)]
 
 
 def compare(trial: Trial, readers: dict[int, list[Any]], targets: dict[int, Any]) -> int:
@@ -167,6 +174,8 @@ def check(trial: Trial, only: list[str], keys: int, nodes: int, **load: Any) -> 
             ports = DevCluster.of(part, "--membership=lan", nodes=nodes).system.ports
             servers.ask(ports[0], "FLUSHALL")
             rows.append(move(part, scenario, ports, keys if scenario == "single" else keys // SMALLER, **load))
+            downtime_s = rows[-1][-1]
+            part.expect(downtime_s <= DOWNTIME_S_MAX, f"something was left for {downtime_s} s")
     headings = "source", "keys compared", "writes a second", "s until close behind", "s until nothing is left"
     trial.table("An import that follows", headings, rows)
 

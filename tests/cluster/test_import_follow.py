@@ -98,7 +98,7 @@ def equal_keys(source, shared):
 
 @pytest.mark.parametrize("scenario", following.SCENARIOS)
 @pytest.mark.usefixtures("target")
-def test_nothing_is_left_soon_after_the_writes_stop(trial, shared, scenario):
+def test_all_keys_are_equal_when_it_says_that_nothing_is_left(trial, shared, scenario):
     following.move(trial, scenario, [shared.port], keys=1000, rate=100, members=100, seconds=1, behind=60)
     assert not trial.failures
 
@@ -187,7 +187,7 @@ def test_a_slot_moves_and_a_primary_hands_over(follow, trial, target):
         second.set(moved, "moved")
         follower.catch_up()
         assert target.get(moved) == b"moved"
-        replica.do("CLUSTER", "FAILOVER")
+        replica.do("CLUSTER", "FAILOVER", "TAKEOVER")
         until(lambda: first.info()["role"] == "slave", "the failover")
         first.kill()
         replica.delete(replica.randomkey())
