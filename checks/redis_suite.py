@@ -27,6 +27,7 @@ from harness.trials import Parser, Trial
 FILES = {"stream": "unit/type/stream", "stream-cgroups": "unit/type/stream-cgroups"}
 FILES |= {name: f"unit/{name}" for name in ("pubsub", "acl", "acl-v2", "tracking", "multi", "scripting", "geo", "sort")}
 FILES["dump"] = "unit/dump"
+OPTIONS = {"sort": ["--ignore-encoding"]}  # it checks OBJECT ENCODING outside its tests, which would end the file
 IN_BOTH_BUCKETS = {"multi", "scripting"}
 USUAL_DATABASE = "9"  # of the tests, unless they get --singledb
 ONLY_OWN_SERVER, ANY_SERVER = 'start_server {tags {"acl external:skip"}}', 'start_server {tags {"acl"}}'
@@ -53,7 +54,9 @@ EXPECTED_FAILURES = {
         "RESTORE can set LRU": Expected("maxmemory-policy", _EVICTION),
         "RESTORE can set LFU": Expected("maxmemory-policy", _EVICTION),
     },
-    "geo": {},
+    "geo": {
+        "GEORADIUSBYMEMBER crossing pole search": Expected("'n2 n1'", "an unsorted result is in the order of scores"),
+    },
     "sort": {},
     "pubsub": {
         "Keyspace notifications: evicted events": Expected("maxmemory-policy", _EVICTION),
@@ -168,7 +171,7 @@ def check(trial: Trial, source: Path, only: list[str]) -> None:
             continue
         with ExitStack() as stack:  # users and settings would stay for the next file
             nodes = servers.serve(stack, trial.directory / name, "--membership", "lan", count=count)
-            passed, failed = results_in(output_of(copy, FILES[name], nodes[0].port, skipped))
+            passed, failed = results_in(output_of(copy, FILES[name], nodes[0].port, skipped, OPTIONS.get(name, ())))
         for title, expected in EXPECTED_FAILURES[name].items():
             trial.note(f"{name}: expected to fail: {title}: {expected.reason}")
         trial.expect(passed > 0, f"{name}: no test passes")
