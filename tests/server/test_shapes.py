@@ -166,6 +166,6 @@ def test_the_table_says_which_commands_decide():
         lpop rpop lmpop blpop brpop blmpop lmove blmove rpoplpush brpoplpush xreadgroup xclaim xautoclaim
         append setrange setbit bitfield getset lset zadd expire pexpire expireat pexpireat hexpire hpexpire hexpireat hpexpireat
         bitop sunionstore sinterstore sdiffstore zunionstore zinterstore zdiffstore zrangestore
-        geoadd georadius georadiusbymember geosearchstore sort sort_ro
+        geoadd georadius georadiusbymember geosearchstore sort sort_ro restore
     """
     assert {name for name, row in ROWS.items() if row.handler.may_decide} == set(always_or_by_arguments.split())

@@ -30,9 +30,7 @@ def test_the_replies_and_events_are_those_of_redis(redis, kind, monkeypatch):
     with beside_redis(redis, kind) as expect_same:
         fill(expect_same, rng)
         for form in FORMS * 30:
-            key, options = rng.choice(["$k", "$set", "$zset"]), OPTIONS.split(", ")
-            if kind == "grouped" or form in ("alone", "pipeline"):
-                options += PATTERNS.split(", ")
+            key, options = rng.choice(["$k", "$set", "$zset"]), f"{OPTIONS}, {PATTERNS}".split(", ")
             options += ["BY nosort"] * 2 if key != "$set" else []
             line = " ".join([rng.choice(["SORT", "SORT", "SORT_RO"]), key, *rng.sample(options, rng.randint(0, 4))])
             before, after = rng.choice([("SET $w3 1", "SET $w3 999"), ("RPUSH $k 5", "RPOP $k"), (f"TYPE {key}",) * 2])
@@ -40,11 +38,6 @@ def test_the_replies_and_events_are_those_of_redis(redis, kind, monkeypatch):
         for line in ("$words", "$text", "$h1", "$none", "$k LIMIT 1", "$k LIMIT a 1", "$k BY", "$k other", "$words BY $w*",
                      "$set BY nosort DESC STORE $out", "$none STORE $out", "$k STORE $k", "$k BY $w* STORE $k"):  # fmt: skip
             expect_same(f"SORT {line}; LRANGE $out 0 -1; LRANGE $k 0 -1")
-
-
-@pytest.mark.parametrize("form", ["multi", "watch", "script"])
-def test_patterns_among_other_commands_need_a_grouped_bucket(form):
-    assert "need a grouped bucket" in SharedCluster().admin(in_form(form, "RPUSH k 1", "SORT k BY w*", "LLEN k"))[1]
 
 
 @pytest.mark.parametrize("keys", ["~k ~out ~$k", "~k ~out ~$k ~w*", "~k ~$k %W~*", "~k ~out ~$k (+get %R~*)"])

@@ -26,10 +26,10 @@ from ringwise.server.execute.arguments import limit_for
 from ringwise.server.execute.call import Call
 from ringwise.server.execute.long_replies import array_reply
 from ringwise.server.execute.parser import REPEATED, Key, Options, integer
-from ringwise.server.execute.plan import PlanView
 from ringwise.server.execute.shapes import plan, read
 from ringwise.server.execute.view import View
 from ringwise.wire.replies import Value, encode
+from ringwise.wire.resp import Request
 
 KEYS_AT_ONCE = 200  # a few milliseconds
 NO_NUMBER = "ERR One or more scores can't be converted into double"
@@ -89,9 +89,6 @@ class _SortOptions(Options):
 def _parsed(view: View, key: Key, options: _SortOptions) -> tuple[bytes, _SortOptions]:
     if options.store is not None and view.name == "sort_ro":
         raise CommandError(SYNTAX)
-    is_alone = isinstance(view, PlanView) and not view.call.is_queued
-    if patterns_in(view.arguments) and not (is_alone or view.bucket.grouped):
-        raise CommandError("ERR in a transaction or a script, patterns of BY and GET need a grouped bucket")
     return key, options
 
 
@@ -191,19 +188,20 @@ def _has_store(_key: bytes, options: _SortOptions) -> bool:
     return options.store is not None
 
 
-_sort_with_patterns = plan(
-    _sort, prepare=_parsed, reads=True, apart_if=lambda view, *_: not view.bucket.grouped, decides_if=_has_store
-)
+_sort_with_patterns = plan(_sort, prepare=_parsed, reads=True, decides_if=_has_store)
 
 
 @dataclass(eq=False)
 class _Sort(OptionalStore):
     def __call__(self, call: Call) -> None:
-        if patterns_in(call.arguments):
+        if self.finds_keys(call.arguments):
             call.hold_back_others()  # B1: a later write may be to any of its keys
             _sort_with_patterns(call)
         else:
             super().__call__(call)
+
+    def finds_keys(self, line: Request) -> bool:
+        return bool(patterns_in(line))
 
 
 sort = _Sort(_sort, _parsed, decides_if=_has_store, stores=True, as_read=read(_sort_fetched, prepare=_parsed))

@@ -114,6 +114,8 @@ class AcrossView(GroupView, kw_only=True):
         command = self.table.innermost(line)[0]
         if command is None or command.is_script:
             return None
+        if isinstance(command.handler, Function) and command.handler.finds_keys(line):
+            return None
         keys = [key for key in command.keys_of(line) if can_be(self, key)]
         if not (keys and is_one_group(self.bucket, keys)):
             return None

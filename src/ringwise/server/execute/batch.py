@@ -62,6 +62,8 @@ def _stage_from(call: Call, commands: Sequence[Request], start: int, linearizabl
         command, line = call.table.innermost(commands[at])
         assert command is not None, "or it would not have been queued"
         keys, is_function = command.keys_of(line), isinstance(command.handler, Function)
+        if isinstance(command.handler, Function) and command.handler.finds_keys(line):
+            keys = []  # so it ends the stage, as KEYS does
         names = {(key,) if key in linearizable else bucket.group_of(key) for key in keys}
         if linearizable and not names <= open_.keys() and was_linearizable != (tuple in map(type, names)):
             was_linearizable = not was_linearizable

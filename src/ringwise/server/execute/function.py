@@ -92,6 +92,10 @@ class Function:
     def reads_first(self, values: Sequence[Any]) -> bool:
         return False
 
+    def finds_keys(self, line: Request) -> bool:
+        """It may read any key of its bucket, beside those that the line names."""
+        return False
+
     def is_blind(self, values: Sequence[Any]) -> bool:
         return False
 

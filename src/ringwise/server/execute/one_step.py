@@ -108,7 +108,7 @@ class OneStep:
         if level.linearizable:
             self._linearizable.update(keys)
         self._writes |= "write" in command.flags
-        self._has_script |= command.is_script
+        self._has_script |= command.is_script or function.finds_keys(line)
         self._script_may_write |= command.is_script and not command.only_reads
         if self._may_cross or is_one_group(self._call.node.bucket, {*keys, *islice(self._keys, 1)}):
             return True
