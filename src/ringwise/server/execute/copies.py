@@ -61,11 +61,9 @@ class Copies(Drafts):
     def _keep(self, key: bytes, record: bytes | None) -> None:
         self.records[key] = None if record is None or is_linearizable(record) else record
 
-    def draft(self, key: bytes, changes: bool = False) -> Draft:
-        """Nothing is ever undone here."""
+    def open(self, key: bytes, changes: bool) -> Draft:
         if (draft := self._drafts.get(key)) is None:
             record = self.records[key]
             assert record is not None, "only its holder can use the key"
             draft = self._drafts[key] = Draft(record, self.wall_ms, self.now_ms, self._dots, self._clock, self.bucket)
-        draft.whole()
         return draft

@@ -1,7 +1,7 @@
 """The commands of a step across groups, where their group is held (R17).
 
-The coordinator sends a list of *items*, and may later take back some from its end, and add others. Items that it has run on its
-own copies already come with their time and their seed, so that they give the same replies here.
+The coordinator sends a list of *items*, and adds to it. For another run, it takes back all of them; one of release 0.5.0 may keep
+the first ones. Items that have run on its copies come with their time and their seed, so that they give the same replies here.
 """
 
 from __future__ import annotations
@@ -162,7 +162,10 @@ class PartCommands:
             view.seed = change.seed and change.seed + len(self._replies)
             view.now_ms = change.sent_ms if change.seed else max(drafts.now_ms, change.sent_ms)
             view.wall_ms = change.sent_ms if change.seed else drafts.wall_ms
-            self._marks.append((drafts.mark(), len(announcement.events) if announcement else 0))
+            if self._marks and (change.seed or change.defers):  # without a mark, successive changes become one (B5)
+                self._marks.append(self._marks[0])
+            else:
+                self._marks.append((drafts.mark(), len(announcement.events) if announcement else 0))
             reply = view.reply_to(item)
             self._replies.append(reply if len(reply) <= self._room else OVER_LIMIT + TOO_LONG.encode())
             self._room -= len(self._replies[-1])
