@@ -33,6 +33,7 @@ from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.data.merging.versions import is_dead
 from ringwise.core.replica.merkle_tree import MerkleTree
 from ringwise.storage.backups.backup import Backup, Snapshot, prefixes_of, snapshots_in
+from ringwise.storage.backups.reader import records_in
 
 BUCKETS = {
     "events": ("ENGINE", "lsm"),
@@ -143,7 +144,7 @@ def differing_trees(saved: Path, restored: Path) -> tuple[int, int]:
                 tree.apply(slot, rkey, b"", record[:8])
         return tree.roots
 
-    expected, owners = roots(backup.records()), nodes.document.owners()
+    expected, owners = roots(records_in(backup)), nodes.document.owners()
     different = 0
     for node, snapshot in nodes.snapshots.items():
         actual = roots(row[1:] for row in snapshot.rows())

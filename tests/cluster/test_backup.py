@@ -59,7 +59,7 @@ def test_a_backup_under_load_is_restored_into_another_size(tmp_path: Path) -> No
 
 def test_a_restore_that_fails_is_run_again(source: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     damaged = Path(shutil.copytree(source / "backups", tmp_path / "damaged"))
-    flip("engine/*.sst")(snapshots_in(damaged)[1])
+    cut("engine/*.sst")(snapshots_in(damaged)[1])
     with running(tmp_path, 1) as cluster:
         at = "--port", cluster.port
         assert "Nothing was restored" in ringwise("restore", damaged, *at, code=1)
@@ -83,6 +83,22 @@ def test_a_restore_that_fails_is_run_again(source: Path, tmp_path: Path, monkeyp
                 assert client.mget(list(VALUES)) == list(VALUES.values())
                 assert client.fcall("read", 1, "k1") == VALUES["k1"]
         assert "start a new one" in ringwise("restore", source / "partial", "--partial", *at, code=1)
+
+
+def test_several_processes_restore_around_damage(source: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("ringwise.storage.backups.batches.RANGE_RECORDS", 400)
+    monkeypatch.setattr(import_module("ringwise.cli.restore"), "usable_cores", lambda: 2)
+    for name, count in (("one", 1), ("both", 2)):
+        for snapshot in snapshots_in(Path(shutil.copytree(source / "backups", tmp_path / name)))[:count]:
+            flip("btree/*", b"k777")(snapshot)
+    with running(tmp_path, 1) as cluster:
+        at = "--port", cluster.port
+        assert "takes no writes" in ringwise("restore", tmp_path / "both", *at, code=1)
+        assert "not finished" in ringwise("status", *at, code=3)
+        said = ringwise("restore", tmp_path / "one", *at)
+        assert "is damaged" in said and "4,500 records" in said
+        with connect(cluster.port, "pages") as client:
+            assert client.mget(list(VALUES)) == list(VALUES.values())
 
 
 def test_compact_gives_space_back_and_leaves_backups_alone(tmp_path: Path) -> None:

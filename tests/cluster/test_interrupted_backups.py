@@ -15,6 +15,7 @@ from ringwise.admin.object_store import ObjectStore, StoreError
 from ringwise.cli import cli
 from ringwise.cli.archives import unpacked
 from ringwise.storage.backups.backup import Backup, Snapshot, snapshots_in
+from ringwise.storage.backups.reader import records_in
 
 VALUES = {f"k{number}": b"v%d" % number for number in range(20)}
 FIRST_STAGES = "TOPOLOGY", "HOLD", "PAUSE", "RESUME", "RW.JOB"
@@ -88,7 +89,7 @@ def restorable(place):
     with unpacked(place) as directory:
         backup = Backup([Snapshot(path) for path in snapshots_in(directory)])
         assert not backup.missing
-        return backup.name, len(list(backup.records()))
+        return backup.name, len(list(records_in(backup)))
 
 
 @pytest.mark.parametrize("interrupts", [False, True], ids=["refused", "interrupted"])

@@ -14,10 +14,11 @@ from ringwise.core.data.merging.versions import context_of, value_of
 from ringwise.core.fibers import Future
 from ringwise.core.replica.intents import Placement
 from ringwise.storage.backups.backup import Backup
+from ringwise.storage.backups.reader import records_in
 
 
 def restored(scene, path):
-    records = Backup([snapshot_of(node, path / node.name) for node in scene.nodes]).records()
+    records = records_in(Backup([snapshot_of(node, path / node.name) for node in scene.nodes]))
     return sorted(key_of(rkey) for _, rkey, record in records if value_of(record, 0))
 
 

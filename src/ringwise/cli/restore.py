@@ -1,12 +1,14 @@
 """`ringwise restore`: fills a new cluster from a backup (S8). One bucket goes another way (restore_bucket.py).
 
-verify the snapshots ─▶ BEGIN ─▶ merge the copies of each key, LOAD it into all owners ─▶ VERIFY their disks ─▶ END
+open the snapshots ─▶ BEGIN ─▶ a process for each core checks and merges the copies of some slots (storage/backups/batches.py)
+                            ─▶ this one LOADs their batches into the owners ─▶ VERIFY their Merkle trees ─▶ END
 """
 
 from __future__ import annotations
 
+import functools
 from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from pathlib import Path
 
 import click
@@ -14,6 +16,8 @@ import msgspec
 from xxhash import xxh32_hexdigest
 
 from ringwise.admin.node_client import CallError, NodeClient
+from ringwise.admin.producers import produced
+from ringwise.admin.supervision.processes import usable_cores
 from ringwise.cli.archives import SOURCE, unpacked
 from ringwise.cli.backup import risk_text
 from ringwise.cli.jobs import (
@@ -33,20 +37,18 @@ from ringwise.cli.output import print_result
 from ringwise.cli.restore_bucket import restore_bucket
 from ringwise.core.cluster.bucket_rules import is_label
 from ringwise.core.cluster.copies import copies_text
-from ringwise.core.cluster.document import NUMBERED_BUCKETS, Document, Member, TopologyTooNew
+from ringwise.core.cluster.document import NUMBERED_BUCKETS, Member, TopologyTooNew
 from ringwise.core.cluster.formats import Format
 from ringwise.core.cluster.restoring import SavedBuckets
 from ringwise.core.data.collections.page_faults import PageUnreadable
-from ringwise.core.data.keys import BUCKET_BYTES, key_of
-from ringwise.core.data.record import CHECKSUM_BYTES, encoded, size_of
-from ringwise.core.replica.merkle_tree import term
-from ringwise.core.replica.restore import BATCH_BYTES_MAX, BATCH_ROWS_MAX, in_parts
 from ringwise.runtime.files import raise_file_limit
-from ringwise.storage.backups.backup import Backup, Snapshot, passed_over, prefixes_of, snapshots_in
+from ringwise.storage.backups.backup import Backup, Snapshot, passed_over, snapshots_in
+from ringwise.storage.backups.batches import PIECE_BYTES, Batch, Batches, DamageFound, RangeRead, ranges_of
+from ringwise.storage.backups.reader import BackupReader
 from ringwise.storage.errors import StorageError
 from ringwise.storage.integrity.check import BACKUP_REMEDY
 
-PIECE_BYTES = 1024 * 1024  # every node accepts an argument of this size
+RANGES_OF_A_PROCESS = 4  # at least, or its start takes longer than it saves
 AGAIN = "The cluster takes no writes until you run this command again"
 
 
@@ -79,13 +81,13 @@ def restore(
     if target is not None and not is_label(target):
         raise click.UsageError(f"--as takes a number below {NUMBERED_BUCKETS}, or a name in lower case")
     raise_file_limit()
-    node.call("PING", timeout_s=TIMEOUT_S)  # before the verification, which may take long
+    node.call("PING", timeout_s=TIMEOUT_S)  # before the download, which may take long
     with ExitStack() as stack:
         try:
             directory = stack.enter_context(unpacked(source, partial=partial))
         except StorageError as error:
             raise click.ClickException(f"{error}. Nothing was restored") from error
-        backup = _verified(directory, partial)
+        backup = _opened(directory, partial)
         if bucket is not None:
             return restore_bucket(backup, bucket, target or bucket, replace, node, as_json)
         _restore(backup, node, as_json)
@@ -93,6 +95,11 @@ def restore(
 
 
 def _restore(backup: Backup, node: NodeClient, as_json: bool) -> None:
+    try:
+        with closing(BackupReader(backup)) as reader:
+            unsettled = reader.unsettled()
+    except (StorageError, PageUnreadable, OSError) as error:
+        raise click.ClickException(f"{error}. Nothing was restored: {BACKUP_REMEDY}") from error
     # Other snapshots give other records, which a second run must not mix with those of the first.
     name = f"{backup.name}-{xxh32_hexdigest(b''.join(sorted(backup.snapshots)))}"
     saved = backup.document
@@ -103,8 +110,12 @@ def _restore(backup: Backup, node: NodeClient, as_json: bool) -> None:
             click.echo(f"bucket {rules.label}: N is {copies_text(rules.n)}, and was {copies_text(before.n)}", err=True)
     try:
         takes_parts = document_at(node).allows(Format.RESTORE_IN_PARTS)
-        records = _load(backup, name, document, clients_of(document, node), takes_parts)
-    except (CallError, StorageError, PageUnreadable, OSError) as error:
+        records = _load(Batches(backup, unsettled, document.owners(), takes_parts), name, clients_of(document, node))
+    except StorageError as error:
+        raise click.ClickException(
+            f"{error}. This cluster takes no writes. Start a new one, and {BACKUP_REMEDY}"
+        ) from error
+    except (CallError, OSError, OverflowError) as error:
         raise click.ClickException(f"{error}. {AGAIN}") from error
     users = [msgspec.msgpack.encode(saved.users)] if saved.users else []
     node.call("RW.RESTORE", "END", name, *users, timeout_s=TIMEOUT_S)
@@ -115,7 +126,7 @@ def _restore(backup: Backup, node: NodeClient, as_json: bool) -> None:
     )
 
 
-def _verified(directory: Path, partial: bool) -> Backup:
+def _opened(directory: Path, partial: bool) -> Backup:
     try:
         snapshots = snapshots_in(directory, partial=partial)
         backup = Backup([Snapshot(path) for path in snapshots])
@@ -128,8 +139,9 @@ def _verified(directory: Path, partial: bool) -> Backup:
                 raise click.ClickException(f"{text}. Copy what is missing, name an earlier backup, or say --partial")
             click.echo(text, err=True)
         for snapshot in backup.snapshots.values():
-            with progress(f"verifying {snapshot.path.name}") as show:
-                snapshot.verify(show)
+            if snapshot.manifest.contents is None:
+                with progress(f"verifying {snapshot.path.name}") as show:
+                    snapshot.verify(show)
     except StorageError as error:
         raise click.ClickException(f"{error}. Nothing was restored: {BACKUP_REMEDY}") from error
     except (OSError, TopologyTooNew) as error:
@@ -137,21 +149,29 @@ def _verified(directory: Path, partial: bool) -> Backup:
     return backup
 
 
-def _load(backup: Backup, name: str, document: Document, clients: dict[Member, NodeClient], takes_parts: bool) -> int:
+def _load(batches: Batches, name: str, clients: dict[Member, NodeClient]) -> int:
     """Returns the number of records, when the disks of all owners have them."""
-    owners, hashed = document.owners(), prefixes_of(document, caches=False)
-    count = 0
-    with ThreadPoolExecutor(THREADS) as pool, progress("restoring") as show:
+    ranges = ranges_of(batches.backup)
+    processes = max(1, min(usable_cores(), len(ranges) // RANGES_OF_A_PROCESS))
+    producers = [functools.partial(batches.of, ranges[first::processes]) for first in range(processes)]
+    items = produced(producers, lambda item: isinstance(item, Batch) and item.is_part)
+    count = slots_done = 0
+    with ThreadPoolExecutor(THREADS) as pool, progress("restoring") as show, closing(items):
         senders = {member.id: _Sender(client, name, pool) for member, client in clients.items()}
-        for slot, rkey, record in backup.records():
-            count += 1
-            hash_term = term(rkey, record[:CHECKSUM_BYTES]) if rkey[:BUCKET_BYTES] in hashed else 0
-            _send(rkey, record, [senders[owner] for owner in owners[slot]], takes_parts)
-            for owner in owners[slot]:
-                senders[owner].root ^= hash_term
-            show(slot)
+        for item in items:
+            match item:
+                case Batch(owners, data):
+                    for owner in owners:
+                        senders[owner].send(data)
+                case RangeRead(slots, records, roots):
+                    count += records
+                    slots_done += len(slots)
+                    for owner, root in roots.items():
+                        senders[owner].root ^= root
+                case DamageFound(text):
+                    click.echo(f"{text}. Looking for equal copies in the other snapshots", err=True)
+            show(slots_done)
         for sender in senders.values():
-            sender.send()
             sender.wait()
     failures: dict[Member, str] = {}
     for member, result in run_jobs(clients, failures, "verifying", "RW.RESTORE", "VERIFY", name).items():
@@ -162,44 +182,17 @@ def _load(backup: Backup, name: str, document: Document, clients: dict[Member, N
     return count
 
 
-def _send(rkey: bytes, record: bytes, senders: list[_Sender], takes_parts: bool) -> None:
-    if takes_parts and (parts := in_parts(rkey, record)):
-        for part in parts:
-            for sender in senders:
-                sender.send_batch(part)
-        return
-    if size_of(record) > BATCH_BYTES_MAX and not takes_parts:
-        raise click.ClickException(
-            f"key {key_of(rkey)!r} is too large for these nodes: start a new cluster of this version"
-        )
-    record = encoded(record)
-    for sender in senders:
-        sender.add(rkey, record)
-
-
 class _Sender:
-    """The records for one member. The member checks one batch while the next one is filled."""
+    """The batches for one member. The member checks one batch while the next one is filled."""
 
     def __init__(self, client: NodeClient, name: str, pool: ThreadPoolExecutor) -> None:
         self.root = 0  # that its Merkle tree must have in the end
         self._client = client
         self._name = name
         self._pool = pool
-        self._rows: list[tuple[bytes, bytes]] = []
-        self._bytes = 0
         self._request: Future[None] | None = None
 
-    def add(self, rkey: bytes, record: bytes) -> None:
-        if len(self._rows) == BATCH_ROWS_MAX or self._bytes + len(record) > PIECE_BYTES:
-            self.send()
-        self._rows.append((rkey, record))
-        self._bytes += len(rkey) + len(record)
-
-    def send(self) -> None:
-        batch, self._rows, self._bytes = msgspec.msgpack.encode(self._rows), [], 0
-        self.send_batch(batch)
-
-    def send_batch(self, batch: bytes) -> None:
+    def send(self, batch: bytes) -> None:
         self.wait()
         self._request = self._pool.submit(patiently, lambda: self._send_pieces(batch))
 

@@ -39,7 +39,9 @@ from ringwise.core.data.types.counter import is_session
 from ringwise.server.commands.buckets import described
 from ringwise.server.commands.dump import dumped
 from ringwise.storage.backups.backup import Backup
+from ringwise.storage.backups.reader import records_in
 from ringwise.storage.errors import StorageError
+from ringwise.storage.integrity.check import BACKUP_REMEDY
 
 
 def restore_bucket(backup: Backup, source: str, target: str, replace: bool, node: NodeClient, as_json: bool) -> int:
@@ -62,7 +64,9 @@ def restore_bucket(backup: Backup, source: str, target: str, replace: bool, node
                 run = Importer(lines, journal, cluster.limits, count, replace=replace, listed_max=LISTED_MAX)
                 run.copy(client)
                 run.compare(client)
-    except (StorageError, PageUnreadable, OSError, sqlite3.Error) as error:
+    except (StorageError, PageUnreadable) as error:
+        raise click.ClickException(f"{error}. Nothing was restored: {BACKUP_REMEDY}") from error
+    except (OSError, sqlite3.Error) as error:
         raise click.ClickException(f"{error}. TMPDIR needs room for the bucket; run this command again") from error
     if is_new and quota_mb:
         node.call("RW.BUCKET", "SET", target, "QUOTA_MB", str(quota_mb), timeout_s=DECISION_TIMEOUT_S)
@@ -81,9 +85,9 @@ class _SavedBucket(json_lines.FileSource):
 
     def lines_in(self, backup: Backup, bucket: Bucket, target: str, show: Callable[[int], None]) -> Iterator[bytes]:
         yield json_lines.bucket_line(target, {})
-        for slot, rkey, record in backup.records():
+        for slot, rkey, record in records_in(backup, {bucket.prefix}):
             show(slot)
-            if not rkey.startswith(bucket.prefix) or is_temporary(key := key_of(rkey)):
+            if is_temporary(key := key_of(rkey)):
                 continue
             if (entry := _entry(bucket, key, record)).versions:
                 yield from json_lines.key_lines(target, entry)

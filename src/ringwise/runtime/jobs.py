@@ -22,6 +22,7 @@ from ringwise.core.cluster.ring import ALL_SLOTS
 from ringwise.core.errors import Busy, Failure, Refused
 from ringwise.core.node import Node
 from ringwise.core.peers.backup_stages import CUT, PAUSED
+from ringwise.core.replica.counts import total
 from ringwise.runtime import log
 from ringwise.runtime.worker import ThreadWorker
 from ringwise.server.connection.clients import Job
@@ -309,7 +310,7 @@ class NodeJobs:
             await self._read_all(job, verification, PAGE_PAUSE_S)
         finally:
             await self._run(engine.close)
-        manifest = Manifest(backup, self._node.id, document.encode(), verification.records, verification.root)
+        manifest = Manifest.of(backup, self._node.id, document, verification)
         await self._run(partial(write_manifest, snapshot, manifest))
         return verification.records
 
@@ -335,9 +336,15 @@ class NodeJobs:
 
     async def _verify(self, document: Document, job: Job) -> None:
         await self._run(lambda: None, after_flush=True)
-        verification = Verification(self._engine, prefixes_of(document, caches=False))
-        await self._read_all(job, verification, 0.0)
-        job.result = {"records": verification.records, "root": f"{verification.root:016x}"}
+        store, hashed = self._store, prefixes_of(document, caches=False)
+        if 0 in store.tree.ready:  # as after a restart
+            verification = Verification(self._engine, hashed)
+            await self._read_all(job, verification, 0.0)
+            records, root = verification.records, verification.root
+        else:  # S9: the flush has stored exactly the records of these summaries
+            records = total(filter(None, (store.counts(prefix, b"") for prefix in hashed))).records
+            root = store.tree.root(bytes(store.tree.ready))
+        job.result = {"records": records, "root": f"{root:016x}"}
 
     async def _compact(self, job: Job) -> None:
         """Its sizes include the commit log."""

@@ -14,6 +14,7 @@ from ringwise.sim.cluster import ASK_TIMEOUT_MS, Cluster
 from ringwise.sim.engine import Medium, ModelEngine
 from ringwise.sim.member_changes import Steps
 from ringwise.storage.backups.backup import Backup, Manifest, Snapshot
+from ringwise.storage.backups.reader import records_in
 from ringwise.storage.errors import DataLost
 from ringwise.storage.integrity.verification import Verification
 
@@ -30,9 +31,8 @@ class MediumSnapshot(Snapshot):
         for _ in verification.pages():
             if verification.damage:
                 raise DataLost(verification.damage[0])
-        self.manifest = Manifest(NAME, node, b"", verification.records, verification.root)
+        self.manifest = Manifest.of(NAME, node, document, verification)
         self.path, self.document = Path(node.hex()), document
-        self._late = None
 
     def open(self) -> ModelEngine:
         return ModelEngine(self._medium)
@@ -91,7 +91,7 @@ def load(backup: Backup, cluster: Cluster) -> None:
     """A restore without its last step."""
     saved = SavedBuckets.of(backup.document)
     cluster.change_buckets(partial(begin_restore, backup=NAME, saved=saved, members_expected=1))
-    records = list(backup.records())
+    records = list(records_in(backup))
     for node in cluster.nodes:
         rows, batches = [], list[bytes]()
         for rkey, record in ((rkey, record) for slot, rkey, record in records if node.topology.stores(node.id, slot)):
@@ -104,3 +104,4 @@ def load(backup: Backup, cluster: Cluster) -> None:
                 lambda: not any(each.store.overloaded for each in cluster.nodes), ASK_TIMEOUT_MS
             )
             cluster.ask(cluster.machine(node.name), partial(node.restore.load, NAME, 0, len(batch), batch))
+        cluster.ask(cluster.machine(node.name), partial(node.store.checkpoint, lambda: None))  # as VERIFY does

@@ -25,12 +25,13 @@ from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.data.merging.register import Register, ballot_of
 from ringwise.core.data.merging.versions import Write
-from ringwise.core.data.record import with_checksum
+from ringwise.core.data.record import COUNTER_AT, FORM_AT, with_checksum
 from ringwise.core.data.types.or_map import pack_field
 from ringwise.core.errors import Failure
 from ringwise.core.hybrid_clock import stamp_at
 from ringwise.sim.nodes import member_of
-from ringwise.storage.backups.backup import merge_copies, slots_at_risk
+from ringwise.storage.backups.backup import slots_at_risk
+from ringwise.storage.backups.reader import merge_copies
 
 DOTS = DotSource(b"source", b"run1")
 OLD = DOTS.put(b"", b"old", 1)
@@ -219,6 +220,8 @@ def test_a_batch_with_a_malformed_row_is_refused_as_a_whole() -> None:
     records = [
         b"",
         NEW[:-1],
+        with_checksum(NEW[FORM_AT:COUNTER_AT] + bytes(4)),
+        with_checksum(NEW[FORM_AT:COUNTER_AT] + b"\1"),
         *(with_checksum(bytes([form]) + b"\x90") for form in range(12)),
         accepted(accepted(NEW, 1), 2),
         accepted(NEW, 1 << 62),

@@ -10,12 +10,14 @@ from ringwise.core.cluster.ring import slot_of_row
 from ringwise.core.coordinator.updates.step_pause import StepPause
 from ringwise.core.data.collections.collection_sync import stub
 from ringwise.core.data.collections.indexed_collection import as_indexed
-from ringwise.core.data.keys import storage_key
+from ringwise.core.data.keys import key_of, storage_key
 from ringwise.core.data.record import encoded
 from ringwise.core.peers.chunks import decode_chunk, encode_rows
+from ringwise.core.replica.step_rows import STEPS, decode_row, encode_row
 from ringwise.sim.backups import MediumSnapshot
 from ringwise.sim.engine import Medium
 from ringwise.storage.backups.backup import Backup
+from ringwise.storage.backups.reader import records_in
 
 ACCOUNTS = "{k}a {k}b {k}c"
 
@@ -29,7 +31,7 @@ def snapshot_of(node):
 def restored(snapshots, line):
     """The reply of a cluster that has their records."""
     cluster = Racing(1)
-    cluster.stores[0].records.update({rkey: record for _, rkey, record in Backup(snapshots).records()})
+    cluster.stores[0].records.update({rkey: record for _, rkey, record in records_in(Backup(snapshots))})
     return cluster.client()(line)
 
 
@@ -151,9 +153,11 @@ def test_a_restore_leaves_out_a_pending_step_that_names_a_staged_copy():
     scene.command("c>", "MSET {k}a 0 {k}b 1")
     node, snapshots = scene.node("c"), [*map(snapshot_of, scene.nodes)]
     assert restored(snapshots, "MGET {k}a {k}b") == ["0", "1"]
-    steps = snapshots[scene.nodes.index(node)].steps
+    steps = {
+        row: decode_row(each) for row, each in node.store.records.items() if each and key_of(row).startswith(STEPS)
+    }
     ((lane, step),) = [each for each in steps.items() if each[1].changes]
     chunk, large = decode_chunk(step.changes), as_indexed(node.store.records[node.bucket.row_key(b"{k}large")])
     rows = zip(chunk.slots, chunk.rkeys, chunk.bases, [chunk.records[0], stub(large)], strict=True)
-    steps[lane] = structs.replace(step, changes=encode_rows(list(rows)))
-    assert restored(snapshots, "MGET {k}a {k}b") == ["1", "0"]
+    node.store.records[lane] = encode_row(structs.replace(step, changes=encode_rows(list(rows))))
+    assert restored([*map(snapshot_of, scene.nodes)], "MGET {k}a {k}b") == ["1", "0"]

@@ -1,15 +1,16 @@
 """An owner's part in a restore (S8): it checks and stores the records that `ringwise restore` sends.
 
-    pieces of a batch ─▶ a worker checks each record ─▶ memtable and commit log
+    pieces of a batch ─▶ a worker checks each record ─▶ memtable; as in a join, most records pass the log by (T4)
     parts of a large collection (restored_parts.py) ─▶ a worker checks each row ─▶ staged pages ─▶ its head, likewise
 
 Only a cluster that is being restored takes such records. Nothing else writes to it, and a second run sends the same records
-again. So a record replaces the present one, and nothing is merged.
+again. So a record replaces the present one, and nothing is merged. The verification at the end flushes the memtable.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from typing import Annotated, NamedTuple
 
@@ -22,10 +23,10 @@ from ringwise.core.data.collections.indexed_collection import indexed_if_large
 from ringwise.core.data.collections.tree import Tree
 from ringwise.core.data.keys import BUCKET_BYTES, KEY_AT, may_have_pages
 from ringwise.core.data.merging.validation import check_record
-from ringwise.core.data.record import CHECKSUM_BYTES, size_of
+from ringwise.core.data.record import CHECKSUM_BYTES, FORM_AT, PLAIN, is_ordinary_state, size_of
 from ringwise.core.errors import Failure, Overloaded, RecordDamaged, Refused
 from ringwise.core.hybrid_clock import STAMPS_END
-from ringwise.core.peers.chunks import Row, encode_rows
+from ringwise.core.peers.chunks import Chunk, encode_rows
 from ringwise.core.replica.restored_parts import Assembly, Part, parts_of
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 from ringwise.core.replica.transfer import LOGGED_BYTES_MAX
@@ -39,8 +40,12 @@ _decoder = msgspec.msgpack.Decoder(Annotated[list[tuple[bytes, bytes]], msgspec.
 
 
 class _Batch(NamedTuple):
-    rows: list[tuple[int, bytes, bytes]]  # slot, row key, and the record in the form for the memtable
-    chunks: list[bytes]
+    unlogged: list[Chunk]  # of one incarnation each (T5), without bases
+    logged: list[
+        tuple[int, bytes, bytes, bytes]
+    ]  # slot, row key, the record in the form for the memtable, and its chunk
+    slots: set[int]
+    prefixes: set[bytes]
     stamp: int  # the greatest one
 
 
@@ -122,15 +127,19 @@ class RestoreReceiver(NodeProtocol):
         if isinstance(batch, _Assembled):
             self._take_part(backup, done, *batch)
             return
-        refusal = self._refusal(backup) or self._misfit(batch)
+        refusal = self._refusal(backup) or self._misfit(batch.slots, batch.prefixes, batch.stamp)
         if refusal is None:
             self._clock.follow(batch.stamp, self._now.wall_ms)
-            for slot, rkey, record in batch.rows:
-                present = self._store.find(slot, rkey)
-                self._journal.stage(slot, rkey, None if present is None else present[:CHECKSUM_BYTES], record)
-            for chunk in batch.chunks:
-                self._journal.log_staged(chunk)
+            for rows in batch.unlogged:
+                for at in self._store.take(rows.slots, rows.rkeys, rows.records, True):
+                    self._replace(rows.slots[at], rows.rkeys[at], rows.records[at])
+            for row in batch.logged:
+                self._replace(*row)
         done(refusal)
+
+    def _replace(self, slot: int, rkey: bytes, record: bytes, chunk: bytes = b"") -> None:
+        present = self._store.find(slot, rkey)
+        self._journal.store(slot, rkey, None if present is None else present[:CHECKSUM_BYTES], record, chunk=chunk)
 
     def _take_part(
         self, backup: str, done: Callable[[Failure | None], None], assembly: Assembly, is_complete: bool
@@ -145,13 +154,13 @@ class RestoreReceiver(NodeProtocol):
             if (refusal := self._refusal(backup)) is None:
                 self._assembly = structs.replace(assembly, trees=trees)
                 if is_complete:
-                    record, self._assembly, present = self._assembly.record(), None, self._store.find(slot, rkey)
+                    record, self._assembly = self._assembly.record(), None
                     self._clock.follow(assembly.stamp, self._now.wall_ms)
-                    self._journal.store(slot, rkey, None if present is None else present[:CHECKSUM_BYTES], record)
+                    self._replace(slot, rkey, record)
             done(refusal)
 
         bytes_max = min(self._config.memtable_bytes, LOGGED_BYTES_MAX if is_complete else STAGED_BYTES_MAX)
-        if refusal := self._refusal(backup) or self._misfit(_Batch([(slot, rkey, b"")], [], assembly.stamp)):
+        if refusal := self._refusal(backup) or self._misfit([slot], [rkey[:BUCKET_BYTES]], assembly.stamp):
             done(refusal)
         elif not (self._store.writes_pages and may_have_pages(rkey)):
             done(Refused("this bucket stores no pages, so its collections have to come whole"))
@@ -161,11 +170,11 @@ class RestoreReceiver(NodeProtocol):
         else:
             keep(assembly.trees)
 
-    def _misfit(self, batch: _Batch) -> Failure | None:
-        for slot, rkey, _ in batch.rows:
-            if rkey[:BUCKET_BYTES] not in self._live or not self._topology.stores(self._peers.me, slot):
-                return Refused("a key is of another bucket than those of the backup, or of another owner")
-        if batch.stamp >= STAMPS_END:
+    def _misfit(self, slots: Iterable[int], prefixes: Iterable[bytes], stamp: int) -> Failure | None:
+        is_owner = all(self._topology.stores(self._peers.me, slot) for slot in slots)
+        if not (is_owner and all(prefix in self._live for prefix in prefixes)):
+            return Refused("a key is of another bucket than those of the backup, or of another owner")
+        if stamp >= STAMPS_END:
             return Refused("the backup has a timestamp that no clock can have made")
         return None
 
@@ -175,16 +184,20 @@ def _checked(data: bytearray, assembly: Assembly | None = None) -> _Batch | _Ass
     batch = _decoder.decode(data)
     if isinstance(batch, Part):
         return _assembled(batch, assembly)
-    rows: list[tuple[int, bytes, bytes]] = []
-    by_bucket: dict[bytes, list[Row]] = {}  # a chunk has rows of one incarnation (T5)
-    stamp = 0
+    by_bucket: defaultdict[bytes, Chunk] = defaultdict(lambda: Chunk([], [], [], []))
+    logged, slots = [], set()
+    stamp = max([check_record(record) for _, record in batch], default=0)
     for rkey, record in batch:
         _check_row_key(rkey)
-        stamp = max(stamp, check_record(record))
-        slot = slot_of_row(rkey)
-        rows.append((slot, rkey, indexed_if_large(record)))
-        by_bucket.setdefault(rkey[:BUCKET_BYTES], []).append((slot, rkey, b"", record))
-    return _Batch(rows, [encode_rows(each) for each in by_bucket.values()], stamp)
+        slots.add(slot := slot_of_row(rkey))
+        rows = by_bucket[rkey[:BUCKET_BYTES]]
+        if record[FORM_AT] == PLAIN or ((kept := indexed_if_large(record)) is record and is_ordinary_state(record)):
+            rows.slots.append(slot)
+            rows.rkeys.append(rkey)
+            rows.records.append(record)
+        else:
+            logged.append((slot, rkey, kept, encode_rows([(slot, rkey, b"", record)])))
+    return _Batch([rows for rows in by_bucket.values() if rows.slots], logged, slots, set(by_bucket), stamp)
 
 
 def _assembled(part: Part, assembly: Assembly | None) -> _Assembled:
@@ -198,5 +211,5 @@ def _assembled(part: Part, assembly: Assembly | None) -> _Assembled:
 
 
 def _check_row_key(rkey: bytes) -> None:
-    if len(rkey) != KEY_AT + int.from_bytes(rkey[BUCKET_BYTES:KEY_AT], "big"):
+    if len(rkey) < KEY_AT or len(rkey) != KEY_AT + (rkey[BUCKET_BYTES] << 8 | rkey[BUCKET_BYTES + 1]):
         raise RecordDamaged("its row key has a wrong length")

@@ -1,24 +1,25 @@
-"""Reads every record of an engine, to find damage and to compute the roots of its Merkle trees from the disk (S8).
+"""Reads the records of an engine, to find damage and to compute its Merkle root and its table of contents from the disk (S8).
 
 `ringwise backup`, `restore` and `check` all verify data in this way.
 """
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterator
-from functools import reduce
-from operator import xor
+from collections.abc import Container, Iterable, Iterator
 from pathlib import Path
+
+from xxhash import xxh3_64_intdigest
 
 from ringwise.core.cluster.ring import ALL_SLOTS
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import BUCKET_BYTES, BUCKET_NUMBER_BYTES, behind_pages, is_page, key_of, split_storage_key
-from ringwise.core.data.record import CHECKSUM_BYTES, is_intact
+from ringwise.core.data.record import CHECKSUM, ROWS_BODY_AT, is_intact
 from ringwise.core.errors import RecordDamaged
 from ringwise.core.replica.merkle_tree import term
 from ringwise.storage.engine import SUMMARY_KEYS, Engine
 from ringwise.storage.engines.engines import Engines
 from ringwise.storage.errors import ReadFailed
+from ringwise.storage.integrity.contents import ENTRY, SECTION_BYTES
 from ringwise.storage.pages.reader import snapshot_in
 
 PAGE_ROWS_MAX = 256  # a millisecond, during which a thread may keep the interpreter lock from the event loop
@@ -27,6 +28,8 @@ DAMAGE_MAX = 20  # more places tell an operator nothing new
 BLOCK_CACHE_BYTES = 8 * 1024 * 1024  # for indexes and filters: each other block is read once
 PAGE_CACHE_BYTES = 1024 * 1024  # for the paths to some leaves
 _END = ALL_SLOTS.to_bytes(2, "big")
+_SECTION = slice(SECTION_BYTES)
+_DIGESTS = slice(ROWS_BODY_AT)  # of a stored row: its checksum, and the digest of what that leaves out
 
 StoredRow = tuple[bytes, int, bytes, bytes]  # storage key, slot, row key, record
 
@@ -48,20 +51,24 @@ class Verification:
         *,
         reads_pages: bool = True,
         live: Container[bytes] | None = None,
+        rows_max: int = PAGE_ROWS_MAX,
     ) -> None:
         """`buckets`: the prefixes of the row keys that count; None: all. `reads_pages`: also those of large collections.
 
         `live`: the buckets whose pages have to be there; None: all. After a FLUSHDB, pages may be purged before their head.
         """
         self.records = 0
-        self.roots = [0] * ALL_SLOTS
+        self.root = 0  # of the Merkle tree over all slots
         self.damage: list[str] = []
         self._engine = engine
         self._buckets = buckets
         self._reads_pages = reads_pages
         self._live = live
+        self._rows_max = rows_max
         self._start = b""
         self._limit = 1
+        self._entries = bytearray()
+        self._section, self._hash = b"", 0  # the entry that follows upon these
 
     @property
     def slot(self) -> int:
@@ -69,15 +76,20 @@ class Verification:
         return int.from_bytes(self._start[:2], "big")
 
     @property
-    def root(self) -> int:
-        """The hash over all slots."""
-        return reduce(xor, self.roots)
+    def contents(self) -> bytes:
+        """The table of contents.py."""
+        return bytes(self._entries) + self._last_entry()
 
-    def pages(self) -> Iterator[list[StoredRow]]:
-        """The intact rows in ascending order. Damaged ones are named in `damage`."""
-        while self._start < _END:
+    def pages(self, ranges: Iterable[tuple[bytes, bytes]] = ((b"", _END),)) -> Iterator[list[StoredRow]]:
+        """The intact rows in these ranges of storage keys, in ascending order. Damaged ones are named in `damage`."""
+        for start, end in ranges:
+            self._start = start
+            yield from self._pages_until(end)
+
+    def _pages_until(self, end: bytes) -> Iterator[list[StoredRow]]:
+        while self._start < end:
             try:
-                page = self._engine.scan(self._start, _END, self._limit)
+                page = self._engine.scan(self._start, end, self._limit)
             except ReadFailed as error:
                 if self._limit == 1:  # else the damage may be behind rows that can be read
                     self._note(str(error))
@@ -85,14 +97,15 @@ class Verification:
                 self._limit = 1
                 yield []
                 continue
-            self._start = max(self._start, page[-1][0]) + b"\0" if page else _END
+            self._start = max(self._start, page[-1][0]) + b"\0" if page else end
             if page and not self._reads_pages and is_page(page[-1][0]):
                 self._start = max(self._start, behind_pages(page[-1][0]))
-            is_large = sum(len(record) for _, record in page) > PAGE_BYTES
-            self._limit = max(1, self._limit // 2) if is_large else min(PAGE_ROWS_MAX, 2 * self._limit)
+            is_large = sum([len(record) for _, record in page]) > PAGE_BYTES
+            self._limit = max(1, self._limit // 2) if is_large else min(self._rows_max, 2 * self._limit)
             rows = list(self._intact([row for row in page if not is_page(row[0])]))
-            for _, _, rkey, record in rows:
-                yield from self._read_pages(rkey, record) if type(record) is not bytes and self._reads_pages else ()
+            for _, _, rkey, record in rows if self._reads_pages else ():
+                if type(record) is not bytes:
+                    yield from self._read_pages(rkey, record)
             yield rows
 
     def _read_pages(self, rkey: bytes, record: bytes) -> Iterator[list[StoredRow]]:
@@ -117,8 +130,15 @@ class Verification:
                 self._note(f"the record of {_name_of(rkey)} fails its checksum")
             elif self._buckets is None or rkey[:BUCKET_BYTES] in self._buckets:
                 self.records += 1
-                self.roots[slot] ^= term(rkey, record[:CHECKSUM_BYTES])
+                self.root ^= term(rkey, record[CHECKSUM])
+                if key[_SECTION] != self._section:
+                    self._entries += self._last_entry()
+                    self._section, self._hash = key[_SECTION], 0
+                self._hash ^= xxh3_64_intdigest(rkey + record[_DIGESTS])
                 yield key, slot, rkey, self._engine.pages.opened(key, record)
+
+    def _last_entry(self) -> bytes:
+        return ENTRY.pack(self._section, self._hash) if self._section else b""
 
     def _note(self, damage: str) -> None:
         if damage not in self.damage and len(self.damage) < DAMAGE_MAX:

@@ -24,7 +24,7 @@ from typing import Any, TypeVar
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import storage_key
 from ringwise.core.data.merging.versions import max_stamp
-from ringwise.core.data.record import Indexed
+from ringwise.core.data.record import DOT_AT, FORM_AT, PLAIN, STAMP_AT, Indexed
 from ringwise.storage.engine import Engine, FlushWriter, Pairs, Worker
 from ringwise.storage.errors import FlushFailed, ReadFailed
 from ringwise.storage.memtable.cache import RecordCache
@@ -37,6 +37,7 @@ RUN_BYTES = 256 * 1024  # of large records there are fewer
 SORTED_AT_ONCE = 1024  # records of a slot: under a millisecond
 ENCODED_ON_LOOP = 64 * 1024  # bytes: a millisecond or two; larger collections go to the worker
 
+_STAMP = slice(STAMP_AT, DOT_AT)
 _EMPTY: dict[bytes, bytes] = {}
 
 
@@ -130,14 +131,14 @@ class Flush:
 
     def _runs(self) -> Iterator[Pairs]:
         for pairs in _sorted_runs(self._tables):
-            self._stamp = max([self._stamp, *[max_stamp(record) for _, record in pairs if record]])
+            self._stamp = max(self._stamp, _greatest_stamp(pairs))
             yield pairs
 
     def _add(self, writer: FlushWriter, pairs: Iterable[tuple[bytes, bytes]]) -> Iterator[None]:
         run: Pairs = []
         size = 0
         for key, record in pairs:
-            if isinstance(record, Indexed):
+            if type(record) is not bytes and isinstance(record, Indexed):
                 row = partial(self._pages.row_of, key, record)
                 is_quick = record.encoded_size <= ENCODED_ON_LOOP or self._pages.has_prepared(key)
                 record = row() if is_quick else (yield from self._in_worker(row))
@@ -189,6 +190,14 @@ class Flush:
             tables[slot] = _EMPTY
         yield
         tables.clear()
+
+
+def _greatest_stamp(pairs: Pairs) -> int:
+    """HOT: those of plain records are compared as bytes."""
+    plain = [record[_STAMP] for _, record in pairs if record and record[FORM_AT] == PLAIN]
+    if len(plain) == len(pairs):
+        return int.from_bytes(max(plain, default=b""))
+    return max([max_stamp(record) for _, record in pairs])
 
 
 def _used_slots(tables: list[dict[bytes, bytes]]) -> Iterator[int]:

@@ -7,19 +7,43 @@ import struct
 from collections.abc import Iterable
 from math import isnan
 
+from xxhash import xxh3_64_digest
+
 from ringwise.core.data import record as records
 from ringwise.core.data.merging import register, versions
-from ringwise.core.data.record import COUNT_AT, DELTA, FORM_AT, GENERAL, PAGED, PLAIN, REGISTER_BASE_AT, ROWS, Sibling
+from ringwise.core.data.record import (
+    CHECKSUM,
+    COUNT_AT,
+    COUNTER_AT,
+    DELTA,
+    DOT_AT,
+    FORM_AT,
+    GENERAL,
+    OTHERS_AT,
+    PAGED,
+    PLAIN,
+    REGISTER_BASE_AT,
+    ROWS,
+    STAMP_AT,
+    Sibling,
+)
 from ringwise.core.data.types import counter, hyperloglog, or_list, or_map, or_set, stream_rows
 from ringwise.core.errors import NotANumber, RecordDamaged
 
 _STATES = {bytes([form]) for form in (PLAIN, GENERAL, ROWS, PAGED)}
 _WITH_ANY_VALUE = {counter.EXPIRY, or_set.MEMBER}
 _CUT_BYTES = 8
+_FORM_AND_COUNT, _OF_ONE_ACTOR = slice(FORM_AT, STAMP_AT), bytes([PLAIN, 1])
+_COUNTER, _NO_COUNTER = slice(COUNTER_AT, OTHERS_AT), bytes(OTHERS_AT - COUNTER_AT)
 
 
 def check_record(record: bytes) -> int:
     """Returns the greatest stamp in a record, those of ballots included. Raises RecordDamaged if no node would store it."""
+    if record[_FORM_AND_COUNT] == _OF_ONE_ACTOR and len(record) >= OTHERS_AT and record[_COUNTER] != _NO_COUNTER:
+        # Most records are such, and any other bytes of theirs are valid (bench/restore.py).
+        if xxh3_64_digest(record[FORM_AT:]) != record[CHECKSUM]:
+            raise RecordDamaged("its checksum does not match")
+        return int.from_bytes(record[STAMP_AT:DOT_AT])
     if not register.is_register(record):
         _check_state(record, {*_STATES, bytes([DELTA])})
         return versions.max_stamp(record)

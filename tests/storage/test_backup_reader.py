@@ -1,0 +1,74 @@
+"""A restore reads only the rows that it needs, and notices if they are not those that were saved (S8)."""
+
+import msgspec
+import pytest
+from tests.core.nodes import Cluster
+
+from ringwise.core.cluster.ring import slot_of_row
+from ringwise.core.data.keys import BucketIncarnation, storage_key
+from ringwise.core.data.merging.dots import DotSource
+from ringwise.sim.backups import MediumSnapshot
+from ringwise.sim.engine import Medium, ModelEngine
+from ringwise.storage.backups.backup import Backup
+from ringwise.storage.backups.batches import Batch, Batches, DamageFound, ranges_of
+from ringwise.storage.backups.reader import Unsettled, records_in
+from ringwise.storage.errors import BackupUnusable
+
+DOTS = DotSource(b"source", b"run1")
+OLD = DOTS.put(b"", b"old", 1)
+NEW = DOTS.put(OLD, b"new", 2)
+LARGE, SMALL = BucketIncarnation(0, 1), BucketIncarnation(1, 1)
+KEY = SMALL.row_key(b"7")
+ROWS = {LARGE.row_key(b"%d" % number): NEW for number in range(100)}
+
+
+def write(medium, rows):
+    medium.write([(storage_key(slot_of_row(rkey), rkey), record) for rkey, record in rows.items()])
+    return medium
+
+
+def backup_of(*copies):
+    """Each node has ROWS, and its copy of KEY."""
+    media = zip(Cluster(3).nodes, [write(Medium(), {**ROWS, KEY: copy}) for copy in copies], strict=True)
+    return Backup([MediumSnapshot(medium, node.id, node.topology.document) for node, medium in media])
+
+
+def rows_read(monkeypatch):
+    rows, scan = [], ModelEngine.scan
+    monkeypatch.setattr(ModelEngine, "scan", lambda *arguments: rows.extend(page := scan(*arguments)) or page)
+    return rows
+
+
+@pytest.mark.parametrize("copies", [(NEW, NEW, NEW), (OLD, OLD, NEW), (b"", NEW, OLD), (b"", b"", NEW)])
+def test_each_distinct_copy_is_read_once(copies, monkeypatch):
+    backup, read = backup_of(*copies), rows_read(monkeypatch)
+    assert {rkey: record for _, rkey, record in records_in(backup)} == {**ROWS, KEY: NEW}
+    assert len(read) == len(ROWS) + len({*copies} - {b""})
+
+
+def test_a_bucket_costs_what_it_holds(monkeypatch):
+    backup, read = backup_of(NEW, NEW, NEW), rows_read(monkeypatch)
+    assert list(records_in(backup, {SMALL.prefix})) == [(slot_of_row(KEY), KEY, NEW)]
+    assert len(read) == 1
+
+
+def test_a_snapshot_of_an_earlier_release_needs_no_table_of_contents():
+    backup = backup_of(OLD, OLD, NEW)
+    *_, last = backup.snapshots.values()
+    last.manifest = msgspec.structs.replace(last.manifest, contents=None)
+    assert {rkey: record for _, rkey, record in records_in(backup)} == {**ROWS, KEY: NEW}
+
+
+def batches_after_damage(backup, damaged):
+    write(next(iter(backup.snapshots.values()))._medium, {KEY: damaged})
+    return list(Batches(backup, Unsettled([], []), backup.document.owners(), True).of(ranges_of(backup)))
+
+
+@pytest.mark.parametrize("damaged", [b"", OLD, NEW[:-1] + b"?"], ids=["lost", "outdated", "flipped"])
+def test_only_an_equal_copy_takes_the_place_of_a_damaged_one(damaged):
+    items = batches_after_damage(backup_of(NEW, OLD, NEW), damaged)
+    assert sum(isinstance(each, DamageFound) for each in items) == 1
+    sent = [row for each in items if isinstance(each, Batch) for row in msgspec.msgpack.decode(each.data)]
+    assert dict(sent) == {**ROWS, KEY: NEW} and items[-1].records == len(ROWS) + 1
+    with pytest.raises(BackupUnusable, match="is damaged"):
+        batches_after_damage(backup_of(NEW, OLD, OLD), damaged)
