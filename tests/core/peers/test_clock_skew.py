@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from collections import Counter
 
 import pytest
 from tests.core.nodes import Cluster, Heard
@@ -12,7 +13,7 @@ from ringwise.core.consistency import ONE, QUORUM
 from ringwise.core.data.merging.versions import Write
 from ringwise.core.errors import ClockSkewed
 from ringwise.core.node import Node
-from ringwise.core.peers.clock_skew import INTERVAL_MS
+from ringwise.core.peers.clock_skew import INTERVAL_MS, ClockSkew
 from ringwise.core.peers.messages import Time
 
 TEN_MINUTES_MS = 600_000
@@ -70,6 +71,24 @@ def test_a_clock_that_is_set_while_the_node_runs_is_noticed_at_once_and_without_
     cluster.pass_time(10)
     a.put(b"k", b"v", ONE, heard, 0)
     assert isinstance(error(heard, 0), ClockSkewed)
+
+
+def test_in_a_large_cluster_peers_take_turns_while_their_clocks_agree(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("ringwise.core.peers.clock_skew.ASKED_AT_ONCE", 2)
+    cluster, asked, ask = Skewed(0, 7), [], ClockSkew.ask
+    monkeypatch.setattr(ClockSkew, "ask", lambda self, link: asked.append((self, link.peer)) or ask(self, link))
+
+    def asked_in_three_rounds() -> list[int]:
+        asked.clear()
+        for _ in range(3 * 20):
+            cluster.pass_time(INTERVAL_MS / 20)
+        return sorted(Counter(asked).values())
+
+    assert asked_in_three_rounds() == [1] * 42
+    cluster.skew_ms = -300
+    cluster.pass_time(10)
+    assert all(node.now.uncertainty_ms >= 300 for node in cluster.nodes), "at once"
+    assert asked_in_three_rounds() == [1] * 30 + [3] * 12
 
 
 def test_old_frames_do_not_make_a_right_clock_wrong() -> None:

@@ -5,6 +5,9 @@
 The clock of a peer is stored as its distance from this node's monotonic clock, half-way between request and answer. So if the
 clock of this machine is set, that shows at once, and even against a member that is down meanwhile.
 
+In a large cluster, the peers whose clocks agree with this one take turns. Nothing waits for that, because a node whose clock
+is set tells all others at once.
+
 A clock is *skewed* if a majority of all members is behind it, or ahead of it, by more than half of the maximum clock offset. Two
 clocks that are not skewed differ by less than the maximum, so each node accepts the stamps of the other. Two members have no
 majority. Then the one ahead counts as skewed, because the other would refuse its stamps.
@@ -18,7 +21,7 @@ other of them, for a node that starts later.
 
 from __future__ import annotations
 
-from math import inf
+from math import ceil, inf
 from operator import itemgetter
 
 from ringwise.core.cluster.topology import Topology
@@ -31,6 +34,8 @@ from ringwise.core.timers import SOON
 from ringwise.core.turn_clock import TurnClock
 
 INTERVAL_MS = 2_000.0
+ASKED_AT_ONCE = 32  # peers. With more, they take turns
+TURNS_MAX = 10  # in so many intervals, two clocks drift apart by a few milliseconds at most
 ROUND_TRIP_MS_MAX = 2_000.0  # a slower answer is too inexact
 STEP_MS = 50.0  # a clock that differs from the last comparison by more was set
 SLOW_CLOCK_MS = (
@@ -62,7 +67,8 @@ class ClockSkew:
             tuple[float, int]
         ] = []  # the same of all times, until when by the wall clock; newest first
         self._ask_ms = 0.0
-        self._told_ms = 0.0  # the clock that this node went by when it last asked, as in `_clocks`
+        self._rounds = 0
+        self._told_ms = 0.0  # the clock that this node went by when it last asked all, as in `_clocks`
         self._reported_ms = 0.0  # the skew in the condition: small differences between measurements do not change it
         self._timer = peers.timers.add(self._ask_all)
 
@@ -71,11 +77,25 @@ class ClockSkew:
         requests come too late (R1)."""
         now = self._now
         if now.now_ms >= self._ask_ms or self._has_other_clock():
-            self._ask_ms, self._told_ms = now.now_ms + INTERVAL_MS, now.wall_ms - now.now_ms
-            for link in self._peers.links.values():
-                self.ask(link)
+            turns = 1 if not self._ask_ms or self._has_other_clock() else self._turns()
+            self._ask_ms, self._rounds = now.now_ms + INTERVAL_MS, self._rounds + 1
+            if turns == 1:
+                self._told_ms = now.wall_ms - now.now_ms
+            for number, link in enumerate(self._peers.links.values(), self._rounds):
+                if not (number % turns and self._agrees(link.peer)):
+                    self.ask(link)
             self._compare()
         return SOON if self._has_other_clock() else self._ask_ms
+
+    def _turns(self) -> int:
+        """Each peer is asked at least once in so many intervals."""
+        return max(1, min(TURNS_MAX, ceil(len(self._peers.links) / ASKED_AT_ONCE)))
+
+    def _agrees(self, peer: NodeId) -> bool:
+        clock_ms, machine_ms = self._clocks.get(peer, inf), self._machines.get(peer, inf)
+        return (
+            max(abs(clock_ms - self.own_ms), abs(machine_ms - self.own_ms)) <= STEP_MS and peer not in self._announced
+        )
 
     def _has_other_clock(self) -> bool:
         return abs(self._now.wall_ms - self._now.now_ms - self._told_ms) > STEP_MS
@@ -104,6 +124,7 @@ class ClockSkew:
                 self._compare()
                 self._peers.post(link, encode(Time(now.now_ms)))  # without the time here, or the peer might ask back
         elif 0 <= now.now_ms - message.sent_ms <= ROUND_TRIP_MS_MAX:
+            has_agreed = self._turns() > 1 and self._agrees(link.peer)
             self._clocks[link.peer] = message.wall_ms - (message.sent_ms + now.now_ms) / 2
             self._machines[link.peer] = message.machine_ms - (message.sent_ms + now.now_ms) / 2
             took_ms, round_trips_ms = now.now_ms - message.sent_ms, self._peers.round_trips_ms
@@ -115,13 +136,14 @@ class ClockSkew:
                 (message.wall_ms + 1 - lag - message.sent_ms, end) for lag, end in message.slow_clocks
             ]
             self._announced.pop(link.peer, None)
-            self._compare()
+            if not (has_agreed and self._agrees(link.peer)):  # else the next round does it, once for all such answers
+                self._compare()
             self._clock.follow(message.floor, now.wall_ms)
         if self._has_other_clock():
             self._peers.timers.wake_all()
 
     def _note_clock(self, clock_ms: float) -> None:
-        self._recent_clocks[round(clock_ms)] = self._now.now_ms + SLOW_CLOCK_MS
+        self._recent_clocks[round(clock_ms)] = self._now.now_ms + SLOW_CLOCK_MS + (self._turns() - 1) * INTERVAL_MS
 
     def _forget_clocks(self, right_ms: float) -> None:
         """Forgets a clock when its minute is over, or when a slightly slower one that is not skewed was seen later. A late
