@@ -28,6 +28,7 @@ help:
 	@echo "make test-slow  each test that make test leaves out; of the long cases, a share that rotates with the commit"
 	@echo "make long     all tests, with the slow ones and more examples: after a change of a protocol (over an hour)"
 	@echo "make bench    the highest rates with a p99 below 10 ms, beside Kvrocks and Redis; needs micromamba (about an hour)"
+	@echo "make bench READ_MS=1   the same on a disk whose reads take a millisecond; needs a C compiler"
 	@echo "make sim SEEDS=200   the simulator"
 	@echo "make big      three nodes with 1 and 10 million keys, far more than their memory; needs root (hours)"
 	@echo "make cost     instructions of each operation, beside the last release (two minutes); ROWS='SET GET' chooses"
@@ -104,7 +105,7 @@ long: test-bytecode slow-programs
 
 bench: $(VENV)/.test
 	@scripts/debian-packages redis-server redis-tools
-	$(BIN)/python -m bench.capacity
+	$(BIN)/python -m bench.capacity $(if $(READ_MS),--read-ms $(READ_MS))
 	$(BIN)/python -m checks.transaction_speed --only bullmq,celery,lock
 
 cost: $(VENV)/.test

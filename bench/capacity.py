@@ -1,15 +1,18 @@
 """The highest rate at which 99% of the requests take under 10 ms, with data beyond memory, beside Kvrocks and Redis.
 
     python -m bench.capacity [--seconds 60] [--uses sessions,cache,counters,leaderboard,queue] [--only ringwise,kvrocks,redis]
+                             [--read-ms 1]
 
 Each use gets three new nodes, with a memtable of 16 MiB and caches of 12 MiB; Redis has all data in memory. The load is an open
 loop (openloop.py), so a latency counts from when its request was due. It goes to all nodes of Ringwise, and to the primary of the
 others. After a warm-up, short probes find a rate, which is then lowered until it holds for the whole time.
+With `--read-ms`, each read of a file takes so long, as on a cloud volume (harness/network_disk.py).
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import nullcontext
 from dataclasses import replace
 from random import Random
 from typing import NamedTuple
@@ -17,6 +20,7 @@ from typing import NamedTuple
 from harness import report, servers
 from harness.generator import command, key_of
 from harness.kvrocks import kvrocks
+from harness.network_disk import NetworkDisk
 from harness.servers import System
 from harness.trials import Parser, Trial
 
@@ -87,8 +91,21 @@ SYSTEMS: dict[str, Callable[[Trial], System]] = {
 }
 
 
-def highest(system: System, use: Use, seconds: float) -> str:
+def fill(system: System, use: Use) -> None:
     pages.send(system, [use.fill(range(at, at + FILLED_AT_ONCE)) for at in range(0, use.items, FILLED_AT_ONCE)], 4)
+
+
+def filled(trial: Trial, key: str, use: Use, read_ms: float) -> System:
+    disk = NetworkDisk(trial.directory) if read_ms else None
+    with disk.attached() if disk else nullcontext():
+        system = SYSTEMS[key](trial)
+    fill(system, use)
+    if disk:
+        disk.set_delay(read_ms)
+    return system
+
+
+def highest(system: System, use: Use, seconds: float) -> str:
     is_ours = system.key == "ringwise"
     requests = [use.request(rng.randrange(use.items)) for _ in range(openloop.PREPARED)]
     bench = openloop.Bench(system if is_ours else replace(system, ports=system.ports[:1]), requests, report.say)
@@ -98,12 +115,12 @@ def highest(system: System, use: Use, seconds: float) -> str:
     return f"{found.offered:,.0f} ({found.p99_ms:.1f})" if found else f"below {RATE_MIN}"
 
 
-def measure(trial: Trial, seconds: float, uses: list[str], only: list[str]) -> None:
+def measure(trial: Trial, seconds: float, uses: list[str], only: list[str], read_ms: float = 0.0) -> None:
     rows = [[name] for name in uses]
     for row in rows:
         for key in only:
             with trial.part(f"{row[0]}-{key}") as part:
-                row.append(highest(SYSTEMS[key](part), USES[row[0]], seconds))
+                row.append(highest(filled(part, key, USES[row[0]], read_ms), USES[row[0]], seconds))
             report.say(f"{row[0]}, {key}: {row[-1]}")
     trial.table(f"Requests a second for {seconds:.0f} s (p99 in ms)", ["use", *map(str.capitalize, only)], rows)
 
@@ -111,6 +128,7 @@ def measure(trial: Trial, seconds: float, uses: list[str], only: list[str]) -> N
 def main() -> None:
     parser = Parser(__doc__)
     parser.add_argument("--seconds", type=float, default=60.0, help="how long a rate must hold")
+    parser.add_argument("--read-ms", type=float, default=0.0, help="of a slow disk (default: the page cache)")
     parser.add_some_of("--uses", USES)
     parser.add_some_of("--only", SYSTEMS)
     parser.run(measure)

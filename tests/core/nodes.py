@@ -273,6 +273,9 @@ class DictStore:
             if rkey[:BUCKET_BYTES] in gone:
                 self.tree.apply(slot_of_row(rkey), rkey, record[:8], b"")
 
+    def read_pages(self, job, then):
+        self.compute(job, then)
+
     def compute(self, job: Callable[[], T], then: Callable[[T | BaseException], None]) -> None:
         def run() -> None:
             try:

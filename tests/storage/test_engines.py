@@ -419,6 +419,24 @@ def test_b4_short_waits_for_the_disk_take_the_event_loop_two_milliseconds_in_a_r
     assert waits == 7 and not worker_reads(32, 0.009) and worker_reads(32, 0.001)
 
 
+def test_b4_the_event_loop_leaves_a_network_volume_to_the_workers(monkeypatch):
+    now_s, watch = [0.0], page_cache.PageCacheWatch()
+    monkeypatch.setattr(page_cache, "_faults", int)
+    monkeypatch.setattr(page_cache, "perf_counter", lambda: now_s[0])
+
+    def is_warm_after_reads_of(took_s):
+        for _ in range(2 * page_cache.WARM_READS):
+            with watch.in_worker(1):
+                now_s[0] += took_s
+        return watch.is_warm
+
+    assert is_warm_after_reads_of(0.0001)
+    for _ in range(page_cache.LONG_READS_MAX):
+        assert watch.is_warm
+        watch.read_on_loop(0.001)
+    assert not is_warm_after_reads_of(0.001) and is_warm_after_reads_of(0.0001)
+
+
 def test_b4_a_worker_that_has_waited_for_a_processor_does_not_prove_the_disk_slow(monkeypatch):
     now_s, watch, warm = [0.0], page_cache.PageCacheWatch(), []
     monkeypatch.setattr(page_cache, "_faults", int)
@@ -513,7 +531,8 @@ def test_the_limit_of_a_container_is_the_memory_of_the_machine(tmp_path: Path) -
 
 
 def test_cold_reads_of_large_records_come_in_several_groups(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("ringwise.storage.memtable.cold_reads.GROUP_BYTES", 10_000)
+    monkeypatch.setattr("ringwise.storage.memtable.cold_reads.BYTES_IN_FLIGHT", 10_000)
+    monkeypatch.setattr(ModelEngine, "may_be_large", lambda *_: True)
     machine, keys, loaded = Machine(tmp_path, "model"), [b"%d" % number for number in range(30)], list[None]()
     for key in keys:
         machine.put(key, bytes(1000))

@@ -82,12 +82,12 @@ def test_b4_a_loaded_record_is_there_for_its_waiter_even_if_the_cache_holds_one_
     machine = Machine(StoreConfig(memtable_bytes=1, cache_bytes=1))
     records = [machine.write(n, b"v%d" % n) for n in range(50)]
     machine.flush_and_forget()
-    results: list[bytes | None] = []
+    results: dict[int, bytes | None] = {}
     for n in range(50):
-        machine.load(n, lambda n=n: results.append(machine.find(n)))  # type: ignore[misc]
+        machine.load(n, lambda n=n: results.update({n: machine.find(n)}))  # type: ignore[misc]
     machine.store.end_turn()
     machine.worker.drain()
-    assert results == records
+    assert results == dict(enumerate(records))
 
 
 def test_the_queue_of_cold_reads_is_bounded(machine: Machine) -> None:

@@ -40,6 +40,7 @@ from ringwise.core.gossip.presets import PRESETS
 from ringwise.core.hybrid_clock import HybridClock
 from ringwise.core.node import Node
 from ringwise.core.peers.messages import NodeId
+from ringwise.core.replica.store_interface import READS_AT_ONCE
 from ringwise.core.slices import Slices
 from ringwise.core.status_conditions import Conditions
 from ringwise.runtime import log, systemd
@@ -173,6 +174,7 @@ class Process:
         tls, passwords = credentials.tls, None if credentials.admits_all else credentials.passwords
         self._merger = Merger(ThreadWorker(loop, enter_turn, _fail, threads=1))
         self._worker = ThreadWorker(loop, enter_turn, _fail)
+        self._readers = ThreadWorker(loop, enter_turn, _fail, threads=2 * READS_AT_ONCE)
 
         identity.check_log()
         if identity.incarnation:
@@ -194,6 +196,7 @@ class Process:
                 cold_queue_max=config.cold_queue_max,
             ),
             early=partial(random.SystemRandom().uniform, 0.0, EARLY_MAX),
+            readers=self._readers,
             conditions=conditions,
         )
         clean = identity.begin(store.position, secrets.token_bytes)
@@ -347,7 +350,7 @@ class Process:
         await self._turn.ended()
         await self._merger.close()
         is_flushed = await self._flush_for_stop()
-        await self._worker.close()
+        await self._worker.close(self._readers)
         self._node.fibers.cancel_all()
         clean = not self._store.failed
         log_end = self._store.close() if clean else 0

@@ -1,20 +1,26 @@
-"""Runs work that blocks (disk syncs, reads from disk, new SSTables) in threads. The results come back as inputs of turns."""
+"""Runs work that blocks (disk syncs, reads from disk, new SSTables) in threads. The results come back as inputs of turns.
+
+With a slow disk, each read comes this way. So there are no futures, and results that are ready together wake the event loop once
+(bench/slow_disk.py).
+"""
 
 from __future__ import annotations
 
 import asyncio
+from collections import deque
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
-from typing import TypeVar
+from queue import SimpleQueue
+from threading import Thread
+from typing import Any, TypeVar
 
 T = TypeVar("T")
 
-# The sync of the log, a flush, two groups of reads, a walk, a compaction and a backup: none of them waits behind the others.
+# The sync of the log, a flush, two computations, a walk, a compaction and a backup: none of them waits behind the others.
 THREADS = 7
 
 
 class ThreadWorker:
-    """The `Worker` of the store, on a thread pool.
+    """The `Worker` of the store, on threads that start when they are needed.
 
     `submit` takes the work for a thread, and `done`, which the event loop then calls in a turn, with the result or the exception.
     """
@@ -29,7 +35,11 @@ class ThreadWorker:
         self._loop = loop
         self._enter_turn = enter_turn
         self._fail = fail
-        self._pool = ThreadPoolExecutor(threads, thread_name_prefix="ringwise")
+        self._threads_max = threads
+        self._threads: list[Thread] = []
+        self._jobs: SimpleQueue[tuple[Callable[[], Any], Callable[[Any], None]] | None] = SimpleQueue()
+        self._results: deque[tuple[Callable[[Any], None], Any]] = deque()
+        self._is_loop_woken = False
         self._pending = 0
         self._idle = asyncio.Event()
         self._idle.set()
@@ -37,29 +47,51 @@ class ThreadWorker:
     def submit(self, work: Callable[[], T], done: Callable[[T | BaseException], None]) -> None:
         self._pending += 1
         self._idle.clear()
+        self._jobs.put((work, done))
+        if len(self._threads) < min(self._pending, self._threads_max):
+            self._threads.append(Thread(target=self._serve, name=f"ringwise_{len(self._threads)}", daemon=True))
+            self._threads[-1].start()
 
-        def run() -> None:
-            result: T | BaseException
-            try:
-                result = work()
-            except BaseException as error:
-                result = error
-            self._loop.call_soon_threadsafe(self._deliver, done, result)
+    async def close(self, *others: ThreadWorker) -> None:
+        """Waits for all work and its results, including work that these submit; then ends the threads. Also of `others`."""
+        # The turn that a result has opened may submit more before this resumes.
+        while busy := [each for each in (self, *others) if each._pending]:
+            await busy[0]._idle.wait()
+        for each in (self, *others):
+            each._end_threads()
 
-        self._pool.submit(run)
+    def _end_threads(self) -> None:
+        for _ in self._threads:
+            self._jobs.put(None)
+        while self._threads:
+            self._threads.pop().join()
 
-    async def close(self) -> None:
-        """Waits for all work and its results, including work that these submit; then ends the threads."""
-        while self._pending:  # the turn that a result has opened may submit more before this resumes
-            await self._idle.wait()
-        self._pool.shutdown()
+    def _serve(self) -> None:
+        while self._run_next():
+            if not self._is_loop_woken and not self._loop.is_closed():
+                self._is_loop_woken = True
+                self._loop.call_soon_threadsafe(self._deliver)
 
-    def _deliver(self, done: Callable[[T | BaseException], None], result: T | BaseException) -> None:
+    def _run_next(self) -> bool:
+        """A function of its own, so that an idle thread holds no state, which would keep its pages on the disk (S10)."""
+        if (job := self._jobs.get()) is None:
+            return False
+        work, done = job
         try:
-            self._enter_turn()
-            done(result)
+            self._results.append((done, work()))
         except BaseException as error:
-            self._fail(error)
-        self._pending -= 1
+            self._results.append((done, error))
+        return True
+
+    def _deliver(self) -> None:
+        self._is_loop_woken = False  # first, so that no result is left behind
+        for _ in range(len(self._results)):
+            done, result = self._results.popleft()
+            self._pending -= 1
+            try:
+                self._enter_turn()
+                done(result)
+            except BaseException as error:
+                self._fail(error)
         if self._pending == 0:
             self._idle.set()

@@ -123,6 +123,9 @@ class ModelEngine:
             return None
         return self._medium.records.get(key, self.damage.absent)
 
+    def may_be_large(self, slot: int) -> bool:
+        return not slot % 16
+
     def take_memory(self, spare_bytes: int) -> int:
         return 0
 

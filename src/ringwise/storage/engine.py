@@ -83,6 +83,9 @@ class Engine(Protocol):
     def get_now(self, key: bytes) -> bytes | None:
         """The record, or b"", if that takes only microseconds. Else None. Called on the event loop."""
 
+    def may_be_large(self, slot: int) -> bool:
+        """Whether a record of this slot may take megabytes."""
+
     def take_memory(self, spare_bytes: int) -> int:
         """Returns how many of these bytes it uses from now on, to keep its filters and indexes in memory."""
 

@@ -105,15 +105,17 @@ class Store(Records, StoreLog):
         clock_ms: Callable[[], float] = lambda: time.monotonic() * 1000.0,
         early: Callable[[], float] = lambda: 0.0,
         conditions: Conditions | None = None,
+        readers: Worker | None = None,
     ) -> None:
         """`early` is drawn for each flush, which begins so much (0 to 1) before its limits. Replicas fill equally fast, and
-        should not all flush at the same moment."""
+        should not all flush at the same moment. `readers` take the place of `worker` for the reads that clients wait for."""
         config = config or StoreConfig()
         StoreLog.__init__(self, disk, config.sync_mode, clock_ms, conditions)
         self.budget = Budget()
         self._segment_bytes = config.segment_bytes
 
-        Records.__init__(self, engine, worker, clock_ms, config.cache_bytes, config.cold_queue_max)
+        self._readers = readers or worker
+        Records.__init__(self, engine, worker, self._readers, clock_ms, config.cache_bytes, config.cold_queue_max)
         self._cache_bytes_max = config.cache_bytes
         self._memtable_bytes_max = config.memtable_bytes
         self._memtable_bytes = 0  # as if it had every record that was appended since the last freeze
@@ -188,6 +190,9 @@ class Store(Records, StoreLog):
     def compute(self, job: Callable[[], T], then: Callable[[T | BaseException], None]) -> None:
         """Run a job in a worker."""
         self._worker.submit(job, then)
+
+    def read_pages(self, job: Callable[[], T], then: Callable[[T | BaseException], None]) -> None:
+        self._readers.submit(partial(self._engine.pages.in_turn, job), then)
 
     def set_live_buckets(
         self, live: Collection[bytes], fresh: Collection[bytes], void: Sequence[tuple[bytes, bytes]]

@@ -1,48 +1,64 @@
-"""Work that has met a cold page of a collection waits here, while a worker reads into the cache of pages (B4)."""
+"""Work that has met a cold page of a collection waits here, while workers read into the cache of pages (B4)."""
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable
 from functools import partial
+from math import ceil
 from typing import TypeAlias
 
 from ringwise.core.data.collections.page_faults import PageUnreadable
-from ringwise.core.replica.store_interface import Store
 
-GROUP_JOBS = 32  # one group at a time: the worker's other threads are for cold keys, the log and flushes
+GROUP_JOBS = 32  # at most, for one worker
 
 Job: TypeAlias = Callable[[], object]
+Faults: TypeAlias = list[PageUnreadable | None]  # one for each job
 Then: TypeAlias = Callable[[PageUnreadable | None], None]
 
 
 class PageLoads:
-    """Jobs end in the order in which they came."""
+    """Jobs run side by side, and end in the order in which they came."""
 
-    def __init__(self, store: Store) -> None:
-        self._store = store
-        self.waiting: list[tuple[Job, Then]] = []  # with the group that is under way
+    def __init__(
+        self, submit: Callable[[Callable[[], Faults], Callable[[Faults | BaseException], None]], None], workers: int
+    ) -> None:
+        self._submit = submit
+        self._idle = self._workers = workers
+        self.waiting: deque[Then] = deque()  # also for the jobs that are under way
+        self._queue: list[Job] = []
+        self._groups: deque[Faults] = deque()  # that have begun. Each is empty until its worker has ended
 
     def add(self, job: Job, then: Then) -> None:
-        self.waiting.append((job, then))
-        if len(self.waiting) == 1:
-            self._submit()
+        self.waiting.append(then)
+        self._queue.append(job)
+        if self._idle:
+            self._begin_group()
 
-    def _submit(self) -> None:
-        jobs = [job for job, _ in self.waiting[:GROUP_JOBS]]
-        self._store.compute(partial(_run, jobs), self._done)
+    def _begin_group(self) -> None:
+        jobs = self._queue[: min(GROUP_JOBS, ceil(len(self._queue) / self._workers))]
+        del self._queue[: len(jobs)]
+        self._idle -= 1
+        self._groups.append([])
+        self._submit(partial(_run, jobs), partial(self._done, self._groups[-1]))
 
-    def _done(self, faults: list[PageUnreadable | None] | BaseException) -> None:
+    def _done(self, group: Faults, faults: Faults | BaseException) -> None:
         if isinstance(faults, BaseException):
             raise faults  # a mistake in the program
-        for fault, (_, then) in zip(faults, self.waiting, strict=False):
-            then(fault)
-        del self.waiting[: len(faults)]
-        if self.waiting:
-            self._submit()
+        group += faults
+        if group is not self._groups[0]:
+            return
+        while self._groups and self._groups[0]:
+            for fault in self._groups[0]:
+                self.waiting.popleft()(fault)
+            self._groups.popleft()
+            self._idle += 1  # only now, so that few pages and results wait behind a slow job
+        while self._queue and self._idle:
+            self._begin_group()
 
 
-def _run(jobs: list[Job]) -> list[PageUnreadable | None]:
-    faults: list[PageUnreadable | None] = []
+def _run(jobs: list[Job]) -> Faults:
+    faults: Faults = []
     for job in jobs:
         try:
             job()

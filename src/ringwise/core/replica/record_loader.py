@@ -25,7 +25,7 @@ from ringwise.core.errors import Failure, Overloaded, RecordDamaged
 from ringwise.core.fibers import wait
 from ringwise.core.replica.journal import Journal
 from ringwise.core.replica.page_loads import Job, PageLoads, Then
-from ringwise.core.replica.store_interface import Store
+from ringwise.core.replica.store_interface import READS_AT_ONCE, Store
 from ringwise.core.sink import NullSink
 from ringwise.core.status_conditions import Conditions
 
@@ -70,7 +70,7 @@ class RecordLoader:
         self._conditions = conditions
         self._rng = rng
         self._journal = journal
-        self._pages, self._long_reads = PageLoads(store), PageLoads(store)
+        self._pages, self._long_reads = PageLoads(store.read_pages, READS_AT_ONCE), PageLoads(store.compute, 1)
         self._lost: dict[bytes, LostRecord] = {}
         self.to_fetch: list[LostRecord] = []  # from other owners (`ReadCoordinator.fetch_lost`)
         self.damaged = 0  # records and lost ranges, in this run

@@ -21,6 +21,8 @@ from ringwise.core.replica.merkle_tree import MerkleTree
 
 T = TypeVar("T")
 
+READS_AT_ONCE = 16  # of records, and of pages. At a millisecond each, these are more than an event loop asks for (B4)
+
 NamesCallback: TypeAlias = Callable[[list[tuple[int, bytes]] | None, int], None]
 DigestsCallback: TypeAlias = Callable[[list[tuple[bytes, bytes]] | None, int], None]
 # (row key, checksum) of the accepted records, the number of entries that were looked at, and the time of the next one.
@@ -304,6 +306,9 @@ class Store(Protocol):
 
     def victim(self) -> tuple[int, bytes, bytes] | None:
         """(slot, row key, record) that should be evicted next; None if all `memory` buckets are within their limits."""
+
+    def read_pages(self, job: Callable[[], T], then: Callable[[T | BaseException], None]) -> None:
+        """As `compute`, for a job that mostly waits for pages. Many of them wait side by side, and one computes at a time."""
 
     def compute(self, job: Callable[[], T], then: Callable[[T | BaseException], None]) -> None:
         """Runs a long job in a worker. `then` gets its result, or its exception, in a later turn."""

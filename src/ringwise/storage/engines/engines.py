@@ -100,6 +100,9 @@ class Engines:
             return lsm.get_now(key)
         return self.btree.get_now(key) if _is_for_btree(key) else lsm.get_now(key)
 
+    def may_be_large(self, slot: int) -> bool:
+        return self.lsm.may_be_large(slot)
+
     def take_memory(self, spare_bytes: int) -> int:
         return self.lsm.take_memory(spare_bytes)
 

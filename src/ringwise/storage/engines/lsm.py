@@ -158,8 +158,12 @@ class LsmEngine:
         return []
 
     def get_many(self, keys: Sequence[bytes]) -> list[bytes]:
-        with self._reading(), self._page_cache.in_worker(len(keys)):
-            records = [record or b"" for record in self._db.get(list(keys)) or []]
+        """HOT: `_reading` is written out."""
+        try:
+            with self._lock, self._page_cache.in_worker(len(keys)):
+                records = [record or b"" for record in self._db.get(list(keys)) or []]
+        except Exception as error:  # rocksdict raises bare Exception
+            raise self._read_failure(error) from error
         self.damage.check_records(keys, records)
         return records
 
@@ -177,6 +181,9 @@ class LsmEngine:
             return None
         self._page_cache.read_on_loop(perf_counter() - began_s)
         return record or self.damage.absent
+
+    def may_be_large(self, slot: int) -> bool:
+        return self.sizes.has_large and self.sizes.may_be_large(slot.to_bytes(2))
 
     def take_memory(self, spare_bytes: int) -> int:
         # Blocks of records pass through the same cache, and push out filters that have more than about half of it.
@@ -255,14 +262,14 @@ class LsmEngine:
         except ReadFailed:  # rows that cannot be read can still be removed
             slots = [slot.to_bytes(2, "big") for slot in range(first, end)]
             ranges = [(slot + low, slot + high) for slot in slots for low, high in void]
-        with self._lock.shared(), self._noting_damage():
+        with self._lock, self._noting_damage():
             for low, high in ranges:
                 self._db.delete_range(low, high, self._unlogged)
             self._dropped += ranges
         return len(ranges) or self._is_paused  # the failed compaction may have left rows below flushed ranges
 
     def reclaim(self, first: int = 0, end: int = ALL_SLOTS) -> None:
-        with self._lock.shared(), self._noting_damage():
+        with self._lock, self._noting_damage():
             try:
                 flushed = len(self._dropped)
                 self._db.flush()
@@ -294,12 +301,12 @@ class LsmEngine:
 
         try:
             with _flushing():
-                with self._lock.shared():
+                with self._lock:
                     salvage = Salvage(self._db, self._path, directory, options)
                     salvage.prepare(self.damage.tables, meta)
                 self._reopen(self._is_paused, install)
                 self.damage.tables, self._is_damaged = frozenset(), False
-                with self._lock.shared():
+                with self._lock:
                     for low, high in self._dropped:
                         self._db.delete_range(low, high, self._unlogged)
         finally:
@@ -318,7 +325,7 @@ class LsmEngine:
 
     def snapshot(self, directory: Path) -> None:
         """Makes a directory with hard links to the present SSTables. Raises FlushFailed."""
-        with self._lock.shared(), _flushing():
+        with self._lock, _flushing():
             Checkpoint(self._db).create_checkpoint(str(directory))
 
     def close(self) -> None:
@@ -332,12 +339,12 @@ class LsmEngine:
         RocksDB's writer drops its file from that cache, though it has the newest records. The next compaction would read
         it anyway."""
         read_whole(str(file))
-        with self._lock.shared():
+        with self._lock:
             self._ahead.read(first_key, _META_KEY, 0)
 
     def ingest(self, files: Sequence[Path], position: int, stamp: int, btree_position: int) -> None:
         """Take in the files of a flush, all in one step."""
-        with self._lock.shared(), self._noting_damage():
+        with self._lock, self._noting_damage():
             self._db.ingest_external_file([str(file) for file in files], self._ingest_options)
         self._position, self._stamp, self.btree_position = position, stamp, btree_position
 
@@ -356,7 +363,7 @@ class LsmEngine:
 
     def _number(self, name: str) -> int:
         """The event loop asks, too. So it gets the last value while the database is closed, and does not wait."""
-        with self._lock.shared(wait=False) as is_held:
+        with self._lock.unless_exclusive() as is_held:
             if is_held and self._is_open:
                 self._numbers[name] = self._db.property_int_value(name) or 0
         return self._numbers.get(name, 0)
@@ -405,14 +412,18 @@ class LsmEngine:
     def _reading(self) -> Iterator[None]:
         """Raises ReadFailed if the engine cannot read."""
         try:
-            with self._lock.shared(), self._noting_damage():
+            with self._lock:
                 yield
         except RecordDamaged as error:
             raise ReadFailed(f"a storage key is damaged: {error}") from error
         except Exception as error:  # rocksdict raises bare Exception
-            self._is_damaged = True
-            kind = BlockDamaged if is_corruption(error) else ReadFailed
-            raise kind(f"reading from {self._path} failed: {error}") from error
+            raise self._read_failure(error) from error
+
+    def _read_failure(self, error: Exception) -> ReadFailed:
+        self._is_damaged = True
+        self.damage.tables |= damaged_tables(error)
+        kind = BlockDamaged if is_corruption(error) else ReadFailed
+        return kind(f"reading from {self._path} failed: {error}")
 
     @contextmanager
     def _iterate(self, end: bytes, reads_much: bool = False) -> Iterator[LsmIterator]:

@@ -5,6 +5,7 @@ each thread that needed the disk. Workers read until WARM_READS records have com
 
 * Short waits for the disk may take a quarter of its time, and two milliseconds in a row. Workers read the rest.
 * After a long wait it keeps away for 200 times as long, and the workers have to prove the disk again.
+* A few reads in a row that each take as long as on a network volume count as one long wait. Such reads of workers prove nothing.
 """
 
 from __future__ import annotations
@@ -18,7 +19,8 @@ WARM_READS = 1_000
 LONG_CALL_S = 0.015  # of a worker, which also waits for the interpreter lock
 SLOW_S = 0.0001  # a read from memory takes some microseconds
 LONG_S = 0.005
-LONG_READS_MAX = 3  # in a row, on a file system that counts no reads. Fewer may have waited for a processor
+REMOTE_S = 0.0005  # a local SSD is faster, and a worker costs less
+LONG_READS_MAX = 3  # in a row, also on a file system that counts no reads. Fewer may have waited for a processor
 SHORT_PAUSES, LONG_PAUSES = 4, 200  # times the wait
 AHEAD_S = 0.008  # of pauses that the event loop may owe
 PAUSE_S_MAX = 60.0
@@ -46,8 +48,9 @@ class PageCacheWatch:
             took_s, has_faults = perf_counter() - began_s, _faults() != before
             is_quick = took_s <= LONG_CALL_S * (1 if has_faults else count)
             self._long_calls = 0 if is_quick else self._long_calls + 1
-            if not (is_quick or has_faults) and self._long_calls < LONG_READS_MAX:
-                is_quick, count = True, 0
+            is_quick = is_quick or (not has_faults and self._long_calls < LONG_READS_MAX)
+            if took_s >= REMOTE_S * count:
+                count = 0
         finally:
             self._reads = self._reads + count if is_quick else 0
             self.is_warm = self._reads >= WARM_READS and (self.is_warm or began_s >= self._paid_s)
@@ -57,10 +60,10 @@ class PageCacheWatch:
             self._long_reads = 0
             return
         before, self._loop_faults, now_s = self._loop_faults, _faults(), perf_counter()
-        self._long_reads += took_s >= LONG_S
+        self._long_reads = self._long_reads + 1 if took_s >= REMOTE_S else 0
         if self._loop_faults == before and self._long_reads < LONG_READS_MAX:
             return
-        if took_s >= LONG_S:
+        if took_s >= LONG_S or self._long_reads >= LONG_READS_MAX:
             self.is_warm, self._reads, self._long_reads = False, 0, 0
             self._paid_s = now_s + min(PAUSE_S_MAX, LONG_PAUSES * took_s)
         else:

@@ -10,26 +10,37 @@ WAIT_S = 0.5  # for the holders to leave; reads of clients wait meanwhile
 
 
 class SharedLock:
+    """As a context manager, it is held together with others."""
+
     def __init__(self) -> None:
-        self._changed = threading.Condition()
+        self._mutex = threading.RLock()
+        self._changed = threading.Condition(self._mutex)
         self._holders = 0
         self._is_wanted = self._is_exclusive = False
 
-    @contextmanager
-    def shared(self, *, wait: bool = True) -> Iterator[bool]:
-        """Gives whether it is held. Without `wait`, it is not while a thread holds it alone."""
-        with self._changed:
-            while wait and self._is_wanted:
+    def __enter__(self) -> None:
+        with self._mutex:
+            while self._is_wanted:
                 self._changed.wait()
+            self._holders += 1
+
+    def __exit__(self, *_: object) -> None:
+        with self._mutex:
+            self._holders -= 1
+            if self._is_wanted:
+                self._changed.notify_all()
+
+    @contextmanager
+    def unless_exclusive(self) -> Iterator[bool]:
+        """Never waits. Gives whether it is held, which it is not while a thread holds it alone."""
+        with self._mutex:
             is_held = not self._is_exclusive
             self._holders += is_held
         try:
             yield is_held
         finally:
-            with self._changed:
-                self._holders -= is_held
-                if self._is_wanted:
-                    self._changed.notify_all()
+            if is_held:
+                self.__exit__()
 
     @contextmanager
     def exclusive(self) -> Iterator[None]:

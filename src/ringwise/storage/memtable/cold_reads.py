@@ -2,6 +2,9 @@
 
     load() ─▶ queue ─▶ submit(), once a turn ─▶ worker: read, check ─▶ cache ─▶ the callbacks of the key, in order
 
+A worker reads one key after another, so the queue is divided among many: a disk answers them side by side. Records that may be
+large have a queue of their own with few workers, which bounds their memory.
+
 A small record that the engine finds without the disk needs none of this, and neither does an absent one (`read_now`).
 
 Invariants
@@ -16,7 +19,9 @@ Invariants
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
 from functools import partial
+from math import ceil
 
 from xxhash import xxh3_64_digest
 
@@ -38,18 +43,26 @@ from ringwise.core.data.record import (
     is_intact,
     memory_size_of,
 )
+from ringwise.core.replica.store_interface import READS_AT_ONCE
 from ringwise.storage.engine import Engine, Worker, read_each
 from ringwise.storage.memtable.cache import RecordCache
 
-GROUP_KEYS = 256  # the callbacks of a group take the event loop about a millisecond
-GROUP_BYTES = 16 * 1024 * 1024  # then the rest of a group waits for the next one
-READ_KEYS = 32  # in one call of the engine, which reads fewer if they are large
+KEYS_IN_FLIGHT = 512  # of a queue: their callbacks take the event loop about two milliseconds
+BYTES_IN_FLIGHT = 32 * 1024 * 1024  # a group that has its share of them leaves its other keys to the next one
+READ_KEYS = 8  # in one call of the engine, which reads fewer if they are large
 NOW_KEYS_MAX = 512  # that the event loop reads in a turn: some milliseconds
 COMPARED_HEADS = 17  # of so many that are only compared, one is decoded and cached. So hot ones soon are
-GROUPS_IN_FLIGHT = 2  # the worker's other threads are for the log's sync and for flushes
+LARGE_READS_AT_ONCE = 2
 
 _FORM, _BODY, _HEAD = slice(FORM_AT, COUNT_AT), slice(FORM_AT, None), bytes([HEAD])
 _SIMPLE = bytes([PLAIN]), bytes([GENERAL])  # records that the store keeps as they are
+
+
+@dataclass(slots=True)
+class _Queue:
+    workers: int
+    busy: int = 0
+    rows: list[tuple[int, bytes]] = field(default_factory=list)  # slot and row key
 
 
 class ColdReads:
@@ -74,8 +87,7 @@ class ColdReads:
         self._queue_max = queue_max
         self._callback_count = 0
         self._callbacks: dict[bytes, list[Callable[[], None]]] = {}
-        self._queue: list[tuple[int, bytes]] = []
-        self._in_flight = 0
+        self._small, self._large = _Queue(READS_AT_ONCE), _Queue(LARGE_READS_AT_ONCE)
         self._now_keys = 0  # in this turn
         self._compared = 0  # heads
         self.flushes = 0  # that have ended; the store counts them
@@ -85,7 +97,7 @@ class ColdReads:
             return False
         callbacks = self._callbacks.setdefault(rkey, [])
         if not callbacks:
-            self._queue.append((slot, rkey))
+            (self._large if self._engine.may_be_large(slot) else self._small).rows.append((slot, rkey))
         callbacks.append(then)
         self._callback_count += 1
         return True
@@ -111,26 +123,39 @@ class ColdReads:
     def submit(self) -> None:
         """Give the queue to the worker. Called at the end of each turn."""
         self._now_keys = 0
-        while self._queue and self._in_flight < GROUPS_IN_FLIGHT:
-            group, self._queue = self._queue[:GROUP_KEYS], self._queue[GROUP_KEYS:]
+        if self._callbacks:
+            self._submit(self._small)
+            self._submit(self._large)
+
+    def _submit(self, queue: _Queue) -> None:
+        count = ceil(min(len(queue.rows), KEYS_IN_FLIGHT) / queue.workers)
+        while queue.rows and queue.busy < queue.workers:
+            group = queue.rows[:count]
+            del queue.rows[:count]
             keys = [storage_key(slot, rkey) for slot, rkey in group]
-            self._in_flight += 1
+            queue.busy += 1
             whole: set[int] = set()
             self._worker.submit(
-                partial(_read, self._engine, keys, whole), partial(self._add, group, whole, self.flushes)
+                partial(_read, self._engine, keys, BYTES_IN_FLIGHT // queue.workers, whole),
+                partial(self._add, queue, group, whole, self.flushes),
             )
 
     def _add(
-        self, group: list[tuple[int, bytes]], whole: set[int], flushes: int, records: list[bytes | None] | BaseException
+        self,
+        queue: _Queue,
+        group: list[tuple[int, bytes]],
+        whole: set[int],
+        flushes: int,
+        records: list[bytes | None] | BaseException,
     ) -> None:
-        self._in_flight -= 1
+        queue.busy -= 1
         if isinstance(records, BaseException):
             raise records  # a bug: `_read` raises nothing
-        self._queue[:0] = group[len(records) :]
+        queue.rows[:0] = group[len(records) :]
         for at, ((slot, rkey), record) in enumerate(zip(group, records, strict=False)):
             if self._find(slot, rkey) is None:
                 if flushes != self.flushes:
-                    self._queue.append((slot, rkey))
+                    queue.rows.append((slot, rkey))
                     continue
                 if record is not None:
                     self._cache.insert(slot, rkey, record)
@@ -142,8 +167,8 @@ class ColdReads:
                 then()
 
 
-def _read(engine: Engine, keys: Sequence[bytes], whole: set[int]) -> list[bytes | None]:
-    """The records of the first keys, until they take GROUP_BYTES; None for a damaged one. `whole` gets the places of
+def _read(engine: Engine, keys: Sequence[bytes], bytes_max: int, whole: set[int]) -> list[bytes | None]:
+    """The records of the first keys, until they take `bytes_max`; None for a damaged one. `whole` gets the places of
     those to convert."""
     records: list[bytes | None] = []
     size = 0
@@ -153,7 +178,7 @@ def _read(engine: Engine, keys: Sequence[bytes], whole: set[int]) -> list[bytes 
             whole.add(len(records))
         records.append(record)
         size += memory_size_of(record or b"")
-        if size >= GROUP_BYTES:
+        if size >= bytes_max:
             break
     return records
 

@@ -67,7 +67,13 @@ class Records:
     )  # fmt: skip
 
     def __init__(
-        self, engine: Engine, worker: Worker, clock_ms: Callable[[], float], cache_bytes: int, cold_queue_max: int
+        self,
+        engine: Engine,
+        worker: Worker,
+        readers: Worker,
+        clock_ms: Callable[[], float],
+        cache_bytes: int,
+        cold_queue_max: int,
     ) -> None:
         self._engine = engine
         self._lost = engine.pages.lost  # only the memtable counts for these keys (pages/losses.py)
@@ -87,7 +93,7 @@ class Records:
         # Since the start. Hints do not count, which are small, and mostly in no SSTable yet.
         self._removed = 0
         self.removed_members = 0
-        self._reads = ColdReads(engine, worker, self._cache, self._peek, cold_queue_max, self._convert)
+        self._reads = ColdReads(engine, readers, self._cache, self._peek, cold_queue_max, self._convert)
         self._walks = Walks(engine, worker, self.layers, self._has_older)
         self.memory = MemoryEngine(worker, self._walks, self._reads, self._cache, self._peek)
         self._memory_buckets = self.memory.buckets

@@ -9,10 +9,10 @@ object tells when the pages that the next flush has replaced may be deleted (fre
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from threading import Lock, get_ident
-from typing import NamedTuple, Protocol
+from typing import NamedTuple, Protocol, TypeVar
 from weakref import WeakSet, WeakValueDictionary
 
 from xxhash import xxh3_64_digest
@@ -34,6 +34,8 @@ from ringwise.core.data.keys import pages_of
 from ringwise.core.data.record import CHECKSUM, CHECKSUM_BYTES, HEAD, is_intact
 from ringwise.storage.errors import BlockDamaged, ReadFailed
 from ringwise.storage.pages.cache import PageCache
+
+T = TypeVar("T")
 
 LOST = b"pagelost%c" % HEAD  # the row of a lost collection (losses.py): a head that fails its checksum
 
@@ -153,6 +155,18 @@ class PageReader:
         self._snapshots: WeakValueDictionary[Generation, StoredSnapshot] = WeakValueDictionary()
         self._forks: WeakSet[StoredSnapshot] = WeakSet()
         self._lock = Lock()
+        self._computing = Lock()
+        self._threads_in_turn: set[int] = set()
+
+    def in_turn(self, job: Callable[[], T]) -> T:
+        """Runs a job while all other such jobs wait, for the disk or for this one. Each further thread that computes would
+        take a share of the interpreter from the event loop."""
+        with self._computing:
+            self._threads_in_turn.add(get_ident())
+            try:
+                return job()
+            finally:
+                self._threads_in_turn.remove(get_ident())
 
     def opened(self, key: bytes, stored: bytes) -> bytes:
         """As `decoded`, but a lost record reads as damaged. HOT"""
@@ -183,8 +197,15 @@ class PageReader:
 
     def row(self, key: bytes) -> bytes:
         """b"" if there is none. Raises ReadFailed."""
-        row = self.unfinished.get(key)
-        return self._engine.get_many([key])[0] if row is None else row
+        if (row := self.unfinished.get(key)) is not None:
+            return row
+        if is_in_turn := get_ident() in self._threads_in_turn:
+            self._computing.release()
+        try:
+            return self._engine.get_many([key])[0]
+        finally:
+            if is_in_turn:
+                self._computing.acquire()
 
     def generations_in_use(self) -> set[bytes]:
         """The `prefix` of each snapshot in memory."""
