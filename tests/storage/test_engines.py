@@ -447,6 +447,11 @@ def test_b4_a_worker_that_has_waited_for_a_processor_does_not_prove_the_disk_slo
             now_s[0] += took_s
         warm.append(watch.is_warm)
     assert warm == [False, *[True] * 6, False]
+    with watch.in_worker(1):
+        now_s[0] += 0.0001
+    with watch.in_worker(1), watch.in_worker(1), watch.in_worker(1):
+        now_s[0] += 1
+    assert watch.is_warm, "side by side, they have met the same pause"
 
 
 def test_b4_the_event_loop_reads_only_so_many_keys_in_a_turn(tmp_path, monkeypatch):

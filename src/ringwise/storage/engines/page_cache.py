@@ -5,7 +5,8 @@ each thread that needed the disk. Workers read until WARM_READS records have com
 
 * Short waits for the disk may take a quarter of its time, and two milliseconds in a row. Workers read the rest.
 * After a long wait it keeps away for 200 times as long, and the workers have to prove the disk again.
-* A few reads in a row that each take as long as on a network volume count as one long wait. Such reads of workers prove nothing.
+* A few reads in a row that each take as long as on a network volume count as one long wait. Such reads of workers prove
+  less, though not nothing: they may have waited for the interpreter lock.
 """
 
 from __future__ import annotations
@@ -20,6 +21,7 @@ LONG_CALL_S = 0.015  # of a worker, which also waits for the interpreter lock
 SLOW_S = 0.0001  # a read from memory takes some microseconds
 LONG_S = 0.005
 REMOTE_S = 0.0005  # a local SSD is faster, and a worker costs less
+REMOTE_WEIGHT = 0.25
 LONG_READS_MAX = 3  # in a row, also on a file system that counts no reads. Fewer may have waited for a processor
 SHORT_PAUSES, LONG_PAUSES = 4, 200  # times the wait
 AHEAD_S = 0.008  # of pauses that the event loop may owe
@@ -33,10 +35,11 @@ class PageCacheWatch:
 
     def __init__(self) -> None:
         self.is_warm = False
-        self._reads = 0  # of workers, since the last long wait
+        self._reads = 0.0  # of workers, since the last long wait
         self._paid_s = 0.0  # when the pauses for the event loop's waits are over
         self._long_reads = 0  # of the event loop, in a row
         self._long_calls = 0  # of workers, in a row
+        self._long_call_ended_s = 0.0
         self._loop_faults = 0
 
     @contextmanager
@@ -47,12 +50,14 @@ class PageCacheWatch:
             yield
             took_s, has_faults = perf_counter() - began_s, _faults() != before
             is_quick = took_s <= LONG_CALL_S * (1 if has_faults else count)
-            self._long_calls = 0 if is_quick else self._long_calls + 1
+            if is_quick:
+                self._long_calls = 0
+            elif began_s >= self._long_call_ended_s:  # one pause of the process delays all calls that are under way
+                self._long_calls, self._long_call_ended_s = self._long_calls + 1, began_s + took_s
             is_quick = is_quick or (not has_faults and self._long_calls < LONG_READS_MAX)
-            if took_s >= REMOTE_S * count:
-                count = 0
+            self._reads += count if took_s < REMOTE_S * count else count * REMOTE_WEIGHT
         finally:
-            self._reads = self._reads + count if is_quick else 0
+            self._reads = self._reads if is_quick else 0
             self.is_warm = self._reads >= WARM_READS and (self.is_warm or began_s >= self._paid_s)
 
     def read_on_loop(self, took_s: float) -> None:
