@@ -4,8 +4,10 @@ from types import SimpleNamespace
 
 import msgspec
 import pytest
+from tests.core.nodes import Cluster
 from tests.core.pubsub.listeners import World
 
+from ringwise.core.config import NodeConfig
 from ringwise.core.gossip.readiness import SETTLED
 from ringwise.core.peers.messages import ReadyProbe, Standing
 from ringwise.sim.small_ring import small_ring
@@ -156,3 +158,12 @@ def test_the_last_release_can_read_an_answer():
 
     answer = msgspec.msgpack.encode(ReadyProbe(True, Standing(0, 1, 2, [b"n"])))
     assert msgspec.msgpack.decode(answer, type=Released).ready
+
+
+@pytest.mark.parametrize(("expected", "reports"), [(3, 2), (4, 0)])
+def test_nobody_is_probed_until_all_expected_members_have_joined(expected, reports):
+    cluster = Cluster(3, NodeConfig(members_expected=expected), formed=False)
+    node = cluster.nodes[0]
+    node.ready_probes.start(SimpleNamespace(stopped=set))
+    cluster.pass_time(100)
+    assert len(node.readiness.reports) == reports

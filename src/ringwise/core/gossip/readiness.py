@@ -49,7 +49,7 @@ class Readiness:
     def why_not(self, stage: int = LINKED) -> str | None:
         """Why clients should use other nodes, or None. A rollout asks with SETTLED."""
         self.update()
-        if absence := self._absence():
+        if absence := self.absence():
             return absence
         if self.stage >= stage and self.is_whole:
             return None
@@ -92,14 +92,15 @@ class Readiness:
             self._view, self.up, self._slots = view, up, self._slots_with_majority({self._me, *up})
             self.reports.clear()
             self.missed.clear()
-        if self.stage == SETTLED or self._absence():
+        if self.stage == SETTLED or self.absence():
             return
         if self.stage == STARTING and (up or len(topology.members) == 1) and not self._missing_link():
             self.stage = LINKED
         if self.stage == LINKED and self.is_whole:
             self.stage = SETTLED
 
-    def _absence(self) -> str | None:
+    def absence(self) -> str | None:
+        """Why there is no cluster to be ready in, or None. No report changes that, only a new topology."""
         topology, expected = self._topology, self._config.members_expected
         if self._me not in topology.members:
             return "this node is a member of no cluster yet"

@@ -1,6 +1,7 @@
 """Asks the other members how well they serve, for readiness.py (R16).
 
-A node asks only while it starts, or while another one could serve better. So a healthy cluster sends nothing.
+A node asks only while it starts, or while another one could serve better. So a healthy cluster sends nothing, and neither
+does one that still waits for members.
 """
 
 from __future__ import annotations
@@ -43,7 +44,7 @@ class ReadyProbes:
             return inf
         now_ms, readiness = self._peers.now.now_ms, self._readiness
         readiness.update()
-        if readiness.stage == SETTLED and readiness.is_whole:
+        if readiness.absence() or (readiness.stage == SETTLED and readiness.is_whole):
             return inf
         readiness.stopped = self.connections.stopped()
         if now_ms >= self._probe_ms or not readiness.missed:
