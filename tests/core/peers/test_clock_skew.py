@@ -91,6 +91,19 @@ def test_in_a_large_cluster_peers_take_turns_while_their_clocks_agree(monkeypatc
     assert asked_in_three_rounds() == [1] * 30 + [3] * 12
 
 
+def test_in_a_large_cluster_only_a_message_that_adds_uncertainty_causes_a_comparison(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("ringwise.core.peers.clock_skew.ASKED_AT_ONCE", 2)
+    cluster, compared, compare = Skewed(0, 7), [], ClockSkew._compare
+    monkeypatch.setattr(ClockSkew, "_compare", lambda self: compared.append(self) or compare(self))
+    node, uncertainties = cluster.nodes[0], []
+    for link, delay_ms in zip(node.peers.links.values(), (300, 200, 100, 300, 400, 100), strict=True):
+        node.receive(link, Time(0.0, 0, cluster.wall_ms - delay_ms))
+        uncertainties.append(node.now.uncertainty_ms)
+    assert uncertainties == [300, 300, 300, 300, 400, 400] and len(compared) == 2
+
+
 def test_old_frames_do_not_make_a_right_clock_wrong() -> None:
     """A node stands still, and then reads what the others had asked it."""
     cluster = Cluster()

@@ -34,7 +34,7 @@ from ringwise.core.timers import SOON
 from ringwise.core.turn_clock import TurnClock
 
 INTERVAL_MS = 2_000.0
-ASKED_AT_ONCE = 32  # peers. With more, they take turns
+ASKED_AT_ONCE = 10  # peers. With more, they take turns
 TURNS_MAX = 10  # in so many intervals, two clocks drift apart by a few milliseconds at most
 ROUND_TRIP_MS_MAX = 2_000.0  # a slower answer is too inexact
 STEP_MS = 50.0  # a clock that differs from the last comparison by more was set
@@ -82,7 +82,7 @@ class ClockSkew:
             if turns == 1:
                 self._told_ms = now.wall_ms - now.now_ms
             for number, link in enumerate(self._peers.links.values(), self._rounds):
-                if not (number % turns and self._agrees(link.peer)):
+                if not number % turns or link.peer in self._announced or self._distance_ms(link.peer) > STEP_MS:
                     self.ask(link)
             self._compare()
         return SOON if self._has_other_clock() else self._ask_ms
@@ -91,11 +91,16 @@ class ClockSkew:
         """Each peer is asked at least once in so many intervals."""
         return max(1, min(TURNS_MAX, ceil(len(self._peers.links) / ASKED_AT_ONCE)))
 
-    def _agrees(self, peer: NodeId) -> bool:
-        clock_ms, machine_ms = self._clocks.get(peer, inf), self._machines.get(peer, inf)
-        return (
-            max(abs(clock_ms - self.own_ms), abs(machine_ms - self.own_ms)) <= STEP_MS and peer not in self._announced
-        )
+    def _distance_ms(self, peer: NodeId) -> float:
+        """Of its clock from that of this machine, as it was last measured."""
+        return max(abs(each.get(peer, inf) - self.own_ms) for each in (self._clocks, self._machines))
+
+    def _can_wait(self, distance_ms: float) -> bool:
+        """Whether the next round is early enough to compare such a clock: it is not skewed, and the uncertainty covers it.
+        A comparison takes time for each member, and on a busy node, every delayed message would cause one."""
+        now = self._now
+        is_covered = distance_ms <= min(now.uncertainty_ms + 0.5, self._limit_ms)
+        return is_covered and self._turns() > 1 and not (now.skew_ms or now.jumped)
 
     def _has_other_clock(self) -> bool:
         return abs(self._now.wall_ms - self._now.now_ms - self._told_ms) > STEP_MS
@@ -121,10 +126,11 @@ class ClockSkew:
             clock_ms = message.own_ms - now.now_ms + self._peers.round_trips_ms.get(link.peer, 0.0) / 2
             if message.own_ms and abs(clock_ms - self._clocks.get(link.peer, -inf)) > STEP_MS:
                 self._announced[link.peer] = clock_ms
-                self._compare()
+                if not self._can_wait(abs(clock_ms - self.own_ms)):
+                    self._compare()
                 self._peers.post(link, encode(Time(now.now_ms)))  # without the time here, or the peer might ask back
         elif 0 <= now.now_ms - message.sent_ms <= ROUND_TRIP_MS_MAX:
-            has_agreed = self._turns() > 1 and self._agrees(link.peer)
+            before_ms = self._distance_ms(link.peer)
             self._clocks[link.peer] = message.wall_ms - (message.sent_ms + now.now_ms) / 2
             self._machines[link.peer] = message.machine_ms - (message.sent_ms + now.now_ms) / 2
             took_ms, round_trips_ms = now.now_ms - message.sent_ms, self._peers.round_trips_ms
@@ -136,7 +142,7 @@ class ClockSkew:
                 (message.wall_ms + 1 - lag - message.sent_ms, end) for lag, end in message.slow_clocks
             ]
             self._announced.pop(link.peer, None)
-            if not (has_agreed and self._agrees(link.peer)):  # else the next round does it, once for all such answers
+            if not self._can_wait(max(before_ms, self._distance_ms(link.peer))):
                 self._compare()
             self._clock.follow(message.floor, now.wall_ms)
         if self._has_other_clock():
