@@ -21,7 +21,7 @@ from ringwise.core.replica.merkle_tree import MerkleTree
 
 T = TypeVar("T")
 
-READS_AT_ONCE = 16  # of records, and of pages. At a millisecond each, these are more than an event loop asks for (B4)
+READS_AT_ONCE = 8  # of records, and of pages. At a millisecond each, an event loop asks for no more (bench/slow_disk.py)
 
 NamesCallback: TypeAlias = Callable[[list[tuple[int, bytes]] | None, int], None]
 DigestsCallback: TypeAlias = Callable[[list[tuple[bytes, bytes]] | None, int], None]
