@@ -21,7 +21,8 @@ from ringwise.core.replica.merkle_tree import MerkleTree
 
 T = TypeVar("T")
 
-READS_AT_ONCE = 8  # of records, and of pages. At a millisecond each, an event loop asks for no more (bench/slow_disk.py)
+# Of records, and of pages. At a millisecond each, an event loop asks for no more (bench/slow_disk.py).
+READS_AT_ONCE = 8
 
 NamesCallback: TypeAlias = Callable[[list[tuple[int, bytes]] | None, int], None]
 DigestsCallback: TypeAlias = Callable[[list[tuple[bytes, bytes]] | None, int], None]
