@@ -2,7 +2,7 @@
 
     python -m checks.scripts [--nodes 3,7] [--items 10,100,1000] [--members 50000] [--crowd 1000]
 
-Each loop runs through three nodes, and counts with its median. The processor time is that of all nodes. At the end, a crowd of
+Each loop runs through three nodes, and counts with its median. The processor time is that of all nodes. Before that, a crowd of
 clients sends scripts at once, half of them on one key. It needs a quiet machine.
 """
 
@@ -132,8 +132,9 @@ def check_cluster(trial: Trial, cluster: DevCluster, items: list[int], members: 
 def check(trial: Trial, nodes: list[int], items: list[int], members: int, crowd: int) -> None:
     for count in nodes:
         with trial.part(f"{count} nodes") as part:
-            check_cluster(trial, cluster := DevCluster.of(part, nodes=count), items, members)
-            check_crowd(trial, cluster, crowd)
+            cluster = DevCluster.of(part, nodes=count)
+            check_crowd(trial, cluster, crowd)  # first, while the node has no freed memory to use again
+            check_cluster(trial, cluster, items, members)
 
 
 if __name__ == "__main__":
