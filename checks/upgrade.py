@@ -92,7 +92,8 @@ class Banks:
         for bank in self._banks:
             bank.finish()
             bank.judge()
-            if errors := Counter(filter(None, bank.outcomes)):
+            # Transfers race, so an EXEC may rightly find that a watched account has changed.
+            if errors := Counter(code for code in bank.outcomes if code and code != "changed"):
                 bank.wrong.append(f"errors of clients: {dict(errors)}")
         return [f"{bank.title}: {text}" for bank in self._banks for text in bank.wrong]
 
