@@ -1,6 +1,6 @@
 """Runs `ringwise` against real nodes in this process. The command's sockets lead to their sessions."""
 
-from threading import RLock
+from concurrent.futures import Future, ThreadPoolExecutor
 
 from click.testing import CliRunner
 from tests.core.nodes import Cluster
@@ -13,6 +13,16 @@ from ringwise.server.connection.clients import Clients
 TICKS_MAX = 1_000  # for a reply
 
 
+def run_at_once(_pool, work, *given, **named):
+    """A node and its fibers belong to one thread."""
+    future = Future()
+    try:
+        future.set_result(work(*given, **named))
+    except Exception as error:
+        future.set_exception(error)
+    return future
+
+
 class Socket:
     def __init__(self, site, node):
         self.site, self.node = site, node
@@ -20,19 +30,17 @@ class Socket:
         self.received = b""
 
     def sendall(self, data):
-        with self.site.lock:
-            self.site.begin(self.node)
-            self.received += self.connection.send(bytes(data))
+        self.site.begin(self.node)
+        self.received += self.connection.send(bytes(data))
 
     def recv(self, _size=0):
-        with self.site.lock:
-            for tick in range(TICKS_MAX):
-                self.site.run()
-                data, self.received = self.received + self.connection.settle(), b""
-                if data:
-                    return data
-                if tick > 3:
-                    self.site.pass_time(10)
+        for tick in range(TICKS_MAX):
+            self.site.run()
+            data, self.received = self.received + self.connection.settle(), b""
+            if data:
+                return data
+            if tick > 3:
+                self.site.pass_time(10)
         raise TimeoutError
 
     def close(self, *_):
@@ -46,10 +54,11 @@ class Site(Cluster):
 
     def __init__(self, monkeypatch, *arguments):
         super().__init__(*arguments)
-        self.lock, self.clients = RLock(), {}
+        self.clients = {}
         self.listening = {port: node for node in self.nodes for port in self.ports_of(node)}
         for _ in range(20):  # gossip finds all members
             self.pass_time(100)
+        monkeypatch.setattr(ThreadPoolExecutor, "submit", run_at_once)
         monkeypatch.setattr("socket.create_connection", self._connect)
         monkeypatch.setattr("ringwise.client.backends.blocking.Connection.reusable", lambda _: True)
 
@@ -58,10 +67,9 @@ class Site(Cluster):
         return {node.member.port, node.member.cluster_port} - {0}
 
     def _connect(self, address, *_):
-        with self.lock:
-            if address[1] not in self.listening:
-                raise ConnectionRefusedError(111, "Connection refused")
-            return Socket(self, self.listening[address[1]])
+        if address[1] not in self.listening:
+            raise ConnectionRefusedError(111, "Connection refused")
+        return Socket(self, self.listening[address[1]])
 
     def close_ports(self, node):
         for port in self.ports_of(node):

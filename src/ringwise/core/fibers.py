@@ -6,7 +6,7 @@ A fiber is a greenlet, so it can wait at any depth, also under a Lua script. The
 runs within the call that starts it, or that brings what it waits for. So the inputs of a node alone decide the order.
 
 Invariants
-* One piece of code runs at a time, and a fiber stops only where it waits. Code outside a fiber cannot wait.
+* The fibers of a node share one thread, and a fiber stops only where it waits. Code outside a fiber cannot wait.
 * The callback of a wait has to be called. Otherwise the fiber stays in memory until the node stops.
 """
 
