@@ -9,7 +9,7 @@ from functools import cache, partial
 from types import SimpleNamespace
 from typing import Any, TypeVar
 
-from tests.fibers import in_slices
+from tests.fibers import in_slices, outside_fibers
 
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.bucket_rules import find
@@ -288,7 +288,8 @@ class FakeNode:
             wall_ms = self.now.wall_ms
             draft = Draft(before, wall_ms, wall_ms, self._dots, self._clock, self.bucket)
             try:
-                reply = in_slices(_run_on_one_key, step, draft)
+                is_brief = step.is_brief and type(before) is bytes  # so a real node gives it no fiber
+                reply = (outside_fibers if is_brief else in_slices)(_run_on_one_key, step, draft)
             except Failure as refusal:
                 sink.failed(index, refusal)
                 return

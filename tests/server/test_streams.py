@@ -356,3 +356,9 @@ def test_the_id_plus_reads_the_last_entry_that_is_there():
     client("XADD k 1 f a; XADD k 2 f b; XADD k 3 f c; XDEL k 3")
     assert client("XREAD STREAMS k +") == [["k", [["2-0", ["f", "b"]]]]]
     assert client("XTRIM k MAXLEN 0; XREAD STREAMS k +") is None
+
+
+def test_a_consumer_reads_some_of_its_history():
+    client = Racing().client()
+    client(f"XADD k 1 f v; XADD k 2 f v; XGROUP CREATE k g 0; {READ}")
+    assert ids_in(client("XREADGROUP GROUP g c COUNT 1 STREAMS k 0")) == ["1-0"]

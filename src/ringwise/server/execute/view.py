@@ -22,6 +22,7 @@ from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.versions import Write
 from ringwise.core.data.record import Sibling, head_of
 from ringwise.core.errors import Failure, WrongType
+from ringwise.core.fibers import Fiber, current
 from ringwise.core.operations import strings
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.large_copy import Unstaged
@@ -135,8 +136,8 @@ class View(Struct, eq=False):
         return self.fetch(keys)
 
     def at_length(self, work: Callable[[*Ts], T], *arguments: *Ts) -> T:
-        """For work on what was read, which may pause (B6), or wait for a page (B4)."""
-        return self.node.slices.run(work, *arguments)
+        """For work on what was read, which may pause (B6), or wait for a page (B4). A brief step has no fiber for that."""
+        return self.node.slices.run(work, *arguments) if type(current()) is Fiber else work(*arguments)
 
     def pause(self) -> None:
         """Lets other clients be served."""
