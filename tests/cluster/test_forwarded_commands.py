@@ -16,8 +16,8 @@ from ringwise.core.peers.scripts import digest_of
 from .conftest import until
 
 MANY = " ".join(f"m{number}" for number in range(2200))
-# Their replies depend on chance or the time, or name versions, or they need a function. The release lacks GEO… and SORT.
-LEFT_OUT = re.compile(r"GEO|SORT|SPOP|RW\.|FCALL|MOVE \$k \d|XADD [^;]*\*")
+# Their replies depend on chance or the time, or name versions, or they need a function. The release lacks the first three.
+LEFT_OUT = re.compile(r"GEO|SORT|\bRESTORE|SPOP|RW\.|FCALL|MOVE \$k \d|XADD [^;]*\*")
 PUBLISHES = b"redis.call('publish', 'news', 'm') return redis.call('incr', KEYS[1])"
 LINES = [
     *("; ".join(case) for cases in CASES.values() for case in cases if not LEFT_OUT.search("; ".join(case))),
