@@ -67,9 +67,15 @@ def _answered(bank: Bank) -> Counter[str]:
     return Counter(each.way for each in bank.transfers if not each.code) + Counter(audits=len(bank.audits))
 
 
-def _rarely_answered(bank: Bank) -> bool:
-    answered = _answered(bank)
-    return any(answered[kind] < ANSWERED_MIN for kind in (*bank.ways, "audits"))
+def _wait_for_answers(bank: Bank) -> None:
+    def are_enough() -> bool:
+        answered = _answered(bank)
+        return all(answered[kind] >= ANSWERED_MIN for kind in (*bank.ways, "audits"))
+
+    try:
+        servers.until(are_enough, f"the bank {bank.title} has answers of each kind", PATIENCE_S)
+    finally:
+        report.say(f"{bank.title}: {dict(_answered(bank))}, errors {dict(Counter(filter(None, bank.outcomes)))}")
 
 
 def run(trial: Trial, nodes: int, rounds: int, backups: int, only: list[str]) -> list[Workload]:
@@ -89,7 +95,9 @@ def run(trial: Trial, nodes: int, rounds: int, backups: int, only: list[str]) ->
     cluster.network.move_away(busy_owners()[0], AWAY_MS)
     with Load([role for each in workloads for role in each.roles], pause_s=REQUEST_PAUSE_S):
         disturb(cluster, balancer, busy_owners, rounds)
-        servers.until(lambda: not any(map(_rarely_answered, banks)), "each bank has answers of each kind", PATIENCE_S)
+        balancer.timeout_s = PATIENCE_S  # on a slow machine, audits that were given up would hold back the next ones
+        for bank in banks:
+            _wait_for_answers(bank)
         for directory in (trial.directory / f"backup{number}" for number in range(backups)):
             began_ns = time.monotonic_ns()
             _backups("backup", directory, cluster.serving[0])

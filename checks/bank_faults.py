@@ -27,20 +27,22 @@ class Balancer:
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
         self.busy = self.paused = 0
+        self.timeout_s = TIMEOUT_S
 
     def connect(self, bucket: int) -> redis.Redis:
         nodes = [node for node in self._cluster.serving if node != self.paused] or [1]
-        return _client(self.busy if self.busy and random.random() < 0.5 else random.choice(nodes), bucket)
+        node = self.busy if self.busy and random.random() < 0.5 else random.choice(nodes)
+        return _client(node, bucket, self.timeout_s)
 
 
 @cache
-def _client(node: int, bucket: int) -> redis.Redis:
+def _client(node: int, bucket: int, timeout_s: float) -> redis.Redis:
     def at_strong(connection: redis.Connection) -> None:
         connection.on_connect()
         connection.send_command("RW.CONSISTENCY", "strong")
         connection.read_response()
 
-    return client_of(PORT, TIMEOUT_S, host=address_of(node), db=bucket, redis_connect_func=at_strong)
+    return client_of(PORT, timeout_s, host=address_of(node), db=bucket, redis_connect_func=at_strong)
 
 
 def owners_of(cluster: Cluster, bucket: int, key: str) -> list[int]:
