@@ -1,6 +1,7 @@
 """R17: a script waits for its replies. So it gives the results of Redis, and without a conflict it runs each command once."""
 
 import random
+from itertools import filterfalse
 from urllib.parse import quote
 
 import pytest
@@ -10,6 +11,7 @@ from tests.server.racing import Racing, encoded, parsed, says
 
 from ringwise.core.peers import scripts
 from ringwise.server.execute import copies, used_groups
+from ringwise.server.execute.used_groups import UsedGroups
 from ringwise.server.scripting.calls import ScriptCalls
 
 # `x` depends on all replies so far, and chooses keys, values, branches and the lengths of loops.
@@ -156,3 +158,18 @@ def test_a_crowd_shares_few_lua_states_and_none_starves(monkeypatch):
     )
     history = cluster.race(says(script(BOTH, f"own{number} hot")) for number in range(60))
     assert sorted(each.reply for each in history) == [*range(1, 61)] and len(states) <= 2 * 5
+
+
+def test_a_reader_of_many_busy_groups_runs_only_twice(monkeypatch):
+    cluster, runs, check = Racing(5), [], UsedGroups.lock_and_check
+    keys = [f"account{number}" for number in range(40)]
+
+    def find_one_stale(used, *given, **named):
+        runs.append(used)
+        for key in [*filterfalse(used.is_locked, map(str.encode, keys))][:1]:
+            used.groups[key].keys[key] = b"old"
+        check(used, *given, **named)
+
+    monkeypatch.setattr(UsedGroups, "lock_and_check", find_one_stale)
+    assert cluster.client()(f"EVAL return#redis.call('MGET',unpack(KEYS)) 40 {' '.join(keys)}") == 40
+    assert len(runs) == 2

@@ -42,6 +42,7 @@ from ringwise.wire.resp import Request
 
 PATIENCE_TIMEOUTS = 10  # request timeouts for new attempts after a failure
 OPTIMISTIC_RUNS = 3  # afterwards, it locks what it only reads, too
+WIDE_GROUPS = 32  # with more, it does so after one run, since the next one would find another copy stale
 RUNS_MAX = 20  # of one attempt
 ATTEMPTS_AT_ONCE, PAUSE_MS = 3, 20  # afterwards, it pauses between them
 TIMES_MAX = 3  # runs for the sake of a later TIME, since the names of its keys may depend on the time
@@ -191,7 +192,8 @@ class _Transaction:
             try:
                 return view, self._run_and_check(view, locked)
             except Failure as failure:
-                self._to_lock = view.used.keys_to_lock(only_contended=self._runs < OPTIMISTIC_RUNS)
+                is_optimistic = self._runs < OPTIMISTIC_RUNS and len(view.used.groups) <= WIDE_GROUPS
+                self._to_lock = view.used.keys_to_lock(only_contended=is_optimistic)
                 if not isinstance(failure, Stale):
                     raise
         raise Stale

@@ -279,8 +279,7 @@ def lock(attempt: Attempt, bucket: Bucket, keys: Collection[bytes]) -> None:
         name: (some[0], msgpack.encode(Change(0, 0, [(FINGERPRINT, (key,)) for key in some])))
         for name, some in paced_if_many(groups.items())
     }
-    if changes:
-        attempt.run(changes)
+    attempt.run(changes)  # also without any: the age of the step counts from here
 
 
 def _is_same(item: Item, before: bytes, now: bytes) -> bool:

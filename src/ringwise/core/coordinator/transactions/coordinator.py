@@ -124,7 +124,7 @@ class Attempt(NodeProtocol):
     ) -> None:
         super().__init__(shared)
         self._transactions, self._bucket, self.level = transactions, bucket, level
-        self._began: int = earlier._began if earlier else 0  # the stamp of the step's first request
+        self._began: int = earlier._began if earlier else 0  # the stamp of the step's first run
         self.avoided: set[NodeId] = earlier.avoided if earlier else set()  # owners that have failed it
         self.decision, self._prefix = self._new_decision(), bucket.prefix
         self.since_ms = self._alive_ms = self._now.now_ms

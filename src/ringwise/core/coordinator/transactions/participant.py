@@ -1,7 +1,7 @@
 """The parts that this node holds for coordinators (R17).
 
 Two steps may each hold a group for which the other one waits. So a step that holds groups waits for another step only for about
-as long as it is old. Then it lets go, and begins again. The younger of two lets go first, so none starves.
+as long as it is old. Then it lets go, and begins again. The younger of two lets go first, unless both are old.
 """
 
 from __future__ import annotations
