@@ -375,3 +375,20 @@ def test_a_step_on_many_groups_is_whole_or_absent():
     assert "changed nothing" in ask(script(f"{writes} redis.call('SETRANGE', 'key0', 1e8, 'x')") + " second")
     cluster.until(lambda: is_clean(cluster))
     assert set(ask("MGET " + " ".join(f"key{n}" for n in range(1, 151)))) == {"first"}
+
+
+@pytest.mark.parametrize("removed", ["claim", "claim job"])
+def test_a_plain_multi_releases_a_claim_after_its_other_commands(removed):
+    """arq ends a job so. A worker that finds no claim, and then the job in the queue, would take it again."""
+    cluster, taken = Racing(5), []
+
+    def look():
+        while (yield "EXISTS claim"):
+            pass
+        taken.append((yield "ZSCORE queue job"))
+
+    for _ in range(12):
+        cluster.client()("SET claim 1; ZADD queue 1 job")
+        others = [says(*["ZINCRBY queue 1 other"] * 2) for _ in range(3)]
+        cluster.race([*others, says(f"MULTI; ZREM queue job; DEL {removed}; EXEC"), look()])
+    assert taken == [None] * 12

@@ -68,6 +68,8 @@ def _stage_from(call: Call, commands: Sequence[Request], start: int, linearizabl
         if linearizable and not names <= open_.keys() and was_linearizable != (tuple in map(type, names)):
             was_linearizable = not was_linearizable
             waiting.add(at)  # so a lock is released after the writes before it
+        elif at == len(commands) - 1 and command.name in ("del", "unlink"):
+            waiting.add(at)  # and so is an ordinary one, such as the claim of a worker on its job
         if is_function and (len(names) == 1 or (bucket.grouped and not names)):
             members = open_.setdefault(name := names.pop() if names else b"", [])
             members.append(at)
