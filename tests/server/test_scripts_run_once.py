@@ -9,6 +9,7 @@ from tests.server.differential import RealRedis
 from tests.server.differential import redis as redis
 from tests.server.racing import Racing, encoded, parsed, says
 
+from ringwise.core.coordinator.transactions.participant import MustYield
 from ringwise.core.peers import scripts
 from ringwise.server.execute import copies, used_groups
 from ringwise.server.execute.used_groups import UsedGroups
@@ -173,3 +174,15 @@ def test_a_reader_of_many_busy_groups_runs_only_twice(monkeypatch):
     monkeypatch.setattr(UsedGroups, "lock_and_check", find_one_stale)
     assert cluster.client()(f"EVAL return#redis.call('MGET',unpack(KEYS)) 40 {' '.join(keys)}") == 40
     assert len(runs) == 2
+
+
+def test_the_scripts_of_a_queue_wait_for_each_other_without_a_deadlock(monkeypatch):
+    """Each reads a key that the other one writes."""
+    cluster, yields = Racing(3), []
+    text = "redis.call('GET', KEYS[{}]) for at = {}, {} do redis.call('INCR', KEYS[at]) end"
+    lines = [f"EVAL {quote(text.format(*each))} 8 a b c d e f g h" for each in ((8, 1, 4), (1, 4, 8))]
+    for node in cluster.nodes:
+        cluster.race([says(*lines)], [node])
+    monkeypatch.setattr(MustYield, "__init__", lambda failure: yields.append(failure))
+    cluster.race(says(*[lines[number % 2]] * 6) for number in range(3))
+    assert cluster.client()("GET d") == "24" and not yields

@@ -83,7 +83,7 @@ class Scripts:
         self._crossing[xxh3_64_intdigest(text)] = written_keys
 
     def written_keys(self, text: bytes) -> Sequence[int]:
-        """Of such a script: the positions among its keys of those that its last step has written."""
+        """Of such a script: the positions among its keys of those that were last noted as written."""
         return self._crossing.get(xxh3_64_intdigest(text), ())
 
     def load(self, text: bytes, done: Callable[[], None]) -> None:

@@ -43,6 +43,9 @@ from ringwise.wire.resp import Request
 PATIENCE_TIMEOUTS = 10  # request timeouts for new attempts after a failure
 OPTIMISTIC_RUNS = 3  # afterwards, it locks what it only reads, too
 WIDE_GROUPS = 32  # with more, it does so after one run, since the next one would find another copy stale
+# A script that has written more of its named keys locks all of them. They are one structure, such as a task queue, and its
+# check of a key that it only reads would deadlock with the next script, which has locked that key and waits for another one.
+FEW_WRITTEN = 2
 RUNS_MAX = 20  # of one attempt
 ATTEMPTS_AT_ONCE, PAUSE_MS = 3, 20  # afterwards, it pauses between them
 TIMES_MAX = 3  # runs for the sake of a later TIME, since the names of its keys may depend on the time
@@ -72,7 +75,8 @@ class _Member:
             return []
         keys = command.keys_of(line)
         if command.is_script:
-            return [keys[at] for at in self.view.node.scripts.written_keys(line[1]) if at < len(keys)]
+            written = [keys[at] for at in self.view.node.scripts.written_keys(line[1]) if at < len(keys)]
+            return keys if len(written) > FEW_WRITTEN else written
         return [] if "write" not in command.flags else keys[:1] if getattr(command.handler, "stores", False) else keys
 
     @property
@@ -232,6 +236,8 @@ class _Transaction:
             raise Discarded(limit) if len(step.lines) > 1 or step.watched else limit from None
         for line in member.scripts[:LINES_SEEN_MAX]:
             keys = () if self._listings else view.table.keys_of(line)  # a scan comes before any lock
+            if keys and len(self._node.scripts.written_keys(line[1])) > FEW_WRITTEN:
+                continue  # a worker that has found its queue empty will write again
             self._node.scripts.note_crossing(line[1], [at for at, key in enumerate(keys) if key in view.written])
         return result
 

@@ -59,6 +59,9 @@ from ringwise.core.sink import Then
 from ringwise.core.slices import paced_if_many
 
 UNDER_WAY_MAX = 64  # requests of one step: a few milliseconds of a turn
+FIRST_TOGETHER_MAX = (
+    6  # groups. Of more, one is locked alone first: like steps queue there, and hold nothing while they wait
+)
 ALIVE_SHARE = 0.25  # of a request timeout
 DECISION_TRIES, SLOT_TRIES = 3, 32
 LOST = "an owner has not answered, nothing was done; try again"
@@ -157,7 +160,11 @@ class Attempt(NodeProtocol):
             else:
                 new.setdefault(tuple(sorted(self._topology.serving[self._bucket.slot_of(key)])), []).append(name)
         news, self._began = self._ask_parts(requests), self._began or self._clock.issue()
-        for _, names in sorted(new.items()):
+        rounds = [names for _, names in sorted(new.items())]
+        if not self.parts and rounds and len(rounds[0]) > FIRST_TOGETHER_MAX:
+            first, *others = sorted(rounds[0])
+            rounds[:1] = [first], others
+        for names in rounds:
             for name in paced_if_many(names):
                 self.parts[name] = changes[name][0], self._holder_of(changes[name][0])
             news |= self._ask_parts({name: (BEGIN, changes[name][1]) for name in names})
