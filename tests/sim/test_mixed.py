@@ -16,7 +16,7 @@ from ringwise.server.execute.one_step import OneStep
 from ringwise.sim import __main__ as command
 from ringwise.sim import mixed, mixed_workload
 from ringwise.sim.mixed import MixedSimulation, run_mixed
-from ringwise.storage.backups import backup
+from ringwise.storage.backups import reader
 
 
 def late_writes_are_dropped(patch):
@@ -58,7 +58,7 @@ def a_step_trusts_its_own_copies(patch):
 
 
 def a_restore_takes_one_copy(patch):
-    patch.setattr(backup, "merge_copies", lambda copies, *_: next(iter(copies.values()), b""))
+    patch.setattr(reader, "merge_copies", lambda copies, *_: next(iter(copies.values()), b""))
 
 
 @pytest.mark.parametrize(

@@ -59,9 +59,8 @@ from ringwise.core.sink import Then
 from ringwise.core.slices import paced_if_many
 
 UNDER_WAY_MAX = 64  # requests of one step: a few milliseconds of a turn
-FIRST_TOGETHER_MAX = (
-    6  # groups. Of more, one is locked alone first: like steps queue there, and hold nothing while they wait
-)
+# Of more groups, one is locked alone first. Similar steps queue there, and hold nothing while they wait.
+FIRST_TOGETHER_MAX = 6
 ALIVE_SHARE = 0.25  # of a request timeout
 DECISION_TRIES, SLOT_TRIES = 3, 32
 LOST = "an owner has not answered, nothing was done; try again"
