@@ -10,7 +10,7 @@ from tests.server.fake import FakeNode
 from tests.server.racing import Grouped, Racing, says
 from tests.server.redis_client import Client
 
-from ringwise.core.coordinator.updates import key_agreement, read_set, short_cut
+from ringwise.core.coordinator.updates import read_set, short_cut, step_records
 from ringwise.core.data.record import unpack
 from ringwise.core.peers import scripts
 from ringwise.server.scripting.lua import interpreter
@@ -54,7 +54,7 @@ def test_scripts_run_one_after_another(cluster):
 def test_a_script_that_needs_more_than_its_key_spoils_no_other_step_of_the_turn(cluster, monkeypatch, other, refusal):
     for module in (short_cut, read_set):
         monkeypatch.setattr(module, "CHANGES_BYTES_MAX", 300)
-    monkeypatch.setattr(key_agreement, "CHANGE_BYTES_MAX", 300)
+    monkeypatch.setattr(step_records, "CHANGE_BYTES_MAX", 300)
     odd = line(f"local n = redis.call('incr', KEYS[1]) {other} return n", "1 k")
     lines = [line(LIMIT, "1 k"), "INCR k", odd, line(LIMIT, "1 k")]
     history = cluster.race((says(each, each) for each in lines), nodes=[cluster.nodes[0]] * 4)

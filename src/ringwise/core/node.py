@@ -35,6 +35,7 @@ from ringwise.core.coordinator.linearizable.late_handover import LateHandover
 from ringwise.core.coordinator.merge_functions import MergeFunctions, Merger, NoMerger
 from ringwise.core.coordinator.reads.explain import Explanations
 from ringwise.core.coordinator.reads.read import Get, ReadCoordinator
+from ringwise.core.coordinator.transactions.bulk_part import BulkParts
 from ringwise.core.coordinator.transactions.coordinator import Transactions
 from ringwise.core.coordinator.transactions.part import Commands, no_commands
 from ringwise.core.coordinator.transactions.participant import Participant
@@ -81,6 +82,7 @@ from ringwise.core.rebalancing.surplus_copies import SurplusCopies
 from ringwise.core.repair.anti_entropy import AntiEntropy
 from ringwise.core.repair.bootstrap import Bootstrap
 from ringwise.core.repair.refill import Refill
+from ringwise.core.replica.bulk_locks import BulkLocks
 from ringwise.core.replica.catch_up import CatchUp
 from ringwise.core.replica.eviction import Eviction
 from ringwise.core.replica.purges import Purges
@@ -226,7 +228,9 @@ class Node:
         steps = partial(commands, self)
         self.forward_receiver = ForwardReceiver(shared, reads, self.writes, self.routes, forwarding.receipts, steps)
         self.participant = Participant(shared, self.routes, self.updates, step_acceptor, partial(part_commands, self))
-        self.transactions = Transactions(shared, self.routes, self.participant, step_acceptor.after_log)
+        bulk_locks = BulkLocks(shared, step_acceptor)
+        bulk_parts = BulkParts(shared, held, self.reserving, bulk_locks)
+        self.transactions = Transactions(shared, self.routes, self.participant, bulk_parts, step_acceptor.after_log)
         self.kept_replies = KeptReplies(peers, config.request_timeout_ms, started_ms)
         self.merging = MergeFunctions(shared, self.reads, self.writes, merger or NoMerger())
         self.key_counts = KeyCounter(shared)
@@ -301,6 +305,8 @@ class Node:
             messages.AcceptStep: step_acceptor.receive,
             messages.AcceptSteps: step_acceptor.receive_several,
             messages.StepQuestions: step_acceptor.receive_questions,
+            messages.LockGroups: bulk_locks.receive,
+            messages.UnlockGroups: bulk_locks.receive_unlock,
             messages.Settled: step_acceptor.receive_settled,
             messages.PartRequest: self.participant.receive,
             messages.Granted: self.reserving.receive,

@@ -23,6 +23,7 @@ class Format(IntEnum):
     STORED_SEARCHES = 14  # 0.6.0: owners know the key events of SORT and of geo searches that store (R13)
     FALLBACK_READS = 14  # 0.6.0: a fallback node learns whose place it takes, and refuses if it reaches that owner (R2)
     STEP_QUESTIONS = 14  # 0.6.0: the prepares and accepts of a turn share a frame (R12)
+    BULK_PARTS = 14  # 0.6.0: one frame locks and checks many groups (R17)
 
 
 FORMAT = max(Format).value  # the newest that this version can read

@@ -567,7 +567,7 @@ class AcceptStep(_AboutStep, frozen=True, tag=94):
 
 class AcceptSteps(_Request, frozen=True, tag=97):
     """One change for each of some groups. The receiver accepts all or none. They are chosen then, so it also takes them as a
-    Write with this id."""
+    Write with this id. Behind the change of a decision, the chunk may have those of the intents that it commits (R17)."""
 
     stamp: int
     names: list[bytes]
@@ -593,6 +593,29 @@ class StepQuestions(_Message, frozen=True, tag=98):
 
     id: int
     questions: list[PrepareStep | AcceptStep]  # either all are synced, or none is
+
+
+class BulkGroup(NamedTuple):
+    name: bytes
+    slot: int
+    rkeys: list[bytes]
+    checksums: list[bytes]
+    intent: bytes | None  # None: the group is only checked. b"": it is that of the decision, and gets only a promise
+
+
+class LockGroups(_Request, frozen=True, tag=102):
+    """The receiver checks all these groups, locks them and accepts their intents, or does nothing (R17). It never queues them.
+    In its StepVote, `differing` has the positions of those that are in use, or have other records."""
+
+    stamp: int
+    ballot: bytes  # which the sender has promised for them
+    groups: list[BulkGroup]
+
+
+class UnlockGroups(_Message, frozen=True, tag=103):
+    ballot: bytes
+    names: list[bytes]
+    is_settled: bool  # a majority has stored their intents, or these will never commit
 
 
 class StepVotes(Answer, frozen=True, tag=99):

@@ -12,7 +12,7 @@ incarnation (V2).
 from __future__ import annotations
 
 import random
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from itertools import takewhile
 from typing import TypeAlias
 
@@ -22,7 +22,7 @@ from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import is_btree_row, split_storage_key
 from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.errors import Failure, Overloaded, RecordDamaged
-from ringwise.core.fibers import wait
+from ringwise.core.fibers import wait, wait_for_each
 from ringwise.core.replica.journal import Journal
 from ringwise.core.replica.page_loads import Job, PageLoads, Then
 from ringwise.core.replica.store_interface import READS_AT_ONCE, Store
@@ -114,6 +114,11 @@ class RecordLoader:
     def wait_for(self, slot: int, rkey: bytes) -> None:
         """`load` for a fiber."""
         wait(lambda then: self.load(slot, rkey, then, then))
+
+    def wait_for_all(self, rows: Iterable[tuple[int, bytes]]) -> None:
+        """The same for the cold ones of some slots and row keys. A record that cannot be loaded stays cold. HOT"""
+        if cold := [row for row in rows if self._store.find(*row) is None]:
+            wait_for_each(lambda row, then: self.load(*row, then, then), cold, len(cold))
 
     @property
     def has_room_for_pages(self) -> bool:

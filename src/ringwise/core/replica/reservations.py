@@ -7,7 +7,8 @@ Reservations are in memory only. If one ends early, two updates may run at once,
 A grant may bring the promise of a ballot, which saves the holder its prepare (R12). Releases and grants carry the sender's
 stamp, so the clock of each holder is past that of the one before.
 
-Invariant: a queue has at most one entry for each node, because a node takes one turn at a time on a key.
+Invariant: a queue has at most one entry for each node, because a node takes one turn at a time on a key. The lock of a
+bulk part (R17) is no such turn: it never queues, and the requests of its own node wait for it as all others do.
 """
 
 from __future__ import annotations
@@ -38,6 +39,7 @@ IN_REGISTER = b"R"  # in the place of a checksum: this owner would refuse an ord
 EVICTED = b"E"  # the same: it has no record, and another owner has missed the last one (S7)
 IN_GROUP = b"G"  # the same: a step on the group with the name of the key may be open (R12)
 _NO_PROMISE = frozenset({EVICTED, IN_GROUP, UNKNOWN})
+BULK_ID = 2**63  # of the lock of a bulk part: above that of any request, so that no release ends it
 
 
 class Votes(Protocol):
@@ -184,7 +186,7 @@ class Reservations(NodeProtocol):
         """Returns whether the asker holds the key at once. HOT"""
         if rkey in self._holders:
             holder = self._holders[rkey]
-            if holder[0].peer != asker.peer:
+            if holder[0].peer != asker.peer or holder[0].id == BULK_ID:
                 self._queues.setdefault(rkey, {})[asker.peer] = asker
                 self._want(slot)
                 return False
@@ -212,6 +214,14 @@ class Reservations(NodeProtocol):
                 del self._holders[rkey]
         elif (waiting := self._queues.get(rkey, {}).get(peer)) is not None and waiting.id <= upto:
             del self._queues[rkey][peer]
+
+    def is_free(self, name: bytes) -> bool:
+        """Whether nobody holds it, and no write of an earlier holder is still to come."""
+        return name not in self._holders and name not in self._doubted
+
+    def unlock(self, asker: Asker, name: bytes) -> None:
+        if name in self._holders and self._holders[name][0] == asker:
+            self._end(name)
 
     def _end(self, rkey: bytes) -> None:
         _, slot, _ = self._holders.pop(rkey)
@@ -302,7 +312,7 @@ class Reservations(NodeProtocol):
     def renew(self, peer: NodeId, rkey: bytes) -> bool:
         """Returns whether the node holds the key, and has done so all the time. Then its time begins anew."""
         holder = self._holders.get(rkey)
-        if holder is None or holder[0].peer != peer:
+        if holder is None or holder[0].peer != peer or holder[0].id == BULK_ID:
             return False
         self._holders[rkey] = *self._holders.pop(rkey)[:2], self._now.now_ms
         asker, lapsed = holder[0], self._lapsed.get(peer)  # a frame that came twice may have got the key again

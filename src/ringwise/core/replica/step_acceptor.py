@@ -22,7 +22,7 @@ from collections import deque
 from collections.abc import Callable, Iterable
 from enum import Enum
 from functools import partial
-from itertools import chain, compress, takewhile
+from itertools import chain, compress, islice, takewhile
 from math import inf
 
 from msgspec import Struct, structs
@@ -257,7 +257,7 @@ class StepAcceptor(NodeProtocol):
             return
         chunk, epoch = decode_chunk(message.chunk), message.epoch
         rows = zip(chunk.slots, chunk.rkeys, chunk.bases, chunk.records, strict=True)
-        steps = list(zip(message.names, message.ballots, rows, strict=True))
+        steps = list(zip(message.names, message.ballots, islice(rows, len(message.names)), strict=True))
         vote = self._vote_on_all(link.peer, message, chunk)
         if not vote.refused:
             for name, ballot, row in steps:
@@ -283,9 +283,9 @@ class StepAcceptor(NodeProtocol):
             return StepVote(message.id, messages.NOT_WRITING)
         # All are of one incarnation, so the slot that has moved last stands for the others.
         latest = max(chunk.slots, key=self._topology.changed.__getitem__)
-        if refusal := self._refusal(holder, message.epoch, message.names[0], latest):
+        if refusal := self.refusal(holder, message.epoch, message.names[0], latest):
             return StepVote(message.id, refusal)
-        for name, ballot, slot, rkey in zip(message.names, message.ballots, chunk.slots, chunk.rkeys, strict=True):
+        for name, ballot, slot, rkey in zip(message.names, message.ballots, chunk.slots, chunk.rkeys, strict=False):
             if ballot < (promised := group.promised if (group := self.groups.get(name)) else self._floor):
                 return StepVote(message.id, messages.OUTBID, promised)
             if message.is_synced and (group is None or group.asked != ballot) and self._would_hide(slot, [rkey]):
@@ -302,7 +302,7 @@ class StepAcceptor(NodeProtocol):
     def vote(self, holder: NodeId, message: PrepareStep | AcceptStep) -> StepVote:
         """It counts only after `tell`. HOT"""
         topology, name, ballot = self._topology, message.name, message.ballot
-        if refusal := self._refusal(holder, message.epoch, name, message.slot):
+        if refusal := self.refusal(holder, message.epoch, name, message.slot):
             return StepVote(message.id, refusal)
         if ballot == NO_BALLOT and isinstance(message, PrepareStep):
             return self._look(message)
@@ -333,7 +333,7 @@ class StepAcceptor(NodeProtocol):
             if self._store.failed or self._store.is_full:
                 return StepVote(message.id, messages.NOT_WRITING)
             group.must_tell |= message.must_tell
-            self._accept(group, ballot, message.epoch, message.changes)
+            self.accept(group, ballot, message.epoch, message.changes)
             return StepVote(message.id)
         if message.rkeys and group.used is not None and message.rkeys not in group.used:
             group.used += (message.rkeys,)
@@ -345,7 +345,7 @@ class StepAcceptor(NodeProtocol):
             group.may_change = True
         return StepVote(message.id, 0, group.accepted, group.changes, self._differing(message), has_doubt, crossing)
 
-    def _refusal(self, holder: NodeId, epoch: int, name: bytes, slot: int) -> int:
+    def refusal(self, holder: NodeId, epoch: int, name: bytes, slot: int) -> int:
         topology = self._topology
         if epoch > topology.epoch:
             return messages.BEHIND
@@ -392,7 +392,7 @@ class StepAcceptor(NodeProtocol):
         matters = other.may_change or self.scope_at(other.slot, other.scope) != other.scope
         return other.near if matters and other.near > other.settled else NO_BALLOT
 
-    def _accept(self, group: GroupVotes, ballot: bytes, epoch: int, changes: bytes) -> None:
+    def accept(self, group: GroupVotes, ballot: bytes, epoch: int, changes: bytes) -> None:
         if group.is_synced:
             self._shared.synced_log.note()
         if not changes:
@@ -458,7 +458,7 @@ class StepAcceptor(NodeProtocol):
         if waiting:
             self._turn.next |= turn_end.VOTES
 
-    # -- votes without a prepare of their own, for up to three owners in one data centre (updates/key_agreement.py)
+    # -- votes without a prepare of their own, for up to three owners in one data centre (updates/key_agreement.py, bulk_locks.py)
 
     def is_calm(self, name: bytes, ballot: bytes, settled: bytes | None = None) -> bool:
         """Whether it could promise the ballot, and would have nothing to tell: no open step, and none that has ended since the
@@ -473,16 +473,20 @@ class StepAcceptor(NodeProtocol):
         """It counts only `after_log`. `rkey`: of the key that the steps will use. HOT"""
         if self._store.failed or self._store.waits_for_sync or not self.is_calm(name, ballot):
             return False
-        self._open_step(group := self._group(name, slot, EVERYWHERE), ballot)
-        group.used = ([rkey],)
-        if self.phantoms.watches:
-            self.phantoms.note([rkey])
+        group = self.promise(name, slot, ballot, [rkey])
         if is_synced:
             self._guard(group, (rkey,))
         if not group.is_row_open:
             self._log(group)
-        group.may_change = True
         return True
+
+    def promise(self, name: bytes, slot: int, ballot: bytes, rkeys: list[bytes]) -> GroupVotes:
+        """In memory, for a group that `is_calm`. HOT"""
+        self._open_step(group := self._group(name, slot, EVERYWHERE), ballot)
+        group.used, group.may_change = (rkeys,), True
+        if self.phantoms.watches:
+            self.phantoms.note(rkeys)
+        return group
 
     def withdraw(self, name: bytes, ballot: bytes) -> None:
         """The holder has proposed nothing under a ballot that came with its grant, and never will."""
@@ -497,7 +501,7 @@ class StepAcceptor(NodeProtocol):
             self._open_step(group := self._group(name, slot, EVERYWHERE), ballot)
             if is_synced:
                 self._guard(group, (rkey,))
-        self._accept(group, ballot, epoch, encode_chunk((slot,), (rkey,), (base,), (record,)))
+        self.accept(group, ballot, epoch, encode_chunk((slot,), (rkey,), (base,), (record,)))
 
     # -- the end of a step
 

@@ -13,11 +13,14 @@ from collections.abc import Iterable
 from contextlib import ExitStack
 from copy import copy
 from functools import partial
+from heapq import nsmallest
 from itertools import chain, islice, repeat
 from math import inf
 
 from ringwise.core.consistency import QUORUM, STRONG, covering, without_fallbacks
 from ringwise.core.coordinator.transactions.batches import StepBatch
+from ringwise.core.coordinator.transactions.bulk_part import Conflict
+from ringwise.core.coordinator.transactions.contended import turn_name
 from ringwise.core.coordinator.transactions.coordinator import Attempt
 from ringwise.core.coordinator.transactions.listings import Listing
 from ringwise.core.coordinator.transactions.part import ABORTED
@@ -43,9 +46,6 @@ from ringwise.wire.resp import Request
 PATIENCE_TIMEOUTS = 10  # request timeouts for new attempts after a failure
 OPTIMISTIC_RUNS = 3  # afterwards, it locks what it only reads, too
 WIDE_GROUPS = 32  # with more, it does so after one run, since the next one would find another copy stale
-# A script that has written more of its named keys locks all of them. They are one structure, such as a task queue, and its
-# check of a key that it only reads would deadlock with the next script, which has locked that key and waits for another one.
-FEW_WRITTEN = 2
 RUNS_MAX = 20  # of one attempt
 ATTEMPTS_AT_ONCE, PAUSE_MS = 3, 20  # afterwards, it pauses between them
 TIMES_MAX = 3  # runs for the sake of a later TIME, since the names of its keys may depend on the time
@@ -75,8 +75,7 @@ class _Member:
             return []
         keys = command.keys_of(line)
         if command.is_script:
-            written = [keys[at] for at in self.view.node.scripts.written_keys(line[1]) if at < len(keys)]
-            return keys if len(written) > FEW_WRITTEN else written
+            return [keys[at] for at in self.view.node.scripts.written_keys(line[1]) if at < len(keys)]
         return [] if "write" not in command.flags else keys[:1] if getattr(command.handler, "stores", False) else keys
 
     @property
@@ -111,9 +110,15 @@ class _Transaction:
         self._members: list[_Member] = batch.members
         first = self._members[0]
         self._view, self._node = first.view, first.view.node
+        self._written = first.written  # keys, as far as that is known
+        self._turns = StepExclusions(first.view, (), turn_name)
+        self._wait_for_turn()
+        batch.close()
         named = chain.from_iterable(each.named for each in self._members if each.may_publish)
         self._exclusions = StepExclusions(first.view, map(first.view.bucket.group_of, islice(named, AT_ONCE)))
-        self._to_lock = {key: None for each in self._members for key in each.written}  # before the next run
+        self._written = {key: None for each in self._members for key in each.written}
+        self._to_lock: dict[bytes, None] = {}  # before the next run, even if they could be in the bulk part
+        self._in_bulk = not first.step.copies
         self._listings: dict[bytes, Listing | None] = {}  # by pattern; None: this attempt has still to scan
         self._runs = 0
         self._admission = ExitStack()  # to the Lua states
@@ -137,8 +142,17 @@ class _Transaction:
     def _end(self, outcomes: Iterable[Result | Failure | None], published: list[Request]) -> None:
         self._node.transactions.batches.leave(self._batch)
         self._exclusions.leave(published)
+        self._turns.leave()
         for member, outcome in zip(self._members, outcomes, strict=False):
             member.result.set(outcome)
+
+    def _written_groups(self) -> list[bytes]:
+        return sorted({*map(self._view.bucket.group_of, nsmallest(AT_ONCE, self._written))})
+
+    def _wait_for_turn(self) -> None:
+        """While it holds nothing."""
+        if contended := self._node.transactions.contended.among(self._view.bucket, self._written_groups()):
+            self._turns.take_together(contended)
 
     def _try_until_committed(self) -> list[Result]:
         node, attempt, failed, until_ms = self._node, None, 0, inf
@@ -147,11 +161,18 @@ class _Transaction:
         while True:
             if self._exclusions.are_wanted:
                 self._exclusions.take_wanted()
-            attempt = node.transactions.attempt(node.bucket, level, attempt)
+            attempt = node.transactions.attempt(node.bucket, level, attempt, self._in_bulk)
             try:
                 return self._try(attempt)
             except Failure as failure:
-                if failure.code != MustYield.code and not self._exclusions.are_wanted:  # else its turn will come
+                if isinstance(failure, Conflict) and not failure.names:
+                    self._in_bulk = False
+                elif isinstance(failure, Conflict) or failure.code == MustYield.code:
+                    node.transactions.contended.note(node.bucket, self._written_groups())
+                    if not (self._turns.are_held or self._exclusions.are_held):
+                        self._wait_for_turn()
+                elif not self._exclusions.are_wanted:
+                    self._turns.leave()
                     node.transactions.batches.leave(self._batch)  # the others may not need the group that fails
                     until_ms = min(until_ms, node.now.now_ms + PATIENCE_TIMEOUTS * node.config.request_timeout_ms)
                     is_passing = failure.code == Busy.code and str(failure) != TOO_SLOW
@@ -189,18 +210,36 @@ class _Transaction:
             if self._members[0].scripts and not attempt.parts:
                 self._admission.close()
                 self._admission.enter_context(self._node.scripts.across_groups)
-            lock(attempt, self._view.bucket, [key for key in self._to_lock if key not in locked])
-            locked.update(self._to_lock)
+            self._lock_early(attempt, locked)
             self._runs += 1
             view = AcrossView.of(self._view, attempt, partial(self._listing_of, attempt))
             try:
                 return view, self._run_and_check(view, locked)
             except Failure as failure:
-                is_optimistic = self._runs < OPTIMISTIC_RUNS and len(view.used.groups) <= WIDE_GROUPS
-                self._to_lock = view.used.keys_to_lock(only_contended=is_optimistic)
+                self._learn_from(view)
                 if not isinstance(failure, Stale):
                     raise
+                if attempt.has_locked_in_bulk:
+                    raise Conflict([*view.used.groups]) from None
         raise Stale
+
+    def _lock_early(self, attempt: Attempt, locked: set[bytes]) -> None:
+        """Adds the keys to the `locked` ones."""
+        bucket, bulk = self._view.bucket, attempt.bulk if self._in_bulk else None
+        apart = (key for key in paced_if_many(self._written) if not (bulk and bulk.partner_for(bucket.slot_of(key))))
+        lock(attempt, bucket, keys := {key: None for key in chain(self._to_lock, apart) if key not in locked})
+        locked.update(keys)
+        attempt.bulk = bulk
+        if bulk is not None:
+            bulk.clear()
+
+    def _learn_from(self, view: AcrossView) -> None:
+        """Of a run that does not count."""
+        is_optimistic = self._runs < OPTIMISTIC_RUNS and len(view.used.groups) <= WIDE_GROUPS
+        self._written, self._to_lock = view.written, view.used.keys_to_lock(only_contended=is_optimistic)
+        self._in_bulk &= self._runs < OPTIMISTIC_RUNS
+        if any(each.is_stale for each in view.used.groups.values()):
+            self._node.transactions.contended.note(view.bucket, self._written_groups())
 
     def _run_and_check(self, view: AcrossView, locked: set[bytes]) -> list[Result]:
         """A run on copies may have seen a state that never existed. So a limit that it has met counts only after the check."""
@@ -218,6 +257,7 @@ class _Transaction:
             refusal = failure
         else:
             if view.has_told_time and self._runs < TIMES_MAX and not view.used.are_writes_early(locked):
+                self._in_bulk = False
                 raise Stale
             if not (view.attempt.parts or view.written):  # it will hold nothing, so it can wait for another admission
                 self._admission.close()
@@ -236,7 +276,7 @@ class _Transaction:
             raise Discarded(limit) if len(step.lines) > 1 or step.watched else limit from None
         for line in member.scripts[:LINES_SEEN_MAX]:
             keys = () if self._listings else view.table.keys_of(line)  # a scan comes before any lock
-            if keys and len(self._node.scripts.written_keys(line[1])) > FEW_WRITTEN:
+            if keys and not view.written and self._node.scripts.has_crossed(line[1]):
                 continue  # a worker that has found its queue empty will write again
             self._node.scripts.note_crossing(line[1], [at for at, key in enumerate(keys) if key in view.written])
         return result
@@ -246,6 +286,7 @@ class _Transaction:
         if (listing := self._listings.setdefault(pattern)) is None:
             if attempt.parts:
                 raise Busy(ABORTED)
+            self._in_bulk, attempt.bulk = False, None  # a phantom has to be read within the same attempt
             listing = self._listings[pattern] = Listing(self._node.topology, self._node.bucket, attempt, pattern)
             listing.ask()
             listing.scanned = {*matching_keys(self._view.call, pattern, without_fallbacks(QUORUM))}

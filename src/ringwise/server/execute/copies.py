@@ -8,6 +8,7 @@ from functools import partial
 from ringwise.core.consistency import QUORUM, without_fallbacks
 from ringwise.core.data.merging.linearizable import is_linearizable
 from ringwise.core.data.record import memory_size_of
+from ringwise.core.hybrid_clock import stamp_at
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.group import Drafts
 from ringwise.server.execute.gather import Gather, OwnOrOutlines
@@ -26,7 +27,7 @@ class Copies(Drafts):
         self._view, self._node, self._dots, self._clock = view, view.node, view.node.dots, view.node.clock
         self.records: dict[bytes, bytes | None] = {}  # None: only its holder can use the key
         self._drafts: dict[bytes, Draft] = {}
-        self._fetched_bytes = 0
+        self._fetched_bytes, self._lag = 0, stamp_at(view.node.config.update_lag_ms)
         self._early, self._began_ms = set[bytes](), view.node.now.now_ms
 
     def are_early(self, keys: Iterable[bytes]) -> bool:
@@ -66,4 +67,5 @@ class Copies(Drafts):
             record = self.records[key]
             assert record is not None, "only its holder can use the key"
             draft = self._drafts[key] = Draft(record, self.wall_ms, self.now_ms, self._dots, self._clock, self.bucket)
+            draft.stamp = self._clock.issue() - self._lag  # R11: a plain SET that is under way counts as later
         return draft

@@ -20,11 +20,13 @@ from math import inf
 from msgspec import Struct, msgpack
 
 from ringwise.core.cluster.bucket_catalog import Bucket
+from ringwise.core.coordinator.transactions.bulk_part import BulkPart, Conflict
 from ringwise.core.coordinator.transactions.coordinator import Attempt
 from ringwise.core.coordinator.transactions.part import CHANGED
 from ringwise.core.coordinator.transactions.participant import MustYield
 from ringwise.core.coordinator.updates.step_records import exists
 from ringwise.core.data.collections.indexed_collection import indexed_if_large
+from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.merging.linearizable import is_linearizable
 from ringwise.core.data.merging.outline import is_outline
 from ringwise.core.data.merging.versions import context_of, with_agreed_expiry
@@ -206,9 +208,9 @@ class UsedGroups:
     # -- after the run
 
     def keys_to_lock(self, only_contended: bool) -> dict[bytes, None]:
-        """Before the next run."""
+        """Before the next run, beside the written ones."""
         parts, groups = self._attempt.parts, self.groups.values()
-        chosen = (each for each in groups if each.writes or each.is_stale or each.name in parts or not only_contended)
+        chosen = (each for each in groups if each.is_stale or each.name in parts or not only_contended)
         return {key: None for group in chosen for key in group.keys}
 
     def are_writes_early(self, locked: set[bytes]) -> bool:
@@ -224,20 +226,38 @@ class UsedGroups:
 
     def lock_and_check(self, compared: Container[bytes], writes: bool) -> None:
         """`compared`: the keys with which groups were locked before the run. Unless it `writes`, no further one is locked."""
-        parts, due = self._attempt.parts, []
+        parts, due, unlocked = self._attempt.parts, [], list[Group]()
+        bulk = self._attempt.bulk if self._attempt.bulk and self._attempt.bulk.is_usable else None
         for name, group in paced_if_many(self.groups.items()):
             if name in parts:
                 if not all(map(compared.__contains__, islice(group.keys, group.compared, None))):
                     due.append(group)
-            elif writes and group.writes:
-                due.append(group)
+            elif group.keys and not (bulk and self._is_taken(bulk, group, writes)):
+                (due if writes and group.writes else unlocked).append(group)
         if due:
             self._send(due, defers=False)
-        unlocked = [group for name, group in self.groups.items() if name not in parts and group.keys]
+        if bulk is not None:
+            self._lock_in_bulk(bulk)
         for at in range(0, len(unlocked), KEYS_AT_ONCE):
             self._check(unlocked[at : at + KEYS_AT_ONCE])
         if any(group.is_stale for group in unlocked):
             raise Stale
+
+    def _is_taken(self, bulk: BulkPart, group: Group, writes: bool) -> bool:
+        self._node.slices.check()
+        used = [(key, self.copies.records[key] or b"", self.copies.open(key, False)) for key in group.keys]
+        try:
+            return bulk.add(group.name, used, writes)
+        except PageUnreadable:  # an ordinary part meets it again, and has the record repaired
+            return False
+
+    def _lock_in_bulk(self, bulk: BulkPart) -> None:
+        try:
+            bulk.lock_and_check()
+        except Conflict as conflict:
+            for group in filter(None, map(self.groups.get, conflict.names)):
+                group.is_stale = True
+            raise
 
     def _check(self, groups: list[Group]) -> None:
         """By the step of a WATCH. It takes no reservation, unless it finds a step open. Then it waits for that one."""
@@ -251,7 +271,7 @@ class UsedGroups:
                     next(iter(group.keys)), True, 2, 0, [], dict.fromkeys(group.keys, b""), False, only_reads=True
                 )
                 node.run(task.key, GroupStep.of(node, call.table, task), attempt.level, gather, index)
-            if attempt.parts:
+            if attempt.parts or attempt.has_locked_in_bulk:
                 node.after(patience_ms, partial(yield_if_blocked, gather, then))
 
         def yield_if_blocked(gather: Gather, then: Callable[[Failure], None]) -> None:

@@ -1,7 +1,8 @@
 """The steps across groups that write the same group wait for each other at their own node, and commit together (R17, B5).
 
 So a node has one of them at a time in the queues of the owners, and a busy task queue takes one set of rounds for several jobs.
-Invariant: a batch is closed before it asks any owner. A later step could otherwise miss a plain SET that has ended before it.
+Invariant: a batch is closed before it asks any owner for a key. A later step could otherwise miss a plain SET that has
+ended before it.
 """
 
 from __future__ import annotations
@@ -23,6 +24,9 @@ class StepBatch:
         self.names: list[bytes] = []  # the row keys of the names of their groups
         self.followers: list[Work] | None = []  # None: it has left the line
 
+    def close(self) -> None:
+        self.kind = None
+
 
 class StepBatches:
     """`later` calls its argument after the present work."""
@@ -32,7 +36,8 @@ class StepBatches:
         self.last: dict[bytes, StepBatch] = {}  # by name
 
     def enter(self, member: object, kind: Hashable | None, names: list[bytes]) -> StepBatch:
-        """Joins an open batch that writes one of these groups. Or it begins one, and waits until the earlier ones have left."""
+        """Joins an open batch that writes one of these groups. Or it begins one, and waits until the earlier ones have left.
+        The caller has to close that one."""
         ahead = dict.fromkeys(filter(None, map(self.last.get, names)))
         fitting = (each for each in ahead if kind is not None and each.kind == kind and len(each.members) < STEPS_MAX)
         batch = next(fitting, None) or StepBatch(kind)
@@ -46,7 +51,6 @@ class StepBatches:
                 wait(each.followers.append)
         if names and kind is not None and not ahead:
             wait(self._later)  # for the other steps of this turn
-        batch.kind = None
         return batch
 
     def leave(self, batch: StepBatch) -> None:

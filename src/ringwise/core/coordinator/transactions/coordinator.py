@@ -2,6 +2,7 @@
 
     lock ─▶ run ─▶ … ─▶ commit: all parts are prepared ─▶ the decision ─▶ all parts are stored
 
+The groups that this node owns are mostly in one bulk part (bulk_part.py), and each other written one has a part of its own.
 A lone part at this node needs no decision. A part that places a large copy is stored before the decision, which then follows
 from it (core/replica/intents.py).
 
@@ -21,6 +22,8 @@ from ringwise.core.consistency import EACH, MAJORITY, STRONG, Level
 from ringwise.core.coordinator.receipts import asks_later
 from ringwise.core.coordinator.routes import Routes
 from ringwise.core.coordinator.transactions.batches import StepBatches
+from ringwise.core.coordinator.transactions.bulk_part import BulkPart, BulkParts
+from ringwise.core.coordinator.transactions.contended import ContendedGroups
 from ringwise.core.coordinator.transactions.decisions import decide, resolve
 from ringwise.core.coordinator.transactions.part import ABORTED, CONFIRMED, HAS_SYNCED_INTENT, Commands
 from ringwise.core.coordinator.transactions.participant import OLD_SHARE, Participant, Reply
@@ -59,8 +62,6 @@ from ringwise.core.sink import Then
 from ringwise.core.slices import paced_if_many
 
 UNDER_WAY_MAX = 64  # requests of one step: a few milliseconds of a turn
-# Of more groups, one is locked alone first. Similar steps queue there, and hold nothing while they wait.
-FIRST_TOGETHER_MAX = 6
 ALIVE_SHARE = 0.25  # of a request timeout
 DECISION_TRIES, SLOT_TRIES = 3, 32
 LOST = "an owner has not answered, nothing was done; try again"
@@ -76,17 +77,25 @@ class Transactions(NodeProtocol):
     """Those that this node coordinates."""
 
     def __init__(
-        self, shared: SharedState, routes: Routes, participant: Participant, after_turn: Callable[[Work], None]
+        self,
+        shared: SharedState,
+        routes: Routes,
+        participant: Participant,
+        bulk_parts: BulkParts,
+        after_turn: Callable[[Work], None],
     ) -> None:
         super().__init__(shared)
         self.routes, self.participant, self.batches = routes, participant, StepBatches(after_turn)
+        self.bulk_parts, self.contended = bulk_parts, ContendedGroups(self._now)
         self.attempts: dict[Attempt, Attempt] = {}  # the oldest come first
         alive_ms = ALIVE_SHARE * self._config.request_timeout_ms
         self.deadlines = self._timers.watch(self.attempts, alive_ms, Attempt.keep_alive, self._long_steps.announced)
 
-    def attempt(self, bucket: Bucket, level: Level, earlier: Attempt | None) -> Attempt:
+    def attempt(self, bucket: Bucket, level: Level, earlier: Attempt | None, in_bulk: bool = False) -> Attempt:
         """`earlier`: the last one of the same step."""
-        return Attempt(self._shared, self, bucket, level, earlier)
+        attempt = Attempt(self._shared, self, bucket, level, earlier)
+        attempt.bulk = self.bulk_parts.new(bucket, level, attempt.decision) if in_bulk else None
+        return attempt
 
     @property
     def is_quiescent(self) -> bool:
@@ -131,6 +140,7 @@ class Attempt(NodeProtocol):
         self.decision, self._prefix = self._new_decision(), bucket.prefix
         self.since_ms = self._alive_ms = self._now.now_ms
         self.parts: dict[bytes, tuple[bytes, NodeId]] = {}  # by the name of the group: a key of it, and its holder
+        self.bulk: BulkPart | None = None
         self._last_word: int | None = ABORT  # for the parts that are left at its end; None: they ask for the decision
         self._is_silent = False  # so that its parts let go by themselves
         self._holders: set[NodeId] = set()
@@ -159,11 +169,7 @@ class Attempt(NodeProtocol):
             else:
                 new.setdefault(tuple(sorted(self._topology.serving[self._bucket.slot_of(key)])), []).append(name)
         news, self._began = self._ask_parts(requests), self._began or self._clock.issue()
-        rounds = [names for _, names in sorted(new.items())]
-        if not self.parts and rounds and len(rounds[0]) > FIRST_TOGETHER_MAX:
-            first, *others = sorted(rounds[0])
-            rounds[:1] = [first], others
-        for names in rounds:
+        for _, names in sorted(new.items()):
             for name in paced_if_many(names):
                 self.parts[name] = changes[name][0], self._holder_of(changes[name][0])
             news |= self._ask_parts({name: (BEGIN, changes[name][1]) for name in names})
@@ -171,20 +177,40 @@ class Attempt(NodeProtocol):
 
     def commit(self, used: Collection[bytes], placement: Placement | None) -> None:
         """`used`: the parts on which the result rests. The failure is UnknownOutcome, or else nothing was done."""
-        if len(used) == 1 and self.parts[lone := next(iter(used))][1] == self._peers.me:
+        bulk = self.bulk if self.bulk is not None and self.bulk.changes else None
+        if bulk is None and len(used) == 1 and self.parts[lone := next(iter(used))][1] == self._peers.me:
             self._ask_parts({lone: (PLACE, b"")})
             return
         last = self._bucket.group_of(placement.key) if placement else None
         prepared = self._prepare([name for name in used if name != last], placement)
         changed = [name for name, outcome in prepared.items() if outcome != CONFIRMED]
-        if not (changed or placement):
-            return
-        self._last_word = None
-        if last is not None:
-            # A part that has not got the request would keep the group, of which the decision needs an answer.
-            self._is_silent = self._ask_all({last: (PLACE, b"")})[last] != CONFIRMED
-        self._decide(HAS_SYNCED_INTENT in prepared.values(), placement)
-        self._store_parts(changed)
+        is_synced = HAS_SYNCED_INTENT in prepared.values()
+        if bulk is not None:
+            self._store_parts(changed, self._commit_bulk(bulk, is_synced))
+        elif changed or placement:
+            self._last_word = None
+            if last is not None:
+                # A part that has not got the request would keep the group, of which the decision needs an answer.
+                self._is_silent = self._ask_all({last: (PLACE, b"")})[last] != CONFIRMED
+            self._decide(is_synced, placement, is_unknown=self._is_silent)
+            self._store_parts(changed, [])
+
+    def _commit_bulk(self, bulk: BulkPart, is_synced: bool) -> list[bytes]:
+        """With the decision. Returns the keys whose changes are still pending."""
+        bulk.confirm()
+        keys, self._last_word = [each.key for each in bulk.changes], None
+        if (is_chosen := bulk.decide(may_propose=not is_synced)) is None:
+            self._end_bulk(is_settled=False)
+        if not is_chosen:
+            self._decide(is_synced, None, is_unknown=is_chosen is None)
+        self._last_word = RELEASE
+        self._end_bulk(is_stored := is_chosen is not None and bulk.store())
+        return [] if is_stored else keys
+
+    def _end_bulk(self, is_settled: bool) -> None:
+        bulk, self.bulk = self.bulk, None
+        if bulk is not None:
+            bulk.end(is_settled)
 
     def _prepare(self, names: list[bytes], placement: Placement | None) -> dict[bytes, bytes]:
         try:
@@ -197,10 +223,10 @@ class Attempt(NodeProtocol):
             raise Flushed
         return outcomes
 
-    def _decide(self, is_synced: bool, placement: Placement | None) -> None:
+    def _decide(self, is_synced: bool, placement: Placement | None, is_unknown: bool) -> None:
         """After a failure, it does as anybody who finds an intent, which tells what has become of the commit."""
         run, bucket, key = self._transactions.routes.run, self._bucket, self.decision
-        for tries in range(self._is_silent, DECISION_TRIES):
+        for tries in range(is_unknown, DECISION_TRIES):
             try:
                 if tries:
                     commits = resolve(
@@ -213,17 +239,20 @@ class Attempt(NodeProtocol):
                     continue
                 self._last_word = ABORT
                 raise
+            if is_unknown and self._prefix not in self._live:  # T5: a reader may have seen its changes before the flush
+                break
             self._last_word = RELEASE if commits else ABORT
             if not commits:
                 raise Busy(ABORTED)
             return
         raise UnknownOutcome(2, 1, WHOLE_OR_NOT)
 
-    def _store_parts(self, changed: list[bytes]) -> None:
-        """Any other step on a group finishes the intent that its holder has not stored, but only on a majority."""
+    def _store_parts(self, changed: list[bytes], left: list[bytes]) -> None:
+        """Any other step on a group finishes the intent that its holder has not stored, but only on a majority.
+        `left`: keys of such groups."""
         outcomes = self._ask_all(dict.fromkeys(changed, (COMMIT, b"")), until_failure=False)
         self.end()
-        left = [self.parts[name][0] for name, outcome in outcomes.items() if outcome != CONFIRMED]
+        left += [self.parts[name][0] for name, outcome in outcomes.items() if outcome != CONFIRMED]
         if (left or self._is_silent) and (self.level.w != MAJORITY or self.level.write_scope == EACH):
             raise UnknownOutcome(2, 1, WHOLE_OR_NOT)
 
@@ -242,8 +271,13 @@ class Attempt(NodeProtocol):
         """Its parts let go. After a commit, these are the ones that it has not used."""
         if self._transactions.attempts.pop(self, None) is None:
             return
+        self._end_bulk(is_settled=self._last_word == ABORT or not (self.bulk and self.bulk.changes))
         if self._last_word is not None:
             self._tell_all(self._last_word)
+
+    @property
+    def has_locked_in_bulk(self) -> bool:
+        return self.bulk is not None and self.bulk.holds_groups
 
     @property
     def patience_ms(self) -> float:

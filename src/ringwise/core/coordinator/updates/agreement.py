@@ -18,7 +18,7 @@ from functools import partial
 from typing import NamedTuple, Protocol
 
 from ringwise.core.cluster.quorum import Replicas
-from ringwise.core.consistency import MAJORITY
+from ringwise.core.consistency import MAJORITY, Level
 from ringwise.core.coordinator.updates.hold import PROMISE, Hold
 from ringwise.core.coordinator.updates.poll import Poll, Polls
 from ringwise.core.data.collections import deltas
@@ -127,8 +127,8 @@ class Voting(Poll):
     is_outbid = False
     stored_at = b""  # an owner that has stored the changes as ordinary records
 
-    def __init__(self, polls: Polls, hold: Hold, acceptor: StepAcceptor) -> None:
-        super().__init__(polls, hold)
+    def __init__(self, polls: Polls, slot: int, level: Level, acceptor: StepAcceptor) -> None:
+        super().__init__(polls, slot, level)
         self._acceptor, self._topology = acceptor, polls.topology
         self.votes: list[StepVote] = []
 
@@ -163,7 +163,8 @@ class _Round(Voting):
     question: PrepareStep | AcceptStep
 
     def __init__(self, agreement: Agreement, ballot: bytes) -> None:
-        super().__init__(agreement.polls, hold := agreement.hold, agreement.acceptor)
+        hold = agreement.hold
+        super().__init__(agreement.polls, hold.slot, hold.level, agreement.acceptor)
         self._agreement = agreement
         self.head = self.id, self._topology.epoch, hold.slot, agreement.scope, hold.rkey, ballot, hold.keeps
 

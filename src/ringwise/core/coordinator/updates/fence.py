@@ -28,7 +28,7 @@ class Fence(Poll):
     def __init__(
         self, polls: Polls, claim: Claim, local: Reservations, written: bytes, then: Callable[[Failure | None], None]
     ) -> None:
-        super().__init__(polls, claim)
+        super().__init__(polls, claim.slot, claim.level)
         question = Vouch(self.id, claim.slot, claim.rkey, written)
         self.frame, self._then = encode(question), then
         if self.replicas.is_majority([claim.peer, *self._peers.up(self.replicas.writers)]):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
+from functools import partial
 
 from msgspec import structs
 
@@ -19,20 +20,23 @@ from ringwise.core.coordinator.updates.reserving import Prepare
 from ringwise.core.coordinator.updates.roll_call import ROOM, RollCalls
 from ringwise.core.coordinator.updates.settling import FORGET_SHARE
 from ringwise.core.coordinator.updates.step_pause import StepPause
+from ringwise.core.coordinator.updates.step_records import to_store
 from ringwise.core.coordinator.writes.batch import WriteBatch
 from ringwise.core.coordinator.writes.write import WriteCoordinator
 from ringwise.core.data.causal_context import Context
+from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.data.merging import versions
-from ringwise.core.data.merging.linearizable import is_linearizable
+from ringwise.core.data.merging.linearizable import is_linearizable, refuses
 from ringwise.core.data.merging.register import is_register
 from ringwise.core.data.record import CHECKSUM
+from ringwise.core.errors import WHOLE_OR_NOT, UnknownOutcome
 from ringwise.core.hybrid_clock import stamp_at
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.marking import converted, has_expired, without_expired
 from ringwise.core.operations.strings import DELETE_KEY
 from ringwise.core.peers.link import Link, Request
-from ringwise.core.peers.messages import Answer, Read, ReadReply, encode
+from ringwise.core.peers.messages import Answer, NodeId, Read, ReadReply, encode
 from ringwise.core.peers.requests import Peers
 from ringwise.core.replica.eviction import Eviction
 from ringwise.core.replica.reservations import EVICTED
@@ -53,6 +57,10 @@ class _HintQuestion(Request):
         self.peers.answered(link.peer, self.id)
         if isinstance(message, ReadReply) and message.hinted and not message.differing:
             self.then()
+
+
+def _not_stored(held: HeldKey) -> None:
+    held.failed(0, UnknownOutcome(2, 1, WHOLE_OR_NOT))
 
 
 class HeldKeys(NodeProtocol):
@@ -224,6 +232,30 @@ class HeldKeys(NodeProtocol):
 
     def batch_for(self, held: HeldKey, again: Callable[[], None], is_chosen: bool) -> WriteBatch | None:
         return self.writes.batch_for(held.slot, held.rkey, held.level, False, again, held, 0, held.bucket, is_chosen)
+
+    def store_chosen(self, held: HeldKey, after: bytes, stored_at: NodeId, since_ms: float) -> bool:
+        """Writes a chosen change as an ordinary record. A plain SET may have come since the key was reserved. Returns False if
+        `held` has failed at once. HOT"""
+        batches, present = self.writes.batches, self._store.find(held.slot, held.rkey)
+        if present is None or (present is not held.record and refuses(present, after)):
+            _not_stored(held)
+            return False
+        if (batch := self.batch_for(held, partial(_not_stored, held), is_chosen=True)) is None:
+            return False
+        try:
+            state = after if present is held.record and type(after) is bytes else to_store(held.record, present, after)
+            if present is not held.record:
+                self._shared.late_writes.keep_replaced(held.rkey, state, present)
+            batch = batches.open_apart(batch, stored_at) if stored_at else batch
+            batches.add(batch, held.slot, held.rkey, present, state, held, 0)
+        except PageUnreadable as fault:
+            held.failed(0, fault.failure)
+            return False
+        batches.proposed.pop(held.rkey, None)
+        reservations = self.acceptor.reservations
+        if reservations.with_sets and (overlapping := reservations.overlapping_set(held.rkey, since_ms)):
+            self.racing_sets.raise_set(held, overlapping, after)
+        return True
 
     def batch_for_all(self, held: Collection[HeldKey], again: Callable[[], None], is_chosen: bool) -> WriteBatch | None:
         """Of keys with one slot and level. The open reads of any of them leave first."""

@@ -25,21 +25,18 @@ from ringwise.core.coordinator.updates.held_keys import HeldKeys
 from ringwise.core.coordinator.updates.hold import HELD, WRITING, HeldKey, Hold, Holds, Undecided
 from ringwise.core.coordinator.updates.reserving import Prepare
 from ringwise.core.coordinator.updates.short_cut import ShortCut, needs_fiber
-from ringwise.core.coordinator.updates.step_records import size_of_change, to_store
-from ringwise.core.data.collections.collection_sync import as_sent
+from ringwise.core.coordinator.updates.step_records import small_row
 from ringwise.core.data.collections.page_faults import PageUnreadable
-from ringwise.core.data.merging.linearizable import refuses
 from ringwise.core.data.record import CHECKSUM
 from ringwise.core.data.strings.large_string import LargeString
 from ringwise.core.errors import WHOLE_OR_NOT, Failure, UnknownOutcome
 from ringwise.core.fibers import Fiber, current
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.marking import mark
-from ringwise.core.peers.chunks import OFFERED, Row, encode_chunk
+from ringwise.core.peers.chunks import Row, encode_chunk
 from ringwise.core.peers.messages import AcceptSteps, NodeId, SettledStep, encode
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 
-CHANGE_BYTES_MAX = 32 * 1024
 FRAME_STEPS_MAX = 250
 
 
@@ -48,8 +45,7 @@ class KeyAgreements(NodeProtocol):
 
     def __init__(self, shared: SharedState, holds: Holds, keys: HeldKeys, short_cut: ShortCut) -> None:
         super().__init__(shared)
-        self.holds, self.keys, self.store, self.dots = holds, keys, self._store, self._dots
-        self.late_writes, self.topology = shared.late_writes, self._topology
+        self.holds, self.keys, self.dots, self.topology = holds, keys, self._dots, self._topology
         self._short_cut, self._acceptor = short_cut, keys.acceptor
         # Those that this node has accepted in this turn: by granting owner, set of owners, bucket, epoch and sync.
         self._unsent: defaultdict[tuple[NodeId, int, int, int, bool], list[_Proposal]] = defaultdict(list)
@@ -113,7 +109,7 @@ class KeyAgreements(NodeProtocol):
         if draft.marks and after is not before:
             mark(draft)
             after = draft.written
-        return after, _as_row(proposal, after)
+        return after, small_row(proposal, after)
 
     def _accept(self, proposal: _Proposal, after: bytes, row: Row, granter: NodeId) -> None:
         """HOT"""
@@ -147,16 +143,6 @@ class KeyAgreements(NodeProtocol):
             _Accept(self.keys, part).send(epoch, self._clock.last, is_logged=not self._store.failed)
 
 
-def _as_row(proposal: _Proposal, after: bytes) -> Row | None:
-    """The change as other owners get it; None if it is large. Raises PageUnreadable. HOT"""
-    base, sent = proposal.record[CHECKSUM], after
-    if type(after) is not bytes:
-        if type(after) is LargeString or size_of_change(proposal.record, after) > CHANGE_BYTES_MAX:
-            return None
-        base, sent = as_sent(base, after)
-    return None if base == OFFERED or len(sent) > CHANGE_BYTES_MAX else (proposal.slot, proposal.rkey, base, sent)
-
-
 def _in_frames(proposals: list[_Proposal], bytes_max: int) -> Iterator[list[_Proposal]]:
     start = size = 0
     for at, proposal in enumerate(proposals):
@@ -188,29 +174,12 @@ class _Proposal(Struct, HeldKey, eq=False):
     all_answered: bool | None = None
 
     def chosen(self, stored_at: NodeId) -> None:
-        """Stores it as an ordinary record. A plain SET may have changed this node's own meanwhile. HOT"""
-        keys, after, self.is_chosen = self._agreements.keys, self.after, True
-        batches, present = keys.writes.batches, self._agreements.store.find(self.slot, self.rkey)
-        if present is None or (present is not self.record and refuses(present, after)) or keys.is_stale(self.hold):
+        """HOT"""
+        keys, hold, self.is_chosen = self._agreements.keys, self.hold, True
+        if keys.is_stale(hold):
             self.give_up()
-            return
-        if (batch := keys.batch_for(self, self.give_up, is_chosen=True)) is None:
-            return
-        try:
-            state = after if present is self.record and type(after) is bytes else to_store(self.record, present, after)
-            if present is not self.record:
-                self._agreements.late_writes.keep_replaced(self.rkey, state, present)
-            batch = batches.open_apart(batch, stored_at) if stored_at else batch
-            batches.add(batch, self.slot, self.rkey, present, state, self, 0)
-        except PageUnreadable:
-            self.give_up()
-            return
-        batches.proposed.pop(self.rkey, None)
-        if not stored_at and self.rkey == self.hold.rkey:
-            self.hold.written = after[CHECKSUM]
-        reservations = keys.acceptor.reservations
-        if reservations.with_sets and (overlapping := reservations.overlapping_set(self.rkey, self.hold.began_ms)):
-            keys.racing_sets.raise_set(self, overlapping, after)
+        elif keys.store_chosen(self, self.after, stored_at, hold.began_ms) and not stored_at and self.rkey == hold.rkey:
+            hold.written = self.after[CHECKSUM]
 
     def hides(self, record: bytes, written: bytes) -> None:
         self._agreements.keys.racing_sets.raise_set(self, record, written)
@@ -248,7 +217,7 @@ class _Accept(Voting):
     """Asks the granting owner to accept some changes. If it is slow or refuses, the third one is asked."""
 
     def __init__(self, keys: HeldKeys, proposals: list[_Proposal]) -> None:
-        super().__init__(keys.polls, proposals[0].hold, keys.acceptor)
+        super().__init__(keys.polls, proposals[0].slot, proposals[0].level, keys.acceptor)
         self._keys, self._proposals, self._granters = keys, proposals, proposals[0].hold.owners
 
     def send(self, epoch: int, stamp: int, is_logged: bool) -> None:

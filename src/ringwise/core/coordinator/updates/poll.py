@@ -12,7 +12,7 @@ from collections.abc import Iterable
 from ringwise.core import turn_end
 from ringwise.core.cluster.formats import Format
 from ringwise.core.cluster.quorum import LOST, PENDING, WON
-from ringwise.core.coordinator.updates.reserving import Claim
+from ringwise.core.consistency import Level
 from ringwise.core.peers.link import Link, Request
 from ringwise.core.peers.messages import AcceptStep, Answer, NodeId, PrepareStep, StepQuestions, StepVotes, encode
 from ringwise.core.peers.requests import Peers
@@ -89,9 +89,9 @@ class Poll(Request):
     frame = b""
     shared: PrepareStep | AcceptStep | None = None  # its question, if that may share a frame
 
-    def __init__(self, polls: Polls, claim: Claim) -> None:
+    def __init__(self, polls: Polls, slot: int, level: Level) -> None:
         self._polls, self._peers, topology = polls, polls.peers, polls.topology
-        self.replicas = topology.in_scope(topology.owner_set[claim.slot], claim.level.read_scope)
+        self.replicas = topology.in_scope(topology.owner_set[slot], level.read_scope)
         self.id, self.started_ms = self._peers.next_id(), self._peers.now.now_ms
         self.answers: dict[NodeId, bool | None] = {}  # None: there will be none
         self.agreed: list[NodeId] = []

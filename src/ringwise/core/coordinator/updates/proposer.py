@@ -32,11 +32,11 @@ from ringwise.core.coordinator.updates.hold import (
     Waiting,
 )
 from ringwise.core.coordinator.updates.read_set import ReadSet, Survey
+from ringwise.core.coordinator.updates.step_records import has_lost_by_time
 from ringwise.core.coordinator.updates.used_key import UsedKey
 from ringwise.core.coordinator.updates.write_set import WriteSet
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import BUCKET_BYTES
-from ringwise.core.data.merging.lifetime import lifetime
 from ringwise.core.data.record import CHECKSUM_BYTES
 from ringwise.core.errors import Busy, Failure, Flushed, UnknownOutcome, as_unknown
 from ringwise.core.fibers import Future, Work, current, wait
@@ -248,23 +248,16 @@ class Proposer:
         return self._agreement
 
     def _may_look(self, used: list[UsedKey]) -> bool:
-        """Whether a look could be enough for steps that have changed nothing. It is not for an expired key: a late holder may
-        have extended it in time, and only a ballot keeps that from taking effect. The same holds for a late placement (R17)."""
+        """Whether a look could be enough for steps that have changed nothing. Only a ballot keeps a late placement (R17)
+        from taking effect."""
         reads = self.reads
         if reads.own_part is not None or HAS_PLACED in map(_name_of_step, self._hold.running):
             return False
         if reads.ends_other_lane or reads.unstaged or not self._keys.may_look(self._hold):
             return False
-        for held in used:
-            life = lifetime(held.record)
-            if (
-                held.others
-                or held.may_be_evicted
-                or 0 < life.ends_ms <= reads.wall_ms
-                or life.fields_ms <= reads.wall_ms
-            ):
-                return False
-        return True
+        return not any(
+            each.others or each.may_be_evicted or has_lost_by_time(each.record, reads.wall_ms) for each in used
+        )
 
     def _promise_before_scan(self) -> None:
         """A late holder could otherwise make a key behind the scan."""

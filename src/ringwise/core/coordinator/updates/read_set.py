@@ -17,10 +17,9 @@ from ringwise.core.coordinator.transactions.part import PREPARING, PartStep
 from ringwise.core.coordinator.updates.agreement import merge_pending
 from ringwise.core.coordinator.updates.held_keys import HeldKeys
 from ringwise.core.coordinator.updates.hold import HELD, HeldKey, Hold, Holds, Waiting
-from ringwise.core.coordinator.updates.step_records import exists, is_same_record, size_of_change
+from ringwise.core.coordinator.updates.step_records import is_same_record, revives, size_of_change
 from ringwise.core.coordinator.updates.used_key import Sharing, UsedKey
 from ringwise.core.data.merging import versions
-from ringwise.core.data.merging.field_times import revives_field
 from ringwise.core.data.merging.linearizable import has_mark, is_linearizable
 from ringwise.core.data.merging.register import is_register
 from ringwise.core.data.record import CHECKSUM_BYTES
@@ -364,12 +363,9 @@ class ReadSet(Drafts):
 
     def _note_expiries(self, then_ms: int, now_ms: int) -> None:
         for key, draft in paced_if_many(self.drafts.items()):
-            if is_linearizable(self.used_keys[key].record):  # a GET leaves its expiry to a step
-                continue
-            if (before := self.used_keys[key].record) and draft.record is not before and not exists(before, now_ms):
-                self.is_outdated |= exists(before, then_ms) and exists(draft.record, now_ms)
-            elif draft.record is not before:
-                self.is_outdated |= revives_field(before, draft.record, then_ms, now_ms)
+            before = self.used_keys[key].record
+            if draft.record is not before and not is_linearizable(before):  # a GET leaves that expiry to a step
+                self.is_outdated |= revives(before, draft.record, then_ms, now_ms)
 
     def _still_counts(self, held: UsedKey, record: bytes | None) -> bool:
         """Whether the run stands, although this node has this record now. A SET that it has not seen is later (R11). So a step

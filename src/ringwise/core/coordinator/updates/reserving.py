@@ -42,6 +42,9 @@ class Prepare(Struct, gc=False):
     checksum: bytes = b""  # of the key, as the promise has told it
 
 
+_ANY_PREPARE = Prepare(b"", b"", b"", False)
+
+
 class Claim:
     """The reservation of one key by this node. A subclass says what it is for."""
 
@@ -158,6 +161,14 @@ class Reserving(NodeProtocol):
             if not self._timer.is_set:
                 self._timer.after(self._config.request_timeout_ms / 2)
             self.go_on(claim)
+
+    def partner_for(self, slot: int, level: Level) -> NodeId:
+        """The owner with which this one alone could agree on a step, as for a prepare that travels with a claim; or b""."""
+        claim = Claim()
+        claim.slot, unreserved = slot, self.unreserved
+        self.reserve(claim, level, only_chooses=True, prepare=_ANY_PREPARE)
+        self.unreserved = unreserved
+        return b"" if claim.prepare is None else claim.owners[claim.owners[0] == self._me]
 
     def _choose(self, number: int, level: Level) -> tuple[Sequence[NodeId], bool, bool, bool]:
         """The owners to reserve at, whether their checksums are a read at this level, `Claim.is_exact`, and whether a prepare

@@ -2,11 +2,18 @@
 
 from __future__ import annotations
 
+from ringwise.core.coordinator.updates.hold import HeldKey
 from ringwise.core.data.collections import collection_sync
 from ringwise.core.data.collections.differences import bridge
 from ringwise.core.data.collections.indexed_collection import IndexedCollection
 from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.field_times import revives_field
+from ringwise.core.data.merging.lifetime import lifetime
 from ringwise.core.data.record import CHECKSUM_BYTES, head_of, size_of
+from ringwise.core.data.strings.large_string import LargeString
+from ringwise.core.peers.chunks import OFFERED, Row
+
+CHANGE_BYTES_MAX = 32 * 1024  # that shares a frame with others
 
 
 def to_store(before: bytes, local: bytes, after: bytes) -> bytes:
@@ -22,6 +29,29 @@ def is_same_record(record: bytes | None, other: bytes) -> bool:
 
 def exists(record: bytes, wall_ms: int) -> bool:
     return versions.visible_version(head_of(record), wall_ms) is not None
+
+
+def small_row(held: HeldKey, after: bytes) -> Row | None:
+    """The change as other owners get it; None if it is large. Raises PageUnreadable. HOT"""
+    base, sent = held.record[:CHECKSUM_BYTES], after
+    if type(after) is not bytes:
+        if type(after) is LargeString or size_of_change(held.record, after) > CHANGE_BYTES_MAX:
+            return None
+        base, sent = collection_sync.as_sent(base, after)
+    return None if base == OFFERED or len(sent) > CHANGE_BYTES_MAX else (held.slot, held.rkey, base, sent)
+
+
+def has_lost_by_time(record: bytes, wall_ms: int) -> bool:
+    """Whether the key or a field has expired. A late holder may have extended it in time, which only a ballot rules out."""
+    life = lifetime(record)
+    return 0 < life.ends_ms <= wall_ms or life.fields_ms <= wall_ms
+
+
+def revives(before: bytes, after: bytes, then_ms: int, now_ms: int) -> bool:
+    """Whether a change that was made then brings back what a GET may have seen expire since."""
+    if before and not exists(before, now_ms):
+        return exists(before, then_ms) and exists(after, now_ms)
+    return revives_field(before, after, then_ms, now_ms)
 
 
 def size_of_change(before: bytes, after: bytes) -> int:

@@ -1,0 +1,37 @@
+"""The groups on which steps across groups have lately had conflicts (R17). Nodes take turns on these, by exclusions (R11).
+
+That only saves runs and deadlocks. No promise rests on it, so a step may also go on without its turn.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from math import inf
+
+from xxhash import xxh3_64_hexdigest
+
+from ringwise.core.cluster.bucket_catalog import Bucket
+from ringwise.core.turn_clock import TurnClock
+
+REMEMBERED_MS, REMEMBERED_MAX = 5_000, 10_000
+
+
+def turn_name(group: bytes) -> bytes:
+    """That of its exclusion. All have one slot, so those of a step enter their queues together, and cannot deadlock."""
+    return b"{turn}" + xxh3_64_hexdigest(group).encode()
+
+
+class ContendedGroups:
+    """As this node has seen them."""
+
+    def __init__(self, now: TurnClock) -> None:
+        self._now = now
+        self._until_ms: dict[tuple[int, bytes], float] = {}  # by bucket and name
+
+    def note(self, bucket: Bucket, names: Iterable[bytes]) -> None:
+        if len(self._until_ms) > REMEMBERED_MAX:
+            self._until_ms.clear()
+        self._until_ms.update({(bucket.number, name): self._now.now_ms + REMEMBERED_MS for name in names})
+
+    def among(self, bucket: Bucket, names: Iterable[bytes]) -> list[bytes]:
+        return [name for name in names if self._until_ms.get((bucket.number, name), -inf) > self._now.now_ms]
