@@ -9,6 +9,7 @@ from tests.core.transcript import Scene
 from tests.server.fake import Connection
 from tests.server.racing import Grouped, Racing, encoded, parsed, says
 
+from ringwise.core.coordinator.transactions.bulk_part import BulkPart
 from ringwise.core.coordinator.transactions.coordinator import Attempt
 from ringwise.core.errors import QuorumNotReached
 from ringwise.core.fibers import wait
@@ -319,6 +320,7 @@ def test_two_nodes_that_disagree_on_the_first_owner_do_not_wait_for_ever(monkeyp
 
 def test_other_updates_wait_for_a_long_step_without_an_error(monkeypatch):
     cluster, due = Racing(5), []
+    monkeypatch.setattr(BulkPart, "is_usable", False)  # as after a long run
     monkeypatch.setattr(Attempt, "commit", lambda *given, commit=Attempt.commit: wait(due.append) or commit(*given))
     (long,) = cluster.start([says("MSETNX a 1 b 1")])
     cluster.until(lambda: due)

@@ -226,7 +226,9 @@ class _Transaction:
     def _lock_early(self, attempt: Attempt, locked: set[bytes]) -> None:
         """Adds the keys to the `locked` ones."""
         bucket, bulk = self._view.bucket, attempt.bulk if self._in_bulk else None
-        apart = (key for key in paced_if_many(self._written) if not (bulk and bulk.partner_for(bucket.slot_of(key))))
+        attempt.has_turn = self._turns.are_held and self._in_bulk
+        written = () if attempt.has_turn else paced_if_many(self._written)
+        apart = (key for key in written if not (bulk and bulk.partner_for(bucket.slot_of(key))))
         lock(attempt, bucket, keys := {key: None for key in chain(self._to_lock, apart) if key not in locked})
         locked.update(keys)
         attempt.bulk = bulk

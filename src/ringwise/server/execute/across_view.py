@@ -103,7 +103,15 @@ class AcrossView(GroupView, kw_only=True):
     def run(self, function: Function | None, line: Request, protocol: int) -> bytes:
         self.arguments, self.protocol = line, protocol
         if (item := self._as_item(line, protocol)) is not None:
-            return self.run_items([item])[0]
+            keys, _, writes = item
+            if function is None or len(keys) > 1 or len(line) > ARGUMENTS_MAX:
+                return self.run_items([item])[0]
+            if (reply := _or_abort(self.used.run_line, keys[0], function, line, protocol, writes)) is None:
+                return self.run_items([item])[0]
+            if writes:
+                self.written[keys[0]] = None
+                self.pending_bytes += sum(map(len, line))
+            return reply
         self._records = {}
         if function is not None and function.is_read:
             self._fetch(self.table.keys_of(line), is_whole=not function.takes_outlines)
@@ -117,7 +125,7 @@ class AcrossView(GroupView, kw_only=True):
         if isinstance(command.handler, Function) and command.handler.finds_keys(line):
             return None
         keys = [key for key in command.keys_of(line) if can_be(self, key)]
-        if not (keys and is_one_group(self.bucket, keys)):
+        if not (len(keys) == 1 or (keys and is_one_group(self.bucket, keys))):
             return None
         return keys, (LINE_2 if protocol == 2 else LINE_3, tuple(line)), "write" in command.flags
 

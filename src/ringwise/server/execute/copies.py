@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from functools import partial
 
+from msgspec import structs
+
 from ringwise.core.consistency import QUORUM, without_fallbacks
 from ringwise.core.data.merging.linearizable import is_linearizable
 from ringwise.core.data.record import memory_size_of
@@ -12,6 +14,7 @@ from ringwise.core.hybrid_clock import stamp_at
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.group import Drafts
 from ringwise.server.execute.gather import Gather, OwnOrOutlines
+from ringwise.server.execute.group_step import fingerprint_of
 from ringwise.server.execute.plan import PlanView
 
 KEYS_AT_ONCE = 250  # that are read or checked in one turn
@@ -61,6 +64,10 @@ class Copies(Drafts):
 
     def _keep(self, key: bytes, record: bytes | None) -> None:
         self.records[key] = None if record is None or is_linearizable(record) else record
+
+    def fingerprint(self, key: bytes) -> bytes:
+        """Of the copy, without the changes of the run."""
+        return fingerprint_of(structs.replace(self.open(key, False), _record=self.records[key], sum=None))
 
     def open(self, key: bytes, changes: bool) -> Draft:
         if (draft := self._drafts.get(key)) is None:

@@ -37,10 +37,13 @@ from ringwise.core.operations.table import name_of
 from ringwise.core.slices import beside_the_loop, paced_if_many
 from ringwise.server.errors import CommandError, is_refusal
 from ringwise.server.execute.copies import KEYS_AT_ONCE, Copies
+from ringwise.server.execute.function import Function
 from ringwise.server.execute.gather import Gather
-from ringwise.server.execute.group_step import GroupStep, Task, fingerprint_of, result_of
+from ringwise.server.execute.group_step import GroupStep, Task, result_of
 from ringwise.server.execute.part_commands import (
     FINGERPRINT,
+    LINE_2,
+    LINE_3,
     NEWS,
     OPERATION,
     OUTLINE,
@@ -54,6 +57,7 @@ from ringwise.server.execute.part_commands import (
     PartCommands,
 )
 from ringwise.server.execute.plan import PlanView
+from ringwise.wire.resp import Request
 
 GROUPS_MAX = 10_000
 RUN_TIMEOUTS = 60  # request timeouts for which an attempt may keep a group while it runs
@@ -73,7 +77,7 @@ class Group(Struct, eq=False):
 
     name: bytes
     seed: int  # of the random numbers of its items
-    keys: dict[bytes, bytes]  # with the fingerprints of their copies
+    keys: dict[bytes, int | None]  # with the position of the item that compares the copy, if one was used
     items: list[Item]
     replies: list[bytes]
     sent: int = 0  # of the items
@@ -114,7 +118,7 @@ class UsedGroups:
                 self._on_copies.seed = group.seed + len(group.items)
                 group.replies.append(self._on_copies.reply_to(item))
             else:
-                group.keys.update(dict.fromkeys(keys, b""))
+                group.keys.update({key: None for key in keys if key not in group.keys})
                 due[group.name] = group
             places.append((group, len(group.items)))
             group.items.append(item)
@@ -125,6 +129,21 @@ class UsedGroups:
             if reply.startswith(OVER_LIMIT):
                 raise OverLimit(reply[1:].decode())
         return replies
+
+    def run_line(self, key: bytes, function: Function, line: Request, protocol: int, writes: bool) -> bytes | None:
+        """The same for a command on one key, as most of a script are. None unless it can run on a copy. HOT"""
+        group, keys = self._group(key), (key,)
+        if key not in self.copies.records and group.name not in self._attempt.parts:
+            self.copies.fetch(keys)
+        if not self._has_copies(group, keys, False):
+            return None
+        self._note(group, keys)
+        self._on_copies.seed = group.seed + len(group.items)
+        reply = self._on_copies.run(function, line, protocol)
+        group.writes |= writes
+        group.items.append((LINE_2 if protocol == 2 else LINE_3, tuple(line)))
+        group.replies.append(reply)
+        return reply
 
     def read(self, keys: Sequence[bytes], is_whole: bool) -> dict[bytes, bytes]:
         """Their records, with the changes so far. Unless `is_whole`, a large collection at another node is an outline."""
@@ -175,16 +194,18 @@ class UsedGroups:
     def _has_copies(self, group: Group, keys: Sequence[bytes], may_be_outlines: bool) -> bool:
         if group.name in self._attempt.parts or self._tells_misses:
             return False
-        copies = map(self.copies.records.__getitem__, keys)
-        return all(each is not None and (may_be_outlines or not is_outline(each)) for each in copies)
+        for key in keys:
+            if (record := self.copies.records[key]) is None or (is_outline(record) and not may_be_outlines):
+                return False
+        return True
 
     def _note(self, group: Group, keys: Sequence[bytes]) -> None:
         """Before the first use of each copy."""
         for key in keys:
             if key not in group.keys:
-                group.keys[key] = fingerprint_of(self.copies.draft(key))
+                group.keys[key] = len(group.items)
                 group.items.append((FINGERPRINT, (key,)))
-                group.replies.append(VALUE + group.keys[key])
+                group.replies.append(b"")  # a bulk part needs no fingerprint
 
     def _send(self, groups: Collection[Group], defers: bool) -> None:
         """Their holders run the items that they lack, and lock them first if need be."""
@@ -195,6 +216,9 @@ class UsedGroups:
         for group in paced_if_many(groups):
             if not defers or group.name not in self._attempt.parts:
                 group.compared = len(group.keys)
+            for key, at in () if group.sent else paced_if_many(group.keys.items()):
+                if at is not None:
+                    group.replies[at] = VALUE + self.copies.fingerprint(key)
             seed = group.seed if len(group.replies) > group.sent else 0
             change = Change(self.copies.now_ms, group.sent, group.items[group.sent :], seed, defers)
             changes[group.name] = next(iter(group.keys)), msgpack.encode(change)
@@ -222,7 +246,11 @@ class UsedGroups:
     def has_existed(self, key: bytes) -> bool | None:
         """Before the run; None unless that has used a copy of the key."""
         group, record = self.groups.get(self._group_of(key)), self.copies.records.get(key)
-        return exists(record, self.copies.wall_ms) if group and group.keys.get(key) and record is not None else None
+        return (
+            exists(record, self.copies.wall_ms)
+            if group and group.keys.get(key) is not None and record is not None
+            else None
+        )
 
     def lock_and_check(self, compared: Container[bytes], writes: bool) -> None:
         """`compared`: the keys with which groups were locked before the run. Unless it `writes`, no further one is locked."""
@@ -287,7 +315,9 @@ class UsedGroups:
         if gather.failures:
             raise gather.worst() if is_refusal(gather.worst()) else Busy(CHANGED)
         for group, outcome in zip(groups, gather.records, strict=True):
-            group.is_stale = result_of(outcome).fingerprints != group.keys
+            group.is_stale = result_of(outcome).fingerprints != {
+                key: self.copies.fingerprint(key) for key in paced_if_many(group.keys)
+            }
 
 
 def lock(attempt: Attempt, bucket: Bucket, keys: Collection[bytes]) -> None:

@@ -384,8 +384,10 @@ class BulkPart:
             self._all_written.set()
 
     def end(self, is_settled: bool) -> None:
-        """`is_settled`: its changes are stored, or will never commit. Otherwise they stay pending. B6: a frame in each turn."""
-        if self._locked:
+        """`is_settled`: its changes are stored, or will never commit. Otherwise they stay pending. It may take turns (B6)."""
+        ended = 0
+        while self._locked and ended < FRAME_KEYS_MAX:
+            ended += len(self._locked[-1].groups)
             self._end_frame(self._locked.pop(), is_settled)
         if self._locked:
             self._shared.peers.timers.after(0, partial(self.end, is_settled))

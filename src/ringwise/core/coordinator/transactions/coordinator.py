@@ -15,6 +15,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass
+from itertools import chain
 from typing import ClassVar, TypeAlias
 
 from ringwise.core.cluster.bucket_catalog import Bucket
@@ -141,6 +142,7 @@ class Attempt(NodeProtocol):
         self.since_ms = self._alive_ms = self._now.now_ms
         self.parts: dict[bytes, tuple[bytes, NodeId]] = {}  # by the name of the group: a key of it, and its holder
         self.bulk: BulkPart | None = None
+        self.has_turn = False  # on its contended groups (contended.py), so it need not lock them in order
         self._last_word: int | None = ABORT  # for the parts that are left at its end; None: they ask for the decision
         self._is_silent = False  # so that its parts let go by themselves
         self._holders: set[NodeId] = set()
@@ -169,7 +171,7 @@ class Attempt(NodeProtocol):
             else:
                 new.setdefault(tuple(sorted(self._topology.serving[self._bucket.slot_of(key)])), []).append(name)
         news, self._began = self._ask_parts(requests), self._began or self._clock.issue()
-        for _, names in sorted(new.items()):
+        for names in [[*chain(*new.values())]] if self.has_turn else map(new.__getitem__, sorted(new)):
             for name in paced_if_many(names):
                 self.parts[name] = changes[name][0], self._holder_of(changes[name][0])
             news |= self._ask_parts({name: (BEGIN, changes[name][1]) for name in names})
