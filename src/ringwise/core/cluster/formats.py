@@ -24,6 +24,7 @@ class Format(IntEnum):
     FALLBACK_READS = 14  # 0.6.0: a fallback node learns whose place it takes, and refuses if it reaches that owner (R2)
     STEP_QUESTIONS = 14  # 0.6.0: the prepares and accepts of a turn share a frame (R12)
     BULK_PARTS = 14  # 0.6.0: one frame locks and checks many groups (R17)
+    BUNDLES = 14  # 0.6.0: owners send their commands on a contended key to the first one (B5)
 
 
 FORMAT = max(Format).value  # the newest that this version can read

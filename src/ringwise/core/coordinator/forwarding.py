@@ -186,6 +186,10 @@ class Forwarding(NodeProtocol):
         if not self.receipts.send(self._send_step, key, step, level, sink, index, bucket):
             self._send_step(key, step, level, sink, index, bucket)
 
+    def send_with_receipt(self, key: bytes, step: Step, level: Level, sink: Sink, bucket: Bucket) -> bool:
+        """For an owner, whose connections keep the order. Returns False if it can have no receipt, and was not sent."""
+        return self.receipts.send(partial(self._send_step, ordered=False), key, step, level, sink, 0, bucket)
+
     def _send_step(
         self, key: bytes, step: Step, level: Level, sink: Sink, index: int, bucket: Bucket, ordered: bool = True
     ) -> None:

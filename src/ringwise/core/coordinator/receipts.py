@@ -25,6 +25,7 @@ from ringwise.core.errors import Busy, Failure, QuorumNotReached, Relayed, Unkno
 from ringwise.core.operations.internal_keys import receipt_key
 from ringwise.core.operations.receipt import EMPTIED, StepWithReceipt, decode_receipt, decode_records
 from ringwise.core.operations.table import (
+    BUNDLE,
     COMMANDS,
     DECIDE,
     DROP_REMOVED,
@@ -41,7 +42,7 @@ from ringwise.core.sink import Sink
 REPEATS_MAX = 3  # at once
 # Request timeouts for which an unknown outcome waits for late owners, and between two tries. By then, TCP has given a link up.
 PATIENCE_TIMEOUTS, PAUSE_TIMEOUTS = 10, 0.25
-_REPLYING = frozenset((COMMANDS, *REPLYING))
+_REPLYING = frozenset((COMMANDS, BUNDLE, *REPLYING))
 _HARMLESS_TWICE = frozenset(
     (READ_LATEST, MARK, MERGE_LATE, DROP_REMOVED, DECIDE, HAS_PLACED)
 )  # their callers repeat them

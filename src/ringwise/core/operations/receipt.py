@@ -14,8 +14,9 @@ from msgspec import msgpack
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.versions import Write
 from ringwise.core.errors import Busy, Failure, UnknownOutcome
+from ringwise.core.operations.bundle import Bundle
 from ringwise.core.operations.group import Drafts, OutOfReach, WideStep
-from ringwise.core.operations.table import COMMANDS, Arguments, LabelledStep, Step, for_sender
+from ringwise.core.operations.table import BUNDLE, COMMANDS, Arguments, LabelledStep, Step, for_sender
 
 WITH_RECEIPT = "with_receipt"  # the name under which such a step is forwarded
 REPLY_BYTES_MAX = 1024 * 1024  # in a receipt
@@ -64,7 +65,10 @@ class StepWithReceipt(WideStep, kw_only=True):
     @staticmethod
     def forwarded(key: bytes, arguments: Sequence[Any], commands: Callable[[Arguments], Step]) -> StepWithReceipt:
         receipt_key, prefix, is_repeated, name, kind, *given = arguments
-        step = commands(given) if name.decode() == COMMANDS else LabelledStep(name.decode(), given, kind.decode())
+        if name.decode() == BUNDLE:
+            step: Step = Bundle.forwarded(given, commands)
+        else:
+            step = commands(given) if name.decode() == COMMANDS else LabelledStep(name.decode(), given, kind.decode())
         return StepWithReceipt.of(key, step, receipt_key, prefix, bool(is_repeated))
 
     def arguments(self) -> Arguments:

@@ -74,7 +74,11 @@ class Claim:
     prepare: Prepare | None  # once the claim is held, the other owner has promised its ballot
 
     def granted(self, slot: int, rkey: bytes) -> None:
+        self.note_queued()
         self.reserving.go_on(self)
+
+    def note_queued(self) -> None:
+        """An owner has granted it after a wait."""
 
     def lapse(self) -> None:
         self.has_lapsed = True
@@ -302,9 +306,10 @@ class Reserving(NodeProtocol):
             self._clock.follow(message.stamp, self._now.wall_ms)
         if self._slow_ms and self._slow_ms.pop(link.peer, None) is not None:
             self._choices = {}
+        was_queued = message.id <= self._answered.get(link.peer, 0)
         if message.refused:
             sync_topology(self._peers, self._topology, link, {message.refused})
-        elif message.id > self._answered.get(link.peer, 0):
+        elif not was_queued:
             self._answered[link.peer], self._heard_ms[link.peer] = message.id, self._now.now_ms
             self._unanswered.pop(message.id, None)
         grant = link.peer, message.id, message.term
@@ -313,6 +318,8 @@ class Reserving(NodeProtocol):
             if claim is not None and claim.request is not None and claim.request.id == message.id:
                 claim.told += (checksum,)
                 claim.grant = grant
+                if was_queued:
+                    claim.note_queued()
                 if claim.prepare is not None:
                     if rkey in message.promised:
                         claim.prepare.checksum = message.promised[rkey]

@@ -26,6 +26,7 @@ from ringwise.core.coordinator.forwarding import Forwarding
 from ringwise.core.coordinator.linearizable.keys import LinearizableKeys
 from ringwise.core.coordinator.linearizable.shown import Shown
 from ringwise.core.coordinator.transactions.part import ABORTED, Part
+from ringwise.core.coordinator.updates.bundling import Bundling
 from ringwise.core.coordinator.updates.fence import Fence
 from ringwise.core.coordinator.updates.held_keys import HeldKeys
 from ringwise.core.coordinator.updates.hold import (
@@ -110,6 +111,8 @@ class Updates(NodeProtocol):
         self._reservations, self.raise_set = reservations, keys.racing_sets.raise_set
         self.reserving = Reserving(shared, reservations)
         self._short_cut = ShortCut(shared, self, keys)
+        self._bundling = Bundling(shared, forwarding, keys, self.run)
+        self._bundled_names = self._bundling.names
         self._agreements = KeyAgreements(shared, self, keys, self._short_cut)
         self._holds: dict[bytes, Hold] = {}  # by the row key of their name
         self._hold_timers = HoldTimers(shared, self._holds, keys.acceptor)
@@ -145,6 +148,12 @@ class Updates(NodeProtocol):
             waiting = Waiting(key, step, level, sink, index, self._now.now_ms, call, is_synced or step.decides, level)
             if is_synced:
                 self.make_linearizable(waiting, bucket)
+            elif (
+                reserved in self._bundled_names
+                and record is not None
+                and self._bundling.takes(reserved, rkey, waiting, bucket)
+            ):
+                return
             if hold is None:
                 hold = self._holds[reserved] = Hold(self, self._me, name, slot, reserved, bucket, waiting, is_wide)
                 if not self._deadlines.has_new:
@@ -204,6 +213,9 @@ class Updates(NodeProtocol):
             hold.note_arrival()
             if hold.state is KEPT:
                 self._resume(hold)
+
+    def note_queued(self, hold: Hold) -> None:
+        self._bundling.note_queued(hold)
 
     def begin(self, hold: Hold) -> None:
         """Begins the next reservation of a key, or this one again."""

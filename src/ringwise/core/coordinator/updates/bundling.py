@@ -1,0 +1,109 @@
+"""A key that several owners use all the time stays with the first one (B5). The others send it their commands, which then share
+its rounds. Those of one turn are a bundle, with one receipt (R19).
+
+Invariants
+* Only a command that has certainly not run there runs here.
+* No command passes a plain SET of this node (B1).
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from functools import partial
+
+from ringwise.core.cluster.bucket_catalog import Bucket
+from ringwise.core.cluster.formats import Format
+from ringwise.core.consistency import QUORUM, STRONG
+from ringwise.core.coordinator.forwarding import Forwarding
+from ringwise.core.coordinator.routes import Run
+from ringwise.core.coordinator.updates.held_keys import HeldKeys
+from ringwise.core.coordinator.updates.hold import Hold, Waiting
+from ringwise.core.errors import Failure, UnknownOutcome
+from ringwise.core.operations.bundle import Bundle, decode_replies
+from ringwise.core.operations.table import BUNDLE, COMMANDS
+from ringwise.core.replica.shared_state import NodeProtocol, SharedState
+from ringwise.core.sink import Sink
+
+CONTENDED_STEPS_MIN = 3  # that have waited together for another holder. For fewer, a receipt costs more than it saves
+SENT_FOR_MS = 500  # afterwards, this node finds out whether the key is still contended
+BUNDLED_MAX, BUNDLED_BYTES_MAX = 64, 4096  # commands, and the size of each
+
+
+class Bundling(NodeProtocol):
+    """`run_here` runs a step as any other."""
+
+    def __init__(self, shared: SharedState, forwarding: Forwarding, keys: HeldKeys, run_here: Run) -> None:
+        super().__init__(shared)
+        self._forwarding, self._keys, self._run_here = forwarding, keys, run_here
+        self.names: set[bytes] = set()  # the row keys of their groups
+        self._unsent: dict[bytes, _Sent] = {}  # by row key
+
+    def note_queued(self, hold: Hold) -> None:
+        """It has waited for another holder."""
+        if (
+            len(hold.waiting) < CONTENDED_STEPS_MIN
+            or not hold.may_decide
+            or hold.rkey in self.names
+            or hold.bucket.grouped
+        ):
+            return
+        if (
+            self._topology.allows(Format.BUNDLES)
+            and not self._topology.spans_datacenters
+            and self._is_for_another(hold.slot)
+        ):
+            self.names.add(hold.rkey)
+            self._timers.after(SENT_FOR_MS, partial(self.names.discard, hold.rkey))
+
+    def _is_for_another(self, slot: int) -> bool:
+        return next(filter(self._peers.is_up, self._topology.serving[slot]), self._peers.me) != self._peers.me
+
+    def takes(self, name: bytes, rkey: bytes, waiting: Waiting, bucket: Bucket) -> bool:
+        """Of a step on one of the `names`. HOT"""
+        step = waiting.step
+        if not (step.is_brief and step.name == COMMANDS and waiting.level in (QUORUM, STRONG)):
+            return False
+        if waiting.sink.is_forwarded() or bucket.has_events or sum(map(len, step.parts())) > BUNDLED_BYTES_MAX:
+            return False
+        if (sent := self._unsent.get(rkey)) is None or len(sent.steps) == BUNDLED_MAX:
+            sent = self._unsent[rkey] = _Sent(self, name, bucket, [])
+            self._keys.acceptor.after_log(partial(self._send, rkey, sent))
+        sent.steps.append(waiting)
+        return True
+
+    def _send(self, rkey: bytes, sent: _Sent) -> None:
+        self._unsent.pop(rkey, None)
+        key, bundle = sent.steps[0].key, Bundle(BUNDLE, steps=[each.step for each in sent.steps])
+        has_write = any(rkey in each.rkeys for each in self._keys.writes.batches.sent.values() if each.blind)
+        may_go = not has_write and self._is_for_another(sent.bucket.slot_of(key))
+        if not (may_go and self._forwarding.send_with_receipt(key, bundle, STRONG, sent, sent.bucket)):
+            self.take_back(sent, 0)
+
+    def take_back(self, sent: _Sent, first: int) -> None:
+        self.names.discard(sent.name)
+        for each in sent.steps[first:]:
+            self._run_here(each.key, each.step, each.asked, each.sink, each.index, sent.bucket)
+
+
+@dataclass(eq=False, slots=True)
+class _Sent(Sink):
+    """The sink of a bundle."""
+
+    _bundling: Bundling
+    name: bytes
+    bucket: Bucket
+    steps: list[Waiting]
+
+    def replied(self, index: int, reply: bytes) -> None:
+        replies = decode_replies(reply)
+        for each, its in zip(self.steps, replies, strict=False):
+            each.sink.replied(each.index, its)
+        if len(replies) < len(self.steps):
+            self._bundling.take_back(self, len(replies))
+
+    def failed(self, index: int, error: Failure) -> None:
+        if error.code != UnknownOutcome.code:
+            self._bundling.take_back(self, 0)
+            return
+        for each in self.steps:
+            each.sink.failed(each.index, error)

@@ -1,0 +1,41 @@
+"""Several commands of one node on one key, as one step with one receipt (R19)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any, ClassVar
+
+from msgspec import msgpack
+
+from ringwise.core.operations.draft import Draft
+from ringwise.core.operations.table import BUNDLE, Arguments, Step
+
+REPLIES_BYTES_MAX = 64 * 1024  # afterwards, no further command runs
+
+decode_replies = msgpack.Decoder(list[bytes]).decode
+
+
+class Bundle(Step, kw_only=True):
+    """Its outcome has the replies of its first steps. The others have not run."""
+
+    steps: Sequence[Step]  # each has one argument, and replies with its error if it has one
+
+    decides: ClassVar[bool] = True
+
+    @staticmethod
+    def forwarded(arguments: Sequence[Any], commands: Callable[[Arguments], Step]) -> Bundle:
+        return Bundle(BUNDLE, steps=[commands([each]) for each in arguments])
+
+    def arguments(self) -> Arguments:
+        return [each for step in self.steps for each in step.arguments()]
+
+    def parts(self) -> Sequence[bytes]:
+        return [each for step in self.steps for each in step.parts()]
+
+    def run(self, draft: Draft) -> bytes:
+        replies, size = [], 0
+        for step in self.steps:
+            replies.append(reply := step.run(draft) or b"")
+            if (size := size + len(reply)) > REPLIES_BYTES_MAX:
+                break
+        return msgpack.encode(replies)
