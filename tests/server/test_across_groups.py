@@ -320,7 +320,7 @@ def test_two_nodes_that_disagree_on_the_first_owner_do_not_wait_for_ever(monkeyp
 
 def test_other_updates_wait_for_a_long_step_without_an_error(monkeypatch):
     cluster, due = Racing(5), []
-    monkeypatch.setattr(BulkPart, "is_usable", False)  # as after a long run
+    monkeypatch.setattr(BulkPart, "is_usable", False)  # whose locks would lapse
     monkeypatch.setattr(Attempt, "commit", lambda *given, commit=Attempt.commit: wait(due.append) or commit(*given))
     (long,) = cluster.start([says("MSETNX a 1 b 1")])
     cluster.until(lambda: due)

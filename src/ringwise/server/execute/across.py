@@ -9,7 +9,7 @@ An attempt that has waited too long for another step, or loses a part, changes n
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Hashable, Iterable
 from contextlib import ExitStack
 from copy import copy
 from functools import partial
@@ -79,6 +79,20 @@ class _Member:
         return [] if "write" not in command.flags else keys[:1] if getattr(command.handler, "stores", False) else keys
 
     @property
+    def shared_script(self) -> Hashable | None:
+        """Its script, if it is likely to wait for no other step."""
+        transactions, bucket, step = self.view.node.transactions, self.view.bucket, self.step
+        if not (len(self.scripts) == len(step.lines) == 1 and self.named) or self.may_publish:
+            return None
+        if transactions.contended.among(bucket, map(bucket.group_of, self.named)):
+            return None
+        return (
+            (bucket.number, step.lines[0][1])
+            if transactions.bulk_parts.may_have_all(bucket, step.level, self.named)
+            else None
+        )
+
+    @property
     def may_publish(self) -> bool:
         has_published = self.view.node.scripts.has_published
         return bool(self.step.messages) or any(has_published(line[1]) for line in self.scripts[:LINES_SEEN_MAX])
@@ -92,12 +106,16 @@ def run_across(view: PlanView, step: Lines) -> Result:
     member = view.at_length(_Member, view, step)
     is_short = len(step.lines) <= LINES_SEEN_MAX and len(member.named) <= KEYS_AT_ONCE and not step.copies
     names = [bucket.row_key(bucket.group_of(key)) for key in islice(member.written, LINES_SEEN_MAX)]
-    batch = batches.enter(member, (step.level.name, bool(member.scripts)) if is_short else None, names)
-    if batch.members[0] is member:
-        _Transaction(batch).run()
-    if member.result.get() is None:  # its batch was refused
-        member.result = Future()
-        _Transaction(batches.enter(member, None, [])).run()
+    kind, script = ((step.level.name, bool(member.scripts)), member.shared_script) if is_short else (None, None)
+    while True:
+        batch = batches.enter(member, kind, names, script)
+        if batch.members[0] is member:
+            _Transaction(batch).run()
+        if member.result.get() is not None:
+            break
+        member.result, script = Future(), None  # its batch was refused
+        if not batch.is_loose:
+            kind, names = None, []
     result: Result = member.result.get()
     return result
 
@@ -162,9 +180,12 @@ class _Transaction:
             if self._exclusions.are_wanted:
                 self._exclusions.take_wanted()
             attempt = node.transactions.attempt(node.bucket, level, attempt, self._in_bulk)
+            attempt.may_wait = not self._batch.is_loose
             try:
                 return self._try(attempt)
             except Failure as failure:
+                if self._batch.is_loose:
+                    raise
                 if isinstance(failure, Conflict) and not failure.names:
                     self._in_bulk = False
                 elif isinstance(failure, Conflict) or failure.code == MustYield.code:

@@ -291,6 +291,8 @@ class UsedGroups:
         """By the step of a WATCH. It takes no reservation, unless it finds a step open. Then it waits for that one."""
         node, call, attempt, began_ms = self._node, self._view.call, self._attempt, self._node.now.now_ms
         patience_ms = attempt.patience_ms
+        if not attempt.may_wait:
+            raise MustYield
 
         def begin(then: Callable[[Gather | Failure], None]) -> None:
             gather = Gather(call, len(groups), then, then)

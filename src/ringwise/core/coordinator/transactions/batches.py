@@ -1,6 +1,7 @@
 """The steps across groups that write the same group wait for each other at their own node, and commit together (R17, B5).
 
 So a node has one of them at a time in the queues of the owners, and a busy task queue takes one set of rounds for several jobs.
+The calls of one script in one turn commit together, too, as those of a rate limiter do.
 Invariant: a batch is closed before it asks any owner for a key. A later step could otherwise miss a plain SET that has
 ended before it.
 """
@@ -21,6 +22,7 @@ class StepBatch:
     def __init__(self, kind: Hashable | None) -> None:
         self.kind = kind  # of the steps that may join it; None: no further one
         self.members: list[Any] = []
+        self.is_loose = False  # its members only share a turn, so none may wait for the keys of another
         self.names: list[bytes] = []  # the row keys of the names of their groups
         self.followers: list[Work] | None = []  # None: it has left the line
 
@@ -34,13 +36,24 @@ class StepBatches:
     def __init__(self, later: Callable[[Work], None]) -> None:
         self._later = later
         self.last: dict[bytes, StepBatch] = {}  # by name
+        self._of_turn: dict[Hashable, StepBatch] = {}  # by script
 
-    def enter(self, member: object, kind: Hashable | None, names: list[bytes]) -> StepBatch:
+    def enter(
+        self, member: object, kind: Hashable | None, names: list[bytes], script: Hashable | None = None
+    ) -> StepBatch:
         """Joins an open batch that writes one of these groups. Or it begins one, and waits until the earlier ones have left.
-        The caller has to close that one."""
+        The caller has to close that one. With a `script`, it may also join other calls of that in this turn."""
         ahead = dict.fromkeys(filter(None, map(self.last.get, names)))
         fitting = (each for each in ahead if kind is not None and each.kind == kind and len(each.members) < STEPS_MAX)
-        batch = next(fitting, None) or StepBatch(kind)
+        batch = next(fitting, None)
+        if (
+            not ahead
+            and (beside := self._of_turn.get(script))
+            and beside.kind == kind
+            and len(beside.members) < STEPS_MAX
+        ):
+            batch, beside.is_loose = beside, True
+        batch = batch or StepBatch(kind)
         batch.members.append(member)
         batch.names += names
         self.last.update(dict.fromkeys(names, batch))
@@ -49,8 +62,11 @@ class StepBatches:
         for each in ahead:
             if each.followers is not None:
                 wait(each.followers.append)
-        if names and kind is not None and not ahead:
+        if (names or script) and kind is not None and not ahead:
+            if script:
+                self._of_turn[script] = batch
             wait(self._later)  # for the other steps of this turn
+            self._of_turn.pop(script, None)
         return batch
 
     def leave(self, batch: StepBatch) -> None:

@@ -21,7 +21,7 @@ from msgspec import Struct
 
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.formats import Format
-from ringwise.core.consistency import EVERYWHERE, Level
+from ringwise.core.consistency import EVERYWHERE, QUORUM, STRONG, Level
 from ringwise.core.coordinator.transactions.part import CHANGED
 from ringwise.core.coordinator.updates.agreement import Voting
 from ringwise.core.coordinator.updates.held_keys import HeldKeys
@@ -30,6 +30,7 @@ from ringwise.core.coordinator.updates.reserving import Reserving
 from ringwise.core.coordinator.updates.settling import FORGET_SHARE
 from ringwise.core.coordinator.updates.step_records import has_lost_by_time, revives, small_row
 from ringwise.core.data.collections.page_faults import PageUnreadable
+from ringwise.core.data.merging.linearizable import is_linearizable
 from ringwise.core.data.merging.register import NO_BALLOT
 from ringwise.core.data.record import CHECKSUM
 from ringwise.core.data.strings.large_string import LargeString
@@ -110,6 +111,7 @@ class _Question(Voting):
     """To the partner, in the name of this node's own vote. Only on a decision may the third owner vote in its place."""
 
     differing: Sequence[int] = ()
+    is_hasty = False  # another attempt is cheap
 
     def put_to(self, partner: NodeId, message: LockGroups | AcceptSteps) -> bool:
         """Waits, and returns whether a majority has agreed."""
@@ -128,7 +130,7 @@ class _Question(Voting):
 
     def check(self, is_slow: bool, is_late: bool) -> None:
         """The next attempt reserves its groups, and so learns to avoid a slow partner."""
-        super().check(is_slow, is_late or (is_slow and self._is_lock))
+        super().check(is_slow, is_late or (is_slow and self.is_hasty))
 
     def end(self, is_won: bool) -> None:
         self._outcome.set(is_won)
@@ -141,11 +143,22 @@ class BulkParts(NodeProtocol):
         super().__init__(shared)
         self.keys, self.reserving, self.locks = keys, reserving, locks
 
+    def allows(self, bucket: Bucket, level: Level) -> bool:
+        is_usual = not (bucket.evicts or bucket.has_events or level.synced or self._topology.spans_datacenters)
+        return is_usual and self._topology.allows(Format.BULK_PARTS) and self.locks.can_vote
+
     def new(self, bucket: Bucket, level: Level, decision: bytes) -> BulkPart | None:
-        """None if no group could be in it."""
-        if bucket.evicts or bucket.has_events or level.synced or not self._topology.allows(Format.BULK_PARTS):
-            return None
-        return BulkPart(self._shared, self, bucket, level, decision) if self.locks.can_vote else None
+        return BulkPart(self._shared, self, bucket, level, decision) if self.allows(bucket, level) else None
+
+    def may_have_all(self, bucket: Bucket, level: Level, keys: Iterable[bytes]) -> bool:
+        """As far as that is quick to tell. HOT"""
+        for key in keys:
+            owners = self._topology.serving[slot := bucket.slot_of(key)]
+            if self._peers.me not in owners or not 1 < len(owners) <= 3:
+                return False
+            if is_linearizable(self._store.find(slot, bucket.row_key(key)) or b""):
+                return False
+        return level in (QUORUM, STRONG) and self.allows(bucket, level)
 
 
 class BulkPart:
@@ -165,7 +178,7 @@ class BulkPart:
         self._locked: list[_Frame] = []
         self._decision: _Change | None = None  # if this part has its promise
         self._voters: Sequence[NodeId] = ()  # beside the partner, that were asked for the decision
-        self._writes, self._all_written = 0, Future()
+        self._locked_ms, self._writes, self._all_written = 0.0, 0, Future()
         self.clear()
 
     def clear(self) -> None:
@@ -174,7 +187,8 @@ class BulkPart:
         self._to_lock: dict[NodeId, list[_Group]] = {}
         self._to_check: dict[NodeId, list[_Group]] = {}
         self.changes: list[_Change] = []
-        self._began_ms, self._wall_ms = self._shared.now.now_ms, self._shared.now.wall_ms
+        self._wall_ms = self._shared.now.wall_ms
+        self._inquiries = self.keys.inquiries
 
     @property
     def holds_groups(self) -> bool:
@@ -219,7 +233,7 @@ class BulkPart:
 
     def lock_and_check(self) -> None:
         """Afterwards its intents are chosen. Raises Conflict."""
-        self._lock.ballot = self._acceptor.new_ballot()
+        self._lock.ballot, self._locked_ms = self._acceptor.new_ballot(), self._shared.now.now_ms
         if self.changes:
             self._admit_writes(self.changes[0])
             self._add_decision()
@@ -262,23 +276,27 @@ class BulkPart:
         locks.load(sent)
         self._go_on_unless([each.name for each in groups if not self._is_untouched(each)])
         self._lock_here(frame)
+        forgets_ms = self._shared.now.now_ms + self._shared.config.request_timeout_ms * FORGET_SHARE
         self._wait_for_log()
         question = _Question(self.keys.polls, sent[0].slot, self._level, self._acceptor)
+        question.is_hasty = len(self.changes) < FRAME_KEYS_MAX
         if not question.put_to(
             frame.partner, LockGroups(question.id, lock.epoch, self._shared.clock.last, lock.ballot, sent)
         ):
             raise Conflict([groups[at].name for at in question.differing])
         locks.load(sent)
+        if self._shared.now.now_ms >= forgets_ms:  # a step may have come in between, and have left no trace
+            raise Conflict
         self._go_on_unless([each.name for each in groups if not self._still_counts(each)])
         for each in sent:
             if each.intent:
                 self._acceptor.accept(self._acceptor.groups[each.name], lock.ballot, lock.epoch, each.intent)
 
     def _is_untouched(self, group: _Group) -> bool:
-        """V2: a step of this node that was dropped during the run may have had the same dots, and may ask for them. HOT"""
-        votes = self._acceptor.groups.get(group.sent.name)
-        if group.changes and votes is not None and votes.used_ms > self._began_ms:
-            return False
+        """V2: another proposal of this node may have the same dots. HOT"""
+        for each in group.changes:
+            if each.rkey in self._shared.proposals or self.keys.inquiries != self._inquiries:
+                return False
         return self._locks.is_available(group.sent, self._lock.ballot) and self._locks.has_same(group.sent)
 
     def _lock_here(self, frame: _Frame) -> None:
@@ -309,9 +327,7 @@ class BulkPart:
 
     @property
     def is_usable(self) -> bool:
-        """After some time, this node may have forgotten a step that has come in between."""
-        is_new = self._shared.now.now_ms - self._began_ms < self._shared.config.request_timeout_ms * FORGET_SHARE
-        return is_new and self._locks.can_vote and not self._has_moved
+        return self._locks.can_vote and not (self._has_moved or self._lock.has_lapsed or self._bucket.has_events)
 
     def _wait_for_log(self) -> None:
         wait(self._acceptor.after_log)
@@ -332,7 +348,7 @@ class BulkPart:
             is_late = self._shared.slices.run(any, revived)
         except PageUnreadable:  # an ordinary part meets it again, and has the record repaired
             raise Conflict from None
-        if is_late or self._lock.has_lapsed or self._has_moved or not self._locks.can_vote:
+        if is_late or not self.is_usable:
             raise Conflict
 
     def decide(self, may_propose: bool) -> bool | None:
@@ -374,7 +390,7 @@ class BulkPart:
                 return False
             self._writes, self._all_written = len(some), Future()
             for each in some:
-                self.keys.store_chosen(each, each.after, each.stored_at, self._began_ms)
+                self.keys.store_chosen(each, each.after, each.stored_at, self._locked_ms)
             self._all_written.get()
         return all(each.is_stored for each in self.changes)
 

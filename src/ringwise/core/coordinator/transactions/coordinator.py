@@ -27,7 +27,7 @@ from ringwise.core.coordinator.transactions.bulk_part import BulkPart, BulkParts
 from ringwise.core.coordinator.transactions.contended import ContendedGroups
 from ringwise.core.coordinator.transactions.decisions import decide, resolve
 from ringwise.core.coordinator.transactions.part import ABORTED, CONFIRMED, HAS_SYNCED_INTENT, Commands
-from ringwise.core.coordinator.transactions.participant import OLD_SHARE, Participant, Reply
+from ringwise.core.coordinator.transactions.participant import OLD_SHARE, MustYield, Participant, Reply
 from ringwise.core.errors import (
     WHOLE_OR_NOT,
     Busy,
@@ -142,6 +142,7 @@ class Attempt(NodeProtocol):
         self.since_ms = self._alive_ms = self._now.now_ms
         self.parts: dict[bytes, tuple[bytes, NodeId]] = {}  # by the name of the group: a key of it, and its holder
         self.bulk: BulkPart | None = None
+        self.may_wait = True  # for other steps. Otherwise it has only a bulk part
         self.has_turn = False  # on its contended groups (contended.py), so it need not lock them in order
         self._last_word: int | None = ABORT  # for the parts that are left at its end; None: they ask for the decision
         self._is_silent = False  # so that its parts let go by themselves
@@ -163,6 +164,8 @@ class Attempt(NodeProtocol):
     def run(self, changes: Changes) -> dict[bytes, bytes]:
         """Returns the news of the parts. New groups are locked by their sets of owners, which all steps take in one order. The
         groups of a set enter the queues of its first owner together. So steps seldom wait for each other."""
+        if changes and not self.may_wait:
+            raise MustYield
         requests: dict[bytes, tuple[int, bytes]] = {}
         new: dict[tuple[NodeId, ...], list[bytes]] = {}
         for name, (key, packed) in paced_if_many(changes.items()):

@@ -84,6 +84,7 @@ class HeldKeys(NodeProtocol):
         self._lag = stamp_at(self._config.update_lag_ms)
         self._half_lag = self._lag // 2
         self.holding: set[object] = set()  # holds that keep records of other owners, and inquiries
+        self.inquiries = 0  # that have begun
         self.racing_sets = RacingSets(shared, writes, acceptor)
 
     @property

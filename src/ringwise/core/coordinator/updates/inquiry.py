@@ -57,6 +57,7 @@ class Inquiry(NodeProtocol, Sink):
         self._bucket, self._slot, self._name, self._level = hold.bucket, hold.slot, hold.rkey, hold.level
         self._fenced = hold.written if hold.is_exact else b""
         self._undecided = hold.undecided
+        keys.inquiries += 1
         self._dot = self._dot_of(hold.undecided) if hold.undecided else None
 
     def _dot_of(self, change: Undecided) -> Dot | None:
