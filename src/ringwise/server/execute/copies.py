@@ -51,10 +51,24 @@ class Copies(Drafts):
         at_once = FIRST_AT_ONCE
         while others and self._fetched_bytes < FETCHED_BYTES_MAX:
             some, others, at_once = others[:at_once], others[at_once:], min(2 * at_once, KEYS_AT_ONCE)
+            if not (some := self._load_own(some)):
+                continue
             gather = self.read(some, OwnOrOutlines)
             self._fetched_bytes += sum(map(memory_size_of, gather.records))
             for index, key in enumerate(some):
                 self._keep(key, None if index in gather.failures else gather.records[index])
+
+    def _load_own(self, keys: list[bytes]) -> list[bytes]:
+        """Returns the other keys."""
+        node, rows = self._node, {key: (self.bucket.slot_of(key), self.bucket.row_key(key)) for key in keys}
+        own = {key: row for key, row in rows.items() if node.id in node.topology.serving[row[0]]}
+        node.loader.wait_for_all(own.values())
+        for key, row in own.items():
+            if (record := node.store.find(*row)) is not None:
+                self._fetched_bytes += memory_size_of(record)
+                self._keep(key, record)
+                del rows[key]
+        return [*rows]
 
     def read(self, keys: Sequence[bytes], kind: type[Gather] = Gather) -> Gather:
         """The step may hold groups, so this must wait for no other one: neither for a forwarded step, nor for that which ends
