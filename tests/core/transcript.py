@@ -131,6 +131,12 @@ class Scene(Moves):
     def send(self, name, line):
         self._client(name, line, lambda reply: self.output.append(f"{name}< {shown(reply)}"))
 
+    def send_in_one_turn(self, name, lines):
+        for line in lines:
+            self.send(name, line)
+        while actions := self.due[self.ids[name]]:
+            actions.pop(0)()
+
     def hop(self):
         """Each node has a turn, and its messages arrive."""
         for node in self.nodes:

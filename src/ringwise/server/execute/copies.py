@@ -7,7 +7,7 @@ from functools import partial
 
 from msgspec import structs
 
-from ringwise.core.consistency import QUORUM, without_fallbacks
+from ringwise.core.consistency import ONE, QUORUM, Level, without_fallbacks
 from ringwise.core.data.merging.linearizable import is_linearizable
 from ringwise.core.data.record import memory_size_of
 from ringwise.core.hybrid_clock import stamp_at
@@ -53,7 +53,9 @@ class Copies(Drafts):
             some, others, at_once = others[:at_once], others[at_once:], min(2 * at_once, KEYS_AT_ONCE)
             if not (some := self._load_own(some)):
                 continue
-            gather = self.read(some, OwnOrOutlines)
+            gather = self.read(
+                some, OwnOrOutlines, ONE
+            )  # it asks the owner at which all steps reserve, and is checked later
             self._fetched_bytes += sum(map(memory_size_of, gather.records))
             for index, key in enumerate(some):
                 self._keep(key, None if index in gather.failures else gather.records[index])
@@ -70,11 +72,11 @@ class Copies(Drafts):
                 del rows[key]
         return [*rows]
 
-    def read(self, keys: Sequence[bytes], kind: type[Gather] = Gather) -> Gather:
+    def read(self, keys: Sequence[bytes], kind: type[Gather] = Gather, level: Level = QUORUM) -> Gather:
         """The step may hold groups, so this must wait for no other one: neither for a forwarded step, nor for that which ends
         what has expired in a linearizable key (R7)."""
         get = partial(self._node.reads.get, bucket=self.bucket, ordered=False, raw=True)
-        return self._view.gather([partial(get, key, without_fallbacks(QUORUM)) for key in keys], kind)
+        return self._view.gather([partial(get, key, without_fallbacks(level)) for key in keys], kind)
 
     def _keep(self, key: bytes, record: bytes | None) -> None:
         self.records[key] = None if record is None or is_linearizable(record) else record

@@ -60,16 +60,33 @@ class Bank(Scene):
         return next((each[3:] for each in output if each.startswith(name)), None)
 
 
-def problems(victim, fault, first="SET"):
+class PartlyInBulk(Bank):
+    """The coordinator owns k, and a is its partner."""
+
+    def __init__(self, first):
+        super().__init__(first)
+        self.roles |= {"the coordinator": "b", "the partner": "a"}
+
+
+class InBulk(Bank):
+    """Three nodes own both keys."""
+
+    def __init__(self, first):
+        Scene.__init__(self, 3, replace(FAST, request_timeout_ms=TIMEOUT_MS))
+        self.other, self.roles = "j", {"the coordinator": "b", "the partner": "a"}
+        self.command("a>", f"{first} k 100; SET j 0")
+
+
+def problems(victim, fault, first="SET", kind=Bank):
     """The late transfer moves 1, and that of another node 10."""
     for hops in count():
-        bank = Bank(first)
+        bank = kind(first)
         late, failing = bank.roles["the coordinator"], bank.roles[victim]
         bank.send(late, bank.line(MOVE, "1"))
         for _ in range(hops):
             bank.hop()
         if bank.output:
-            assert hops > 10
+            assert hops > (3 if kind is InBulk else 10)
             return
         bank.step(bank.node(failing))
         if fault == "is paused":
@@ -97,6 +114,13 @@ def problems(victim, fault, first="SET"):
 @pytest.mark.parametrize("victim", ["the coordinator", "a holder", "the other holder", "an owner"])
 def test_the_total_stays_and_the_keys_are_soon_free(victim, fault):
     assert [*problems(victim, fault)] == []
+
+
+@pytest.mark.parametrize("fault", FAULTS)
+@pytest.mark.parametrize("victim", ["the coordinator", "the partner"])
+@pytest.mark.parametrize("kind", [InBulk, pytest.param(PartlyInBulk, marks=pytest.mark.long)])
+def test_so_it_is_with_a_bulk_part(kind, victim, fault):
+    assert [*problems(victim, fault, kind=kind)] == []
 
 
 def test_so_it_is_with_a_linearizable_key():
