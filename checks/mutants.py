@@ -57,6 +57,8 @@ FILES = (
     # The proposer and the acceptor of R12.
     "core/coordinator/updates/agreement.py",
     "core/coordinator/updates/key_agreement.py",
+    "core/coordinator/transactions/bulk_part.py",
+    "core/replica/bulk_locks.py",
     "core/coordinator/updates/proposer.py",
     "core/coordinator/updates/read_set.py",
     "core/coordinator/updates/write_set.py",

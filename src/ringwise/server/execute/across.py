@@ -1,6 +1,6 @@
 """Runs a script or a transaction on keys of any groups, at the node of its client (R17).
 
-    lock what it is known to write ─▶ the lines run (across_view.py) ─▶ lock and check (used_groups.py) ─▶ commit
+    its turn, or else early locks ──▶ the lines run (across_view.py) ─▶ lock and check (used_groups.py) ─▶ commit
                                           ▲                                  │ a copy was stale
                                           └──── that group is locked, too ◀──┘
 

@@ -1,10 +1,11 @@
 """The read set and the write set of a step across groups (R17), at its coordinator.
 
-    a group runs on copies ─┬─ it was written: it is locked, and its items run again there ─┬─ all as before ─▶ commit
-                            └─ it was only read: afterwards, a majority is asked for it ────┘└ one is stale ──▶ another run
+    a group runs on copies ─┬─ this node owns it: the bulk part locks or checks it ─────────┬─ all as before ─▶ commit
+                            ├─ it was written: it is locked, and its items run again there ─┤
+                            └─ it was only read: afterwards, a majority is asked for it ────┴─ one is stale ──▶ another run
     a locked group runs at its holder, item by item
 
-A group is locked early if it is known to be written, if it was stale, or if a copy (copies.py) would not do:
+A group is locked early if it was stale, if another owner will have to write it, or if a copy (copies.py) would not do:
 for a linearizable key, or for large data that this node lacks.
 
 Invariant: a group that is not locked is checked only when all others are. Otherwise two steps could each miss the other's write.
