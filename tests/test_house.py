@@ -41,7 +41,7 @@ CORE = [
     "events",
     "tracking",
 ]
-COORDINATOR = ["linearizable", "reads", "writes", "keyspace", "transactions", "updates"]  # the same
+COORDINATOR = ["linearizable", "reads", "writes", "keyspace", "updates", "transactions"]  # the same
 ABOVE_THE_PACKAGES = {"acknowledgements", "bucket_view", "node", "topology_requests"}
 
 

@@ -26,6 +26,7 @@ from ringwise.core.coordinator.keyspace.scan import Done, Page
 from ringwise.core.coordinator.reads.batch import About
 from ringwise.core.coordinator.reads.explain import ANSWERED, Copy, Explanation
 from ringwise.core.coordinator.transactions.batches import StepBatches
+from ringwise.core.coordinator.transactions.contended import ContendedGroups
 from ringwise.core.data.keys import position_of
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.dots import DotSource
@@ -226,7 +227,12 @@ class FakeNode:
         self.liveness: Any = FakeLiveness()
         self.exclusions: Any = SimpleNamespace(enter=lambda _key, _level, _bucket, start: start(lambda: None))
         self.peers = peers = Peers(self.id, self.config)
-        self.transactions = SimpleNamespace(attempt=_no_majority, batches=StepBatches(lambda work: work()))
+        self.transactions = SimpleNamespace(
+            attempt=_no_majority,
+            batches=StepBatches(lambda work: work()),
+            contended=ContendedGroups(self.now),
+            bulk_parts=SimpleNamespace(may_have_all=lambda *_: False),
+        )
         peers.set_dead(member.id for member in (*MEMBERS, FOURTH) if member.id != self.id)  # so nothing waits for them
         self.fibers, self.slices = Fibers(), Slices()
         self.kept_replies = KeptReplies(peers, self.config.request_timeout_ms, 1)

@@ -164,7 +164,9 @@ def test_a_key_that_is_only_read_keeps_nobody_waiting(count, monkeypatch):
     cluster.client()("SET shared 2")
     cluster.run()
     monkeypatch.setattr(Attempt, "commit", lambda *given, commit=Attempt.commit: wait(due.append) or commit(*given))
-    clients = cluster.start([says(script(source, f"own{number}", "shared")) for number in range(5)], cluster.nodes[:1])
+    clients = cluster.start(
+        [says(script(f"{source} -- {number}", f"own{number}", "shared")) for number in range(5)], cluster.nodes[:1]
+    )
     cluster.until(lambda: len(due) == 5)
     cluster.due[cluster.nodes[0].id] += due
     assert [each.reply for each in cluster.finish(clients)] == [2] * 5

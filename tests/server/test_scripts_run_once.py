@@ -164,11 +164,13 @@ def test_a_crowd_shares_few_lua_states_and_none_starves(monkeypatch):
 def test_a_reader_of_many_busy_groups_runs_only_twice(monkeypatch):
     cluster, runs, check = Racing(5), [], UsedGroups.lock_and_check
     keys = [f"account{number}" for number in range(40)]
+    cluster.client()("SET other 1")
+    old = cluster.record("other")
 
     def find_one_stale(used, *given, **named):
         runs.append(used)
         for key in [*filterfalse(used.is_locked, map(str.encode, keys))][:1]:
-            used.groups[key].keys[key] = b"old"
+            used.copies.records[key] = old
         check(used, *given, **named)
 
     monkeypatch.setattr(UsedGroups, "lock_and_check", find_one_stale)

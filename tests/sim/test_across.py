@@ -2,7 +2,8 @@
 
 import pytest
 
-from ringwise.core.coordinator.transactions import coordinator, decisions
+from ringwise.core.coordinator.transactions import coordinator
+from ringwise.core.coordinator.updates import decisions
 from ringwise.sim.mixed import run_across, run_races
 
 

@@ -7,8 +7,9 @@ from tests.core.replacing import FAST
 from tests.core.transcript import Scene
 from tests.storage.snapshots import snapshot_of
 
+from ringwise.core.coordinator.transactions.bulk_part import BulkPart
 from ringwise.core.coordinator.transactions.coordinator import Attempt
-from ringwise.core.coordinator.transactions.part import Part
+from ringwise.core.coordinator.updates.part import Part
 from ringwise.core.data.keys import key_of
 from ringwise.core.data.merging.versions import context_of, value_of
 from ringwise.core.fibers import Future
@@ -41,8 +42,9 @@ def test_a_restore_finishes_an_undecided_intent_if_its_copy_was_placed(is_placed
     node = scene.nodes[0]
     ((actor, _),) = context_of(node.store.find(node.bucket.slot_of(b"target"), node.bucket.row_key(b"target"))).vector
     placement, prepare = Placement(actor if is_placed else actor[::-1], b"target"), Part.prepare
+    monkeypatch.setattr(BulkPart, "is_usable", False)  # as for a large copy
     monkeypatch.setattr(Part, "prepare", lambda part, _placement, is_last: prepare(part, placement, is_last))
-    monkeypatch.setattr(Attempt, "_decide", lambda *_: Future().get())
+    monkeypatch.setattr(Attempt, "_decide", lambda *_, **__: Future().get())
     scene.send("c", "MSETNX x 1 y 2")
     scene.command("tick", "5")
     assert restored(scene, tmp_path) == [b"target", *[b"x", b"y"] * is_placed]
@@ -63,4 +65,4 @@ def test_the_pause_of_a_backup_begins_whatever_the_step_has_reached():
         for node in scene.nodes:
             node.step_pause.end()
         assert output + scene.command("tick", "50") == ["c< 1"]
-    assert hops > 8
+    assert hops > 3

@@ -37,10 +37,10 @@ from ringwise.core.coordinator.reads.explain import Explanations
 from ringwise.core.coordinator.reads.read import Get, ReadCoordinator
 from ringwise.core.coordinator.transactions.bulk_part import BulkParts
 from ringwise.core.coordinator.transactions.coordinator import Transactions
-from ringwise.core.coordinator.transactions.part import Commands, no_commands
 from ringwise.core.coordinator.transactions.participant import Participant
 from ringwise.core.coordinator.updates.exclusion import Exclusions
 from ringwise.core.coordinator.updates.held_keys import HeldKeys
+from ringwise.core.coordinator.updates.part import Commands, no_commands
 from ringwise.core.coordinator.updates.settling import Settling
 from ringwise.core.coordinator.updates.updates import Updates
 from ringwise.core.coordinator.updates.waiters import Waiters

@@ -51,7 +51,7 @@ class BulkLocks(NodeProtocol):
         """HOT"""
         if group.intent is None:
             return group.name not in self._reservations.open_groups
-        return self._reservations.is_free(group.name) and self._acceptor.is_calm(group.name, ballot)
+        return self._reservations.is_free(group.slot, group.name) and self._acceptor.is_calm(group.name, ballot)
 
     def has_same(self, group: BulkGroup) -> bool:
         """Whether this node has its records, in memory. HOT"""

@@ -97,8 +97,9 @@ class Reservations(NodeProtocol):
         self._holders: dict[bytes, tuple[Asker, int, float]] = {}  # by row key: with slot and time, the oldest first
         self.names = self._holders.keys()
         self._queues: dict[bytes, dict[NodeId, Asker]] = {}
-        # Keys whose last holder has written another record than this node has, and since when. Its write may be on the way.
-        self._doubted: dict[bytes, float] = {}
+        # Keys whose last holder has written another record than this node has, so its write may be on the way: since when,
+        # and the checksum of that record, if it has told one.
+        self._doubted: dict[bytes, tuple[float, bytes | None]] = {}
         self._between: dict[bytes, list[Callable[[], None]]] = {}
         self._kept: dict[int, Callable[[], None]] = {}  # by slot
         # By row key, the oldest first: the last plain SET that came while it was reserved, when, and who held it.
@@ -207,7 +208,7 @@ class Reservations(NodeProtocol):
                 if rkey in self._doubted:
                     del self._doubted[rkey]
                 if peer != self._peers.me and (self._store.find(holder[1], rkey) or b"")[CHECKSUM] != written:
-                    self._doubted[rkey] = self._now.now_ms
+                    self._doubted[rkey] = self._now.now_ms, written
             if rkey in self._queues or rkey in self._between:
                 self._end(rkey)
             else:
@@ -215,8 +216,10 @@ class Reservations(NodeProtocol):
         elif (waiting := self._queues.get(rkey, {}).get(peer)) is not None and waiting.id <= upto:
             del self._queues[rkey][peer]
 
-    def is_free(self, name: bytes) -> bool:
+    def is_free(self, slot: int, name: bytes) -> bool:
         """Whether nobody holds it, and no write of an earlier holder is still to come."""
+        if name in self._doubted and self._doubted[name][1] == (self._store.find(slot, name) or b"")[CHECKSUM]:
+            del self._doubted[name]
         return name not in self._holders and name not in self._doubted
 
     def unlock(self, asker: Asker, name: bytes) -> None:
@@ -352,11 +355,14 @@ class Reservations(NodeProtocol):
         if self._holders:
             old = takewhile(lambda item: item[1][2] <= late_ms, self._holders.items())
             self._end_early([item for item in old if self._long_steps.since_ms(*item[1][1:]) <= late_ms])
-        for rkey, _ in list(takewhile(lambda item: item[1] <= late_ms, self._doubted.items())):
+        for rkey, _ in list(takewhile(lambda item: item[1][0] <= late_ms, self._doubted.items())):
             del self._doubted[rkey]
         for rkey, _ in list(takewhile(lambda item: item[1][1] <= late_ms, self._sets.items())) if self._sets else ():
             del self._sets[rkey]
-        times_ms = [next(iter(self._doubted.values()), inf), next((each[1] for each in self._sets.values()), inf)]
+        times_ms = [
+            next((each[0] for each in self._doubted.values()), inf),
+            next((each[1] for each in self._sets.values()), inf),
+        ]
         for _, slot, at_ms in self._holders.values():
             times_ms.append(at_ms if at_ms > late_ms else self._long_steps.since_ms(slot, at_ms))
             if at_ms > late_ms:
@@ -368,7 +374,7 @@ class Reservations(NodeProtocol):
             if self._holders.get(rkey) is holder:
                 self.ended_early += 1
                 holder[0].lapse()
-                self._doubted.setdefault(rkey, self._now.now_ms)
+                self._doubted[rkey] = self._doubted.get(rkey, (self._now.now_ms,))[0], None
                 self._lapsing = rkey
                 self._end(rkey)
                 self._lapsing = b""

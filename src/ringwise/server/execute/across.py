@@ -1,6 +1,6 @@
 """Runs a script or a transaction on keys of any groups, at the node of its client (R17).
 
-    its turn, or else early locks ──▶ the lines run (across_view.py) ─▶ lock and check (used_groups.py) ─▶ commit
+    its tokens, or else early locks ─▶ the lines run (across_view.py) ─▶ lock and check (used_groups.py) ─▶ commit
                                           ▲                                  │ a copy was stale
                                           └──── that group is locked, too ◀──┘
 
@@ -20,11 +20,11 @@ from math import inf
 from ringwise.core.consistency import QUORUM, STRONG, covering, without_fallbacks
 from ringwise.core.coordinator.transactions.batches import StepBatch
 from ringwise.core.coordinator.transactions.bulk_part import Conflict
-from ringwise.core.coordinator.transactions.contended import turn_name
+from ringwise.core.coordinator.transactions.contended import token_name
 from ringwise.core.coordinator.transactions.coordinator import Attempt
 from ringwise.core.coordinator.transactions.listings import Listing
-from ringwise.core.coordinator.transactions.part import ABORTED
 from ringwise.core.coordinator.transactions.participant import MustYield
+from ringwise.core.coordinator.updates.part import ABORTED
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.errors import WHOLE_OR_NOT, Busy, Failure, OverLimit, UnknownOutcome
 from ringwise.core.fibers import Future, wait
@@ -129,8 +129,8 @@ class _Transaction:
         first = self._members[0]
         self._view, self._node = first.view, first.view.node
         self._written = first.written  # keys, as far as that is known
-        self._turns = StepExclusions(first.view, (), turn_name)
-        self._wait_for_turn()
+        self._tokens = StepExclusions(first.view, (), token_name)
+        self._take_tokens()
         batch.close()
         named = chain.from_iterable(each.named for each in self._members if each.may_publish)
         self._exclusions = StepExclusions(first.view, map(first.view.bucket.group_of, islice(named, AT_ONCE)))
@@ -160,17 +160,17 @@ class _Transaction:
     def _end(self, outcomes: Iterable[Result | Failure | None], published: list[Request]) -> None:
         self._node.transactions.batches.leave(self._batch)
         self._exclusions.leave(published)
-        self._turns.leave()
+        self._tokens.leave()
         for member, outcome in zip(self._members, outcomes, strict=False):
             member.result.set(outcome)
 
     def _written_groups(self) -> list[bytes]:
         return sorted({*map(self._view.bucket.group_of, nsmallest(AT_ONCE, self._written))})
 
-    def _wait_for_turn(self) -> None:
+    def _take_tokens(self) -> None:
         """While it holds nothing."""
         if contended := self._node.transactions.contended.among(self._view.bucket, self._written_groups()):
-            self._turns.take_together(contended)
+            self._tokens.take_together(contended)
 
     def _try_until_committed(self) -> list[Result]:
         node, attempt, failed, until_ms = self._node, None, 0, inf
@@ -190,10 +190,10 @@ class _Transaction:
                     self._in_bulk = False
                 elif isinstance(failure, Conflict) or failure.code == MustYield.code:
                     node.transactions.contended.note(node.bucket, self._written_groups())
-                    if not (self._turns.are_held or self._exclusions.are_held):
-                        self._wait_for_turn()
+                    if not (self._tokens.are_held or self._exclusions.are_held):
+                        self._take_tokens()
                 elif not self._exclusions.are_wanted:
-                    self._turns.leave()
+                    self._tokens.leave()
                     node.transactions.batches.leave(self._batch)  # the others may not need the group that fails
                     until_ms = min(until_ms, node.now.now_ms + PATIENCE_TIMEOUTS * node.config.request_timeout_ms)
                     is_passing = failure.code == Busy.code and str(failure) != TOO_SLOW
@@ -247,8 +247,8 @@ class _Transaction:
     def _lock_early(self, attempt: Attempt, locked: set[bytes]) -> None:
         """Adds the keys to the `locked` ones."""
         bucket, bulk = self._view.bucket, attempt.bulk if self._in_bulk else None
-        attempt.has_turn = self._turns.are_held and self._in_bulk
-        written = () if attempt.has_turn else paced_if_many(self._written)
+        attempt.has_tokens = self._tokens.are_held and self._in_bulk
+        written = () if attempt.has_tokens else paced_if_many(self._written)
         apart = (key for key in written if not (bulk and bulk.partner_for(bucket.slot_of(key))))
         lock(attempt, bucket, keys := {key: None for key in chain(self._to_lock, apart) if key not in locked})
         locked.update(keys)

@@ -23,8 +23,8 @@ from msgspec import Struct, msgpack
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.coordinator.transactions.bulk_part import BulkPart, Conflict
 from ringwise.core.coordinator.transactions.coordinator import Attempt
-from ringwise.core.coordinator.transactions.part import CHANGED
 from ringwise.core.coordinator.transactions.participant import MustYield
+from ringwise.core.coordinator.updates.part import CHANGED
 from ringwise.core.coordinator.updates.step_records import exists
 from ringwise.core.data.collections.indexed_collection import indexed_if_large
 from ringwise.core.data.collections.page_faults import PageUnreadable

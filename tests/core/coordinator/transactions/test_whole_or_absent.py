@@ -9,8 +9,8 @@ from tests.core.replacing import FAST
 from tests.core.transcript import Scene
 
 from ringwise.core.coordinator.transactions import coordinator, participant
-from ringwise.core.coordinator.transactions.part import Part
 from ringwise.core.coordinator.updates import proposer
+from ringwise.core.coordinator.updates.part import Part
 
 MOVE = "redis.call('SET', KEYS[1], redis.call('GET', KEYS[1]) - ARGV[1]) return redis.call('INCRBY', KEYS[2], ARGV[1])"
 READ = "return {redis.call('GET', KEYS[1]), redis.call('GET', KEYS[2])}"

@@ -4,7 +4,7 @@ run on this node's own records. One other owner, the *partner*, makes a majority
     this node locks ─▶ the partner checks, locks and accepts the intents ─▶ this node checks again, and accepts them
         ─▶ it accepts the decision ─▶ so does the partner, which stores the changes at once ─▶ this node stores them ─▶ unlock
 
-The ballots, intents and decisions are those of any part (part.py). So the next holder of a group finishes or drops what is left.
+The ballots, intents and decisions are those of any part (updates/part.py). So the next holder finishes or drops what is left.
 
 Invariants (tests/core/coordinator/transactions/test_bulk_model.py)
 * A partner accepts only what this node has promised, and neither had a step open. That is a prepare which has found nothing.
@@ -22,10 +22,10 @@ from msgspec import Struct
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.formats import Format
 from ringwise.core.consistency import EVERYWHERE, QUORUM, STRONG, Level
-from ringwise.core.coordinator.transactions.part import CHANGED
 from ringwise.core.coordinator.updates.agreement import Voting
 from ringwise.core.coordinator.updates.held_keys import HeldKeys
 from ringwise.core.coordinator.updates.hold import HeldKey
+from ringwise.core.coordinator.updates.part import CHANGED
 from ringwise.core.coordinator.updates.reserving import Reserving
 from ringwise.core.coordinator.updates.settling import FORGET_SHARE
 from ringwise.core.coordinator.updates.step_records import has_lost_by_time, revives, small_row
@@ -222,7 +222,9 @@ class BulkPart:
         intent = None
         if changes or needs_ballot:
             intent = encode_chunk(*zip(self._intent_row, *[each.row for each in changes], strict=True))
-            if len(intent) > self._shared.config.frame_bytes_max or not self._acceptor.reservations.is_free(reserved):
+            if len(intent) > self._shared.config.frame_bytes_max or not self._acceptor.reservations.is_free(
+                slot, reserved
+            ):
                 return False
         group = _Group(name, BulkGroup(reserved, slot, rkeys, checksums, intent), changes)
         (self._to_lock if intent else self._to_check).setdefault(partner, []).append(group)

@@ -1,6 +1,7 @@
-"""The groups on which steps across groups have lately had conflicts (R17). Nodes take turns on these, by exclusions (R11).
+"""The groups on which steps across groups have lately had conflicts (R17).
 
-That only saves runs and deadlocks. No promise rests on it, so a step may also go on without its turn.
+A step that writes such a group first takes its *token*, which is an exclusion (R11). That only saves runs and deadlocks. No
+promise rests on a token, so a step may also go on without it.
 """
 
 from __future__ import annotations
@@ -16,9 +17,9 @@ from ringwise.core.turn_clock import TurnClock
 REMEMBERED_MS, REMEMBERED_MAX = 5_000, 10_000
 
 
-def turn_name(group: bytes) -> bytes:
+def token_name(group: bytes) -> bytes:
     """That of its exclusion. All have one slot, so those of a step enter their queues together, and cannot deadlock."""
-    return b"{turn}" + xxh3_64_hexdigest(group).encode()
+    return b"{token}" + xxh3_64_hexdigest(group).encode()
 
 
 class ContendedGroups:

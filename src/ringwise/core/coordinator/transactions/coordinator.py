@@ -25,9 +25,9 @@ from ringwise.core.coordinator.routes import Routes
 from ringwise.core.coordinator.transactions.batches import StepBatches
 from ringwise.core.coordinator.transactions.bulk_part import BulkPart, BulkParts
 from ringwise.core.coordinator.transactions.contended import ContendedGroups
-from ringwise.core.coordinator.transactions.decisions import decide, resolve
-from ringwise.core.coordinator.transactions.part import ABORTED, CONFIRMED, HAS_SYNCED_INTENT, Commands
 from ringwise.core.coordinator.transactions.participant import OLD_SHARE, MustYield, Participant, Reply
+from ringwise.core.coordinator.updates.decisions import decide, resolve
+from ringwise.core.coordinator.updates.part import ABORTED, CONFIRMED, HAS_SYNCED_INTENT, Commands
 from ringwise.core.errors import (
     WHOLE_OR_NOT,
     Busy,
@@ -143,7 +143,7 @@ class Attempt(NodeProtocol):
         self.parts: dict[bytes, tuple[bytes, NodeId]] = {}  # by the name of the group: a key of it, and its holder
         self.bulk: BulkPart | None = None
         self.may_wait = True  # for other steps. Otherwise it has only a bulk part
-        self.has_turn = False  # on its contended groups (contended.py), so it need not lock them in order
+        self.has_tokens = False  # of its contended groups (contended.py), so it need not lock them in order
         self._last_word: int | None = ABORT  # for the parts that are left at its end; None: they ask for the decision
         self._is_silent = False  # so that its parts let go by themselves
         self._holders: set[NodeId] = set()
@@ -174,7 +174,7 @@ class Attempt(NodeProtocol):
             else:
                 new.setdefault(tuple(sorted(self._topology.serving[self._bucket.slot_of(key)])), []).append(name)
         news, self._began = self._ask_parts(requests), self._began or self._clock.issue()
-        for names in [[*chain(*new.values())]] if self.has_turn else map(new.__getitem__, sorted(new)):
+        for names in [[*chain(*new.values())]] if self.has_tokens else map(new.__getitem__, sorted(new)):
             for name in paced_if_many(names):
                 self.parts[name] = changes[name][0], self._holder_of(changes[name][0])
             news |= self._ask_parts({name: (BEGIN, changes[name][1]) for name in names})

@@ -12,15 +12,15 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
 from math import inf
-from typing import NamedTuple, Protocol
+from typing import NamedTuple
 
 from msgspec import msgpack
 
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.consistency import level_named
 from ringwise.core.coordinator.routes import Routes
-from ringwise.core.coordinator.transactions.decisions import resolve
-from ringwise.core.coordinator.transactions.part import (
+from ringwise.core.coordinator.updates.decisions import resolve
+from ringwise.core.coordinator.updates.part import (
     ABORTED,
     PREPARED,
     QUEUED,
@@ -30,6 +30,7 @@ from ringwise.core.coordinator.transactions.part import (
     Part,
     PartStep,
 )
+from ringwise.core.coordinator.updates.updates import Updates
 from ringwise.core.errors import Busy, Failure, Flushed
 from ringwise.core.fibers import Work
 from ringwise.core.hybrid_clock import wall_of
@@ -71,13 +72,6 @@ class WatchRound(NamedTuple):
     number: int  # 0 begins the watch
 
 
-class Queues(Protocol):
-    """In which parts wait for their groups (updates/updates.py)."""
-
-    def is_queued(self, part: Part) -> bool: ...
-    def withdraw(self, part: Part) -> None: ...
-
-
 class MustYield(Busy):
     code = "YIELD"  # no client gets it
     text = "another step holds this group"
@@ -99,7 +93,7 @@ class Participant(NodeProtocol):
         self,
         shared: SharedState,
         routes: Routes,
-        updates: Queues,
+        updates: Updates,
         acceptor: StepAcceptor,
         commands: Callable[[Bucket], Commands],
     ) -> None:

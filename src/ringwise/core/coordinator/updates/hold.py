@@ -18,7 +18,7 @@ from msgspec import Struct
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.consistency import Level
 from ringwise.core.coordinator.reads.batch import Names
-from ringwise.core.coordinator.transactions.part import Part, PartStep
+from ringwise.core.coordinator.updates.part import Part, PartStep
 from ringwise.core.coordinator.updates.reserving import Claim, Reserving
 from ringwise.core.coordinator.updates.roll_call import Roll, RollCalls
 from ringwise.core.errors import Failure

@@ -17,9 +17,8 @@ from functools import partial
 from operator import attrgetter
 
 from ringwise.core.consistency import LOCAL, LOCAL_STRONG, STRONG
-from ringwise.core.coordinator.transactions.decisions import resolve
-from ringwise.core.coordinator.transactions.part import ABORTED, CONFIRMED, PREPARING, Part
 from ringwise.core.coordinator.updates.agreement import Agreement, Promise
+from ringwise.core.coordinator.updates.decisions import resolve
 from ringwise.core.coordinator.updates.held_keys import HeldKeys
 from ringwise.core.coordinator.updates.hold import (
     GRANT,
@@ -31,6 +30,7 @@ from ringwise.core.coordinator.updates.hold import (
     Holds,
     Waiting,
 )
+from ringwise.core.coordinator.updates.part import ABORTED, CONFIRMED, PREPARING, Part
 from ringwise.core.coordinator.updates.read_set import ReadSet, Survey
 from ringwise.core.coordinator.updates.step_records import has_lost_by_time
 from ringwise.core.coordinator.updates.used_key import UsedKey

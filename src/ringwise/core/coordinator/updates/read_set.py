@@ -13,10 +13,10 @@ from itertools import islice
 from msgspec import Struct
 
 from ringwise.core.coordinator.keyspace.scan import Page
-from ringwise.core.coordinator.transactions.part import PREPARING, PartStep
 from ringwise.core.coordinator.updates.agreement import merge_pending
 from ringwise.core.coordinator.updates.held_keys import HeldKeys
 from ringwise.core.coordinator.updates.hold import HELD, HeldKey, Hold, Holds, Waiting
+from ringwise.core.coordinator.updates.part import PREPARING, PartStep
 from ringwise.core.coordinator.updates.step_records import is_same_record, revives, size_of_change
 from ringwise.core.coordinator.updates.used_key import Sharing, UsedKey
 from ringwise.core.data.merging import versions

@@ -25,7 +25,6 @@ from ringwise.core.consistency import EVERYWHERE, LINEARIZABLE, SYNCED, SYNCED_I
 from ringwise.core.coordinator.forwarding import Forwarding
 from ringwise.core.coordinator.linearizable.keys import LinearizableKeys
 from ringwise.core.coordinator.linearizable.shown import Shown
-from ringwise.core.coordinator.transactions.part import ABORTED, Part
 from ringwise.core.coordinator.updates.bundling import Bundling
 from ringwise.core.coordinator.updates.fence import Fence
 from ringwise.core.coordinator.updates.held_keys import HeldKeys
@@ -44,6 +43,7 @@ from ringwise.core.coordinator.updates.hold import (
 from ringwise.core.coordinator.updates.hold_timers import HoldTimers
 from ringwise.core.coordinator.updates.inquiry import Inquiry
 from ringwise.core.coordinator.updates.key_agreement import KeyAgreements
+from ringwise.core.coordinator.updates.part import ABORTED, Part
 from ringwise.core.coordinator.updates.proposer import Proposer
 from ringwise.core.coordinator.updates.reserving import Prepare, Reserving
 from ringwise.core.coordinator.updates.short_cut import ShortCut, needs_fiber
