@@ -229,7 +229,7 @@ class Node:
         self.forward_receiver = ForwardReceiver(shared, reads, self.writes, self.routes, forwarding.receipts, steps)
         self.participant = Participant(shared, self.routes, self.updates, step_acceptor, partial(part_commands, self))
         bulk_locks = BulkLocks(shared, step_acceptor)
-        bulk_parts = BulkParts(shared, held, self.reserving, bulk_locks)
+        bulk_parts = BulkParts(shared, held, self.updates, bulk_locks)
         self.transactions = Transactions(shared, self.routes, self.participant, bulk_parts, step_acceptor.after_log)
         self.kept_replies = KeptReplies(peers, config.request_timeout_ms, started_ms)
         self.merging = MergeFunctions(shared, self.reads, self.writes, merger or NoMerger())

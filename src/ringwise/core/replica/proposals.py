@@ -11,6 +11,12 @@ from ringwise.core.data.record import head_of
 Proposals: TypeAlias = dict[bytes, tuple[bytes, bytes]]
 
 
+def withdraw(proposals: Proposals, rkey: bytes, after: bytes) -> None:
+    """Unless another one has taken its place. HOT"""
+    if rkey in proposals and proposals[rkey][1] is after:
+        del proposals[rkey]
+
+
 def has_found(proposals: Proposals, rkey: bytes, record: bytes, greater_stamp: int) -> bool:
     """V5: whether a proposed step has read a SET or its replacement, before a greater stamp could hide that."""
     if rkey not in proposals:

@@ -222,6 +222,13 @@ class Reservations(NodeProtocol):
             del self._doubted[name]
         return name not in self._holders and name not in self._doubted
 
+    def is_locked_here(self, name: bytes) -> bool:
+        """By a bulk part of this node."""
+        return (holder := self._holders.get(name)) is not None and (holder[0].peer, holder[0].id) == (
+            self._peers.me,
+            BULK_ID,
+        )
+
     def unlock(self, asker: Asker, name: bytes) -> None:
         if name in self._holders and self._holders[name][0] == asker:
             self._end(name)

@@ -260,7 +260,7 @@ class _Transaction:
         """Of a run that does not count."""
         is_optimistic = self._runs < OPTIMISTIC_RUNS and len(view.used.groups) <= WIDE_GROUPS
         self._written, self._to_lock = view.written, view.used.keys_to_lock(only_contended=is_optimistic)
-        self._in_bulk &= self._runs < OPTIMISTIC_RUNS
+        self._in_bulk &= self._runs < (TIMES_MAX - 1 if view.has_told_time else OPTIMISTIC_RUNS)
         if any(each.is_stale for each in view.used.groups.values()):
             self._node.transactions.contended.note(view.bucket, self._written_groups())
 

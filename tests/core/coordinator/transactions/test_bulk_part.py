@@ -26,6 +26,20 @@ def messages(output):
     return [each for each in output if each[1] == ">"]
 
 
+def during(first, line, nodes=3):
+    """A cluster for each number of messages that b has exchanged for the line."""
+    for hops in count():
+        scene = Scene(nodes, FAST)
+        scene.command("b>", first)
+        scene.send("b", line)
+        for _ in range(hops):
+            scene.hop()
+        if scene.output:
+            assert hops > 3
+            return
+        yield scene
+
+
 @pytest.fixture
 def scene():
     scene = Scene(3, FAST)
@@ -79,15 +93,7 @@ def test_a_key_on_the_disk_is_loaded(scene, name):
 
 @pytest.mark.parametrize("name", "abc")
 def test_a_plain_set_is_not_lost_whenever_it_comes(name):
-    for hops in count():
-        scene = Scene(3, FAST)
-        scene.command("a>", "MSET k 5 j 1")
-        scene.send("b", script(ADD, "k", "j"))
-        for _ in range(hops):
-            scene.hop()
-        if scene.output:
-            assert hops > 3
-            return
+    for scene in during("MSET k 5 j 1", script(ADD, "k", "j")):
         output = scene.command(f"{name}>", "SET k 100") + scene.command("tick", "100")
         value = 101 if "b< 101" in output else 100
         assert value == 101 or "b< 6" in output
@@ -128,3 +134,45 @@ def test_nodes_take_turns_on_contended_groups(nodes, monkeypatch):
     history = cluster.race([says(*[script(COUNT_ALL, *keys)] * 10) for _ in range(4 * nodes)])
     assert {each.reply for each in history} == {8} and cluster.client()("GET queue7") == str(len(history))
     assert len({*runs}) < len(history)
+
+
+@pytest.mark.parametrize(("nodes", "fault", "level"), [(3, "hold b", "one"), (5, "cut bde", "quorum")])
+def test_an_update_without_a_reservation_gets_a_dot_of_its_own(nodes, fault, level):
+    for scene in during("INCR k", script(COUNT_ALL, "k", "j"), nodes):
+        for line in (fault, f"b> RW.AT {level} INCRBY k 100", "tick 20", "heal", "deliver", "tick 3000"):
+            scene.command(*line.split())
+        assert scene.command("a>", "RW.AT all MGET k j") in (["a< [102, 1]"], ["a< [101, nil]"])
+
+
+def test_it_is_ordered_with_the_steps_of_its_node():
+    for scene in during("RPUSH k 1 2", "LMOVE k j LEFT LEFT"):
+        assert sorted(scene.command("b>", "RW.AT one LPOP k")) == ["b< 1", "b< 2"]
+
+
+def test_the_third_owner_of_a_decision_gets_no_foreign_key():
+    scene, keys = Scene(5, FAST), [f"key{at}" for at in range(30)]
+    scene.command("drop", "b>a", "AcceptStep")
+    for _ in range(4):
+        assert scene.command("b>", script(COUNT_ALL, *keys)) + scene.command("tick", "1500") == ["b< 30"]
+    assert {len(scene.command("show", key)) for key in keys} == {3}
+
+
+@pytest.mark.parametrize("command", ["GET", "GETDEL"])
+def test_a_key_that_expires_before_the_locks_is_a_conflict(command):
+    scene = Scene(3, FAST)
+    scene.command("a>", "SET x old; SET lease me PX 10")
+    scene.command("hold", "b>*")
+    scene.command(
+        "b>", script(f"return redis.call('{command}', 'lease') and redis.call('SET', 'x', 'new')", "lease", "x")
+    )
+    scene.command("tick", "20")
+    assert scene.command("c>", script("return redis.call('MGET', 'lease', 'x')", "lease", "x")) == ["c< [nil, old]"]
+    assert scene.command("deliver") + scene.command("tick", "500") == ["b< nil"]
+
+
+def test_a_flush_keeps_no_client_waiting():
+    for scene in during("MSET k 5 j 1", script(COUNT_ALL, "k", "j")):
+        scene.do_hold("b>*")
+        output = scene.command("a>", "FLUSHALL") + scene.command("deliver") + scene.command("tick", "200")
+        assert {"b< 2", "b< -UNKNOWN"} & {*output}
+        assert scene.command("c>", "MGET k j") in (["c< [1, 1]"], ["c< [nil, nil]"])

@@ -16,8 +16,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from functools import partial
+from math import inf
 
-from msgspec import Struct
+from msgspec import Struct, structs
 
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.formats import Format
@@ -26,10 +27,11 @@ from ringwise.core.coordinator.updates.agreement import Voting
 from ringwise.core.coordinator.updates.held_keys import HeldKeys
 from ringwise.core.coordinator.updates.hold import HeldKey
 from ringwise.core.coordinator.updates.part import CHANGED
-from ringwise.core.coordinator.updates.reserving import Reserving
 from ringwise.core.coordinator.updates.settling import FORGET_SHARE
-from ringwise.core.coordinator.updates.step_records import has_lost_by_time, revives, small_row
+from ringwise.core.coordinator.updates.step_records import first_expiry_ms, revives, small_row
+from ringwise.core.coordinator.updates.updates import Updates
 from ringwise.core.data.collections.page_faults import PageUnreadable
+from ringwise.core.data.merging.lifetime import quick_lifetime
 from ringwise.core.data.merging.linearizable import is_linearizable
 from ringwise.core.data.merging.register import NO_BALLOT
 from ringwise.core.data.record import CHECKSUM
@@ -38,7 +40,7 @@ from ringwise.core.errors import Busy, Failure
 from ringwise.core.fibers import Future, wait
 from ringwise.core.operations.decision import decide
 from ringwise.core.operations.draft import Draft
-from ringwise.core.peers.chunks import Row, encode_chunk
+from ringwise.core.peers.chunks import Row, encode_chunk, encode_rows
 from ringwise.core.peers.messages import (
     AcceptSteps,
     BulkGroup,
@@ -51,6 +53,7 @@ from ringwise.core.peers.messages import (
 )
 from ringwise.core.replica.bulk_locks import BulkLock, BulkLocks
 from ringwise.core.replica.intents import Intent
+from ringwise.core.replica.proposals import withdraw
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 from ringwise.core.sink import NULL_SINK
 from ringwise.core.slices import paced_if_many
@@ -79,6 +82,7 @@ class _Change(Struct, HeldKey, eq=False):
     after: bytes
     floor: int
     row: Row = (0, b"", b"", b"")
+    expiry_ms: float = inf  # the first one in `record`
     stored_at: NodeId = b""
     is_stored: bool = False
 
@@ -112,10 +116,12 @@ class _Question(Voting):
 
     differing: Sequence[int] = ()
     is_hasty = False  # another attempt is cheap
+    for_third: AcceptSteps | None = None  # without the changes, since that owner may not own their keys
+    has_asked_third = False
 
     def put_to(self, partner: NodeId, message: LockGroups | AcceptSteps) -> bool:
         """Waits, and returns whether a majority has agreed."""
-        self.frame, self._is_lock, self._outcome = encode(message), isinstance(message, LockGroups), Future()
+        self.frame, self._epoch, self._outcome = encode(message), message.epoch, Future()
         self.ask([partner])
         self.note(self._peers.me, True)
         return bool(self._outcome.get())
@@ -125,12 +131,14 @@ class _Question(Voting):
         super().count(owner, vote)
 
     def _ask_all(self) -> None:
-        if not self._is_lock:
+        if self.for_third is not None:
+            self.frame, self.has_asked_third = encode(self.for_third), True
             super()._ask_all()
 
     def check(self, is_slow: bool, is_late: bool) -> None:
-        """The next attempt reserves its groups, and so learns to avoid a slow partner."""
-        super().check(is_slow, is_late or (is_slow and self.is_hasty))
+        """The next attempt reserves its groups, and so learns to avoid a slow partner. T4: one that has a newer topology
+        does not answer."""
+        super().check(is_slow, is_late or self._topology.epoch != self._epoch or (is_slow and self.is_hasty))
 
     def end(self, is_won: bool) -> None:
         self._outcome.set(is_won)
@@ -139,9 +147,9 @@ class _Question(Voting):
 class BulkParts(NodeProtocol):
     """Tells where this node can hold one."""
 
-    def __init__(self, shared: SharedState, keys: HeldKeys, reserving: Reserving, locks: BulkLocks) -> None:
+    def __init__(self, shared: SharedState, keys: HeldKeys, updates: Updates, locks: BulkLocks) -> None:
         super().__init__(shared)
-        self.keys, self.reserving, self.locks = keys, reserving, locks
+        self.keys, self.updates, self.locks = keys, updates, locks
 
     def allows(self, bucket: Bucket, level: Level) -> bool:
         is_usual = not (bucket.evicts or bucket.has_events or level.synced or self._topology.spans_datacenters)
@@ -166,12 +174,8 @@ class BulkPart:
 
     def __init__(self, shared: SharedState, parts: BulkParts, bucket: Bucket, level: Level, decision: bytes) -> None:
         self._shared, self._bucket, self._level, self._decision_key = shared, bucket, level, decision
-        self.keys, self._reserving, self._locks, self._acceptor = (
-            parts.keys,
-            parts.reserving,
-            parts.locks,
-            parts.keys.acceptor,
-        )
+        self.keys, self._locks, self._acceptor = parts.keys, parts.locks, parts.keys.acceptor
+        self._updates, self._reserving = parts.updates, parts.updates.reserving
         self._intent_row = Intent(bucket.slot_of(decision), bucket.row_key(decision), False).as_row()
         self._partners: dict[int, NodeId] = {}  # by set of owners
         self._lock = BulkLock(shared.peers.me, b"", shared.topology.epoch)
@@ -188,6 +192,7 @@ class BulkPart:
         self._to_check: dict[NodeId, list[_Group]] = {}
         self.changes: list[_Change] = []
         self._wall_ms = self._shared.now.wall_ms
+        self._expiry_ms = inf  # the first one of what the run has found alive
         self._inquiries = self.keys.inquiries
 
     @property
@@ -212,13 +217,18 @@ class BulkPart:
         for key, record, draft in used:
             rkeys.append(rkey := reserved if key == name else bucket.row_key(key))
             checksums.append(record[CHECKSUM])
+            if (life := quick_lifetime(record)) is None:
+                return False
+            expiry_ms = first_expiry_ms(life)
+            needs_ballot |= expiry_ms <= draft.wall_ms
+            if draft.wall_ms < (next_ms := expiry_ms if expiry_ms > draft.wall_ms else life.ends_ms) < self._expiry_ms:
+                self._expiry_ms = next_ms
             if (after := draft.whole()) is record or not writes:
-                needs_ballot = needs_ballot or (record != b"" and has_lost_by_time(record, draft.wall_ms))
                 continue
             changes.append(change := _Change(self, key, slot, rkey, bucket, self._level, record, after, draft.stamp))
             if type(record) is LargeString or (row := small_row(change, after)) is None:
                 return False
-            change.row = row
+            change.row, change.expiry_ms = row, expiry_ms
         intent = None
         if changes or needs_ballot:
             intent = encode_chunk(*zip(self._intent_row, *[each.row for each in changes], strict=True))
@@ -242,6 +252,8 @@ class BulkPart:
         checks = sorted(self._to_check.items(), key=lambda item: item[0] != next(reversed(self._to_lock), b""))
         for frame in self._in_frames([*self._to_lock.items(), *checks]):
             self._ask_partner(frame)
+        if self._expiry_ms <= self._shared.now.wall_ms:  # another step may have found that gone, and none of the locks
+            raise Conflict
 
     def _admit_writes(self, first: _Change) -> None:
         """After the decision it is too late to refuse them. An ordinary part tells the client why it cannot write."""
@@ -295,7 +307,9 @@ class BulkPart:
                 self._acceptor.accept(self._acceptor.groups[each.name], lock.ballot, lock.epoch, each.intent)
 
     def _is_untouched(self, group: _Group) -> bool:
-        """V2: another proposal of this node may have the same dots. HOT"""
+        """V2: another step of this node may have the same dots. HOT"""
+        if group.changes and self._updates.runs_unreserved(group.sent.name):
+            return False
         for each in group.changes:
             if each.rkey in self._shared.proposals or self.keys.inquiries != self._inquiries:
                 return False
@@ -345,7 +359,8 @@ class BulkPart:
     def confirm(self) -> None:
         """Just before a commit is proposed. Raises Conflict."""
         then_ms, now_ms = self._wall_ms, self._shared.now.wall_ms
-        revived = (revives(each.record, each.after, then_ms, now_ms) for each in paced_if_many(self.changes))
+        expired = [each for each in self.changes if each.expiry_ms <= now_ms]
+        revived = (revives(each.record, each.after, then_ms, now_ms) for each in paced_if_many(expired))
         try:
             is_late = self._shared.slices.run(any, revived)
         except PageUnreadable:  # an ordinary part meets it again, and has the record repaired
@@ -377,9 +392,10 @@ class BulkPart:
         chunk = encode_chunk(*zip(*[each.row for each in along], strict=True))
         question = _Question(self.keys.polls, decision.slot, self._level, self._acceptor)
         message = AcceptSteps(question.id, lock.epoch, self._shared.clock.last, [decision.rkey], [lock.ballot], chunk)
+        question.for_third = structs.replace(message, chunk=encode_rows([decision.row]))
         is_chosen = question.put_to(partner, message)
         self._voters = sorted(question.awaited.union(question.answers) - {lock.peer, partner})
-        for each in along if question.stored_at == partner else ():
+        for each in along if question.stored_at == partner and not question.has_asked_third else ():
             each.stored_at = partner
         return is_chosen
 
@@ -420,8 +436,7 @@ class BulkPart:
             for each in group.changes:
                 if not (is_settled or each.is_stored):  # V2: another holder may still store these dots
                     self._shared.dots.retire(each.after)
-                if each.rkey in proposals and proposals[each.rkey][1] is each.after:
-                    del proposals[each.rkey]
+                withdraw(proposals, each.rkey, each.after)
         if is_settled and self._voters and (decision := self._decision) and decision.is_stored:
             self._reserving.tell_settled(SettledStep(decision.rkey, decision.slot, EVERYWHERE, ballot), self._voters)
         self._unlock(frame.partner, [each.sent.name for each in frame.groups], is_settled)

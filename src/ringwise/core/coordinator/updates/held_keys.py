@@ -39,6 +39,7 @@ from ringwise.core.peers.link import Link, Request
 from ringwise.core.peers.messages import Answer, NodeId, Read, ReadReply, encode
 from ringwise.core.peers.requests import Peers
 from ringwise.core.replica.eviction import Eviction
+from ringwise.core.replica.proposals import withdraw
 from ringwise.core.replica.reservations import EVICTED
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 from ringwise.core.replica.step_acceptor import StepAcceptor
@@ -85,6 +86,7 @@ class HeldKeys(NodeProtocol):
         self._half_lag = self._lag // 2
         self.holding: set[object] = set()  # holds that keep records of other owners, and inquiries
         self.inquiries = 0  # that have begun
+        self._proposals = shared.proposals
         self.racing_sets = RacingSets(shared, writes, acceptor)
 
     @property
@@ -167,6 +169,8 @@ class HeldKeys(NodeProtocol):
     def draft_of(self, held: HeldKey, record: bytes, is_merged: bool, hold: Hold) -> Draft:
         """HOT"""
         wall_ms = self._now.wall_ms
+        if held.rkey in self._proposals:  # V2: of a bulk part whose lock has lapsed
+            self.writes.batches.avoid_proposed(held.rkey)
         if is_merged:
             self._clock.follow(versions.max_stamp(record), wall_ms)
         evicted_stamp = None
@@ -252,7 +256,7 @@ class HeldKeys(NodeProtocol):
         except PageUnreadable as fault:
             held.failed(0, fault.failure)
             return False
-        batches.proposed.pop(held.rkey, None)
+        withdraw(self._proposals, held.rkey, after)
         reservations = self.acceptor.reservations
         if reservations.with_sets and (overlapping := reservations.overlapping_set(held.rkey, since_ms)):
             self.racing_sets.raise_set(held, overlapping, after)

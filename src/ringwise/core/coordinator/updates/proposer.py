@@ -32,11 +32,12 @@ from ringwise.core.coordinator.updates.hold import (
 )
 from ringwise.core.coordinator.updates.part import ABORTED, CONFIRMED, PREPARING, Part
 from ringwise.core.coordinator.updates.read_set import ReadSet, Survey
-from ringwise.core.coordinator.updates.step_records import has_lost_by_time
+from ringwise.core.coordinator.updates.step_records import first_expiry_ms
 from ringwise.core.coordinator.updates.used_key import UsedKey
 from ringwise.core.coordinator.updates.write_set import WriteSet
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import BUCKET_BYTES
+from ringwise.core.data.merging.lifetime import lifetime
 from ringwise.core.data.record import CHECKSUM_BYTES
 from ringwise.core.errors import Busy, Failure, Flushed, UnknownOutcome, as_unknown
 from ringwise.core.fibers import Future, Work, current, wait
@@ -256,7 +257,8 @@ class Proposer:
         if reads.ends_other_lane or reads.unstaged or not self._keys.may_look(self._hold):
             return False
         return not any(
-            each.others or each.may_be_evicted or has_lost_by_time(each.record, reads.wall_ms) for each in used
+            each.others or each.may_be_evicted or first_expiry_ms(lifetime(each.record)) <= reads.wall_ms
+            for each in used
         )
 
     def _promise_before_scan(self) -> None:

@@ -12,6 +12,7 @@ tests/core/replica/test_reservation_model.py checks these rules.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from math import inf
 
 from msgspec import Struct
@@ -216,6 +217,10 @@ class Reserving(NodeProtocol):
             if not self._local.reserve(claim, claim.slot, rkey):
                 claim.request = None
                 return
+        if not owners and self._local.is_locked_here(rkey):  # the steps of one node are ordered at any level
+            claim.request = None
+            self._local.after_holder(rkey, partial(self.withdraw, claim))
+            return
         del self._claims[rkey]
         claim.held()
 

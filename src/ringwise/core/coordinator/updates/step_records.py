@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-from math import inf
-
 from ringwise.core.coordinator.updates.hold import HeldKey
 from ringwise.core.data.collections import collection_sync
 from ringwise.core.data.collections.differences import bridge
 from ringwise.core.data.collections.indexed_collection import IndexedCollection
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.field_times import revives_field
-from ringwise.core.data.merging.lifetime import lifetime, quick_lifetime
+from ringwise.core.data.merging.lifetime import NEVER, Lifetime
 from ringwise.core.data.record import CHECKSUM_BYTES, head_of, size_of
 from ringwise.core.data.strings.large_string import LargeString
 from ringwise.core.peers.chunks import OFFERED, Row
@@ -43,17 +41,13 @@ def small_row(held: HeldKey, after: bytes) -> Row | None:
     return None if base == OFFERED or len(sent) > CHANGE_BYTES_MAX else (held.slot, held.rkey, base, sent)
 
 
-def has_lost_by_time(record: bytes, wall_ms: int) -> bool:
-    """Whether the key or a field has expired. A late holder may have extended it in time, which only a ballot rules out."""
-    life = lifetime(record)
-    return 0 < life.ends_ms <= wall_ms or life.fields_ms <= wall_ms
+def first_expiry_ms(life: Lifetime) -> int:
+    """Of the key or a field. Afterwards, only a ballot rules out that a late holder has extended it in time."""
+    return min(life.ends_ms or NEVER, life.fields_ms)
 
 
 def revives(before: bytes, after: bytes, then_ms: int, now_ms: int) -> bool:
     """Whether a change that was made then brings back what a GET may have seen expire since."""
-    life = quick_lifetime(before)
-    if life is not None and min(life.ends_ms or inf, life.fields_ms) > now_ms:
-        return False
     if before and not exists(before, now_ms):
         return exists(before, then_ms) and exists(after, now_ms)
     return revives_field(before, after, then_ms, now_ms)

@@ -192,6 +192,9 @@ class Updates(NodeProtocol):
         hold = self._holds.get(name)
         return hold is not None and (any(each.step.is_part for each in hold.running) or self.reserving.is_queued(hold))
 
+    def runs_unreserved(self, name: bytes) -> bool:
+        return name in self._holds and not self._holds[name].owners
+
     def withdraw(self, part: Part) -> None:
         """If it still waits for its reservation, it leaves the queues."""
         if (hold := self._holds.get(part.name)) is not None and (at := hold.place_of(part)) is not None:
