@@ -74,7 +74,7 @@ def test_inputs_that_are_ready_together_are_one_turn() -> None:
 def test_the_timers_sleep_until_they_have_a_cause(cause, monkeypatch):
     async def scenario():
         node, delays_ms, clock_ms = FakeNode(), [], [1_000.0]
-        monkeypatch.setattr(turns, "elapsed_ms", lambda: clock_ms[0])
+        monkeypatch.setattr(turns, "_clock", lambda: clock_ms[0] / 1000)
         node.run_timers, node.timers.due_ms = delays_ms.append, 3_600_000.0
         turn = Turn(asyncio.get_running_loop(), node, node, _nothing, _raise)
         turn.start()

@@ -10,6 +10,7 @@ from __future__ import annotations
 import random
 from collections.abc import Callable
 from functools import partial
+from math import floor
 from typing import Any, get_args
 
 from ringwise.core import turn_end
@@ -158,6 +159,7 @@ class Node:
         self.linked_since: dict[NodeId, int] = {}  # by the wall clock
         self.timers, self._turn = peers.timers, peers.turn
         self.after = self.timers.after
+        self._pause_ms = config.request_timeout_ms / 2  # so long without a turn, the node has stood still
         self._slowness = 1.0  # the greatest by which a timer may have been set
 
         self.slices = slices = slices or Slices()
@@ -380,21 +382,20 @@ class Node:
         """Starts a turn, `past_ms` after the beginning of its millisecond: a step in it may ask for TIME."""
         now = self.now
         idle_ms = now_ms - (now.now_ms or now_ms)  # the timers run more often
-        now.begin(wall_ms, now_ms)
-        if not -STEP_MS < wall_ms - now_ms - self._skew.own_ms < STEP_MS:
+        if abs(now.begin(wall_ms, now_ms) - self._skew.own_ms) >= STEP_MS:
             self._skew.was_set()
-        if idle_ms > self.config.request_timeout_ms / 2:
+        if idle_ms > self._pause_ms:
             self.forward_receiver.paused()
             self.pubsub.paused()
             self.events.note_away(self.id)
             if idle_ms > self.config.request_timeout_ms:
                 self.reserving.paused()
-        self.clock.advance(now.wall_ms, int(past_ms * 65536))
+        self.clock.advance(now.wall_ms, floor(past_ms * 65536.0))
 
     def advance(self, past_ms: float) -> None:
         """An input has come so long after the millisecond in which the turn began. Stamps follow that, because two writes that
         have not seen each other may be only microseconds apart (V5). HOT"""
-        self.clock.advance(self.now.wall_ms, int(past_ms * 65536))
+        self.clock.advance(self.now.wall_ms, floor(past_ms * 65536.0))
 
     def cut_turn(self) -> None:
         """In a long turn: logs and sends its writes so far, so that the other owners can begin."""
@@ -408,17 +409,18 @@ class Node:
         if self.topology.epoch != self._epoch or self.paxos.dirty or self.paxos.outbox:
             self._apply_topology()
             self.votes.send()
-        self._turn.run()
+        turn, dirty = self._turn, self.dirty
+        turn.run()
         if self.store.end_turn():
             self.timers.due_ms = SOON
         self.peers.flush()
-        if self.dirty:
-            dirty = self.dirty.copy()
-            self.dirty.clear()
-            self._shared.requests += len(dirty)
-            for session in dirty:
+        if dirty:
+            sessions = dirty.copy()
+            dirty.clear()
+            self._shared.requests += len(sessions)
+            for session in sessions:
                 session.flush()
-        if self._turn.asked or self.dirty:  # a reply has let further commands begin
+        if turn.asked or dirty:  # a reply has let further commands begin
             self.timers.due_ms = SOON
 
     def run_timers(self, delay_ms: float = 0.0) -> None:

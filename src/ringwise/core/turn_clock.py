@@ -74,23 +74,23 @@ class TurnClock:
         self._greatest_offset_ms = -inf  # of all that were believed
         self._majority_offset_ms = 0.0  # by the clocks of the others, while this one is wrong
 
-    def begin(self, machine_ms: int, now_ms: float) -> None:
-        """Begins a turn. HOT"""
+    def begin(self, machine_ms: int, now_ms: float) -> float:
+        """Begins a turn. Returns the machine's time minus the monotonic time. HOT"""
         self.machine_ms = machine_ms
         self.now_ms = now_ms
+        offset_ms = machine_ms - now_ms
         if self.skew_ms:
             self.wall_ms = int(self._majority_offset_ms + now_ms)
-            return
-        offset_ms = machine_ms - now_ms
-        if self._offset_ms is not None and offset_ms > self._greatest_offset_ms + self.jump_max_ms:
-            self.jumped = True
-            self.wall_ms = int(self._offset_ms + now_ms)
-        else:
-            self.jumped = False
-            self._offset_ms = offset_ms
-            if offset_ms > self._greatest_offset_ms:
-                self._greatest_offset_ms = offset_ms
-            self.wall_ms = machine_ms
+            return offset_ms
+        if offset_ms > self._greatest_offset_ms:
+            if self._offset_ms is not None and offset_ms > self._greatest_offset_ms + self.jump_max_ms:
+                self.jumped, self.wall_ms = True, int(self._offset_ms + now_ms)
+                return offset_ms
+            self._greatest_offset_ms = offset_ms
+        self.jumped = False
+        self._offset_ms = offset_ms
+        self.wall_ms = machine_ms
+        return offset_ms
 
     def was_paused_since(self, since_ms: float, for_ms: float) -> bool:
         """Whether its timers have not run for so long."""

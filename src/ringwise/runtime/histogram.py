@@ -15,10 +15,10 @@ class Histogram:
     __slots__ = ("_counts", "sum_s")
 
     def __init__(self) -> None:
-        self._counts = [0] * (len(BOUNDS_S) + 1)
+        self._counts = [0.0] * (len(BOUNDS_S) + 1)
         self.sum_s = 0.0
 
-    def add(self, duration_s: float, count: int = 1) -> None:
+    def add(self, duration_s: float, count: float = 1.0) -> None:
         """Counts `count` equal durations."""
         self._counts[bisect_left(BOUNDS_S, duration_s)] += count
         self.sum_s += duration_s * count
@@ -26,4 +26,4 @@ class Histogram:
     def buckets(self) -> list[tuple[str, float]]:
         """For each upper bound, the number of durations up to it; "+Inf" counts all."""
         bounds = [*map(repr, BOUNDS_S), "+Inf"]
-        return list(zip(bounds, map(float, accumulate(self._counts)), strict=True))
+        return list(zip(bounds, accumulate(self._counts), strict=True))

@@ -93,7 +93,7 @@ class Turn:
         self.durations = Histogram()
         self.lags = Histogram()
         self.began_ms = 0.0  # monotonic time at the start of the last turn
-        self._wall_ns = 0  # the same by the wall clock
+        self._past_ms = 0.0  # how much of a millisecond of the wall clock had passed then
         self._timer_ms = 0.0  # when the timers are to run
         self._set_for_ms = -inf  # the deadline from which that follows; only an earlier one changes it
         self._gap_ends_ms = 0.0
@@ -105,15 +105,18 @@ class Turn:
         if self._open:
             return
         self._open = True
-        self._wall_ns = time.time_ns()
-        self.began_ms = now_ms = elapsed_ms()
-        self._node.begin(self._wall_ns // 1_000_000, now_ms, self._wall_ns % 1_000_000 / 1e6)
+        wall_ms, past_ns = divmod(time.time_ns(), 1_000_000)
+        self.began_ms = now_ms = _clock() * 1000.0
+        self._past_ms = past_ms = past_ns * 1e-6
+        self._node.begin(wall_ms, now_ms, past_ms)
         self._loop.call_soon(self._end)
 
     def enter_clients(self) -> None:
         """The same for requests of clients, whose stamps need the exact time."""
-        self.enter()
-        self._node.advance(self._wall_ns % 1_000_000 / 1e6 + elapsed_ms() - self.began_ms)
+        if self._open:
+            self._node.advance(self._past_ms + elapsed_ms() - self.began_ms)
+        else:
+            self.enter()
 
     def time(self, replies: Sequence[object | None], durations: Durations, weight: int) -> None:
         """Measures the time from the start of this turn until no reply is None, and counts it `weight` times."""
@@ -151,15 +154,16 @@ class Turn:
             self._after_turn()
         except BaseException as error:
             self._fail(error)
-        ended_ms = elapsed_ms()
-        self.durations.add((ended_ms - self.began_ms) / 1000)
+        ended_ms = _clock() * 1000.0
+        took_ms = ended_ms - self.began_ms
+        self.durations.add(took_ms * 0.001)
         due_ms = self._node.timers.due_ms
-        if ended_ms - self.began_ms > DELAY_MS_USUAL:  # B3: the delay of the timers tells the node that it is slow
+        if took_ms > DELAY_MS_USUAL:  # B3: the delay of the timers tells the node that it is slow
             due_ms = min(due_ms, self.began_ms + TIMER_GAP_MS)
+            if took_ms > LONG_TURN_MS and self._background.has_large_records:
+                self._yields_until_ms = ended_ms + LONG_TURN_MS
         if due_ms < self._set_for_ms and self.began_ms < self._set_for_ms:
             self._set_timer(due_ms)
-        if ended_ms - self.began_ms > LONG_TURN_MS and self._background.has_large_records:
-            self._yields_until_ms = ended_ms + LONG_TURN_MS
         if self._measurements:
             measurements, self._measurements = self._measurements, []
             for measurement in measurements:
