@@ -104,9 +104,8 @@ class Level(msgspec.Struct, frozen=True):
 
     def check(self, n: int) -> None:
         """Raises ImpossibleLevel if the level needs more than `n` owners."""
-        asked = max(self.r, self.w)
-        if asked > n:
-            raise ImpossibleLevel(self.name, asked, n)
+        if self.r > n or self.w > n:
+            raise ImpossibleLevel(self.name, max(self.r, self.w), n)
 
 
 @lru_cache(maxsize=256)

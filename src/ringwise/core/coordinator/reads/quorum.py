@@ -45,6 +45,7 @@ from ringwise.core.sink import MEMBERS
 
 FETCHES_MAX = 3  # of a large collection from one owner for one read
 _PARTS = bytes([STUB]), bytes([EXCERPT]), bytes([PATCH])  # forms of records
+_ONLY_BYTES = frozenset([bytes])
 _checksum_of = itemgetter(slice(8))
 
 
@@ -77,14 +78,14 @@ class ReadQuorum(NodeProtocol):
         """Counts this node's own records, and asks other owners. HOT"""
         batch.counter = self
         batch.begin(self._peers, self._topology, self._now.now_ms, reading=True)
-        about, tally = batch.about, batch.tally
-        if about or {*map(type, batch.records)} != {bytes}:
-            batch.digests = [self._digest(batch, position) for position in tally.positions]
+        tally = batch.tally
+        if batch.about or not _ONLY_BYTES.issuperset(map(type, batch.records)):
+            batch.digests = list(map(partial(self._digest, batch), tally.positions))
         else:
-            batch.digests = list(map(_checksum_of, batch.records))
+            batch.digests = [*map(_checksum_of, batch.records)]
         # R3, R7: such a read shows only what is on the disk.
         batch.synced = batch.level is not None and (
-            batch.level.synced or (batch.repair and self._store.sync_mode == "batch")
+            batch.level.synced or (batch.level.repair and self._store.sync_mode == "batch")
         )
         self.sent[batch.id] = batch
         self._deadlines.note_new()
@@ -103,18 +104,36 @@ class ReadQuorum(NodeProtocol):
             self.ask_more(batch)
 
     def _ask_fewest(self, batch: ReadBatch) -> bool:
-        """Any owner will do, so each read joins the requests that there are already. False if one could not be sent. HOT"""
+        """Asks just the owners that a healthy batch needs. False if a request could not be sent. HOT"""
         self._rotation += 1
+        if batch.is_mixed:
+            return all(self._ask(batch, *each, batch.id) for each in self._spread(batch).items())
+        for owner in self._other_owners(batch, 0)[: batch.need - batch.owned]:
+            if not self._ask(batch, owner, batch.tally.positions, batch.id):
+                return False
+        return True
+
+    def _other_owners(self, batch: ReadBatch, position: int) -> list[NodeId]:
+        """In the order in which they are asked. HOT"""
+        others = [*batch.sets[position].serving]
+        if batch.owned:
+            others.remove(self._peers.me)
+        # R11: the owners at which updates reserve, since only these keep a new register from refusing the write.
+        if batch.raw or not others:
+            return sorted(others)
+        first = (self._rotation + position) % len(others)
+        return others[first:] + others[:first]
+
+    def _spread(self, batch: ReadBatch) -> dict[NodeId, list[int]]:
+        """The positions for each owner. Any owner will do, so each read joins the requests that there are already. HOT"""
         me, missing, shift = self._peers.me, batch.need - batch.owned, self._rotation
         chosen: dict[NodeId, list[int]] = {}
-        sets = (batch.sets if batch.is_mixed else batch.sets[:1]) if missing else ()
-        # R11: the owners at which updates reserve, since only these keep a new register from refusing the write.
-        if batch.raw:
-            for position, replicas in enumerate(sets):
-                for owner in sorted({*replicas.serving} - {me})[:missing]:
+        if batch.raw or not missing:
+            for position in batch.tally.positions:
+                for owner in self._other_owners(batch, position)[:missing]:
                     chosen.setdefault(owner, []).append(position)
-            sets = ()
-        for position, replicas in enumerate(sets):
+            return chosen
+        for position, replicas in enumerate(batch.sets):
             wanted, owners = missing, replicas.serving
             for owner in owners if shift & 1 else reversed(owners):
                 if owner in chosen:
@@ -125,10 +144,7 @@ class ReadQuorum(NodeProtocol):
                 others = [owner for owner in owners if owner != me and owner not in chosen]
                 for owner in (others * 2)[(shift + position) % len(others) :][:wanted]:
                     chosen[owner] = [position]
-        for owner, positions in chosen.items():
-            if not self._ask(batch, owner, positions if batch.is_mixed else batch.tally.positions, batch.id):
-                return False
-        return True
+        return chosen
 
     def _digest(self, batch: ReadBatch, position: int) -> bytes:
         """R3: reads that repair compare checksums, so that the copies agree as a whole. Others ask for what this node lacks."""
