@@ -29,6 +29,9 @@ OVERDUE_SHARE = 0.05  # of a request timeout: between two looks at a peer that h
 class Peers:
     """The other members, as a coordinator uses them."""
 
+    # What each request uses. Python finds attributes more slowly if more than 30 of them are not in slots.
+    __slots__ = ("__dict__", "_outstanding", "_queues", "_timer", "_unsent", "last_id", "links", "me", "now")
+
     def __init__(self, me: NodeId, config: NodeConfig, distant: Container[NodeId] = ()) -> None:
         self.me = me
         self._config = config
@@ -44,6 +47,8 @@ class Peers:
         self.silent: set[NodeId] = set()  # for a whole deadline. They stay late when their requests are given up
         self.dead: frozenset[NodeId] = frozenset()  # dead or left, as gossip says
         self._unavailable: set[NodeId] = set()  # late or dead: one look-up for each group of operations
+        self._unlinked: frozenset[NodeId] = frozenset()  # other members without a link
+        self._unlinked_of: object = None  # the members for which that holds; None after a change of the links
         self._outstanding: dict[NodeId, dict[int, Request]] = {}  # by peer and request id, the oldest first
         self._background: dict[tuple[NodeId, int], Receiver] = {}  # requests without a deadline
         self._windows: dict[NodeId, tuple[Window, Window]] = {}  # for ordinary requests, and for `nested` ones
@@ -152,16 +157,21 @@ class Peers:
 
     def flush(self) -> None:
         """Ends the turn: one write for each link that has frames."""
-        for peer in sorted(self._queues) if self._queues else ():
+        if self._queues:
+            self._send_queued()
+        if links := self._unsent:
+            self._unsent = []
+            for link in links:
+                link.flush()
+
+    def _send_queued(self) -> None:
+        for peer in sorted(self._queues):
             link = self.links[peer]
             for window in self._windows[peer]:
                 while window and window.has_room() and link.ready() and self._has_turn(peer, *window.first):
                     self._send(link, window, *window.dequeue())
             if not any(self._windows[peer]):
                 self._queues.discard(peer)
-        links, self._unsent = self._unsent, []
-        for link in links:
-            link.flush()
 
     def _has_turn(self, peer: NodeId, request: Request, frame: Frame) -> bool:
         """One peer nearby at a time gets a huge request."""
@@ -229,6 +239,7 @@ class Peers:
         if link.peer in self.links:
             self.link_down(self.links[link.peer])
         self.links[link.peer] = link
+        self._unlinked_of = None
         self.late.discard(link.peer)
         self._unavailable = self.late | self.dead
         self._outstanding[link.peer] = {}
@@ -240,6 +251,7 @@ class Peers:
         if self.links.get(link.peer) is not link:
             return
         del self.links[link.peer]
+        self._unlinked_of = None
         self.timers.wake_all()
         self._queues.discard(link.peer)
         queued = [request for window in self._windows.pop(link.peer) for request in window.clear()]
@@ -269,13 +281,13 @@ class Peers:
         """Whether it is up, or only late. After a partition, TCP may take seconds to send again on a link that has stood."""
         return peer == self.me or (peer in self.links and peer not in self.dead)
 
-    def doubtful(self, members: Mapping[NodeId, object]) -> set[NodeId]:
-        """The members that are down, or get no more requests. HOT"""
-        doubtful = members.keys() - self.links
-        doubtful.discard(self.me)
+    def doubtful(self, members: Mapping[NodeId, object]) -> frozenset[NodeId]:
+        """The members that are down, or get no more requests. `members` never changes in place. HOT"""
+        if members is not self._unlinked_of:
+            self._unlinked_of, self._unlinked = members, frozenset(members).difference(self.links, (self.me,))
         if self._unavailable or self._queues:
-            doubtful.update(self._unavailable, filter(self.full, self._queues))
-        return doubtful
+            return self._unlinked.union(self._unavailable, filter(self.full, self._queues))
+        return self._unlinked
 
     def is_free(self, peer: NodeId) -> bool:
         """Whether it is up and no request waits for it, so background work does not delay any."""
