@@ -9,10 +9,11 @@ A *position* is the place of an operation in its batch. A peer names places in i
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass, field
 from enum import Enum, auto
 from operator import itemgetter
 from typing import Any, Generic, TypeVar
+
+from msgspec import Struct, field
 
 from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.cluster.topology import Topology
@@ -24,6 +25,8 @@ from ringwise.core.sink import Sink
 
 B = TypeVar("B", bound="QuorumBatch[Any]")
 R = TypeVar("R")
+
+LATER: Any = None  # a field that is set when the batch is closed or sent
 
 
 class BatchState(Enum):
@@ -37,30 +40,34 @@ class BatchState(Enum):
 OPEN, AWAITS_LOG, SENT = BatchState  # a global is found faster than a member of an enum
 
 
-@dataclass(eq=False, slots=True)
-class QuorumBatch(Generic[R]):
-    """Operations with the same bucket and level, whose owners count alike (core/coordinator/batch_groups.py)."""
+class _Quorum(Struct, eq=False):
+    """Batches and requests are structs, which are made in C: a lone operation has them to itself (`make cost`)."""
 
     replicas: Replicas  # of the first operation
     need: int  # how many answers each operation needs
-    state: BatchState = field(init=False, default=OPEN)
+
+
+class QuorumBatch(_Quorum, Generic[R], kw_only=True):
+    """Operations with the same bucket and level, whose owners count alike (core/coordinator/batch_groups.py)."""
+
+    state: BatchState = OPEN
     # Whether all owners are up and no slot moves. Only then may the operations have different owners.
-    is_healthy: bool = field(init=False, default=False)
+    is_healthy: bool = False
     # The positions for which a fallback node has counted.
-    by_fallback: frozenset[int] = field(init=False, default=frozenset())
-    pending: dict[R, None] = field(init=False, default_factory=dict)  # the requests that are not answered yet
-    id: int = field(init=False)  # this and the following are set when the batch is sent
-    epoch: int = field(init=False)
-    started_ms: float = field(init=False)
-    tally: Tally = field(init=False)
-    is_mixed: bool = field(init=False)  # whether the operations have different owners
+    by_fallback: frozenset[int] = frozenset()
+    pending: dict[R, None] = field(default_factory=dict)  # the requests that are not answered yet
+    id: int = LATER  # this and the following are set when the batch is sent
+    epoch: int = LATER
+    started_ms: float = LATER
+    tally: Tally = LATER
+    is_mixed: bool = LATER  # whether the operations have different owners
     # Columns: one entry for each operation.
-    sets: Sequence[Replicas] = field(init=False)
-    slots: Sequence[int] = field(init=False)
-    rkeys: Sequence[bytes] = field(init=False, default=())
-    records: Sequence[bytes] = field(init=False)
-    sinks: Sequence[Sink] = field(init=False)
-    indexes: Sequence[int] = field(init=False)
+    sets: Sequence[Replicas] = LATER
+    slots: Sequence[int] = LATER
+    rkeys: Sequence[bytes] = ()
+    records: Sequence[bytes] = LATER
+    sinks: Sequence[Sink] = LATER
+    indexes: Sequence[int] = LATER
 
     def begin(self, peers: Peers, topology: Topology, now_ms: float, reading: bool = False) -> None:
         """Prepares the counting of answers. No operation comes after that. HOT"""
@@ -93,8 +100,7 @@ class QuorumBatch(Generic[R]):
         return groups.values()
 
 
-@dataclass(eq=False, slots=True)
-class BatchRequest(Request, Generic[B]):
+class BatchRequest(Struct, Request, Generic[B], eq=False):
     """What one node is asked of a batch."""
 
     batch: B

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from abc import abstractmethod
 from collections.abc import Sequence
 from typing import ClassVar, Protocol
 
@@ -35,8 +36,8 @@ class Receiver(Protocol):
         ...
 
 
-class Request(Receiver):
-    """A request whose answers are awaited."""
+class Request:
+    """A `Receiver` whose answers are awaited."""
 
     __slots__ = ()
 
@@ -55,6 +56,10 @@ class Request(Receiver):
     def rkeys(self) -> Sequence[bytes]:
         """The keys for which the order of requests matters."""
         return ()
+
+    @abstractmethod
+    def answer(self, link: Link, message: Answer) -> None:
+        """See `Receiver`."""
 
     def lost(self, peer: NodeId) -> None:
         """The peer will not answer: the link broke, or the request was not sent in time."""

@@ -219,7 +219,7 @@ class Peers:
 
     def renew(self, peer: NodeId, request: Request) -> None:
         """The peer is known to work on this request, so its deadline counts from now."""
-        request.started_ms = self.now.now_ms
+        request.started_ms = self.now.now_ms  # type: ignore[misc]  # each kind of request has this slot
         if self._outstanding[peer].pop(request.id, None) is not None:
             self._outstanding[peer][request.id] = request
             self._windows[peer][request.nested].end(request.id)

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Sequence
-from dataclasses import dataclass, field
 from typing import Protocol, TypeAlias
+
+from msgspec import field
 
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.consistency import Level
-from ringwise.core.peers.batch import BatchRequest, QuorumBatch
+from ringwise.core.peers.batch import LATER, BatchRequest, QuorumBatch
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import Answer, NodeId, ReadReply
 from ringwise.core.sink import FanOut, Sink
@@ -25,7 +26,6 @@ class AnswerCounter(Protocol):
     def ask_more(self, batch: ReadBatch) -> None: ...
 
 
-@dataclass(eq=False, slots=True)
 class ReadRequest(BatchRequest["ReadBatch"]):
     """The reads of a batch that one node is asked for."""
 
@@ -41,34 +41,33 @@ class ReadRequest(BatchRequest["ReadBatch"]):
         self.batch.counter.ask_more(self.batch)
 
 
-@dataclass(eq=False, slots=True)
-class ReadBatch(QuorumBatch[ReadRequest]):
+class ReadBatch(QuorumBatch[ReadRequest], kw_only=True):
     """Reads of one turn with the same bucket and level. `records` are this node's own, b"" where it has none."""
 
     owned: bool  # whether this node is one of the serving owners, so that its own records count
     level: Level | None = None  # None: the read of a lost record (S4)
     bucket: Bucket | None = None
-    slots: list[int] = field(init=False, default_factory=list)
-    rkeys: list[bytes] = field(init=False, default_factory=list)
-    records: list[bytes] = field(init=False, default_factory=list)
-    sinks: list[Sink] = field(init=False, default_factory=list)
-    indexes: list[int] = field(init=False, default_factory=list)
-    about: dict[int, list[About]] = field(init=False, default_factory=dict)  # by position, for reads of some members
-    is_fallback: bool = field(init=False, default=False)  # this node takes the place of an owner (R2)
+    slots: list[int] = field(default_factory=list)
+    rkeys: list[bytes] = field(default_factory=list)
+    records: list[bytes] = field(default_factory=list)
+    sinks: list[Sink] = field(default_factory=list)
+    indexes: list[int] = field(default_factory=list)
+    about: dict[int, list[About]] = field(default_factory=dict)  # by position, for reads of some members
+    is_fallback: bool = False  # this node takes the place of an owner (R2)
     # By position: the fallback nodes that have answered without a copy. They count only beside an owner (R2).
-    without_copy: dict[int, list[NodeId]] | None = field(init=False, default=None)
-    asked: list[tuple[NodeId, Sequence[int]]] = field(init=False, default_factory=list)  # each with its positions
-    hedges: int = field(init=False, default=0)
+    without_copy: dict[int, list[NodeId]] | None = None
+    asked: list[tuple[NodeId, Sequence[int]]] = field(default_factory=list)  # each with its positions
+    hedges: int = 0
     # Positions whose readers take the record of a linearizable key as it is (V10).
-    raw: set[int] = field(init=False, default_factory=set)
-    differing: dict[int, list[bytes]] = field(init=False, default_factory=dict)  # records of others, by position
+    raw: set[int] = field(default_factory=set)
+    differing: dict[int, list[bytes]] = field(default_factory=dict)  # records of others, by position
     # The stubs and excerpts for which this node fetches a collection, by position and peer.
-    fetching: dict[tuple[int, NodeId], bytes] | None = field(init=False, default=None)
-    counter: AnswerCounter = field(init=False)  # set when the batch is sent, as are the following two
-    digests: list[bytes] = field(init=False)
-    synced: bool = field(init=False)  # owners answer only with what is on their disks (R3)
-    _positions: dict[bytes, int] = field(init=False, default_factory=dict)  # by row key, of `_indexed_rows` reads
-    _indexed_rows: int = field(init=False, default=0)
+    fetching: dict[tuple[int, NodeId], bytes] | None = None
+    counter: AnswerCounter = LATER  # set when the batch is sent, as are the following two
+    digests: list[bytes] = LATER
+    synced: bool = LATER  # owners answer only with what is on their disks (R3)
+    _positions: dict[bytes, int] = field(default_factory=dict)  # by row key, of `_indexed_rows` reads
+    _indexed_rows: int = 0
 
     @property
     def repair(self) -> bool:

@@ -162,7 +162,7 @@ class ReadCoordinator(NodeProtocol):
         serving = replicas.serving
         level.check(len(replicas.owners) + len(replicas.distant))
         bucket.check()
-        batch = ReadBatch(replicas, replicas.needed(level.r), me in serving, level, bucket)
+        batch = ReadBatch(replicas, replicas.needed(level.r), owned=me in serving, level=level, bucket=bucket)
         batch.is_healthy = bool(group & HEALTHY)
         up = len(serving) if batch.is_healthy else replicas.votes([*filter(self._peers.is_up, serving)], reading=True)
         if up < batch.need and level.sloppy:
@@ -185,7 +185,7 @@ class ReadCoordinator(NodeProtocol):
             replicas.serving, key=lambda each: (each not in (owner, self._peers.me), not self._peers.is_up(each))
         )
         asked = tuple(best[:need])
-        new = ReadBatch(structs.replace(replicas, serving=asked), need, batch.owned, level, bucket)
+        new = ReadBatch(structs.replace(replicas, serving=asked), need, owned=batch.owned, level=level, bucket=bucket)
         self._turn.asked |= turn_end.BATCHES
         return self.open.setdefault((bucket.code | level.code, owner_set, owner), new)
 

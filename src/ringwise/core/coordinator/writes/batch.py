@@ -7,8 +7,9 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass, field
 from typing import NamedTuple, Protocol, TypeAlias
+
+from msgspec import field
 
 from ringwise.core import turn_end
 from ringwise.core.cluster.bucket_catalog import code_of
@@ -24,7 +25,7 @@ from ringwise.core.data.merging import versions
 from ringwise.core.data.record import CHECKSUM, FORM_AT, REGISTER, UNKNOWN, Dot, head_of
 from ringwise.core.data.strings.large_string import LargeString
 from ringwise.core.data.types.counter import is_value
-from ringwise.core.peers.batch import OPEN, BatchRequest, QuorumBatch
+from ringwise.core.peers.batch import LATER, OPEN, BatchRequest, QuorumBatch
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import Answer, NodeId, WriteReply
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
@@ -52,7 +53,6 @@ class AnswerCounter(Protocol):
     def lost(self, request: WriteRequest) -> None: ...
 
 
-@dataclass(eq=False, slots=True)
 class WriteRequest(BatchRequest["WriteBatch"]):
     """The writes of a batch for one owner."""
 
@@ -76,7 +76,6 @@ class WriteRequest(BatchRequest["WriteBatch"]):
     forgotten = lost  # R4: a peer that is silent for so long is assumed to lack the write
 
 
-@dataclass(eq=False, slots=True)
 class WriteBatch(QuorumBatch[WriteRequest]):
     """Writes of one turn with the same bucket and level."""
 
@@ -86,31 +85,27 @@ class WriteBatch(QuorumBatch[WriteRequest]):
     is_repair: bool = False  # records that were read, and no new writes
     in_pages: bool = False  # large records, of which each owner fetches what it lacks
     has_collections: bool = False  # or large strings, of which only the changes are logged and sent (V3)
-    is_synced: bool = field(init=False, default=False)  # an owner counts when it has the writes on its disk (R7)
-    is_again: bool = field(init=False, default=False)  # other nodes may have these writes from an earlier batch
-    rows: list[Row] = field(init=False, default_factory=list)  # the columns are made of them when the batch is closed
-    sent: tuple[Sequence[bytes], Sequence[bytes]] = field(init=False)  # two more: bases and records as in a chunk
-    fallbacks: frozenset[tuple[Replicas, NodeId]] = field(
-        init=False, default=frozenset()
-    )  # that were asked, for each set
-    joined: frozenset[int] = field(
-        init=False, default=frozenset()
-    )  # rows that stay in the frame of the one before (R12)
-    stored_at: NodeId = field(init=False, default=b"")  # an owner that has acknowledged all rows already (R12)
-    apart: int = field(init=False, default=_NO_CODE)  # the code of the batch that `open_apart` has made of it
-    sent_again: frozenset[int] = field(init=False, default=frozenset())  # positions that later batches have (T4)
-    greater_stamps: dict[int, int] = field(init=False, default_factory=dict)  # that owners know, by position (V5)
+    is_synced: bool = False  # an owner counts when it has the writes on its disk (R7)
+    is_again: bool = False  # other nodes may have these writes from an earlier batch
+    rows: list[Row] = field(default_factory=list)  # the columns are made of them when the batch is closed
+    sent: tuple[Sequence[bytes], Sequence[bytes]] = LATER  # two more: bases and records as in a chunk
+    fallbacks: frozenset[tuple[Replicas, NodeId]] = frozenset()  # that were asked, for each set
+    joined: frozenset[int] = frozenset()  # rows that stay in the frame of the one before (R12)
+    stored_at: NodeId = b""  # an owner that has acknowledged all rows already (R12)
+    apart: int = _NO_CODE  # the code of the batch that `open_apart` has made of it
+    sent_again: frozenset[int] = frozenset()  # positions that later batches have (T4)
+    greater_stamps: dict[int, int] = field(default_factory=dict)  # that owners know, by position (V5)
     # Those of these SETs that an update may have found: the position, and whether a majority may have had that stamp first.
-    contested: tuple[tuple[int, bool], ...] = field(init=False, default=())
+    contested: tuple[tuple[int, bool], ...] = ()
     # Acknowledgements with such stamps that do not count yet, each with the positions of these writes.
-    objections: tuple[tuple[WriteRequest, WriteReply, list[int]], ...] = field(init=False, default=())
+    objections: tuple[tuple[WriteRequest, WriteReply, list[int]], ...] = ()
     # Set when the batch is sent:
-    counter: AnswerCounter = field(init=False)
-    chunk: bytes = field(init=False)
-    place: NodeId = field(init=False)  # the replica that this node is, or whose place it takes
+    counter: AnswerCounter = LATER
+    chunk: bytes = LATER
+    place: NodeId = LATER  # the replica that this node is, or whose place it takes
     # The writes in the first `_indexed_rows` rows, with their positions.
-    _writes: dict[WriteId, tuple[int, IssuedWrite]] = field(init=False, default_factory=dict)
-    _indexed_rows: int = field(init=False, default=0)
+    _writes: dict[WriteId, tuple[int, IssuedWrite]] = field(default_factory=dict)
+    _indexed_rows: int = 0
 
     @property
     def below_majority(self) -> bool:
