@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from enum import Enum, auto
+from itertools import repeat
 from operator import itemgetter
 from typing import Any, Generic, TypeVar
 
@@ -79,7 +80,7 @@ class QuorumBatch(_Quorum, Generic[R], kw_only=True):
         if self.is_healthy and len(topology.sets) > 1:
             numbers = picker(slots)(topology.owner_set)
             if topology.spans_datacenters:
-                self.sets = [topology.in_scope(number, self.replicas.scope) for number in numbers]
+                self.sets = [*map(topology.in_scope, numbers, repeat(self.replicas.scope))]
             else:
                 self.sets = picker(numbers)(topology.sets)
             self.replicas, self.is_mixed = self.sets[0], numbers.count(numbers[0]) < len(slots)

@@ -10,26 +10,30 @@ Invariant: a position is reported once, when the nodes that have answered for it
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
+from itertools import filterfalse
+
+from msgspec import Struct, field
 
 from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.peers.messages import NodeId
 
 
-class Tally:
+class Tally(Struct, eq=False):
     """Who has answered for each position. A node has the same vote at all positions that it is asked for."""
 
-    __slots__ = ("_answers", "_lacking", "_least", "_reading", "_sets", "count", "need", "open", "positions")
+    _sets: Sequence[Replicas]  # of each position
+    need: int
+    _reading: bool = False
+    count: int = 0
+    open: int = 0  # positions that still lack answers
+    positions: range = range(0)
+    _answers: dict[NodeId, Collection[int]] = field(default_factory=dict)
+    _least: int = 0  # the votes of each position, as long as all have had the same answers
+    _lacking: list[int] = field(default_factory=list)  # afterwards, the votes that each lacks; none once it has ended
 
-    def __init__(self, sets: Sequence[Replicas], need: int, reading: bool = False) -> None:
-        """`sets`: the replicas of each position."""
-        self.count = self.open = len(sets)  # `open`: positions that still lack answers
-        self.positions = range(len(sets))
-        self.need = need
-        self._sets = sets
-        self._reading = reading
-        self._answers: dict[NodeId, Collection[int]] = {}
-        self._least = 0  # the votes of each position, as long as all have had the same answers
-        self._lacking: list[int] = []  # afterwards, the votes that each one lacks; none once it has ended
+    def __post_init__(self) -> None:
+        self.count = self.open = len(self._sets)
+        self.positions = range(self.count)
 
     def add(self, node: NodeId, positions: Sequence[int]) -> Sequence[int]:
         """Counts the answer of a node for these positions. Returns those that have enough votes now. HOT"""
@@ -38,7 +42,7 @@ class Tally:
         answers, replicas = self._answers, self._sets[positions[0]]
         if node in answers:
             earlier = self._known(node)
-            positions = [position for position in positions if position not in earlier]
+            positions = [*filterfalse(earlier.__contains__, positions)]
             answers[node] = {*earlier, *positions}
         else:
             answers[node] = positions
@@ -52,7 +56,7 @@ class Tally:
                 return positions
             lacking = self._lacking = [self.need - self._least] * self.count
         if not replicas.votes_add_up:
-            return [each for each in positions if self.acknowledged(each) >= self.need and self.close(each)]
+            return [*filter(self._close_if_reached, positions)]
         reached = []
         if replicas.votes((node,), self._reading):
             for position in positions:
@@ -61,6 +65,9 @@ class Tally:
                     reached.append(position)
             self.open -= len(reached)
         return reached
+
+    def _close_if_reached(self, position: int) -> bool:
+        return self.acknowledged(position) >= self.need and self.close(position)
 
     @property
     def is_uniform(self) -> bool:

@@ -19,12 +19,13 @@ from collections.abc import Iterator
 from struct import Struct
 from typing import NamedTuple
 
-from xxhash import xxh3_64
+from xxhash import xxh3_64, xxh3_64_digest
 
 from ringwise.storage.errors import UnknownFormat
 
 MARK = b"RWL1"
 HEADER_BYTES = 32
+COPIED_BYTES_MAX = 2_048  # to copy so little takes less time than to hash it in two parts
 _fields = Struct(">4sIQQ")
 
 
@@ -45,6 +46,8 @@ class Entry(NamedTuple):
 
 def header(payload: bytes, position: int, synced: int) -> bytes:
     fields = _fields.pack(MARK, len(payload), position, synced)
+    if len(payload) <= COPIED_BYTES_MAX:
+        return fields + xxh3_64_digest(fields + payload)
     checksum = xxh3_64(fields)
     checksum.update(payload)
     return fields + checksum.digest()

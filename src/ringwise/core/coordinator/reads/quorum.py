@@ -107,7 +107,10 @@ class ReadQuorum(NodeProtocol):
         """Asks just the owners that a healthy batch needs. False if a request could not be sent. HOT"""
         self._rotation += 1
         if batch.is_mixed:
-            return all(self._ask(batch, *each, batch.id) for each in self._spread(batch).items())
+            for owner, positions in self._spread(batch).items():
+                if not self._ask(batch, owner, positions, batch.id):
+                    return False
+            return True
         for owner in self._other_owners(batch, 0)[: batch.need - batch.owned]:
             if not self._ask(batch, owner, batch.tally.positions, batch.id):
                 return False
@@ -223,9 +226,12 @@ class ReadQuorum(NodeProtocol):
             columns = pick(batch.slots), pick(batch.rkeys), pick(batch.digests)
         if not (request.is_fallback and self._topology.allows(Format.FALLBACK_READS)):
             return encode(messages.Read(request.id, batch.epoch, batch.synced, *columns))
-        owners = {owner for position in request.positions for owner in batch.sets[position].serving}
-        absent = sorted(owner for owner in owners if not self._peers.is_up(owner))
-        return encode(messages.FallbackRead(request.id, batch.epoch, batch.synced, *columns, absent=tuple(absent)))
+        absent = self._absent_owners(request)
+        return encode(messages.FallbackRead(request.id, batch.epoch, batch.synced, *columns, absent=absent))
+
+    def _absent_owners(self, request: ReadRequest) -> tuple[NodeId, ...]:
+        owners = {owner for position in request.positions for owner in request.batch.sets[position].serving}
+        return tuple(sorted(owner for owner in owners if not self._peers.is_up(owner)))
 
     # -- answers
 
