@@ -124,6 +124,8 @@ class Store(Records, StoreLog):
         self._draw_early = early
         self._early = early()
         self._flush: Flush | None = None
+        # Those of the last flush. So many new ones would start Python's collector, which then walks over all pages in memory.
+        self._spare_tables: list[dict[bytes, bytes]] = []
         self._flush_due = False  # so that the log can be cut, though the memtable has room
         self._has_flushed_pages = False  # in the last flush
         self._has_piled_pages = False  # behind a flush that fails or hangs
@@ -412,6 +414,7 @@ class Store(Records, StoreLog):
         if not flush.is_complete:
             return False
         self._flush = self._frozen = None
+        self._spare_tables = flush.emptied
         self._report_overload()
         self.is_in_haste &= bool(self._taken_slots)
         self._walks.forget_indexes()
@@ -488,7 +491,8 @@ class Store(Records, StoreLog):
         self._catch_up.give_up()
         assert not (self._summaries.unsettled or self._summaries.written_rkeys)
         summaries = rows.FrozenSummaries(self._summaries, self._scrub.freeze(self.position))
-        self._frozen, self.tables = self.tables, empty_tables()
+        self._frozen, self.tables = self.tables, self._spare_tables or empty_tables()
+        self._spare_tables = []
         self._has_older = self._walks.on_disk = True
         self._memtable_bytes = self._memtable_records = self._collection_bytes = 0
         taken, self._taken_slots = self._taken_slots, set()

@@ -38,7 +38,6 @@ SORTED_AT_ONCE = 1024  # records of a slot: under a millisecond
 ENCODED_ON_LOOP = 64 * 1024  # bytes: a millisecond or two; larger collections go to the worker
 
 _STAMP = slice(STAMP_AT, DOT_AT)
-_EMPTY: dict[bytes, bytes] = {}
 
 
 class Flush:
@@ -58,6 +57,7 @@ class Flush:
     ) -> None:
         """The `uncached` slots pass by the cache. `on_flushed` is called when the engine has the records, or with the error."""
         self._tables = tables
+        self.emptied: list[dict[bytes, bytes]] = []  # the tables, when it is complete
         self._summaries = summaries
         self._pages = pages
         self._position = position
@@ -187,8 +187,9 @@ class Flush:
                     yield
                 move(slot, islice(records, RUN_RECORDS))
                 moved += len(table)
-            tables[slot] = _EMPTY
+            tables[slot] = {}
         yield
+        self.emptied = tables.copy()
         tables.clear()
 
 
