@@ -132,6 +132,19 @@ def test_slices_have_no_pauses_while_the_store_is_in_haste(monkeypatch: pytest.M
     uvloop.run(scenario())
 
 
+def test_a_rest_earns_no_longer_slice():
+    async def scenario():
+        node, budgets_ms = FakeNode(), []
+        node.background, node.pressure = budgets_ms.append, 1.0
+        turn = Turn(asyncio.get_running_loop(), node, node, _nothing, _raise)
+        turn.start()
+        await until(lambda: len(budgets_ms) >= 3)
+        turn.stop()
+        assert set(budgets_ms) == {SLICE_MS_MIN}
+
+    uvloop.run(scenario())
+
+
 def test_requests_get_the_time_back_by_which_a_slice_was_too_long():
     async def scenario():
         node, began_s = FakeNode(), []

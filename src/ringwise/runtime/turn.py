@@ -89,7 +89,7 @@ class Turn:
         self._stopped = False
         self._timer: asyncio.TimerHandle | None = None
         self._slice_timer: asyncio.TimerHandle | None = None
-        self._slice_ended_s = self._yields_until_ms = 0.0
+        self._slice_ended_s, self._yields_until_ms = inf, 0.0
         self.durations = Histogram()
         self.lags = Histogram()
         self.began_ms = 0.0  # monotonic time at the start of the last turn
@@ -212,7 +212,9 @@ class Turn:
         except BaseException as error:
             self._fail(error)
             return
-        if more and not self._stopped:
+        if not more:  # the time until there is work again earns no longer slice
+            self._slice_ended_s = inf
+        elif not self._stopped:
             took_ms = (self._slice_ended_s - began_s) * 1000.0
             self._account.spend(took_ms + self._account.balance_ms)  # the pause pays for it, so nothing is carried over
             delay_s = 0.0 if self._background.is_in_haste else pause_s(took_ms - budget_ms, self._account.share)
