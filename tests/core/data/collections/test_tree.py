@@ -55,6 +55,20 @@ def test_each_state_is_its_own_sorted_dict(seed):
             assert found == entries[start:end][::direction]
 
 
+@pytest.mark.parametrize("at_once", [1, 50])
+def test_only_the_root_has_many_leaves(monkeypatch, at_once):
+    monkeypatch.setattr(trees, "CHILDREN_MAX", 16)
+    monkeypatch.setattr(trees, "LEAVES_MAX", 4)
+    tree, value = Tree.of_sorted([], [], Snapshot()), bytes(trees.LEAF_BYTES_MAX)
+    keys = [b"%d" % number for number in Random(1).sample(range(100), 100)]
+    assert height_of(tree.with_entries(dict.fromkeys(keys[:16], value)).root) == 1
+    for at in range(0, len(keys), at_once):
+        entries = dict.fromkeys(keys[at : at + at_once], value)
+        tree = tree.swap(keys[at], value)[0] if at_once == 1 else tree.with_entries(entries)
+    assert height_of(tree.root) == 3 and list(tree.keys_from(0)) == sorted(keys)
+    assert max(len(lower.children) for upper in tree.root.children for lower in upper.children) == 4
+
+
 def test_scores_sort_as_numbers_and_keep_the_sign_of_zero():
     rng, scores = Random(1), (-inf, -1e300, -1.5, -5e-324, -0.0, 0.0, 5e-324, 2.0, inf)
     members = sorted((rng.choice(scores), b"%d" % number) for number in range(60))

@@ -39,6 +39,9 @@ from ringwise.core.data.collections.pages import (
 LEAF_BYTES_MAX = 8 * 1024  # of memory: about a block on the disk. A larger entry has a leaf of its own
 CHILDREN_MAX = 128
 
+# In a large tree, nearly each write also reads and rewrites the branch above its leaf. So that is narrow, unless it is the root.
+LEAVES_MAX = 24
+
 # A write to one entry rewrites its whole leaf, in a flush and in each compaction.
 # So a leaf with more entries than these has only half of LEAF_BYTES_MAX.
 FEW_ENTRIES = 16
@@ -169,7 +172,7 @@ class Tree:
         if known is not None:
             page.hash = known ^ _hash_of_change(key, old, value)
         if page.memory_bytes > (LEAF_BYTES_MAX // 2 if len(keys) > FEW_ENTRIES else LEAF_BYTES_MAX) or not keys:
-            if path is None or not keys or len((page := _with_split(path[0], path[1], page)).children) > CHILDREN_MAX:
+            if path is None or not keys or not _fits(page := _with_split(path[0], path[1], page), path[2] is None):
                 return self.with_entries({key: value}), old
             path = path[2]
         while path is not None:
@@ -196,16 +199,16 @@ class Tree:
         which this one does not descend, the pages that only this one needs are read."""
         return self.with_root(self._page_after(self.root, flushed), flushed.snapshot)
 
-    def _child_after(self, child: Child, flushed: Flushed) -> Child:
-        if isinstance(child, bytes):
-            return self._page_after(self.snapshot.load(child), flushed) if child in flushed.freed else child
-        token, reference = child.written
-        return reference if token is flushed.token else self._page_after(child, flushed)
-
     def _page_after(self, page: Page, flushed: Flushed) -> Page:
         if isinstance(page, Leaf):
             return page
-        return Branch(page.keys, [self._child_after(each, flushed) for each in page.children], page.counts, page.height)
+        children, (_, token, freed) = page.children.copy(), flushed
+        for at, child in enumerate(children):
+            if not isinstance(child, bytes):
+                children[at] = child.written[1] if child.written[0] is token else self._page_after(child, flushed)
+            elif child in freed:
+                children[at] = self._page_after(self.snapshot.load(child), flushed)
+        return Branch(page.keys, children, page.counts, page.height)
 
 
 class _Change:
@@ -236,7 +239,7 @@ class _Change:
             if not pages and keys:
                 del keys[max(0, at - 1)]
             end = start
-        return _split_branch(Branch(keys, children, counts, page.height))
+        return _split_branch(Branch(keys, children, counts, page.height), page is self._tree.root)
 
     def _leaf_after(self, leaf: Leaf, changed: list[bytes]) -> Leaf:
         keys, values, growth, old = leaf.keys.copy(), leaf.values.copy(), 0, None
@@ -298,11 +301,20 @@ def _separator(lower: bytes, upper: bytes) -> bytes:
     return upper[: size - (differing_bits + 7) // 8 + 1]
 
 
-def _split_branch(branch: Branch) -> _Pages:
+def _children_max(height: int) -> int:
+    """Of a branch below the root."""
+    return min(LEAVES_MAX, CHILDREN_MAX) if height == 1 else CHILDREN_MAX
+
+
+def _fits(branch: Branch, is_root: bool) -> bool:
+    return len(branch.children) <= (CHILDREN_MAX if is_root else _children_max(branch.height))
+
+
+def _split_branch(branch: Branch, is_root: bool) -> _Pages:
     keys, children, size = branch.keys, branch.children, len(branch.children)
-    if size <= CHILDREN_MAX:
+    if _fits(branch, is_root):
         return [], [branch] if size else []
-    parts = -(-size // CHILDREN_MAX)
+    parts = -(-size // _children_max(branch.height))
     starts = [part * size // parts for part in range(parts)]
     return [keys[at - 1] for at in starts[1:]], [
         Branch(keys[start : end - 1], children[start:end], branch.counts[start:end], branch.height)
@@ -314,7 +326,7 @@ def _root_of(level: _Pages) -> Page:
     separators, pages = level
     while len(pages) > 1:
         height = 1 if isinstance(pages[0], Leaf) else pages[0].height + 1
-        separators, pages = _split_branch(Branch(separators, list(pages), list(map(count_of, pages)), height))
+        separators, pages = _split_branch(Branch(separators, list(pages), list(map(count_of, pages)), height), True)
     root = pages[0] if pages else Leaf([], [], 0)
     while isinstance(root, Branch) and len(root.children) == 1 and not isinstance(root.children[0], bytes):
         root = root.children[0]
