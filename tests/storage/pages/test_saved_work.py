@@ -9,11 +9,13 @@ from ringwise.core import slices
 from ringwise.core.data.collections import indexed_collection
 from ringwise.core.data.collections.head import gets_head, is_head
 from ringwise.core.data.collections.pages import hash_of, hash_of_entries
+from ringwise.core.data.keys import is_page
 from ringwise.core.data.record import unpack
 from ringwise.core.data.types.or_map import score_bytes
 from ringwise.core.operations import maps
 from ringwise.storage import store
 from ringwise.storage.memtable.cold_reads import COMPARED_HEADS
+from ringwise.storage.pages import writer
 from ringwise.storage.pages.flush import PageFlush
 from ringwise.storage.pages.reader import PageReader
 
@@ -65,6 +67,31 @@ def test_a_write_rewrites_few_neighbours_and_long_values_still_share_leaves(key,
     key.crash()
     counts = [len(keys) for keys, _ in key.find().rows.runs(0, 1000)]
     assert sum(counts) == 1000 and fewest <= 1000 / len(counts) <= max(counts) <= most
+
+
+@pytest.mark.parametrize("few_freed", [2, writer.FEW_FREED])
+def test_a_flush_reads_the_replaced_branches_together(key, monkeypatch, few_freed):
+    monkeypatch.setattr(writer, "FEW_FREED", few_freed)
+    set_fields(key, range(3000))
+    key.flush()
+    set_fields(key, range(100), b"new")
+    assert key.find().rows.root.height == 2
+    pages, get_many = [], key.engine.get_many
+    monkeypatch.setattr(key.engine, "get_many", lambda keys: pages.append(sum(map(is_page, keys))) or get_many(keys))
+    key.flush()
+    assert sum(pages) == max(pages) > 5
+    key.crash()
+    key.flush()
+    assert key.stored_pages() == key.used_pages()
+
+
+def test_flushes_take_turns_with_two_sets_of_tables(key):
+    unused = key.store.tables[key.slot + 1]
+    for value in (b"a", b"b"):
+        set_fields(key, range(10), value)
+        key.flush()
+    assert key.store.tables[key.slot + 1] is unused and not any(key.store.tables)
+    assert len(set(map(id, key.store.tables))) == len(key.store.tables)
 
 
 def test_a_small_sorted_set_is_stored_with_its_order(key):

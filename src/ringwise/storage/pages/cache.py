@@ -16,24 +16,27 @@ class PageCache:
 
     def __init__(self) -> None:
         self.bytes = self.bytes_max = 0
-        self._pages: OrderedDict[bytes, Page] = OrderedDict()
+        self._pages: OrderedDict[bytes, tuple[Page, int]] = OrderedDict()  # each with its bytes
         self._lock = Lock()
 
     def get(self, key: bytes) -> Page | None:
         """HOT"""
+        if key not in self._pages:
+            return None
         with self._lock:
-            page = self._pages.get(key)
-            if page is not None:
-                self._pages.move_to_end(key)
-        return page
+            if (entry := self._pages.get(key)) is None:
+                return None
+            self._pages.move_to_end(key)
+        return entry[0]
 
     def insert(self, key: bytes, page: Page) -> None:
         """The newest page always stays, because a command reads it several times."""
         pages = self._pages
         with self._lock:
             if key not in pages:
-                pages[key] = page
-                self.bytes += page.memory_bytes + ENTRY_BYTES
+                size = page.memory_bytes + ENTRY_BYTES
+                pages[key] = page, size
+                self.bytes += size
             self._evict()
 
     def resize(self, bytes_max: int) -> None:
@@ -49,10 +52,10 @@ class PageCache:
             self.insert(key, page)
 
     def remove(self, key: bytes) -> None:
-        with self._lock:
-            if (page := self._pages.pop(key, None)) is not None:
-                self.bytes -= page.memory_bytes + ENTRY_BYTES
+        if key in self._pages:
+            with self._lock:
+                self.bytes -= self._pages.pop(key, (None, 0))[1]
 
     def _evict(self) -> None:
         while self.bytes > self.bytes_max and len(self._pages) > 1:
-            self.bytes -= self._pages.popitem(last=False)[1].memory_bytes + ENTRY_BYTES
+            self.bytes -= self._pages.popitem(last=False)[1][1]

@@ -103,6 +103,22 @@ class StoredSnapshot(Snapshot):
             cache.insert(key, page := self._read(key, reference))
         return page
 
+    def load_once(self, references: Sequence[Reference]) -> Iterator[Page]:
+        """Those of these pages that can be read, which the cache does not get. For a worker, which has to win back the
+        interpreter lock after each call of the engine, and so reads many in one."""
+        uncached = {}
+        for reference in references:
+            if (page := self.reader.cache.get(key := self.prefix + reference[:NUMBER_BYTES])) is None:
+                uncached[key] = reference
+            else:
+                yield page
+        rows = self.reader.some_rows(list(uncached))
+        for key, reference in uncached.items():
+            try:
+                yield self._read(key, reference, rows.get(key))
+            except PageUnreadable:  # the store has been told
+                continue
+
     def read_all(self) -> Iterator[Page]:
         """Each page below the roots, past the cache. Raises PageUnreadable."""
         waiting = [root for root in self.roots if isinstance(root, Branch)]
@@ -113,11 +129,10 @@ class StoredSnapshot(Snapshot):
                 if isinstance(page, Branch):
                     waiting.append(page)
 
-    def _read(self, key: bytes, reference: Reference) -> Page:
+    def _read(self, key: bytes, reference: Reference, row: bytes | None = None) -> Page:
         """HOT"""
         try:
-            row = self.reader.row_now(key)
-            if row is None:
+            if row is None and (row := self.reader.row_now(key)) is None:
                 row = self._wait_for(key, reference)
         except ReadFailed as error:
             raise self.fault(reference, f"cannot be read ({error})", isinstance(error, BlockDamaged)) from error
@@ -206,6 +221,14 @@ class PageReader:
         finally:
             if is_in_turn:
                 self._computing.acquire()
+
+    def some_rows(self, keys: Sequence[bytes]) -> dict[bytes, bytes]:
+        """Those that one call of the engine gives."""
+        keys = [key for key in keys if key not in self.unfinished]
+        try:
+            return dict(zip(keys, self._engine.get_many(keys), strict=False)) if keys else {}
+        except ReadFailed:  # `row` tells which of them it was
+            return {}
 
     def generations_in_use(self) -> set[bytes]:
         """The `prefix` of each snapshot in memory."""

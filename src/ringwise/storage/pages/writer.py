@@ -12,7 +12,7 @@ Invariant: until `commit`, nothing has changed that a reader or a later flush re
 from __future__ import annotations
 
 from collections.abc import Container, Iterator, Sequence
-from itertools import compress, filterfalse, repeat
+from itertools import chain, compress, filterfalse, islice, repeat
 from operator import not_
 from typing import cast
 
@@ -22,7 +22,6 @@ from xxhash import xxh3_128_digest
 from ringwise.core.data.collections import head as heads
 from ringwise.core.data.collections.head import Generation
 from ringwise.core.data.collections.indexed_collection import IndexedCollection, in_latest_snapshot, with_trees
-from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.collections.pages import (
     NUMBER_BYTES,
     Branch,
@@ -42,6 +41,9 @@ from ringwise.storage.errors import BlockDamaged
 from ringwise.storage.pages.free_list import FreedPages, NextFreeList
 from ringwise.storage.pages.page_set import PageSet
 from ringwise.storage.pages.reader import Fork, PageReader, StoredSnapshot, snapshot_in
+
+# So many references are also kept in a set. It is larger than a PageSet, but `Tree.after` asks for each child of its branches.
+FEW_FREED = 1_024
 
 
 def as_one_row(record: bytes, may_page: bool) -> bytes:
@@ -147,10 +149,13 @@ class CollectionWriter(_PageWriter):
             self.row = encoded(record)
         stored, own = self._stored, self._own
         self._shares_pages = bool(self._kept and stored and own and stored.prefix == own.prefix)
-        self._freed = PageSet.of(each for root in (stored.roots if stored else ()) for each in self._unkept(root))
+        unkept = chain.from_iterable(map(self._unkept, stored.roots if stored else ()))
+        first = frozenset(islice(unkept, FEW_FREED))
+        self._freed = PageSet.of(chain(sorted(first), unkept))
         if self._kept and own is not None and own is not stored:
             raise own.fault(min(self._kept), "was deleted with a damaged state of its collection", True)
-        self._gone: Container[Reference] = self._freed if self._shares_pages else _AllPages()  # of `_before`
+        freed = first if len(first) < FEW_FREED else self._freed
+        self._gone: Container[Reference] = freed if self._shares_pages else _AllPages()  # of `_before`
 
     def free_pages(self, was_lost: bool) -> None:
         """A damaged page goes at once, because each check and backup fails while the disk has it."""
@@ -218,12 +223,10 @@ class CollectionWriter(_PageWriter):
         if self._shares_pages:
             unkept = list(filterfalse(self._kept.__contains__, children))
             self._kept.difference_update(children)
-        for child in unkept:
-            yield child
-            try:
-                yield from self._unkept(self._stored.load(child)) if page.height > 1 else ()
-            except PageUnreadable:  # the new tree does not need this page. Those below it keep their space
-                continue
+        yield from unkept
+        if page.height > 1:  # the new tree does not need one that is damaged. Those below it keep their space
+            for branch in self._stored.load_once(unkept):
+                yield from self._unkept(branch)
 
 
 def _in_memory(tree: Tree, child: Child) -> Page:
