@@ -115,12 +115,10 @@ class Journal:
 
     def commit(self) -> None:
         """One append. If it fails, the store says so, and the operations that rely on it are refused."""
-        chunks = []
+        chunks = [each if isinstance(each, bytes) else encode_rows(each) for each in self.entries]
         if self.first:
-            chunks.append(encode_rows(self.first))
+            chunks.insert(0, encode_rows(self.first))
             self.first.clear()
-        for each in self.entries:
-            chunks.append(each if isinstance(each, bytes) else encode_rows(each))
         self.entries.clear()
         self._votes.clear()
         if self.on_commit is not None:

@@ -107,10 +107,8 @@ class ReadQuorum(NodeProtocol):
         """Asks just the owners that a healthy batch needs. False if a request could not be sent. HOT"""
         self._rotation += 1
         if batch.is_mixed:
-            for owner, positions in self._spread(batch).items():
-                if not self._ask(batch, owner, positions, batch.id):
-                    return False
-            return True
+            chosen = self._spread(batch)
+            return all(map(partial(self._ask, batch, request_id=batch.id), chosen, chosen.values()))
         for owner in self._other_owners(batch, 0)[: batch.need - batch.owned]:
             if not self._ask(batch, owner, batch.tally.positions, batch.id):
                 return False
