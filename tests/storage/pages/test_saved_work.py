@@ -94,6 +94,18 @@ def test_flushes_take_turns_with_two_sets_of_tables(key):
     assert len(set(map(id, key.store.tables))) == len(key.store.tables)
 
 
+def test_the_engine_is_asked_once_in_a_turn_for_a_key_that_needs_the_disk(key, monkeypatch):
+    set_fields(key, range(10))
+    key.flush()
+    key.crash()
+    asked = []
+    monkeypatch.setattr(key.engine, "get_now", asked.append)
+    for turn in (1, 2):
+        assert [key.store.find(key.slot, key.rkey) for _ in range(2)] == [None, None] and len(asked) == turn
+        key.store.end_turn()
+    assert key.find()
+
+
 def test_a_small_sorted_set_is_stored_with_its_order(key):
     key.apply(maps.score_set, 0, 0, *(word for at in range(40) for word in (b"%d" % at, score_bytes(-at))))
     key.flush()

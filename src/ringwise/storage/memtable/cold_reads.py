@@ -89,6 +89,7 @@ class ColdReads:
         self._callbacks: dict[bytes, list[Callable[[], None]]] = {}
         self._small, self._large = _Queue(READS_AT_ONCE), _Queue(LARGE_READS_AT_ONCE)
         self._now_keys = 0  # in this turn
+        self._missed: set[bytes] = set()  # those of them that need the disk. A write of a peer asks twice
         self._compared = 0  # heads
         self.flushes = 0  # that have ended; the store counts them
 
@@ -107,9 +108,12 @@ class ColdReads:
         `known`: as in `Store.find`. HOT"""
         if rkey in self._callbacks or self._now_keys >= NOW_KEYS_MAX:  # B1: earlier operations come first
             return None
+        if rkey in self._missed:
+            return None
         self._now_keys += 1
         record = self._engine.get_now(key := storage_key(slot, rkey))
-        if self._lost and key in self._lost:
+        if record is None or (self._lost and key in self._lost):
+            self._missed.add(rkey)
             return None
         if record and not (record[_FORM] in _SIMPLE and xxh3_64_digest(record[_BODY]) == record[CHECKSUM]):
             if record[_FORM] == _HEAD and known[CHECKSUM] == record[CHECKSUM]:
@@ -122,7 +126,9 @@ class ColdReads:
 
     def submit(self) -> None:
         """Give the queue to the worker. Called at the end of each turn."""
-        self._now_keys = 0
+        if self._now_keys:
+            self._now_keys = 0
+            self._missed.clear()
         if self._callbacks:
             self._submit(self._small)
             self._submit(self._large)
