@@ -74,7 +74,7 @@ def test_inputs_that_are_ready_together_are_one_turn() -> None:
 def test_the_timers_sleep_until_they_have_a_cause(cause, monkeypatch):
     async def scenario():
         node, delays_ms, clock_ms = FakeNode(), [], [1_000.0]
-        monkeypatch.setattr(turns, "elapsed_ms", lambda: clock_ms[0])
+        monkeypatch.setattr(turns, "_clock", lambda: clock_ms[0] / 1000)
         node.run_timers, node.timers.due_ms = delays_ms.append, 3_600_000.0
         turn = Turn(asyncio.get_running_loop(), node, node, _nothing, _raise)
         turn.start()
@@ -128,6 +128,19 @@ def test_slices_have_no_pauses_while_the_store_is_in_haste(monkeypatch: pytest.M
         turn.start()
         await until(lambda: node.calls.count("slice") >= 3)
         turn.stop()
+
+    uvloop.run(scenario())
+
+
+def test_a_rest_earns_no_longer_slice():
+    async def scenario():
+        node, budgets_ms = FakeNode(), []
+        node.background, node.pressure = budgets_ms.append, 1.0
+        turn = Turn(asyncio.get_running_loop(), node, node, _nothing, _raise)
+        turn.start()
+        await until(lambda: len(budgets_ms) >= 3)
+        turn.stop()
+        assert set(budgets_ms) == {SLICE_MS_MIN}
 
     uvloop.run(scenario())
 
