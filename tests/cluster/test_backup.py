@@ -93,12 +93,33 @@ def test_several_processes_restore_around_damage(source: Path, tmp_path: Path, m
             flip("btree/*", b"k777")(snapshot)
     with running(tmp_path, 1) as cluster:
         at = "--port", cluster.port
-        assert "takes no writes" in ringwise("restore", tmp_path / "both", *at, code=1)
+        assert "serves no keys" in ringwise("restore", tmp_path / "both", *at, code=1)
         assert "not finished" in ringwise("status", *at, code=3)
         said = ringwise("restore", tmp_path / "one", *at)
         assert "is damaged" in said and "4,500 records" in said
         with connect(cluster.port, "pages") as client:
             assert client.mget(list(VALUES)) == list(VALUES.values())
+
+
+def test_a_cluster_serves_nothing_of_a_damaged_backup(source, tmp_path, monkeypatch):
+    monkeypatch.setattr("ringwise.storage.backups.batches.RANGE_RECORDS", 400)  # some ranges precede the damage
+    monkeypatch.setattr(import_module("ringwise.cli.restore"), "usable_cores", lambda: 1)
+    for snapshot in snapshots_in(Path(shutil.copytree(source / "backups", tmp_path / "damaged"))):
+        flip("btree/*", b"k777")(snapshot)
+    commands = "GET k1", "MGET k1 k2", "EXISTS k1", "HGETALL h", "SCAN 0", "KEYS *", "RANDOMKEY", "DUMP k1"
+    commands += "RW.AT one GET k1", "FCALL read 1 k1", "SET k1 v", "SET k1 v NX", "INCR n"
+
+    def served(port):
+        with connect(port) as client, client.pipeline(transaction=False) as pipe:
+            replies = {each: pipe.execute_command(*each.split()).execute(raise_on_error=False) for each in commands}
+        return [command for command, (reply,) in replies.items() if "is not finished" not in str(reply)]
+
+    with running(tmp_path, 2) as cluster:
+        assert "is damaged" in ringwise("restore", tmp_path / "damaged", "--port", cluster.port, code=1)
+        assert served(cluster.port) == served(cluster.port + 1) == []
+        cluster.kill(1)
+        cluster.command("dev", "start", "n1")
+        assert served(cluster.port) == []
 
 
 def test_compact_gives_space_back_and_leaves_backups_alone(tmp_path: Path) -> None:

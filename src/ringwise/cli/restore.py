@@ -49,7 +49,7 @@ from ringwise.storage.errors import StorageError
 from ringwise.storage.integrity.check import BACKUP_REMEDY
 
 RANGES_OF_A_PROCESS = 4  # at least, or its start takes longer than it saves
-AGAIN = "The cluster takes no writes until you run this command again"
+AGAIN = "The cluster serves no keys until you run this command again"
 
 
 @click.command()
@@ -113,7 +113,7 @@ def _restore(backup: Backup, node: NodeClient, as_json: bool) -> None:
         records = _load(Batches(backup, unsettled, document.owners(), takes_parts), name, clients_of(document, node))
     except StorageError as error:
         raise click.ClickException(
-            f"{error}. This cluster takes no writes. Start a new one, and {BACKUP_REMEDY}"
+            f"{error}. This cluster serves no keys. Start a new one, and {BACKUP_REMEDY}"
         ) from error
     except (CallError, OSError, OverflowError) as error:
         raise click.ClickException(f"{error}. {AGAIN}") from error

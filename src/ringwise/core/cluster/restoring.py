@@ -3,6 +3,7 @@
     forming ── begin_restore ──▶ restoring, with the buckets of the backup ── end_restore ──▶ formed
 
 A restore is a way to form a cluster (T3). So until its end, no client writes, and no protocol repairs or deletes records.
+No client reads either, because the rest of the backup may still prove damaged.
 """
 
 from __future__ import annotations

@@ -178,9 +178,12 @@ class Topology:
         return self.members[node].name if node in self.members else node.hex()
 
     def check_member(self, node: NodeId) -> None:
-        """Raises NotReady before the first document, and Replaced if the node is no member any more (T4)."""
-        if not self.epoch:
-            raise NotReady("this node is in no cluster yet")
+        """Raises NotReady before the first document and in a restore (S8), and Replaced if the node is no member any more (T4)."""
+        if not self.formed:
+            if self.document is None:
+                raise NotReady("this node is in no cluster yet")
+            if self.document.restoring:
+                raise NotReady(f"the restore of backup {self.document.restoring} is not finished")
         former = self.former.get(node)
         if former is not None:
             raise Replaced(former.story)

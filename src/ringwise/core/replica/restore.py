@@ -82,7 +82,7 @@ class RestoreReceiver(NodeProtocol):
         if self.backup:
             self._conditions.set(
                 "restoring",
-                f"the restore of backup {self.backup} is not finished, so keys may be missing, and writes are refused",
+                f"the restore of backup {self.backup} is not finished, so reads and writes are refused",
                 "wait for 'ringwise restore'; if it was interrupted, run it again",
                 severe=True,
             )
