@@ -99,3 +99,24 @@ def test_slowness_has_a_limit_and_fades():
     assert tick(65_000, 0) > 9.9, "the time of a long turn may show only in the tick after the late one"
     fading = [tick(now_ms, 0) for now_ms in range(65_010, 95_000, 10)]
     assert fading[297] == pytest.approx((1 + SLOWNESS_MAX) / 2) and fading[-1] < 1.01
+
+
+@pytest.mark.parametrize("is_idle", [True, False])
+def test_a_slow_node_runs_its_timers_often_only_while_it_waits_for_answers(is_idle):
+    cluster = Cluster()
+    node, runs = cluster.nodes[0], 0
+    while not node.hints.ready:
+        cluster.pass_time(10)
+    if not is_idle:
+        node.put(b"k", b"x", QUORUM, Heard(), 0)
+    pass_without_frames(cluster, 3_000, delay_ms=2_990)
+    for _ in range(300):
+        cluster.now_ms += 10
+        cluster.wall_ms += 10
+        cluster.begin(node)
+        if node.timers.due_ms <= cluster.now_ms:
+            node.run_timers()
+            runs += 1
+        node.end_turn()
+    assert runs < 100 if is_idle else runs > 280
+    assert node.now.slowness == pytest.approx((1 + SLOWNESS_MAX) / 2, rel=0.03), "it fades as fast in its sleep"

@@ -101,7 +101,6 @@ from ringwise.core.tombstones.local_tombstones import LocalTombstones
 from ringwise.core.tombstones.quiescence import Background, QuiescenceBarrier
 from ringwise.core.topology_requests import TopologyRequests
 from ringwise.core.tracking.tracked_keys import TrackedKeys
-from ringwise.core.turn_clock import SLOW_FROM
 
 SLOWNESS_STEP = 1.05  # the timers are set anew when timeouts have become so much shorter
 
@@ -432,7 +431,7 @@ class Node:
             timers.wake_all()
         self.take_findings()
         timers.run()
-        timers.due_ms = min(timers.due_ms, SOON if now.slowness > SLOW_FROM else now.now_ms + now.sleep_ms_max)
+        timers.due_ms = min(timers.due_ms, now.now_ms + now.choose_sleep_ms(awaits_answers=self.peers.awaits_answers))
 
     def _handle_topology_timer(self) -> float:
         due_ms = self.paxos.handle_timer(self.now.now_ms)

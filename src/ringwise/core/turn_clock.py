@@ -24,7 +24,7 @@ DELAY_MS_USUAL = 20.0  # of the timers: a long turn, and a slice of background w
 DELAY_MS_PER_TIMEOUT = 250.0  # so much recent delay adds one timeout: an update takes four turns on two nodes
 DELAY_HALF_LIFE_MS = 3_000.0  # of the time in which the node runs
 SLOWNESS_MAX = 10.0  # clients get an answer in the end, and what waits for one is limited
-SLOW_FROM = 1.2  # a slow node runs its timers often, to see how slow it is and when that ends
+SLOW_FROM = 1.2  # while a slow node waits for answers, it runs its timers often, to see how slow it is
 SLEEP_MS_MAX = 100.0  # between two runs of the timers, so that a node can tell a pause from idleness
 RESUMING_MS = (
     250.0  # after a pause: enough to read the answers that wait, and to get those to the frames that were not sent
@@ -41,6 +41,7 @@ class TurnClock:
         "_offset_ms",
         "_ran_ms",
         "_resumed_ms",
+        "_slept_ms",
         "_was_paused",
         "jump_max_ms",
         "jumped",
@@ -60,6 +61,7 @@ class TurnClock:
         self.slowness = 1.0
         self.sleep_ms_max = sleep_ms_max
         self._ran_ms = 0.0  # the last run of the timers
+        self._slept_ms = 0.0  # by choice, at most, since then
         self._gap = 0.0, 0.0  # the last two runs with a pause between them
         self._was_paused, self._resumed_ms = False, -inf
         self.machine_ms = 0  # the time by the machine's clock
@@ -100,11 +102,17 @@ class TurnClock:
         """The timers run so long after they were due."""
         if self.now_ms - self._ran_ms > 2 * self.sleep_ms_max:
             self._gap = self._ran_ms, self.now_ms
-        since_ms, self._ran_ms = min(self.now_ms - self._ran_ms, DELAY_MS_USUAL), self.now_ms
+        since_ms, self._ran_ms = min(self.now_ms - self._ran_ms, max(DELAY_MS_USUAL, self._slept_ms)), self.now_ms
         before = (self.slowness - 1) * 0.5 ** (max(0.0, since_ms) / DELAY_HALF_LIFE_MS)
         self.slowness = min(SLOWNESS_MAX, 1 + before + max(0.0, delay_ms - DELAY_MS_USUAL) / DELAY_MS_PER_TIMEOUT)
         if self._was_paused or delay_ms >= (SLOWNESS_MAX - 1) * DELAY_MS_PER_TIMEOUT:
             self._was_paused, self._resumed_ms = False, self.now_ms
+
+    def choose_sleep_ms(self, *, awaits_answers: bool) -> float:
+        """How long the timers may rest after this run. If idle nodes watched their slowness closely, many of them on one
+        machine would keep each other slow."""
+        self._slept_ms = 0.0 if awaits_answers and self.slowness > SLOW_FROM else self.sleep_ms_max
+        return self._slept_ms
 
     def note_pause(self) -> None:
         """The next run of the timers ends a pause that `slowness` does not make up for, whatever its delay says."""

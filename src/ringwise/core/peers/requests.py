@@ -68,6 +68,11 @@ class Peers:
         self.last_id += 1
         return self.last_id
 
+    @property
+    def awaits_answers(self) -> bool:
+        """Whether any request with a deadline is unanswered."""
+        return any(self._outstanding.values())
+
     def has_pending(self, last_id: int) -> bool:
         """Whether a request with an id up to this one is unanswered."""
         sent = (request for requests in self._outstanding.values() for request in requests.values())
