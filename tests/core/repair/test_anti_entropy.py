@@ -385,3 +385,11 @@ def test_a_repaired_key_is_shown_at_one() -> None:
     kind, record = scene.heard.outcomes[1_000]
     assert kind == "found" and versions.value_of(record, scene.cluster.wall_ms) == b"v"  # type: ignore[arg-type]
     assert key_of(row(b"k7")) == b"k7"
+
+
+def test_a_regular_round_spends_no_time_on_members_without_shared_slots() -> None:
+    cluster = Cluster(4, replace(CONFIG, repair_interval_ms=1_000))
+    node = cluster.nodes[0]
+    node.topology.install(join(node.topology.document, Member("n9", b"newest", "127.0.0.1", 1, 2, 3)))
+    node.repair._begin_round()
+    assert sorted(node.repair._waiting) == [each.id for each in cluster.nodes[1:]]

@@ -284,6 +284,9 @@ class AntiEntropy(NodeProtocol):
         for peer in sorted(peers.difference(self._waiting)):
             self.leave_out(peer, Reason.FILLING)
         self._rng.shuffle(self._waiting)
+        if not self.is_requested:  # a report also has to cover the members that get shared slots during its round
+            partners = {owner for each in self._topology.sets if me in each.owners for owner in each.owners}
+            self._waiting = [peer for peer in self._waiting if peer in partners]
         if not self._waiting:
             self._end_round()
 
