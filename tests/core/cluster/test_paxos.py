@@ -225,6 +225,28 @@ def test_nodes_that_join_at_once_without_a_name_get_one_each(seed: int) -> None:
     assert sorted(each.name for each in documents[0].members) == ["n1", "n2", "n3", "n4", "n5", "n6"]
 
 
+def test_newcomers_that_wait_share_a_document_and_the_unfit_ones_are_told_why() -> None:
+    network, replace = Network(1, cluster_of(3)), msgspec.structs.replace
+    seed = network.nodes[member(1).id]
+    fit = [member(4), member(5), member(6), replace(member(7), name=""), replace(member(8), name="")]
+    unfit = {
+        "belongs to another data directory": replace(member(9), name="n6"),
+        "is the address of member n6": replace(member(6), id=b"node-a", name="n10"),
+        "a weight is above 0": replace(member(11), id=b"node-b", weight=0),
+        "upgrade and start n12": replace(member(12), id=b"node-c"),
+    }
+    seed.topology.formats[b"node-c"] = 1
+    for each in (*fit, *unfit.values()):
+        network.start(each.id)
+        seed.receive(each.id, Join(each), network.now_ms)
+    network.flush(seed.me)
+    network.until(lambda: all(node.topology.epoch or node.refused for node in network.nodes.values()))
+    assert [each.name for each in seed.topology.members.values()] == [f"n{number}" for number in range(1, 9)]
+    assert seed.topology.epoch == 5, "one document for the first, and one for all that came meanwhile"
+    for reason, each in unfit.items():
+        assert reason in network.nodes[each.id].refused.reason
+
+
 def test_a_cluster_refuses_a_newcomer_with_the_reason() -> None:
     network = Network(2, cluster_of(3))
     results = network.propose(member(1).id, form)

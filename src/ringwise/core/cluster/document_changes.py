@@ -10,6 +10,7 @@ Invariants
 """
 
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from itertools import groupby
 from typing import Any
 
@@ -63,7 +64,7 @@ def first_document(cluster: bytes, member: Member, buckets: Sequence[BucketRules
     return with_planned_table(empty, [member])
 
 
-def join(document: Document, member: Member) -> Document | None:
+def join(document: Document, member: Member, waiting: Sequence[Member] = ()) -> Document | None:
     """Adds a member while the cluster is forming, or stores the new address of a member.
 
     If a node has the name of a member and another id, the member's directory was lost. While the cluster is forming, the node
@@ -71,6 +72,8 @@ def join(document: Document, member: Member) -> Document | None:
     two nodes have the same name by mistake. In a formed cluster, the member has to be declared lost first (`declare_lost`).
 
     A member without a name gets one here. Paxos decides on the document, so the name is unique.
+
+    While the cluster is forming, a newcomer takes other `waiting` ones along, because each document needs a plan of all slots.
     """
     member = _with_name(document, member)
     _check(member)
@@ -94,13 +97,11 @@ def join(document: Document, member: Member) -> Document | None:
     if old is not None and any(former.id == old.id for former in document.former):
         raise ChangeRefused(f"{old.name} was removed, and its slots still move: wait for them", again=True)
     if old is None:
-        if len(members) == MEMBERS_MAX:
-            raise ChangeRefused(f"the cluster has {MEMBERS_MAX} members, the most there can be")
-        if not member.dc and all(other.dc for other in members):  # it would get a copy of all data
-            names = " or ".join(sorted({other.dc for other in members}))
-            raise ChangeRefused(f"all members name their data centre: start this node with --datacenter {names}")
+        _check_room(members, member)
         members.append(member)
-        return change_members(document, members) if document.formed else with_planned_table(document, members)
+        if document.formed:
+            return change_members(document, members)
+        return with_planned_table(document, _with_newcomers(document, members, waiting))
     if old.dc != member.dc:
         raise ChangeRefused(
             f"{old.name} is in data centre {label_of(old.dc)}: start it with --datacenter {label_of(old.dc)}"
@@ -219,6 +220,27 @@ def choose_voters(members: Sequence[Member], voters: Sequence[NodeId]) -> list[N
     while len(chosen) < count:
         chosen.append(min((member for member in members if member not in chosen), key=rank))
     return [member.id for member in chosen]
+
+
+def _with_newcomers(document: Document, members: list[Member], waiting: Sequence[Member]) -> list[Member]:
+    """Adds those that share no id, name or address with a member. For the others, a `join` of their own has the answer."""
+    for each in waiting:
+        new = _with_name(msgspec.structs.replace(document, members=members), each)
+        collides = any(old.id == new.id or old.name == new.name or _address(old) == _address(new) for old in members)
+        if not collides and new.id not in document.former_ids:
+            with suppress(ChangeRefused):
+                _check(new)
+                _check_room(members, new)
+                members = [*members, new]
+    return members
+
+
+def _check_room(members: Sequence[Member], newcomer: Member) -> None:
+    if len(members) == MEMBERS_MAX:
+        raise ChangeRefused(f"the cluster has {MEMBERS_MAX} members, the most there can be")
+    if not newcomer.dc and all(other.dc for other in members):  # it would get a copy of all data
+        names = " or ".join(sorted({other.dc for other in members}))
+        raise ChangeRefused(f"all members name their data centre: start this node with --datacenter {names}")
 
 
 def _with_name(document: Document, member: Member) -> Member:

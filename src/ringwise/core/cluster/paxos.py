@@ -162,7 +162,7 @@ class Paxos:
         self._proposals: list[_Proposal] = []
         self._attempt: _Attempt | None = None  # for the first proposal
         self._retry: Pace
-        self._joining: set[NodeId] = set()
+        self._joining: dict[NodeId, Member] = {}  # each has a proposal
         self._epochs: dict[NodeId, int] = {}  # the newest epoch that each member is known to have stored
         self._epoch_requests: dict[NodeId, Pace] = {}  # members that may lack the present document
         self._document_paces: dict[NodeId, Pace] = {}  # when a peer that is behind may get the document again
@@ -507,10 +507,10 @@ class Paxos:
             return
         if sender in self._joining:
             return
-        self._joining.add(sender)
+        self._joining[sender] = member
 
         def answer(result: Document | ProposalFailed) -> None:
-            self._joining.discard(sender)
+            del self._joining[sender]
             if isinstance(result, ProposalFailed):
                 document, reason = self.topology.document, result.reason
                 if result.again and document is not None and self.voters_up < document.majority():
@@ -523,7 +523,10 @@ class Paxos:
 
     def _join(self, document: Document, member: Member) -> Document | None:
         """T4: a member that was declared lost, but is up with its data, keeps its place."""
-        changed = join(document, member)
+        formats, needed = self.topology.formats, document.successor().format
+        # T6: a node of an older version would have the whole document refused.
+        waiting = [each for each in self._joining.values() if formats.get(each.id, needed) >= needed]
+        changed = join(document, member, waiting)
         for node in set(document.lost).difference(changed.lost) if changed is not None else ():
             if self._is_up(node):
                 raise ChangeRefused(
