@@ -235,7 +235,7 @@ def test_newcomers_that_wait_share_a_document_and_the_unfit_ones_are_told_why() 
         "a weight is above 0": replace(member(11), id=b"node-b", weight=0),
         "upgrade and start n12": replace(member(12), id=b"node-c"),
     }
-    seed.topology.formats[b"node-c"] = 1
+    seed.topology.formats[b"node-c"], seed._is_up = 1, lambda _: True
     for each in (*fit, *unfit.values()):
         network.start(each.id)
         seed.receive(each.id, Join(each), network.now_ms)
