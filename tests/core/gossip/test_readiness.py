@@ -167,3 +167,25 @@ def test_nobody_is_probed_until_all_expected_members_have_joined(expected, repor
     node.ready_probes.start(SimpleNamespace(stopped=set))
     cluster.pass_time(100)
     assert len(node.readiness.reports) == reports
+
+
+def test_a_node_keeps_of_a_report_only_what_it_does_not_reach_itself():
+    cluster = Cluster(5)
+    node, unreached, *_ = cluster.nodes
+    cluster.cut(node, unreached)
+    node.ready_probes.start(SimpleNamespace(stopped=set))
+    cluster.pass_time(100)
+    assert [each.reaches for _, each in node.readiness.reports.values()] == [[node.id, unreached.id]] * 3
+    assert "does not reach n2 yet" in node.readiness.why_not()
+
+
+def test_members_that_come_and_go_cause_no_flood_of_probes_in_a_large_cluster(monkeypatch):
+    monkeypatch.setattr("ringwise.core.gossip.ready_probes.PEERS_PER_INTERVAL", 1)
+    cluster, probes = Cluster(6), []
+    node, flapping, silent, *_ = cluster.nodes
+    silent.ready_probes.receive = lambda _, probe: probes.append(probe)
+    node.ready_probes.start(SimpleNamespace(stopped=set))
+    for step in range(20):
+        node.peers.set_dead([flapping.id] if step % 2 else [])
+        cluster.pass_time(100)
+    assert 2 <= len(probes) <= 3

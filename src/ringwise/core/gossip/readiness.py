@@ -11,6 +11,8 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable
 
+from msgspec import structs
+
 from ringwise.core.cluster.ring import SLOTS
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.config import NodeConfig
@@ -82,6 +84,13 @@ class Readiness:
         is_ready = self.why_not() is None
         return ReadyProbe(is_ready, Standing(len(self._faults), self._slots, self.stage, self.up))
 
+    def note_report(self, peer: NodeId, is_ready: bool, standing: Standing) -> None:
+        """Of the nodes that the peer reaches, it keeps only those that are not in `up`, such as this one. With whole lists,
+        each answer to a probe would take time with the square of the members."""
+        further = sorted(set(standing.reaches).difference(self.up))
+        self.missed[peer] = 0
+        self.reports[peer] = is_ready, structs.replace(standing, reaches=further)
+
     def update(self) -> None:
         """Looks at the links and conditions again."""
         topology = self._topology
@@ -119,7 +128,7 @@ class Readiness:
         others = topology.members.keys() - topology.distant - {self._me}
         if self._slots == SLOTS or not others.isdisjoint(self.up):
             return False
-        running = others & self._reached_by_peers() if self.reports else others - self.stopped
+        running = others & self._reached_only_by_peers() if self.reports else others - self.stopped
         return len(running) > (0 if self.stage == STARTING and not self.up else 1)
 
     def _missing_link(self) -> str | None:
@@ -127,10 +136,10 @@ class Readiness:
         for peer in self.up:
             if peer not in self.reports or self._me not in self.reports[peer][1].reaches:
                 return f"{name_of(peer)} does not reach it yet"
-        unreached = self._reached_by_peers() - {self._me, *self.up}
+        unreached = self._reached_only_by_peers() - {self._me}
         return f"it does not reach {name_of(min(unreached))} yet, which others do" if unreached else None
 
-    def _reached_by_peers(self) -> set[NodeId]:
+    def _reached_only_by_peers(self) -> set[NodeId]:
         return self._topology.members.keys() & set().union(*(each.reaches for _, each in self.reports.values()))
 
     def _slots_with_majority(self, up: set[NodeId]) -> int:

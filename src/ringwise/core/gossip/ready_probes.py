@@ -30,7 +30,8 @@ class ReadyProbes:
     def __init__(self, peers: Peers, readiness: Readiness, conditions: Conditions) -> None:
         self._peers, self._readiness = peers, readiness
         self.connections: Connections | None = None
-        self._probe_ms = 0.0  # when the next probes are due
+        self._probed_ms = -inf
+        self._rest_ms = 0.0  # after many probes. It holds even if members come and go, as they do in an overload
         self._timer = peers.timers.add(self._look, conditions.changed)
 
     def start(self, connections: Connections) -> None:
@@ -47,13 +48,15 @@ class ReadyProbes:
         if readiness.absence() or (readiness.stage == SETTLED and readiness.is_whole):
             return inf
         readiness.stopped = self.connections.stopped()
-        if now_ms >= self._probe_ms or not readiness.missed:
+        rested_ms = self._probed_ms + self._rest_ms * self._peers.now.slowness
+        if now_ms >= rested_ms + (PROBE_INTERVAL_MS if readiness.missed else 0):
             self._probe()
-        return now_ms + LOOK_INTERVAL_MS
+        return now_ms + (PROBE_INTERVAL_MS if now_ms + PROBE_INTERVAL_MS < rested_ms else LOOK_INTERVAL_MS)
 
     def _probe(self) -> None:
         readiness = self._readiness
-        self._probe_ms = self._peers.now.now_ms + PROBE_INTERVAL_MS * max(1, len(readiness.up) / PEERS_PER_INTERVAL)
+        self._probed_ms = self._peers.now.now_ms
+        self._rest_ms = PROBE_INTERVAL_MS * max(0, len(readiness.up) / PEERS_PER_INTERVAL - 1)
         for peer in readiness.up:
             readiness.missed[peer] += 1
             if readiness.missed[peer] > PROBES_MISSED_MAX:
@@ -64,5 +67,4 @@ class ReadyProbes:
         if probe.ready is None:
             self._peers.post(link, encode(self._readiness.report()))
         elif probe.standing is not None and link.peer in self._readiness.missed:
-            self._readiness.missed[link.peer] = 0
-            self._readiness.reports[link.peer] = probe.ready, probe.standing
+            self._readiness.note_report(link.peer, probe.ready, probe.standing)
