@@ -243,6 +243,19 @@ def test_a_link_that_connects_after_the_timeout_is_not_used(monkeypatch: pytest.
     with_pair(scenario)
 
 
+def test_a_slow_node_waits_longer_for_a_connection_and_its_hello(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(peer_dialer, "DIAL_TIMEOUT_S", 1e-6)
+    monkeypatch.setattr(peer_link, "HELLO_TIMEOUT_S", 1e-6)
+    monkeypatch.setattr(FakeNode.now, "slowness", 1e7)
+
+    async def scenario(pair: Pair) -> None:
+        pair.a.update_dialers()
+        await until(lambda: bool(pair.first.links))
+        assert pair.first.hellos == 1
+
+    with_pair(scenario)
+
+
 def test_a_node_of_another_cluster_is_refused_on_both_sides() -> None:
     async def scenario(pair: Pair) -> None:
         pair.a.update_dialers()

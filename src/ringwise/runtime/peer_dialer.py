@@ -132,7 +132,7 @@ class Dialer:
     async def _keep_link(self, address: Address) -> None:
         """Dials, and waits until the link ends."""
         try:
-            async with asyncio.timeout(DIAL_TIMEOUT_S):
+            async with asyncio.timeout(DIAL_TIMEOUT_S * self._peers.node.now.slowness):  # B3
                 try:
                     self._link = await self._connect(address)
                 finally:

@@ -134,7 +134,8 @@ class PeerLink(asyncio.Protocol):
             if hasattr(socket, "TCP_USER_TIMEOUT"):  # Linux
                 sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, SILENCE_MS_MAX)
         self._peers.links.add(self)
-        self._hello_timer = self._peers.loop.call_later(HELLO_TIMEOUT_S, self.refuse, "no Hello in time")
+        timeout_s = HELLO_TIMEOUT_S * self._peers.node.now.slowness  # B3
+        self._hello_timer = self._peers.loop.call_later(timeout_s, self.refuse, "no Hello in time")
         authenticator = self._authenticator
         transport.write(self._peers.hello() if authenticator is None else authenticator.data_to_send())
 
