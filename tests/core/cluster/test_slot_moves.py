@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator
 from itertools import combinations
+from unittest.mock import Mock
 
 import msgspec
 import pytest
@@ -36,6 +37,7 @@ from ringwise.core.cluster.slot_moves import (
 )
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.consistency import QUORUM
+from ringwise.core.rebalancing.scheduler import _after_steps
 
 
 def view(document: Document) -> Topology:
@@ -371,3 +373,17 @@ def test_a_topology_that_has_followed_each_document_equals_a_new_one() -> None:
             assert (list(follower.owners), list(follower.serving)) == (list(new.owners), list(new.serving))
             following = next_step(document)
     assert len(document.members) == 4
+
+
+def test_equal_steps_of_many_nodes_make_one_table_with_the_routes_of_single_steps(monkeypatch) -> None:
+    monkeypatch.setattr(slot_moves, "SLOTS_AT_ONCE", 100)
+    monkeypatch.setattr(slot_moves, "make_table_of_routes", tables := Mock(wraps=slot_moves.make_table_of_routes))
+    together = singly = next_step(set_weight(formed(5), "n5", 0))
+    _, *nodes = sorted(slot_moves.new_owners(together))
+    for step in (start_copying, end_copying, end_moves):
+        for node in nodes:
+            singly = step(singly, node)
+        tables.reset_mock()
+        together = _after_steps(together, dict.fromkeys(nodes, step))
+        assert tables.call_count == 1 < len(nodes)
+        assert [together.routes[each] for each in together.numbers] == [singly.routes[each] for each in singly.numbers]

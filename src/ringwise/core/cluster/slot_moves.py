@@ -294,33 +294,33 @@ def new_owners(document: Document) -> set[NodeId]:
 
 def can_start(document: Document, node: NodeId) -> bool:
     """Whether slots are planned for the node, and it has no others to finish."""
-    phases = {phase for lists, phase in document.routes if _arrives(node, lists)}
+    phases = {phase for lists, phase in document.routes if _arriving(lists) == node}
     return phases == {PLANNED}
 
 
-def start_copying(document: Document, node: NodeId) -> Document | None:
-    """The node copies its next slots. None if it has none, or is not done with others."""
+def start_copying(document: Document, *nodes: NodeId) -> Document | None:
+    """The nodes copy their next slots. None if they have none, or are not done with others."""
     draft = _Draft(document)
-    return draft.document() if draft.start(node) else None
+    return draft.document() if draft.start(nodes) else None
 
 
-def end_copying(document: Document, node: NodeId) -> Document | None:
-    """The node has all data of its new slots, and answers reads. The earlier owners still get the writes."""
+def end_copying(document: Document, *nodes: NodeId) -> Document | None:
+    """The nodes have all data of their new slots, and answer reads. The earlier owners still get the writes."""
 
     def copied(route: Route) -> Route:
         lists, phase = route
-        if phase != COPYING or not _arrives(node, lists):
+        if phase != COPYING or _arriving(lists) not in nodes:
             return route
         if set(lists[0]) - document.former_ids - set(lists[1]):
             return Route(lists, SWITCHED)
         return Route(lists[1:])  # nobody leaves, or nobody that could answer a read
 
-    return _next_step(document, copied, node)
+    return _next_step(document, copied, *nodes)
 
 
-def end_moves(document: Document, node: NodeId) -> Document | None:
-    """The earlier owners of the slots that the node has taken over are out. The node starts with the next slots."""
-    return _next_step(document, partial(_ended, partial(_arrives, node)), node)
+def end_moves(document: Document, *nodes: NodeId) -> Document | None:
+    """The earlier owners of the slots that the nodes have taken over are out. The nodes start with the next slots."""
+    return _next_step(document, partial(_ended, lambda lists: _arriving(lists) in nodes), *nodes)
 
 
 def gives_up(document: Document, node: NodeId) -> bool:
@@ -346,7 +346,7 @@ def _ended(is_meant: Callable[[Sequence[PreferenceList]], bool], route: Route) -
     return Route(route.lists[1:]) if route.phase == SWITCHED and is_meant(route.lists) else route
 
 
-def _next_step(document: Document, change: Callable[[Route], Route], starts: NodeId = b"") -> Document | None:
+def _next_step(document: Document, change: Callable[[Route], Route], *starts: NodeId) -> Document | None:
     draft = _Draft(document)
     if not draft.change(change):
         return None
@@ -449,19 +449,20 @@ class _Draft:
         following = iter([_route(present, last, members, document.former_ids) for present, last in number])
         self.change(lambda _: next(following))
 
-    def start(self, node: NodeId) -> bool:
-        """Begins to copy some slots to the node, unless it has others to finish. Returns whether there are any."""
-        if {phase for lists, phase in self._used if _arrives(node, lists)} != {PLANNED}:
-            return False
-        copied: dict[int, int] = {}  # by the number of a route: that of the same route in its next phase
+    def start(self, nodes: Collection[NodeId]) -> bool:
+        """Begins to copy some slots to each node, unless it has others to finish. Returns whether there are any."""
+        busy = {_arriving(lists) for lists, phase in self._used if phase != PLANNED}
+        room = {node: SLOTS_AT_ONCE for node in nodes if node not in busy}
+        copied: dict[int, tuple[NodeId, int]] = {}  # by the number of a route: its new owner, and its next number
         for number, (lists, _) in enumerate(self._routes[:]):
-            if _arrives(node, lists):
-                copied[number] = len(self._routes)
+            if (node := _arriving(lists)) in room:
+                copied[number] = node, len(self._routes)
                 self._routes.append(Route(lists, COPYING))
-        slots = [slot for slot, number in enumerate(self._numbers) if number in copied][:SLOTS_AT_ONCE]
-        for slot in slots:
-            self._numbers[slot] = copied[self._numbers[slot]]
-            self._changed[slot] = self._epoch
+        slots = [(slot, *copied[number]) for slot, number in enumerate(self._numbers) if number in copied]
+        for slot, node, number in slots:
+            if room[node]:
+                room[node] -= 1
+                self._numbers[slot], self._changed[slot] = number, self._epoch
         return bool(slots)
 
     def cancel(self, lost: NodeId | None = None, *, is_removed: bool = False) -> None:
@@ -531,9 +532,9 @@ def _route(
     return Route((*lists[:-1], planned))
 
 
-def _arrives(node: NodeId, lists: Sequence[PreferenceList]) -> bool:
-    """Whether the next move makes the node an owner."""
-    return len(lists) > 1 and node in lists[1] and node not in lists[0]
+def _arriving(lists: Sequence[PreferenceList]) -> NodeId:
+    """The node that the next move makes an owner, or b""."""
+    return next((node for node in lists[1] if node not in lists[0]), b"") if len(lists) > 1 else b""
 
 
 def _leaves_alone(node: NodeId, lists: Sequence[PreferenceList]) -> bool:

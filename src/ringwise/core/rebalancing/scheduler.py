@@ -162,7 +162,7 @@ class Rebalancing(NodeProtocol):
         """Of the nodes that have told a step, each waits a while for those with smaller ids."""
         me = self._peers.me
         earlier = sum(node < me and move.epoch == document.epoch for node, move in self._next_moves.items())
-        return 2 * self._config.step_pause_ms * earlier
+        return 2 * self._config.step_pause_ms * self._now.slowness * earlier
 
     def _part_in(self, document: Document) -> _Part:
         if self._part.epoch != document.epoch:
@@ -264,11 +264,14 @@ class Rebalancing(NodeProtocol):
 
 
 def _after_steps(document: Document, steps: Mapping[NodeId, Step]) -> Document | None:
-    """One document with the steps of all these nodes; None if they change nothing."""
+    """One document with the steps of all these nodes; None if they change nothing.
+
+    A step makes a whole table, and after a removal nearly all members have one. So equal steps are made together.
+    """
     following = None
-    for node, step in steps.items():
+    for step in dict.fromkeys(steps.values()):
         before = document if following is None else structs.replace(following, epoch=document.epoch)
-        following = step(before, node) or following
+        following = step(before, *(node for node in steps if steps[node] is step)) or following
     return following
 
 
