@@ -18,7 +18,7 @@ from functools import partial
 from pathlib import Path
 
 from harness import report, servers
-from harness.clients import client_of, info_if_up
+from harness.clients import call, client_of, info_if_up
 from harness.ledger import Ledger, NotingClient, Writer
 from harness.network import Network
 from harness.ports import FIRST
@@ -48,7 +48,10 @@ def await_members(nodes: Sequence[Node], members: int) -> float:
 
     def knows(node: Node) -> bool:
         found = list(map(info_if_up(node.port).get, ("members", "members_up", "slot_moves_left")))
-        if not (is_so := found == [members, len(nodes), 0]):
+        is_so = found == [members, len(nodes), 0]
+        if is_so and node is nodes[0]:  # before the plan, no moves are left either
+            is_so = not call(node.port, "RW.MEMBERS", "STATUS")["changing"]
+        if not is_so:
             time.sleep(LOOK_S)
         return is_so
 
