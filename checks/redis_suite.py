@@ -1,6 +1,6 @@
-"""Redis's own tests of streams, messages, users, tracking, transactions, scripts, places and SORT, against real nodes.
+"""Redis's own tests of streams, messages, users, tracking, transactions, scripts, places, SORT and DUMP, against real nodes.
 
-    python -m checks.redis_suite FOLDER [--only stream,stream-cgroups,pubsub,acl,acl-v2,tracking,multi,scripting,geo,sort]
+    python -m checks.redis_suite FOLDER [--only stream,stream-cgroups,pubsub,acl,acl-v2,tracking,multi,scripting,geo,sort,dump]
 
 FOLDER has the source of Redis 7.2.6, which need not be built. The tests need `tclsh`. Those that need DEBUG, replicas or a server
 of their own are left out. Redis does not run its tests of users against an external server, so a copy of them loses that tag.

@@ -178,7 +178,7 @@ class Topology:
         return self.members[node].name if node in self.members else node.hex()
 
     def check_member(self, node: NodeId) -> None:
-        """Raises NotReady before the first document and in a restore (S8), and Replaced if the node is no member any more (T4)."""
+        """Raises NotReady before the first document and in a restore (S8), and Replaced for a former member (T4)."""
         if not self.formed:
             if self.document is None:
                 raise NotReady("this node is in no cluster yet")
