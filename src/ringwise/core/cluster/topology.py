@@ -86,7 +86,7 @@ class Topology:
         self.slots = SLOTS  # so many are in use; the others, behind them, are for buckets with an N of their own
         self.changed = Changes([(ALL_SLOTS, 0)])
         self.changed_max = 0
-        self.members: dict[NodeId, Member] = {}  # a new one for each document
+        self.members: dict[NodeId, Member] = {}
         self.bootstrapping: frozenset[NodeId] = frozenset()
         self.former: dict[NodeId, Former] = {}
         self.formats: dict[NodeId, int] = {}  # the newest that each node can read, by its Hello (T6)
@@ -208,7 +208,8 @@ class Topology:
         self.format = document.format
         self.formed = document.formed
         self.former = {former.id: former for former in document.former}
-        self.members = {member.id: member for member in document.members if member.id not in self.former}
+        self.members.clear()
+        self.members.update((member.id, member) for member in document.members if member.id not in self.former)
         self.bootstrapping = frozenset(document.bootstrapping)
         self.datacenter_of = {member.id: member.dc for member in document.members}
         self.datacenter = self.datacenter_of.get(self.me, "")

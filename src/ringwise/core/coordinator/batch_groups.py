@@ -26,7 +26,7 @@ class BatchGroups(dict[int, int]):
     def __init__(self, topology: Topology, peers: Peers) -> None:
         self._topology, self._peers = topology, peers
         self._epoch = topology.epoch
-        self._doubtful: frozenset[NodeId] = frozenset()
+        self._doubtful: set[NodeId] = set()
         self._numbers: dict[Hashable, int] = {}  # they stay, so that no open batch gets another meaning
 
     def present(self, owner_set: int) -> int:

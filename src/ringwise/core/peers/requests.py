@@ -47,8 +47,6 @@ class Peers:
         self.silent: set[NodeId] = set()  # for a whole deadline. They stay late when their requests are given up
         self.dead: frozenset[NodeId] = frozenset()  # dead or left, as gossip says
         self._unavailable: set[NodeId] = set()  # late or dead: one look-up for each group of operations
-        self._unlinked: frozenset[NodeId] = frozenset()  # other members without a link
-        self._unlinked_of: object = None  # the members for which that holds; None after a change of the links
         self._outstanding: dict[NodeId, dict[int, Request]] = {}  # by peer and request id, the oldest first
         self._background: dict[tuple[NodeId, int], Receiver] = {}  # requests without a deadline
         self._windows: dict[NodeId, tuple[Window, Window]] = {}  # for ordinary requests, and for `nested` ones
@@ -239,7 +237,6 @@ class Peers:
         if link.peer in self.links:
             self.link_down(self.links[link.peer])
         self.links[link.peer] = link
-        self._unlinked_of = None
         self.late.discard(link.peer)
         self._unavailable = self.late | self.dead
         self._outstanding[link.peer] = {}
@@ -251,7 +248,6 @@ class Peers:
         if self.links.get(link.peer) is not link:
             return
         del self.links[link.peer]
-        self._unlinked_of = None
         self.timers.wake_all()
         self._queues.discard(link.peer)
         queued = [request for window in self._windows.pop(link.peer) for request in window.clear()]
@@ -281,13 +277,13 @@ class Peers:
         """Whether it is up, or only late. After a partition, TCP may take seconds to send again on a link that has stood."""
         return peer == self.me or (peer in self.links and peer not in self.dead)
 
-    def doubtful(self, members: Mapping[NodeId, object]) -> frozenset[NodeId]:
-        """The members that are down, or get no more requests. `members` never changes in place. HOT"""
-        if members is not self._unlinked_of:
-            self._unlinked_of, self._unlinked = members, frozenset(members).difference(self.links, (self.me,))
+    def doubtful(self, members: Mapping[NodeId, object]) -> set[NodeId]:
+        """The members that are down, or get no more requests. HOT"""
+        doubtful = members.keys() - self.links
+        doubtful.discard(self.me)
         if self._unavailable or self._queues:
-            return self._unlinked.union(self._unavailable, filter(self.full, self._queues))
-        return self._unlinked
+            doubtful.update(self._unavailable, filter(self.full, self._queues))
+        return doubtful
 
     def is_free(self, peer: NodeId) -> bool:
         """Whether it is up and no request waits for it, so background work does not delay any."""
