@@ -40,7 +40,7 @@ from ringwise.core.errors import (
 )
 from ringwise.core.hybrid_clock import wall_of
 from ringwise.core.operations.group import WideStep
-from ringwise.core.operations.table import MARK, QUERY, READ_LATEST, Step, step_of
+from ringwise.core.operations.table import BUNDLE, MARK, QUERY, READ_LATEST, Step, step_of
 from ringwise.core.peers import messages
 from ringwise.core.peers.link import Link, Request
 from ringwise.core.peers.messages import Answer, Forward, ForwardedUpdate, ForwardedWrite, ForwardReply, NodeId, encode
@@ -196,7 +196,7 @@ class Forwarding(NodeProtocol):
         try:
             self._topology.check_member(self._peers.me)
             bucket.check()
-            if step.is_part:  # R17: its coordinator chooses another owner
+            if step.is_part or step.name == BUNDLE:  # its coordinator chooses another way (R17, B5)
                 raise NotHere
         except Failure as error:
             sink.failed(index, error)

@@ -32,10 +32,17 @@ class Bundle(Step, kw_only=True):
     def parts(self) -> Sequence[bytes]:
         return [each for step in self.steps for each in step.parts()]
 
+    def names(self) -> None:
+        """It may be about any member."""
+
     def run(self, draft: Draft) -> bytes:
-        replies, size = [], 0
-        for step in self.steps:
-            replies.append(reply := step.run(draft) or b"")
-            if (size := size + len(reply)) > REPLIES_BYTES_MAX:
-                break
+        replies, size, before = [], 0, draft.whole()
+        try:
+            for step in self.steps:
+                replies.append(reply := step.run(draft) or b"")
+                if (size := size + len(reply)) > REPLIES_BYTES_MAX:
+                    break
+        except BaseException:
+            draft.record = before  # after a failure, all run again one by one
+            raise
         return msgpack.encode(replies)

@@ -1,5 +1,6 @@
 """A key that several owners use all the time stays with the first one (B5). The others send it their commands, which then share
-its rounds. Those of one turn are a bundle, with one receipt (R19).
+its rounds. Those of one turn are a bundle, with one receipt (R19). A bundle runs at `strong`, and only steps of one level
+share a round. So the first owner bundles its own commands, too.
 
 Invariants
 * Only a command that has certainly not run there runs here.
@@ -40,20 +41,15 @@ class Bundling(NodeProtocol):
 
     def note_queued(self, hold: Hold) -> None:
         """It has waited for another holder."""
-        if (
-            len(hold.waiting) < CONTENDED_STEPS_MIN
-            or not hold.may_decide
-            or hold.rkey in self.names
-            or hold.bucket.grouped
-        ):
+        if len(hold.waiting) < CONTENDED_STEPS_MIN or not hold.may_decide or hold.bucket.grouped:
             return
-        if (
-            self._topology.allows(Format.BUNDLES)
-            and not self._topology.spans_datacenters
-            and self._is_for_another(hold.slot)
-        ):
-            self.names.add(hold.rkey)
-            self._timers.after(SENT_FOR_MS, partial(self.names.discard, hold.rkey))
+        if self._topology.allows(Format.BUNDLES) and not self._topology.spans_datacenters:
+            self.note_contended(hold.rkey)
+
+    def note_contended(self, name: bytes) -> None:
+        if name not in self.names:
+            self.names.add(name)
+            self._timers.after(SENT_FOR_MS, partial(self.names.discard, name))
 
     def _is_for_another(self, slot: int) -> bool:
         return next(filter(self._peers.is_up, self._topology.serving[slot]), self._peers.me) != self._peers.me
@@ -75,8 +71,9 @@ class Bundling(NodeProtocol):
         self._unsent.pop(rkey, None)
         key, bundle = sent.steps[0].key, Bundle(BUNDLE, steps=[each.step for each in sent.steps])
         has_write = any(rkey in each.rkeys for each in self._keys.writes.batches.sent.values() if each.blind)
-        may_go = not has_write and self._is_for_another(sent.bucket.slot_of(key))
-        if not (may_go and self._forwarding.send_with_receipt(key, bundle, STRONG, sent, sent.bucket)):
+        if not self._is_for_another(sent.bucket.slot_of(key)):
+            self._run_here(key, bundle, STRONG, sent, 0, sent.bucket)
+        elif has_write or not self._forwarding.send_with_receipt(key, bundle, STRONG, sent, sent.bucket):
             self.take_back(sent, 0)
 
     def take_back(self, sent: _Sent, first: int) -> None:

@@ -67,7 +67,8 @@ from ringwise.core.errors import (
 from ringwise.core.fibers import current
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.group import Drafts, WideStep
-from ringwise.core.operations.table import COMMANDS, DECIDE, READ_LATEST, Step
+from ringwise.core.operations.receipt import StepWithReceipt
+from ringwise.core.operations.table import BUNDLE, COMMANDS, DECIDE, READ_LATEST, Step
 from ringwise.core.replica.reservations import EVICTED, IN_GROUP, IN_REGISTER, Reservations
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 from ringwise.core.sink import NullSink, Sink
@@ -209,6 +210,8 @@ class Updates(NodeProtocol):
         return any(each.arrived_ms <= until_ms for each in firsts)
 
     def _join(self, hold: Hold, waiting: Waiting, is_wide: bool) -> None:
+        if type(step := waiting.step) is StepWithReceipt and step.step.name == BUNDLE:
+            self._bundling.note_contended(hold.rkey)
         hold.is_wide |= is_wide
         hold.may_decide |= waiting.decides
         hold.waiting.append(waiting)
