@@ -85,6 +85,10 @@ class Sink:
         """A step of commands has reached its level (R11)."""
         raise AssertionError("no commands were run for this sink")
 
+    def may_hold_on(self) -> bool:
+        """Whether `holds_on` may be true, for which its step has to run by itself at this node."""
+        return False
+
     def holds_on(self, index: int, deliver: Callable[[], None]) -> bool:
         """This node has stored a step, and too few owners have acknowledged it. True: the sink gets no `failed`, but calls
         `deliver` for the reply once it has brought the change to enough of them (R14)."""

@@ -76,6 +76,9 @@ class _Try(Call):
     def for_long_reply(self) -> Call:
         return self.batch.leave()
 
+    def may_hold_on(self) -> bool:
+        return True
+
     def holds_on(self, index: int, deliver: Callable[[], None]) -> bool:
         """Only at levels at which both sides of a partition may pop one element, since the other side may do so meanwhile."""
         if is_held := self.batch.takes and self.level.sloppy:

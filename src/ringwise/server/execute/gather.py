@@ -44,6 +44,9 @@ class Gather(Collector):
             self.call.client.crash(error)
         del self._done, self._failed  # which may keep this object
 
+    def may_hold_on(self) -> bool:
+        return self.call.may_hold_on()
+
     def holds_on(self, index: int, deliver: Callable[[], None]) -> bool:
         return self.call.holds_on(index, deliver)
 

@@ -153,6 +153,9 @@ class PlanView(View, Sink):
     def may_carry_job(self) -> bool:
         return self.call.may_carry_job()
 
+    def may_hold_on(self) -> bool:
+        return self.call.may_hold_on()
+
     def holds_on(self, index: int, deliver: Callable[[], None]) -> bool:
         return self.call.holds_on(index, deliver)
 

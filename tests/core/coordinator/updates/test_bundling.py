@@ -57,6 +57,12 @@ def test_those_behind_long_replies_run_at_their_own_node(monkeypatch):
     assert scene.command("trace", "Forward") == ["b>a Forward", "b< 4", "b< 5", "b< 6"]
 
 
+def test_a_blocking_pop_stays_at_its_node_which_can_keep_its_job():
+    scene = contended()
+    scene.command("trace", "Forward")
+    assert scene.command("b>", "BLPOP k 0") == ["b< [k, 4]"]
+
+
 def test_none_passes_a_set_of_its_connection():
     scene = contended()
     scene.command("drop", "b>a", "Write")

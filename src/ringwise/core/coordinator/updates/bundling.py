@@ -59,7 +59,9 @@ class Bundling(NodeProtocol):
         step = waiting.step
         if not (step.is_brief and step.name == COMMANDS and waiting.level in (QUORUM, STRONG)):
             return False
-        if waiting.sink.is_forwarded() or bucket.has_events or sum(map(len, step.parts())) > BUNDLED_BYTES_MAX:
+        if waiting.sink.is_forwarded() or waiting.sink.may_hold_on():
+            return False
+        if bucket.has_events or sum(map(len, step.parts())) > BUNDLED_BYTES_MAX:
             return False
         if (sent := self._unsent.get(rkey)) is None or len(sent.steps) == BUNDLED_MAX:
             sent = self._unsent[rkey] = _Sent(self, name, bucket, [])
