@@ -233,7 +233,7 @@ def test_a_rename_across_groups_is_one_step_among_busy_clients(at):
 def test_a_rename_whose_coordinator_dies_follows_its_placement(monkeypatch, cut, are_bodies_lost, lengths):
     cluster, ended = Copies("plain"), []
 
-    def die(attempt, *_):
+    def die(attempt, *_, **__):
         attempt._last_word = None
         ended.append(attempt.end())
         raise Cancelled

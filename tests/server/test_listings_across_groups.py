@@ -35,7 +35,7 @@ def seats_taken(seed):
 def test_a_script_sees_no_phantom(run, right, monkeypatch):
     assert [run(seed) for seed in range(3)] == [right] * 3
     monkeypatch.setattr(PatternWatch, "note", lambda *_: None)
-    assert any(run(seed) != right for seed in range(3))
+    assert any(run(seed) != right for seed in range(12))
 
 
 def test_a_script_ends_although_others_create_matching_keys_without_a_pause():

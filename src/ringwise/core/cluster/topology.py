@@ -179,11 +179,10 @@ class Topology:
 
     def check_member(self, node: NodeId) -> None:
         """Raises NotReady before the first document and in a restore (S8), and Replaced for a former member (T4)."""
-        if not self.formed:
-            if self.document is None:
-                raise NotReady("this node is in no cluster yet")
-            if self.document.restoring:
-                raise NotReady(f"the restore of backup {self.document.restoring} is not finished")
+        if not self.epoch:
+            raise NotReady("this node is in no cluster yet")
+        if not self.formed and self.document is not None and self.document.restoring:
+            raise NotReady(f"the restore of backup {self.document.restoring} is not finished")
         former = self.former.get(node)
         if former is not None:
             raise Replaced(former.story)

@@ -69,8 +69,11 @@ class StepExclusions:
             wait(partial(self._enter, [group], None))
 
     def take_together(self, groups: list[bytes]) -> None:
-        """In the place of those that it has. It waits for a request timeout at most."""
+        """In the place of those that it has. It waits for a request timeout at most. If another step of this node has
+        entered one, they could not queue together at the owners, and might deadlock. Then it takes only that one."""
         self.leave()
+        entered = [each for each in groups if self._node.exclusions.is_entered(self._name_of(each), self._bucket)]
+        groups = entered[:1] or groups
         wait(partial(self._enter, groups, self._node.config.request_timeout_ms))
 
     def take_rest(self, used: Collection[bytes]) -> bool:
