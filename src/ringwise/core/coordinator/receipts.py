@@ -105,7 +105,7 @@ class Receipts(NodeProtocol):
         return True
 
     def _is_wanted(self, key: bytes, step: Step, level: Level, sink: Sink, bucket: Bucket) -> bool:
-        """An owner forwards only for the sake of key events, which must not cost its clients an outcome (R13). HOT"""
+        """If an owner forwards for the sake of key events, that must not cost its clients an outcome (R13). HOT"""
         if step.decides or level.linearizable or (bucket.number in self.queues and sink.may_carry_job()):
             return True
         return bucket.has_events and self._peers.me in self._topology.serving[bucket.slot_of(key)]

@@ -18,7 +18,7 @@ REMEMBERED_MS, REMEMBERED_MAX = 5_000, 10_000
 
 
 def token_name(group: bytes) -> bytes:
-    """That of its exclusion. All have one slot, so those of a step enter their queues together, and cannot deadlock."""
+    """Returns the name of its exclusion. All tokens lie in one slot, so a step can ask for several in one frame."""
     return b"{token}" + xxh3_64_hexdigest(group).encode()
 
 
