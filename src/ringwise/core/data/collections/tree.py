@@ -227,19 +227,21 @@ class _Change:
             self.growth += page.memory_bytes
         if isinstance(page, Leaf):
             return _split_leaf(self._leaf_after(page, changed))
-        keys, children, counts, end = page.keys.copy(), page.children.copy(), page.counts.copy(), len(changed)
+        keys, children, counts, end = page.keys, page.children.copy(), page.counts.copy(), len(changed)
         while end:  # from the right, so that the other children keep their places
             at = bisect_right(page.keys, changed[end - 1])
-            start = bisect_left(changed, page.keys[at - 1], 0, end) if at else 0
+            start = bisect_left(changed, page.keys[at - 1], 0, end) if at and end > 1 else 0
             separators, pages = self.below(children[at], changed[start:end])
             if len(pages) == 1:
                 children[at], counts[at] = pages[0], count_of(pages[0])
             else:
-                children[at : at + 1], counts[at : at + 1], keys[at:at] = pages, map(count_of, pages), separators
+                children[at : at + 1], counts[at : at + 1] = pages, map(count_of, pages)
+                keys = keys[:at] + separators + keys[at:]
             if not pages and keys:
                 del keys[max(0, at - 1)]
             end = start
-        return _split_branch(Branch(keys, children, counts, page.height), page is self._tree.root)
+        after = Branch(keys, children, counts, page.height)
+        return ([], [after]) if keys is page.keys else _split_branch(after, page is self._tree.root)
 
     def _leaf_after(self, leaf: Leaf, changed: list[bytes]) -> Leaf:
         keys, values, growth, old = leaf.keys.copy(), leaf.values.copy(), 0, None
