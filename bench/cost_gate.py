@@ -15,12 +15,12 @@ import shutil
 import site
 import subprocess
 import sys
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from fnmatch import fnmatchcase
 from hashlib import sha256
 from importlib import metadata
 from pathlib import Path
-from tempfile import TemporaryDirectory
+from tempfile import TemporaryDirectory, TemporaryFile
 from typing import Annotated
 
 import msgspec
@@ -74,22 +74,30 @@ def choose_rows(patterns: Sequence[str]) -> list[str]:
     return [name for name in ROWS if any(fnmatchcase(name, pattern) for pattern in patterns or ["*"])]
 
 
-def run_rows(root: Path, names: Sequence[str], python: str, directory: str, behind: Sequence[str] = ()) -> list[str]:
-    """The lines of `count_rows`, with the source in `root`. Without `site`, Python finds no other source."""
+def run_rows(
+    root: Path, names: Sequence[str], python: str, directory: str, behind: Sequence[str] = ()
+) -> Iterator[str]:
+    """The lines of `count_rows` as they come, with the source in `root`. Without `site`, Python finds no other source."""
     paths = os.pathsep.join([str(root / "src"), *site.getsitepackages()])
     environment = {"PATH": os.environ["PATH"], "PYTHONPATH": paths, "PYTHONHASHSEED": "0"}
-    command = [*behind, python, "-S", "-c", PROGRAM, directory, *names]
-    done = subprocess.run(command, cwd=root, env=environment, capture_output=True, text=True, check=False)
-    lines = done.stdout.splitlines()
-    if done.returncode:
-        raise SystemExit(f"The benchmark fails in {root}, at {names[len(lines) :][:1]}:\n{done.stderr[-3000:]}")
-    return lines
+    command, left = [*behind, python, "-S", "-c", PROGRAM, directory, *names], list(names)
+    with (
+        TemporaryFile("w+") as errors,
+        subprocess.Popen(command, cwd=root, env=environment, stdout=subprocess.PIPE, stderr=errors, text=True) as run,
+    ):
+        for line in run.stdout:
+            del left[:1]
+            yield line
+        if run.wait():
+            errors.seek(0)
+            raise SystemExit(f"The benchmark fails in {root}, at {left[:1]}:\n{errors.read()[-3000:]}")
 
 
 def measure(root: Path, names: Sequence[str], python: str) -> Figures:
+    """Reads each count at once. On a busy machine, a later child may get the same process id, and overwrite the file."""
     figures = {}
     with TemporaryDirectory() as directory:
-        run_rows(root, ["script"], python, directory)  # compiles the modules, which would be slow under valgrind
+        list(run_rows(root, ["script"], python, directory))  # compiles the modules, which would be slow under valgrind
         lines = run_rows(root, names, python, directory, [*CACHEGRIND, f"--cachegrind-out-file={directory}/%p"])
         for name, line in zip(names, lines, strict=True):
             operations, *marks = line.split()

@@ -105,14 +105,14 @@ def test_a_missing_release_is_an_error(tmp_path):
 
 
 def test_rows_run_without_valgrind(tmp_path):
-    lines = gate.run_rows(gate.ROOT, ["SET NX, alone", "GET, on disk"], sys.executable, str(tmp_path))
+    lines = list(gate.run_rows(gate.ROOT, ["SET NX, alone", "GET, on disk"], sys.executable, str(tmp_path)))
     assert [line.split()[0] for line in lines] == ["60", "240"]
 
 
 @pytest.mark.long
 def test_the_benchmark_runs_on_the_source_of_the_release(tmp_path):
     root = gate.check_out(gate.read_limits().release, tmp_path / "release")
-    assert gate.run_rows(root, ["SET"], sys.executable, str(tmp_path))
+    assert list(gate.run_rows(root, ["SET"], sys.executable, str(tmp_path)))
     (root / "src/ringwise/core/node.py").write_text("raise ImportError('of the release')")
     with pytest.raises(SystemExit, match="ImportError: of the release"):
-        gate.run_rows(root, ["SET"], sys.executable, str(tmp_path))
+        list(gate.run_rows(root, ["SET"], sys.executable, str(tmp_path)))
