@@ -199,7 +199,7 @@ def _release_before_the_write(self, turn, *records, apply=Updates.apply):
     apply(self, turn, *records)
 
 
-def _own_first(self, number, _level):
+def _own_first(self, number, *_):
     other = min(self._topology.sets[number].owners, key=lambda each: (each == self._me, each))
     return [self._me, other], True, True, False
 

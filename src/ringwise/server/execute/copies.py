@@ -53,9 +53,8 @@ class Copies(Drafts):
             some, others, at_once = others[:at_once], others[at_once:], min(2 * at_once, KEYS_AT_ONCE)
             if not (some := self._load_own(some)):
                 continue
-            gather = self.read(
-                some, OwnOrOutlines, ONE
-            )  # it asks the owner at which all steps reserve, and is checked later
+            # One owner is enough, because the copy is checked later. It is the one at which all steps reserve.
+            gather = self.read(some, OwnOrOutlines, ONE)
             self._fetched_bytes += sum(map(memory_size_of, gather.records))
             for index, key in enumerate(some):
                 self._keep(key, None if index in gather.failures else gather.records[index])

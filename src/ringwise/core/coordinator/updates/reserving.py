@@ -14,6 +14,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from functools import partial
 from math import inf
+from typing import TypeAlias
 
 from msgspec import Struct
 
@@ -43,7 +44,8 @@ class Prepare(Struct, gc=False):
     checksum: bytes = b""  # of the key, as the promise has told it
 
 
-_ANY_PREPARE = Prepare(b"", b"", b"", False)
+# The owners to reserve at, whether their checksums are a read, `Claim.is_exact`, and whether a prepare may travel with the claim.
+_Choice: TypeAlias = tuple[Sequence[NodeId], bool, bool, bool]
 
 
 class Claim:
@@ -132,7 +134,7 @@ class Reserving(NodeProtocol):
         self._answered: dict[NodeId, int] = {}  # the last request that each owner has taken
         self._heard_ms: dict[NodeId, float] = {}  # and when: an owner that works through earlier ones is not silent
         self._slow_ms: dict[NodeId, float] = {}  # when an owner was given up, unless it has answered since
-        self._choices: dict[int, tuple[Sequence[NodeId], bool, bool, bool]] = {}  # by owners and level
+        self._choices: dict[int, _Choice] = {}  # by owners and level
         self._chosen_by: object = None  # what was known of the owners
         self._checked_ms, self._checked_epoch = -1.0, 0
         self._unanswered: dict[int, _Request] = {}  # by id
@@ -146,16 +148,9 @@ class Reserving(NodeProtocol):
         """Calls `claim.held` or `claim.begin`, now or in a later turn. `only_chooses`: the owners, without asking them. HOT"""
         topology, now_ms = self._topology, self._now.now_ms
         if self._checked_ms != now_ms or self._checked_epoch != topology.epoch:
-            self._checked_ms, self._checked_epoch = now_ms, topology.epoch
-            known = topology.epoch, self._peers.doubtful(topology.members), topology.distant and now_ms // CHOICE_MS
-            if known != self._chosen_by:
-                self._chosen_by, self._choices = known, {}
+            self._forget_old_choices()
         number = topology.owner_set[claim.slot]
-        choice = self._choices.get(number << 20 | level.code)
-        if choice is None:
-            unreserved, choice = self.unreserved, self._choose(number, level)
-            if unreserved == self.unreserved:
-                self._choices[number << 20 | level.code] = choice
+        choice = self._choices.get(number << 20 | level.code) or self._choose(number, level)
         claim.owners, is_read, claim.is_exact, may_prepare = choice
         claim.prepare = prepare if may_prepare else None
         claim.has_lapsed, claim.renewed_ms, claim.renewed_stamp = False, now_ms, self._clock.last
@@ -169,19 +164,24 @@ class Reserving(NodeProtocol):
 
     def partner_for(self, slot: int, level: Level) -> NodeId:
         """The owner with which this one alone could agree on a step, as for a prepare that travels with a claim; or b""."""
-        claim = Claim()
-        claim.slot, unreserved = slot, self.unreserved
-        self.reserve(claim, level, only_chooses=True, prepare=_ANY_PREPARE)
-        self.unreserved = unreserved
-        return b"" if claim.prepare is None else claim.owners[claim.owners[0] == self._me]
+        self._forget_old_choices()
+        number = self._topology.owner_set[slot]
+        owners, _, _, may_prepare = self._choices.get(number << 20 | level.code) or self._choose(number, level, False)
+        return owners[owners[0] == self._me] if may_prepare else b""
 
-    def _choose(self, number: int, level: Level) -> tuple[Sequence[NodeId], bool, bool, bool]:
-        """The owners to reserve at, whether their checksums are a read at this level, `Claim.is_exact`, and whether a prepare
-        may travel with it."""
+    def _forget_old_choices(self) -> None:
+        topology, now_ms = self._topology, self._now.now_ms
+        self._checked_ms, self._checked_epoch = now_ms, topology.epoch
+        known = topology.epoch, self._peers.doubtful(topology.members), topology.distant and now_ms // CHOICE_MS
+        if known != self._chosen_by:
+            self._chosen_by, self._choices = known, {}
+
+    def _choose(self, number: int, level: Level, is_claim: bool = True) -> _Choice:
+        """Remembers its choice, unless a majority is missing."""
         replicas = self._topology.in_scope(number, level.read_scope)
         need = replicas.needed(level.r)
         if need < replicas.needed(MAJORITY):
-            return (), False, False, False
+            return self._choices.setdefault(number << 20 | level.code, ((), False, False, False))
         is_exact = level.write_scope in (level.read_scope, EACH)
         is_exact &= replicas.needed(level.w) >= replicas.needed(MAJORITY)
         others = self._nearest(sorted(filter(replicas.may_be_needed, self._peers.up(replicas.writers))))
@@ -190,7 +190,7 @@ class Reserving(NodeProtocol):
             if not replicas.is_majority(chosen):
                 chosen.append(owner)
         if not replicas.is_majority(chosen):
-            self.unreserved += 1
+            self.unreserved += is_claim
             return (), False, is_exact and not level.sloppy, False
         for owner in chosen[-2:0:-1]:  # half of a shared vote (T4), or one too many of a data centre (R10)
             if replicas.is_majority(set(chosen) - {owner}):
@@ -199,7 +199,7 @@ class Reserving(NodeProtocol):
         is_read = len(chosen) >= need and replicas.extra is None and not needs_disk
         are_two_enough = len(chosen) == replicas.needed(level.w) == 2 and not (replicas.special or replicas.removed)
         may_prepare = is_read and is_exact and are_two_enough and not self._topology.spans_datacenters
-        return sorted(chosen), is_read, is_exact, may_prepare
+        return self._choices.setdefault(number << 20 | level.code, (sorted(chosen), is_read, is_exact, may_prepare))
 
     def go_on(self, claim: Claim) -> None:
         """Asks the next owner. HOT"""
