@@ -46,7 +46,8 @@ from ringwise.core.data.merging.versions import value_of
 FOLDER = Path(__file__).with_name("transcripts")
 INDENT = "    "
 TICK_MS = 10
-KINDS = {"Sets": "Write", "SyncedWrite": "Write", "AcceptSteps": "AcceptStep"}  # other forms of the same message
+# Other forms of the same message.
+KINDS = {"Sets": "Write", "SyncedWrite": "Write", "SpareWrite": "Write", "AcceptSteps": "AcceptStep"}
 DISKS = {
     "ok": {"sync_mode": "off", "overloaded": False, "failed": False, "fail_walks": False},
     "slow": {"sync_mode": "batch"},

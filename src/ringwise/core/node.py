@@ -294,6 +294,7 @@ class Node:
             messages.Write: self.replica.write,
             messages.Sets: self.replica.write,
             messages.SyncedWrite: self.replica.write,
+            messages.SpareWrite: self.replica.write,
             messages.RelayWrite: self._relay.receive,
             messages.Read: self.replica.read,
             messages.FallbackRead: self._read_as_fallback,

@@ -25,6 +25,7 @@ class Format(IntEnum):
     STEP_QUESTIONS = 14  # 0.6.0: the prepares and accepts of a turn share a frame (R12)
     BULK_PARTS = 14  # 0.6.0: one frame locks and checks many groups (R17)
     BUNDLES = 14  # 0.6.0: owners send their commands on a contended key to the first one (B5)
+    SPARE_WRITES = 14  # 0.6.0: the third owner of a linearizable key does not sync a write at once (R7)
 
 
 FORMAT = max(Format).value  # the newest that this version can read

@@ -91,6 +91,10 @@ class SyncedWrite(Write, frozen=True, tag=114):
     """A write of linearizable keys, which the receiver acknowledges when it is on the disk (R7)."""
 
 
+class SpareWrite(Write, frozen=True, tag=115):
+    """The same for an owner that the majority does not need. It answers before its sync, so the answer is no vote."""
+
+
 class WriteReply(Answer, frozen=True, tag=3):
     """The positions that the replica has merged and logged, and synced if the sync mode says so.
 

@@ -35,7 +35,7 @@ from ringwise.core.errors import Failure, Overloaded
 from ringwise.core.peers import messages
 from ringwise.core.peers.chunks import Chunk, decode_chunk
 from ringwise.core.peers.link import Link
-from ringwise.core.peers.messages import NodeId, Read, ReadReply, SyncedWrite, Write, WriteReply
+from ringwise.core.peers.messages import NodeId, Read, ReadReply, SpareWrite, SyncedWrite, Write, WriteReply
 from ringwise.core.rate_limit import KeyRateLimit
 from ringwise.core.replica.catch_up import BACKLOG_BYTES_MAX, CatchUp
 from ringwise.core.replica.eviction import Eviction
@@ -46,6 +46,7 @@ from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 
 PATCH_FETCHES = 2  # the first may have been under way before the patch was made
 GAP_DOTS = 64  # changes beyond a gap; fewer are probably on their way, and each of them makes every write slower
+_OF_LINEARIZABLE = frozenset({SyncedWrite, SpareWrite})
 _checksum_of: Callable[[Any], bytes] = itemgetter(slice(8))
 
 
@@ -138,7 +139,7 @@ class Replica(NodeProtocol):
             others = self._journal.store_chunk(chunk, message.chunk)
             if not others:
                 reply = WriteReply(message.id, [], [], [], self._reservations.term if self._reserved else 0)
-                (self.synced_replies if type(message) is SyncedWrite else self.replies).append((link, reply))
+                (self._replies_to(message) if type(message) in _OF_LINEARIZABLE else self.replies).append((link, reply))
                 self._turn.asked |= turn_end.ACKNOWLEDGEMENTS
                 return
         else:
@@ -170,6 +171,8 @@ class Replica(NodeProtocol):
 
     def _replies_to(self, message: Write) -> list[tuple[Link, WriteReply | ReadReply]]:
         self._turn.asked |= turn_end.ACKNOWLEDGEMENTS
+        if type(message) is SpareWrite:  # R7: a read must not show it before the disk has it
+            self._shared.synced_log.note()
         return self.synced_replies if type(message) is SyncedWrite else self.replies
 
     def _write_one(
@@ -296,7 +299,7 @@ class Replica(NodeProtocol):
 
     def _refuse_ordinary(self, link: Link, message: Write, slot: int, rkey: bytes, local: bytes, record: bytes) -> int:
         """V10: the sender does not know that the key is linearizable. If it is an owner, it gets the record by a hint."""
-        if type(message) is SyncedWrite and is_register(local):
+        if type(message) in _OF_LINEARIZABLE and is_register(local):
             return messages.LACKING  # it is this node that has missed the conversion
         if not record and is_memory_row(rkey) and is_register(local):
             self._evict_ordinary(slot, rkey, local)

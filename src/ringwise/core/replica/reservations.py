@@ -39,6 +39,9 @@ IN_REGISTER = b"R"  # in the place of a checksum: this owner would refuse an ord
 EVICTED = b"E"  # the same: it has no record, and another owner has missed the last one (S7)
 IN_GROUP = b"G"  # the same: a step on the group with the name of the key may be open (R12)
 _NO_PROMISE = frozenset({EVICTED, IN_GROUP, UNKNOWN})
+SLOW_DISK_MS = (
+    5_000  # for so long after a slow sync, an empty answer precedes each one, so that the owner does not seem silent
+)
 BULK_ID = 2**63  # of the lock of a bulk part: above that of any request, so that no release ends it
 
 
@@ -106,6 +109,7 @@ class Reservations(NodeProtocol):
         self._sets: dict[bytes, tuple[bytes, float, Asker | None]] = {}
         self.with_sets = self._sets.keys()  # the row keys that have such a SET
         self.ended_early = 0
+        self._slow_sync_ms = -inf  # when a promise has last waited long for the disk
         self._lapsing = b""  # the name whose reservation is just ending early
         self.open_groups: Container[bytes] = ()  # their names (step_acceptor.py)
         self._timer = self._timers.add(self._expire)
@@ -244,7 +248,7 @@ class Reservations(NodeProtocol):
             asker.granted(slot, rkey)
 
     def receive(self, link: Link, message: Reserve) -> None:
-        """The answer comes at once, so that contention never looks like a late peer. HOT"""
+        """The answer waits for no holder, so that contention never looks like a late peer. HOT"""
         if message.stamp > self._clock.last:
             self._clock.follow(message.stamp, self._now.wall_ms)
         peer, upto = link.peer, message.id - 1
@@ -288,10 +292,15 @@ class Reservations(NodeProtocol):
                 grants.promised[name] = record[CHECKSUM]
         if grants.promised:
             self.votes.after_log(partial(self._post, asker.link, grants))
-        else:
+        elif synced is None or grants.checksums or self._now.now_ms < self._slow_sync_ms + SLOW_DISK_MS:
             self._peers.post(asker.link, encode(grants))
         if synced is not None:
-            self.votes.after_log(partial(self._post, asker.link, synced), is_synced=True)
+            self.votes.after_log(partial(self._post_synced, asker.link, synced, self._now.now_ms), is_synced=True)
+
+    def _post_synced(self, link: Link, grants: Granted, since_ms: float) -> None:
+        if self._now.now_ms - since_ms > self._config.hedge_ms / 2:
+            self._slow_sync_ms = self._now.now_ms
+        self._post(link, grants)
 
     def _post(self, link: Link, grants: Granted) -> None:
         self._peers.post(link, encode(structs.replace(grants, promised={}) if self._store.failed else grants))

@@ -92,6 +92,7 @@ class WriteBatch(QuorumBatch[WriteRequest]):
     fallbacks: frozenset[tuple[Replicas, NodeId]] = frozenset()  # that were asked, for each set
     joined: frozenset[int] = frozenset()  # rows that stay in the frame of the one before (R12)
     stored_at: NodeId = b""  # an owner that has acknowledged all rows already (R12)
+    are_others_spare: bool = False  # the syncs of that owner and of this node are enough, and no others count (R7)
     apart: int = _NO_CODE  # the code of the batch that `open_apart` has made of it
     sent_again: frozenset[int] = frozenset()  # positions that later batches have (T4)
     greater_stamps: dict[int, int] = field(default_factory=dict)  # that owners know, by position (V5)

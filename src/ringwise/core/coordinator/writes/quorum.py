@@ -13,6 +13,7 @@ from collections import Counter
 from collections.abc import Container, Sequence
 
 from ringwise.core import turn_end
+from ringwise.core.cluster.formats import Format
 from ringwise.core.cluster.quorum import LOST, Replicas
 from ringwise.core.coordinator.linearizable.keys import LinearizableKeys
 from ringwise.core.coordinator.writes.batch import WriteBatch, WriteBatches, WriteRequest
@@ -106,6 +107,8 @@ class WriteQuorum(NodeProtocol):
         if batch.stored_at in by_owner:
             del by_owner[batch.stored_at]
             batch.tally.add(batch.stored_at, batch.tally.positions)
+            if batch.is_synced and batch.is_healthy and batch.need == 2:
+                batch.are_others_spare = self._topology.allows(Format.SPARE_WRITES)
         if batch.is_repair:  # a local read has found nothing wrong in other data centres
             by_owner = {owner: all_ for owner, all_ in by_owner.items() if owner not in batch.replicas.distant}
         if self._topology.spans_datacenters and not (is_fallback or batch.in_pages or batch.is_synced):
@@ -171,7 +174,9 @@ class WriteQuorum(NodeProtocol):
             chunk = self._chunk(request)
         except PageUnreadable:
             chunk = encode_offers([(*row[:2], b"", row[3]) for row in picker(request.positions)(batch.rows)])
-        kind = messages.SyncedWrite if batch.is_synced else messages.Write
+        kind = messages.Write
+        if batch.is_synced:
+            kind = messages.SpareWrite if batch.are_others_spare else messages.SyncedWrite
         kind = messages.Sets if batch.blind and batch.need > 1 else kind
         write = kind(request.id, batch.epoch, self._clock.last, chunk, request.stands_for)
         return encode(write) if len(chunk) < LARGE_BYTES else messages.encode_large(write)
@@ -270,7 +275,7 @@ class WriteQuorum(NodeProtocol):
             sinks, owner, batch_id, term = batch.sinks, request.peer, batch.id, reply.term
             for i in fresh:
                 sinks[i].acknowledged(owner, batch_id, term)
-        if not batch.tally.open:
+        if not batch.tally.open or batch.are_others_spare:
             return
         if reply.higher or batch.objections:
             self._count_with_objections(request, reply, fresh)
@@ -425,13 +430,13 @@ class WriteQuorum(NodeProtocol):
         self._count_objections(batch, waiting_sets)
         tally = batch.tally
         own = {batch.place} if batch.state is AWAITS_LOG else set()
-        unreached = tally.unreached()
-        if tally.is_uniform and not batch.is_mixed and all(request.missing is None for request in batch.pending):
-            waiting = own.union([request.owner for request in batch.pending])
+        unreached, pending = tally.unreached(), {} if batch.are_others_spare else batch.pending
+        if tally.is_uniform and not batch.is_mixed and all(request.missing is None for request in pending):
+            waiting = own.union([request.owner for request in pending])
             if tally.open and batch.replicas.outcome(tally.answered(0), waiting, tally.need) is not LOST:
                 return  # mostly, so that no single write has to be looked at
         awaited = {i: set(own) for i in unreached if i not in waiting_sets}
-        for request in batch.pending if unreached else ():
+        for request in pending if unreached else ():
             for i in awaited.keys() & request.unanswered:
                 awaited[i].add(request.owner)
         for i, waiting in awaited.items():
