@@ -3,6 +3,7 @@
     python -m checks.install            needs micromamba, which gets the Pythons from conda-forge
 
 1. It builds the wheel, and installs it outside the checkout as a user would: with the newest dependencies, and from wheels alone.
+   It also installs the last commit from a git URL.
 2. Three nodes of that installation serve each kind of value, and have it after a restart. They run without the calls
    that only Linux has, and with 4 GiB of addresses.
 3. pip finds wheels of all dependencies for the other systems. Nothing runs there.
@@ -63,7 +64,7 @@ def pip(python: str | Path, *words: str | Path) -> str:
     return run(python, "-m", "pip", "--disable-pip-version-check", "--quiet", *words)
 
 
-def installed(version: str, wheel: Path, directory: Path) -> Path:
+def installed(version: str, source: Path | str, directory: Path) -> Path:
     """The `ringwise` of a new environment."""
     python = PYTHONS / version / "bin" / "python"
     if not python.exists():
@@ -81,7 +82,7 @@ def installed(version: str, wheel: Path, directory: Path) -> Path:
             f"python={version}",
         )
     run(python, "-m", "venv", "--without-pip", directory)
-    pip(python, "--python", directory / "bin" / "python", "install", "--no-compile", "--only-binary", ":all:", wheel)
+    pip(python, "--python", directory / "bin" / "python", "install", "--no-compile", "--only-binary", ":all:", source)
     (next(directory.glob("lib/python*/site-packages")) / "sitecustomize.py").write_text(LIKE_MACOS)
     return directory / "bin" / "ringwise"
 
@@ -148,10 +149,11 @@ def check(options: argparse.Namespace) -> None:
         directory = Path(name)
         pip(sys.executable, "wheel", "--no-deps", "--wheel-dir", directory, ROOT)
         wheel = next(directory.glob("*.whl"))
-        for version in options.pythons if options.only != "wheels" else ():
-            program = installed(version, wheel, directory / version)
-            serve(program, directory / f"cluster-{version}")
-            say(f"{run(program.with_name('python'), '--version').strip()}: installed from wheels; three nodes serve")
+        sources = [*((version, wheel) for version in options.pythons), (options.pythons[0], f"git+{ROOT.as_uri()}")]
+        for number, (version, source) in enumerate(sources if options.only != "wheels" else ()):
+            program = installed(version, source, directory / f"environment-{number}")
+            serve(program, directory / f"cluster-{number}")
+            say(f"Python {version}: installed from {'wheels' if source is wheel else 'a git URL'}; three nodes serve")
         if options.only == "nodes":
             return
         for version in options.pythons:
