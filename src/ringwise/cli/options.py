@@ -82,7 +82,8 @@ def protecting(command: F) -> F:
     admin_password_file = click.option(
         "--admin-password-file",
         type=FILE,
-        help="Only these passwords may change members and buckets, back up, restore and recover. Members need one, too.",
+        help="Only these passwords may change members, buckets and users, back up, restore, recover, compact and run MONITOR. "
+        "Members need one, too.",
     )
     certificate = click.option("--tls-cert", type=FILE, help="TLS on every port: the node's certificate (PEM).")
     key = click.option("--tls-key", type=FILE, help="The certificate's key.")

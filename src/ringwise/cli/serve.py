@@ -330,7 +330,10 @@ PORT = click.IntRange(1, 65535)
     "(StackExchange.Redis). Cluster clients can still begin there.",
 )
 @click.option(
-    "--multi/--no-multi", default=True, show_default=True, help="Serve MULTI. Only keys of one group are isolated."
+    "--multi/--no-multi",
+    default=True,
+    show_default=True,
+    help="Serve MULTI. A plain one may isolate only the keys of one group.",
 )
 @click.option(
     "--idle-at-end",
