@@ -89,6 +89,9 @@ _FILE_BYTES = 64 * 1024 * 1024  # `finish` holds the interpreter lock about 4 ms
 _RANGE_BYTES_MIN = 1024 * 1024  # of records that are worth a file of their own, which needs no compaction
 _LEVEL_BASE_BYTES_MIN = 32 * 1024 * 1024
 _COMPACTION_BYTES_PER_S = 64 * 1024 * 1024  # leaves most of a cheap SSD to reads and the commit log (S5)
+_REFILL_US = (
+    2_000  # of that limit. With RocksDB's 100 ms, a compaction keeps a processor for tens of milliseconds in a row
+)
 _COMPACTION_FILES = 4  # in level 0, where a read has to ask the filter of each file
 _BUSY_FILES = 64  # with more files that are not compacted, reads are slow: flushes wait, then writers (S5)
 _REOPEN_BYTES = 1024 * 1024  # of free space, for the manifest and the options that RocksDB writes when it opens
@@ -564,7 +567,7 @@ def _options(cache: Cache, open_files_max: int = 0, memtable_bytes: int = 0) -> 
         # As large as the files of level 0 together, or each compaction of them would rewrite many times their size.
         level_base_bytes = max(_LEVEL_BASE_BYTES_MIN, 2 * memtable_bytes)
         options.set_max_background_jobs(2)
-        options.set_ratelimiter(_COMPACTION_BYTES_PER_S, 100_000, 10)
+        options.set_ratelimiter(_COMPACTION_BYTES_PER_S, _REFILL_US, 10)
         options.set_max_open_files(open_files_max)
         options.set_target_file_size_base(min(_FILE_BYTES, level_base_bytes // 2))
         options.set_max_bytes_for_level_base(level_base_bytes)
