@@ -95,3 +95,9 @@ def test_steps_whose_records_leave_the_cache_while_they_pause_come_to_an_end():
 @pytest.mark.found_a_bug
 def test_a_set_that_comes_while_steps_on_few_keys_pause_is_kept():
     assert not run_races(1330125).violations
+
+
+@pytest.mark.long
+@pytest.mark.found_a_bug
+def test_a_repeated_script_does_not_pass_the_local_step_of_a_paused_owner():
+    assert not run_races(3470018).violations

@@ -225,7 +225,7 @@ class Node:
         self._event_routes = EventRoutes(
             shared, self.events, self._audience, forwarding, self.writes, self.updates, linearizable
         )
-        self.routes = self._event_routes.routes
+        self.routes = forwarding.receipts.routes = self._event_routes.routes
         steps = partial(commands, self)
         self.forward_receiver = ForwardReceiver(shared, reads, self.writes, self.routes, forwarding.receipts, steps)
         self.participant = Participant(shared, self.routes, self.updates, step_acceptor, partial(part_commands, self))

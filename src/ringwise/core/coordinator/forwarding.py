@@ -23,7 +23,7 @@ from msgspec import structs
 from ringwise.core import turn_end
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.ring import GROUPED, OWN_NUMBERS, slot_in, tag_of
-from ringwise.core.consistency import LINEARIZABLE, LOCAL, Level, level_named
+from ringwise.core.consistency import EACH, LINEARIZABLE, LOCAL, Level, level_named
 from ringwise.core.coordinator.receipts import Receipts
 from ringwise.core.errors import (
     Busy,
@@ -331,7 +331,7 @@ class Forwarding(NodeProtocol):
         if topology.spans_datacenters:
             level = level_named(operation.level)
             if LOCAL not in (level.read_scope, level.write_scope):
-                owners = self._nearest(owners)
+                owners = self._nearest(topology.local[slot] if self._stays_nearby(operation, slot, level) else owners)
             elif tried and operation.again:  # R1: only there, a read shows what the first one did
                 datacenter = topology.datacenter_of.get(tried[-1])
                 owners = [owner for owner in owners if topology.datacenter_of[owner] == datacenter]
@@ -340,6 +340,15 @@ class Forwarding(NodeProtocol):
                 if level.sloppy and not any(map(self._peers.is_up, owners)):
                     owners = topology.reachable(topology.owner_set[slot], LOCAL, self._peers.is_up).serving
         return [owner for owner in self._peers.up(owners) if owner not in tried] if tried else self._peers.up(owners)
+
+    def _stays_nearby(self, operation: Operation, slot: int, level: Level) -> bool:
+        """R12: only a holder in this data centre orders a step with those at local levels here. So an owner forwards
+        only to its neighbours, if it has any. So does any node if the level needs a majority here anyway."""
+        if level.sloppy or not isinstance(operation, ForwardedUpdate) or operation.operation == QUERY:
+            return False
+        if self._peers.me not in (nearby := self._topology.local[slot]):
+            return level.read_scope == EACH
+        return len(nearby) > 1
 
     def _choose(self, operation: Operation, slot: int, sink: Sink, index: int, tried: Tried) -> NodeId | None:
         """The owner that gets the operation; None if it has failed."""

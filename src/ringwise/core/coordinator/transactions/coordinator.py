@@ -316,9 +316,10 @@ class Attempt(NodeProtocol):
         def rank(owner: NodeId) -> tuple[bool, ...]:
             return owner in topology.distant, owner in self.avoided, is_free and owner not in self._holders
 
-        if is_free and me in topology.serving[slot] and me not in self.avoided:
+        possible = topology.local[slot] if self.level.read_scope == EACH else topology.serving[slot]
+        if is_free and me in possible and me not in self.avoided:
             holder = me
-        elif owners := [*filter(self._peers.is_up, topology.serving[slot])]:
+        elif owners := [*filter(self._peers.is_up, possible)]:
             holder = min(owners, key=rank)
         else:
             raise QuorumNotReached(topology.sets[topology.owner_set[slot]].needed(MAJORITY), 0)
