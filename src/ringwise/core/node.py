@@ -225,9 +225,10 @@ class Node:
         self._event_routes = EventRoutes(
             shared, self.events, self._audience, forwarding, self.writes, self.updates, linearizable
         )
-        self.routes = forwarding.receipts.routes = self._event_routes.routes
+        self.routes = self._event_routes.routes
         steps = partial(commands, self)
         self.forward_receiver = ForwardReceiver(shared, reads, self.writes, self.routes, forwarding.receipts, steps)
+        forwarding.run_here = self.forward_receiver.coordinate
         self.participant = Participant(shared, self.routes, self.updates, step_acceptor, partial(part_commands, self))
         bulk_locks = BulkLocks(shared, step_acceptor)
         bulk_parts = BulkParts(shared, held, self.updates, bulk_locks)

@@ -6,6 +6,7 @@ from dataclasses import replace
 import pytest
 from tests.core.replacing import FAST
 from tests.core.transcript import Scene
+from tests.server.racing import Connection, encoded
 
 TIMEOUT_MS = 100
 INCREMENT = "EVAL return(redis.call('INCR',KEYS[1]))"
@@ -24,9 +25,9 @@ def scene():
 
 
 def turn_events_on(scene):
-    """b forwards to a."""
-    scene.command("a>", "CONFIG SET notify-keyspace-events Ex")
-    scene.command("b>", "SUBSCRIBE __keyevent@0__:expired")
+    """b forwards to a, and d to c."""
+    scene.command("a>", "CONFIG SET notify-keyspace-events EA")
+    Connection(scene.node("e")).session.receive(encoded("SUBSCRIBE __keyevent@0__:set"))
     scene.command("tick", 2 * TIMEOUT_MS)
 
 
@@ -67,3 +68,37 @@ def test_a_script_at_local_strong_does_not_go_to_a_distant_holder(scene, script)
     scene.command("cut", "e>ab")
     scene.command("trace", "Forward", "PartRequest")
     assert scene.command("e>", f"RW.AT local_strong {script}") + scene.command("tick", TIMEOUT_MS) == ["e< -NOQUORUM"]
+
+
+@pytest.mark.parametrize("fault", ["disk a failed", "cut a>cd"])
+def test_an_owner_runs_what_its_neighbour_refuses(scene, fault):
+    turn_events_on(scene)
+    scene.command(*fault.split())
+    assert scene.command("b>", f"{INCREMENT} 1 {{k}}n") + scene.command("tick", 3 * TIMEOUT_MS) == ["b< 1"]
+
+
+@pytest.mark.parametrize("level", ["quorum", "strong"])
+@pytest.mark.parametrize(("first_owner", "name"), ["ab", "cd"])
+@pytest.mark.parametrize("sent_before", [1, 2, 3])
+def test_a_pipeline_keeps_its_order_when_the_first_owner_nearby_dies(scene, level, first_owner, name, sent_before):
+    turn_events_on(scene)
+    client, lines = Connection(scene.node(name)), ["SET k 1", "SET k 5", "INCR k"]
+    scene.do_hold(f"{name}>*")
+    for number, line in enumerate(lines, 1):
+        client.session.receive(encoded(f"RW.AT {level} {line}"))
+        scene.run()
+        if number == sent_before:
+            scene.command("crash", first_owner)
+    scene.command("deliver")
+    scene.command("tick", 5 * TIMEOUT_MS)
+    assert client.output == b"+OK\r\n+OK\r\n:6\r\n"
+    assert scene.command("e>", "RW.AT strong GET k") == ["e< 6"]
+
+
+@pytest.mark.parametrize("fault", ["crash a", "disk a failed"])
+def test_it_also_takes_back_a_write_without_a_receipt(scene, fault):
+    turn_events_on(scene)
+    scene.do_hold("b>a")
+    assert scene.command("b>", "RW.AT one SET k 1") == []
+    assert scene.command(*fault.split()) + scene.command("deliver") == ["b< OK"]
+    assert scene.command("e>", "RW.AT strong GET k") == ["e< 1"]

@@ -184,35 +184,40 @@ class ForwardReceiver(NodeProtocol):
         outcomes = _Outcomes(self, link, message.id, message.operations, now_ms - max(0.0, age_ms))
         self._unanswered, self._heard_ms = self._unanswered + len(message.operations), self._now.now_ms
         for position, operation in enumerate(message.operations):
-            key, level, bucket = operation.key, level_named(operation.level), self._buckets.get(operation.bucket)
-            if bucket is None:
-                outcomes.failed(position, NoSuchBucket(str(operation.bucket)))
-            elif self._peers.me not in self._topology.serving[bucket.slot_of(key)]:
-                outcomes.failed(position, OwnersChanged())  # the sender gives it to another owner
-            elif is_below_floor:
-                outcomes.failed(position, TooLate())
-            elif operation.again and (isinstance(operation, ForwardedWrite) or not level.linearizable):
-                self._routes.run_here(key, _repetition_of(operation), level, outcomes, position, bucket)
-            elif isinstance(operation, ForwardedWrite):
-                write, stamp, blind = operation.write, operation.stamp, operation.blind
-                if stamp < self._clock.last - self._age_max:  # R11: an update that misses it has to be earlier
-                    stamp = 0
-                is_plain = write.context is None and not (write.tombstone or write.flags or write.content_type)
-                if is_plain and stamp <= self._clock.last and not bucket.has_events:
-                    self._writes.put(key, write.value, level, outcomes, position, write.expiry_ms, bucket, stamp)
-                else:
-                    self._routes.write_here(key, write, level, outcomes, position, bucket, stamp=stamp, blind=blind)
-            elif operation.operation == QUERY:
-                self._read(operation, level, outcomes, position, bucket)
-            elif operation.operation == WITH_RECEIPT:
+            if isinstance(operation, ForwardedUpdate) and operation.operation == WITH_RECEIPT:
                 outcomes.has_receipts = True
                 self._receipts.begin((outcomes, position))
-                with_receipt = StepWithReceipt.forwarded(key, operation.arguments, self._commands)
-                self._routes.run_here(key, with_receipt, level, outcomes, position, bucket)
+            self.coordinate(operation, outcomes, position, is_below_floor)
+
+    def coordinate(self, operation: Operation, sink: Sink, index: int, is_below_floor: bool = False) -> None:
+        """One of another node, or one that this node has meant to forward. HOT"""
+        key, level, bucket = operation.key, level_named(operation.level), self._buckets.get(operation.bucket)
+        if bucket is None:
+            sink.failed(index, NoSuchBucket(str(operation.bucket)))
+        elif self._peers.me not in self._topology.serving[bucket.slot_of(key)]:
+            sink.failed(index, OwnersChanged())  # the sender gives it to another owner
+        elif is_below_floor:
+            sink.failed(index, TooLate())
+        elif operation.again and (isinstance(operation, ForwardedWrite) or not level.linearizable):
+            self._routes.run_here(key, _repetition_of(operation), level, sink, index, bucket)
+        elif isinstance(operation, ForwardedWrite):
+            write, stamp, blind = operation.write, operation.stamp, operation.blind
+            if stamp < self._clock.last - self._age_max:  # R11: an update that misses it has to be earlier
+                stamp = 0
+            is_plain = write.context is None and not (write.tombstone or write.flags or write.content_type)
+            if is_plain and stamp <= self._clock.last and not bucket.has_events:
+                self._writes.put(key, write.value, level, sink, index, write.expiry_ms, bucket, stamp)
             else:
-                name, arguments = operation.operation, operation.arguments
-                step = self._commands(arguments) if name == COMMANDS else LabelledStep(name, arguments, operation.kind)
-                self._routes.run_here(key, step, level, outcomes, position, bucket)
+                self._routes.write_here(key, write, level, sink, index, bucket, stamp=stamp, blind=blind)
+        elif operation.operation == QUERY:
+            self._read(operation, level, sink, index, bucket)
+        elif operation.operation == WITH_RECEIPT:
+            with_receipt = StepWithReceipt.forwarded(key, operation.arguments, self._commands)
+            self._routes.run_here(key, with_receipt, level, sink, index, bucket)
+        else:
+            name, arguments = operation.operation, operation.arguments
+            step = self._commands(arguments) if name == COMMANDS else LabelledStep(name, arguments, operation.kind)
+            self._routes.run_here(key, step, level, sink, index, bucket)
 
     def repeats_if_late(self, operation: Operation, sent_ms: float, sink: Sink, index: int) -> bool:
         """For a write that has waited here, as for the disk. Its sender may have given it to another owner meanwhile."""

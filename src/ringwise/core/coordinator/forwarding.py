@@ -161,8 +161,29 @@ class _InOrder(Sink):
         self._forwarding.finish(self._key, self._kind)
 
 
+@dataclass(eq=False, slots=True)
+class _RunHere(_InOrder):
+    """Of an operation that this node has taken back, and must not forward again."""
+
+    _operation: Operation
+
+    def updated(self, index: int, before: bytes, after: bytes) -> None:
+        if isinstance(self._operation, ForwardedWrite):  # its repetition is a step
+            self._sink.stored(index, after)
+        else:
+            self._sink.updated(index, before, after)
+
+    def failed(self, index: int, error: Failure) -> None:
+        self._sink.failed(index, as_unknown(error) if self._operation.again else error)
+
+    def is_forwarded(self) -> bool:
+        return True
+
+
 class Forwarding(NodeProtocol):
     """Forwards the operations of clients."""
+
+    run_here: Callable[[Operation, Sink, int], None]  # as if another node had sent it (forward_receiver.py)
 
     def __init__(self, shared: SharedState) -> None:
         super().__init__(shared)
@@ -331,7 +352,10 @@ class Forwarding(NodeProtocol):
         if topology.spans_datacenters:
             level = level_named(operation.level)
             if LOCAL not in (level.read_scope, level.write_scope):
-                owners = self._nearest(topology.local[slot] if self._stays_nearby(operation, slot, level) else owners)
+                if self._stays_nearby(operation, slot, level):
+                    nearby = [each for each in self._nearest(self._peers.up(topology.local[slot])) if each not in tried]
+                    return nearby or [each for each in topology.local[slot] if each == self._peers.me]
+                owners = self._nearest(owners)
             elif tried and operation.again:  # R1: only there, a read shows what the first one did
                 datacenter = topology.datacenter_of.get(tried[-1])
                 owners = [owner for owner in owners if topology.datacenter_of[owner] == datacenter]
@@ -342,17 +366,21 @@ class Forwarding(NodeProtocol):
         return [owner for owner in self._peers.up(owners) if owner not in tried] if tried else self._peers.up(owners)
 
     def _stays_nearby(self, operation: Operation, slot: int, level: Level) -> bool:
-        """R12: only a holder in this data centre orders a step with those at local levels here. So an owner forwards
-        only to its neighbours, if it has any. So does any node if the level needs a majority here anyway."""
-        if level.sloppy or not isinstance(operation, ForwardedUpdate) or operation.operation == QUERY:
+        """R12: only a holder in this data centre orders a step with those at local levels here. So an owner comes itself after
+        its neighbours. Another node gives up after them, if the level needs a majority here anyway. Writes take
+        the same way, which keeps their order with the steps (B1)."""
+        if isinstance(operation, ForwardedUpdate) and operation.operation == QUERY:
             return False
         if self._peers.me not in (nearby := self._topology.local[slot]):
             return level.read_scope == EACH
         return len(nearby) > 1
 
     def _choose(self, operation: Operation, slot: int, sink: Sink, index: int, tried: Tried) -> NodeId | None:
-        """The owner that gets the operation; None if it has failed."""
+        """The owner that gets the operation; None if it has failed, or runs here."""
         owners = self.owners_up(operation, slot, tried)
+        if owners == [self._peers.me]:
+            self.run_here(operation, _RunHere(self, b"", sink, 0, operation), index)
+            return None
         for owner in owners:
             if not self._peers.full(owner):
                 return owner

@@ -19,7 +19,7 @@ from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.formats import Format
 from ringwise.core.consistency import EACH, LOCAL, LOCAL_STRONG, MAJORITY, STRONG, Level
 from ringwise.core.coordinator.linearizable.shown import Shown
-from ringwise.core.coordinator.routes import Routes, Run
+from ringwise.core.coordinator.routes import Run
 from ringwise.core.data.merging.linearizable import is_linearizable
 from ringwise.core.errors import Busy, Failure, QuorumNotReached, Relayed, UnknownOutcome, as_unknown
 from ringwise.core.operations.internal_keys import receipt_key
@@ -63,8 +63,6 @@ def asks_later(shared: SharedState, slot: int, level: Level, began_ms: float, as
 class Receipts(NodeProtocol):
     """Chooses the steps that get a receipt, and knows which are under way."""
 
-    routes: Routes
-
     def __init__(self, shared: SharedState) -> None:
         super().__init__(shared)
         self.queues: set[int] = set()  # the buckets in which a client of this node has used a blocking pop
@@ -97,8 +95,7 @@ class Receipts(NodeProtocol):
             sink.hold_back_others()
 
         def forward(attempt: StepWithReceipt, outcome: Sink) -> None:
-            run = self.routes.run_here if attempt.is_repeated and self._is_last_nearby(bucket.slot_of(key)) else send
-            run(key, attempt, strict, outcome, index, bucket)
+            send(key, attempt, strict, outcome, index, bucket)
 
         first = StepWithReceipt.of(key, step, name, bucket.prefix, False)
         without_majority = partial(send, key, step, level, sink, index, bucket) if level.sloppy else None
@@ -112,15 +109,6 @@ class Receipts(NodeProtocol):
         if step.decides or level.linearizable or (bucket.number in self.queues and sink.may_carry_job()):
             return True
         return bucket.has_events and self._peers.me in self._topology.serving[bucket.slot_of(key)]
-
-    def _is_last_nearby(self, slot: int) -> bool:
-        """Whether this node is the only owner in its data centre that is up. It then repeats a step itself (R12)."""
-        nearby = self._topology.local[slot]
-        return (
-            self._topology.spans_datacenters
-            and len(nearby) > 1
-            and [*filter(self._peers.is_up, nearby)] == [self._peers.me]
-        )
 
     def show(self, sink: Sink, index: int, before: bytes, after: bytes) -> None:
         (Shown(sink, self._now) if is_linearizable(after) else sink).updated(index, before, after)
@@ -150,9 +138,6 @@ class _Forwarded(Sink):
     _without_majority: Callable[[], None] | None
     _asks_later: Callable[[Callable[[], None]], bool]
     _repeats: int = 0
-
-    def is_forwarded(self) -> bool:
-        return True
 
     def replied(self, index: int, reply: bytes) -> None:
         self._receipts.end(self)

@@ -146,7 +146,7 @@ class EventRoutes(NodeProtocol):
     def _follows_forwarded(self, key: bytes, bucket: Bucket, again: Callable[[], None]) -> bool:
         """This node has taken the place of the first owner, and another one may be repeating what it had sent there. In a
         grouped bucket, the connection holds its later commands back (R19)."""
-        owners = self._topology.serving[bucket.slot_of(key)]
+        owners = self._topology.local[bucket.slot_of(key)]
         has_taken_over = bool(owners) and not self._peers.is_up(owners[0])
         return has_taken_over and not bucket.grouped and self._forwarding.holds_back(key, bucket, again)
 
