@@ -37,6 +37,12 @@ def test_the_commands_of_a_turn_share_a_message_until_the_key_is_calm():
     assert scene.command("b>", "LPOP k") == ["b< 7"]
 
 
+def test_commands_that_come_one_by_one_soon_run_at_their_own_node_again():
+    scene = contended()
+    scene.command("trace", "Forward")
+    assert ["b>a Forward" in scene.command("b>", "LPOP k") for _ in range(6)] == [True] * 4 + [False] * 2
+
+
 @pytest.mark.parametrize("fault", FAULTS)
 def test_each_runs_once_and_gets_its_reply_whenever_the_holder_fails(fault):
     for hops in count():

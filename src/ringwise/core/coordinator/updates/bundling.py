@@ -27,6 +27,7 @@ from ringwise.core.sink import Sink
 
 CONTENDED_STEPS_MIN = 3  # that have waited together for another holder. For fewer, a receipt costs more than it saves
 SENT_FOR_MS = 500  # afterwards, this node finds out whether the key is still contended
+LONE_BUNDLES_MAX = 4  # of one command, in a row. Then the contention was only a burst
 BUNDLED_MAX, BUNDLED_BYTES_MAX = 64, 4096  # commands, and the size of each
 
 
@@ -36,20 +37,23 @@ class Bundling(NodeProtocol):
     def __init__(self, shared: SharedState, forwarding: Forwarding, keys: HeldKeys, run_here: Run) -> None:
         super().__init__(shared)
         self._forwarding, self._keys, self._run_here = forwarding, keys, run_here
-        self.names: set[bytes] = set()  # the row keys of their groups
+        self.names: dict[bytes, int] = {}  # the row keys of their groups, each with its count of lone bundles
         self._unsent: dict[bytes, _Sent] = {}  # by row key
 
-    def note_queued(self, hold: Hold) -> None:
-        """It has waited for another holder."""
-        if len(hold.waiting) < CONTENDED_STEPS_MIN or not hold.may_decide or hold.bucket.grouped:
+    def note_queued(self, hold: Hold, other_holds: int) -> None:
+        """It has waited for another holder. A node with many holds is just busy, and their rounds share frames anyway."""
+        if len(hold.waiting) < CONTENDED_STEPS_MIN + other_holds or not hold.may_decide or hold.bucket.grouped:
             return
         if self._topology.allows(Format.BUNDLES) and not self._topology.spans_datacenters:
             self.note_contended(hold.rkey)
 
     def note_contended(self, name: bytes) -> None:
         if name not in self.names:
-            self.names.add(name)
-            self._timers.after(SENT_FOR_MS, partial(self.names.discard, name))
+            self.names[name] = 0
+            self._timers.after(SENT_FOR_MS, partial(self._forget, name))
+
+    def _forget(self, name: bytes) -> None:
+        self.names.pop(name, None)
 
     def _is_for_another(self, slot: int) -> bool:
         return next(filter(self._peers.is_up, self._topology.serving[slot]), self._peers.me) != self._peers.me
@@ -71,6 +75,10 @@ class Bundling(NodeProtocol):
 
     def _send(self, rkey: bytes, sent: _Sent) -> None:
         self._unsent.pop(rkey, None)
+        if sent.name in self.names:
+            self.names[sent.name] = lone = self.names[sent.name] + 1 if len(sent.steps) == 1 else 0
+            if lone == LONE_BUNDLES_MAX:
+                self._forget(sent.name)
         key, bundle = sent.steps[0].key, Bundle(BUNDLE, steps=[each.step for each in sent.steps])
         has_write = any(rkey in each.rkeys for each in self._keys.writes.batches.sent.values() if each.blind)
         if not self._is_for_another(sent.bucket.slot_of(key)):
@@ -79,7 +87,7 @@ class Bundling(NodeProtocol):
             self.take_back(sent, 0)
 
     def take_back(self, sent: _Sent, first: int) -> None:
-        self.names.discard(sent.name)
+        self._forget(sent.name)
         for each in sent.steps[first:]:
             self._run_here(each.key, each.step, each.asked, each.sink, each.index, sent.bucket)
 

@@ -221,7 +221,7 @@ class Updates(NodeProtocol):
                 self._resume(hold)
 
     def note_queued(self, hold: Hold) -> None:
-        self._bundling.note_queued(hold)
+        self._bundling.note_queued(hold, len(self._holds) - 1)
 
     def begin(self, hold: Hold) -> None:
         """Begins the next reservation of a key, or this one again."""
