@@ -366,8 +366,8 @@ class Forwarding(NodeProtocol):
         return [owner for owner in self._peers.up(owners) if owner not in tried] if tried else self._peers.up(owners)
 
     def _stays_nearby(self, operation: Operation, slot: int, level: Level) -> bool:
-        """R12: only a holder in this data centre orders a step with those at local levels here. So an owner comes itself after
-        its neighbours. Another node gives up after them, if the level needs a majority here anyway. Writes take
+        """R12: only a holder in this data centre orders a step with those at local levels here. So when the owners nearby
+        have failed, an owner runs the step itself. Another node gives up, if the level needs a majority here anyway. Writes take
         the same way, which keeps their order with the steps (B1)."""
         if isinstance(operation, ForwardedUpdate) and operation.operation == QUERY:
             return False

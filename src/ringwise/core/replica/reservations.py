@@ -39,9 +39,8 @@ IN_REGISTER = b"R"  # in the place of a checksum: this owner would refuse an ord
 EVICTED = b"E"  # the same: it has no record, and another owner has missed the last one (S7)
 IN_GROUP = b"G"  # the same: a step on the group with the name of the key may be open (R12)
 _NO_PROMISE = frozenset({EVICTED, IN_GROUP, UNKNOWN})
-SLOW_DISK_MS = (
-    5_000  # for so long after a slow sync, an empty answer precedes each one, so that the owner does not seem silent
-)
+# For so long after a slow sync, an empty answer precedes each one, so that the owner does not seem silent.
+SLOW_DISK_MS = 5_000
 BULK_ID = 2**63  # of the lock of a bulk part: above that of any request, so that no release ends it
 
 

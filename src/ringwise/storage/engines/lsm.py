@@ -89,9 +89,8 @@ _FILE_BYTES = 64 * 1024 * 1024  # `finish` holds the interpreter lock about 4 ms
 _RANGE_BYTES_MIN = 1024 * 1024  # of records that are worth a file of their own, which needs no compaction
 _LEVEL_BASE_BYTES_MIN = 32 * 1024 * 1024
 _COMPACTION_BYTES_PER_S = 64 * 1024 * 1024  # leaves most of a cheap SSD to reads and the commit log (S5)
-_REFILL_US = (
-    2_000  # of that limit. With RocksDB's 100 ms, a compaction keeps a processor for tens of milliseconds in a row
-)
+# With RocksDB's 100 ms between two refills of that limit, a compaction keeps a processor for tens of milliseconds in a row.
+_REFILL_US = 2_000
 _COMPACTION_FILES = 4  # in level 0, where a read has to ask the filter of each file
 _BUSY_FILES = 64  # with more files that are not compacted, reads are slow: flushes wait, then writers (S5)
 _REOPEN_BYTES = 1024 * 1024  # of free space, for the manifest and the options that RocksDB writes when it opens
