@@ -190,7 +190,7 @@ class ForwardReceiver(NodeProtocol):
             self.coordinate(operation, outcomes, position, is_below_floor)
 
     def coordinate(self, operation: Operation, sink: Sink, index: int, is_below_floor: bool = False) -> None:
-        """One of another node, or one that this node has meant to forward. HOT"""
+        """Runs an operation that another node has forwarded, or that this node could not forward. HOT"""
         key, level, bucket = operation.key, level_named(operation.level), self._buckets.get(operation.bucket)
         if bucket is None:
             sink.failed(index, NoSuchBucket(str(operation.bucket)))

@@ -163,7 +163,7 @@ class _InOrder(Sink):
 
 @dataclass(eq=False, slots=True)
 class _RunHere(_InOrder):
-    """Of an operation that this node has taken back, and must not forward again."""
+    """The sink of an operation that this node runs itself after all, and must not forward again."""
 
     _operation: Operation
 

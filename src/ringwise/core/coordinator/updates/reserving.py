@@ -164,7 +164,8 @@ class Reserving(NodeProtocol):
 
     def partner_for(self, slot: int, level: Level) -> NodeId:
         """The owner with which this one alone could agree on a step, as for a prepare that travels with a claim; or b""."""
-        self._forget_old_choices()
+        if self._checked_ms != self._now.now_ms or self._checked_epoch != self._topology.epoch:
+            self._forget_old_choices()
         number = self._topology.owner_set[slot]
         owners, _, _, may_prepare = self._choices.get(number << 20 | level.code) or self._choose(number, level, False)
         return owners[owners[0] == self._me] if may_prepare else b""
