@@ -468,7 +468,7 @@ class DevSupervisor(Supervisor[NodeProcess]):
             return f"{name} was not cut off" + (
                 f", but {named} {'is' if len(others) == 1 else 'are'}" if others else ""
             )
-        if await self._linked([node]):
+        if await self._linked():
             return f"{name} is joined to the others again"
         return f"{name} is no longer cut off, but has not reached all others yet"
 
@@ -484,7 +484,7 @@ class DevSupervisor(Supervisor[NodeProcess]):
         running = [node for node in self._nodes.values() if node.pid is not None]
         for node in running:
             await self._switch(node, "heal")
-        if await self._linked(running):
+        if await self._linked():
             return "no node is cut off"
         return "no node is cut off any longer, but not all have reached one another yet"
 
@@ -497,12 +497,12 @@ class DevSupervisor(Supervisor[NodeProcess]):
         except CallError as error:
             raise StartError(f"{name} cannot {command}: {error.reason}") from error
 
-    async def _linked(self, nodes: list[NodeProcess]) -> bool:
-        """Whether these nodes get links to all running nodes within `HEAL_TIMEOUT_S`."""
-        running = sum(each.pid is not None for each in self._nodes.values())
+    async def _linked(self) -> bool:
+        """Whether all running nodes count each other as up within `HEAL_TIMEOUT_S`. One end of a link may do so first."""
+        running = [node for node in self._nodes.values() if node.pid is not None]
         deadline = time.monotonic() + HEAL_TIMEOUT_S
-        for node in nodes:
-            while not await asyncio.to_thread(node.ready, running):
+        for node in running:
+            while not await asyncio.to_thread(node.ready, len(running)):
                 if time.monotonic() > deadline:
                     return False
                 await asyncio.sleep(POLL_S)
