@@ -27,3 +27,9 @@ def test_a_peer_that_is_still_quiet_after_an_old_answer_is_probed_again():
 @pytest.mark.found_a_bug
 def test_a_step_across_groups_meets_the_local_steps_of_its_data_centre():
     assert run_across(1200007).violations == []
+
+
+@pytest.mark.long
+@pytest.mark.found_a_bug
+def test_parts_that_wait_for_a_decision_do_not_keep_a_dead_holder_of_it_alive():
+    assert run_across(3481000).violations == []

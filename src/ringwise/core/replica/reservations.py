@@ -367,21 +367,16 @@ class Reservations(NodeProtocol):
     def _expire(self) -> float:
         """Its three tables have one timeout. So while the timer is set, a new entry is never due before it."""
         late_ms = self._now.now_ms - self._timeout_ms
-        if self._holders:
-            old = takewhile(lambda item: item[1][2] <= late_ms, self._holders.items())
-            self._end_early([item for item in old if self._long_steps.since_ms(*item[1][1:]) <= late_ms])
+        self._end_early(list(takewhile(lambda item: item[1][2] <= late_ms, self._holders.items())))
         for rkey, _ in list(takewhile(lambda item: item[1][0] <= late_ms, self._doubted.items())):
             del self._doubted[rkey]
         for rkey, _ in list(takewhile(lambda item: item[1][1] <= late_ms, self._sets.items())) if self._sets else ():
             del self._sets[rkey]
         times_ms = [
+            next((each[2] for each in self._holders.values()), inf),
             next((each[0] for each in self._doubted.values()), inf),
             next((each[1] for each in self._sets.values()), inf),
         ]
-        for _, slot, at_ms in self._holders.values():
-            times_ms.append(at_ms if at_ms > late_ms else self._long_steps.since_ms(slot, at_ms))
-            if at_ms > late_ms:
-                break
         return min(times_ms) + self._timeout_ms
 
     def _end_early(self, held: list[tuple[bytes, tuple[Asker, int, float]]]) -> None:

@@ -23,7 +23,10 @@ def test_a_del_with_key_events_waits_for_a_long_step():
     owner._shared.long_steps.keep_busy(SLOT)
     rkey = owner.bucket.row_key(b"k")
     assert owner.reservations.reserve(holder, SLOT, rkey)
-    assert scene.command("a>", "DEL k") + scene.command("tick", 3 * TIMEOUT_MS) == []
+    assert scene.command("a>", "DEL k") == []
+    for _ in range(6):
+        assert scene.command("tick", TIMEOUT_MS // 2) == []
+        assert owner.reservations.renew(holder.peer, rkey)
     owner.reservations.release(holder.peer, 0, rkey, b"")
     assert scene.command("tick", 10) == ["a< 1"]
 
@@ -41,3 +44,15 @@ def test_a_part_that_has_lost_its_group_keeps_no_slot_busy():
     part._request.set(_LeaseLost())
     scene.command("tick", 0.6 * TIMEOUT_MS)  # a step that has just ended gives the others half a timeout
     assert SLOT not in owner._shared.long_steps._running
+
+
+def test_a_reservation_that_nobody_renews_lapses_in_a_busy_slot():
+    """The step that keeps the slot busy may be waiting for it."""
+    scene = Scene(3, CONFIG)
+    scene.command("hold", "b>a")
+    scene.node("c")._shared.long_steps.keep_busy(SLOT)
+    scene.command("a>", "INCR k")
+    scene.command("pause", "a")
+    assert scene.node("b").reservations.names
+    scene.command("tick", 1.5 * TIMEOUT_MS)
+    assert not scene.node("b").reservations.names
