@@ -155,3 +155,27 @@ def test_a_collection_without_members_gets_no_head(key, monkeypatch):
     key.apply(maps.hash_remove, *(b"%d" % number for number in range(50)))
     empty = indexed_collection.index_state(unpack(key.find()), missing={(next(iter(full.vector)), 1)})
     assert gets_head(full) and not gets_head(empty)
+
+
+def test_a_flush_frees_replaced_pages_without_reading_their_branches_again(key):
+    set_fields(key, range(4000))
+    key.flush()
+    key.crash()
+    assert key.find().rows.root.height == 2
+    for number in range(0, 4000, 200):
+        set_fields(key, [number], b"new")
+    reads = key.engine.pages.reads
+    key.flush()
+    assert key.engine.pages.reads == reads
+    key.flush()
+    assert key.stored_pages() == key.used_pages()
+
+
+@pytest.mark.parametrize("is_warm", [True, False])
+def test_a_page_that_is_replaced_enters_the_cache_only_if_it_needed_the_disk(key, is_warm):
+    set_fields(key, range(1000))
+    key.flush()
+    key.crash()
+    key.engine.get_now = key.medium.records.get if is_warm else {}.get
+    assert key.find().rows.with_row(b"7", ())[1]
+    assert bool(key.engine.pages.cache.bytes) is not is_warm

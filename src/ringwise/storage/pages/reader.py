@@ -103,6 +103,17 @@ class StoredSnapshot(Snapshot):
             cache.insert(key, page := self._read(key, reference))
         return page
 
+    def load_to_change(self, reference: Reference) -> Page:
+        """Nobody will read it after the change. So the cache gets it only if it took a worker, after which the change may
+        begin again. HOT"""
+        key = self.prefix + reference[:NUMBER_BYTES]
+        if (page := self.reader.cache.get(key)) is None:
+            row = self.reader.row_now(key)
+            page = self.load(reference) if row is None else self._read(key, reference, row)
+        if type(page) is Branch:
+            page.origin = key, page.children
+        return page
+
     def load_once(self, references: Sequence[Reference]) -> Iterator[Page]:
         """Those of these pages that can be read, which the cache does not get. For a worker, which has to win back the
         interpreter lock after each call of the engine, and so reads many in one."""

@@ -73,6 +73,7 @@ class _PageWriter:
         self._own = cast("StoredSnapshot", before) if is_own else None  # its generation goes on
         self._stored = self._own if self._own and self._own.is_stored_head else self._stored_snapshot()
         self._kept: set[bytes] = set()  # references to earlier pages, in the roots and the new branches
+        self._origins: dict[bytes, list[Child]] = {}  # of the new branches
 
     def _stored_snapshot(self) -> StoredSnapshot | None:
         try:
@@ -94,6 +95,8 @@ class _PageWriter:
     def _with_stored_children(self, page: Page, prefix: bytes, first: int, token: object) -> Page:
         if isinstance(page, Leaf):
             return page
+        if page.origin is not None:
+            self._origins[page.origin[0]] = page.origin[1]
         children = page.children.copy()
         changed: Sequence[int] = range(len(children))
         if self._own is not None:
@@ -225,7 +228,13 @@ class CollectionWriter(_PageWriter):
             self._kept.difference_update(children)
         yield from unkept
         if page.height > 1:  # the new tree does not need one that is damaged. Those below it keep their space
-            for branch in self._stored.load_once(unkept):
+            unknown = []
+            for reference in unkept:
+                if (below := self._origins.get(self._stored.prefix + reference[:NUMBER_BYTES])) is None:
+                    unknown.append(reference)
+                else:
+                    yield from self._unkept(Branch([], below, [], page.height - 1))
+            for branch in self._stored.load_once(unknown):
                 yield from self._unkept(branch)
 
 

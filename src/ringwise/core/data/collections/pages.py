@@ -39,6 +39,8 @@ class Branch(Struct, array_like=True, tag=1, gc=False, eq=False):
     children: list[Child]
     counts: list[int]  # of the entries below each child
     height: int  # 1 if its children are leaves
+    # The storage key and the children of the stored branch that it replaces. So a flush need not read that again to free them.
+    origin: tuple[bytes, list[Child]] | None = None
     written: tuple[object, Reference] = (None, b"")
     hash: int | None = None
 
@@ -75,6 +77,10 @@ class Snapshot:
     def load(self, reference: Reference) -> Page:
         """Raises PageUnreadable."""
         raise AssertionError("a tree without stored pages has no references")
+
+    def load_to_change(self, reference: Reference) -> Page:
+        """The same for a page that a copy will replace."""
+        return self.load(reference)
 
     def generation_of(self, key: bytes) -> Any:
         """For a head under this storage key (head.py). None if it has no stored pages of that key."""

@@ -151,7 +151,7 @@ class Tree:
             path = page, at, path
             page = page.children[at]
             if type(page) is bytes:
-                page = self.snapshot.load(page)
+                page = self.snapshot.load_to_change(page)
                 memory_bytes += page.memory_bytes
         keys, values, old = page.keys, page.values.copy(), None
         at = bisect_right(keys, key)
@@ -182,7 +182,7 @@ class Tree:
             if added:
                 counts = counts.copy()
                 counts[at] += added
-            page = Branch(branch.keys, children, counts, branch.height)
+            page = Branch(branch.keys, children, counts, branch.height, branch.origin)
         after = _new(type(self))  # to call `__init__` takes twice as long
         after.root, after.size = page, self.size + added
         after.memory_bytes, after.snapshot = memory_bytes + growth, self.snapshot
@@ -208,7 +208,7 @@ class Tree:
                 children[at] = child.written[1] if child.written[0] is token else self._page_after(child, flushed)
             elif child in freed:
                 children[at] = self._page_after(self.snapshot.load(child), flushed)
-        return Branch(page.keys, children, page.counts, page.height)
+        return Branch(page.keys, children, page.counts, page.height, page.origin)
 
 
 class _Change:
@@ -271,7 +271,7 @@ def _with_split(parent: Branch, at: int, leaf: Leaf) -> Branch:
     keys, children, counts = parent.keys.copy(), parent.children.copy(), parent.counts.copy()
     keys[at:at], leaves = _split_leaf(leaf)
     children[at : at + 1], counts[at : at + 1] = leaves, map(len, map(_keys_of, leaves))
-    return Branch(keys, children, counts, parent.height)
+    return Branch(keys, children, counts, parent.height, parent.origin)
 
 
 def _split_leaf(leaf: Leaf) -> _Pages:
