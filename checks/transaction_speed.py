@@ -3,8 +3,8 @@
     python -m checks.transaction_speed [--other OTHER/src] [--only bullmq,lock] [--nodes 3] [--pairs 3] [--size 1.0]
 
 A task queue has a worker at each of two nodes, and sends empty tasks to a third one. BullMQ sends on four connections,
-and each of its workers takes four jobs at a time. The processor time is that of all nodes, on Debian's Python.
-With `--other`, the two versions take turns, and a ratio is the median of the pairs.
+and each of its workers takes four jobs at a time. The processor time is that of all nodes, on Debian's Python, and of the
+kernel's worker threads. With `--other`, the two versions take turns, and a ratio is the median of the pairs.
 """
 
 import time
@@ -32,9 +32,11 @@ Measured = tuple[float, float]  # a second, and the milliseconds of the processo
 
 
 def measured(system: System, work: Callable[[], int]) -> Measured:
-    began_s, before_s = time.monotonic(), system.cpu_seconds()
+    workers, began_s, before_s = servers.kernel_workers(), time.monotonic(), system.cpu_seconds()
     count = work()
-    return count / (time.monotonic() - began_s), 1000 * (system.cpu_seconds() - before_s) / count
+    took_s, used_s = time.monotonic() - began_s, system.cpu_seconds() - before_s
+    used_s += (servers.kernel_workers() - workers).total() / 1e9
+    return count / took_s, 1000 * used_s / count
 
 
 def queue(library: str, trial: Trial, system: System, size: float) -> Measured:

@@ -15,6 +15,7 @@ import socket
 import subprocess
 import sys
 import time
+from collections import Counter
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field
@@ -97,6 +98,16 @@ def processor_seconds(pid: int) -> float:
 
 def cpu_seconds(pids: Sequence[int]) -> float:
     return sum(map(processor_seconds, pids))
+
+
+def kernel_workers() -> Counter[str]:
+    """The nanoseconds of processor time of each worker thread of Linux. They run asynchronous syncs. A container shows none."""
+    times = Counter[str]()
+    for path in Path("/proc").glob("[0-9]*"):
+        with suppress(FileNotFoundError, ProcessLookupError):  # it has ended
+            if (path / "comm").read_bytes().startswith(b"kworker/"):
+                times[path.name] = int((path / "schedstat").read_text().split()[0])
+    return times
 
 
 def machine_cpu_seconds() -> float:

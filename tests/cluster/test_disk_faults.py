@@ -5,6 +5,8 @@ n3 has the faults, and a bucket of each engine on its disk. It begins each test 
 
 from __future__ import annotations
 
+import asyncio
+import errno
 import os
 import random
 import shutil
@@ -23,7 +25,8 @@ from redis.backoff import NoBackoff
 from redis.retry import Retry
 from tests.cluster.served import Machine
 
-from ringwise.storage.disk import SLOW_SYNC_S
+from ringwise.runtime.kernel_sync import KernelSync
+from ringwise.storage.disk import SLOW_SYNC_S, OsDisk
 from ringwise.storage.engines.lsm import LsmEngine
 from ringwise.storage.errors import FlushFailed
 
@@ -320,6 +323,20 @@ def test_a_disk_that_becomes_read_only(n1: Node, n3: Node, disk: FileSystem) -> 
     disk.mend()
     n3.start()
     check_mended(n3)
+
+
+def test_a_sync_in_the_kernel_reports_that_the_disk_has_failed(disk: FileSystem) -> None:
+    async def sync(file):
+        syncs, results = KernelSync(asyncio.get_running_loop(), lambda: None, pytest.fail), []
+        file.append([b"entry"])
+        assert syncs.start(file, results.append)
+        await syncs.close()
+        return results.pop()
+
+    with closing(OsDisk(disk.path / "data")) as directory, closing(directory.open_append("log")) as file:
+        assert asyncio.run(sync(file)) is None
+        disk.fail([])
+        assert asyncio.run(sync(file)).errno in (errno.EIO, errno.EROFS)
 
 
 def test_a_disk_that_fails(n1: Node, n3: Node, disk: FileSystem) -> None:

@@ -54,6 +54,7 @@ from ringwise.runtime.gossip import GossipSocket
 from ringwise.runtime.http import LIMITS, HttpServer
 from ringwise.runtime.hugepages import HugePages
 from ringwise.runtime.jobs import NodeJobs
+from ringwise.runtime.kernel_sync import KernelSync
 from ringwise.runtime.large_values import LARGE_BYTES, HeapReserve, Pace
 from ringwise.runtime.memory import share_one_heap, tune_garbage_collector, usage
 from ringwise.runtime.merging import Merger
@@ -175,6 +176,7 @@ class Process:
         self._merger = Merger(ThreadWorker(loop, enter_turn, _fail, threads=1))
         self._worker = ThreadWorker(loop, enter_turn, _fail)
         self._readers = ThreadWorker(loop, enter_turn, _fail, threads=2 * READS_AT_ONCE)
+        self._kernel_sync = KernelSync(loop, enter_turn, _fail)
 
         identity.check_log()
         if identity.incarnation:
@@ -197,6 +199,7 @@ class Process:
             ),
             early=partial(random.SystemRandom().uniform, 0.0, EARLY_MAX),
             readers=self._readers,
+            start_sync=self._kernel_sync.start,
             conditions=conditions,
         )
         clean = identity.begin(store.position, secrets.token_bytes)
@@ -350,6 +353,7 @@ class Process:
         await self._turn.ended()
         await self._merger.close()
         is_flushed = await self._flush_for_stop()
+        await self._kernel_sync.close()
         await self._worker.close(self._readers)
         self._node.fibers.cancel_all()
         clean = not self._store.failed

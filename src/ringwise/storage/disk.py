@@ -18,10 +18,10 @@ import fcntl
 import math
 import os
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import closing
 from pathlib import Path
-from typing import Protocol
+from typing import Protocol, TypeAlias
 
 from ringwise.storage.errors import DirectoryInUse, DirectoryUnusable
 
@@ -37,6 +37,10 @@ class File(Protocol):
     def cut(self, size: int) -> None: ...
     def sync(self) -> None: ...
     def close(self) -> None: ...
+
+
+SyncDone: TypeAlias = Callable[[BaseException | None], None]
+StartSync: TypeAlias = Callable[[File, SyncDone], bool]  # begins a sync that needs no worker; False if it cannot
 
 
 class Disk(Protocol):
@@ -159,12 +163,18 @@ class SyncTimes:
         self._slow_until_s = -math.inf
 
     def sync(self, descriptor: int) -> None:
-        self._slow_from_s[descriptor] = time.monotonic() + SLOW_SYNC_S
+        self.begin(descriptor)
         try:
             sync_descriptor(descriptor, only_data=True)
         finally:
-            if time.monotonic() > self._slow_from_s.pop(descriptor):
-                self._slow_until_s = time.monotonic()
+            self.end(descriptor)
+
+    def begin(self, descriptor: int) -> None:
+        self._slow_from_s[descriptor] = time.monotonic() + SLOW_SYNC_S
+
+    def end(self, descriptor: int) -> None:
+        if time.monotonic() > self._slow_from_s.pop(descriptor):
+            self._slow_until_s = time.monotonic()
 
     def was_slow_since(self, since_s: float) -> bool:
         """Whether a slow sync is under way, or has ended after this time of the monotonic clock."""
@@ -175,26 +185,26 @@ class SyncTimes:
 class OsFile:
     """A file that only grows."""
 
-    __slots__ = ("_descriptor", "_syncs")
+    __slots__ = ("descriptor", "syncs")
 
     def __init__(self, descriptor: int, syncs: SyncTimes) -> None:
-        self._descriptor = descriptor
-        self._syncs = syncs
+        self.descriptor = descriptor
+        self.syncs = syncs
 
     def append(self, parts: Sequence[bytes]) -> None:
         if len(parts) > _PARTS_MAX:
             parts = [b"".join(parts)]
-        written = os.writev(self._descriptor, parts)
+        written = os.writev(self.descriptor, parts)
         if written != sum(map(len, parts)):  # if the disk is full, the next call says so
             rest = memoryview(b"".join(parts))[written:]
             while rest:
-                rest = rest[os.write(self._descriptor, rest) :]
+                rest = rest[os.write(self.descriptor, rest) :]
 
     def cut(self, size: int) -> None:
-        os.ftruncate(self._descriptor, size)
+        os.ftruncate(self.descriptor, size)
 
     def sync(self) -> None:
-        self._syncs.sync(self._descriptor)
+        self.syncs.sync(self.descriptor)
 
     def close(self) -> None:
-        os.close(self._descriptor)
+        os.close(self.descriptor)

@@ -30,7 +30,7 @@ from ringwise.core.hybrid_clock import wall_of
 from ringwise.core.peers.chunks import encode_chunk
 from ringwise.core.replica.store_interface import Backlog, LogFailed
 from ringwise.core.status_conditions import Conditions
-from ringwise.storage.disk import Disk
+from ringwise.storage.disk import Disk, StartSync
 from ringwise.storage.engine import Engine, Worker
 from ringwise.storage.errors import FlushFailed, WritingEnded
 from ringwise.storage.integrity.healing import Healing
@@ -106,11 +106,13 @@ class Store(Records, StoreLog):
         early: Callable[[], float] = lambda: 0.0,
         conditions: Conditions | None = None,
         readers: Worker | None = None,
+        start_sync: StartSync | None = None,
     ) -> None:
         """`early` is drawn for each flush, which begins so much (0 to 1) before its limits. Replicas fill equally fast, and
-        should not all flush at the same moment. `readers` take the place of `worker` for the reads that clients wait for."""
+        should not all flush at the same moment. `readers` take the place of `worker` for the reads that clients wait for,
+        and `start_sync` for such syncs."""
         config = config or StoreConfig()
-        StoreLog.__init__(self, disk, config.sync_mode, clock_ms, conditions)
+        StoreLog.__init__(self, disk, config.sync_mode, clock_ms, conditions, start_sync)
         self.budget = Budget()
         self._segment_bytes = config.segment_bytes
 

@@ -445,14 +445,16 @@ class StepAcceptor(NodeProtocol):
 
     def note_logged(self) -> None:
         """The log has all of this turn."""
-        store, waiting, due = self._store, self.waiting, list[_AfterLog]()
+        store, waiting = self._store, self.waiting
         if store.failed or not store.waits_for_sync:
-            due += waiting
+            due = [*waiting]
             waiting.clear()
-        for each in takewhile(lambda each: each.position < 0, reversed(waiting)):
-            each.position = store.position
-        while waiting and waiting[0].position <= store.synced:
-            due.append(waiting.popleft())
+        else:
+            due = []
+            for each in takewhile(lambda each: each.position < 0, reversed(waiting)):
+                each.position = store.position
+            while waiting and waiting[0].position <= store.synced:
+                due.append(waiting.popleft())
         for each in due:
             each.then()
         if waiting:

@@ -108,7 +108,8 @@ class UsedGroups:
     def run(self, items: Sequence[tuple[Sequence[bytes], Item, bool]], on_copies: bool = True) -> list[bytes]:
         """Returns the replies to some items, which depend on no reply among them. Each comes with its keys, which are of one
         group, and with whether it writes."""
-        places, due, records = [], dict[bytes, Group](), self.copies.records
+        places, records = [], self.copies.records
+        due: dict[bytes, Group] = {}
         if on_copies:
             self.prefetch([key for keys, _, _ in items for key in keys if key not in records])
         for keys, item, writes in paced_if_many(items):

@@ -14,7 +14,7 @@ Invariants
 * `synced` covers only what a finished sync covers: the position at which that sync *began*.
 * Only whole segments are removed, the oldest first, and only below the position that the engine holds.
 * The two newest files are never removed. The last writes are in the older one of them, so a start notices its loss.
-* Only `append` touches a file on the event loop. A worker creates, syncs and removes segments.
+* Only `append` touches a file on the event loop. A worker creates and removes segments, and it or the kernel syncs them.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from functools import partial
 from typing import Literal, NamedTuple
 
 from ringwise.core.data.record import UNDECODABLE
-from ringwise.storage.disk import Disk, File
+from ringwise.storage.disk import Disk, File, StartSync
 from ringwise.storage.engine import Worker
 from ringwise.storage.errors import LogDamaged, LogMissing, LogUnreadable, WritingEnded
 from ringwise.storage.log.entries import HEADER_BYTES, header, read_entries
@@ -130,7 +130,7 @@ class CommitLog:
                 self.append(chunks)
         return self.failed is None
 
-    def sync(self) -> None:
+    def sync(self, start: StartSync | None = None) -> None:
         """Begin to make everything durable that is written by now, unless a sync is under way."""
         if self._full_files:  # until they are synced and closed, their space cannot be freed
             is_due = self.failed is None or self.waits_for_room
@@ -140,8 +140,9 @@ class CommitLog:
             return
         self.syncing = True
         full_files, self._full_files = self._full_files, []
-        files = [*full_files, self._file]
-        self._worker.submit(partial(_sync_all, files), partial(self._sync_done, self.position, full_files))
+        done = partial(self._sync_done, self.position, full_files)
+        if full_files or start is None or not start(self._file, done):
+            self._worker.submit(partial(_sync_all, [*full_files, self._file]), done)
 
     def cut(self, flushed: int) -> None:
         """Remove the segments below the position that the engine holds."""

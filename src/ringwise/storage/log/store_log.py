@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from ringwise.core.status_conditions import Conditions
-from ringwise.storage.disk import Disk
+from ringwise.storage.disk import Disk, StartSync
 from ringwise.storage.log.commitlog import CommitLog, SyncMode
 
 MEBIBYTE = 1024 * 1024
@@ -20,7 +20,12 @@ class StoreLog:
     _log: CommitLog
 
     def __init__(
-        self, disk: Disk, sync_mode: SyncMode, clock_ms: Callable[[], float], conditions: Conditions | None
+        self,
+        disk: Disk,
+        sync_mode: SyncMode,
+        clock_ms: Callable[[], float],
+        conditions: Conditions | None,
+        start_sync: StartSync | None,
     ) -> None:
         self.sync_mode: str = sync_mode
         self.waits_for_sync = sync_mode == "batch"
@@ -28,6 +33,7 @@ class StoreLog:
         self.failure = ""
         self.conditions = conditions or Conditions()
         self._disk = disk
+        self._start_sync = start_sync
         self._clock_ms = clock_ms
         self._sync_due_ms = 0.0
         self._wanted = 0  # somebody waits until the log is synced up to here
@@ -61,7 +67,7 @@ class StoreLog:
         if self.failed:
             self._resume()
         if self.sync_mode == "batch":
-            self._log.sync()
+            self._log.sync(self._start_sync)
         elif self.sync_mode == "periodic":
             now_ms = self._clock_ms()
             if self._log.syncing:
@@ -69,7 +75,7 @@ class StoreLog:
             elif now_ms >= self._sync_due_ms or self._log.synced < self._wanted:
                 self.waits_for_sync = False
                 self._sync_due_ms = now_ms + SYNC_EVERY_MS
-                self._log.sync()
+                self._log.sync(self._start_sync if self._log.synced < self._wanted else None)
 
     def _log_failed(self, error: BaseException) -> None:
         self.failed = True
