@@ -1,8 +1,7 @@
 """Steps that run in slices (B6), and the slots in which they do.
 
 A node tells all members of its long steps, again and again. While a slot is *busy* so, no deadline runs for what has to wait for
-such a step: other steps, and a forwarded request. If the node dies, hangs or is cut off, they run again. Reservations lapse all
-the same unless their holders renew them, because the long step may be waiting for one.
+such a step: other steps, exclusions, and forwarded requests. If the node dies, hangs or is cut off, they run again.
 """
 
 from __future__ import annotations

@@ -24,7 +24,7 @@ from msgspec import structs
 
 from ringwise.core import turn_end
 from ringwise.core.cluster.ring import group_row, slot_of_row
-from ringwise.core.data.keys import BUCKET_BYTES
+from ringwise.core.data.keys import BUCKET_BYTES, KEY_AT, key_of
 from ringwise.core.data.merging.linearizable import is_linearizable
 from ringwise.core.data.merging.register import is_register
 from ringwise.core.data.merging.versions import max_stamp
@@ -367,17 +367,29 @@ class Reservations(NodeProtocol):
     def _expire(self) -> float:
         """Its three tables have one timeout. So while the timer is set, a new entry is never due before it."""
         late_ms = self._now.now_ms - self._timeout_ms
-        self._end_early(list(takewhile(lambda item: item[1][2] <= late_ms, self._holders.items())))
+        if self._holders:
+            old = takewhile(lambda item: item[1][2] <= late_ms, self._holders.items())
+            self._end_early([item for item in old if self._renewed_ms(item[0]) <= late_ms])
         for rkey, _ in list(takewhile(lambda item: item[1][0] <= late_ms, self._doubted.items())):
             del self._doubted[rkey]
         for rkey, _ in list(takewhile(lambda item: item[1][1] <= late_ms, self._sets.items())) if self._sets else ():
             del self._sets[rkey]
         times_ms = [
-            next((each[2] for each in self._holders.values()), inf),
             next((each[0] for each in self._doubted.values()), inf),
             next((each[1] for each in self._sets.values()), inf),
         ]
+        for rkey, (_, _, at_ms) in self._holders.items():
+            times_ms.append(at_ms if at_ms > late_ms else self._renewed_ms(rkey))
+            if at_ms > late_ms:
+                break
         return min(times_ms) + self._timeout_ms
+
+    def _renewed_ms(self, name: bytes) -> float:
+        """B6: a busy slot renews an exclusion, whose holder may be waiting for the long step. It does not renew the reservation
+        of a key, because the long step may be waiting for that."""
+        _, slot, at_ms = self._holders[name]
+        is_exclusion = len(name) > KEY_AT and not key_of(name)
+        return self._long_steps.since_ms(slot, at_ms) if is_exclusion else at_ms
 
     def _end_early(self, held: list[tuple[bytes, tuple[Asker, int, float]]]) -> None:
         for rkey, holder in held:

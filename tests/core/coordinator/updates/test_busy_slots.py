@@ -7,6 +7,7 @@ from tests.core.rebalancing.moves import SLOT
 from tests.core.replacing import FAST
 from tests.core.transcript import Scene
 
+from ringwise.core.consistency import QUORUM
 from ringwise.core.coordinator.updates.proposer import _LeaseLost
 
 TIMEOUT_MS = 100
@@ -32,7 +33,7 @@ def test_a_del_with_key_events_waits_for_a_long_step():
 
 
 def test_a_part_that_has_lost_its_group_keeps_no_slot_busy():
-    """Otherwise a grant whose release was lost would never lapse, and the part would wait for it for ever."""
+    """It may wait for long, and the deadlines of other steps have to run meanwhile."""
     scene = Scene(5, CONFIG)
     owner = scene.node("a")
     scene.command("drop", "a>d", "PartReply")
@@ -56,3 +57,17 @@ def test_a_reservation_that_nobody_renews_lapses_in_a_busy_slot():
     assert scene.node("b").reservations.names
     scene.command("tick", 1.5 * TIMEOUT_MS)
     assert not scene.node("b").reservations.names
+
+
+def test_an_exclusion_lasts_while_its_slot_is_busy():
+    """R13: the messages of the next step would otherwise pass those of a long one."""
+    scene, holders = Scene(3, CONFIG), []
+    end_busy = scene.node("c")._shared.long_steps.keep_busy(SLOT)
+    for name in "ab":
+        node = scene.node(name)
+        node.exclusions.enter(b"k", QUORUM, node.bucket, lambda _end, name=name: holders.append(name))
+        scene.command("tick", 3 * TIMEOUT_MS)
+    assert holders == ["a"]
+    end_busy()
+    scene.command("tick", 2 * TIMEOUT_MS)
+    assert holders == ["a", "b"]

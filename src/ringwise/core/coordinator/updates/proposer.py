@@ -50,7 +50,7 @@ from ringwise.core.replica.reservations import IN_GROUP
 from ringwise.core.replica.shared_state import SharedState
 from ringwise.core.slices import PACED_AT_ONCE
 
-ROUNDS_SHARE = 0.75  # of the time for which the reservation lasts. Afterwards, no further keys are read
+ROUNDS_SHARE = 0.75  # of a request timeout. Afterwards, no further keys are read
 COMPARISONS_MAX = 8  # of all keys together
 NOT_FINISHED = "an earlier step on these keys could not be finished, nothing else was done; try again"
 NOT_DECIDED = "an earlier step on these keys waits for the owners of its decision, nothing was done; try again"
