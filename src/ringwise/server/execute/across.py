@@ -46,6 +46,7 @@ from ringwise.wire.resp import Request
 PATIENCE_TIMEOUTS = 10  # request timeouts for new attempts after a failure
 OPTIMISTIC_RUNS = 3  # afterwards, it locks what it only reads, too
 WIDE_GROUPS = 32  # with more, it does so after one run, since the next one would find another copy stale
+EARLY_KEYS_MAX = 4  # of other nodes, that a script locks before its first run
 RUNS_MAX = 20  # of one attempt
 ATTEMPTS_AT_ONCE, PAUSE_MS = 3, 20  # afterwards, it pauses between them
 TIMES_MAX = 3  # runs for the sake of a later TIME, since the names of its keys may depend on the time
@@ -248,13 +249,20 @@ class _Transaction:
         """Adds the keys to the `locked` ones."""
         bucket, bulk = self._view.bucket, attempt.bulk if self._in_bulk else None
         attempt.has_tokens = self._tokens.are_held and self._in_bulk
-        written = () if attempt.has_tokens else paced_if_many(self._written)
+        written = () if attempt.has_tokens or self._is_better_on_copies() else paced_if_many(self._written)
         apart = (key for key in written if not (bulk and bulk.partner_for(bucket.slot_of(key))))
         lock(attempt, bucket, keys := {key: None for key in chain(self._to_lock, apart) if key not in locked})
         locked.update(keys)
         attempt.bulk = bulk
         if bulk is not None:
             bulk.clear()
+
+    def _is_better_on_copies(self) -> bool:
+        """Each command of a script on a group that another node holds is a round trip, while copies are read together."""
+        if self._runs or not self._members[0].scripts or len(self._written) <= EARLY_KEYS_MAX:
+            return False
+        serving, slots = self._node.topology.serving, map(self._view.bucket.slot_of, paced_if_many(self._written))
+        return sum(self._node.id not in serving[slot] for slot in slots) > EARLY_KEYS_MAX
 
     def _learn_from(self, view: AcrossView) -> None:
         """Of a run that does not count."""

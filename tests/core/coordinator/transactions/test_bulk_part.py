@@ -176,3 +176,16 @@ def test_a_flush_keeps_no_client_waiting():
         output = scene.command("a>", "FLUSHALL") + scene.command("deliver") + scene.command("tick", "200")
         assert {"b< 2", "b< -UNKNOWN"} & {*output}
         assert scene.command("c>", "MGET k j") in (["c< [1, 1]"], ["c< [nil, nil]"])
+
+
+def test_the_round_trips_for_keys_of_other_nodes_do_not_grow_when_a_script_is_known():
+    scene, hops = Scene(5, FAST), []
+    for _ in range(2):
+        scene.send("b", script(COUNT_ALL, *[f"key{at}" for at in range(90)]))
+        hops.append(0)
+        while not scene.output:
+            scene.hop()
+            hops[-1] += 1
+        assert scene.output.pop() == "b< 90"
+        scene.command("tick", 30)
+    assert hops[1] <= hops[0] < 60
