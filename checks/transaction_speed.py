@@ -16,6 +16,7 @@ from statistics import median
 from bench.pages import PYTHON
 from bench.processor_time import Words, send, start
 from harness import servers
+from harness.clients import call
 from harness.repetitions import alternating
 from harness.servers import BenchmarkError, System
 from harness.trials import Parser, Trial
@@ -28,15 +29,21 @@ local count = redis.call('INCR', KEYS[1])
 if count == 1 then redis.call('EXPIRE', KEYS[1], 600) end
 return count <= tonumber(most) and 1 or 0"""
 
-Measured = tuple[float, float]  # a second, and the milliseconds of the processor for each
+Measured = tuple[float, float, float]  # a second; for each, milliseconds of the processor and messages between nodes
+
+
+def messages_of(system: System) -> int:
+    """Releases up to 0.5.0 count none."""
+    return sum(call(port, "INFO", "ringwise").get("peer_messages_received", 0) for port in system.ports)
 
 
 def measured(system: System, work: Callable[[], int]) -> Measured:
-    workers, began_s, before_s = servers.kernel_workers(), time.monotonic(), system.cpu_seconds()
+    workers, messages = servers.kernel_workers(), messages_of(system)
+    began_s, before_s = time.monotonic(), system.cpu_seconds()
     count = work()
     took_s, used_s = time.monotonic() - began_s, system.cpu_seconds() - before_s
     used_s += (servers.kernel_workers() - workers).total() / 1e9
-    return count / took_s, 1000 * used_s / count
+    return count / took_s, 1000 * used_s / count, (messages_of(system) - messages) / count
 
 
 def queue(library: str, trial: Trial, system: System, size: float) -> Measured:
@@ -96,8 +103,9 @@ def row(trial: Trial, name: str, systems: Sequence[System], pairs: int, size: fl
             runs[system.title].append(measure(part, system, size))
     cells = [title]
     for some in runs.values():
-        rates, times_ms = zip(*some, strict=True)
+        rates, times_ms, messages = zip(*some, strict=True)
         cells += f"{median(rates):,.0f}", f"{min(rates):,.0f}", f"{median(times_ms):.2f}"
+        cells.append(f"{median(messages):.1f}" if any(messages) else "")
     if len(systems) > 1:
         ratios = [ours[1] / theirs[1] for ours, theirs in zip(*runs.values(), strict=True)]
         cells.append(f"{median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})")
@@ -109,7 +117,7 @@ def compare(
 ) -> None:
     sources = {"this": Path(__file__).parents[1] / "src", "other": other}
     systems = [start(trial, title, source, python, False, nodes) for title, source in sources.items() if source]
-    headings = [text for each in systems for text in (f"{each.title}: a second", "worst", "processor ms")]
+    headings = [text for each in systems for text in (f"{each.title}: a second", "worst", "processor ms", "messages")]
     rows = [row(trial, name, systems, pairs, size) for name in only]
     trial.table(f"{nodes} nodes", ["load", *headings, *["ratio of the times"] * bool(other)], rows)
 

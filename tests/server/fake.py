@@ -227,6 +227,7 @@ class FakeNode:
         self.liveness: Any = FakeLiveness()
         self.exclusions: Any = SimpleNamespace(enter=lambda _key, _level, _bucket, start: start(lambda: None))
         self.peers = peers = Peers(self.id, self.config)
+        self.received_messages = 0
         self.transactions = SimpleNamespace(
             attempt=_no_majority,
             batches=StepBatches(lambda work: work()),

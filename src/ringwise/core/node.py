@@ -158,6 +158,7 @@ class Node:
         self._users = topology.document and topology.document.users
         self.dirty: list[Flushable] = []  # sessions with replies; changed in place
         self.linked_since: dict[NodeId, int] = {}  # by the wall clock
+        self.received_messages = 0  # over links, as the runtime counts them
         self.timers, self._turn = peers.timers, peers.turn
         self.after = self.timers.after
         self._pause_ms = config.request_timeout_ms / 2  # so long without a turn, the node has stood still

@@ -157,6 +157,7 @@ class PeerLink(asyncio.Protocol):
             )
             return
         node = self._peers.node
+        node.received_messages += len(messages)
         try:
             for message in messages:
                 if self.hello is not None:

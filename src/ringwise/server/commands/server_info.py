@@ -464,6 +464,7 @@ def _sections(call: Call) -> dict[str, dict[str, object]]:
             "members_up": len(members_up(node)),
             "cut_off": int(bool(clients.cut_off)),  # by RW.DEV PARTITION
             "cut_off_direction": clients.cut_off,
+            "peer_messages_received": node.received_messages,
             "default_level": default_level(node).name,
             **_hot_keys(call),
             **{
