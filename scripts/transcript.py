@@ -111,11 +111,12 @@ class Reader:
         """Runs it and returns what it printed, in the page's own ports; raises Differs."""
         if UP.fullmatch(step.command):
             return self._up(step)
-        deadline = time.monotonic() + (SOON_S if step.soon else 0)
+        deadline = 0.0
         while True:
             printed = self._run(step.command)
             if matches(step.expected, printed):
                 return printed
+            deadline = deadline or time.monotonic() + (SOON_S if step.soon else 0)
             if time.monotonic() >= deadline:
                 expected = "\n".join(step.expected)
                 raise Differs(f"$ {step.command}\n--- the page shows\n{expected}\n--- it printed\n{printed}")

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 import redis
+from harness.clients import total
 
 from ringwise.client import Client
 
@@ -30,6 +31,7 @@ def test_every_way_into_a_bucket(shared: Cluster) -> None:
         shared.command("bucket", "create", "sessions", "--ttl", "3600", "--json", "--port", str(shared.port))
     )
     assert (created["bucket"], created["ttl"]) == ("sessions", 3600)
+    until(lambda: len({total([port], "epoch") for port in shared.ports.values()}) == 1, "all to know the bucket")
     shared.command("put", "s", "by command", "--bucket", "sessions", "--port", str(shared.port + 1))
     with Client(f"127.0.0.1:{shared.port + 2}", bucket="sessions") as kv:
         reply = kv.get("s")

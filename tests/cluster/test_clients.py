@@ -13,7 +13,7 @@ import redis
 import redis.asyncio
 from redis.exceptions import LockNotOwnedError
 
-from .conftest import Cluster
+from .conftest import Cluster, until
 
 LOCKS = Path(__file__).parents[2] / "docs" / "use" / "locks.md"
 needs_redis_tools = pytest.mark.skipif(shutil.which("redis-cli") is None, reason="redis-cli is not installed")
@@ -42,6 +42,7 @@ def test_redis_cli_watches_and_samples(shared: Cluster) -> None:
         client.hset("cli:hash", mapping={"a": 1, "b": 2})
         client.sadd("cli:set", "a", "b", "c")
         client.zadd("cli:sorted", {"a": 1})
+        until(lambda: client.info("keyspace").get("db0", {}).get("keys") == 4, "the node to count the keys")
     assert sorted(cli(shared, 2, "--scan").split()) == ["cli:hash", "cli:set", "cli:sorted", "cli:string"]
     summary = cli(shared, 2, "--bigkeys")
     assert "Sampled 4 keys" in summary and "'\"cli:set\"' has 3 members" in summary

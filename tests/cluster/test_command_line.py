@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from harness.clients import total
 
 from .conftest import RINGWISE, Cluster, until
 
@@ -265,7 +266,8 @@ def test_a_node_that_is_not_running_cannot_be_cut_off(shell: Shell) -> None:
     assert shell.run("dev", "start", "3").returncode == 0
 
 
-def test_repair_compares_and_tells(shell: Shell) -> None:
+def test_repair_compares_and_tells(shell: Shell, cluster: Cluster) -> None:
+    until(lambda: total([*cluster.ports.values()], "members_up") == 9, "all links")
     shell.run("put", "fence", "green")
     done = shell.run("repair", "--watch")
     assert done.returncode == 0, done.stderr

@@ -154,6 +154,7 @@ def test_status_tells_who_is_down(cluster: Cluster) -> None:
     port = str(cluster.port)
     with cluster.client(1) as client:
         client.set("key", "value")
+    until(lambda: "attention" not in cluster.command("status", "--port", port, code=None), "all to have the topology")
     healthy = cluster.command("status", "--port", port)
     assert "formed, 3 copies" in healthy and "attention" not in healthy
     assert [line.split()[:2] for line in healthy.splitlines()[2:]] == [

@@ -61,7 +61,7 @@ def test_a_killed_node_is_called_dead_by_all_and_alive_in_a_new_incarnation(clus
     cluster.command("dev", "start", "3")
     all_say(cluster, (1, 2, 3), victim, "alive")
     assert min(told(cluster, each, victim)[1] for each in (1, 2)) > before
-    assert flags(cluster, 1, victim) == "master"
+    until(lambda: flags(cluster, 1, victim) == "master", "n1 to have its link to n3")
     log = (cluster.directory / "data" / "n1.log").read_text()
     # On a busy machine, a node that starts may be suspected and cleared, before the kill and after it.
     assert re.search("member_suspect member=n3.*member_dead member=n3.*member_alive member=n3", log, re.DOTALL), log
@@ -148,9 +148,13 @@ def test_members_that_have_all_moved_find_together_by_join(tmp_path: Path) -> No
                 with cluster.client(node) as client:
                     assert client.get("k") == "v"
             status = ("status", "--port", str(cluster.port), "--json")
-            until(lambda: not json.loads(cluster.command(*status, code=None))["attention"], "all to be well")
-            addresses = {each["peer_port"] for each in json.loads(cluster.command(*status))["members"]}
-            assert addresses == {ports, ports + 1, ports + 2}, "the document has them, too"
+
+            def is_settled() -> bool:
+                found = json.loads(cluster.command(*status, code=None))
+                addresses = {each["peer_port"] for each in found["members"]}
+                return not found["attention"] and addresses == {ports, ports + 1, ports + 2}
+
+            until(is_settled, "all to be well, and the document to have the addresses")
 
 
 def found_all(cluster: Cluster, asked: int) -> bool:

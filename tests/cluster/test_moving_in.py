@@ -15,6 +15,7 @@ from checks import moving_in
 from checks.moving_in import contents, differences
 from click.testing import CliRunner
 from harness import servers
+from harness.clients import total
 from tests.runtime import certificates
 
 from ringwise import Client
@@ -38,7 +39,12 @@ class Move:
         servers._redis_server(stack, directory / "redis", self.port, ["--databases", "20"])
         self.source: Any = stack.enter_context(redis.Redis(port=self.port))
         self.target: Any = stack.enter_context(redis.Redis(port=cluster.port + 1))
+        self.flush()
+
+    def flush(self) -> None:
         self.target.flushall()
+        epoch = self.target.info("ringwise")["epoch"]
+        until(lambda: total([self.cluster.port], "epoch") >= epoch, "n1 to know of the flush")
 
     def command(self, *words: str, code: int = 0, stdin: str | None = None) -> str:
         arguments = [*words, "--port", str(self.cluster.port)]
@@ -128,7 +134,7 @@ def test_large_collections_move_in_and_out_by_pages(move: Move) -> None:
     move.target.hpexpireat("hash", 4102444800123, *list(numbers)[::2])
     exported = move.command("export", "--bucket", "0")
     assert exported.count('"part":3,"more":false') == 4
-    move.target.flushall()
+    move.flush()
     move.command("import", "-", stdin=exported)
     assert not move.differences()
     assert move.target.hpexpiretime("hash", *numbers) == [4102444800123, -1] * 550
@@ -171,7 +177,7 @@ def test_a_stream_moves_in_and_out_with_its_groups(move: Move) -> None:
     source.xdel("log", ids[0], ids[-1])
     assert (move.run()["written"], move.run()["written"]) == (2, 0)
     exported = move.command("export")
-    move.target.flushall()
+    move.flush()
     move.command("import", "-", stdin=exported)
     assert not move.differences()
     for ask in (
@@ -212,7 +218,7 @@ def test_a_key_that_expired_in_the_cluster_comes_again(move: Move) -> None:
 def test_a_flushed_cluster_is_filled_again_but_an_empty_redis_deletes_nothing(move: Move) -> None:
     move.source.set("k", "v")
     move.run()
-    move.target.flushall()
+    move.flush()
     move.run()
     move.source.flushall()
     with pytest.raises(TransferError, match="is empty"):
@@ -353,7 +359,7 @@ def test_siblings_come_back_through_a_pipe(move: Move) -> None:
             kv.put(key, "apples", context=context, ttl=5000, flags=3)
             kv.put(key, "pears", context=context, content_type="text/plain")
         lines = move.command("export", "--bucket", "0")
-        move.target.flushall()
+        move.flush()
         with pytest.raises(TransferError, match="line 15"):
             move.command("import", "-", stdin=lines + "oops\n")
         assert not move.target.keys()

@@ -14,7 +14,7 @@ from redis.backoff import ConstantBackoff
 from redis.retry import Retry
 from tests.cluster.served import Machine
 
-from .conftest import PATIENCE_S, RINGWISE
+from .conftest import PATIENCE_S, RINGWISE, until
 
 
 class Host(Machine):
@@ -59,9 +59,15 @@ def host(tmp_path: Path) -> Iterator[Host]:
         host.stop()
 
 
+def wait_for_links(host: Host) -> None:
+    with host.own(1) as first, host.own(2) as second:
+        until(lambda: all(each.info("ringwise")["members_up"] == 2 for each in (first, second)), "both links")
+
+
 def test_two_processes_serve_one_port(host: Host) -> None:
     host.options = ["--no-redirects"]
     host.start(2)
+    wait_for_links(host)
     connections = host.connections()
     for name, client in connections.items():
         assert client.set(f"from {name}", name)
@@ -75,6 +81,7 @@ def test_two_processes_serve_one_port(host: Host) -> None:
         victim = client.info("server")["process_id"]
     os.kill(victim, signal.SIGKILL)
     host.wait_for(" ready ", 3)
+    wait_for_links(host)
     assert f"supervisor process_ended member=n2 pid={victim} code=-9" in host.log.read_text()
     with host.own(2) as client:
         assert client.info("server")["process_id"] != victim

@@ -131,7 +131,8 @@ def test_the_command_line(secure: SecureCluster, monkeypatch: pytest.MonkeyPatch
     monkeypatch.setenv("RINGWISE_TLS_CA", "ours/ca.pem")
     assert secure.command("put", "cli", "v", *port) == ""
     assert secure.command("get", "cli", *port) == "v"
-    assert secure.command("status", *port).count("alive") == 3
+    until(lambda: secure.command("status", *port, code=None).count("alive") == 3, "all to be alive")
+    secure.command("status", *port)
 
 
 def test_a_killed_node_is_missed_by_nobody_and_comes_back(secure: SecureCluster) -> None:
@@ -140,7 +141,7 @@ def test_a_killed_node_is_missed_by_nobody_and_comes_back(secure: SecureCluster)
         for number in range(100):
             assert first.set(f"killed{number}", number) and third.get(f"killed{number}") == str(number)
         assert "n2 is up" in secure.command("dev", "start", "2")
-        until(lambda: list(third.info("ringwise").values()).count("alive") >= 2, "n2 to be alive again")
+        until(lambda: list(third.info("ringwise").values()).count("alive") == 3, "n2 to be alive again")
     with secure.client(2) as second:
         assert second.get("killed99") == "99"
 
