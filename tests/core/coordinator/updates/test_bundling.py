@@ -37,6 +37,20 @@ def test_the_commands_of_a_turn_share_a_message_until_the_key_is_calm():
     assert scene.command("b>", "LPOP k") == ["b< 7"]
 
 
+@pytest.mark.parametrize(("pops", "is_bundled"), [(3, False), (4, True)])
+def test_a_node_needs_one_more_command_for_each_other_key_that_it_updates(pops, is_bundled):
+    scene = Scene(3, replace(FAST, request_timeout_ms=100))
+    scene.command("a>", "RPUSH k", *"0123456789")
+    scene.command("hold", "a>c")
+    scene.send_in_one_turn("c", ["LPOP k", "INCR other"])
+    scene.run()
+    scene.send_in_one_turn("b", ["LPOP k"] * pops + ["INCR other"])
+    scene.run()
+    scene.command("deliver")
+    pop_together(scene)
+    assert ("b>a Forward" in scene.command("trace", "Forward")) is is_bundled
+
+
 def test_commands_that_come_one_by_one_soon_run_at_their_own_node_again():
     scene = contended()
     scene.command("trace", "Forward")
