@@ -42,7 +42,7 @@ class FakeNode(IdleNode):
         self.topology = Topology()
         self.links: list[Link] = []
         self.newest_link: Link | None = None
-        self.ups = 0
+        self.ups = self.received_messages = 0
         self.received: list[tuple[bytes, Message]] = []
         self.answer = False
         self.moved_to: dict[bytes, tuple[str, int]] = {}

@@ -38,16 +38,16 @@ class SyncedLog:
 
     def go_on(self) -> None:
         """The log has all of this turn. HOT"""
-        store, waiting, synced = self._store, self._waiting, self._store.synced
+        store, waiting = self._store, self._waiting
         if self._is_noted or store.waits_for_sync:
             self._position, self._is_noted = store.position, False
         if self._new:
             waiting.append((self._position, self._new))
             self._new = []
-            if self._position > synced and store.sync_mode != "batch":
+            if self._position > store.synced and store.sync_mode != "batch":
                 store.sync_soon()
         due: list[Work] = []
-        while waiting and (waiting[0][0] <= synced or store.failed or store.sync_mode == "off"):
+        while waiting and (waiting[0][0] <= store.synced or store.failed or store.sync_mode == "off"):
             due += waiting.popleft()[1]
         if waiting:
             self._turn.next |= turn_end.SYNCED_ANSWERS
