@@ -106,7 +106,10 @@ def run_many(history: partial[Report], seeds: range, jobs: int, notes: Path | No
         f"{len(uncounted)} do not count, {len(failing)} fail"
     )
     if uncounted:
-        print("under half acknowledged, so not counted: " + ", ".join(report.name for report in uncounted))
+        print(
+            "too few operations, faults or acknowledgements, so not counted: "
+            + ", ".join(report.name for report in uncounted)
+        )
     for report in failing:
         print(f"failing: {report.command} --trace")
     return 1 if failing or len(uncounted) > UNCOUNTED_SHARE_MAX * len(reports) else 0
