@@ -1,9 +1,10 @@
 """Syncs the commit log by Linux's asynchronous I/O, if a client waits for that (S3).
 
-A worker thread needs the interpreter lock before and after a sync. On a fast disk, that costs more than the sync, and on a busy
-node it takes longer. Here a thread of the kernel runs the same `fdatasync`, and an eventfd tells the event loop of its end.
+A worker thread needs the interpreter lock before and after a sync. On a fast disk, that costs more processor time than
+the sync. Here a thread of the kernel runs the same `fdatasync`, and an eventfd tells the event loop of its end.
 
-A process that has used asynchronous I/O needs some tens of milliseconds more to exit. So the first such sync sets it up.
+A process that has used asynchronous I/O needs some tens of milliseconds more to exit. So a node sets it up only when a
+client first waits for a sync.
 """
 
 from __future__ import annotations
@@ -60,7 +61,7 @@ class _Context:
             raise _error(ctypes.get_errno())
 
     def take_result(self) -> OSError | None:
-        """Of the sync, once the eventfd is readable."""
+        """Returns the error of the sync, or None. Call it when the eventfd is readable."""
         os.eventfd_read(self.eventfd)
         if self._syscall(self._calls.io_getevents, self._id, _ONE, _ONE, self._event, None) != 1:
             raise _error(ctypes.get_errno())
@@ -73,7 +74,7 @@ def _error(number: int) -> OSError:
 
 
 class KernelSync:
-    """For one commit log. The end of a sync is an input of a turn."""
+    """Runs the syncs of one commit log. The end of a sync is an input of a turn."""
 
     def __init__(
         self, loop: asyncio.AbstractEventLoop, enter_turn: Callable[[], None], fail: Callable[[BaseException], None]

@@ -131,7 +131,8 @@ class CommitLog:
         return self.failed is None
 
     def sync(self, start: StartSync | None = None) -> None:
-        """Begin to make everything durable that is written by now, unless a sync is under way."""
+        """Begin to make everything durable that is written by now, unless a sync is under way. A worker runs the sync
+        if `start` does not."""
         if self._full_files:  # until they are synced and closed, their space cannot be freed
             is_due = self.failed is None or self.waits_for_room
         else:

@@ -104,8 +104,8 @@ class StoredSnapshot(Snapshot):
         return page
 
     def load_to_change(self, reference: Reference) -> Page:
-        """Nobody will read it after the change. So the cache gets it only if it took a worker, after which the change may
-        begin again. HOT"""
+        """A copy will replace the page, so the cache need not keep it. But a page that needed the disk is cached, because
+        the change may run again after that wait. HOT"""
         key = self.prefix + reference[:NUMBER_BYTES]
         if (page := self.reader.cache.get(key)) is None:
             row = self.reader.row_now(key)

@@ -163,7 +163,7 @@ class HeldKeys(NodeProtocol):
         return self.acceptor.is_calm(hold.rkey, prepare.ballot, prepare.settled)
 
     def share_used(self, hold: Hold) -> float:
-        """Of a request timeout, since it began or its slot was busy."""
+        """The share of a request timeout that has passed since the hold began, or since its slot was last busy."""
         return (self._now.now_ms - self._long_steps.since_ms(hold.slot, hold.began_ms)) / self._timeout_ms
 
     def draft_of(self, held: HeldKey, record: bytes, is_merged: bool, hold: Hold) -> Draft:
