@@ -63,6 +63,7 @@ from ringwise.core.tombstones.removed_members import RemovedMembers
 PAGE_NAMES = 256  # of a page, and of a frame to an owner: a millisecond or two of the event loop
 PAGE_NAMES_MIN, PAGE_NAMES_MAX = 32, 2_048  # while clients are served
 NAMES_PER_WRITE = 2  # more in both, for each write since the last step: a round has four phases, and waits between them
+USUAL_OWNERS = 3  # with fewer, a write counts for more, because this node is the first owner of more of its keys
 # A removed member counts as so many writes: dead keys have different first owners, but the members of a key have only one.
 WRITES_PER_MEMBER = 6
 SPREAD_MS = 500.0  # over which it counts, because one command can remove more members than a frame takes
@@ -75,7 +76,8 @@ CALM_SHARE = 0.1  # or up to so much of `collect_after_ms`, since few new record
 STEP_MS = 10.0  # between two steps while it has work
 FORGET_INTERVALS = 40  # without a dead record: then none waits (storage/summaries/due_records.py)
 PAGES_AT_ONCE = 2  # in a step
-# A round takes some seconds however small it is, because it waits for the disks twice. Writes make room for more keys.
+# A round takes some seconds however small it is, because it waits for the disks twice. Writes during these waits make room for
+# more keys. Those during its work do not, or each round would be larger than the last, until its remains outgrew the cache.
 ROUND_KEYS_MIN, ROUND_KEYS_MAX = 5_000, 100_000
 ROUND_WAIT_MS = 1_000.0  # for more records, after the first
 DROPS_IN_FLIGHT = 2  # frames to one owner; checks have no such limit, because their answers wait for a sync
@@ -159,6 +161,7 @@ class TombstoneCollector(NodeProtocol):
         self._stamp = 0
         self._phase_ms = 0.0  # when the phase began
         self._sent_ms = 0.0  # and when it has sent its last frame
+        self._has_sent = False  # in the last step
         self._to_send: dict[NodeId, int] = {}  # by owner: how many of its records were sent; only if some are left
         self._asked: dict[tuple[NodeId, int], list[DeadRecord]] = {}  # by owner and request
         self._not_quiescent: set[NodeId] = set()
@@ -239,13 +242,14 @@ class TombstoneCollector(NodeProtocol):
             self._served_ms, self._requests = self._now.now_ms, self._shared.requests
         is_idle = self._now.now_ms > self._served_ms + IDLE_MS
         self._account.extra = URGENT if is_idle else URGENT * self._store.budget.spare
-        writes += self._take_member_writes()
+        writes = ceil(writes * max(1, USUAL_OWNERS / len(self._topology.owners[0]))) + self._take_member_writes()
         if writes:
             self._account.grant(cost_ms(KEY_READS * writes), cost_ms(KEY_READS * (SAVED_KEYS + 10 * writes)))
-            if (found := self._next).records:
+            if (found := self._next).records and not self._has_sent:
                 found.room = min(found.room + writes, ROUND_KEYS_MAX - len(found.records))
         writes = int(writes * STEP_MS / max(STEP_MS, self._slept_ms))
         self._portion = PAGE_NAMES if is_idle else min(PAGE_NAMES_MAX, PAGE_NAMES_MIN + NAMES_PER_WRITE * writes)
+        self._has_sent = False
         self._looks_left = PAGES_AT_ONCE * self._portion
 
     @property
@@ -365,7 +369,7 @@ class TombstoneCollector(NodeProtocol):
             return []
         if self._phase is Phase.DROP and sum(asked == owner for asked, _ in self._asked) >= DROPS_IN_FLIGHT:
             return []
-        self._sent_ms = self._now.now_ms
+        self._sent_ms, self._has_sent = self._now.now_ms, True
         self._to_send[owner] = end = sent + self._portion
         if end >= len(records):
             del self._to_send[owner]

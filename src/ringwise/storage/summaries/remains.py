@@ -20,7 +20,7 @@ from ringwise.core.data.record import COUNT_AT, FORM_AT, GENERAL, ROWS, Record, 
 from ringwise.core.replica import counts
 from ringwise.core.replica.store_interface import Remains
 
-WHOLE_BYTES_MAX = 512  # a longer record is kept without its values
+WHOLE_BYTES_MAX = 160  # a longer record is kept without its values
 ENTRY_BYTES, GONE_BYTES = 300, 90  # of memory, beside the bytes of key and record
 GONE_SHARE = 0.5  # of the memory, at most
 ENTRIES_MAX = 150_000  # Python rebuilds a dictionary in one go
