@@ -91,7 +91,8 @@ _LEVEL_BASE_BYTES_MIN = 32 * 1024 * 1024
 _COMPACTION_BYTES_PER_S = 64 * 1024 * 1024  # leaves most of a cheap SSD to reads and the commit log (S5)
 # With RocksDB's 100 ms between two refills of that limit, a compaction keeps a processor for tens of milliseconds in a row.
 _REFILL_US = 2_000
-_COMPACTION_FILES = 4  # in level 0, where a read has to ask the filter of each file
+# In level 0, where a read has to ask the filter of each file. RocksDB's 4 would cost far more compaction.
+_COMPACTION_FILES = 8
 _BUSY_FILES = 64  # with more files that are not compacted, reads are slow: flushes wait, then writers (S5)
 _REOPEN_BYTES = 1024 * 1024  # of free space, for the manifest and the options that RocksDB writes when it opens
 _SALVAGE_CACHE_BYTES, _SALVAGE_FILES_MAX = 8 * 1024 * 1024, 20  # for a second database, which is read once
@@ -564,7 +565,7 @@ def _options(cache: Cache, open_files_max: int = 0, memtable_bytes: int = 0) -> 
     options.set_writable_file_max_buffer_size(128 * 1024)  # short writes, because they run on the event loop
     if open_files_max:  # for the database, not for a writer of SSTables
         # As large as the files of level 0 together, or each compaction of them would rewrite many times their size.
-        level_base_bytes = max(_LEVEL_BASE_BYTES_MIN, 2 * memtable_bytes)
+        level_base_bytes = max(_LEVEL_BASE_BYTES_MIN, _COMPACTION_FILES // 2 * memtable_bytes)
         options.set_max_background_jobs(2)
         options.set_ratelimiter(_COMPACTION_BYTES_PER_S, _REFILL_US, 10)
         options.set_max_open_files(open_files_max)
