@@ -70,16 +70,17 @@ def test_a_write_rewrites_few_neighbours_and_long_values_still_share_leaves(key,
 
 
 @pytest.mark.parametrize("few_freed", [2, writer.FEW_FREED])
-def test_a_flush_reads_the_replaced_branches_together(key, monkeypatch, few_freed):
+@pytest.mark.parametrize("is_split", [False, True])
+def test_a_flush_reads_only_the_branches_that_were_split_and_these_together(key, monkeypatch, few_freed, is_split):
     monkeypatch.setattr(writer, "FEW_FREED", few_freed)
     set_fields(key, range(3000))
     key.flush()
-    set_fields(key, range(100), b"new")
+    set_fields(key, range(3000, 5000) if is_split else range(100), b"new")
     assert key.find().rows.root.height == 2
     pages, get_many = [], key.engine.get_many
     monkeypatch.setattr(key.engine, "get_many", lambda keys: pages.append(sum(map(is_page, keys))) or get_many(keys))
     key.flush()
-    assert sum(pages) == max(pages) > 5
+    assert sum(pages) == max(pages) > 5 if is_split else not pages
     key.crash()
     key.flush()
     assert key.stored_pages() == key.used_pages()

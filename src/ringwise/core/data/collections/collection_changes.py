@@ -235,10 +235,11 @@ def _after_few(state: IndexedCollection, delta: Delta, encoded_delta: bytes) -> 
             name = value if role == MEMBER else value[4 : 4 + _as_int(value[NAME_LENGTH])]  # as in `name_of`
         elif role in _ADDITIONS and role[:ROLE_CHARS] == own_role:
             name, may_be_removed = name_of(new), True
-            row = _joined(mine := rows.get(name, ()), (new,), covered, removed)
+            rows, mine = rows.with_row(name, (new,))  # a read would put pages into the cache that are replaced at once
+            if len(row := _joined(mine, (new,), covered, removed)) > 1:
+                rows = rows.with_row(name, row)[0]
             for each in () if may_derive else row:
                 may_derive |= each.content_type == FIELD_EXPIRY
-            rows = rows.with_row(name, row)[0]
             changed.append((name, mine, row))
             continue
         elif role == MARK and len(delta.names) == 1 and len(others) < OTHERS_MAX:

@@ -158,7 +158,10 @@ def as_lists(child: Child) -> Any:
 
 
 def encode_page(page: Page) -> bytes:
-    return msgpack.encode(as_lists(page))
+    """Of a page whose children are stored. HOT"""
+    if isinstance(page, Leaf):
+        return msgpack.encode(as_lists(page))
+    return msgpack.encode((1, page.keys, page.children, page.counts, page.height))
 
 
 decode_page: Callable[[bytes], Page] = msgpack.Decoder(Page).decode  # for bytes whose checksum is right

@@ -223,7 +223,7 @@ class _Change:
     def below(self, page: Child, changed: list[bytes]) -> _Pages:
         """The pages that take the place of one, if these of its keys change."""
         if isinstance(page, bytes):
-            page = self._tree.snapshot.load(page)
+            page = self._tree.snapshot.load_to_change(page)
             self.growth += page.memory_bytes
         if isinstance(page, Leaf):
             return _split_leaf(self._leaf_after(page, changed))
@@ -240,7 +240,7 @@ class _Change:
             if not pages and keys:
                 del keys[max(0, at - 1)]
             end = start
-        after = Branch(keys, children, counts, page.height)
+        after = Branch(keys, children, counts, page.height, page.origin)
         return ([], [after]) if keys is page.keys else _split_branch(after, page is self._tree.root)
 
     def _leaf_after(self, leaf: Leaf, changed: list[bytes]) -> Leaf:
