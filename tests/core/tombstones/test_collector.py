@@ -443,8 +443,9 @@ def test_a_node_with_long_turns_collects_as_fast_as_it_writes():
     assert collector.collected == 20_000
 
 
+@pytest.mark.parametrize("sync_ms", [100, 1_500])
 @pytest.mark.parametrize("owners", [1, 2, 3])
-def test_a_backlog_is_collected_as_fast_as_keys_are_written_in_rounds_that_do_not_grow(monkeypatch, owners):
+def test_a_backlog_is_collected_as_fast_as_keys_are_written_in_rounds_that_do_not_grow(monkeypatch, owners, sync_ms):
     """The owners have to read a round again in each phase if it does not fit into their memory."""
     monkeypatch.setattr("ringwise.core.tombstones.collector.ROUND_KEYS_MIN", 100)
     monkeypatch.setattr("ringwise.core.tombstones.collector.PAGE_NAMES_MIN", 1)
@@ -452,13 +453,14 @@ def test_a_backlog_is_collected_as_fast_as_keys_are_written_in_rounds_that_do_no
     collector, ends = expired(cluster, 15_000), []
     for ms in range(0, 60_000, 100):
         cluster.stores[0].written += 10 * owners  # so it is the first owner of 100 keys a second
-        for store in cluster.stores:
+        cluster.nodes[0].write(b"living", Write(b"v"), ONE, Heard(), 0)  # so the checks have to wait for a sync
+        for store in cluster.stores if ms % sync_ms == 0 else ():
             store.sync()
         cluster.pass_time(100)
         if collector.rounds > len(ends):
             ends.append((ms, collector.collected))
     assert 1_000 * (ends[-1][1] - ends[2][1]) / (ends[-1][0] - ends[2][0]) >= 100
-    assert max(after - before for (_, before), (_, after) in pairwise(ends)) < 1_000
+    assert max(after - before for (_, before), (_, after) in pairwise(ends)) < 1_000 + sync_ms
 
 
 def test_many_tombstones_are_collected_in_few_rounds() -> None:

@@ -161,7 +161,7 @@ class TombstoneCollector(NodeProtocol):
         self._stamp = 0
         self._phase_ms = 0.0  # when the phase began
         self._sent_ms = 0.0  # and when it has sent its last frame
-        self._has_sent = False  # in the last step
+        self._is_sending = False  # the last step has sent frames, and left some for this one
         self._to_send: dict[NodeId, int] = {}  # by owner: how many of its records were sent; only if some are left
         self._asked: dict[tuple[NodeId, int], list[DeadRecord]] = {}  # by owner and request
         self._not_quiescent: set[NodeId] = set()
@@ -207,6 +207,7 @@ class TombstoneCollector(NodeProtocol):
         else:
             for owner in list(self._to_send):
                 self._send(owner)
+        self._is_sending = bool(self._to_send) and self._sent_ms == now_ms
         due_ms = self._due_ms()
         self._slept_ms = min(due_ms, self._next_find_ms) - now_ms
         return due_ms
@@ -245,11 +246,10 @@ class TombstoneCollector(NodeProtocol):
         writes = ceil(writes * max(1, USUAL_OWNERS / len(self._topology.owners[0]))) + self._take_member_writes()
         if writes:
             self._account.grant(cost_ms(KEY_READS * writes), cost_ms(KEY_READS * (SAVED_KEYS + 10 * writes)))
-            if (found := self._next).records and not self._has_sent:
+            if (found := self._next).records and not self._is_sending:
                 found.room = min(found.room + writes, ROUND_KEYS_MAX - len(found.records))
         writes = int(writes * STEP_MS / max(STEP_MS, self._slept_ms))
         self._portion = PAGE_NAMES if is_idle else min(PAGE_NAMES_MAX, PAGE_NAMES_MIN + NAMES_PER_WRITE * writes)
-        self._has_sent = False
         self._looks_left = PAGES_AT_ONCE * self._portion
 
     @property
@@ -369,7 +369,7 @@ class TombstoneCollector(NodeProtocol):
             return []
         if self._phase is Phase.DROP and sum(asked == owner for asked, _ in self._asked) >= DROPS_IN_FLIGHT:
             return []
-        self._sent_ms, self._has_sent = self._now.now_ms, True
+        self._sent_ms = self._now.now_ms
         self._to_send[owner] = end = sent + self._portion
         if end >= len(records):
             del self._to_send[owner]
