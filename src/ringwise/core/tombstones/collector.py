@@ -243,7 +243,8 @@ class TombstoneCollector(NodeProtocol):
             self._served_ms, self._requests = self._now.now_ms, self._shared.requests
         is_idle = self._now.now_ms > self._served_ms + IDLE_MS
         self._account.extra = URGENT if is_idle else URGENT * self._store.budget.spare
-        writes = ceil(writes * max(1, USUAL_OWNERS / len(self._topology.owners[0]))) + self._take_member_writes()
+        owners = min(len(self._topology.owners[0]), USUAL_OWNERS) or 1
+        writes = ceil(writes * USUAL_OWNERS / owners) + self._take_member_writes()
         if writes:
             self._account.grant(cost_ms(KEY_READS * writes), cost_ms(KEY_READS * (SAVED_KEYS + 10 * writes)))
             if (found := self._next).records and not self._is_sending:
