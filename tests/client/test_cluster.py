@@ -291,6 +291,6 @@ def test_a_kill_under_load_is_told_only_to_writes_in_flight(cluster: Cluster) ->
 
 
 def test_the_example(shared: Cluster) -> None:
-    text = EXAMPLE.read_text().replace("7379", str(shared.port)).replace("7380", str(shared.port + 1))
+    text = EXAMPLE.read_text().replace(":7379", f":{shared.port}").replace(":7380", f":{shared.port + 1}")
     said = subprocess.run([sys.executable, "-c", text], check=True, capture_output=True, text=True, timeout=60).stdout
     assert said.startswith("apples ") and "['cart:42']\nNone\n" in said
