@@ -23,7 +23,7 @@ def test_every_piece_of_python_runs_in_its_order(shared: Cluster) -> None:
         seeing_both(kv, "cart:42")
         named = {"kv": kv, "merged": lambda siblings: b"+".join(sibling.value for sibling in siblings)}
         for block in reversed(BLOCKS[:2]):  # the first one ends with its own client
-            text = re.sub("7379|7380", lambda port: str(shared.port + int(port[0]) - 7379), block)
+            text = block.replace(":7379", f":{shared.port}").replace(":7380", f":{shared.port + 1}")
             exec(compile(text, str(PAGE), "exec"), dict(named))
         names: dict[str, object] = dict(named)
         for block in BLOCKS[2:]:

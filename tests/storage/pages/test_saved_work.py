@@ -80,7 +80,10 @@ def test_a_flush_reads_only_the_branches_that_were_split_and_these_together(key,
     pages, get_many = [], key.engine.get_many
     monkeypatch.setattr(key.engine, "get_many", lambda keys: pages.append(sum(map(is_page, keys))) or get_many(keys))
     key.flush()
-    assert sum(pages) == max(pages) > 5 if is_split else not pages
+    if is_split:
+        assert sum(pages) == max(pages) > 5
+    else:
+        assert not pages
     key.crash()
     key.flush()
     assert key.stored_pages() == key.used_pages()

@@ -91,7 +91,7 @@ _LEVEL_BASE_BYTES_MIN = 32 * 1024 * 1024
 _COMPACTION_BYTES_PER_S = 64 * 1024 * 1024  # leaves most of a cheap SSD to reads and the commit log (S5)
 # With RocksDB's 100 ms between two refills of that limit, a compaction keeps a processor for tens of milliseconds in a row.
 _REFILL_US = 2_000
-# In level 0, where a read has to ask the filter of each file. RocksDB's 4 would cost far more compaction.
+# So many files in level 0 start a compaction. With more, it rewrites fewer bytes, but a read has to ask the filter of each file.
 _COMPACTION_FILES = 8
 _BUSY_FILES = 64  # with more files that are not compacted, reads are slow: flushes wait, then writers (S5)
 _REOPEN_BYTES = 1024 * 1024  # of free space, for the manifest and the options that RocksDB writes when it opens

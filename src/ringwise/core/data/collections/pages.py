@@ -158,10 +158,7 @@ def as_lists(child: Child) -> Any:
 
 
 def encode_page(page: Page) -> bytes:
-    """Of a page whose children are stored. HOT"""
-    if isinstance(page, Leaf):
-        return msgpack.encode(as_lists(page))
-    return msgpack.encode((1, page.keys, page.children, page.counts, page.height))
+    return msgpack.encode(as_lists(page))
 
 
 decode_page: Callable[[bytes], Page] = msgpack.Decoder(Page).decode  # for bytes whose checksum is right
