@@ -3,8 +3,8 @@
 The topology document has a format, which rises when all members can read a newer one. A node sends or stores something new only
 if `topology.allows` its feature. So the meaning of such a check stays the same when a later format comes.
 
-To add a feature, give it a line in `Format`. The features of one release share a number, one above that of the release before.
-After a release, raise `FORMAT_BEFORE` to its format. A node writes under no older one, so its checks of these features can go.
+To add a feature, give it a line in `Format`. The features of one release share a number, which is `FORMAT`.
+After a release, raise `FORMAT` and `FORMAT_BEFORE` by one. A node writes under no older format, so its checks can go.
 A line stays while the command line asks an older cluster for it, or while it keeps an older directory readable for its release.
 """
 
@@ -28,6 +28,6 @@ class Format(IntEnum):
     SPARE_WRITES = 14  # 0.6.0: the third owner of a linearizable key does not sync a write at once (R7)
 
 
-FORMAT = max(Format).value  # the newest that this version can read
+FORMAT = 15  # the newest that this version can read, and that of the features of 0.7.0
 FORMAT_BEFORE = 13  # that of the oldest release that runs beside this version. Stored documents may be older
 RELEASE_BEFORE = "0.5.0"
