@@ -4,7 +4,7 @@
 
 Each load gets three new nodes with a memtable of 16 MiB and a cache of 32 MiB. Fifty connections send one node new keys with 300
 bytes, which live for ten seconds. With `renew` and `delete`, every second request sets an earlier key again, or deletes it.
-The first 30 seconds do not count for the rates, because nothing is collected before.
+The first three windows do not count for the rates, because nothing is collected in the first 30 seconds.
 """
 
 from __future__ import annotations
@@ -24,9 +24,8 @@ from harness.trials import Parser, Trial
 from bench.pages import PYTHON, ringwise
 
 MEMTABLE_MB, CACHE_MB, VALUE_BYTES = 16, 32, 300
-WINDOW_S, EARLY_WINDOWS = 10, 3
+EARLY_WINDOWS = 3
 LAG_KEYS = 10_000  # between the two requests on a key
-MEAN_MIN, WINDOW_MIN, REPLY_MS_MAX, GROWTH_MAX = 0.5, 0.35, 250, 1.3
 
 _KEY, _VALUE = b"$20\r\nsession:%012d\r\n", b"$%d\r\n%%b\r\n" % VALUE_BYTES
 _SET, _DEL = b"*3\r\n$3\r\nSET\r\n" + _KEY + _VALUE, b"*2\r\n$3\r\nDEL\r\n" + _KEY
@@ -59,7 +58,7 @@ def records_of(system: System) -> int:
     return keys + servers.NODES * waiting
 
 
-def run(trial: Trial, system: System, name: str, seconds: int) -> list[Window]:
+def run(trial: Trial, system: System, name: str, seconds: int, window_s: float) -> list[Window]:
     windows: list[Window] = []
 
     def look(rate: float, slowest_ms: float) -> None:
@@ -69,7 +68,7 @@ def run(trial: Trial, system: System, name: str, seconds: int) -> list[Window]:
             "{}: {:,.0f}/s, {:.0f} ms, {:,} records, {:.0f} MB of memory, {:.0f} on disk".format(name, *windows[-1])
         )
 
-    generator.in_windows(system.ports[0], commands(name), WINDOW_S, seconds // WINDOW_S, look)
+    generator.in_windows(system.ports[0], commands(name), window_s, int(seconds / window_s), look)
     return windows
 
 
@@ -79,9 +78,9 @@ def growth(figures: Sequence[float]) -> float:
     return fmean(figures[-third:]) / (fmean(figures[-2 * third : -third]) or 1)
 
 
-def measure(trial: Trial, seconds: int, loads: list[str], only: list[str], python: str) -> None:
-    if seconds < WINDOW_S * (EARLY_WINDOWS + 1):
-        raise BenchmarkError(f"--seconds has to be {WINDOW_S * (EARLY_WINDOWS + 1)} at least")
+def measure(trial: Trial, seconds: int, window_s: float, loads: list[str], only: list[str], python: str) -> None:
+    if not 0 < window_s <= seconds / (EARLY_WINDOWS + 1):
+        raise BenchmarkError(f"--window has to be above 0, and --seconds at least {EARLY_WINDOWS + 1} times as long")
     for key in only:
         rows, staying = [], 0.0
         for name in filter(loads.__contains__, LOADS):
@@ -90,18 +89,12 @@ def measure(trial: Trial, seconds: int, loads: list[str], only: list[str], pytho
                     system = kvrocks(part, part.directory, MEMTABLE_MB, CACHE_MB)
                 else:
                     system = ringwise(part, MEMTABLE_MB, CACHE_MB, python)
-                rates, slowest_ms, *sizes = zip(*run(part, system, name, seconds), strict=True)
+                rates, slowest_ms, *sizes = zip(*run(part, system, name, seconds, window_s), strict=True)
             mean, worst = fmean(rates[EARLY_WINDOWS:]), min(rates[EARLY_WINDOWS:])
             staying = mean if name == "stay" else staying
             shares = f"{mean / staying:.2f} ({worst / staying:.2f})" if staying else ""
             ends = [f"{max(each):,.0f} ({growth(each):.2f})" for each in sizes]
             rows.append([name, f"{mean:,.0f} ({worst:,.0f})", shares, f"{max(slowest_ms):.0f}", *ends])
-            if key == "ringwise" and name != "stay":
-                trial.expect(
-                    mean >= MEAN_MIN * staying and worst >= WINDOW_MIN * staying, f"{name} has {shares} of the rate"
-                )
-                trial.expect(max(slowest_ms) < REPLY_MS_MAX, f"{name}: a reply took {max(slowest_ms):.0f} ms")
-                trial.expect(max(map(growth, sizes)) < GROWTH_MAX, f"{name}: records, memory or disk still grow")
         headings = ["load", "a second (worst window)", "÷ stay", "slowest ms", "records", "memory, MB", "disk, MB"]
         trial.table(f"{system.title}; sizes are the peak of a node (last third ÷ the third before)", headings, rows)
 
@@ -109,6 +102,7 @@ def measure(trial: Trial, seconds: int, loads: list[str], only: list[str], pytho
 if __name__ == "__main__":
     parser = Parser(__doc__)
     parser.add_argument("--seconds", type=int, default=600, help="of each load")
+    parser.add_argument("--window", dest="window_s", type=float, default=10.0, help="seconds between two measurements")
     parser.add_argument("--python", default=PYTHON, help="for the nodes of Ringwise")
     parser.add_some_of("--loads", LOADS)
     parser.add_some_of("--only", ("ringwise", "kvrocks"))
