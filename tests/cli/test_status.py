@@ -119,16 +119,16 @@ def test_a_node_of_the_version_before_tells_its_status(monkeypatch: pytest.Monke
 @pytest.mark.parametrize(
     ("hosts", "expected"),
     [
-        (["a", "b", "a"], [["host", "member"], ["a", "n1"], ["n3", "up"], ["b", "n2"]]),
+        (["a", "b", "a"], [["machine", "member"], ["a", "n1"], ["n3", "up"], ["b", "n2"]]),
         (["a", "b", "c"], [["member", "state"], ["n1", "up"], ["n2", "up"], ["n3", "up"]]),
         (["a", "a", "a"], [["member", "state"], ["n1", "up"], ["n2", "up"], ["n3", "up"]]),
     ],
 )
-def test_members_of_one_host_stand_together(
+def test_members_of_one_machine_stand_together(
     hosts: list[str], expected: list[list[str]], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     members = [
-        MemberStatus(name, f"{host}:7379", f"{host}:10379", 9379, True, answers=True, name=name)
+        MemberStatus(name, f"{host}:7379", f"{host}:10379", 9379, True, answers=True, name=name, machine=host)
         for name, host in zip(("n1", "n2", "n3"), hosts, strict=True)
     ]
     cluster = ClusterStatus("c", 1, True, 3, 0, 0, members, [])

@@ -61,6 +61,7 @@ class MemberStatus:
     scrubbed_s_ago: int | None = None  # since its scrub last finished; None if it never has
     scrub_percent: int | None = None  # of the pass that is under way; None in a version without a scrub
     slots_without_summary: int = 0  # which its scrub reads first
+    machine: str = ""  # the name of its machine; empty if the node that was asked is of a version that does not tell it
 
     @property
     def is_out_of_reach(self) -> bool:
@@ -174,7 +175,7 @@ def _add_slots(cluster: ClusterStatus, reply: dict[str, Any]) -> None:
         if member.name in slots:
             known = slots[member.name]
             member.weight, member.slots, member.slots_planned = known["weight"], known["slots"], known["slots_planned"]
-            member.datacenter = known.get("datacenter", "")
+            member.datacenter, member.machine = known.get("datacenter", ""), known.get("machine", "")
 
 
 def change_status(reply: dict[str, Any]) -> ChangeStatus | None:

@@ -13,7 +13,7 @@ from dataclasses import asdict
 
 import click
 
-from ringwise.admin.cluster_status import ClusterStatus, change_status, cluster_status, state_of
+from ringwise.admin.cluster_status import ClusterStatus, MemberStatus, change_status, cluster_status, state_of
 from ringwise.admin.node_client import CallError, NodeClient
 from ringwise.admin.sizes import size_text
 from ringwise.cli.jobs import status_line
@@ -27,6 +27,8 @@ WATCH_S = 1.0
 REFUSED_MAX = 10  # commands that are named
 COMPACTION_BYTES_SHOWN = 1_000_000_000  # less takes seconds
 BEHIND_S_SHOWN = 60
+
+Row = tuple[str, ...]
 
 
 @click.command()
@@ -99,20 +101,14 @@ def _print(cluster: ClusterStatus) -> None:
     click.echo(
         f"cluster {cluster.cluster}{common}, epoch {cluster.epoch}, {state}, {cluster.replicas} copies of each key{named}"
     )
-    columns: tuple[str, ...] = ("member", "state", "gossip", "redis", "peers", "epoch", "clients", "commands", "up")
-    rows: list[tuple[str, ...]] = []
+    columns = ("member", "state", "gossip", "redis", "peers", "epoch", "clients", "commands", "up")
+    rows: list[Row] = []
     for member in cluster.members:
         state = state_of(member)
         own = (str(member.epoch), str(member.clients), str(member.commands), f"{member.uptime_s} s")
         known = (member.name or member.id, state, member.gossip, member.address, str(member.peer_port))
         rows.append((*known, *(own if member.answers else ("",) * len(own))))
-    hosts = [member.address.rpartition(":")[0] for member in cluster.members]
-    datacenters = [member.datacenter for member in cluster.members]
-    if len(set(datacenters)) > 1:
-        columns, rows = ("data centre", *columns), _grouped(datacenters, rows)
-    elif 1 < len(set(hosts)) < len(hosts):  # some host has several members
-        columns, rows = ("host", *columns), _grouped(hosts, rows)
-    print_table(columns, rows)
+    print_table(*_grouped(cluster.members, columns, rows))
     if len(versions) > 1:
         for version in versions:
             names = ", ".join(member.name for member in cluster.members if member.version == version)
@@ -173,12 +169,18 @@ def _refusals(cluster: ClusterStatus) -> Iterator[str]:
             yield f"refused, because {reason.text}: {names}{more}" + (f"; {reason.remedy}" if reason.remedy else "")
 
 
-def _grouped(hosts: list[str], rows: list[tuple[str, ...]]) -> list[tuple[str, ...]]:
-    """The rows of each host or data centre side by side, with its name before the first, and not in the addresses."""
-    grouped = []
-    for host in dict.fromkeys(hosts):
-        label = host
-        for row in [row for row, its_host in zip(rows, hosts, strict=True) if its_host == host]:
-            grouped.append((label, *(cell.removeprefix(f"{host}:") for cell in row)))
-            label = ""
-    return grouped
+def _grouped(members: list[MemberStatus], columns: Row, rows: list[Row]) -> tuple[Row, list[Row]]:
+    """Returns the table with the rows of each data centre and machine side by side, and its name before the first of them.
+
+    Machines get a column if some have several members, and some data centre has several machines.
+    """
+    datacenters, machines = [each.datacenter for each in members], [each.machine for each in members]
+    groups = {"data centre": datacenters} if len(set(datacenters)) > 1 else {}
+    if len(set(datacenters)) < len(set(machines)) < len(members):
+        groups["machine"] = machines
+        rows = [tuple(cell.removeprefix(f"{name}:") for cell in row) for row, name in zip(rows, machines, strict=True)]
+    order = sorted(range(len(rows)), key=lambda at: [names.index(names[at]) for names in groups.values()])
+    grouped = [
+        (*(names[at] if names.index(names[at]) == at else "" for names in groups.values()), *rows[at]) for at in order
+    ]
+    return (*groups, *columns), grouped

@@ -17,6 +17,7 @@ from ringwise.core.cluster import slot_moves
 from ringwise.core.cluster.bucket_rules import Settings, change
 from ringwise.core.cluster.document import COPYING, SWITCHED, Document
 from ringwise.core.cluster.document_changes import ChangeRefused, bootstrapped, join
+from ringwise.core.cluster.machines import Machine, machine_of
 from ringwise.core.cluster.placement import plan
 from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.cluster.ring import SLOTS
@@ -288,7 +289,7 @@ def test_a_weight_changes_the_share() -> None:
 )
 def test_one_owner_changes_at_a_time(present: list[str], planned: list[str]) -> None:
     old, new = tuple(each.encode() for each in present), tuple(each.encode() for each in planned)
-    lists = steps(old, new, {owner: ("", owner.decode()) for owner in old + new})
+    lists = steps(old, new, {owner: Machine("", "", owner.decode()) for owner in old + new})
     assert lists[-1] == new
     for before, after in zip([old, *lists], lists, strict=False):
         assert len(set(after) - set(before)) <= 1 and len(after) == len(set(after)) == 3
@@ -298,7 +299,7 @@ def test_one_owner_changes_at_a_time(present: list[str], planned: list[str]) -> 
 def test_copies_stay_on_different_hosts_while_slots_move(before: int, after: int) -> None:
     """Three hosts, each with so many members before and after."""
     members = [msgspec.structs.replace(member(number), host=f"host{number % 3}") for number in range(9)]
-    host_of = {each.id: (each.rack, each.host) for each in members}
+    host_of = {each.id: machine_of(each) for each in members}
     present = plan(members[: 3 * before], 3, None)
     planned = plan(members[: 3 * after], 3, present)
     for old, new in zip(present, planned, strict=True):

@@ -9,10 +9,8 @@ from tests.core.cluster.documents import CLUSTER, cluster, formed, joined, membe
 
 from ringwise.core.cluster.document import BucketRules, Document, Member, TopologyDamaged, TopologyTooNew, epoch_of
 from ringwise.core.cluster.document_changes import (
-    VOTERS_MAX,
     ChangeRefused,
     bootstrapped,
-    choose_voters,
     first_document,
     form,
     join,
@@ -21,6 +19,7 @@ from ringwise.core.cluster.formats import FORMAT
 from ringwise.core.cluster.ring import SLOTS
 from ringwise.core.cluster.slot_moves import declare_lost
 from ringwise.core.cluster.topology import BySlot, Topology
+from ringwise.core.cluster.voters import VOTERS_MAX, choose_voters
 
 
 def test_the_founder_owns_everything_and_is_its_own_voter() -> None:

@@ -56,7 +56,7 @@ class Member(msgspec.Struct, array_like=True, frozen=True):
 
     name: str  # empty in the request of a node that has no name yet: join() gives it one
     id: NodeId
-    host: str  # also tells the machine: copies of a slot are on different hosts, as long as there are enough
+    host: str  # also tells its machine (machines.py)
     peer_port: int
     port: int
     http_port: int

@@ -35,11 +35,11 @@ from ringwise.core.cluster.document import (
 from ringwise.core.cluster.formats import FORMAT, FORMAT_BEFORE
 from ringwise.core.cluster.placement import plan
 from ringwise.core.cluster.ring import OWN_SLOTS, SLOTS, own_range
+from ringwise.core.cluster.voters import choose_voters
 from ringwise.core.data.keys import FLUSHES_MASK
 
 MEMBERS_MAX = 1024  # a document of 1,000 members has about 250 KB: frames and the state file are built for that
 FORMER_MAX = 256  # the document remembers so many former members, in 20 KB
-VOTERS_MAX = 7  # three may be down; more voters would only make every change slower
 WEIGHT_MAX = 100.0  # 25,600 virtual nodes
 NAME_CHARACTERS_MAX = 64
 LIBRARIES_BYTES_MAX = 256 * 1024  # together. Every change of the topology carries them to all members
@@ -129,7 +129,11 @@ def raise_format(document: Document) -> Document | None:
     """
     if document.format < FORMAT_BEFORE:
         return document.successor()
-    return None if document.format >= FORMAT else document.successor(format=FORMAT)
+    if document.format >= FORMAT:
+        return None
+    # An older version may have put most voters on one machine. A change of the members chooses them anew at its end.
+    voters = document.voters if document.settled else choose_voters(document.members, document.voters)
+    return document.successor(format=FORMAT, voters=voters)
 
 
 def form(document: Document) -> Document | None:
@@ -200,26 +204,6 @@ def _replace(document: Document, old: Member, member: Member) -> Document:
         settled=[(member.id if node == old.id else node, weight) for node, weight in document.settled],
         former=[*document.former, Former(old.id, old.name, epoch)][-FORMER_MAX:],
     )
-
-
-def choose_voters(members: Sequence[Member], voters: Sequence[NodeId]) -> list[NodeId]:
-    """An odd number, at most seven: a fourth voter would need one more vote, and tolerate no more failures than three.
-
-    Data centres alternate, so that the loss of one costs few votes. Within one, voters stay voters while they are members. New
-    ones come from racks without a voter, then in the order of joining.
-    """
-    count = min(VOTERS_MAX, len(members))
-    count -= 1 - count % 2
-    seats = {node: seat for seat, node in enumerate(voters)}
-    chosen: list[Member] = []
-
-    def rank(member: Member) -> tuple[int, int, int]:
-        racks = [other.rack for other in chosen if other.dc == member.dc]
-        return len(racks), seats.get(member.id, len(seats)), racks.count(member.rack)
-
-    while len(chosen) < count:
-        chosen.append(min((member for member in members if member not in chosen), key=rank))
-    return [member.id for member in chosen]
 
 
 def _with_newcomers(document: Document, members: list[Member], waiting: Sequence[Member]) -> list[Member]:

@@ -19,8 +19,8 @@ Invariants
 - A node holds its share of slots, rounded down or up.
 - The same members in the same order and the same previous table give the same table, in every process.
 
-Each data centre is planned by itself (T7). A rack belongs to one data centre, and a host to one rack. Members without labels are
-all in one rack.
+Each data centre is planned by itself (T7). A rack belongs to one data centre. A host is a machine (machines.py), and belongs to
+one rack. Members without labels are all in one rack.
 """
 
 from __future__ import annotations
@@ -35,6 +35,7 @@ from msgspec import structs
 
 from ringwise.core.cluster.copies import Copies, copies_in
 from ringwise.core.cluster.document import Member, NodeId
+from ringwise.core.cluster.machines import machine_of
 from ringwise.core.cluster.ring import CIRCLE_BITS, SLOTS, Ring, points_of
 
 Owners = list[tuple[NodeId, ...]]
@@ -193,7 +194,7 @@ def _racks(members: Sequence[Member]) -> list[int]:
 
 
 def _hosts(members: Sequence[Member]) -> list[int]:
-    return _numbered([(member.dc, member.rack, member.host) for member in members])
+    return _numbered(list(map(machine_of, members)))
 
 
 def _numbered(labels: Sequence[Hashable]) -> list[int]:

@@ -63,10 +63,11 @@ from ringwise.core.cluster.document_changes import (
     ChangeRefused,
     change_members,
     check_no_bootstrap,
-    choose_voters,
     make_table_of_routes,
 )
+from ringwise.core.cluster.machines import Machine, machine_of
 from ringwise.core.cluster.ring import OWN_SLOTS, SLOTS, own_range, slots_of_bucket
+from ringwise.core.cluster.voters import choose_voters
 
 # That a node copies, before they switch together. Each step is a document, which costs all nodes some time.
 SLOTS_AT_ONCE = 8192
@@ -362,19 +363,17 @@ def depart(document: Document, node: NodeId) -> Document | None:
     return draft.document(departed=node)
 
 
-def steps(
-    present: PreferenceList, planned: PreferenceList, host_of: Mapping[NodeId, tuple[str, str]]
-) -> list[PreferenceList]:
+def steps(present: PreferenceList, planned: PreferenceList, host_of: Mapping[NodeId, Machine]) -> list[PreferenceList]:
     """The lists through which the owners of a slot change, one owner at a time. The last one is `planned`.
 
-    `host_of` has the rack and the host of each owner. A new owner takes the place of one on its host, or else in its rack. So
+    `host_of` has the machine of each owner. A new owner takes the place of one on its host, or else in its rack. So
     if both `present` and `planned` have their copies on different hosts or racks, the lists between them do, too.
     """
     leaving = [owner for owner in present if owner not in planned]
     lists: list[PreferenceList] = []
     owners = list(present)
     for arriving in [owner for owner in planned if owner not in present]:
-        in_its_rack = [owner for owner in leaving if host_of[owner][0] == host_of[arriving][0]]
+        in_its_rack = [owner for owner in leaving if host_of[owner].rack == host_of[arriving].rack]
         on_its_host = [owner for owner in in_its_rack if host_of[owner] == host_of[arriving]]
         if not on_its_host and len(owners) < len(planned):
             owners.append(arriving)
@@ -522,7 +521,7 @@ def _route(
     for datacenter, count in surplus.items():
         gone = [owner for owner in within(present, datacenter) if owner in former][: max(0, count)]
         present = tuple(owner for owner in present if owner not in gone)
-    host_of = {owner: (members[owner].rack, members[owner].host) for owner in present + planned}
+    host_of = {owner: machine_of(members[owner]) for owner in present + planned}
     lists = [present]
     for datacenter in sorted(surplus, key=surplus.__getitem__):
         before, after = within(present, datacenter), within(planned, datacenter)

@@ -22,6 +22,7 @@ from ringwise.core.cluster.copies import datacenter_named, label_of
 from ringwise.core.cluster.document import COPYING, SWITCHED, Document
 from ringwise.core.cluster.document_changes import MEMBERS_MAX, ChangeRefused
 from ringwise.core.cluster.losses import needs_recovery
+from ringwise.core.cluster.machines import machine_names, machine_of
 from ringwise.core.cluster.regrouping import count_sets, is_worth_regrouping
 from ringwise.core.cluster.ring import SLOTS
 from ringwise.core.errors import Refused
@@ -126,11 +127,13 @@ def _status(node: Node) -> Value:
     weights: list[Value] = [
         {"node": name, "before": before, "after": after} for name, (before, after) in change.weights.items()
     ]
+    machines = machine_names(document.members)
     members: list[Value] = [
         {
             "node": member.name,
             "address": f"{member.public_host}:{member.port}",
             "datacenter": label_of(member.dc),
+            "machine": machines[machine_of(member)],
             "weight": member.weight,
             "slots": slots[member.id],
             "slots_planned": planned[member.id],

@@ -1,0 +1,42 @@
+"""Chooses the members that decide on the next topology document (T3).
+
+The voters of one document decide alone on the next, so the next may have any other voters.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Sequence
+from itertools import accumulate
+
+from ringwise.core.cluster.document import Member, NodeId
+from ringwise.core.cluster.machines import machine_of
+
+VOTERS_MAX = 7  # three may be down; more voters would only make every change slower
+
+
+def choose_voters(members: Sequence[Member], voters: Sequence[NodeId]) -> list[NodeId]:
+    """Returns an odd number of voters: a fourth would need one more vote, and tolerate no more failures than three.
+
+    Data centres alternate, and so do the racks and machines in each, so that the loss of one costs few votes. As far as that
+    allows, the present `voters` stay. There are fewer than seven if more machines may then fail: five machines have five voters.
+    """
+    seats = {node: seat for seat, node in enumerate(voters)}
+    candidates = sorted(members, key=lambda member: seats.get(member.id, len(seats)))
+    chosen: list[Member] = []
+    votes: Counter[tuple[str, ...]] = Counter()  # of each data centre, rack and machine
+    while candidates and len(chosen) < VOTERS_MAX:
+        datacenter = min(candidates, key=lambda each: votes[each.dc,]).dc
+        local = (each for each in candidates if each.dc == datacenter)
+        member = min(local, key=lambda each: (votes[each.dc, each.rack], votes[machine_of(each)]))
+        votes.update([(member.dc,), (member.dc, member.rack), machine_of(member)])
+        candidates.remove(member)
+        chosen.append(member)
+    count = max(range(1, len(chosen) + 1, 2), key=lambda count: (_failures_tolerated(chosen[:count]), count), default=0)
+    return [member.id for member in chosen[:count]]
+
+
+def _failures_tolerated(voters: Sequence[Member]) -> int:
+    """Returns how many machines may fail, whichever they are, while a majority of these voters is left."""
+    largest_first = sorted(Counter(map(machine_of, voters)).values(), reverse=True)
+    return sum(2 * lost < len(voters) for lost in accumulate(largest_first))
