@@ -16,6 +16,10 @@ The last write is a step that the owners have chosen, and that none has stored y
 From 0.5.0 on, those collections lie in pages (S10), the topology has a user, and forwarded pops have left receipts (R19).
 Two transfers across groups have left their intents in the logs: one has committed, and the other has no decision (R17).
 
+From 0.6.0 on, three more transfers are pending as bulk parts of n3: one has no decision, one has committed, and one has committed
+and is stored at one of its two partners. `balances` has what all transfers have to leave. The directory `processes` is another
+cluster, that of one `serve --processes`. It has flushed and logged keys of every kind, and answers under the same name.
+
 No file is changed. Only RocksDB's diary (`LOG`), which names paths of the machine, and the empty reserve stay out. The clocks of
 the nodes are set back, so that the stamps are in the past on any machine that runs the tests.
 """
@@ -32,6 +36,8 @@ import tarfile
 import tempfile
 from collections.abc import Callable
 from contextlib import ExitStack
+from functools import partial
+from itertools import count
 from pathlib import Path
 from typing import Any
 
@@ -40,7 +46,7 @@ from harness import servers
 from harness.servers import BenchmarkError, Node, until
 
 from checks import releases
-from checks.releases import FIFTH, FOURTH, ROOT, SECOND, THIRD, changes, creations, numbered, reads, run, since
+from checks.releases import FIFTH, FOURTH, ROOT, SECOND, SIXTH, THIRD, changes, creations, numbered, reads, run, since
 
 DIRECTORY = ROOT / "tests/cluster/releases"
 NODES = 4
@@ -52,6 +58,11 @@ LARGE_MEMBERS = 1_200
 WIDE = "wide"  # with four owners, none stores a step before its holder says that it is chosen
 BALANCES = {"committed:debit": 9, "committed:credit": 11, "undecided:debit": 10, "undecided:credit": 10}  # in the end
 QUEUES = [f"queue{number}" for number in range(12)]  # so many that each node has to forward the pop of some
+# From 0.6.0 on, the owners of a key decide whether it is in the bulk part. These nodes do not own the debit and the credit.
+_NO_OWNERS = {
+    **dict.fromkeys(("committed", "undecided"), ("n3", "n3")),
+    **dict.fromkeys(("bulk-committed", "bulk-undecided", "bulk-half-stored"), ("n1", "n2")),
+}
 
 # Python runs this when a node of the release starts. No signal from outside could hit the moment.
 _CRASH_POINT = """
@@ -77,6 +88,41 @@ def ask_all(self, requests, *rest, go_on=Attempt._ask_all, **named):
 
 Attempt._decide, Attempt._ask_all = decide, ask_all
 """
+_SIXTH_POINTS = """
+import os, signal
+from ringwise.core.coordinator.transactions.bulk_part import BulkPart
+from ringwise.core.coordinator.transactions.coordinator import Attempt
+from ringwise.core.coordinator.updates.proposer import Proposer
+from ringwise.core.fibers import Future
+
+def accept(self, agreement, writes, go_on=Proposer._accept):
+    stored_at = go_on(self, agreement, writes)
+    if b"{pending}count" in writes.chunk and b"{pending}S" in writes.chunk:
+        os.kill(os.getpid(), signal.SIGKILL)
+    return stored_at
+
+def is_of(part, transfer):
+    keys = part.parts if isinstance(part, Attempt) else [each.key for each in part.changes]
+    return any(key.startswith(transfer) for key in keys)
+
+def halting(go_on, transfer):
+    def method(self, *given, **named):
+        if is_of(self, transfer):
+            print("halted:", transfer, flush=True)
+            Future().get()
+        return go_on(self, *given, **named)
+    return method
+
+def decide(self, may_propose, go_on=BulkPart.decide):  # a decision in a step of its own carries no changes to a partner
+    return go_on(self, may_propose and not is_of(self, b"bulk-committed"))
+
+Proposer._accept = accept
+Attempt._decide = halting(Attempt._decide, b"undecided")
+Attempt._store_parts = halting(Attempt._store_parts, b"committed")
+BulkPart.decide = halting(decide, b"bulk-undecided")
+BulkPart.store = halting(BulkPart.store, b"bulk-")
+"""
+_POINTS = {FOURTH: _CRASH_POINT, FIFTH: _CRASH_POINT + _HALTING_POINTS, SIXTH: _SIXTH_POINTS}
 
 
 def nodes_in(stack: ExitStack, directory: Path, first_port: int, *options: str) -> list[Node]:
@@ -105,6 +151,21 @@ def start(nodes: list[Node], running: int = 0, behind: tuple[str, ...] = ()) -> 
     until(lambda: all(info(node)["members_up"] == len(nodes) for node in nodes), "the nodes reach each other")
 
 
+def start_processes(
+    stack: ExitStack, directory: Path, port: int, *options: str, behind: tuple[str, ...] = ()
+) -> tuple[Node, list[Node]]:
+    """Starts `serve --processes`, and waits for its links. Returns the supervisor, and the members with their own ports."""
+    data, log = directory / "processes", directory / "processes.log"
+    given = [f"--processes={NODES}", f"--data-dir={data}", "--no-redirects", *servers.port_options(port), *options]
+    host = Node("the host", port, data, log, given)
+    stack.callback(host.stop)
+    host.start(behind)
+    members = [Node(f"p{at + 1}", port + 3000 + at, data / f"p{at + 1}", log, ()) for at in range(NODES)]
+    until(lambda: all(each.answers() for each in (host, *members)), "the processes answer")
+    start(members, running=NODES)
+    return host, members
+
+
 def _kill(nodes: list[Node]) -> None:
     for node in nodes:
         os.kill(info(node)["process_id"], signal.SIGKILL)
@@ -116,7 +177,7 @@ def _flush(nodes: list[Node]) -> None:
     before = [set(node.data.glob("engine/*.sst")) for node in nodes]
 
     def fill() -> bool:
-        run(nodes[0].port, [f"15 SET {os.urandom(4).hex()} {'x' * 50_000}"])
+        run(PORT, [f"15 SET {os.urandom(4).hex()} {'x' * 50_000}"])
         return all(set(node.data.glob("engine/*.sst")) - tables for node, tables in zip(nodes, before, strict=True))
 
     until(fill, "all nodes flush")
@@ -144,12 +205,34 @@ def _pop_jobs(port: int) -> None:
     run(port, [f"0 {line}" for key in QUEUES for line in (f"RPUSH {key} job job", f"BLPOP {key} 1")])
 
 
-def _halt_the_transfers(stack: ExitStack, coordinator: Node) -> None:
-    for name in ("committed", "undecided"):
+def _key_not_at(node: str, prefix: str) -> str:
+    def owners(key: str) -> Any:
+        command = f"0 RW.RING SLOT {servers.ask(PORT, 'CLUSTER', 'KEYSLOT', key)}"
+        return run(PORT, [command])[command]["owners"]
+
+    return next(key for number in count() if node not in owners(key := f"{prefix}{number}"))
+
+
+def _choose_accounts() -> dict[str, int]:
+    """Returns the keys of the transfers, each debit before its credit, with the balances that are due in the end."""
+    return {
+        _key_not_at(node, f"{name}:{side}"): 10 if "undecided" in name else balance
+        for name, nodes in _NO_OWNERS.items()
+        for node, side, balance in zip(nodes, ("debit", "credit"), (9, 11), strict=True)
+    }
+
+
+def _halt_the_transfers(stack: ExitStack, coordinator: Node, accounts: list[str]) -> None:
+    """Sends one after the other, because transfers that arrive together would commit as one."""
+
+    def have_halted(transfers: int) -> bool:
+        return coordinator.log.read_text().count("halted: ") == transfers
+
+    for number, (debit, credit) in enumerate(zip(accounts[::2], accounts[1::2], strict=True), 1):
         connection = redis.Connection(port=coordinator.port)
         stack.callback(connection.disconnect)
-        connection.send_command("EVAL", releases.TRANSFER, 2, f"{name}:debit", f"{name}:credit")
-    until(lambda: coordinator.log.read_text().count("halted: ") == 2, "both transfers have left their intents")
+        connection.send_command("EVAL", releases.TRANSFER, 2, debit, credit)
+        until(partial(have_halted, number), f"the transfer from {debit} leaves its intents")
 
 
 def _crash_amid_the_step(holder: Node) -> None:
@@ -159,6 +242,21 @@ def _crash_amid_the_step(holder: Node) -> None:
         if not isinstance(error.__cause__, redis.ConnectionError):
             raise
     until(lambda: holder.ended() is not None, f"{holder.name} reaches its crash point")
+
+
+def _write_with_processes(stack: ExitStack, release: str, directory: Path, behind: tuple[str, ...]) -> dict[str, Any]:
+    """Returns the last answers. All processes but the first end by SIGKILL, so their last writes are only in the logs."""
+    host, _ = start_processes(stack, directory, PORT, behind=behind)
+    until(host.takes_writes, "the cluster forms")
+    releases.set_up(PORT, release)
+    run(PORT, creations(release, FLUSHED) + changes(release, FLUSHED, 1))
+    host.stop()
+    host, members = start_processes(stack, directory, PORT, behind=behind)
+    run(PORT, changes(release, FLUSHED, 2) + creations(release, LOGGED) + changes(release, LOGGED, 1))
+    answers = run(PORT, reads(release, FLUSHED) + reads(release, LOGGED))
+    _kill(members[1:])
+    host.stop()
+    return answers
 
 
 def write(stack: ExitStack, release: str, directory: Path, behind: tuple[str, ...]) -> None:
@@ -187,8 +285,9 @@ def write(stack: ExitStack, release: str, directory: Path, behind: tuple[str, ..
     if since(FOURTH, release):
         answers["pending"] = _prepare_the_step()
     if since(FIFTH, release):
-        run(PORT, [f"0 SET {key} 10" for key in BALANCES])
-        answers["pending"] |= {f"0 GET {key}": str(balance) for key, balance in BALANCES.items()}
+        balances = answers["balances"] = _choose_accounts() if since(SIXTH, release) else BALANCES
+        run(PORT, [f"0 SET {key} 10" for key in balances])
+        answers["pending"] |= {f"0 GET {key}": str(balance) for key, balance in balances.items()}
     _flush(nodes)
     run(PORT + 3, changes(release, FLUSHED, 2))
     nodes.pop().stop()
@@ -220,18 +319,20 @@ def write(stack: ExitStack, release: str, directory: Path, behind: tuple[str, ..
     answers["last"] = run(PORT, reads(release, FLUSHED) + reads(release, LOGGED) + others + listings)
     answers["hints"] = [info(node)["hints_waiting"] for node in nodes]
     if since(FIFTH, release):
-        _halt_the_transfers(stack, nodes[-1])
+        _halt_the_transfers(stack, nodes[-1], list(balances))
     if since(FOURTH, release):
         _crash_amid_the_step(nodes.pop())
     _kill(nodes[1:])  # first, so that no majority is left to finish the steps
     nodes[0].stop()
+    if since(SIXTH, release):
+        answers["processes"] = _write_with_processes(stack, release, directory, behind)
     (directory / "answers.json").write_text(json.dumps(answers))
 
 
 def pack(directory: Path, file: Path) -> None:
     with tarfile.open(file, "w:xz", preset=9) as archive:
         for path in sorted(filter(Path.is_file, directory.rglob("*"))):
-            if any(map(path.match, ("LOG*", "reserve.tmp", "n?.log"))):
+            if any(map(path.match, ("LOG*", "reserve.tmp", "n?.log", "processes.log"))):
                 continue
             if any(bytes(place) in path.read_bytes() for place in (directory.parent, ROOT)):
                 raise BenchmarkError(f"{path} names a path of this machine")
@@ -251,8 +352,7 @@ def work(release: str) -> None:
         behind += (f"LD_PRELOAD={library}", "FAKETIME=-1000d", "FAKETIME_DONT_FAKE_MONOTONIC=1")
         behind += ("FAKETIME_FORCE_MONOTONIC_FIX=0", "NO_FAKE_STAT=1")
         if since(FOURTH, release):
-            points = _CRASH_POINT + (_HALTING_POINTS if since(FIFTH, release) else "")
-            (directory / "source/src/sitecustomize.py").write_text(points)
+            (directory / "source/src/sitecustomize.py").write_text(_POINTS[release])
         (directory / "data").mkdir()
         write(stack, release, directory / "data", behind)
         pack(directory / "data", DIRECTORY / f"{release}.tar.xz")

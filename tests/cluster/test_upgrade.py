@@ -10,7 +10,7 @@ import subprocess
 import sys
 import tarfile
 from contextlib import ExitStack, closing
-from itertools import product
+from itertools import pairwise, product
 
 import pytest
 import redis
@@ -25,8 +25,10 @@ from checks.releases import (
     RELEASES,
     ROOT,
     SECOND,
+    SIXTH,
     THIRD,
     USER,
+    VERSIONS,
     changes,
     check_out,
     creations,
@@ -42,12 +44,13 @@ from tests.cluster.backup_commands import ringwise, running
 
 from ringwise.admin.node_client import Credentials, NodeClient
 from ringwise.cli.jobs import document_at
-from ringwise.core.cluster.formats import FORMAT_BEFORE
+from ringwise.core.cluster.formats import FORMAT_BEFORE, RELEASE_BEFORE
 from ringwise.core.data import record
 from ringwise.core.data.collections.head import is_head
 from ringwise.core.data.keys import KEY_AT, key_of, storage_key
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.register import is_register
+from ringwise.core.operations.decision import is_commit
 from ringwise.core.operations.receipt import decode_receipt
 from ringwise.core.peers.chunks import decode_chunk
 from ringwise.core.replica.intents import intent_in
@@ -63,6 +66,7 @@ from .conftest import free_base, until
 NOT_BY_HINTS = re.compile(r"^(exact|cache) |^(?!(1|tasks|sessions) ).*(:(lock|released|agreed|added)| KEYS \*)$")
 # Exports have no contexts, numbers of buckets or users. Their siblings, rules and functions are compared in the second export.
 NOT_EXPORTED = re.compile(r" (RW\.|FUNCTION |FCALL_RO |ACL )")
+TOO_OLD, OLDEST_PEER = next(pair for pair in pairwise(RELEASES) if VERSIONS[pair[1]] == RELEASE_BEFORE)
 FIRST_FORMS = {record.PLAIN, record.GENERAL, record.ROWS, record.DELTA}
 LATER_FORMS = FIRST_FORMS | {record.SUPPLEMENT, record.REGISTER, record.REGISTER_CHANGE}
 FORMS = {
@@ -71,6 +75,7 @@ FORMS = {
     THIRD: LATER_FORMS,
     FOURTH: LATER_FORMS | {record.PAGED, record.PATCH},
     FIFTH: FIRST_FORMS | {record.SUPPLEMENT, record.PAGED, record.PATCH},
+    SIXTH: FIRST_FORMS | {record.SUPPLEMENT, record.PAGED, record.PATCH},
 }
 
 
@@ -132,6 +137,31 @@ def test_d470ebeb_has_left_pages_intents_and_receipts(tmp_path):
 
     receipts = [versions.newest(written).value for _, rkey, written in rows if rkey.startswith(b"{queue", KEY_AT)]
     assert any(b"job" in decode_receipt(each).reply for each in receipts)
+
+
+def test_e221639d_has_left_bulk_parts_with_and_without_a_decision(tmp_path):
+    balances = unpack(SIXTH, tmp_path)["balances"]
+    logged = {rkey: written for _, rkey, written in unflushed(tmp_path / "n3", with_removals=True)}
+    votes = [decode_row(written).changes for rkey, written in logged.items() if written and STEPS in rkey]
+    accepted = {each: decode_chunk(each) for each in votes if each}
+    assert any(PENDING.encode() in each and len(chunk.records) == 6 for each, chunk in accepted.items())
+    intents = {key_of(chunk.rkeys[1]).decode(): chunk for each, chunk in accepted.items() if intent_in(each)}
+    assert set(intents) == {key for key in balances if key.startswith("bulk-")} and len(intents) == 6
+
+    def records_of(slot, rkey):
+        """Returns what each node but n4 has last stored."""
+        for name in ("n1", "n2", "n3"):
+            with closing(Engines(tmp_path / name, read_only=True)) as engine:
+                found = [*engine.get_many([storage_key(slot, rkey)])]
+            found += [written for _, each, written in unflushed(tmp_path / name) if each == rkey]
+            yield found[-1] or b""
+
+    stored = []
+    for key, chunk in intents.items():
+        decisions, accounts = map(records_of, chunk.slots, chunk.rkeys)
+        assert {is_commit(each) for each in decisions if each} == (set() if "undecided" in key else {True}), key
+        stored += [key.partition(":")[0] for each in accounts if each == chunk.records[1]]
+    assert stored == ["bulk-half-stored"]
 
 
 def assert_the_user_has_its_rights(port):
@@ -213,8 +243,25 @@ def test_the_directories_of_a_version_before_open_whole(release, stack, tmp_path
         }
     if since(FIFTH, release):
         assert_the_user_has_its_rights(nodes[3].port)
-        expected |= {f"0 INCR {key}": balance + 1 for key, balance in BALANCES.items()}
+        expected |= {f"0 INCR {key}": balance + 1 for key, balance in answers.get("balances", BALANCES).items()}
     assert differences(nodes[0].port, expected, "all") == []
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("release", RELEASES[RELEASES.index(SIXTH) :])
+def test_the_directory_of_several_processes_opens_whole(release, stack, tmp_path):
+    answers = unpack(release, tmp_path)["processes"]
+    directories = sorted(tmp_path.glob("processes/p?"))
+    assert len(directories) == fixtures.NODES and all(map(unflushed, directories[1:]))
+    for directory in directories:
+        ringwise("check", directory)
+    host, members = fixtures.start_processes(stack, tmp_path, free_base(fixtures.NODES + 1))
+    assert sorted(info(each)["node"] for each in members) == ["n1", "n2", "n3", "n4"]
+    assert differences(host.port, answers) == differences(host.port, answers, "all") == []
+    assert_held(host.port, "0", f"{LOGGED}lock")
+    assert_the_user_has_its_rights(host.port)
+    run(host.port, changes(release, FLUSHED, 3))
+    assert differences(host.port, {f"0 GET {FLUSHED}counter": "44", f"0 GET {FLUSHED}credit": "3"}, "all") == []
 
 
 @pytest.mark.parametrize(
@@ -245,8 +292,8 @@ def test_an_export_of_the_version_before_is_imported(release, tmp_path):
 
 @pytest.mark.long
 def test_beside_an_older_release_a_node_ends_and_the_way_through_the_last_release_loses_nothing(tmp_path):
-    older = RELEASES[-2]
-    old, last = (check_out(release, tmp_path / release) for release in RELEASES[-2:])
+    older = TOO_OLD
+    old, last = (check_out(release, tmp_path / release) for release in (TOO_OLD, OLDEST_PEER))
 
     def restart(node, version=()):
         node.stop()
@@ -279,7 +326,7 @@ def test_beside_an_older_release_a_node_ends_and_the_way_through_the_last_releas
 @pytest.mark.long
 def test_a_lock_stays_held_if_a_member_has_been_down_since_the_release_before_the_last(tmp_path):
     """So the nodes of the last release still use the older format, which the first write of this version raises."""
-    old, last = (check_out(release, tmp_path / release) for release in RELEASES[-2:])
+    old, last = (check_out(release, tmp_path / release) for release in (TOO_OLD, OLDEST_PEER))
 
     def formats():
         return {document_at(NodeClient("127.0.0.1", node.port, Credentials())).format for node in (n1, n2)}
