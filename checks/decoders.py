@@ -66,7 +66,7 @@ from ringwise.core.data.types import stream_rows
 from ringwise.core.data.types.counter import number_of
 from ringwise.core.data.types.hyperloglog import as_redis_dense
 from ringwise.core.data.types.or_map import entry_of, score_bytes
-from ringwise.core.data.types.sorted_ranges import score_of
+from ringwise.core.data.types.sorted_set import score_of
 from ringwise.core.errors import BadContext, Failure, NotANumber, RecordDamaged, UnknownLevel
 from ringwise.core.glob import matcher
 from ringwise.core.gossip import packets
@@ -77,12 +77,13 @@ from ringwise.core.peers import messages
 from ringwise.core.peers.chunks import decode_chunk, encode_chunk
 from ringwise.core.peers.kept_replies import TICKET, Ticket, ticket_in
 from ringwise.core.repair.hash_responder import unpack_slots
-from ringwise.core.replica import restore, step_rows
-from ringwise.core.replica.restored_parts import parts_of
+from ringwise.core.store import step_rows
+from ringwise.core.transfer import restore
+from ringwise.core.transfer.restored_parts import parts_of
 from ringwise.runtime.datagram_encryption import DatagramCipher
 from ringwise.runtime.peer_authentication import NotAMember, PasswordAuthenticator
 from ringwise.runtime.settings import StartError
-from ringwise.server.commands.serialized import decode_payload
+from ringwise.server.commands.keys.serialized import decode_payload
 from ringwise.server.commands.table import TABLE, forwarded_commands, part_commands
 from ringwise.server.execute.group_step import GroupStep, Task
 from ringwise.server.execute.part_commands import LINE_2, OPERATION, Change
@@ -459,7 +460,7 @@ def backup_manifest() -> Decoder:
     return Decoder([sample], decode, (StorageError, TopologyTooNew), True, _repair_checksum, cost=10)
 
 
-@covers("core/replica/restored_parts.py")
+@covers("core/transfer/restored_parts.py")
 def restored_part() -> Decoder:
     def decode(data: bytes) -> object:
         return restore._checked(bytearray(data))
@@ -467,7 +468,7 @@ def restored_part() -> Decoder:
     return Decoder(list(parts_of(RKEY, _collection())), decode, (RecordDamaged, *MALFORMED))
 
 
-@covers("core/replica/restore.py", "core/data/merging/validation.py")
+@covers("core/transfer/restore.py", "core/data/merging/validation.py")
 def restored_record() -> Decoder:
     def decode(data: bytes) -> object:
         return restore._checked(bytearray(msgspec.msgpack.encode([(RKEY, data)])))
@@ -621,7 +622,7 @@ def excerpt() -> Decoder:
 @covers("core/data/collections/collection_supplement.py")
 def collection_supplement() -> Decoder:
     def decode(data: bytes) -> bytes:
-        """As core/replica/catch_up.py does it."""
+        """As core/transfer/catch_up.py does it."""
         _present(records.is_intact(data))
         return records.encoded(merge_supplement(STATES[2], data))
 
@@ -704,7 +705,7 @@ def peer_frame() -> Decoder:
     return Decoder(samples, decode, (FrameDamaged, Dropped), True, lambda data: frame(data[8:]))
 
 
-@covers("core/replica/step_rows.py")
+@covers("core/store/step_rows.py")
 def vote_on_a_step() -> Decoder:
     row = step_rows.encode_row(step_rows.StoredStep(7, 0, 2, 3, BALLOT, CHUNKS[0]))
     return Decoder([row], step_rows.decode_row, IN_MESSAGE)
@@ -877,7 +878,7 @@ def number() -> Decoder:
     return Decoder([b"-12", b"3.25", b"1e10"], number_of, (NotANumber,))
 
 
-@covers("core/data/types/sorted_ranges.py")
+@covers("core/data/types/sorted_set.py")
 def score() -> Decoder:
     return Decoder([b"-1.5e3", b"0x1.8p1", b"+inf"], lambda data: _present(score_of(data) is not None), (Dropped,))
 

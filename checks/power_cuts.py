@@ -28,7 +28,7 @@ from ringwise.core.cluster.ring import ALL_SLOTS, slot_of
 from ringwise.core.data.keys import BUCKET_BYTES, BucketIncarnation, storage_key
 from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.peers.chunks import encode_chunk
-from ringwise.core.replica.merkle_tree import term
+from ringwise.core.repair.merkle_tree import term
 from ringwise.sim.disk import Crash, PowerFailure, TornDisk
 from ringwise.sim.engine import Medium, ModelEngine
 from ringwise.sim.scheduler import Scheduler

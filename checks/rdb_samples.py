@@ -1,4 +1,5 @@
-"""Small valid values in each encoding of RDB, for the fuzzer. tests/server/test_serialized.py has Redis confirm them."""
+"""Small valid values in each encoding of RDB, for the fuzzer.
+tests/server/commands/keys/test_serialized.py has Redis confirm them."""
 
 from __future__ import annotations
 

@@ -31,17 +31,23 @@ CORE = [
     "operations",
     "peers",
     "gossip",
-    "replica",
+    "store",
+    "transfer",
     "repair",
     "handoff",
     "rebalancing",
-    "coordinator",
+    "leases",
+    "replication",
+    "keyspace",
+    "consensus",
+    "updates",
+    "transactions",
     "tombstones",
     "pubsub",
     "events",
     "tracking",
 ]
-COORDINATOR = ["linearizable", "reads", "writes", "keyspace", "updates", "transactions"]  # the same
+REPLICATION = ["reads", "writes"]  # the same
 ABOVE_THE_PACKAGES = {"acknowledgements", "bucket_view", "node", "topology_requests"}
 
 
@@ -81,11 +87,11 @@ def test_a_package_of_the_core_imports_only_from_below(package: str) -> None:
         assert not below & above, f"{package}/{file.name}"
 
 
-def test_a_package_of_the_coordinator_imports_only_from_below() -> None:
-    for init in (SOURCE / "core" / "coordinator").glob("*/__init__.py"):
-        above = {*COORDINATOR[COORDINATOR.index(init.parent.name) + 1 :]}
+def test_a_package_of_replication_imports_only_from_below() -> None:
+    for init in (SOURCE / "core" / "replication").glob("*/__init__.py"):
+        above = {*REPLICATION[REPLICATION.index(init.parent.name) + 1 :]}
         for file in init.parent.glob("*.py"):
-            used = {name.split(".")[3] for name in imports(file) if name.startswith("ringwise.core.coordinator.")}
+            used = {name.split(".")[3] for name in imports(file) if name.startswith("ringwise.core.replication.")}
             assert not used & above, f"{init.parent.name}/{file.name}"
 
 

@@ -19,7 +19,7 @@ from ringwise.core.config import NodeConfig
 from ringwise.core.consistency import ALL
 from ringwise.core.peers.messages import LACKING, WriteReply
 from ringwise.core.repair.key_exchange import KeyExchange
-from ringwise.core.replica.store_interface import UNREADABLE
+from ringwise.core.store.interface import UNREADABLE
 from ringwise.core.timers import SOON
 
 CONFIG = NodeConfig(repair_interval_ms=0, repair_confirm_ms=100, repair_keys_per_s=1_000_000)

@@ -25,7 +25,7 @@ from ringwise.core.cluster.document_changes import make_table
 from ringwise.core.cluster.placement import plan
 from ringwise.core.cluster.regrouping import regroup
 from ringwise.core.cluster.ring import ALL_SLOTS, SLOTS
-from ringwise.core.replica.store_interface import Backlog
+from ringwise.core.store.interface import Backlog
 
 ONE_AT_A_TIME = Lock()  # `status` asks the members in threads
 
@@ -148,7 +148,7 @@ def test_versions_are_told_apart(monkeypatch):
     monkeypatch.setattr(NodeClient, "call", lambda _node, *arguments, **_: answer(connection, arguments))
     assert CliRunner().invoke(cli, ["--version"]).output == f"ringwise {__version__}\n" != "ringwise 0.1.0\n"
     assert f"version {__version__}," in CliRunner().invoke(status).output
-    monkeypatch.setattr("ringwise.server.commands.server_info.__version__", "0.1.0")
+    monkeypatch.setattr("ringwise.server.commands.admin.server_info.__version__", "0.1.0")
     assert json.loads(CliRunner().invoke(status, ["--json"]).output)["members"][0]["version"] == "0.2.0"
 
 

@@ -10,8 +10,8 @@ from ringwise.core.cluster import bucket_rules as buckets
 from ringwise.core.cluster.bucket_rules import Settings
 from ringwise.core.cluster.document import Document
 from ringwise.core.consistency import QUORUM, Level
-from ringwise.core.coordinator.keyspace.scan import Page
 from ringwise.core.errors import Failure
+from ringwise.core.keyspace.scan import Page
 from ringwise.core.node import Node
 
 

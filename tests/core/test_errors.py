@@ -8,8 +8,8 @@ from tests.core.outcomes import error
 from tests.server.racing import Racing
 
 from ringwise.core.consistency import QUORUM
-from ringwise.core.coordinator.keyspace.scan import Page
 from ringwise.core.errors import Failure, QuorumNotReached
+from ringwise.core.keyspace.scan import Page
 
 
 def test_the_error_for_too_few_owners_fits_the_operation() -> None:

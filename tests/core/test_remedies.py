@@ -10,7 +10,7 @@ from ringwise.core.consistency import ALL
 from ringwise.core.data.keys import HINTS
 from ringwise.core.data.record import alarms
 from ringwise.core.operations.table import Step
-from ringwise.core.replica.late_writes import LATE
+from ringwise.core.store.late_writes import LATE
 from ringwise.core.topology_requests import LostMember
 
 pytestmark = pytest.mark.long

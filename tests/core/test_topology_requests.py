@@ -15,7 +15,6 @@ from ringwise.core.cluster.paxos_messages import Learn
 from ringwise.core.cluster.ring import slot_of
 from ringwise.core.config import NodeConfig
 from ringwise.core.consistency import ALL, ONE, QUORUM, STRONG
-from ringwise.core.coordinator.keyspace.scan import Page
 from ringwise.core.data.keys import BucketIncarnation
 from ringwise.core.data.merging.versions import Write
 from ringwise.core.errors import (
@@ -29,6 +28,7 @@ from ringwise.core.errors import (
     UnknownOutcome,
     VotersDown,
 )
+from ringwise.core.keyspace.scan import Page
 from ringwise.core.node import Node
 from ringwise.core.peers import messages
 from ringwise.core.peers.chunks import encode_chunk

@@ -14,7 +14,7 @@ from tests.runtime.helpers import PATIENCE_S, IdleNode, until
 from tests.server.fake import FakeNode
 
 from ringwise.core.consistency import Level
-from ringwise.core.coordinator.reads.batch import About
+from ringwise.core.replication.reads.batch import About
 from ringwise.core.sink import Sink
 from ringwise.runtime.http import LIMITS, HttpServer, Limits
 from ringwise.runtime.turn import Turn

@@ -21,12 +21,6 @@ from ringwise.core.cluster.slot_moves import abort, remove, set_pace, set_weight
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.config import NodeConfig
 from ringwise.core.consistency import Level
-from ringwise.core.coordinator.keyspace.key_counts import BucketKeys
-from ringwise.core.coordinator.keyspace.scan import Done, Page
-from ringwise.core.coordinator.reads.batch import About
-from ringwise.core.coordinator.reads.explain import ANSWERED, Copy, Explanation
-from ringwise.core.coordinator.transactions.batches import StepBatches
-from ringwise.core.coordinator.transactions.contended import ContendedGroups
 from ringwise.core.data.keys import position_of
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.dots import DotSource
@@ -36,6 +30,8 @@ from ringwise.core.fibers import Fibers
 from ringwise.core.gossip.packets import State
 from ringwise.core.gossip.readiness import Readiness
 from ringwise.core.hybrid_clock import HybridClock
+from ringwise.core.keyspace.key_counts import BucketKeys
+from ringwise.core.keyspace.scan import Done, Page
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.group import OutOfReach, WideStep, _OneDraft
 from ringwise.core.operations.table import Step, step_of
@@ -47,11 +43,15 @@ from ringwise.core.pubsub.publishing_order import PublishingOrder
 from ringwise.core.pubsub.sentinel import Sentinel
 from ringwise.core.repair.bootstrap import Donor
 from ringwise.core.repair.tally import RepairTally
-from ringwise.core.replica.store_interface import Backlog
+from ringwise.core.replication.reads.batch import About
+from ringwise.core.replication.reads.explain import ANSWERED, Copy, Explanation
 from ringwise.core.sink import Sink
 from ringwise.core.slices import Slices
 from ringwise.core.status_conditions import Conditions
+from ringwise.core.store.interface import Backlog
 from ringwise.core.topology_requests import LostMember
+from ringwise.core.transactions.batches import StepBatches
+from ringwise.core.transactions.contended import ContendedGroups
 from ringwise.core.turn_clock import TurnClock
 from ringwise.server.commands.table import TABLE
 from ringwise.server.connection.clients import Clients

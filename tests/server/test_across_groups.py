@@ -9,11 +9,11 @@ from tests.core.transcript import Scene
 from tests.server.fake import Connection
 from tests.server.racing import Grouped, Racing, encoded, parsed, says
 
-from ringwise.core.coordinator.transactions.bulk_part import BulkPart
-from ringwise.core.coordinator.transactions.coordinator import Attempt
 from ringwise.core.errors import QuorumNotReached
 from ringwise.core.fibers import wait
 from ringwise.core.peers.scripts import digest_of
+from ringwise.core.transactions.bulk_part import BulkPart
+from ringwise.core.transactions.coordinator import Attempt
 from ringwise.server.execute import used_groups
 from ringwise.server.execute.plan import PlanView
 

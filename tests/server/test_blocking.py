@@ -6,7 +6,7 @@ import pytest
 from tests.server.fake import Connection
 from tests.server.racing import Racing, encoded, says
 
-from ringwise.core.coordinator.updates.awaited_keys import TELL_MS
+from ringwise.core.updates.awaited_keys import TELL_MS
 from ringwise.server.execute.shapes import PlanFunction
 
 

@@ -12,7 +12,7 @@ from ringwise.core.data.collections import deltas, differences
 from ringwise.core.data.collections.head import collection_in
 from ringwise.core.operations import lists, long_change, maps, streams
 from ringwise.core.tombstones import collector, local_tombstones
-from ringwise.server.commands import range_removal
+from ringwise.server.commands.collections import range_removal
 
 KEY = "{k}a"
 

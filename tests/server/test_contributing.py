@@ -6,7 +6,8 @@ from pathlib import Path
 import pytest
 from tests.server.redis_client import Client
 
-from ringwise.server.commands import hashes, table
+from ringwise.server.commands import table
+from ringwise.server.commands.collections import hashes
 from ringwise.server.execute.call import CommandTable
 
 PAGE = (Path(__file__).parents[2] / "CONTRIBUTING.md").read_text()

@@ -7,8 +7,8 @@ from tests.core.nodes import Heard
 from tests.server.fake import Connection, FakeNode, request
 from tests.server.racing import Grouped, Racing, says
 
-from ringwise.core.coordinator.keyspace import key_counts
-from ringwise.core.coordinator.updates import read_set
+from ringwise.core.consensus import read_set
+from ringwise.core.keyspace import key_counts
 from ringwise.core.peers.chunks import decode_chunk
 from ringwise.server.execute import key_step
 from ringwise.wire.refusals import reason_in

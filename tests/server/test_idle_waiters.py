@@ -7,8 +7,8 @@ from collections import Counter
 import pytest
 from tests.server.racing import Racing, says
 
-from ringwise.core.coordinator.updates.awaited_keys import FORGET_MS, TELL_MS
 from ringwise.core.peers.messages import Awaiting, Reserve, Wake
+from ringwise.core.updates.awaited_keys import FORGET_MS, TELL_MS
 
 
 def rest(cluster, ms):

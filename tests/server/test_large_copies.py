@@ -10,12 +10,8 @@ from tests.server.fake import Connection
 from tests.server.racing import Grouped, says
 
 from ringwise.core.config import NodeConfig
-from ringwise.core.coordinator import copying
-from ringwise.core.coordinator.transactions.coordinator import Attempt
-from ringwise.core.coordinator.transactions.participant import Participant
-from ringwise.core.coordinator.updates.exclusion import Exclusions
-from ringwise.core.coordinator.updates.proposer import Proposer
-from ringwise.core.coordinator.updates.write_set import WriteSet
+from ringwise.core.consensus.proposer import Proposer
+from ringwise.core.consensus.write_set import WriteSet
 from ringwise.core.data.collections import building, collection_sync, tree
 from ringwise.core.data.collections.head import collection_in
 from ringwise.core.data.collections.indexed_collection import index_state
@@ -23,9 +19,13 @@ from ringwise.core.data.collections.pages import hash_of
 from ringwise.core.data.record import order
 from ringwise.core.errors import Busy, UnknownOutcome
 from ringwise.core.fibers import Cancelled
+from ringwise.core.leases.exclusion import Exclusions
 from ringwise.core.peers.messages import PLACE
-from ringwise.server.commands import combined
-from ringwise.server.commands import copy as copy_commands
+from ringwise.core.transactions.coordinator import Attempt
+from ringwise.core.transactions.participant import Participant
+from ringwise.core.transfer import copying
+from ringwise.server.commands.collections import combined
+from ringwise.server.commands.keys import copy as copy_commands
 from ringwise.server.execute import large_copies, long_replies, renaming, shapes
 from ringwise.server.execute.plan import PlanView
 from ringwise.sim.small_trees import small_trees

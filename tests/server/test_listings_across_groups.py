@@ -6,7 +6,7 @@ from urllib.parse import quote
 import pytest
 from tests.server.racing import Racing, says
 
-from ringwise.core.replica.phantoms import PatternWatch
+from ringwise.core.consensus.phantoms import PatternWatch
 
 
 def script(source):

@@ -11,12 +11,12 @@ from tests.server.key_events import Listener, rest
 from tests.server.racing import Grouped, says
 
 from ringwise.core import slices
-from ringwise.core.coordinator.updates import proposer, read_set, short_cut, write_set
-from ringwise.core.coordinator.updates.held_keys import HeldKeys
+from ringwise.core.consensus import proposer, read_set, short_cut, write_set
+from ringwise.core.consensus.held_keys import HeldKeys
 from ringwise.core.data import record
 from ringwise.core.operations import copy, lists, long_change, maps, sets
-from ringwise.core.replica import large_writes
-from ringwise.server.commands import lists as list_commands
+from ringwise.core.replication import large_writes
+from ringwise.server.commands.collections import lists as list_commands
 
 OF_A_GROUP = proposer, read_set, write_set
 

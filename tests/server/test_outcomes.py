@@ -6,8 +6,8 @@ from ringwise.core.data.merging import versions
 from ringwise.core.errors import NotReady, Overloaded, Relayed, UnknownOutcome
 from ringwise.server.connection.clients import Clients
 from ringwise.server.errors import FailedAfterWrite
-from ringwise.server.execute import batch
 from ringwise.server.http.message import refusal_of
+from ringwise.server.transactions import exec
 
 from .fake import Connection, FakeNode, request
 
@@ -34,7 +34,7 @@ def test_a_command_that_was_written_in_part_does_not_say_that_nothing_was_done()
 
 
 def test_a_batch_with_too_long_replies_keeps_the_outcomes_of_writes(monkeypatch):
-    monkeypatch.setattr(batch, "REPLY_BYTES_MAX", 10)
+    monkeypatch.setattr(exec, "REPLY_BYTES_MAX", 10)
     node = FakeNode()
     node.fail[b"b"] = UnknownOutcome(2, 1)
     replies = send(Connection(node), f"SET a {'x' * 200}", "MULTI", "GET a", "GETDEL a", "INCR b", "EXEC")

@@ -10,8 +10,8 @@ from tests.core.replacing import FAST
 from tests.core.transcript import Scene
 from tests.server.racing import Racing, says
 
-from ringwise.core.coordinator import forward_receiver, forwarding
 from ringwise.core.peers.messages import BusySlots
+from ringwise.core.replication import forward_receiver, forwarding
 
 
 def wait(cluster, ms):

@@ -9,8 +9,8 @@ from tests.server.fake import Connection
 from tests.server.racing import Grouped, encoded, parsed
 
 from ringwise.core.config import NodeConfig
-from ringwise.core.coordinator.updates.updates import Updates
 from ringwise.core.errors import UnknownOutcome
+from ringwise.core.updates.updates import Updates
 
 COUNTING = "return redis.call('incr', KEYS[1])"
 LOCKING = "return redis.call('set', KEYS[1], 'v', 'nx')"

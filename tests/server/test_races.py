@@ -14,10 +14,10 @@ from tests.server.race_cases import CASES, NO_UPDATES, PADDING, in_both_sizes
 from tests.server.racing import Racing, says
 from tests.server.serial_order import CLIENTS, Race
 
-from ringwise.core.coordinator.updates.reserving import Reserving
-from ringwise.core.coordinator.updates.updates import Updates
 from ringwise.core.data.collections.indexed_collection import as_indexed
-from ringwise.core.replica.reservations import Reservations
+from ringwise.core.leases.granter import Reservations
+from ringwise.core.leases.holder import Reserving
+from ringwise.core.updates.updates import Updates
 from ringwise.server.access.rights import OF_ADMIN
 from ringwise.server.commands.table import TABLE
 from ringwise.server.http.app import App

@@ -9,8 +9,8 @@ from ringwise.core.data.collections import reconciliation
 from ringwise.core.data.collections.deltas import Revisions
 from ringwise.core.data.collections.head import collection_in
 from ringwise.core.data.types.or_list import elements
-from ringwise.core.replica.catch_up import CatchUp
-from ringwise.core.replica.transfer import Transfer
+from ringwise.core.transfer.catch_up import CatchUp
+from ringwise.core.transfer.tree_transfer import Transfer
 
 ELEMENTS = [f"{number:0>1000}" for number in range(50)]
 KINDS = ["plain", "grouped", "linearizable", "events", "cached"]

@@ -10,7 +10,7 @@ from tests.server.fake import FakeNode
 from tests.server.racing import Grouped, Racing, says
 from tests.server.redis_client import Client
 
-from ringwise.core.coordinator.updates import read_set, short_cut, step_records
+from ringwise.core.consensus import read_set, short_cut, step_records
 from ringwise.core.data.record import unpack
 from ringwise.core.peers import scripts
 from ringwise.server.scripting.lua import interpreter

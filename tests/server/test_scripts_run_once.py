@@ -9,8 +9,8 @@ from tests.server.differential import RealRedis
 from tests.server.differential import redis as redis
 from tests.server.racing import Racing, encoded, parsed, says
 
-from ringwise.core.coordinator.transactions.participant import MustYield
 from ringwise.core.peers import scripts
+from ringwise.core.transactions.participant import MustYield
 from ringwise.server.execute import copies, used_groups
 from ringwise.server.execute.used_groups import UsedGroups
 from ringwise.server.scripting.calls import ScriptCalls

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from tests.server.fake import Connection, FakeNode, request
 
-from ringwise.core.data.types import sorted_ranges as ranges
+from ringwise.core.data.types import sorted_set as ranges
 from ringwise.server.connection.clients import Clients
 
 READS = (

@@ -13,7 +13,7 @@ from ringwise.core.data.collections import deltas, indexed_collection, sifting
 from ringwise.core.data.collections.totals import Totals
 from ringwise.core.data.merging import long_join, versions
 from ringwise.core.data.merging.validation import is_state
-from ringwise.core.replica.catch_up import CatchUp
+from ringwise.core.transfer.catch_up import CatchUp
 
 FEW = 10
 MEMBERS = {"HSET": "{} 1", "SADD": "{}", "ZADD": "1 {}"}

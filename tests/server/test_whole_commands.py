@@ -5,7 +5,7 @@ from urllib.parse import quote
 import pytest
 from tests.server.racing import Racing, says
 
-from ringwise.core.coordinator.updates.racing_sets import RacingSets
+from ringwise.core.consensus.racing_sets import RacingSets
 
 APPENDS = "EVAL " + quote("for _ = 1, 1100 do redis.call('APPEND', KEYS[1], 'x') end") + " 1 k"
 

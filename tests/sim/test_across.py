@@ -2,8 +2,7 @@
 
 import pytest
 
-from ringwise.core.coordinator.transactions import coordinator
-from ringwise.core.coordinator.updates import decisions
+from ringwise.core.transactions import coordinator, recovery
 from ringwise.sim.mixed import run_across, run_races
 
 
@@ -13,7 +12,7 @@ def test_a_history_passes(seed):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(("module", "commits"), [(decisions, False), (coordinator, True)])
+@pytest.mark.parametrize(("module", "commits"), [(recovery, False), (coordinator, True)])
 def test_a_decision_that_is_not_agreed_is_found(module, commits, monkeypatch):
     monkeypatch.setattr(module, "decide", lambda _run, _bucket, _key, **_: commits)
     assert any(run_across(seed).violations for seed in range(1, 60))

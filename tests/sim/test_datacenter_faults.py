@@ -9,11 +9,11 @@ import pytest
 from tests.sim.planted import Fault, Patch, expect_caught, planting_test
 
 from ringwise.core.cluster.quorum import Replicas
-from ringwise.core.coordinator.forwarding import Forwarding
-from ringwise.core.coordinator.writes.quorum import WriteQuorum
-from ringwise.core.coordinator.writes.relay import Relay
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import RelayReply, RelayWrite, WriteReply, encode
+from ringwise.core.replication.forwarding import Forwarding
+from ringwise.core.replication.writes.quorum import WriteQuorum
+from ringwise.core.replication.writes.relay import Relay
 from ringwise.sim.scenario import Scenario
 from ringwise.sim.simulator import run
 from ringwise.sim.workload import Mix

@@ -7,7 +7,7 @@ from itertools import count, islice
 import pytest
 from tests.sim.planted import planting_test
 
-from ringwise.core.coordinator.updates.read_set import ReadSet
+from ringwise.core.consensus.read_set import ReadSet
 from ringwise.core.data.strings import patches
 from ringwise.core.data.strings.pages import Pages
 from ringwise.core.events.expiries import ExpiryEvents
@@ -16,7 +16,7 @@ from ringwise.core.fibers import current
 from ringwise.core.pubsub.delivered_expiries import DeliveredExpiries
 from ringwise.core.pubsub.feed import Feed
 from ringwise.core.pubsub.publishing_order import PublishingOrder
-from ringwise.core.replica.long_steps import LongSteps
+from ringwise.core.store.long_steps import LongSteps
 from ringwise.sim.mixed import MixedSimulation, extras_of, run_mixed
 from ringwise.sim.patches import PAGE_BYTES
 

@@ -23,15 +23,6 @@ from ringwise.core.cluster.document import Document
 from ringwise.core.cluster.ring import slot_of
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.consistency import Level
-from ringwise.core.coordinator.forward_receiver import ForwardReceiver
-from ringwise.core.coordinator.forwarding import ForwardBatch, Forwarding
-from ringwise.core.coordinator.keyspace.scan import ScanCoordinator
-from ringwise.core.coordinator.reads.batch import ReadBatch
-from ringwise.core.coordinator.reads.quorum import ReadQuorum
-from ringwise.core.coordinator.reads.repair import ReadRepair
-from ringwise.core.coordinator.writes.batch import WriteBatch, WriteRequest
-from ringwise.core.coordinator.writes.quorum import WriteQuorum
-from ringwise.core.coordinator.writes.write import WriteCoordinator
 from ringwise.core.data import keys
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.dots import DotSource
@@ -45,15 +36,24 @@ from ringwise.core.gossip.membership import Membership
 from ringwise.core.gossip.presets import PRESETS
 from ringwise.core.handoff.fallbacks import Fallbacks
 from ringwise.core.handoff.hints import Handover, HintedHandoff, OwnerHints
+from ringwise.core.keyspace.scan import ScanCoordinator
 from ringwise.core.node import Node
 from ringwise.core.operations.table import OPERATIONS
 from ringwise.core.peers import batch as batches
 from ringwise.core.repair import hash_responder
 from ringwise.core.repair.bootstrap import Bootstrap
 from ringwise.core.repair.key_exchange import KeyExchange
+from ringwise.core.repair.merkle_tree import MerkleTree
 from ringwise.core.repair.record_fetch import RecordFetch
-from ringwise.core.replica.merkle_tree import MerkleTree
-from ringwise.core.replica.replica import Replica
+from ringwise.core.replication.forward_receiver import ForwardReceiver
+from ringwise.core.replication.forwarding import ForwardBatch, Forwarding
+from ringwise.core.replication.reads.batch import ReadBatch
+from ringwise.core.replication.reads.quorum import ReadQuorum
+from ringwise.core.replication.reads.read_repair import ReadRepair
+from ringwise.core.replication.replica import Replica
+from ringwise.core.replication.writes.batch import WriteBatch, WriteRequest
+from ringwise.core.replication.writes.quorum import WriteQuorum
+from ringwise.core.replication.writes.write import WriteCoordinator
 from ringwise.core.topology_requests import TopologyRequests
 from ringwise.sim.network import Quality
 from ringwise.sim.scenario import Scenario

@@ -2,9 +2,9 @@
 
 import pytest
 
-from ringwise.core.coordinator.receipts import Receipts
-from ringwise.core.coordinator.updates.held_keys import HeldKeys
+from ringwise.core.consensus.held_keys import HeldKeys
 from ringwise.core.handoff.fallbacks import Fallbacks
+from ringwise.core.replication.receipts import Receipts
 from ringwise.sim.jobs import run_jobs
 
 

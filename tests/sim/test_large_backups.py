@@ -14,7 +14,7 @@ from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.linearizable import is_linearizable
 from ringwise.core.data.record import encoded
 from ringwise.core.data.types.or_map import SORTED
-from ringwise.core.replica import restore, restored_parts
+from ringwise.core.transfer import restore, restored_parts
 from ringwise.sim import backups
 from ringwise.sim.scenario import Scenario
 from ringwise.sim.simulator import Simulation

@@ -10,7 +10,7 @@ from tests.server.racing import encoded, parsed
 from tests.sim.day import Day
 
 from ringwise.core.data.collections import building, collection_sync
-from ringwise.core.replica import staged_copies
+from ringwise.core.transfer import staged_copies
 from ringwise.server.execute import large_copies
 from ringwise.sim.machine import Countdown
 from ringwise.sim.scenario import Scenario

@@ -5,14 +5,14 @@ from msgspec import structs
 from tests.sim.planted import replace_operation
 
 from ringwise.core.cluster import ring
-from ringwise.core.coordinator.updates.held_keys import HeldKeys
-from ringwise.core.coordinator.updates.reserving import Claim
-from ringwise.core.coordinator.updates.updates import Updates
+from ringwise.core.consensus.held_keys import HeldKeys
+from ringwise.core.leases.holder import Claim
 from ringwise.core.operations.strings import delete
 from ringwise.core.repair.anti_entropy import PeerRepair
-from ringwise.core.replica.eviction import Eviction
-from ringwise.core.replica.late_writes import LateWrites
-from ringwise.server.execute.one_step import OneStep
+from ringwise.core.store.eviction import Eviction
+from ringwise.core.store.late_writes import LateWrites
+from ringwise.core.updates.updates import Updates
+from ringwise.server.transactions.one_step import OneStep
 from ringwise.sim import __main__ as command
 from ringwise.sim import mixed, mixed_workload
 from ringwise.sim.mixed import MixedSimulation, run_mixed

@@ -13,12 +13,12 @@ from tests.sim.scenarios import KILLS, NETWORK
 
 from ringwise.core.bucket_view import BucketView
 from ringwise.core.cluster.bucket_catalog import Bucket
-from ringwise.core.coordinator.merge_functions import MergeFunctions
-from ringwise.core.coordinator.writes.write import WriteCoordinator
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.versions import Write
 from ringwise.core.data.record import Sibling
 from ringwise.core.operations.draft import Draft
+from ringwise.core.replication.merge_functions import MergeFunctions
+from ringwise.core.replication.writes.write import WriteCoordinator
 from ringwise.sim import machine
 from ringwise.sim.checks.bucket_rules import union
 from ringwise.sim.history import EXPIRING

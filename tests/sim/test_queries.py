@@ -3,8 +3,8 @@
 import pytest
 from tests.sim.day import Day
 
-from ringwise.core.coordinator.reads.at_owner import ReadsAtOwner
 from ringwise.core.data.collections import collection_sync
+from ringwise.core.replication.reads.at_owner import ReadsAtOwner
 from ringwise.sim.mixed import MixedSimulation
 from ringwise.sim.small_ring import small_ring
 

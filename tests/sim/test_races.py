@@ -2,11 +2,11 @@
 
 import pytest
 
-from ringwise.core.coordinator.updates.agreement import Agreement
-from ringwise.core.coordinator.updates.proposer import Proposer
-from ringwise.core.coordinator.updates.updates import Updates
+from ringwise.core.consensus.acceptor import StepAcceptor
+from ringwise.core.consensus.agreement import Agreement
+from ringwise.core.consensus.proposer import Proposer
 from ringwise.core.data.merging.register import NO_BALLOT
-from ringwise.core.replica.step_acceptor import StepAcceptor
+from ringwise.core.updates.updates import Updates
 from ringwise.sim.mixed import RaceSimulation, run_races
 
 

@@ -2,8 +2,8 @@
 
 import pytest
 
-from ringwise.core.coordinator import receipts
-from ringwise.core.coordinator.forwarding import Forwarding
+from ringwise.core.replication import receipts
+from ringwise.core.replication.forwarding import Forwarding
 from ringwise.server.execute.call import Call
 from ringwise.sim import races
 from ringwise.sim.mixed import run_races

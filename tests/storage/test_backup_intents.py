@@ -7,13 +7,13 @@ from tests.core.replacing import FAST
 from tests.core.transcript import Scene
 from tests.storage.snapshots import snapshot_of
 
-from ringwise.core.coordinator.transactions.bulk_part import BulkPart
-from ringwise.core.coordinator.transactions.coordinator import Attempt
-from ringwise.core.coordinator.updates.part import Part
+from ringwise.core.consensus.intents import Placement
+from ringwise.core.consensus.part import Part
 from ringwise.core.data.keys import key_of
 from ringwise.core.data.merging.versions import context_of, value_of
 from ringwise.core.fibers import Future
-from ringwise.core.replica.intents import Placement
+from ringwise.core.transactions.bulk_part import BulkPart
+from ringwise.core.transactions.coordinator import Attempt
 from ringwise.storage.backups.backup import Backup
 from ringwise.storage.backups.reader import records_in
 

@@ -98,7 +98,7 @@ def test_a_start_restores_a_collection_from_engine_and_log(scene: Scene) -> None
 
 
 def test_a_start_merges_what_another_owner_has_sent_in_pages(scene: Scene) -> None:
-    """core/replica/catch_up.py logs the supplement as it came."""
+    """core/transfer/catch_up.py logs the supplement as it came."""
     mine = scene.state
     assert isinstance(mine, IndexedCollection)
     theirs = AddMembers((b"missed",), MEGABYTE).apply(DotSource(b"node02", b"inc1"), mine, 99, NOW_MS)

@@ -36,8 +36,8 @@ from ringwise.core.data.keys import key_of
 from ringwise.core.data.merging.register import decode
 from ringwise.core.data.merging.versions import seen_dots
 from ringwise.core.data.types.counter import is_session
-from ringwise.server.commands.buckets import described
-from ringwise.server.commands.dump import dumped
+from ringwise.server.commands.admin.buckets import described
+from ringwise.server.commands.keys.dump import dumped
 from ringwise.storage.backups.backup import Backup
 from ringwise.storage.backups.reader import records_in
 from ringwise.storage.errors import StorageError

@@ -9,14 +9,14 @@ from collections import deque
 from typing import NamedTuple, TypeAlias
 
 from ringwise.core import turn_end
-from ringwise.core.coordinator.reads.read import ReadCoordinator
-from ringwise.core.coordinator.writes.batch import WriteBatch
-from ringwise.core.coordinator.writes.write import WriteCoordinator
 from ringwise.core.peers import messages
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import ReadReply, WriteReply, encode
-from ringwise.core.replica.replica import Replica
-from ringwise.core.replica.shared_state import NodeProtocol, SharedState
+from ringwise.core.replication.reads.read import ReadCoordinator
+from ringwise.core.replication.replica import Replica
+from ringwise.core.replication.writes.batch import WriteBatch
+from ringwise.core.replication.writes.write import WriteCoordinator
+from ringwise.core.store.shared_state import NodeProtocol, SharedState
 
 Replies: TypeAlias = list[tuple[Link, WriteReply | ReadReply]]  # to other coordinators
 

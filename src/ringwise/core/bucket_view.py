@@ -12,25 +12,25 @@ from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.config import NodeConfig
 from ringwise.core.consistency import Level
-from ringwise.core.coordinator.keyspace.quotas import Quotas
-from ringwise.core.coordinator.keyspace.scan import Done
-from ringwise.core.coordinator.merge_functions import MergeFunctions
-from ringwise.core.coordinator.reads.batch import About
-from ringwise.core.coordinator.reads.explain import Explanation
-from ringwise.core.coordinator.reads.read import ReadCoordinator
-from ringwise.core.coordinator.reads.recent import RecentReads
-from ringwise.core.coordinator.routes import Routes
-from ringwise.core.coordinator.writes.write import WriteCoordinator
 from ringwise.core.data.merging.versions import Write
 from ringwise.core.errors import Failure
 from ringwise.core.events.publisher import KeyEvents
 from ringwise.core.fibers import Fibers
+from ringwise.core.keyspace.quotas import Quotas
+from ringwise.core.keyspace.scan import Done
 from ringwise.core.operations.table import Arguments, Step, step_of
 from ringwise.core.peers.messages import NodeId
 from ringwise.core.peers.scripts import Scripts
-from ringwise.core.replica.store_interface import Store
+from ringwise.core.replication.merge_functions import MergeFunctions
+from ringwise.core.replication.reads.batch import About
+from ringwise.core.replication.reads.explain import Explanation
+from ringwise.core.replication.reads.read import ReadCoordinator
+from ringwise.core.replication.reads.recent import RecentReads
+from ringwise.core.replication.routes import Routes
+from ringwise.core.replication.writes.write import WriteCoordinator
 from ringwise.core.sink import Sink
 from ringwise.core.slices import Slices
+from ringwise.core.store.interface import Store
 from ringwise.core.turn_clock import TurnClock
 
 

@@ -11,7 +11,7 @@
 These count the owners of all data centres together. `local_one`, `local_quorum` and `local_strong` count only those in the data
 centre of the coordinator, and `each_quorum` needs a majority in every one (R10).
 
-At `linearizable`, all operations on the key take effect one after another (core/coordinator/linearizable/keys.py).
+At `linearizable`, all operations on the key take effect one after another (core/consensus/linearizable_keys.py).
 
 `one`, `quorum`, `local_one` and `local_quorum` are sloppy: if an owner cannot be reached, a fallback node counts
 (core/handoff/fallbacks.py). All others count owners only.

@@ -24,29 +24,13 @@ from ringwise.core.cluster.paxos import Paxos
 from ringwise.core.cluster.paxos_messages import PaxosMessage
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.config import NodeConfig
+from ringwise.core.consensus.acceptor import StepAcceptor
+from ringwise.core.consensus.held_keys import HeldKeys
+from ringwise.core.consensus.late_handover import LateHandover
+from ringwise.core.consensus.linearizable_keys import LinearizableKeys
+from ringwise.core.consensus.part import Commands, no_commands
+from ringwise.core.consensus.recovery import Settling
 from ringwise.core.consistency import Level
-from ringwise.core.coordinator.copying import Copying
-from ringwise.core.coordinator.forward_receiver import ForwardReceiver
-from ringwise.core.coordinator.forwarding import Forwarding
-from ringwise.core.coordinator.keyspace.key_counts import KeyCounter
-from ringwise.core.coordinator.keyspace.quotas import Quotas
-from ringwise.core.coordinator.keyspace.scan import ScanCoordinator
-from ringwise.core.coordinator.linearizable.keys import LinearizableKeys
-from ringwise.core.coordinator.linearizable.late_handover import LateHandover
-from ringwise.core.coordinator.merge_functions import MergeFunctions, Merger, NoMerger
-from ringwise.core.coordinator.reads.explain import Explanations
-from ringwise.core.coordinator.reads.read import Get, ReadCoordinator
-from ringwise.core.coordinator.transactions.bulk_part import BulkParts
-from ringwise.core.coordinator.transactions.coordinator import Transactions
-from ringwise.core.coordinator.transactions.participant import Participant
-from ringwise.core.coordinator.updates.exclusion import Exclusions
-from ringwise.core.coordinator.updates.held_keys import HeldKeys
-from ringwise.core.coordinator.updates.part import Commands, no_commands
-from ringwise.core.coordinator.updates.settling import Settling
-from ringwise.core.coordinator.updates.updates import Updates
-from ringwise.core.coordinator.updates.waiters import Waiters
-from ringwise.core.coordinator.writes.relay import Relay
-from ringwise.core.coordinator.writes.write import Put, WriteCoordinator
 from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.data.merging.versions import Write
 from ringwise.core.data.record import alarms
@@ -61,6 +45,11 @@ from ringwise.core.gossip.ready_probes import ReadyProbes
 from ringwise.core.handoff.fallbacks import Fallbacks
 from ringwise.core.handoff.hints import HintedHandoff
 from ringwise.core.hybrid_clock import HybridClock
+from ringwise.core.keyspace.key_counts import KeyCounter
+from ringwise.core.keyspace.quotas import Quotas
+from ringwise.core.keyspace.scan import ScanCoordinator
+from ringwise.core.leases.exclusion import Exclusions
+from ringwise.core.leases.granter import Reservations
 from ringwise.core.operations.table import COMMANDS, Arguments, Step
 from ringwise.core.peers import messages
 from ringwise.core.peers.backup_stages import BackupStages
@@ -83,20 +72,20 @@ from ringwise.core.rebalancing.surplus_copies import SurplusCopies
 from ringwise.core.repair.anti_entropy import AntiEntropy
 from ringwise.core.repair.bootstrap import Bootstrap
 from ringwise.core.repair.refill import Refill
-from ringwise.core.replica.bulk_locks import BulkLocks
-from ringwise.core.replica.catch_up import CatchUp
-from ringwise.core.replica.eviction import Eviction
-from ringwise.core.replica.purges import Purges
-from ringwise.core.replica.replica import Replica
-from ringwise.core.replica.reservations import Reservations
-from ringwise.core.replica.restore import RestoreReceiver
-from ringwise.core.replica.shared_state import SharedState, TopologyChange
-from ringwise.core.replica.staged_copies import StagedCopies
-from ringwise.core.replica.step_acceptor import StepAcceptor
-from ringwise.core.replica.store_interface import Store
+from ringwise.core.replication.forward_receiver import ForwardReceiver
+from ringwise.core.replication.forwarding import Forwarding
+from ringwise.core.replication.merge_functions import MergeFunctions, Merger, NoMerger
+from ringwise.core.replication.reads.explain import Explanations
+from ringwise.core.replication.reads.read import Get, ReadCoordinator
+from ringwise.core.replication.replica import Replica
+from ringwise.core.replication.writes.relay import Relay
+from ringwise.core.replication.writes.write import Put, WriteCoordinator
 from ringwise.core.sink import Sink
 from ringwise.core.slices import Slices
 from ringwise.core.status_conditions import Conditions
+from ringwise.core.store.eviction import Eviction
+from ringwise.core.store.interface import Store
+from ringwise.core.store.shared_state import SharedState, TopologyChange
 from ringwise.core.timers import SOON
 from ringwise.core.tombstones.collector import TombstoneCollector
 from ringwise.core.tombstones.expired_fields import ExpiredFields
@@ -104,6 +93,18 @@ from ringwise.core.tombstones.local_tombstones import LocalTombstones
 from ringwise.core.tombstones.quiescence import Background, QuiescenceBarrier
 from ringwise.core.topology_requests import TopologyRequests
 from ringwise.core.tracking.tracked_keys import TrackedKeys
+from ringwise.core.transactions.bulk_locks import BulkLocks
+from ringwise.core.transactions.bulk_part import BulkParts
+from ringwise.core.transactions.coordinator import Transactions
+from ringwise.core.transactions.participant import Participant
+from ringwise.core.transactions.recovery import resolve
+from ringwise.core.transfer.catch_up import CatchUp
+from ringwise.core.transfer.copying import Copying
+from ringwise.core.transfer.purges import Purges
+from ringwise.core.transfer.restore import RestoreReceiver
+from ringwise.core.transfer.staged_copies import StagedCopies
+from ringwise.core.updates.updates import Updates
+from ringwise.core.updates.waiters import Waiters
 
 SLOWNESS_STEP = 1.05  # the timers are set anew when timeouts have become so much shorter
 
@@ -214,7 +215,7 @@ class Node:
         self.scans = ScanCoordinator(shared, reads)
         held = HeldKeys(shared, reads, self.writes, self.scans, self.eviction, step_acceptor, self.copying)
         self._roll_calls = held.roll_calls
-        self.updates = Updates(shared, forming, forwarding, linearizable, held, reservations)
+        self.updates = Updates(shared, forming, forwarding, linearizable, held, reservations, resolve)
         linearizable.get, linearizable.run = reads.get, self.updates.run
         self._settling = settling = Settling(shared, step_acceptor, reservations, held.pause, self.updates.finish)
         self.step_pause = held.pause

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 from ringwise.core.errors import Failure
 
-# What a reader needs of a large collection that its node lacks (core/coordinator/reads/at_owner.py).
+# What a reader needs of a large collection that its node lacks (core/replication/reads/at_owner.py).
 MEMBERS, OUTLINE, OWN_COPY = range(3)
 
 

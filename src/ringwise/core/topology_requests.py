@@ -47,7 +47,7 @@ from ringwise.core.errors import (
     VotersDown,
 )
 from ringwise.core.peers.topology_sync import ask_for_epochs
-from ringwise.core.replica.shared_state import NodeProtocol, SharedState
+from ringwise.core.store.shared_state import NodeProtocol, SharedState
 from ringwise.core.timers import SOON
 
 FLUSHES_MAX = 32  # half of the changes that may wait for Paxos; each is a round trip and a write to the disk

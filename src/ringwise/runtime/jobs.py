@@ -22,7 +22,7 @@ from ringwise.core.cluster.ring import ALL_SLOTS
 from ringwise.core.errors import Busy, Failure, Refused
 from ringwise.core.node import Node
 from ringwise.core.peers.backup_stages import CUT, PAUSED
-from ringwise.core.replica.counts import total
+from ringwise.core.store.counts import total
 from ringwise.runtime import log
 from ringwise.runtime.worker import ThreadWorker
 from ringwise.server.connection.clients import Job

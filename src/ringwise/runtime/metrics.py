@@ -26,7 +26,7 @@ from ringwise.core.data.record import alarms
 from ringwise.core.errors import Failure
 from ringwise.core.gossip.packets import State
 from ringwise.core.node import Node
-from ringwise.core.replica.counts import Counts
+from ringwise.core.store.counts import Counts
 from ringwise.runtime.histogram import Histogram
 from ringwise.runtime.http import HttpServer
 from ringwise.runtime.memory import resident_bytes
@@ -34,8 +34,8 @@ from ringwise.runtime.server import ClientServer
 from ringwise.runtime.turn import Turn
 from ringwise.server.access.denial_log import AUTH
 from ringwise.server.access.rights import REASONS
-from ringwise.server.commands.members import moves_made
-from ringwise.server.commands.replace import under_replicated
+from ringwise.server.commands.admin.members import moves_made
+from ringwise.server.commands.admin.replace import under_replicated
 from ringwise.server.commands.table import TABLE
 from ringwise.server.monitoring.hot_keys import NAMED_MAX
 from ringwise.server.monitoring.statistics import OTHER

@@ -40,9 +40,9 @@ from ringwise.core.gossip.presets import PRESETS
 from ringwise.core.hybrid_clock import HybridClock
 from ringwise.core.node import Node
 from ringwise.core.peers.messages import NodeId
-from ringwise.core.replica.store_interface import READS_AT_ONCE
 from ringwise.core.slices import Slices
 from ringwise.core.status_conditions import Conditions
+from ringwise.core.store.interface import READS_AT_ONCE
 from ringwise.runtime import log, systemd
 from ringwise.runtime.addresses import check_addresses, member_of, wait_for_own_host
 from ringwise.runtime.admission import Admission
@@ -65,7 +65,7 @@ from ringwise.runtime.server import ClientServer
 from ringwise.runtime.settings import MEBIBYTE, Settings, StartError, block_cache_mb
 from ringwise.runtime.turn import Turn, elapsed_ms
 from ringwise.runtime.worker import ThreadWorker
-from ringwise.server.commands.clients import answer_member
+from ringwise.server.commands.connection.clients import answer_member
 from ringwise.server.commands.table import forwarded_commands, part_commands
 from ringwise.server.connection.clients import Clients, Usage, first_id_of
 from ringwise.server.connection.cluster_session import ClusterSession

@@ -9,7 +9,7 @@ import msgspec
 from ringwise.core.cluster.document import Document, NodeId
 from ringwise.core.cluster.restoring import SavedBuckets, begin_restore, end_restore
 from ringwise.core.data.record import encoded
-from ringwise.core.replica.restore import in_parts
+from ringwise.core.transfer.restore import in_parts
 from ringwise.sim.cluster import ASK_TIMEOUT_MS, Cluster
 from ringwise.sim.engine import Medium, ModelEngine
 from ringwise.sim.member_changes import Steps

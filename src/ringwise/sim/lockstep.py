@@ -15,8 +15,8 @@ from ringwise.core.cluster.topology import Topology
 from ringwise.core.config import NodeConfig
 from ringwise.core.node import Node
 from ringwise.core.peers.messages import NodeId
-from ringwise.core.replica.store_interface import Store
 from ringwise.core.slices import Slices
+from ringwise.core.store.interface import Store
 from ringwise.sim.link import MemoryLink
 from ringwise.sim.nodes import EPOCH_MS, build_node
 

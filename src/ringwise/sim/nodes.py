@@ -9,12 +9,12 @@ from ringwise.core.cluster.document import BucketRules, Document, Member
 from ringwise.core.cluster.document_changes import first_document, form, join
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.config import NodeConfig
-from ringwise.core.coordinator.merge_functions import Merger
 from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.hybrid_clock import HybridClock
 from ringwise.core.node import Node
-from ringwise.core.replica.store_interface import Store
+from ringwise.core.replication.merge_functions import Merger
 from ringwise.core.slices import Slices
+from ringwise.core.store.interface import Store
 from ringwise.server.commands.table import forwarded_commands, part_commands
 
 N = TypeVar("N", bound=Node)

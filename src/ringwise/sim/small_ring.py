@@ -8,7 +8,7 @@ from unittest.mock import patch
 
 from ringwise.core.cluster import placement, ring, slot_moves
 from ringwise.core.data.keys import POSITION_BITS
-from ringwise.core.replica import merkle_tree
+from ringwise.core.repair import merkle_tree
 
 SMALL = merkle_tree.GROUP_SLOTS
 

@@ -7,7 +7,7 @@ from contextlib import contextmanager
 from unittest.mock import patch
 
 from ringwise.core.data.collections import head, indexed_collection, reconciliation, sifting, tree
-from ringwise.core.replica import transfer
+from ringwise.core.transfer import tree_transfer
 
 
 @contextmanager
@@ -20,6 +20,6 @@ def small_trees(indexed_bytes: int) -> Iterator[None]:
         patch.object(head, "INLINE_BYTES_MAX", indexed_bytes + 200),
         patch.multiple(reconciliation, FROM_BYTES=indexed_bytes + 400, PARTS=3, FEW=2, ANSWER_BYTES=2_000),
         patch.object(sifting, "FEW_BYTES", 300),
-        patch.object(transfer, "LOGGED_BYTES_MAX", 1_500),
+        patch.object(tree_transfer, "LOGGED_BYTES_MAX", 1_500),
     ):
         yield

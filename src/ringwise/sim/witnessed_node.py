@@ -7,7 +7,6 @@ from typing import Any
 
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.consistency import Level
-from ringwise.core.coordinator.routes import Run
 from ringwise.core.data import record
 from ringwise.core.data.causal_context import Context
 from ringwise.core.data.collections.collection_changes import covering
@@ -19,6 +18,7 @@ from ringwise.core.errors import Failure
 from ringwise.core.node import Node
 from ringwise.core.operations.table import Step
 from ringwise.core.peers.messages import NodeId
+from ringwise.core.replication.routes import Run
 from ringwise.core.sink import Sink
 from ringwise.sim.history import Operation
 from ringwise.sim.witness import KeyVersions, Witness

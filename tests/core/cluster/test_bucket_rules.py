@@ -17,13 +17,13 @@ from ringwise.core.cluster.document_changes import ChangeRefused
 from ringwise.core.cluster.paxos_messages import Learn
 from ringwise.core.cluster.ring import OWN_NUMBERS, slot_of_row
 from ringwise.core.consistency import ALL_OWNERS, LEVELS, ONE, QUORUM, STRONG, Level
-from ringwise.core.coordinator.keyspace.scan import Page
 from ringwise.core.data.keys import BucketIncarnation, key_of
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.versions import Write
 from ringwise.core.data.record import decode
 from ringwise.core.data.types.or_set import MEMBER
 from ringwise.core.errors import Failure, Flushed, NoSuchBucket, UnknownOutcome
+from ringwise.core.keyspace.scan import Page
 
 
 @pytest.mark.parametrize("count", [1, 3, 5])

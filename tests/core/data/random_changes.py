@@ -7,7 +7,7 @@ from ringwise.core.data.collections.indexed_collection import IndexedCollection
 from ringwise.core.data.merging import versions
 from ringwise.core.data.types import or_list
 from ringwise.core.data.types.or_map import score_bytes
-from ringwise.core.data.types.sorted_ranges import ranked
+from ringwise.core.data.types.sorted_set import ranked
 from ringwise.core.errors import Failure
 from ringwise.core.hybrid_clock import stamp_at
 from ringwise.core.operations import expiry, lists, maps, sets

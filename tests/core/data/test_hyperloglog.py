@@ -37,7 +37,8 @@ def numbers(count: int, start: int = 0) -> list[bytes]:
 
 
 def test_an_element_sets_the_register_that_it_sets_in_redis() -> None:
-    """The sparse encoding of redis-server 7.0.15 after `PFADD k a`; tests/server/test_hyperloglog.py compares all of them."""
+    """The sparse encoding of redis-server 7.0.15 after `PFADD k a`; tests/server/commands/strings/test_hyperloglog.py
+    compares all of them."""
     assert of_elements([b"a"]) == b"\1" + (12711).to_bytes(2, "big") + b"\2"
 
 

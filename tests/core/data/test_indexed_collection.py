@@ -43,7 +43,7 @@ from ringwise.core.data.types import or_set as sets
 from ringwise.core.data.types.counter import is_value
 from ringwise.core.data.types.hyperloglog import ESTIMATE
 from ringwise.core.data.types.or_map import HASH, SORTED
-from ringwise.core.data.types.sorted_ranges import LEX, RANK, SCORE, Range, ranked
+from ringwise.core.data.types.sorted_set import LEX, RANK, SCORE, Range, ranked
 from ringwise.core.errors import Failure, RecordDamaged, WrongType
 from ringwise.core.operations.copy import forget, read_context
 from ringwise.core.operations.draft import NX

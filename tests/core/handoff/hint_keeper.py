@@ -32,8 +32,8 @@ from ringwise.core.peers import messages
 from ringwise.core.peers.chunks import decode_chunk
 from ringwise.core.peers.messages import NodeId, Write, WriteReply
 from ringwise.core.peers.requests import Peers
-from ringwise.core.replica.shared_state import SharedState, TopologyChange
 from ringwise.core.status_conditions import Conditions
+from ringwise.core.store.shared_state import SharedState, TopologyChange
 from ringwise.core.turn_clock import TurnClock
 from ringwise.sim.link import MemoryLink
 from ringwise.sim.nodes import document_of

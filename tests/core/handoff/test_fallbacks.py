@@ -12,13 +12,13 @@ from tests.core.roles import parts
 from ringwise.core.cluster.ring import Ring, slot_of, successors
 from ringwise.core.config import NodeConfig
 from ringwise.core.consistency import ALL, ONE, QUORUM, STRONG, Level
-from ringwise.core.coordinator.reads.explain import Explanation
 from ringwise.core.data.keys import BucketIncarnation
 from ringwise.core.data.record import decode
 from ringwise.core.errors import Failure, QuorumNotReached
 from ringwise.core.node import Node
 from ringwise.core.peers import messages
 from ringwise.core.peers.chunks import encode_chunk
+from ringwise.core.replication.reads.explain import Explanation
 
 ROW = BucketIncarnation(0, 1).row_key(b"k")
 

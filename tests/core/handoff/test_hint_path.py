@@ -23,7 +23,7 @@ from ringwise.core.handoff.hints import FRAME_BYTES, FRAME_KEYS, LOAD_TRIES_MAX,
 from ringwise.core.peers import messages
 from ringwise.core.peers.chunks import decode_chunk
 from ringwise.core.peers.messages import NodeId, Write, WriteReply
-from ringwise.core.replica.store_interface import NamesCallback
+from ringwise.core.store.interface import NamesCallback
 
 ROWS = [*keys(True, 2), *keys(False, 2)]
 EVENTS = ("write", "write", "tick", "tick", "connect", "cut", "take", "take half", "refuse", "ignore")

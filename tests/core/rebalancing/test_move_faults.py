@@ -27,7 +27,7 @@ from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import Write
 from ringwise.core.rebalancing.scheduler import Rebalancing
 from ringwise.core.rebalancing.surplus_copies import SurplusCopies
-from ringwise.core.replica.replica import Replica
+from ringwise.core.replication.replica import Replica
 from ringwise.core.tombstones.collector import TombstoneCollector
 from ringwise.core.tombstones.quiescence import QuiescenceBarrier
 

@@ -16,7 +16,7 @@ from ringwise.core.consistency import ALL, QUORUM, STRONG
 from ringwise.core.data.keys import POSITION_BITS
 from ringwise.core.errors import Refused
 from ringwise.core.rebalancing import copy_search, scheduler, surplus_copies
-from ringwise.core.replica.store_interface import NamesCallback
+from ringwise.core.store.interface import NamesCallback
 
 
 def check(cluster: Cluster, count: int, value: bytes = b"v") -> None:

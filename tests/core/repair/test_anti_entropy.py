@@ -29,7 +29,7 @@ from ringwise.core.peers.messages import (
     Message,
     decode,
 )
-from ringwise.core.replica.merkle_tree import leaf_of
+from ringwise.core.repair.merkle_tree import leaf_of
 
 CONFIG = NodeConfig(repair_interval_ms=0, repair_confirm_ms=2_000, repair_keys_per_s=1_000_000)
 W3 = Level.parse(b"w=3")

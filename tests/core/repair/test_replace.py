@@ -15,13 +15,13 @@ from ringwise.core.cluster.ring import slot_of, slot_of_row
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.config import NodeConfig
 from ringwise.core.consistency import ALL, ONE, QUORUM, STRONG, Level
-from ringwise.core.coordinator.keyspace.scan import Page
 from ringwise.core.data.collections import indexed_collection
 from ringwise.core.data.keys import BucketIncarnation, first_incarnation
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.data.record import Record, Sibling
 from ringwise.core.errors import Failure, QuorumNotReached, Replaced, UnknownOutcome
+from ringwise.core.keyspace.scan import Page
 from ringwise.core.node import Node
 from ringwise.core.peers import messages
 from ringwise.core.peers.chunks import encode_chunk

@@ -9,7 +9,7 @@ from ringwise.core.data.keys import BucketIncarnation, first_incarnation, is_pag
 from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.hybrid_clock import stamp_at
 from ringwise.core.operations.draft import Draft
-from ringwise.core.replica.journal import Journal
+from ringwise.core.store.journal import Journal
 from ringwise.core.turn_end import TurnEnd
 from ringwise.sim.engine import Medium, ModelEngine
 from ringwise.storage.engine import SUMMARY_KEYS

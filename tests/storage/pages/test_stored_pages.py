@@ -18,7 +18,7 @@ from ringwise.core.data.merging.long_join import parts_of_join
 from ringwise.core.data.record import encoded
 from ringwise.core.data.types.or_list import elements
 from ringwise.core.data.types.or_map import score_bytes
-from ringwise.core.data.types.sorted_ranges import SCORE, Range, rank_of, ranked
+from ringwise.core.data.types.sorted_set import SCORE, Range, rank_of, ranked
 from ringwise.core.operations import expiry, lists, maps, strings
 from ringwise.sim.small_ring import small_ring
 from ringwise.sim.small_trees import small_trees

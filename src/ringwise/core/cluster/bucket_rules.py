@@ -46,7 +46,7 @@ from ringwise.core.errors import Failure
 SIBLINGS = "siblings"
 LWW = "lww"
 POLICIES = (SIBLINGS, LWW)
-MERGE = "merge:"  # a prefix: the name of the function follows (core/coordinator/merge_functions.py)
+MERGE = "merge:"  # a prefix: the name of the function follows (core/replication/merge_functions.py)
 LRU, LFU = EVICTIONS = "lru", "lfu"
 MEMORY_MB_DEFAULT = 256
 MEMORY_MB_MAX = 1024 * 1024  # more is a mistake in the unit

@@ -85,7 +85,7 @@ class BucketRules(msgspec.Struct, array_like=True, frozen=True):
     r: str = ""  # the default R and W of requests (R2): the name of a level, or a number
     w: str = ""
     ttl_s: int = 0  # default time to live; 0: for ever
-    cache_ms: int = 0  # for so long, a node answers reads again by itself (core/coordinator/reads/recent.py)
+    cache_ms: int = 0  # for so long, a node answers reads again by itself (core/replication/reads/recent.py)
     # Of the engine `memory` (S7).
     max_mb: int = 0  # on each node
     eviction: str = ""

@@ -60,7 +60,7 @@ PLAIN = 1
 GENERAL = 2
 ROWS = 3
 DELTA = 4  # changes of a collection, in frames and in the log (core/data/collections/deltas.py)
-STUB = 5  # in frames, in the place of a large state, which the receiver fetches in pages (core/replica/catch_up.py)
+STUB = 5  # in frames, in the place of a large state, which the receiver fetches in pages (core/transfer/catch_up.py)
 EXCERPT = 6  # in frames: some members of a state (core/data/collections/collection_excerpts.py)
 SUPPLEMENT = (
     7  # what a reader lacks of a state, in pages and in the log (core/data/collections/collection_supplement.py)

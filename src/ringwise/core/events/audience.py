@@ -12,13 +12,13 @@ from collections.abc import Callable, Iterator
 from math import inf
 
 from ringwise.core.cluster.bucket_catalog import Bucket
-from ringwise.core.coordinator.forwarding import Forwarding
-from ringwise.core.coordinator.updates.updates import Updates
 from ringwise.core.events.setting import published_by
 from ringwise.core.pubsub.broker import Broker
-from ringwise.core.replica.shared_state import NodeProtocol, SharedState, TopologyChange
+from ringwise.core.replication.forwarding import Forwarding
+from ringwise.core.store.shared_state import NodeProtocol, SharedState, TopologyChange
 from ringwise.core.timers import SOON
 from ringwise.core.tombstones.quiescence import GENERATIONS
+from ringwise.core.updates.updates import Updates
 
 LINGER_MS = 10_000.0  # subscribers that reconnect, or come and go, do not switch it each time
 REVIEW_MS = 250.0

@@ -24,7 +24,7 @@ from ringwise.core.data.merging.lifetime import lifetime
 from ringwise.core.events.expiry_reads import ExpiryReads
 from ringwise.core.events.known_expiries import KnownExpiries
 from ringwise.core.peers.messages import NodeId
-from ringwise.core.replica.shared_state import NodeProtocol, SharedState
+from ringwise.core.store.shared_state import NodeProtocol, SharedState
 from ringwise.core.timers import Timer
 
 KEPT_MS = 15_000  # longer than it takes to notice that an owner is gone

@@ -13,13 +13,13 @@ from typing import TypeAlias
 
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.consistency import STRONG
-from ringwise.core.coordinator.reads.read import ReadCoordinator
-from ringwise.core.coordinator.updates.updates import Updates
 from ringwise.core.errors import Failure
+from ringwise.core.leases.granter import Reservations
 from ringwise.core.operations.table import READ_LATEST, Step
-from ringwise.core.replica.reservations import Reservations
-from ringwise.core.replica.shared_state import NodeProtocol, SharedState
+from ringwise.core.replication.reads.read import ReadCoordinator
 from ringwise.core.sink import OUTLINE, Sink
+from ringwise.core.store.shared_state import NodeProtocol, SharedState
+from ringwise.core.updates.updates import Updates
 
 Then: TypeAlias = Callable[[bytes | None], None]  # gets the record; None if the read has failed
 

@@ -14,12 +14,8 @@ from functools import partial
 from msgspec import structs
 
 from ringwise.core.cluster.bucket_catalog import Bucket
+from ringwise.core.consensus.linearizable_keys import LinearizableKeys
 from ringwise.core.consistency import Level
-from ringwise.core.coordinator.forwarding import Forwarding
-from ringwise.core.coordinator.linearizable.keys import LinearizableKeys
-from ringwise.core.coordinator.routes import Routes
-from ringwise.core.coordinator.updates.updates import Updates
-from ringwise.core.coordinator.writes.write import WriteCoordinator
 from ringwise.core.data.keys import key_of
 from ringwise.core.data.merging.lifetime import lifetime
 from ringwise.core.data.merging.linearizable import is_linearizable
@@ -32,8 +28,12 @@ from ringwise.core.operations.group import WideStep
 from ringwise.core.operations.receipt import StepWithReceipt
 from ringwise.core.operations.table import COMMANDS, Step, step_of
 from ringwise.core.peers.messages import ForwardedWrite
-from ringwise.core.replica.shared_state import NodeProtocol, SharedState
+from ringwise.core.replication.forwarding import Forwarding
+from ringwise.core.replication.routes import Routes
+from ringwise.core.replication.writes.write import WriteCoordinator
 from ringwise.core.sink import Sink, resume_write
+from ringwise.core.store.shared_state import NodeProtocol, SharedState
+from ringwise.core.updates.updates import Updates
 
 
 class _AnnouncedOperation(Step, kw_only=True):

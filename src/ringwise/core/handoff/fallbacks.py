@@ -21,7 +21,7 @@ from ringwise.core.handoff.hints import HintedHandoff
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import OWNER_IS_UP, FallbackRead, NodeId, ReadReply, encode
 from ringwise.core.peers.silence import SilentPeers
-from ringwise.core.replica.shared_state import NodeProtocol, SharedState
+from ringwise.core.store.shared_state import NodeProtocol, SharedState
 
 FULL_MS = 1_000.0  # for so long, a node without room for hints is not asked again
 

@@ -30,7 +30,7 @@ from ringwise.core.data.types.or_map import (
     sum_of_scores,
 )
 from ringwise.core.data.types.or_set import MARK, mark_value
-from ringwise.core.data.types.sorted_ranges import LEX, Range, Ranked, rank_of, ranked
+from ringwise.core.data.types.sorted_set import LEX, Range, Ranked, rank_of, ranked
 from ringwise.core.errors import FieldNotANumber, ScoreNotANumber, WrongType
 from ringwise.core.operations.draft import GT, LT, NX, XX, Draft
 from ringwise.core.operations.long_change import AT_ONCE, check_removal, in_parts

@@ -47,7 +47,7 @@ MISTAKES = ArithmeticError, AttributeError, LookupError, TypeError, ValueError  
 READ_LATEST = "read"  # changes nothing
 BUNDLE = "bundle"  # the name of a step of several commands (bundle.py)
 COMMANDS = "commands"  # no operation, but commands of a client (server/execute/key_step.py)
-QUERY = "query"  # nor is a read for a node that lacks the collection (core/coordinator/reads/at_owner.py)
+QUERY = "query"  # nor is a read for a node that lacks the collection (core/replication/reads/at_owner.py)
 MERGE_LATE, DROP_REMOVED, MARK = "merge_late", "drop_removed", "mark"  # of linearizable keys, not from clients (V10)
 DECIDE, HAS_PLACED = "decide", "has_placed"  # for the decision on a step across groups (R17)
 

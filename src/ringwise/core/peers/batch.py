@@ -49,7 +49,7 @@ class _Quorum(Struct, eq=False):
 
 
 class QuorumBatch(_Quorum, Generic[R], kw_only=True):
-    """Operations with the same bucket and level, whose owners count alike (core/coordinator/batch_groups.py)."""
+    """Operations with the same bucket and level, whose owners count alike (core/replication/batch_groups.py)."""
 
     state: BatchState = OPEN
     # Whether all owners are up and no slot moves. Only then may the operations have different owners.

@@ -1,4 +1,4 @@
-"""Asks the other members about the connections of their clients (server/commands/clients.py)."""
+"""Asks the other members about the connections of their clients (server/commands/connection/clients.py)."""
 
 from __future__ import annotations
 

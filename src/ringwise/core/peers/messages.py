@@ -237,7 +237,7 @@ class ScanReply(Answer, frozen=True, tag=9):
     end: int
     keys: list[bytes]
     refused: int  # 0, or why there is no answer
-    verdicts: list[bytes] = []  # one for each key (core/coordinator/keyspace/verdicts.py), or none
+    verdicts: list[bytes] = []  # one for each key (core/keyspace/verdicts.py), or none
 
 
 class GetHashes(_Request, frozen=True, tag=10):
@@ -365,7 +365,7 @@ class ScriptsReply(Answer, frozen=True, tag=71):
 
 
 class Connections(msgspec.Struct, array_like=True, frozen=True):
-    """Connections of clients that match all of this, and what to do with them (server/commands/clients.py)."""
+    """Connections of clients that match all of this, and what to do with them (server/commands/connection/clients.py)."""
 
     action: str
     ids: list[int] | None = None  # one of these
@@ -446,7 +446,7 @@ class DropReply(Answer, frozen=True, tag=20):
 
 
 class Fetch(_Request, frozen=True, tag=21):
-    """Asks for the parts of a large collection that the asking node lacks, from byte `start` (core/replica/catch_up.py)."""
+    """Asks for the parts of a large collection that the asking node lacks, from byte `start` (core/transfer/catch_up.py)."""
 
     slot: int
     rkey: bytes
@@ -642,7 +642,7 @@ class Settled(_Message, frozen=True, tag=96):
 
 
 class Line(NamedTuple):
-    """The blocked commands of one node that wait for one key (core/coordinator/updates/waiters.py)."""
+    """The blocked commands of one node that wait for one key (core/updates/waiters.py)."""
 
     slot: int
     rkey: bytes
@@ -682,13 +682,13 @@ class NextMove(_Message, frozen=True, tag=121):
 
 
 class BusySlots(_Message, frozen=True, tag=110):
-    """The sender is running long steps in these slots (core/replica/long_steps.py)."""
+    """The sender is running long steps in these slots (core/store/long_steps.py)."""
 
     slots: list[int]
 
 
 class KeyCounts(_Message, frozen=True, tag=75):
-    """Asks an owner to count its keys, or answers (core/coordinator/keyspace/key_counts.py)."""
+    """Asks an owner to count its keys, or answers (core/keyspace/key_counts.py)."""
 
     buckets: dict[int, tuple[int, int, int]] | None = None  # None in a question, and empty in an answer
     id: int = 0
@@ -698,7 +698,7 @@ class KeyCounts(_Message, frozen=True, tag=75):
     numbers: list[int] = []
     counts: dict[int, tuple[int, int, int, int, int]] = {}
     sampled: list[int] = []  # in a question: the numbers of the buckets
-    # In an answer: a `Report` of core/coordinator/keyspace/census.py.
+    # In an answer: a `Report` of core/keyspace/census.py.
     sets: list[int] = []
     samples: dict[int, dict[int, tuple[tuple[int, int, int, int, int], int, int]]] = {}
 
@@ -716,7 +716,7 @@ BEGIN, RUN, PREPARE, COMMIT, ABORT, RELEASE, ALIVE, PLACE, WATCH = range(9)
 
 
 class PartRequest(_Message, frozen=True, tag=122):
-    """From the coordinator of a step across groups to the holder of a part (core/coordinator/transactions/)."""
+    """From the coordinator of a step across groups to the holder of a part (core/transactions/)."""
 
     id: int
     stamp: int
@@ -737,7 +737,7 @@ class PartReply(Answer, frozen=True, tag=123):
 
 
 class BucketFull(_Message, frozen=True, tag=124):
-    """What a member has counted (core/coordinator/keyspace/quotas.py)."""
+    """What a member has counted (core/keyspace/quotas.py)."""
 
     bucket: int
     incarnation: bytes  # as row keys begin

@@ -21,7 +21,7 @@ Leave: TypeAlias = Callable[[Iterable[Channel]], None]  # a step has ended, and 
 
 
 class Exclude(Protocol):
-    """`Exclusions.enter` (core/coordinator/updates/exclusion.py)."""
+    """`Exclusions.enter` (core/leases/exclusion.py)."""
 
     def __call__(
         self, key: bytes, level: Level, bucket: Bucket, start: Callable[[Callable[[], None]], None]

@@ -18,7 +18,7 @@ from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import Answer, NodeId, Read, ReadReply, encode
 from ringwise.core.repair.comparison import are_near, position_ranges
 from ringwise.core.repair.pauses import Pauses
-from ringwise.core.replica.shared_state import NodeProtocol, SharedState
+from ringwise.core.store.shared_state import NodeProtocol, SharedState
 from ringwise.core.timers import SOON
 
 PAGE_KEYS = 200  # a fraction of a millisecond here and at the owners

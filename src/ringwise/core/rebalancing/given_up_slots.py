@@ -25,8 +25,8 @@ from ringwise.core.data.merging.register import is_register
 from ringwise.core.handoff.hints import HintedHandoff
 from ringwise.core.peers.messages import NodeId
 from ringwise.core.rebalancing.copy_search import HINTS_MS, CopySearch
-from ringwise.core.replica.shared_state import SharedState
 from ringwise.core.sink import Sink, Then
+from ringwise.core.store.shared_state import SharedState
 
 
 class GivenUpSlots(CopySearch):

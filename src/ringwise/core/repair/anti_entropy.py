@@ -41,13 +41,13 @@ from ringwise.core.peers.messages import NodeId
 from ringwise.core.repair.comparison import GROUPS_AT_ONCE, Comparison, DifferingKey, are_near, position_ranges
 from ringwise.core.repair.hash_responder import FOLDED_AT_ONCE, FOLDS_MAX, HashResponder
 from ringwise.core.repair.key_exchange import KeyExchange
+from ringwise.core.repair.merkle_tree import GROUP_SLOTS, LEAF_BITS, LEAF_SHIFT, LEAVES
 from ringwise.core.repair.report import Reason, RoundReport, reason_of
 from ringwise.core.repair.tally import RepairTally
-from ringwise.core.replica.catch_up import CatchUp
-from ringwise.core.replica.eviction import Eviction
-from ringwise.core.replica.merkle_tree import GROUP_SLOTS, LEAF_BITS, LEAF_SHIFT, LEAVES
-from ringwise.core.replica.shared_state import NodeProtocol, SharedState
+from ringwise.core.store.eviction import Eviction
+from ringwise.core.store.shared_state import NodeProtocol, SharedState
 from ringwise.core.timers import SOON
+from ringwise.core.transfer.catch_up import CatchUp
 
 SLOTS_AT_ONCE = 16  # of 64 leaves: an answer of 9 KB
 STEPS_AT_ONCE = 8  # questions

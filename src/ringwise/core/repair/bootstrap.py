@@ -43,9 +43,9 @@ from ringwise.core.repair.copy_window import CopyWindow
 from ringwise.core.repair.hash_responder import HashResponder
 from ringwise.core.repair.pauses import Pauses
 from ringwise.core.repair.record_fetch import RecordFetch
-from ringwise.core.replica.catch_up import CatchUp
-from ringwise.core.replica.shared_state import NodeProtocol, SharedState
+from ringwise.core.store.shared_state import NodeProtocol, SharedState
 from ringwise.core.timers import SOON
+from ringwise.core.transfer.catch_up import CatchUp
 
 DIFFERING_MAX = 4_000  # keys that are listed and not yet fetched: some pages ahead
 IDLE_REQUESTS = 2  # during a page: somebody looks at the status

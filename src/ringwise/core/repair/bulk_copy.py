@@ -22,7 +22,7 @@ from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import DIGEST_BYTES, Answer, DigestsReply, GetDigests, NodeId
 from ringwise.core.repair.comparison import Comparer, Comparison, DifferingKey
 from ringwise.core.repair.hash_responder import BULK_FRAMES, HashResponder, pack_slots
-from ringwise.core.replica.shared_state import SharedState
+from ringwise.core.store.shared_state import SharedState
 
 
 def _needs_no_log(record: bytes) -> bool:

@@ -19,8 +19,8 @@ from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import Answer, DigestsReply, GetDigests, GetHashes, HashesReply, NodeId
 from ringwise.core.peers.topology_sync import sync_topology
 from ringwise.core.repair.hash_responder import HashResponder, pack_slots
-from ringwise.core.replica.merkle_tree import GROUP_SLOTS, LEAVES
-from ringwise.core.replica.shared_state import NodeProtocol, SharedState
+from ringwise.core.repair.merkle_tree import GROUP_SLOTS, LEAVES
+from ringwise.core.store.shared_state import NodeProtocol, SharedState
 
 GAP_SLOTS = 64
 GROUPS_AT_ONCE = 8  # of 128 slots: an answer of 9 KB takes some microseconds to make and to read

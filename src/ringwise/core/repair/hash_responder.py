@@ -18,9 +18,9 @@ from ringwise.core.data.keys import USUAL_KEY_BYTES, is_memory_row, slots_of_ran
 from ringwise.core.peers import messages
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import DIGEST_BYTES, DigestsReply, GetDigests, GetHashes, HashesReply, NodeId, encode
+from ringwise.core.repair.merkle_tree import GROUP_SLOTS, LEAVES
 from ringwise.core.repair.tally import RepairTally
-from ringwise.core.replica.merkle_tree import GROUP_SLOTS, LEAVES
-from ringwise.core.replica.shared_state import NodeProtocol, SharedState
+from ringwise.core.store.shared_state import NodeProtocol, SharedState
 from ringwise.core.timers import SOON
 
 PAGE_KEYS = 200  # 6 KB of usual keys, and a millisecond or two of the event loop, during which requests wait

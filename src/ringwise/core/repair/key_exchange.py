@@ -27,10 +27,10 @@ from ringwise.core.repair.comparison import DifferingKey
 from ringwise.core.repair.record_fetch import RecordFetch
 from ringwise.core.repair.report import Reason, reason_of
 from ringwise.core.repair.tally import RepairTally
-from ringwise.core.replica.catch_up import CatchUp
-from ringwise.core.replica.shared_state import SharedState
-from ringwise.core.replica.store_interface import UNREADABLE
+from ringwise.core.store.interface import UNREADABLE
+from ringwise.core.store.shared_state import SharedState
 from ringwise.core.timers import SOON
+from ringwise.core.transfer.catch_up import CatchUp
 
 DIFFERING_MAX = 50_000  # keys that wait to be confirmed: those of two seconds at the greatest rate, 20 MB
 

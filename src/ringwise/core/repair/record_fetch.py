@@ -23,8 +23,8 @@ from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import DIGEST_BYTES, Answer, NodeId, Read, ReadReply, Write, encode
 from ringwise.core.peers.topology_sync import sync_topology
 from ringwise.core.repair.comparison import DifferingKey
-from ringwise.core.replica.catch_up import CatchUp
-from ringwise.core.replica.shared_state import NodeProtocol, SharedState
+from ringwise.core.store.shared_state import NodeProtocol, SharedState
+from ringwise.core.transfer.catch_up import CatchUp
 
 BATCH_KEYS_FIRST = 32  # the size of the records is not known yet
 BATCH_KEYS_MAX = 100  # a key on the disk takes the event loop some twenty microseconds, during which requests wait

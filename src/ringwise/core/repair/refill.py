@@ -1,7 +1,7 @@
 """Refills the ranges of rows that this node has lost with a damaged block (S4).
 
     for each lost range, with one other owner after another:
-        it lists its keys there, page by page ─▶ each one that is unknown here is fetched (core/replica/record_loader.py)
+        it lists its keys there, page by page ─▶ each one that is unknown here is fetched (core/store/record_loader.py)
     enough owners have listed ─▶ a key that none of them has is absent ─▶ the store ends the range
 
 Enough owners meet each majority, so they know each key that a majority has acknowledged. Without them, as with N = 1, the range
@@ -14,19 +14,20 @@ from __future__ import annotations
 
 from collections import deque
 from math import inf
+from typing import Protocol
 
 from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.cluster.ring import ALL_SLOTS
 from ringwise.core.consistency import QUORUM
 from ringwise.core.data.keys import POSITION_BITS, storage_key
 from ringwise.core.errors import Failure
+from ringwise.core.fibers import Work
 from ringwise.core.peers.messages import NodeId
 from ringwise.core.repair.anti_entropy import ANSWER_DEADLINES
 from ringwise.core.repair.comparison import Comparison, DifferingKey
 from ringwise.core.repair.hash_responder import HashResponder
-from ringwise.core.replica.lost_range import LostRange
-from ringwise.core.replica.shared_state import NodeProtocol, SharedState
-from ringwise.core.replica.step_acceptor import StepAcceptor
+from ringwise.core.store.lost_range import LostRange
+from ringwise.core.store.shared_state import NodeProtocol, SharedState
 from ringwise.core.timers import SOON
 
 LOADS_MAX = 32  # at once; each is a read of its own at other owners
@@ -122,10 +123,20 @@ class _RangeRefill(NodeProtocol):
         return meet_each_majority(replicas) and (meet_each_majority(local) or done == others)
 
 
+class Votes(Protocol):
+    """The acceptor's votes (consensus/acceptor.py) have no second copy, so it writes the lost ones again from memory."""
+
+    @property
+    def is_loaded(self) -> bool: ...
+    def load(self) -> None: ...
+    def when_loaded(self, then: Work, /) -> None: ...
+    def log_lost_rows(self) -> None: ...
+
+
 class Refill(NodeProtocol):
     """Refills all lost ranges of this node. One that has to wait does not hold up the others."""
 
-    def __init__(self, shared: SharedState, responder: HashResponder, steps: StepAcceptor) -> None:
+    def __init__(self, shared: SharedState, responder: HashResponder, steps: Votes) -> None:
         super().__init__(shared)
         self._responder = responder
         self._steps = steps

@@ -52,13 +52,13 @@ from ringwise.core.peers.messages import (
     encode,
 )
 from ringwise.core.peers.topology_sync import sync_topology
-from ringwise.core.replica.purges import Purges
-from ringwise.core.replica.shared_state import NodeProtocol, SharedState
+from ringwise.core.store.shared_state import NodeProtocol, SharedState
 from ringwise.core.timers import SOON
 from ringwise.core.tombstones.expired_fields import ExpiredFields
 from ringwise.core.tombstones.local_tombstones import DeadRecord, LocalTombstones
 from ringwise.core.tombstones.quiescence import QuiescenceBarrier
 from ringwise.core.tombstones.removed_members import RemovedMembers
+from ringwise.core.transfer.purges import Purges
 
 PAGE_NAMES = 256  # of a page, and of a frame to an owner: a millisecond or two of the event loop
 PAGE_NAMES_MIN, PAGE_NAMES_MAX = 32, 2_048  # while clients are served

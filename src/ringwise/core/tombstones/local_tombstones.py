@@ -23,7 +23,7 @@ from typing import TypeAlias
 
 from ringwise.core import turn_end
 from ringwise.core.cluster.ring import HASHTAG, OWN_NUMBERS, SLOTS, slot_of_row
-from ringwise.core.coordinator.linearizable.keys import LinearizableKeys
+from ringwise.core.consensus.linearizable_keys import LinearizableKeys
 from ringwise.core.data.collections.head import collection_in, has_pages
 from ringwise.core.data.collections.indexed_collection import IndexedCollection
 from ringwise.core.data.collections.page_faults import PageUnreadable
@@ -46,9 +46,9 @@ from ringwise.core.peers.messages import (
     QuiesceReply,
     encode,
 )
-from ringwise.core.replica.shared_state import NodeProtocol, SharedState
-from ringwise.core.replica.store_interface import DueCallback, DueQuestion, Remains
 from ringwise.core.sink import NULL_SINK
+from ringwise.core.store.interface import DueCallback, DueQuestion, Remains
+from ringwise.core.store.shared_state import NodeProtocol, SharedState
 from ringwise.core.tombstones.quiescence import QuiescenceBarrier
 
 MEMBERS_AT_ONCE = 64  # of collections in pages, in one turn

@@ -19,7 +19,7 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from ringwise.core import turn_end
-from ringwise.core.replica.shared_state import NodeProtocol, SharedState
+from ringwise.core.store.shared_state import NodeProtocol, SharedState
 from ringwise.core.timers import SOON
 
 GENERATIONS = 3

@@ -19,7 +19,7 @@ from ringwise.core.pubsub.subscriptions import bucket_of_events
 from ringwise.server.access.categories import ADMIN
 from ringwise.server.access.key_access import BOTH, READ, WRITE, needs_of
 from ringwise.server.access.rules import EVERYTHING, Account, Selector, hash_of
-from ringwise.server.commands.option_keys import patterns_in
+from ringwise.server.commands.collections.option_keys import patterns_in
 from ringwise.server.connection.admin_only import GUARDED, needs_admin
 from ringwise.server.errors import printable
 from ringwise.server.node_interface import Node

@@ -13,7 +13,7 @@ from ringwise.core.cluster.document import Document, Library
 from ringwise.core.cluster.document_changes import ChangeRefused, check_libraries
 from ringwise.core.errors import Refused
 from ringwise.core.fibers import wait
-from ringwise.server.commands.pages import Pattern
+from ringwise.server.commands.collections.pages import Pattern
 from ringwise.server.connection.cluster_map import cluster_port
 from ringwise.server.errors import CommandError, printable
 from ringwise.server.execute.call import Call

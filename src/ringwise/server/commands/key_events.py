@@ -8,8 +8,8 @@ from typing import TypeAlias, TypeVar
 from ringwise.core.events.kinds import KEY_MISS, KINDS, NEW, fields_at
 from ringwise.core.events.publisher import Announcement
 from ringwise.core.operations.table import LabelledStep, Step
-from ringwise.server.commands import stream_keys
-from ringwise.server.commands.option_keys import source_and_target
+from ringwise.server.commands.collections.option_keys import source_and_target
+from ringwise.server.commands.streams import stream_keys
 from ringwise.server.execute.arguments import can_be
 from ringwise.server.execute.call import CommandTable
 from ringwise.server.execute.view import View

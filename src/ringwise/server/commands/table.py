@@ -9,71 +9,61 @@ from typing import Any
 
 from ringwise.core.data.types import combinations
 from ringwise.core.data.types.or_map import LIST, SORTED
-from ringwise.core.data.types.sorted_ranges import LEX, RANK, SCORE
+from ringwise.core.data.types.sorted_set import LEX, RANK, SCORE
 from ringwise.core.pubsub.subscriptions import PATTERN, SHARD_CHANNEL
-from ringwise.server.commands import (
+from ringwise.server.commands import functions, pubsub, scripts
+from ringwise.server.commands.admin import (
     acl,
     backup,
-    bits,
     buckets,
-    clients,
     clock,
     cluster,
-    connection,
-    copy,
-    counters,
-    dump,
-    expiry,
-    explain,
-    field_expiry,
-    functions,
-    geo,
-    hashes,
     hot,
-    hyperloglog,
-    key_info,
-    keyspace,
-    lcs,
-    listing,
-    lists,
-    load,
     members,
-    mget,
     monitor,
-    pops,
-    pubsub,
     repair,
     replace,
     ring,
-    scripts,
     sentinel,
-    serialized,
     server_info,
+    statistics,
+)
+from ringwise.server.commands.admin.audit import audited
+from ringwise.server.commands.collections import (
+    field_expiry,
+    geo,
+    hashes,
+    lists,
+    pops,
     sets,
     sort,
     sorted_combined,
     sorted_ranges,
     sorted_sets,
-    statistics,
-    stream_groups,
-    stream_info,
-    stream_keys,
-    stream_reads,
-    streams,
-    string_parts,
-    strings,
-    tracking,
-    versions,
-    wait,
 )
-from ringwise.server.commands.audit import audited
-from ringwise.server.commands.option_keys import source_and_target
+from ringwise.server.commands.collections.option_keys import source_and_target
+from ringwise.server.commands.connection import clients, connection, tracking, wait
+from ringwise.server.commands.keys import (
+    copy,
+    dump,
+    expiry,
+    explain,
+    key_info,
+    keyspace,
+    listing,
+    load,
+    serialized,
+    versions,
+)
 from ringwise.server.commands.redis_commands import GROUPS
-from ringwise.server.execute import group_step, transaction
+from ringwise.server.commands.streams import stream_groups, stream_info, stream_keys, stream_reads, streams
+from ringwise.server.commands.strings import bits, counters, hyperloglog, lcs, mget, string_parts, strings
+from ringwise.server.execute import group_step
 from ringwise.server.execute.arguments import EX, EXAT, PX, PXAT
 from ringwise.server.execute.call import Command, CommandTable, Handler, with_subcommands
 from ringwise.server.execute.part_commands import PartCommands
 from ringwise.server.execute.view import DONE
+from ringwise.server.transactions import multi
 from ringwise.wire.replies import Value
 
 Positions = tuple[int, int, int]
@@ -321,7 +311,7 @@ TABLE = CommandTable((
          "Deletes a key if it exists; with IFEQ only if it has this value, with IFNE only if it has another one: "
          "key [IFEQ value | IFNE value]", group="string"),
     _row("delifeq", 3, "write fast", ONE_KEY, strings.delifeq, "Deletes a key if it has this value", group="string"),
-    _row("discard", 1, FREE, NO_KEYS, transaction.discard, "Drops the commands since MULTI"),
+    _row("discard", 1, FREE, NO_KEYS, multi.discard, "Drops the commands since MULTI"),
     _row("dump", 2, "readonly", ONE_KEY, serialized.dump, "Returns the value of a key in the format of Redis."),
     _row("echo", 2, FREE, NO_KEYS, connection.echo, "Returns the argument"),
     _row("eval", -3, "write movablekeys noscript", NO_KEYS, scripts.eval_,
@@ -334,7 +324,7 @@ TABLE = CommandTable((
          script_flags=scripts.flags_of_evalsha),
     _row("evalsha_ro", -3, "readonly movablekeys noscript", NO_KEYS, scripts.evalsha.variant(read_only=True),
          "Does what EVALSHA does, and refuses writes", find_keys=_OF_SCRIPT),
-    _row("exec", 1, ABOUT, NO_KEYS, transaction.exec_,
+    _row("exec", 1, ABOUT, NO_KEYS, multi.exec_,
          "Runs the commands since MULTI: those of each group atomically"),
     _row("exists", -2, "readonly fast", ALL_KEYS, strings.exists, "Returns how many of the keys exist"),
     _row("expire", -3, "write fast", ONE_KEY, expiry.expire, "Sets the time to live in seconds: key seconds [NX | XX | GT | LT]"),
@@ -448,7 +438,7 @@ TABLE = CommandTable((
     _row("mset", -3, "write denyoom", PAIRS, strings.mset, "Sets several keys; those of one group atomically"),
     _row("msetnx", -3, "write denyoom", PAIRS, strings.set_all_new,
          "Sets several keys, if none of them exists"),
-    _row("multi", 1, FREE, NO_KEYS, transaction.multi,
+    _row("multi", 1, FREE, NO_KEYS, multi.multi,
          "Begins a batch: the node keeps the commands that follow, and runs them in order at EXEC"),
     _family("object", "readonly", OBJECT, "Commands about a value"),
     _row("persist", 2, "write fast", ONE_KEY, expiry.persist, "Removes the expiry of a key"),
@@ -608,10 +598,10 @@ TABLE = CommandTable((
     _row("type", 2, "readonly fast", ONE_KEY, key_info.type_, "Returns string, set, hash, zset, list, stream or none"),
     _row("unlink", -2, "write fast", ALL_KEYS, strings.delete, "Does what DEL does"),
     _row("unsubscribe", -1, SUBSCRIBES, NO_KEYS, pubsub.unsubscribe, "Ends subscriptions to these channels, or to all"),
-    _row("unwatch", 1, FREE, NO_KEYS, transaction.unwatch, "Ends WATCH"),
+    _row("unwatch", 1, FREE, NO_KEYS, multi.unwatch, "Ends WATCH"),
     _row("wait", 3, "noscript", NO_KEYS, wait.wait, "Returns how many other replicas have the writes of this connection",
          barrier=True),
-    _row("watch", -2, FREE, ALL_KEYS, transaction.watch, "Lets the next EXEC do nothing if one of these keys has changed"),
+    _row("watch", -2, FREE, ALL_KEYS, multi.watch, "Lets the next EXEC do nothing if one of these keys has changed"),
     _row("xack", -4, "write fast", ONE_KEY, stream_groups.xack, "Acknowledges pending entries: key group id [id …]"),
     _row("xadd", -5, "write denyoom fast", ONE_KEY, streams.xadd,
          "Adds an entry, and returns its id: key [NOMKSTREAM] [options of XTRIM] * | id field value [field value …]"),

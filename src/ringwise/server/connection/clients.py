@@ -155,7 +155,7 @@ class Client:
         self.closing = False  # closes once everything is answered
         self.gone = False
         self.collected_bytes = 0  # of unfinished replies that have to be whole (execute/long_replies.py)
-        # Keys written since the last WAIT (commands/wait.py).
+        # Keys written since the last WAIT (connection/wait.py).
         self.written: deque[bytes] = deque(maxlen=WRITTEN_MAX + 2)
         self.order = Order()
         self.library: dict[str, str] = {}
@@ -495,7 +495,7 @@ class Clients:
     )  # logs the `client` that speaks another one, and the `reason`
     warn_of_parts: Callable[..., None] = lambda **_: None  # logs the `client` of one of the `transactions_in_parts`
     warn_of_password: Callable[..., None] = lambda **_: None  # logs the `client` that has sent a wrong one for a user
-    audit: Callable[..., None] = lambda _event, **_: None  # logs an event with its fields (commands/audit.py)
+    audit: Callable[..., None] = lambda _event, **_: None  # logs an event with its fields (admin/audit.py)
     denials: DenialLog = field(default_factory=DenialLog)
     multi: bool = True  # whether MULTI is served
     encodings: dict[str, str] = field(default_factory=dict)  # that CONFIG SET has accepted
@@ -534,7 +534,7 @@ class Clients:
     # For MOVED (cluster_session.py): when the next command is looked at, and until when each slot is not redirected again.
     next_sample_ms: float = 0.0
     slots_paused: dict[int, float] = field(default_factory=dict)
-    # For ROLE (commands/sentinel.py): until when each host is expected to come for a replica, the earliest first.
+    # For ROLE (admin/sentinel.py): until when each host is expected to come for a replica, the earliest first.
     replica_seekers: dict[str, float] = field(default_factory=dict)
     replies: ReplyCache = field(default_factory=ReplyCache)
     hot_keys: HotKeys = field(default_factory=HotKeys)

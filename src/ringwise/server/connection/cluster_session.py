@@ -40,7 +40,7 @@ class _Redirect(NamedTuple):
 class ClusterSession(Session):
     """The ordinary port has a plain `Session`, and pays nothing for this."""
 
-    on_cluster_port = True  # until ROLE shows that the client has come for a replica (commands/sentinel.py)
+    on_cluster_port = True  # until ROLE shows that the client has come for a replica (admin/sentinel.py)
 
     def reset(self) -> None:
         super().reset()
@@ -144,6 +144,6 @@ class ClusterSession(Session):
             port = cluster_port(target)
         elif ("-py" in library or not library) and (self.reads_replicas or not cluster.listers_before(self.node.id)):
             # If the target was a replica of the slot, redis-py takes the former primary for a replica, and does not scan it.
-            # That must not happen to the lister. Slot 0 has no replicas in any map (commands/cluster.py).
+            # That must not happen to the lister. Slot 0 has no replicas in any map (admin/cluster.py).
             slot = 0
         return error(f"MOVED {slot} {target.public_host}:{port}")

@@ -21,8 +21,8 @@ from functools import partial
 from ringwise.core.errors import Failure
 from ringwise.core.peers.kept_replies import Source
 from ringwise.server.access.rights import Rights
-from ringwise.server.commands.audit import without_secrets
-from ringwise.server.commands.monitor import show_to_monitors
+from ringwise.server.commands.admin.audit import without_secrets
+from ringwise.server.commands.admin.monitor import show_to_monitors
 from ringwise.server.connection.clients import Client, Clients
 from ringwise.server.connection.command_queue import CommandQueue
 from ringwise.server.connection.order import ALL_KEYS, runs_alone
@@ -31,8 +31,8 @@ from ringwise.server.errors import printable
 from ringwise.server.execute.call import Command, CommandTable
 from ringwise.server.execute.group_read import read_as_step, reads_here
 from ringwise.server.execute.shared_step import SharedStep, shared_step
-from ringwise.server.execute.transaction import QUEUED, queue_up
 from ringwise.server.node_interface import Node
+from ringwise.server.transactions.multi import QUEUED, queue_up
 from ringwise.wire.replies import OK, error
 from ringwise.wire.resp import NOT_HTTP, NOT_TLS, Request, RequestParser, limits_for
 

@@ -17,19 +17,19 @@ from heapq import nsmallest
 from itertools import chain, islice, repeat
 from math import inf
 
+from ringwise.core.consensus.part import ABORTED
 from ringwise.core.consistency import QUORUM, STRONG, covering, without_fallbacks
-from ringwise.core.coordinator.transactions.batches import StepBatch
-from ringwise.core.coordinator.transactions.bulk_part import Conflict
-from ringwise.core.coordinator.transactions.contended import token_name
-from ringwise.core.coordinator.transactions.coordinator import Attempt
-from ringwise.core.coordinator.transactions.listings import Listing
-from ringwise.core.coordinator.transactions.participant import MustYield
-from ringwise.core.coordinator.updates.part import ABORTED
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.errors import WHOLE_OR_NOT, Busy, Failure, OverLimit, UnknownOutcome
 from ringwise.core.fibers import Future, wait
 from ringwise.core.operations.group import Aborted, NoStep, OutOfReach
 from ringwise.core.slices import paced, paced_if_many
+from ringwise.core.transactions.batches import StepBatch
+from ringwise.core.transactions.bulk_part import Conflict
+from ringwise.core.transactions.contended import token_name
+from ringwise.core.transactions.coordinator import Attempt
+from ringwise.core.transactions.listings import Listing
+from ringwise.core.transactions.participant import MustYield
 from ringwise.server.errors import is_refusal
 from ringwise.server.execute.across_view import AcrossView
 from ringwise.server.execute.arguments import can_be

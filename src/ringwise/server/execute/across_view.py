@@ -14,9 +14,7 @@ from typing import Any, Concatenate, ParamSpec, TypeVar, TypeVarTuple, cast
 
 from msgspec import msgpack
 
-from ringwise.core.coordinator.transactions.coordinator import Attempt
-from ringwise.core.coordinator.transactions.listings import Listing
-from ringwise.core.coordinator.transactions.participant import MustYield
+from ringwise.core.consensus.intents import Placement
 from ringwise.core.data.merging.outline import is_outline
 from ringwise.core.errors import Busy, Failure, OverLimit
 from ringwise.core.fibers import wait
@@ -25,8 +23,10 @@ from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.group import Aborted, OutOfReach
 from ringwise.core.operations.large_copy import NOT_STAGED, Unstaged, place_staged
 from ringwise.core.operations.table import OPERATIONS, name_of
-from ringwise.core.replica.intents import Placement
 from ringwise.core.slices import paced, paced_if_many
+from ringwise.core.transactions.coordinator import Attempt
+from ringwise.core.transactions.listings import Listing
+from ringwise.core.transactions.participant import MustYield
 from ringwise.server.commands.key_events import kinds_of_changes
 from ringwise.server.errors import CommandError
 from ringwise.server.execute.arguments import can_be

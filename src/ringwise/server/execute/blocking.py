@@ -1,7 +1,7 @@
 """Lets a command wait until it finds something (R14). Inside MULTI or a script, it is tried once.
 
 try ─▶ a reply ─▶ the client gets it; if it has gone meanwhile, the members are put back
-  ▲ └▶ null ─▶ in line (core/coordinator/updates/waiters.py) ─▶ the timeout ─▶ null
+  ▲ └▶ null ─▶ in line (core/updates/waiters.py) ─▶ the timeout ─▶ null
   └────────────── woken ◀─┘
 
 If too few owners acknowledge a pop, an error would lose its members. So the client waits until enough owners have the change.
@@ -16,12 +16,12 @@ from math import inf
 from msgspec import Struct
 
 from ringwise.core.cluster.bucket_catalog import Bucket
-from ringwise.core.coordinator.updates.waiters import QUIET_MS
 from ringwise.core.data.types.or_map import Kind
-from ringwise.core.data.types.sorted_ranges import score_of
+from ringwise.core.data.types.sorted_set import score_of
 from ringwise.core.errors import Busy, Failure, NotAllowed, QuorumNotReached, UnknownOutcome, as_unknown
 from ringwise.core.operations.table import READ_LATEST, Step
 from ringwise.core.sink import Then
+from ringwise.core.updates.waiters import QUIET_MS
 from ringwise.server.connection.order import Order
 from ringwise.server.connection.reply_batch import ReplyBatch
 from ringwise.server.errors import CommandError

@@ -117,7 +117,7 @@ class ItemView(GroupView):
 
 
 class PartCommands:
-    """See `Commands` in core/coordinator/updates/part.py."""
+    """See `Commands` in core/consensus/part.py."""
 
     view: ItemView  # of its last run
 

@@ -1,6 +1,6 @@
 """A read of one large collection, which runs at an owner because the node of its client lacks that (V4).
 
-core/coordinator/reads/at_owner.py finds the owner. A query is a command line, or names a function with `@query`, for a plan that
+core/replication/reads/at_owner.py finds the owner. A query is a command line, or names a function with `@query`, for a plan that
 needs something that no command returns. Its outcome is one byte that tells whether the key exists, and the reply or its ticket.
 """
 
@@ -14,12 +14,12 @@ from msgspec import Struct, msgpack
 
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.consistency import Level
-from ringwise.core.coordinator.reads.at_owner import Query
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.merging.outline import is_outline
 from ringwise.core.data.merging.register import decode
 from ringwise.core.errors import Failure
 from ringwise.core.operations.table import MISTAKES, QUERY, failure_of
+from ringwise.core.replication.reads.at_owner import Query
 from ringwise.core.sink import OWN_COPY, Sink
 from ringwise.server.errors import CommandError
 from ringwise.server.execute.call import CommandTable

@@ -1,7 +1,7 @@
 """Keeps the last reply of a turn, so that equal requests of the same turn need not make it again (B5).
 
 Clients often read the same at the same moment: a page of a leaderboard, a configuration. Requests that come in one turn get the
-same record (core/coordinator/reads/batch.py), so the reply to the first of them can be sent to all.
+same record (core/replication/reads/batch.py), so the reply to the first of them can be sent to all.
 """
 
 from __future__ import annotations

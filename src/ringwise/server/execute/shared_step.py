@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from itertools import chain
 
-from ringwise.core.coordinator.updates.hold import HOLD_BYTES_MAX, HOLD_PARTS_MAX
+from ringwise.core.consensus.hold import HOLD_BYTES_MAX, HOLD_PARTS_MAX
 from ringwise.core.errors import Failure
 from ringwise.core.sink import Sink
 from ringwise.server.access.screening import passes

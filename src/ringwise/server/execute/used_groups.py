@@ -21,11 +21,8 @@ from math import inf
 from msgspec import Struct, msgpack
 
 from ringwise.core.cluster.bucket_catalog import Bucket
-from ringwise.core.coordinator.transactions.bulk_part import BulkPart, Conflict
-from ringwise.core.coordinator.transactions.coordinator import Attempt
-from ringwise.core.coordinator.transactions.participant import MustYield
-from ringwise.core.coordinator.updates.part import CHANGED
-from ringwise.core.coordinator.updates.step_records import exists
+from ringwise.core.consensus.part import CHANGED
+from ringwise.core.consensus.step_records import exists
 from ringwise.core.data.collections.indexed_collection import indexed_if_large
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.merging.linearizable import is_linearizable
@@ -36,6 +33,9 @@ from ringwise.core.fibers import wait
 from ringwise.core.operations import lists
 from ringwise.core.operations.table import name_of
 from ringwise.core.slices import beside_the_loop, paced_if_many
+from ringwise.core.transactions.bulk_part import BulkPart, Conflict
+from ringwise.core.transactions.coordinator import Attempt
+from ringwise.core.transactions.participant import MustYield
 from ringwise.server.errors import CommandError, is_refusal
 from ringwise.server.execute.copies import KEYS_AT_ONCE, Copies
 from ringwise.server.execute.function import Function

@@ -7,9 +7,9 @@ from functools import partial
 from math import inf
 
 from ringwise.core.consistency import Level
-from ringwise.core.coordinator.keyspace.scan import Page
 from ringwise.core.fibers import wait
-from ringwise.server.commands.pages import matcher_of
+from ringwise.core.keyspace.scan import Page
+from ringwise.server.commands.collections.pages import matcher_of
 from ringwise.server.errors import CommandError
 from ringwise.server.execute.call import Call
 

@@ -17,9 +17,9 @@ from ringwise.core.data.merging.versions import Write, version_name
 from ringwise.core.data.record import Sibling
 from ringwise.core.data.types.collection_json import COLLECTION_TYPES
 from ringwise.core.operations.strings import DELETE
-from ringwise.server.commands.clock_text import clock_of
-from ringwise.server.commands.versions import was_overtaken
-from ringwise.server.commands.whole_values import is_of_large_collection, outlined_versions
+from ringwise.server.commands.keys.clock_text import clock_of
+from ringwise.server.commands.keys.versions import was_overtaken
+from ringwise.server.commands.keys.whole_values import is_of_large_collection, outlined_versions
 from ringwise.server.http.bodies import (
     CURSOR_MAX,
     LIST_LIMIT,

@@ -7,7 +7,7 @@ from importlib.resources import files
 from typing import TypeAlias
 
 from ringwise.server.access.rights import Rights
-from ringwise.server.commands.explain import explanation_reply
+from ringwise.server.commands.keys.explain import explanation_reply
 from ringwise.server.http.login import credentials_of
 from ringwise.server.http.message import PAGE_TYPE, Answer, Refusal, Request, json_answer
 from ringwise.server.http.operations import Operations

@@ -28,7 +28,7 @@ from ringwise.core.errors import (
     UnknownOutcome,
     ValueTooLong,
 )
-from ringwise.server.commands.whole_values import TooLargeToShow
+from ringwise.server.commands.keys.whole_values import TooLargeToShow
 from ringwise.server.http.bodies import Error, ErrorDetails
 
 JSON = "application/json"

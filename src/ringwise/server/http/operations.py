@@ -11,19 +11,19 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
 
 from ringwise.core.consistency import Level
-from ringwise.core.coordinator.keyspace.scan import Page
-from ringwise.core.coordinator.reads.explain import Explanation
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.merging.outline import is_outline
 from ringwise.core.data.merging.versions import Write
 from ringwise.core.data.record import Sibling
 from ringwise.core.errors import Failure, NoSuchBucket, NotAllowed
+from ringwise.core.keyspace.scan import Page
 from ringwise.core.operations.table import Step
+from ringwise.core.replication.reads.explain import Explanation
 from ringwise.core.sink import MEMBERS, OUTLINE, Collector
 from ringwise.server.access.rights import OF_NOBODY, Rights
 from ringwise.server.access.screening import require
+from ringwise.server.commands.keys.whole_values import check_shown, shown_versions
 from ringwise.server.commands.table import TABLE
-from ringwise.server.commands.whole_values import check_shown, shown_versions
 from ringwise.server.errors import printable
 from ringwise.server.node_interface import Node
 

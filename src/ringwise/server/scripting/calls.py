@@ -6,8 +6,9 @@ from collections.abc import Callable
 
 from ringwise.core.errors import Failure, OverQuota
 from ringwise.server.access.rights import OF_NOBODY, Rights, rights_of
-from ringwise.server.commands import clock, pubsub
-from ringwise.server.commands.pages import ScanOptions, cursor_of, matcher_of
+from ringwise.server.commands import pubsub
+from ringwise.server.commands.admin import clock
+from ringwise.server.commands.collections.pages import ScanOptions, cursor_of, matcher_of
 from ringwise.server.commands.unsupported import NEVER, unknown_command
 from ringwise.server.errors import CommandError, wrong_arity
 from ringwise.server.execute.call import Command

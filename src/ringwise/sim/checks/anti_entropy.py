@@ -13,7 +13,7 @@ from ringwise.core.cluster.ring import slot_of_row
 from ringwise.core.data.keys import BUCKET_BYTES, is_memory_row, split_storage_key
 from ringwise.core.data.merging.lifetime import lifetime
 from ringwise.core.data.record import CHECKSUM_BYTES, is_intact
-from ringwise.core.replica.merkle_tree import MerkleTree
+from ringwise.core.repair.merkle_tree import MerkleTree
 from ringwise.sim.cluster import Cluster
 from ringwise.sim.history import Violation
 from ringwise.sim.machine import Machine

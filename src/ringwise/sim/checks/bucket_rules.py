@@ -14,7 +14,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from math import inf
 
 from ringwise.core.cluster.bucket_rules import Settings
-from ringwise.core.coordinator.merge_functions import RETRY_MS
+from ringwise.core.replication.merge_functions import RETRY_MS
 from ringwise.sim.history import EXPIRING, LAST_WINS, MERGED, READS, History, Operation, Violation, bucket_of
 from ringwise.sim.witness import KeyVersions, Version, show_dot
 

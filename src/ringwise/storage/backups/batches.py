@@ -1,4 +1,4 @@
-"""Turns a backup into the batches that the owners of a new cluster take (S8, core/replica/restore.py).
+"""Turns a backup into the batches that the owners of a new cluster take (S8, core/transfer/restore.py).
 
 The work is divided into ranges of slots, so several processes can share it. If a snapshot proves damaged, the range begins
 again with the equal copies of other snapshots. That does no harm, because a record replaces the one that an owner has.
@@ -21,8 +21,8 @@ from ringwise.core.cluster.ring import ALL_SLOTS, SLOTS
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import is_memory_row, key_of
 from ringwise.core.data.record import CHECKSUM, encoded, size_of
-from ringwise.core.replica.merkle_tree import term
-from ringwise.core.replica.restore import BATCH_BYTES_MAX, BATCH_ROWS_MAX, in_parts
+from ringwise.core.repair.merkle_tree import term
+from ringwise.core.transfer.restore import BATCH_BYTES_MAX, BATCH_ROWS_MAX, in_parts
 from ringwise.storage.backups.backup import Backup
 from ringwise.storage.backups.reader import BackupReader, Unsettled
 from ringwise.storage.errors import BackupUnusable, StorageError

@@ -19,6 +19,7 @@ from ringwise.core.cluster.document import NodeId
 from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.cluster.ring import ALL_SLOTS, slot_of_row
 from ringwise.core.cluster.topology import Topology
+from ringwise.core.consensus.intents import intent_in
 from ringwise.core.consistency import LOCAL
 from ringwise.core.data.collections.collection_sync import is_stub
 from ringwise.core.data.collections.indexed_collection import indexed_if_large
@@ -31,9 +32,8 @@ from ringwise.core.data.record import encoded
 from ringwise.core.operations.decision import is_commit
 from ringwise.core.operations.late import with_late
 from ringwise.core.peers.chunks import decode_chunk
-from ringwise.core.replica.intents import intent_in
-from ringwise.core.replica.late_writes import LATE, written_row
-from ringwise.core.replica.step_rows import STEPS, StoredStep, as_late_write, decode_row, with_change
+from ringwise.core.store.late_writes import LATE, written_row
+from ringwise.core.store.step_rows import STEPS, StoredStep, as_late_write, decode_row, with_change
 from ringwise.storage.backups.backup import Backup, prefixes_of
 from ringwise.storage.backups.joined_copies import joined
 from ringwise.storage.errors import StorageError

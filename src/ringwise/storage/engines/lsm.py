@@ -49,7 +49,7 @@ from rocksdict import (
 
 from ringwise.core.cluster.ring import ALL_SLOTS, SLOTS
 from ringwise.core.errors import RecordDamaged
-from ringwise.core.replica.lost_range import LostRange
+from ringwise.core.store.lost_range import LostRange
 from ringwise.storage.disk import sync_path
 from ringwise.storage.engine import READ_BYTES, SUMMARY_KEYS
 from ringwise.storage.engines.lsm_iterator import LsmIterator, ReadAhead

@@ -15,7 +15,7 @@ from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import BUCKET_BYTES, BUCKET_NUMBER_BYTES, behind_pages, is_page, key_of, split_storage_key
 from ringwise.core.data.record import CHECKSUM, ROWS_BODY_AT, is_intact
 from ringwise.core.errors import RecordDamaged
-from ringwise.core.replica.merkle_tree import term
+from ringwise.core.repair.merkle_tree import term
 from ringwise.storage.engine import SUMMARY_KEYS, Engine
 from ringwise.storage.engines.engines import Engines
 from ringwise.storage.errors import ReadFailed

@@ -29,14 +29,9 @@ from ringwise.core.data.keys import BUCKET_BYTES, key_of, may_have_pages, storag
 from ringwise.core.data.merging.register import is_register
 from ringwise.core.data.record import CHECKSUM, CHECKSUM_BYTES, Indexed, memory_size_of
 from ringwise.core.handoff.hints import BUCKET as HINTS
-from ringwise.core.replica.lost_range import LostRange
-from ringwise.core.replica.merkle_tree import MerkleTree
-from ringwise.core.replica.store_interface import (
-    DigestsCallback,
-    ExpiredCallback,
-    NamesCallback,
-    Remains,
-)
+from ringwise.core.repair.merkle_tree import MerkleTree
+from ringwise.core.store.interface import DigestsCallback, ExpiredCallback, NamesCallback, Remains
+from ringwise.core.store.lost_range import LostRange
 from ringwise.storage.engine import Engine, Worker
 from ringwise.storage.engines.memory import MemoryEngine
 from ringwise.storage.memtable.cache import SHARDS, RecordCache

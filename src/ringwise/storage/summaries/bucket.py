@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 from ringwise.core.cluster.ring import ALL_SLOTS
 from ringwise.core.data.keys import is_memory_row, key_of
-from ringwise.core.replica.merkle_tree import NO_LEAVES, BucketTree, leaf_of
+from ringwise.core.repair.merkle_tree import NO_LEAVES, BucketTree, leaf_of
 
 
 class SlotSummary(NamedTuple):
@@ -14,7 +14,7 @@ class SlotSummary(NamedTuple):
 
     leaves: int = 0  # as in `BucketTree.packed_leaves`
     root: int = 0
-    counts: int = 0  # packed (core/replica/counts.py)
+    counts: int = 0  # packed (core/store/counts.py)
 
     @classmethod
     def of(cls, rkey: bytes, terms: int, counts: int) -> SlotSummary:

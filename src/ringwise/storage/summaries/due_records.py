@@ -20,7 +20,7 @@ from ringwise.core.cluster.ring import ALL_SLOTS, slot_of_row
 from ringwise.core.data.keys import BUCKET_BYTES, storage_key
 from ringwise.core.data.merging.lifetime import NEVER, lifetime
 from ringwise.core.data.record import CHECKSUM_BYTES, FORM_AT, ROWS
-from ringwise.core.replica.store_interface import DueCallback, DueQuestion, Remains
+from ringwise.core.store.interface import DueCallback, DueQuestion, Remains
 from ringwise.storage.engine import Engine, Worker, read_each
 from ringwise.storage.memtable.cold_reads import checked
 from ringwise.storage.summaries.remains import remains_of

@@ -34,9 +34,9 @@ from ringwise.core.data.collections.head import has_pages
 from ringwise.core.data.keys import BUCKET_BYTES, HINTS, KEY_AT, POSITION_BITS, is_memory_row, key_of, position_of
 from ringwise.core.data.merging.lifetime import FOR_EVER, NEVER, Lifetime, lifetime, quick_lifetime
 from ringwise.core.data.record import CHECKSUM, FORM_AT, PLAIN, size_of
-from ringwise.core.replica import counts
-from ringwise.core.replica.counts import PLAIN_KEY, SIZE_AT, Counts
-from ringwise.core.replica.merkle_tree import HASH_SHIFT, MerkleTree
+from ringwise.core.repair.merkle_tree import HASH_SHIFT, MerkleTree
+from ringwise.core.store import counts
+from ringwise.core.store.counts import PLAIN_KEY, SIZE_AT, Counts
 from ringwise.storage.memtable.purge import VoidRows
 from ringwise.storage.summaries.bucket import BucketSummary, SlotSummary
 from ringwise.storage.summaries.deaths import DeathIndex

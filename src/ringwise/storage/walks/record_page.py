@@ -11,7 +11,7 @@ from itertools import accumulate
 from ringwise.core.data.collections.head import is_head
 from ringwise.core.data.collections.indexed_collection import INDEX_FROM_BYTES
 from ringwise.core.data.record import CHECKSUM_BYTES, FORM_AT, REGISTER, ROWS, UNKNOWN, Indexed
-from ringwise.core.replica.store_interface import DigestsCallback
+from ringwise.core.store.interface import DigestsCallback
 
 
 class RecordPage:

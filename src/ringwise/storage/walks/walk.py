@@ -37,7 +37,7 @@ from ringwise.core.data.keys import (
     slots_of_range,
     split_storage_key,
 )
-from ringwise.core.replica.store_interface import NamesCallback
+from ringwise.core.store.interface import NamesCallback
 from ringwise.storage.engine import Engine, Worker
 from ringwise.storage.errors import ReadFailed
 from ringwise.storage.walks.record_page import RecordPage

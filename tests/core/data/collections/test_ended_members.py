@@ -6,8 +6,8 @@ import pytest
 from tests.core.changes import Change
 from tests.core.data.replicas import LIMIT, NOW_MS, replicas
 from tests.core.forms import NEVER, opening
-from tests.core.replica.restoring import assembled
 from tests.core.tombstones.deletions import ROW
+from tests.core.transfer.restoring import assembled
 
 from ringwise.core.data import record as records
 from ringwise.core.data.collections import collection_changes, collection_sync, indexed_collection, reconciliation
@@ -26,7 +26,7 @@ from ringwise.core.errors import Failure
 from ringwise.core.hybrid_clock import stamp_at
 from ringwise.core.operations import counters, expiry, lists, maps, sets, strings
 from ringwise.core.operations.late import with_late
-from ringwise.core.replica.restored_parts import parts_of
+from ringwise.core.transfer.restored_parts import parts_of
 from ringwise.sim.small_trees import small_trees
 
 TYPES = [

@@ -7,7 +7,7 @@
   revisions to its state, and sends the changes that the reader lacks. Under load, two owners rarely have the same state at the
   same moment, but each has nearly all changes of the other.
 * If the owner does not remember enough revisions, it sends a *stub*. The reader then fetches what it lacks in pages
-  (core/replica/catch_up.py).
+  (core/transfer/catch_up.py).
 """
 
 from __future__ import annotations

@@ -3,7 +3,7 @@
 Races and partitions leave such states, and the next write that adds something ends them. Until then, commands see exactly what
 `Members` and `Fields` would make of all versions, but only the few that differ from the rest are in memory (sifting.py).
 If many have ended and many are left, the node does not wait for that write, but *purges* the collection
-(core/replica/purges.py).
+(core/transfer/purges.py).
 """
 
 from __future__ import annotations

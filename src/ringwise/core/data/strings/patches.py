@@ -3,7 +3,7 @@
     checksum 8 | 0b | msgpack [head, revisions]        revision: [base, [[offset, bytes], …]]
 
 Checksum and head are those of the state that it leads to. Unlike the delta of a collection, it fits only the states that it names
-as bases. An owner with any other state fetches what it lacks (core/replica/catch_up.py). A patch without revisions only stands
+as bases. An owner with any other state fetches what it lacks (core/transfer/catch_up.py). A patch without revisions only stands
 for its state, as a stub does (V4).
 """
 

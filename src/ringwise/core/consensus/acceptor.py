@@ -1,0 +1,657 @@
+"""An owner's part in the agreement on the steps of a group (R12). The holder's part is in agreement.py.
+
+    promised ─▶ accepted: its changes are *pending*, in a row of the log ─▶ *settled*: a majority has them as ordinary records
+        ─▶ no owner can have changes pending that were dropped ─▶ forgotten (recovery.py)
+
+The rules are those of CASPaxos, whose state is the changes of the last step. A step without changes is settled at once.
+Steps at local levels are agreed in a *lane* of their own, because a majority in one data centre need not meet one of all owners.
+
+Invariants
+* A vote is told when the log has it, and in sync mode `batch` when the disk has it (S3). So it is in every mode but `off`
+  for a linearizable step (R7), whose keys are *guarded* while it is open: they take no plain SET.
+* A promise is in memory only. The log has a *ceiling* above all of them, and after a start the node takes no lower ballot.
+* Before a holder may propose changes, the row of the group says that a step is open. So it is still open after a start. The
+  holder's own node needs no such row, because it logs the changes before anybody else gets them.
+* A grant brings a promise only while no step is open. So a holder that proposes nothing can withdraw it without a trace.
+* A group that this node does not remember has promised the *floor*, which is above the ballots of all forgotten groups.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterable
+from enum import Enum
+from functools import partial
+from itertools import chain, compress, islice, takewhile
+from math import inf
+
+from msgspec import Struct, structs
+
+from ringwise.core import turn_end
+from ringwise.core.cluster.ring import slot_of
+from ringwise.core.consensus.phantoms import Phantoms
+from ringwise.core.consistency import EVERYWHERE, LOCAL
+from ringwise.core.data import record as records
+from ringwise.core.data.keys import BUCKET_BYTES, HINTS, POSITION_BITS
+from ringwise.core.data.merging.linearizable import is_linearizable, is_set_aside
+from ringwise.core.data.merging.register import NO_BALLOT, ballot_of, node_in, stamp_of
+from ringwise.core.hybrid_clock import stamp_at
+from ringwise.core.leases.granter import Reservations
+from ringwise.core.peers import messages
+from ringwise.core.peers.chunks import Chunk, Row, decode_chunk, encode_chunk, rkeys_in
+from ringwise.core.peers.link import Link
+from ringwise.core.peers.messages import (
+    AcceptStep,
+    AcceptSteps,
+    NodeId,
+    PrepareStep,
+    Settled,
+    StepQuestions,
+    StepVote,
+    StepVotes,
+    SyncedWrite,
+    Wanted,
+    Write,
+    encode,
+)
+from ringwise.core.replication.replica import Replica
+from ringwise.core.store.shared_state import NodeProtocol, SharedState
+from ringwise.core.store.step_rows import STEPS, StoredStep, decode_row, encode_row
+from ringwise.core.timers import Signal
+
+CEILING_LEAD = stamp_at(1_000)  # so the ceiling is logged once a second
+NAMES_LOADED, LOAD_TRIES_MAX = 1000, 20
+LOCAL_LANE = b"l"  # behind the row key of the name
+
+Standing = Enum("Standing", "SETTLED PROMISED ACCEPTED")
+SETTLED, PROMISED, ACCEPTED = Standing
+
+
+class GroupVotes(Struct, eq=False, gc=False):
+    """What an owner knows of the last steps in one lane of a group."""
+
+    name: bytes  # its row key
+    lane: bytes
+    slot: int
+    scope: int  # of their levels (R10)
+    promised: bytes
+    used_ms: float = 0.0
+    asked: bytes = NO_BALLOT  # the greatest ballot of a holder that has asked this owner
+    near: bytes = NO_BALLOT  # the same, of a holder in this data centre
+    accepted: bytes = NO_BALLOT
+    settled: bytes = NO_BALLOT
+    changes: bytes = b""  # a chunk, while they are pending
+    epoch: int = 0  # since which some are
+    since_ms: float = -inf  # the same by the clock
+    settled_ms: float = -inf
+    must_tell: bool = False  # all other owners, before it is forgotten
+    is_known: bool = False  # all other owners have acknowledged that `settled` is
+    row: bytes = b""  # the checksum of its row, if it has one
+    rkey: bytes = b""  # of that row
+    is_row_old: bool = False  # the row has an earlier ballot, or changes that are settled
+    is_row_open: bool = False
+    may_change: bool = False  # the holder of an open step may propose changes
+    is_synced: bool = False  # it has had a linearizable step
+    guarded: set[bytes] | None = None  # the row keys that such steps have used, until none is open
+    used: tuple[list[bytes], ...] | None = ()  # the row keys in the prepares of the open step; None after a start
+
+    @property
+    def is_open(self) -> bool:
+        """Whether a holder has begun a step, of whose end this owner has not heard."""
+        return self.asked > self.settled
+
+    @property
+    def standing(self) -> Standing:
+        return ACCEPTED if self.changes else PROMISED if self.is_open else SETTLED
+
+
+def lane_of(name: bytes, scope: int) -> bytes:
+    return name + LOCAL_LANE if scope == LOCAL else name
+
+
+def other_scope(scope: int) -> int:
+    return EVERYWHERE if scope == LOCAL else LOCAL
+
+
+def _marked_in(changes: bytes) -> Iterable[bytes]:
+    """The row keys of those with the mark of a linearizable key."""
+    chunk = decode_chunk(changes) if changes else Chunk([], [], [], [])
+    return compress(chunk.rkeys, map(is_linearizable, chunk.records))
+
+
+def _only_reads(question: PrepareStep | AcceptStep) -> bool:
+    return isinstance(question, PrepareStep) and question.only_reads
+
+
+def _unlogged(vote: StepVote, only_reads: bool) -> StepVote:
+    """What an owner tells whose log has failed."""
+    return structs.replace(vote, is_logged=False) if only_reads else StepVote(vote.id, messages.NOT_WRITING)
+
+
+class _AllNames:
+    def __contains__(self, name: object) -> bool:
+        return True
+
+
+class _AfterLog(Struct):
+    then: Callable[[], None]
+    position: int = -1  # of the log, at the end of its turn
+
+
+class StepAcceptor(NodeProtocol):
+    """Votes for the holders on this node and on others."""
+
+    def __init__(self, shared: SharedState, reservations: Reservations, replica: Replica) -> None:
+        super().__init__(shared)
+        self.reservations, self._replica = reservations, replica
+        self._slot = slot_of(STEPS)  # of the rows
+        self.groups: dict[bytes, GroupVotes] = {}  # by lane
+        self.pending: dict[bytes, GroupVotes] = {}  # those of them with changes
+        # Those whose row has changes, pending or settled, and when it was logged. The oldest come first.
+        self.logged_ms: dict[bytes, float] = {}
+        self._open: set[bytes] = set()  # the names of those with an open lane
+        # The names of the groups at which this node looks. It forgets none of them meanwhile.
+        self.looking: set[bytes] = set()
+        reservations.open_groups = _AllNames()  # until the rows are loaded
+        reservations.votes = self
+        self.to_check: deque[GroupVotes] = deque()  # each of them once, unless it is being checked (recovery.py)
+        self.got_groups = Signal()  # after it had none
+        self._floor = NO_BALLOT
+        self._greatest = NO_BALLOT  # of all ballots that this node has seen
+        self._ceiling = GroupVotes(b"", b"", 0, 0, NO_BALLOT)
+        self.voted_epoch = (
+            0  # before the start. The node may have lost that document, and must not judge by an older one
+        )
+        self._early: list[Callable[[], None]] | None = []  # calls that wait until the rows are loaded
+        self._loading = self._load_tries = 0
+        self.waiting: deque[_AfterLog] = deque()
+        self.phantoms = Phantoms()
+        self._turn.on(turn_end.VOTES, self.note_logged)
+
+    @property
+    def is_loaded(self) -> bool:
+        return self._early is None
+
+    def when_loaded(self, then: Callable[[], None]) -> None:
+        if self._early is None:
+            then()
+        else:
+            self._early.append(then)
+            self.load()
+
+    def is_open(self, name: bytes) -> bool:
+        return name in self.reservations.open_groups
+
+    def lanes(self, name: bytes) -> list[GroupVotes]:
+        return [self.groups[lane] for lane in (name, name + LOCAL_LANE) if lane in self.groups]
+
+    def keys_in_use(self) -> list[bytes] | None:
+        """The row keys of the open steps, as far as their holders have told them; None if a start has lost some."""
+        groups = [each for name in sorted(self._open) for each in self.lanes(name)]
+        if not self.is_loaded or any(each.used is None for each in groups):
+            return None
+        pending = [rkeys_in(each.changes) for each in self.pending.values()]
+        return [*chain(*pending, *(rkeys for each in groups for rkeys in each.used or ()))]
+
+    def settled(self, name: bytes, scope: int) -> bytes:
+        return group.settled if (group := self.groups.get(lane_of(name, scope))) else NO_BALLOT
+
+    def scope_at(self, slot: int, scope: int) -> int:
+        """A level is not local if all owners are in one data centre."""
+        is_whole = scope == LOCAL and not self._topology.in_scope(self._topology.owner_set[slot], LOCAL).distant
+        return EVERYWHERE if is_whole else scope
+
+    def new_ballot(self) -> bytes:
+        self._greatest = ballot_of(max(stamp_of(self._greatest), self._clock.last) + 1, self._dots.prefix)
+        return self._greatest
+
+    def note_ballot(self, ballot: bytes) -> None:
+        self._greatest = max(self._greatest, ballot)
+
+    # -- votes
+
+    def receive(self, link: Link, message: PrepareStep | AcceptStep) -> None:
+        if self._early is not None:
+            self.when_loaded(partial(self.receive, link, message))
+            return
+        vote = self._vote_for(link, message)
+        self.tell(vote, lambda told: self._peers.post(link, encode(told)), _only_reads(message), message.is_synced)
+
+    def receive_questions(self, link: Link, message: StepQuestions) -> None:
+        if self._early is not None:
+            self.when_loaded(partial(self.receive_questions, link, message))
+            return
+        votes = [self._vote_for(link, each) for each in message.questions]
+
+        def logged() -> None:
+            told = [*map(_unlogged, votes, map(_only_reads, message.questions))] if self._store.failed else votes
+            self._peers.post(link, encode(StepVotes(message.id, told)))
+
+        self.after_log(logged, any(each.is_synced for each in message.questions))
+
+    def _vote_for(self, link: Link, message: PrepareStep | AcceptStep) -> StepVote:
+        self._shared.requests += 1
+        if isinstance(message, PrepareStep):
+            vote = self.vote(link.peer, message)
+        else:
+            if message.changes and not message.is_chosen:
+                decode_chunk(message.changes)  # bad bytes close the link now, and do not wait in the log
+            vote = self.vote(link.peer, message)
+            if self.reservations.with_sets and message.changes and not vote.refused:
+                vote = self._with_passed_sets(vote, decode_chunk(message.changes))
+            if message.is_chosen and not (vote.refused or vote.passed):
+                kind = SyncedWrite if message.is_synced else Write
+                self._replica.write(link, kind(message.id, message.epoch, message.stamp, message.changes))
+        if message.keeps:
+            self.reservations.when_wanted(
+                link.peer, message.slot, message.name, partial(self._want, link, message.name)
+            )
+        return vote
+
+    def receive_several(self, link: Link, message: AcceptSteps) -> None:
+        """HOT"""
+        if self._early is not None:
+            self.when_loaded(partial(self.receive_several, link, message))
+            return
+        chunk, epoch = decode_chunk(message.chunk), message.epoch
+        rows = zip(chunk.slots, chunk.rkeys, chunk.bases, chunk.records, strict=True)
+        steps = list(zip(message.names, message.ballots, islice(rows, len(message.names)), strict=True))
+        vote = self._vote_on_all(link.peer, message, chunk)
+        if not vote.refused:
+            for name, ballot, row in steps:
+                self.accept_row(name, ballot, epoch, row, message.is_synced)
+            vote = self._with_passed_sets(vote, chunk) if self.reservations.with_sets else vote
+        if not (vote.refused or vote.passed):
+            kind = SyncedWrite if message.is_synced else Write
+            self._replica.write(link, kind(message.id, epoch, message.stamp, message.chunk))
+        self.tell(vote, lambda told: self._peers.post(link, encode(told)), False, message.is_synced)
+
+    def _with_passed_sets(self, vote: StepVote, chunk: Chunk) -> StepVote:
+        """R11: adds the SETs that the changes may hide. The holder has to know of them before any owner stores a change."""
+        rows, passed = zip(chunk.slots, chunk.rkeys, chunk.bases, strict=True), []
+        room = self._config.frame_bytes_max
+        for slot, rkey, base in compress(rows, map(self.reservations.with_sets.__contains__, chunk.rkeys)):
+            if room > 0 and (self._store.find(slot, rkey) or b"")[records.CHECKSUM] != base[records.CHECKSUM]:
+                passed.append((rkey, record := records.encoded(self.reservations.overlapping_set(rkey))))
+                room -= len(record)
+        return structs.replace(vote, passed=tuple(passed))
+
+    def _vote_on_all(self, holder: NodeId, message: AcceptSteps, chunk: Chunk) -> StepVote:
+        if self._store.failed or self._store.is_full:
+            return StepVote(message.id, messages.NOT_WRITING)
+        # All are of one incarnation, so the slot that has moved last stands for the others.
+        latest = max(chunk.slots, key=self._topology.changed.__getitem__)
+        if refusal := self.refusal(holder, message.epoch, message.names[0], latest):
+            return StepVote(message.id, refusal)
+        for name, ballot, slot, rkey in zip(message.names, message.ballots, chunk.slots, chunk.rkeys, strict=False):
+            if ballot < (promised := group.promised if (group := self.groups.get(name)) else self._floor):
+                return StepVote(message.id, messages.OUTBID, promised)
+            if message.is_synced and (group is None or group.asked != ballot) and self._would_hide(slot, [rkey]):
+                return StepVote(message.id, messages.OUTBID, promised)
+        return StepVote(message.id)
+
+    def _would_hide(self, slot: int, rkeys: Iterable[bytes]) -> bool:
+        """V10: whether the mark may replace a plain SET that the holder has not compared. It may still reach a majority."""
+        return any((record := self._store.find(slot, rkey)) is None or is_set_aside(record) for rkey in rkeys)
+
+    def _want(self, link: Link, name: bytes) -> None:
+        self._peers.post(link, encode(Wanted(name)))
+
+    def vote(self, holder: NodeId, message: PrepareStep | AcceptStep) -> StepVote:
+        """It counts only after `tell`. HOT"""
+        topology, name, ballot = self._topology, message.name, message.ballot
+        if refusal := self.refusal(holder, message.epoch, name, message.slot):
+            return StepVote(message.id, refusal)
+        if ballot == NO_BALLOT and isinstance(message, PrepareStep):
+            return self._look(message)
+        group, is_near = self._group(name, message.slot, message.scope), holder not in topology.distant
+        promised, crossing = group.promised, NO_BALLOT
+        if isinstance(message, PrepareStep):
+            if message.settled > group.settled:
+                self._settle(group, message.settled)
+            if is_near and (other := self.groups.get(name + LOCAL_LANE if group.lane == name else name)):
+                promised, crossing = max(promised, other.near), self._crossing(other)
+            # R11: the holder of a grant that has told of no open step may update the key with this name, and will not prepare.
+            if name in message.rkeys and self.reservations.is_held_by_other(holder, name):
+                return StepVote(message.id, messages.OUTBID, promised)
+        elif (
+            message.is_synced and group.asked != ballot and self._would_hide(message.slot, _marked_in(message.changes))
+        ):
+            return StepVote(message.id, messages.OUTBID, promised)
+        if ballot < promised:
+            return StepVote(message.id, messages.OUTBID, promised)
+        has_doubt = group.is_open and group.asked != ballot
+        # Of more than three owners, one could compare its records before this step, and another one when it has forgotten it.
+        if not (group.must_tell or (isinstance(message, PrepareStep) and message.only_reads)):
+            group.must_tell = len(topology.in_scope(topology.owner_set[message.slot], message.scope).owners) > 3
+        self._open_step(group, ballot, is_near)
+        if message.is_synced:
+            self._guard(group, message.rkeys if isinstance(message, PrepareStep) else _marked_in(message.changes))
+        if isinstance(message, AcceptStep):
+            if self._store.failed or self._store.is_full:
+                return StepVote(message.id, messages.NOT_WRITING)
+            group.must_tell |= message.must_tell
+            self.accept(group, ballot, message.epoch, message.changes)
+            return StepVote(message.id)
+        if message.rkeys and group.used is not None and message.rkeys not in group.used:
+            group.used += (message.rkeys,)
+        if self.phantoms.watches:
+            self.phantoms.note(message.rkeys)
+        if not message.only_reads:
+            if not (group.is_row_open or holder == self._peers.me):
+                self._log(group)
+            group.may_change = True
+        return StepVote(message.id, 0, group.accepted, group.changes, self._differing(message), has_doubt, crossing)
+
+    def refusal(self, holder: NodeId, epoch: int, name: bytes, slot: int) -> int:
+        topology = self._topology
+        if epoch > topology.epoch:
+            return messages.BEHIND
+        is_void = name[:BUCKET_BYTES] not in self._live or holder in topology.former
+        return messages.STALE if is_void or topology.changed[slot] > epoch else 0
+
+    def _open_step(self, group: GroupVotes, ballot: bytes, is_near: bool = True) -> None:
+        group.asked, group.near = ballot, ballot if is_near else group.near
+        if ballot > group.settled:
+            self._open.add(group.name)
+        self._promise(group, ballot)
+
+    def _guard(self, group: GroupVotes, rkeys: Iterable[bytes]) -> None:
+        """HOT"""
+        if not group.is_synced:
+            group.is_synced = True
+            self._shared.synced_log.note()
+        guarded = group.guarded = group.guarded or set()
+        for rkey in rkeys if group.asked > group.settled else ():
+            if rkey not in guarded:
+                guarded.add(rkey)
+                self._shared.guarded.add(rkey)
+
+    def _look(self, message: PrepareStep) -> StepVote:
+        accepted = NO_BALLOT
+        if (group := self.groups.get(lane_of(message.name, message.scope))) is not None:
+            self._settle(group, message.settled)
+            accepted = group.accepted
+        return StepVote(message.id, 0, accepted, b"", self._differing(message), message.name in self._open)
+
+    def _differing(self, message: PrepareStep) -> list[int]:
+        """HOT"""
+        if not message.checksums:
+            return []
+        found = map(self._store.find, [message.slot] * len(message.rkeys), message.rkeys)
+        own = [record and record[records.CHECKSUM] for record in found]
+        if own == message.checksums:
+            return []
+        return [at for at, pair in enumerate(zip(own, message.checksums, strict=False)) if pair[0] != pair[1]]
+
+    def _crossing(self, other: GroupVotes) -> bytes:
+        """The ballot of an open step that has to end first. One that only reads does no harm, but in a lane that is out of use,
+        nobody else would end it."""
+        matters = other.may_change or self.scope_at(other.slot, other.scope) != other.scope
+        return other.near if matters and other.near > other.settled else NO_BALLOT
+
+    def accept(self, group: GroupVotes, ballot: bytes, epoch: int, changes: bytes) -> None:
+        if group.is_synced:
+            self._shared.synced_log.note()
+        if not changes:
+            self._settle(group, ballot)
+        elif ballot > group.accepted:
+            if not group.changes:
+                group.epoch, group.since_ms = epoch, self._now.now_ms
+            group.accepted, group.changes = ballot, changes
+            self.pending[group.lane] = group
+            if self.phantoms.watches:
+                self.phantoms.note(rkeys_in(changes))
+        assert group.settled <= group.accepted <= group.promised, "it accepts only what it has promised"
+        assert bool(group.changes) is (group.accepted > group.settled), "changes are pending until they are settled"
+        self._log(group)
+
+    def _group(self, name: bytes, slot: int, scope: int) -> GroupVotes:
+        group = self.groups.get(name + LOCAL_LANE if scope == LOCAL else name) or self._add(name, slot, scope)
+        if scope != group.scope:
+            group.scope, group.is_known, group.is_row_old = scope, False, bool(group.row)
+        return group
+
+    def _add(self, name: bytes, slot: int, scope: int) -> GroupVotes:
+        group = GroupVotes(name, lane_of(name, scope), slot, scope, self._floor, self._now.now_ms)
+        self.groups[group.lane] = group
+        if not self.to_check:
+            self.got_groups.notify()
+        self.to_check.append(group)
+        return group
+
+    def _promise(self, group: GroupVotes, ballot: bytes) -> None:
+        group.used_ms = self._now.now_ms
+        if ballot > group.promised:
+            group.promised = ballot
+        if ballot > self._greatest:
+            self._greatest = ballot
+        if ballot > self._ceiling.accepted and not self._store.failed:
+            self._ceiling.accepted = ballot_of(stamp_of(ballot) + CEILING_LEAD, self._dots.prefix)
+            self._log(self._ceiling)
+
+    def tell(
+        self, vote: StepVote, then: Callable[[StepVote], None], only_reads: bool = False, is_synced: bool = False
+    ) -> None:
+        """Calls `then` when the vote counts, or with a refusal if the log has failed."""
+        self.after_log(lambda: then(_unlogged(vote, only_reads) if self._store.failed else vote), is_synced)
+
+    def after_log(self, then: Callable[[], None], is_synced: bool = False) -> None:
+        """Calls `then` at the end of this turn, or when the log of this turn is synced (S3), behind its acknowledgements."""
+        self.waiting.append(_AfterLog(partial(self._shared.synced_log.after, then) if is_synced else then))
+        self._turn.asked |= turn_end.VOTES
+
+    def note_logged(self) -> None:
+        """The log has all of this turn."""
+        store, waiting = self._store, self.waiting
+        if store.failed or not store.waits_for_sync:
+            due = [*waiting]
+            waiting.clear()
+        else:
+            due = []
+            for each in takewhile(lambda each: each.position < 0, reversed(waiting)):
+                each.position = store.position
+            while waiting and waiting[0].position <= store.synced:
+                due.append(waiting.popleft())
+        for each in due:
+            each.then()
+        if waiting:
+            self._turn.next |= turn_end.VOTES
+
+    # -- votes without a prepare of their own, for up to three owners in one data centre (fast_path.py,
+    # transactions/bulk_locks.py)
+
+    def is_calm(self, name: bytes, ballot: bytes, settled: bytes | None = None) -> bool:
+        """Whether it could promise the ballot, and would have nothing to tell: no open step, and none that has ended since the
+        ballot `settled`. HOT"""
+        if name in self.reservations.open_groups or name + LOCAL_LANE in self.groups:
+            return False
+        if (group := self.groups.get(name)) is None:
+            return ballot > self._floor
+        return ballot > group.promised and (settled is None or group.accepted <= settled)
+
+    def promise_with_grant(self, name: bytes, slot: int, ballot: bytes, rkey: bytes, is_synced: bool) -> bool:
+        """It counts only `after_log`. `rkey`: of the key that the steps will use. HOT"""
+        if self._store.failed or self._store.waits_for_sync or not self.is_calm(name, ballot):
+            return False
+        group = self.promise(name, slot, ballot, [rkey])
+        if is_synced:
+            self._guard(group, (rkey,))
+        if not group.is_row_open:
+            self._log(group)
+        return True
+
+    def promise(self, name: bytes, slot: int, ballot: bytes, rkeys: list[bytes]) -> GroupVotes:
+        """In memory, for a group that `is_calm`. HOT"""
+        self._open_step(group := self._group(name, slot, EVERYWHERE), ballot)
+        group.used, group.may_change = (rkeys,), True
+        if self.phantoms.watches:
+            self.phantoms.note(rkeys)
+        return group
+
+    def withdraw(self, name: bytes, ballot: bytes) -> None:
+        """The holder has proposed nothing under a ballot that came with its grant, and never will."""
+        if (group := self.groups.get(name)) is not None and group.asked == ballot > group.accepted:
+            group.asked = group.near = group.settled
+            self._end_step(group)
+
+    def accept_row(self, name: bytes, ballot: bytes, epoch: int, row: Row, is_synced: bool = False) -> None:
+        """The caller has seen that no greater ballot is promised. HOT"""
+        slot, rkey, base, record = row
+        if (group := self.groups.get(name)) is None or group.asked != ballot:  # else its grant has done this
+            self._open_step(group := self._group(name, slot, EVERYWHERE), ballot)
+            if is_synced:
+                self._guard(group, (rkey,))
+        self.accept(group, ballot, epoch, encode_chunk((slot,), (rkey,), (base,), (record,)))
+
+    # -- the end of a step
+
+    def receive_settled(self, link: Link, message: Settled) -> None:
+        if self._early is not None:
+            self.when_loaded(partial(self.receive_settled, link, message))
+            return
+        for name, slot, scope, ballot in message.steps:
+            if name[:BUCKET_BYTES] in self._live and self._topology.stores(self._peers.me, slot):
+                group = self.settle(name, slot, scope, ballot)
+                group.must_tell |= message.hands_over
+                if message.id and (group.is_row_old or (message.hands_over and not group.row)):
+                    self._log(group)
+        if message.id:
+            self.tell(StepVote(message.id), lambda told: self._peers.post(link, encode(told)))
+
+    def settle(self, name: bytes, slot: int, scope: int, ballot: bytes) -> GroupVotes:
+        """A majority has the changes of this ballot as ordinary records, so all changes up to it can be dropped."""
+        group = self._group(name, slot, scope)
+        self._settle(group, ballot)
+        return group
+
+    def _settle(self, group: GroupVotes, ballot: bytes) -> None:
+        """HOT"""
+        if ballot <= group.settled:
+            return
+        group.settled, group.is_known = ballot, False
+        group.settled_ms = group.used_ms = self._now.now_ms
+        if ballot > group.promised:
+            self._promise(group, ballot)
+        if ballot >= group.asked:
+            self._end_step(group)
+            group.may_change &= group.is_row_open
+        if ballot >= group.accepted:
+            group.accepted, group.changes, group.is_row_old = ballot, b"", bool(group.row)
+            self.pending.pop(group.lane, None)
+
+    def _end_step(self, group: GroupVotes) -> None:
+        """No step is open in this lane any more. HOT"""
+        other = self.groups.get(group.name if group.scope == LOCAL else group.name + LOCAL_LANE)
+        if other is None or not other.is_open:
+            self._open.discard(group.name)
+        group.used = ()
+        if group.guarded:
+            self._shared.guarded.remove(group.guarded)
+            group.guarded = None
+
+    def shrink(self, group: GroupVotes) -> None:
+        """Settled changes leave the row."""
+        if group.is_row_old:
+            self._log(group)
+
+    def forget(self, group: GroupVotes) -> None:
+        for each in (self.groups, self.logged_ms, self.pending):
+            each.pop(group.lane, None)
+        self._end_step(group)
+        self._floor = max(self._floor, group.promised)
+        if group.row:
+            self._journal.store_vote(self._slot, group.rkey, group.row, b"")
+
+    # -- rows
+
+    def _log(self, group: GroupVotes) -> None:
+        if not self._store.failed:
+            lane, epoch, is_open = group.lane, self._topology.epoch, group.asked > group.settled
+            row = encode_row(
+                StoredStep(group.slot, group.scope, group.epoch, epoch, group.accepted, group.changes, is_open)
+            )
+            rkey = group.rkey = group.rkey or HINTS.row_key(STEPS + lane)
+            self._journal.store_vote(self._slot, rkey, group.row, row)
+            group.row, group.is_row_old = row[records.CHECKSUM], False
+            group.is_row_open = group.may_change = is_open
+            if not lane or (group.is_synced and is_open):
+                self._shared.synced_log.note()
+            self.logged_ms.pop(lane, None)
+            if group.changes:
+                self.logged_ms[lane] = self._now.now_ms
+
+    def log_lost_rows(self) -> None:
+        """S4: logs the votes again whose rows a damaged block may have had."""
+        for group in (self._ceiling, *self.groups.values()):
+            if (group.row or group is self._ceiling) and self._is_row_lost(group):
+                self._log(group)
+
+    def _is_row_lost(self, group: GroupVotes) -> bool:
+        return self._store.losses.covers(self._slot, HINTS.row_key(STEPS + group.lane))
+
+    def load(self) -> None:
+        """Begins to load the rows after a start, or tries again."""
+        if self._early is not None and not self._loading:
+            self._list(self._slot << POSITION_BITS)
+
+    def _list(self, start: int) -> None:
+        self._loading += 1
+        if not self._store.names(HINTS.prefix, start, self._slot + 1 << POSITION_BITS, NAMES_LOADED, self._listed):
+            self._loading -= 1
+
+    def _listed(self, names: list[tuple[int, bytes]] | None, upto: int) -> None:
+        if names is None and (tries := self._load_tries) < LOAD_TRIES_MAX:  # then `hints_unreadable` reports the slot
+            self._loading, self._load_tries = self._loading - 1, tries + (not self._store.losses.is_salvaging)
+            return
+        keys = [key for _, key in names or () if key.startswith(STEPS)]
+        self._restore(keys, upto if names is not None else self._slot + 1 << POSITION_BITS)
+
+    def _restore(self, keys: list[bytes], upto: int, is_fetched: bool = False) -> None:
+        """A row that is damaged counts as lost, as after a power cut. The scrub reports it (S4)."""
+        while keys:
+            rkey = HINTS.row_key(keys[-1])
+            row = self._store.find(self._slot, rkey)
+            if row is None and not is_fetched:
+                if not self._store.load(self._slot, rkey, partial(self._restore, keys, upto, True)):
+                    self._loading -= 1
+                return
+            lane, is_fetched = keys.pop()[len(STEPS) :], False
+            if row and lane not in self.groups:
+                self._restore_row(lane, row)
+        self._loading -= 1
+        if upto < self._slot + 1 << POSITION_BITS:
+            self._list(upto)
+            return
+        if not self._ceiling.row and self._is_row_lost(self._ceiling):  # ballots follow the clocks of their holders
+            latest = self._clock.last + stamp_at(self._config.max_clock_offset_ms) + CEILING_LEAD
+            self._ceiling.accepted = ballot_of(latest, self._dots.prefix)
+        self._floor = self._ceiling.accepted
+        self.note_ballot(self._floor)
+        for group in self.groups.values():
+            group.promised = self._floor
+            if group.is_row_open:  # the ballot may have been any below the ceiling
+                group.asked = group.near = max(group.asked, self._floor)
+                group.used = None
+            if marked := [*_marked_in(group.changes)]:
+                self._guard(group, marked)
+        self._open.update(group.name for group in self.groups.values() if group.is_open)
+        self.reservations.open_groups = self._open
+        early, self._early = self._early or [], None
+        for then in early:
+            then()
+
+    def _restore_row(self, lane: bytes, row: bytes) -> None:
+        stored = decode_row(row)
+        name = lane.removesuffix(LOCAL_LANE) if stored.scope == LOCAL else lane
+        self.voted_epoch = max(self.voted_epoch, stored.logged_epoch)
+        group = self._add(name, stored.slot, stored.scope) if name else self._ceiling
+        group.accepted, group.changes, group.epoch = stored.ballot, stored.changes, stored.epoch
+        group.asked, group.row, group.is_row_open = stored.ballot, row[: records.CHECKSUM_BYTES], stored.is_open
+        group.must_tell, group.may_change, group.rkey = True, stored.is_open, HINTS.row_key(STEPS + lane)
+        if not stored.changes:
+            group.settled = stored.ballot
+            return
+        self.pending[lane], self.logged_ms[lane] = group, -inf
+        if node_in(stored.ballot) == self._peers.me:
+            self._dots.renew(self._rng.randbytes(4))  # V2: after a clean stop, it would issue these dots again

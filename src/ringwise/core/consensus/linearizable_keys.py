@@ -1,0 +1,194 @@
+"""Plain reads and writes of linearizable keys (R7, V10).
+
+    SET ─▶ a step, which the owners agree on (updates/updates.py)
+    GET ─▶ a read of a majority, as at `strong`, of what is on their disks ─┬─▶ reply
+                                                                            └─ something has expired ─▶ a step ─▶ reply
+
+Such a read is enough, because only chosen changes become records, and no client hears of one before a majority has it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Protocol, TypeAlias
+
+from ringwise.core.cluster.bucket_catalog import Bucket
+from ringwise.core.consensus.linearizable_expiry import certain_ms, is_due
+from ringwise.core.consistency import LINEARIZABLE, SYNCED, SYNCED_IN_EACH, Level
+from ringwise.core.data.collections.page_faults import PageUnreadable
+from ringwise.core.data.keys import BUCKET_NUMBER_BYTES, key_of
+from ringwise.core.data.merging.linearizable import is_linearizable
+from ringwise.core.data.merging.outline import is_outline
+from ringwise.core.data.merging.register import is_register
+from ringwise.core.data.merging.versions import Write
+from ringwise.core.data.record import Sibling
+from ringwise.core.errors import Busy, Failure, NoMajority, ReadNotAnswered, UnknownOutcome, as_unknown
+from ringwise.core.fibers import Work
+from ringwise.core.operations.strings import write_arguments
+from ringwise.core.operations.table import MARK, Step, step_of
+from ringwise.core.replication.routes import Run
+from ringwise.core.replication.shown import Shown
+from ringwise.core.sink import NULL_SINK, Sink
+from ringwise.core.store.shared_state import NodeProtocol, SharedState
+
+NOT_READ = "the owners have not agreed on the state of the key, nothing was changed; try again"
+About: TypeAlias = Callable[[], Collection[bytes] | None]  # as in reads/batch.py
+
+
+class Reads(Protocol):
+    """`ReadCoordinator.get`"""
+
+    def __call__(
+        self, key: bytes, level: Level, sink: Sink, index: int, bucket: Bucket, about: About | None, ordered: bool, /
+    ) -> None: ...
+
+
+class LinearizableKeys(NodeProtocol):
+    """The coordinators of reads, writes and steps need it, and it needs them. So the node sets `get` and `run` afterwards."""
+
+    get: Reads
+    run: Run
+
+    def __init__(self, shared: SharedState) -> None:
+        super().__init__(shared)
+        self.writing: dict[bytes, _Written] = {}  # by row key: the last write of this node that has become a step (B1)
+
+    def write(self, key: bytes, write: Write, level: Level, sink: Sink, index: int, bucket: Bucket | None) -> None:
+        """The sink hears of the new state with `stored`."""
+        self.write_as(key, step_of(write), level, sink, index, bucket or self._buckets.home)
+
+    def write_again(self, key: bytes, version: Sibling, sink: Sink, index: int, bucket: Bucket | None) -> None:
+        """Writes a version that some owners have as an ordinary one, unless a step has found it there (V10)."""
+        write = Write(version.value, version.content_type, version.flags, version.expiry_ms)
+        step = Step("put_unless_seen", (*write_arguments(write), version.actor, version.counter))
+        self.write_as(key, step, SYNCED, sink, index, bucket or self._buckets.home, is_stored=True)
+
+    def write_as(
+        self, key: bytes, step: Step, level: Level, sink: Sink, index: int, bucket: Bucket, is_stored: bool = False
+    ) -> None:
+        """Later SETs and GETs of this node do not pass it. `is_stored`: some nodes have the write, even if this is refused."""
+        rkey = bucket.row_key(key)
+        written = self.writing[rkey] = _Written(sink, self._now, self, rkey, is_stored)
+        self._shared.guarded.add(rkey)
+        self.run(key, step, level if level.linearizable else SYNCED, written, index, bucket)
+
+    def update(self, key: bytes, step: Step, sink: Sink, index: int, bucket: Bucket) -> None:
+        """For background work, which waits for no operation of a client."""
+        self.run(key, step, SYNCED, sink, index, bucket)
+
+    def end_write(self, rkey: bytes, written: _Written) -> None:
+        self._shared.guarded.remove([rkey])
+        if self.writing.get(rkey) is written:
+            del self.writing[rkey]
+
+    def read(
+        self,
+        key: bytes,
+        sink: Sink,
+        index: int,
+        bucket: Bucket | None = None,
+        about: About | None = None,
+        *,
+        ordered: bool = True,
+    ) -> None:
+        """The sink gets the latest state with `found`."""
+        bucket = bucket or self._buckets.home
+        read = _Read(sink, self._now, self, key, bucket, about, self._now.now_ms)
+        if self.writing and ordered and (written := self.writing.get(bucket.row_key(key))) is not None:
+            written.reads.append(partial(self.get, key, SYNCED, read, index, bucket, about, False))
+        else:
+            self.get(key, SYNCED, read, index, bucket, about, ordered)
+
+    def tries_again(self, slot: int, level: Level, began_ms: float, read: Work) -> bool:
+        """Whether a read has another try. An owner that it needs may still be fetching a large collection (V4)."""
+        replicas = self._topology.in_scope(self._topology.owner_set[slot], level.read_scope)
+        has_time = self._now.now_ms < self._long_steps.since_ms(slot, began_ms) + self._timeout_ms
+        if is_worth := has_time and replicas.is_majority([*filter(self._peers.is_up, replicas.writers)]):
+            self._timers.after(0, read)
+        return is_worth
+
+    def is_first_in_each(self, bucket: Bucket, record: bytes) -> bool:
+        """V10: whether the key is ordinary, and may have writes that only one data centre knows."""
+        return self._topology.spans_datacenters and bucket.level is not LINEARIZABLE and not is_linearizable(record)
+
+    def settle(self, rkey: bytes, sink: Sink = NULL_SINK) -> None:
+        """Converts a stored register, so that its owners become equal. Repair cannot do that (V10)."""
+        if (bucket := self._buckets.get(int.from_bytes(rkey[:BUCKET_NUMBER_BYTES], "big"))) is not None:
+            self.run(key_of(rkey), Step(MARK), LINEARIZABLE, sink, 0, bucket)
+
+
+@dataclass(eq=False, slots=True)
+class _Written(Shown):
+    """The sink of a write."""
+
+    _keys: LinearizableKeys
+    _rkey: bytes
+    _is_stored: bool
+    reads: list[Work] = field(default_factory=list)  # that wait for it
+
+    def updated(self, index: int, before: bytes, after: bytes) -> None:
+        self._end()
+        self._sink.stored(index, self._shown(after))
+
+    def failed(self, index: int, error: Failure) -> None:
+        self._end()
+        self._sink.failed(index, as_unknown(error) if self._is_stored else error)
+
+    def _end(self) -> None:
+        self._keys.end_write(self._rkey, self)
+        for read in self.reads:
+            read()
+
+
+@dataclass(eq=False, slots=True)
+class _Read(Shown):
+    """The sink of a read, and of the step that it may need. After that step, it shows whatever has expired since."""
+
+    _keys: LinearizableKeys
+    _key: bytes
+    _bucket: Bucket
+    _about: About | None
+    _began_ms: float
+    _level: Level = SYNCED
+    _is_agreed: bool = False
+
+    def found(self, index: int, record: bytes) -> None:
+        try:
+            at_ms = certain_ms(self._now, record) if is_linearizable(record) else self._now.wall_ms
+            needs_step = is_register(record) or (not self._is_agreed and is_due(record, at_ms))
+        except PageUnreadable as fault:
+            self._sink.failed(index, fault.failure)
+            return
+        if needs_step and self._is_agreed:
+            self._sink.failed(index, Busy(NOT_READ))
+        elif needs_step:
+            self._is_agreed = True
+            self._keys.run(self._key, Step(MARK), LINEARIZABLE, self, index, self._bucket)
+        elif self._level is SYNCED and self._keys.is_first_in_each(self._bucket, record):
+            self._level = SYNCED_IN_EACH
+            self._read(index)
+        else:
+            self._sink.found(index, self._shown(record))
+
+    def is_forwarded(self) -> bool:
+        return False
+
+    def updated(self, index: int, before: bytes, after: bytes) -> None:
+        if is_outline(after):  # another node has run the step
+            self._read(index)
+        else:
+            self._sink.found(index, self._shown(after))
+
+    def _read(self, index: int) -> None:
+        self._keys.get(self._key, self._level, self, index, self._bucket, self._about, False)
+
+    def failed(self, index: int, error: Failure) -> None:
+        if isinstance(error, ReadNotAnswered):
+            if self._keys.tries_again(
+                self._bucket.slot_of(self._key), self._level, self._began_ms, partial(self._read, index)
+            ):
+                return
+            error = NoMajority(error.needed, error.acknowledged)
+        self._sink.failed(index, Busy(NOT_READ) if error.code == UnknownOutcome.code else error)

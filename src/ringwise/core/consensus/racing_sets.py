@@ -1,0 +1,95 @@
+"""A plain SET that a step has not seen comes after that step (R11). If its stamp is smaller, it is written again.
+
+The holder writes it. If the holder dies, the next holder writes it, or an owner that has seen the step hide the SET.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+
+from ringwise.core.cluster.ring import group_row
+from ringwise.core.consensus.acceptor import StepAcceptor
+from ringwise.core.consensus.hold import HeldKey
+from ringwise.core.consensus.roll_call import ROOM
+from ringwise.core.consistency import LOCAL, LOCAL_QUORUM, Level
+from ringwise.core.data.collections import collection_sync
+from ringwise.core.data.collections.deltas import is_delta
+from ringwise.core.data.collections.page_faults import PageUnreadable
+from ringwise.core.data.keys import BUCKET_NUMBER_BYTES, key_of
+from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.linearizable import is_linearizable
+from ringwise.core.data.merging.validation import is_state
+from ringwise.core.data.record import CHECKSUM, head_of
+from ringwise.core.data.strings import patches
+from ringwise.core.hybrid_clock import stamp_at
+from ringwise.core.replication.writes.write import WriteCoordinator
+from ringwise.core.sink import NULL_SINK
+from ringwise.core.store.shared_state import NodeProtocol, SharedState
+
+PASSED_TIMEOUTS = 4  # request timeouts
+
+
+class RacingSets(NodeProtocol):
+    def __init__(self, shared: SharedState, writes: WriteCoordinator, acceptor: StepAcceptor) -> None:
+        super().__init__(shared)
+        self._writes, self._acceptor = writes, acceptor
+        acceptor.reservations.on_hidden_set = self._watch_hidden_set
+
+    def raise_set(self, held: HeldKey, record: bytes, written: bytes) -> None:
+        """R11: the steps have not seen this SET, so it comes after them. But its stamp is below theirs: its node was late, or
+        both nodes follow a clock that is ahead, so their stamps are only a few ticks apart. So the SET is written again just
+        above the steps, unless a later write has come. `written`: the record that the steps have left."""
+        version, read_stamp = versions.newest(record), versions.max_stamp(held.record)
+        if version is None or version.stamp <= read_stamp:
+            return
+        # Each write of the steps adds a tick. A DEL has the stamp of the clock instead, and may hide an earlier SET.
+        ticks = ROOM + versions.unseen_dots(versions.context_of(held.record), written)
+        if versions.max_stamp(written) <= max(held.floor, read_stamp) + ticks:
+            self._write_above(held.slot, held.rkey, held.level, record, written)
+
+    def raise_passed_set(self, held: HeldKey, written: bytes) -> None:
+        """R12: the same for a pending change that this node has finished. A read may have shown the SET without it. One that is
+        much older has ended out of sight, on a fallback node. At a local level, so has one of another data centre."""
+        version = versions.newest(head_of(held.record))
+        if version is None or version.tombstone or is_linearizable(held.record):
+            return
+        if held.level.read_scope == LOCAL and version.actor.startswith(tuple(self._topology.distant)):
+            return
+        age_ms_max = PASSED_TIMEOUTS * self._config.request_timeout_ms + self._now.uncertainty_ms
+        if versions.max_stamp(written) - version.stamp < stamp_at(age_ms_max):
+            self._write_above(held.slot, held.rkey, held.level, held.record, written)
+
+    def _watch_hidden_set(self, slot: int, rkey: bytes, record: bytes, change: bytes) -> None:
+        """R11: a SET has come to this owner between its grant and the holder's write. The holder is told, but may die first."""
+        written = _without_content(change)
+        if not (is_state(written) or is_delta(written)) or is_linearizable(written):
+            return
+        hidden, value = versions.newest(record), versions.newest(written)
+        if hidden is None or versions.seen_dots(written).has(*hidden.dot):
+            return
+        # A value without a vote is no step's, but may be a later SET of the holder's node.
+        is_voted = any(change[CHECKSUM] in lane.changes for lane in self._acceptor.lanes(group_row(rkey)))
+        if value is None or (is_voted and not value.tombstone):
+            repeat = partial(self._write_above, slot, rkey, LOCAL_QUORUM, record, written)
+            self._acceptor.reservations.if_holder_lapses(rkey, repeat)
+
+    def _write_above(self, slot: int, rkey: bytes, level: Level, record: bytes, written: bytes) -> None:
+        version, local = versions.newest(record), self._store.find(slot, rkey)
+        bucket = self._shared.buckets.get(int.from_bytes(rkey[:BUCKET_NUMBER_BYTES]))
+        if version is None or not local or bucket is None or not rkey.startswith(bucket.prefix):
+            return
+        try:
+            state, seen = versions.merge(local, record), versions.seen_dots(written)
+            is_hidden = versions.is_hidden(record, state)
+        except PageUnreadable:  # as without a record here
+            return
+        has_later = any(each.stamp > version.stamp and not seen.has(*each.dot) for each in versions.values(state))
+        if not has_later and is_hidden and versions.max_stamp(state) <= versions.max_stamp(written):
+            write = versions.repetition_of(version, versions.context_of(state), derived=True)
+            self._writes.write(key_of(rkey), write, level, NULL_SINK, 0, bucket)
+
+
+def _without_content(change: bytes) -> bytes:
+    if collection_sync.is_stub(change):
+        return collection_sync.head_in(change)
+    return patches.head_in(change) if patches.is_patch(change) else head_of(change)

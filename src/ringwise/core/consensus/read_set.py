@@ -1,0 +1,476 @@
+"""Runs the steps of a proposer (proposer.py) on this node's copies, notes which keys they use, and reads these (R12).
+
+A run has no effect. It counts when the owners have compared its keys, and begins again if one of them differs. Changes of an
+earlier holder that are still pending take the place of the steps.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Container
+from functools import partial
+from itertools import islice
+
+from msgspec import Struct
+
+from ringwise.core.consensus.agreement import merge_pending
+from ringwise.core.consensus.held_keys import HeldKeys
+from ringwise.core.consensus.hold import HELD, HeldKey, Hold, Holds, Waiting
+from ringwise.core.consensus.part import PREPARING, PartStep
+from ringwise.core.consensus.step_records import is_same_record, revives, size_of_change
+from ringwise.core.consensus.used_key import Sharing, UsedKey
+from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.linearizable import has_mark, is_linearizable
+from ringwise.core.data.merging.register import is_register
+from ringwise.core.data.record import CHECKSUM_BYTES
+from ringwise.core.data.strings.large_string import LargeString
+from ringwise.core.errors import Busy, Failure, Interrupted, Refused
+from ringwise.core.fibers import Future, Work, current, wait, wait_for_each
+from ringwise.core.keyspace.scan import Page
+from ringwise.core.operations.draft import Draft
+from ringwise.core.operations.group import (
+    Aborted,
+    Drafts,
+    NeedsSync,
+    Outcome,
+    OutOfReach,
+    WideStep,
+)
+from ringwise.core.operations.large_copy import Unstaged
+from ringwise.core.operations.long_change import TOO_MUCH
+from ringwise.core.operations.marking import mark
+from ringwise.core.operations.table import COMMANDS, MISTAKES, Step, failure_of
+from ringwise.core.slices import PACED_AT_ONCE, is_in_slices, paced_if_many
+from ringwise.core.store.shared_state import SharedState
+
+# Of one step, as many as a full MULTI can make, and of the steps before it in its hold. Together they fit into a frame.
+CHANGES_BYTES_MAX, SHARED_BYTES_MAX = 48 * 1024 * 1024, 4 * 1024 * 1024
+LISTED_MAX, PAGE_NAMES = 10_000, 250  # keys of a bucket that a step can list, deleted ones included
+
+
+class Survey(Struct, eq=False):
+    """The keys of the last run, by what they still need."""
+
+    waits: int  # of the fiber, when it began. If that has waited since, the keys may have changed
+    writes: bool
+    is_same: bool  # this node still has the records of the run
+    used: list[UsedKey]
+    unread: list[UsedKey]
+    uncompared: list[UsedKey]
+    lone: list[UsedKey]  # large strings whose patches other owners may lack
+
+
+class ReadSet(Drafts):
+    """The drafts and the outcomes of the last run, and the keys that any run has used."""
+
+    # Python finds only 30 attributes quickly without slots.
+    __slots__ = (
+        "_all_ended",
+        "_before_scan",
+        "_has_loaded",
+        "_held",
+        "_hold",
+        "_holds",
+        "_is_name_read",
+        "_is_unsure",
+        "_listed",
+        "_marks",
+        "_shared",
+        "_size",
+        "awaited",
+        "drafts",
+        "ends_other_lane",
+        "failure",
+        "is_confirmed",
+        "is_outdated",
+        "lacking",
+        "late",
+        "outcomes",
+        "own_part",
+        "part",
+        "passed",
+        "pending",
+        "unstaged",
+        "unsure_steps",
+        "used_keys",
+    )  # fmt: skip
+
+    def __init__(
+        self, holds: Holds, held: HeldKeys, shared: SharedState, hold: Hold, is_read: bool, before_scan: Work
+    ) -> None:
+        self._holds, self._held, self._shared, self._hold, self._before_scan = holds, held, shared, hold, before_scan
+        self._is_name_read = is_read  # the key with the name of the group, by the grants
+        self.used_keys: dict[bytes, UsedKey] = {}
+        self._listed: list[bytes] | None = None
+        self.is_reserved, self.is_linearizable, self._marks = bool(hold.owners), hold.level.synced, False
+        self.pending = b""  # changes of an earlier holder, which run in the place of the steps
+        self.late: dict[bytes, bytes] = {}  # those of them whose keys have become linearizable (V10)
+        self.own_part = step.part if isinstance(step := hold.running[0].step, PartStep) else None  # R17
+        self.part = self.own_part  # unless something else runs in its place
+        self.ends_other_lane = False  # it runs no steps, and they begin again afterwards
+        self.is_outdated, self._has_loaded = True, False
+        self.awaited = 0  # reads, loads or writes
+        self._all_ended: Future | None = None
+        self.failure: Failure | None = None  # of one of these
+
+    # -- what the steps see
+
+    def open(self, key: bytes, changes: bool) -> Draft:
+        """HOT"""
+        held = self.used_keys.get(key) or self._use(key)
+        if (draft := self.drafts.get(key)) is None:
+            draft = self.drafts[key] = self._new_draft(held)
+        if self._marks:
+            draft.marks = True
+        if changes:
+            held.is_target = True
+        if not held.is_read or held.may_be_evicted:
+            self._is_unsure = True
+        return draft
+
+    def _use(self, key: bytes) -> UsedKey:
+        hold, bucket = self._hold, self.bucket
+        if key != hold.key and not bucket.grouped and bucket.group_of(key) != hold.key:
+            raise OutOfReach(bucket, key)
+        rkey, is_read = bucket.heads[len(key)] + key, self._is_name_read and key == hold.key
+        held = self.used_keys[key] = UsedKey(self, hold, key, hold.slot, rkey, bucket, hold.level, is_read)
+        return held
+
+    def _new_draft(self, held: UsedKey) -> Draft:
+        """HOT"""
+        store = self._shared.store
+        while (local := store.find(held.slot, held.rkey)) is None:
+            self._within_step(partial(self._load, held))
+        store.pin(held.rkey)  # if the cache evicted the record, the steps would have to run again
+        held.local = local
+        if held.others and self.is_linearizable and is_register(held.others) and not has_mark(local):
+            record = held.others  # what a majority has, this node included
+        else:
+            record = versions.merge(local, held.others) if held.others else local
+        if (held.has_votes or is_linearizable(record)) and not self._may_use_linearizable:
+            raise NeedsSync
+        draft = self._held.draft_of(held, record, held.others != b"", self._hold)
+        draft.wall_ms = draft.now_ms = self.now_ms  # the steps may have waited
+        if held.is_remnant and not is_linearizable(record) and (not self.pending if self.is_linearizable else record):
+            draft.record = self._held.without_remnant(record)
+        if self.is_linearizable and not self.pending:
+            self._held.make_linearizable(draft, held.rkey)
+        return draft
+
+    def _load(self, held: UsedKey) -> None:
+        """B4: the first cold key brings all that the steps name, because to wait for them one by one would be slow."""
+        rkeys, slot, hold = [held.rkey], held.slot, self._hold
+        if not self._has_loaded:
+            self._has_loaded = True
+            named = (key for each in hold.running for key in (each.key, *each.step.named_keys()))
+            rkeys += (
+                self.bucket.row_key(key)
+                for key in islice(named, PACED_AT_ONCE)
+                if self.bucket.group_of(key) == hold.key
+            )
+        cold = [
+            rkey for rkey in dict.fromkeys(rkeys) if rkey == held.rkey or self._shared.store.find(slot, rkey) is None
+        ]
+        outcomes = wait_for_each(lambda rkey, then: self._shared.loader.load(slot, rkey, then, then), cold, len(cold))
+        if isinstance(failure := outcomes[held.rkey], Failure):
+            raise failure
+
+    def _within_step(self, work: Work) -> None:
+        """For a wait whose failure ends all steps, and must not become the reply of one command."""
+        try:
+            work()
+        except Failure as failure:
+            self.failure = failure
+            raise Aborted(failure) from None
+
+    @property
+    def _may_use_linearizable(self) -> bool:
+        """Pending changes need no level: they were chosen, or are now."""
+        return self.is_linearizable or bool(self.pending)
+
+    def keys(self) -> list[bytes]:
+        if not self.bucket.grouped:
+            return super().keys()
+        if self._listed is None:
+            self._within_step(self._before_scan)
+            if self.pending or self.ends_other_lane:
+                raise Aborted(Busy())  # the steps begin again afterwards
+            self._listed = self._scan()
+        listed = [key for key in self._listed if key not in self.drafts]
+        return listed + [key for key, draft in self.drafts.items() if draft.visible() is not None]
+
+    def _scan(self) -> list[bytes]:
+        keys, cursor = list[bytes](), 0
+        for _ in range(0, LISTED_MAX + 1, PAGE_NAMES):
+            page: Page = wait(partial(self._held.scan, cursor, PAGE_NAMES, self._hold.level, bucket=self.bucket))
+            keys += [key for key, _ in page.found]
+            if not (cursor := page.cursor):
+                return keys
+        raise Refused(f"a script can list at most {LISTED_MAX} keys; send SCAN outside the script")
+
+    # -- running
+
+    def run_steps(self) -> None:
+        self._begin_run(self._shared.now.wall_ms)
+        if self.pending:
+            staged, evicted_upto = self._held.copying.local, self._held.evicted_upto(self._hold)
+            try:
+                self.late, self.lacking, self.passed = merge_pending(self, self.pending, staged, evicted_upto)
+            except Aborted as aborted:
+                raise aborted.failure from None
+        elif not self.ends_other_lane:
+            self.run_on_drafts()
+
+    def _begin_run(self, wall_ms: int) -> None:
+        hold = self._hold
+        assert hold.state is HELD
+        Drafts.__init__(self, hold.bucket, self._shared.now.slowest_ms if self.is_linearizable else wall_ms, wall_ms)
+        self.drafts: dict[bytes, Draft] = {}
+        self.outcomes: list[Outcome | Failure | None] = []  # None: the step runs again later
+        self.unsure_steps: list[Waiting] = []  # they have used what is not read yet
+        self.unstaged: Unstaged | None = None  # has ended the last step, whose outcome is None
+        # `is_confirmed`: a majority has kept its promise since this run, so no later step has come before it.
+        self.is_outdated = self.is_confirmed = False
+        if self.own_part is not None:
+            self.own_part.is_anew = True
+
+    def run_on_drafts(self) -> None:
+        """B6: the steps behind a long one wait for the next reservation."""
+        hold, fiber = self._hold, current()
+        self.outcomes, self.unsure_steps, self._size, waits = [], [], 0, fiber.waits
+        for waiting in hold.running:
+            self._is_unsure, self._marks = False, waiting.asked.linearizable
+            outcome = self._outcome(waiting, waiting.step) if waiting.level.code == hold.level.code else None
+            if self.failure or self.pending or self.ends_other_lane:
+                return
+            if waiting.level.code != hold.level.code:  # it needs a linearizable reservation
+                break
+            self.outcomes.append(outcome)
+            if self._is_unsure:
+                self.unsure_steps.append(waiting)
+            if self._size > SHARED_BYTES_MAX or self.unstaged or fiber.is_long:
+                break
+        hold.keep(len(self.outcomes))
+        self.is_confirmed = False
+        if fiber.waits != waits and self.part is None:
+            self.note_expiries()
+
+    def adopt(self, key: bytes, record: bytes, draft: Draft) -> None:
+        """Takes over the run of a short cut on this node's `record`, and the outcomes that it has left in the steps."""
+        self._begin_run(draft.now_ms)
+        held = self._use(key)
+        held.local, held.record, held.floor, held.is_target = record, record, draft.stamp, True
+        self._shared.store.pin(held.rkey)
+        self.drafts[key], self.outcomes = draft, [each.outcome for each in self._hold.running]
+
+    def outdate(self, runs_fewer: bool = False) -> None:
+        """`runs_fewer`: a key has changed during a pause, and could do so in each one. Few steps need no pause, or are long."""
+        self.is_outdated = True
+        if runs_fewer and not self.pending:
+            self._hold.keep(max(1, len(self._hold.running) // 2))
+
+    def take_pending(self, changes: bytes) -> None:
+        self.pending, self.part, self.is_outdated = changes, None, True
+        self.forget_reads()
+
+    def turn_to_other_lane(self) -> None:
+        """The hold has the level of that lane now."""
+        self._forget_keys()
+        self.ends_other_lane, self.part, self.is_outdated = True, None, True
+        self.is_linearizable = self.is_sloppy = self._marks = False
+
+    def _outcome(self, waiting: Waiting, step: Step) -> Outcome | Failure | None:
+        """A step on one key needs no undo, so successive increments or pushes still become one change (B5). HOT"""
+        try:
+            if isinstance(step, WideStep):
+                return self._run_wide(step)
+            draft = self.open(waiting.key, not step.only_reads)
+            before = draft.whole() if self._marks or step.name != COMMANDS else b""
+            outcome = step.run(draft) or (before, draft.whole())
+            if self._marks and draft.whole() is not before:
+                mark(draft)
+        except Aborted as aborted:
+            return aborted.failure
+        except NeedsSync as needs:
+            self._holds.make_linearizable(waiting, self.bucket, needs.marks)
+            return None
+        except Unstaged as unstaged:
+            self.unstaged = unstaged.with_traceback(None)
+            return None
+        except Failure as failure:
+            return failure
+        except MISTAKES as mistake:
+            return failure_of(mistake, self._shared.conditions)
+        if (
+            draft.sum is None
+            and type(after := draft.whole()) is bytes
+            and after is not self.used_keys[waiting.key].record
+        ):
+            self._size += len(after)
+        return outcome
+
+    def _run_wide(self, step: WideStep) -> Outcome:
+        if self.part is not None and self.part.stage is not PREPARING:  # its commands are not complete
+            return step.run_in(self)
+        begin = 0 if step.is_part else self.mark()
+        try:
+            reply = step.run_in(self)
+            used = self.used(begin)
+            if (size := sum([size_of_change(*each) for each in paced_if_many(used.values())])) > CHANGES_BYTES_MAX:
+                raise Refused(f"{TOO_MUCH} {CHANGES_BYTES_MAX} bytes, and this one would change {size}")
+        except (Failure, Interrupted, *MISTAKES):
+            self.undo(begin)
+            raise
+        for key, (before, after) in paced_if_many(used.items()) if self._marks else ():
+            if after is not before:
+                mark(self.drafts[key])
+        self._size += size
+        return reply
+
+    # -- after a run
+
+    def survey(self, is_agreed: bool) -> Survey:
+        """HOT"""
+        if len(self.drafts) > PACED_AT_ONCE and not is_in_slices():
+            return self._shared.long_steps.run(self._hold.slot, self.survey, is_agreed)
+        survey = Survey(current().waits, bool(self.pending), True, [], [], [], [])
+        find, evicts = self._shared.store.find, self.bucket.evicts
+        for key, draft in paced_if_many(self.drafts.items()):
+            survey.used.append(held := self.used_keys[key])
+            if draft.sum is not None:
+                self._shared.long_steps.run(held.slot, draft.whole)
+            record = find(held.slot, held.rkey)
+            if record is not held.local and not self._still_counts(held, record):
+                survey.is_same = False
+            if draft.whole() is not held.record or draft.evicted_stamp is not None:
+                survey.writes = True
+            if record is None or not held.is_read or (evicts and held.may_be_evicted):
+                survey.unread.append(held)
+            if held.compared is None and not self.pending:
+                survey.uncompared.append(held)
+            if not held.is_alike and is_agreed and not self.pending and self._is_to_share(held):
+                survey.lone.append(held)
+        return survey
+
+    def all_still_count(self, used: list[UsedKey]) -> bool:
+        find = self._shared.store.find
+        changed = [held for held in used if find(held.slot, held.rkey) is not held.local]
+        return all(self._still_counts(held, find(held.slot, held.rkey)) for held in changed)
+
+    def note_expiries(self) -> None:
+        """A GET does not wait for the steps. So it may have seen a key or a field expire, which they must not bring back."""
+        if not (self.bucket.grouped or self.pending or self.wall_ms == self._shared.now.wall_ms):
+            self._shared.long_steps.run(self._hold.slot, self._note_expiries, self.wall_ms, self._shared.now.wall_ms)
+
+    def _note_expiries(self, then_ms: int, now_ms: int) -> None:
+        for key, draft in paced_if_many(self.drafts.items()):
+            before = self.used_keys[key].record
+            if draft.record is not before and not is_linearizable(before):  # a GET leaves that expiry to a step
+                self.is_outdated |= revives(before, draft.record, then_ms, now_ms)
+
+    def _still_counts(self, held: UsedKey, record: bytes | None) -> bool:
+        """Whether the run stands, although this node has this record now. A SET that it has not seen is later (R11). So a step
+        on very many keys, which would never find all of them unchanged, begins again only for those that it changes."""
+        draft = self.drafts[held.key]
+        is_only_read = draft.record is held.record and draft.evicted_stamp is None
+        if is_only_read and len(self.drafts) > PACED_AT_ONCE and record is not None:
+            return True
+        return is_same_record(record, held.local)
+
+    def _is_to_share(self, held: UsedKey) -> bool:
+        """V3: owners that lack some patches of a large string get these first, so that the step needs only its own."""
+        if held.shared is not None or type(held.record) is not LargeString:
+            return False
+        after = self.drafts[held.key].record
+        return after is not held.record and type(after) is LargeString
+
+    def note_compared(self, compared: list[UsedKey], unread: Container[int]) -> None:
+        self.is_confirmed = True
+        for at, held in enumerate(compared):
+            held.compared, held.is_read = held.record[:CHECKSUM_BYTES], at not in unread and not held.others
+
+    # -- reading
+
+    def forget_reads(self) -> None:
+        self._is_name_read = False
+        for held in self.used_keys.values():
+            held.is_read = False
+
+    def fetch(self, unread: list[UsedKey]) -> None:
+        for at, held in enumerate(unread):
+            if at and not at % PACED_AT_ONCE:
+                self._shared.long_steps.pause(held.slot)
+            self.awaited += 1
+            if held.is_sure:
+                self._shared.loader.load(held.slot, held.rkey, self.ended, self.failed)
+            else:
+                self._held.ask_owners(held, again=held.is_read or self._asks_all_first(held))
+        self.wait_for_all()
+
+    def _asks_all_first(self, held: UsedKey) -> bool:
+        """S7: a read of fewer owners would spread an old copy, whose successor the others have evicted."""
+        if not (held.bucket.evicts and self._hold.is_exact and held.all_answered is None) or held.level.synced:
+            return False
+        topology = self._shared.topology
+        owners = topology.owners[held.slot]
+        is_settled = not topology.sets[topology.owner_set[held.slot]].moves
+        return is_settled and topology.distant.isdisjoint(owners) and all(map(self._shared.peers.is_up, owners))
+
+    def share(self, lone: list[UsedKey]) -> None:
+        self.awaited += len(lone)
+        for held in lone:
+            self._held.writes.confirm(held.key, held.record, held.level, Sharing(self, held), 0, held.bucket)
+        self.wait_for_all()
+
+    def wait_for_all(self) -> None:
+        """Raises the Failure of one of the `awaited`."""
+        if self.awaited:
+            self._all_ended = Future()
+            self._all_ended.get()
+        if self.failure is not None:
+            raise self.failure
+
+    # -- for its keys (used_key.py)
+
+    def found(self, held: UsedKey, record: bytes, is_second: bool) -> None:
+        held.is_read, held.is_alike = True, False
+        local = self._shared.store.find(held.slot, held.rkey)
+        self.is_outdated |= not is_same_record(local, held.local)  # the run has not used what was read
+        if record and not is_same_record(local or b"", record):
+            held.others, self.is_outdated = record, True
+            self._held.holding.add(self)
+        if record and held.key == self._hold.key:
+            held.is_remnant |= self._hold.is_remnant
+        self.is_outdated |= is_second or held.has_votes or held.is_remnant
+        self.ended()
+
+    def note_fallback(self) -> None:
+        if not self.is_sloppy:
+            self.is_sloppy = self.is_outdated = True
+            self._hold.fallback_counted(0)
+
+    def raise_set(self, held: HeldKey, record: bytes, written: bytes) -> None:
+        self._held.racing_sets.raise_set(held, record, written)
+
+    def failed(self, error: Failure) -> None:
+        self.failure = error
+        self.ended()
+
+    def ended(self) -> None:
+        assert self.awaited > 0
+        self.awaited -= 1
+        if not self.awaited and self._all_ended is not None:
+            self._all_ended.set()
+
+    def let_go(self) -> None:
+        """The proposer and the keys refer to this object, so only the garbage collector could free them otherwise."""
+        self._forget_keys()
+        self.failure = None
+        del self._before_scan
+        if self.own_part is not None:
+            self.own_part.is_waiting = True
+
+    def _forget_keys(self) -> None:
+        self._held.holding.discard(self)
+        for held in self.used_keys.values():
+            self._shared.store.unpin(held.rkey)
+        self.used_keys, self.drafts = {}, {}

@@ -1,0 +1,213 @@
+"""Ends what the steps on groups have left at this owner (R12), once a group has been idle for a request timeout.
+
+    a step is open ─▶ this node runs an empty step, which finishes what is pending, or makes sure that it never takes effect
+    it is settled  ─▶ if it may have dropped another one, all other owners are told, and acknowledge ─▶ it is forgotten
+
+An owner that is away may come back with older changes. If these were stored, it does no harm to finish them again. So the others
+remember only the groups in which a step was cut short. A new owner gets these ballots before it copies a slot (T4).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from functools import partial
+from itertools import islice, takewhile
+from math import inf
+
+from ringwise.core.cluster.bucket_catalog import Bucket
+from ringwise.core.consensus.acceptor import SETTLED, GroupVotes, StepAcceptor, lane_of
+from ringwise.core.consensus.step_pause import StepPause
+from ringwise.core.consistency import EACH, EACH_QUORUM, LOCAL, LOCAL_STRONG, STRONG, Level
+from ringwise.core.data.keys import BUCKET_BYTES, BUCKET_NUMBER_BYTES, key_of
+from ringwise.core.leases.granter import Reservations
+from ringwise.core.peers.link import Link, Request
+from ringwise.core.peers.messages import Answer, NodeId, Settled, SettledStep, StepVote, encode
+from ringwise.core.store.shared_state import NodeProtocol, SharedState
+from ringwise.core.timers import SOON
+
+CHECKED_MAX = 400  # groups at once: about a millisecond
+BLOCKED_MAX = 200  # of these that are in use, or wait for an owner
+# Shares of a request timeout, until an idle group is forgotten, and until its row drops settled changes. So most need one write.
+FORGET_SHARE, SHRINK_SHARE = 0.5, 0.75
+LOOK_SHARE = 0.1  # between two looks at the groups
+_LEVELS = {LOCAL: LOCAL_STRONG, EACH: EACH_QUORUM}
+
+
+@dataclass(eq=False)
+class _Notice(Request):
+    """Tells one owner of settled steps."""
+
+    settling: Settling
+    steps: list[SettledStep] = field(default_factory=list)
+    then: list[Callable[[], None]] = field(default_factory=list)  # when it has acknowledged them
+    id: int = 0
+    started_ms: float = 0.0
+
+    def answer(self, link: Link, message: Answer) -> None:
+        self.settling.answered(link.peer, self.id)
+        for then in self.then if isinstance(message, StepVote) and not message.refused else ():
+            then()
+
+
+class Settling(NodeProtocol):
+    """`finish` runs an empty step on the group of a key."""
+
+    def __init__(
+        self,
+        shared: SharedState,
+        acceptor: StepAcceptor,
+        reservations: Reservations,
+        pause: StepPause,
+        finish: Callable[[bytes, Level, Bucket], None],
+    ) -> None:
+        super().__init__(shared)
+        self._acceptor, self._reservations, self._pause, self._finish = acceptor, reservations, pause, finish
+        self.answered = self._peers.answered
+        # By new owner: the epoch, and the lanes of whose ballots it has still to hear.
+        self._handovers: dict[NodeId, tuple[int, dict[bytes, bytes]]] = {}
+        self._timer = self._timers.add(self._go_on, acceptor.got_groups)
+
+    @property
+    def is_quiescent(self) -> bool:
+        """V8: changes that are finished later may have an old value. After a start, all that are in a row count as pending."""
+        acceptor, since_ms = self._acceptor, self._now.now_ms - self._config.request_timeout_ms
+        are_rows_new = next(iter(acceptor.logged_ms.values()), inf) > since_ms
+        return (
+            acceptor.is_loaded and are_rows_new and all(each.since_ms > since_ms for each in acceptor.pending.values())
+        )
+
+    def _go_on(self) -> float:
+        acceptor, timeout_ms = self._acceptor, self._timeout_ms
+        if not acceptor.is_loaded:
+            acceptor.load()
+            return SOON
+        if acceptor.to_check and not self._store.failed and self._topology.epoch >= acceptor.voted_epoch:
+            has_more = self._shrink_some()
+            if not self._pause.is_on:  # S8: an earlier snapshot may have the changes that a ballot here has dropped
+                has_more |= self._check_some()
+            if has_more:
+                return SOON
+        idle_ms = [each.used_ms + timeout_ms for each in islice(acceptor.to_check, BLOCKED_MAX) if each.is_open]
+        return self._timers.first(self._now.now_ms + LOOK_SHARE * timeout_ms, *idle_ms) if acceptor.to_check else inf
+
+    def _shrink_some(self) -> bool:
+        """Also the rows of groups that are never idle. Returns whether there may be more."""
+        acceptor, old_ms = self._acceptor, self._now.now_ms - self._config.request_timeout_ms * SHRINK_SHARE
+        old = takewhile(lambda item: item[1] <= old_ms, acceptor.logged_ms.items())
+        lanes = list(islice((lane for lane, _ in old if lane not in acceptor.pending), CHECKED_MAX))
+        for lane in lanes:
+            acceptor.shrink(acceptor.groups[lane])
+        return len(lanes) == CHECKED_MAX
+
+    def _check_some(self) -> bool:
+        """Returns whether there may be more."""
+        acceptor, notices, blocked = self._acceptor, dict[NodeId, _Notice](), 0
+        idle_ms, over_ms = self._now.now_ms - self._timeout_ms, self._now.now_ms - self._timeout_ms * FORGET_SHARE
+        count = min(CHECKED_MAX, len(acceptor.to_check))
+        for _ in range(count):
+            group = acceptor.to_check.popleft()
+            name = group.name
+            is_void = name[:BUCKET_BYTES] not in self._live or not self._topology.stores(self._peers.me, group.slot)
+            is_over = group.used_ms <= over_ms and name not in self._reservations.names
+            is_idle = is_over and group.used_ms <= idle_ms
+            is_used = acceptor.is_open(name) or name in acceptor.looking
+            if is_void or (not is_used and (group.is_known or (is_over and not group.must_tell))):
+                assert is_void or group.standing is SETTLED, "an open step is never forgotten"
+                acceptor.forget(group)
+                continue
+            acceptor.to_check.append(group)
+            if is_idle:
+                group.used_ms = self._now.now_ms
+            if is_idle and group.is_open:
+                self._run_empty_step(name, group)
+            elif not (is_idle and self._tell_all(name, group, notices)):
+                blocked += 1
+                if blocked >= BLOCKED_MAX:
+                    break
+        for owner, notice in notices.items():
+            self._send(owner, notice, hands_over=False)
+        return count == CHECKED_MAX and blocked < BLOCKED_MAX
+
+    def _run_empty_step(self, name: bytes, group: GroupVotes) -> None:
+        bucket = self._buckets.get(int.from_bytes(name[:BUCKET_NUMBER_BYTES], "big"))
+        if bucket is not None and self._peers.me in self._topology.serving[group.slot]:
+            self._finish(b"{%b}" % key_of(name), _LEVELS.get(group.scope, STRONG), bucket)
+
+    def _tell_all(self, name: bytes, group: GroupVotes, notices: dict[NodeId, _Notice]) -> bool:
+        """Returns whether all owners are up."""
+        self._acceptor.shrink(group)
+        replicas = self._topology.in_scope(self._topology.owner_set[group.slot], group.scope)
+        untold = {*replicas.writers} - {self._peers.me, *replicas.distant}
+        if not all(map(self._peers.is_up, untold)):
+            return False
+        step, epoch = SettledStep(name, group.slot, group.scope, group.settled), self._topology.epoch
+
+        def told(owner: NodeId) -> None:
+            untold.discard(owner)
+            is_same = group.settled == step.ballot and group.scope == step.scope
+            if not untold and is_same and self._topology.changed[group.slot] <= epoch:
+                group.is_known = True
+                self._timer.wake()
+
+        for owner in sorted(untold):
+            notice = notices.get(owner) or notices.setdefault(owner, _Notice(self))
+            notice.steps.append(step)
+            notice.then.append(partial(told, owner))
+        group.is_known = not untold
+        return True
+
+    def _send(self, owner: NodeId, notice: _Notice, hands_over: bool) -> None:
+        notice.id, notice.started_ms = self._peers.next_id(), self._now.now_ms
+        self._peers.ask(owner, notice, encode(Settled(notice.id, notice.steps, hands_over)))
+
+    # -- moves
+
+    def holds_up(self, peer: NodeId) -> bool:
+        """T4: whether this node must not list its keys for a peer yet, since steps from before a change of owners are open here,
+        or the peer is a new owner and has not heard of them."""
+        acceptor, topology = self._acceptor, self._topology
+        acceptor.load()
+        if self._reservations.has_older():  # R11
+            return True
+        if any(each.epoch < topology.changed[each.slot] and self._can_end(each) for each in acceptor.pending.values()):
+            return True
+        if (acceptor.is_loaded and not acceptor.groups) or all(each.filling != peer for each in topology.sets):
+            self._handovers.pop(peer, None)
+            return False
+        if not acceptor.is_loaded:
+            return True
+        if self._handovers.get(peer, (0, {}))[0] != topology.changed_max:
+            fills = topology.slots_where(lambda replicas: replicas.filling == peer)
+            ballots = {
+                lane: max(each.asked, each.settled) if self._can_end(each) else each.settled
+                for lane, each in acceptor.groups.items()
+                if fills[each.slot] and not (each.scope == LOCAL and peer in topology.distant)
+            }
+            self._handovers[peer] = topology.changed_max, ballots
+        self._hand_over(peer, self._handovers[peer][1])
+        return bool(self._handovers[peer][1])
+
+    def _can_end(self, group: GroupVotes) -> bool:
+        """Whether the owners that are not lost are a majority, which an open step needs to end. If not, a new owner has to copy
+        first. The first majority with that owner includes all survivors, so it finds the step."""
+        topology = self._topology
+        replicas = topology.in_scope(topology.owner_set[group.slot], group.scope)
+        return replicas.is_majority([each for each in replicas.writers if each not in topology.former])
+
+    def _hand_over(self, peer: NodeId, ballots: dict[bytes, bytes]) -> None:
+        notice = _Notice(self)
+        for lane, ballot in list(islice(ballots.items(), CHECKED_MAX)):
+            group = self._acceptor.groups.get(lane)
+            if group is None:
+                del ballots[lane]
+            elif group.settled >= ballot:
+                notice.steps.append(SettledStep(group.name, group.slot, group.scope, group.settled))
+
+        def handed_over() -> None:
+            if sum(ballots.pop(lane_of(step.name, step.scope), None) is not None for step in notice.steps):
+                self._hand_over(peer, ballots)
+
+        if notice.steps:
+            notice.then.append(handed_over)
+            self._send(peer, notice, hands_over=True)

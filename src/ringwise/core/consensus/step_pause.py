@@ -1,0 +1,50 @@
+"""While the members of a backup cut their snapshots, no step changes a group (S8).
+
+Repair and hints carry single keys, so a late snapshot could have a part of a step that all others lack. But if a step has ended
+before the first cut, it is whole in the snapshots, or pending in that of its holder (storage/backups/backup.py).
+"""
+
+from __future__ import annotations
+
+from ringwise.core.fibers import Work
+from ringwise.core.store.long_steps import LongSteps
+
+
+class StepPause:
+    """Of the holds on this node. Steps that only read go on."""
+
+    def __init__(self, long_steps: LongSteps) -> None:
+        self._long_steps = long_steps
+        self.is_on = False
+        self._writing: set[object] = set()
+        self._when_idle: list[Work] = []
+        self._waiting: list[Work] = []
+
+    def begin(self, then: Work) -> None:
+        """Calls `then` when the steps that are writing have ended."""
+        self.is_on = True
+        self._when_idle.append(then)
+        self._tell_if_idle()
+
+    def end(self) -> None:
+        self.is_on, waiting, self._waiting = False, self._waiting, []
+        for go_on in waiting:
+            go_on()
+
+    def after_end(self, hold: object, slot: int, then: Work) -> None:
+        """For a hold that has found the pause on. No deadline runs meanwhile (B6)."""
+        self._waiting += self._long_steps.keep_busy(slot), then
+        self.leave(hold)
+
+    def enter(self, hold: object) -> None:
+        """For a hold that has seen that there is no pause."""
+        self._writing.add(hold)
+
+    def leave(self, hold: object) -> None:
+        self._writing.discard(hold)
+        if self._when_idle:
+            self._tell_if_idle()
+
+    def _tell_if_idle(self) -> None:
+        while self._when_idle and not self._writing:
+            self._when_idle.pop()()

@@ -1,0 +1,147 @@
+"""Turns the counts of several owners into one, without those of an owner that lags (S9).
+
+Slots with the same owners are counted together. Each owner gives a *sample* of them: its counts, and its Merkle root.
+Owners agree if their samples are equal. Under writes they never are, since each owner counts at another moment. So the owners are
+asked again, and also agree on a number of keys that each of them has passed meanwhile.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Collection, Mapping, Sequence
+from functools import reduce
+from operator import xor
+from typing import NamedTuple, TypeAlias
+
+from ringwise.core.cluster.quorum import Replicas
+from ringwise.core.peers.messages import NodeId
+from ringwise.core.store.counts import Counts, total, unpack
+
+
+class Sample(NamedTuple):
+    """Of one bucket on one owner, in the slots of one set of owners."""
+
+    counts: Counts = Counts()
+    expired: int = 0  # of these keys. Each owner marks them in its own time, so they are not compared
+    root: int = 0
+
+    @property
+    def state(self) -> tuple[int, int]:
+        return self.root, self.counts.keys
+
+    @property
+    def live(self) -> Counts:
+        counts = self.counts
+        if not (expired := min(counts.expiring, self.expired)):
+            return counts
+        return counts._replace(keys=counts.keys - expired, expiring=counts.expiring - expired)
+
+
+EMPTY = Sample()
+Samples: TypeAlias = Mapping[NodeId, Sequence[Sample]]  # by owner: one or more
+
+
+def samples_of(
+    packed: Mapping[int, int], expired: Mapping[int, int], roots: Sequence[int], owner_set: Sequence[int]
+) -> dict[int, Sample]:
+    """By the number of each set that has records. All arguments are by slot; a `memory` bucket may have no roots."""
+    slots_of = defaultdict[int, list[int]](list)
+    for slot in packed:
+        slots_of[owner_set[slot]].append(slot)
+    return {
+        number: Sample(
+            unpack(sum(map(packed.__getitem__, slots))),
+            sum(filter(None, map(expired.get, slots))) if expired else 0,
+            reduce(xor, map(roots.__getitem__, slots)) if roots else 0,
+        )
+        for number, slots in slots_of.items()
+    }
+
+
+def supporters(sample: Sample, samples: Samples) -> list[NodeId]:
+    """The owners that agree with a sample."""
+
+    def agrees(own: Sequence[Sample]) -> bool:
+        states = {each.state for each in own}
+        if sample.state in states:
+            return True
+        numbers = [keys for _, keys in states]
+        return len(states) > 1 and min(numbers) <= sample.counts.keys <= max(numbers)
+
+    return [owner for owner, own in samples.items() if agrees(own)]
+
+
+def best_of(samples: Samples) -> Sample:
+    """The sample with the most supporters. In a tie: an owner that lags lacks records, or still has keys that were deleted."""
+
+    def rank(sample: Sample) -> tuple[int, int, int]:
+        return len(supporters(sample, samples)), sample.counts.records, -sample.live.keys
+
+    distinct = dict.fromkeys(each for own in samples.values() for each in own)
+    return max(distinct, key=rank) if len(distinct) > 1 else next(iter(distinct))
+
+
+class Report(NamedTuple):
+    """One answer of an owner."""
+
+    sets: Collection[int]  # the numbers of the sets of owners that it has counted
+    samples: Mapping[int, Mapping[int, Sample]]  # by the numbers of bucket and set, without empty ones
+
+
+class Census:
+    """The reports on some sets of owners, which are given by their numbers.
+
+    A set is settled when `need` of its owners have reported, and agree on the buckets in `exact`.
+    `need` is like the R of a level.
+    """
+
+    def __init__(self, sets: dict[int, Replicas], need: int, exact: Collection[int]) -> None:
+        self.unsettled = sets
+        self._need, self._exact = need, exact
+        self._reports: dict[int, dict[NodeId, list[Report]]] = {}  # by set and owner
+        self._occupied = defaultdict[int, set[int]](set)  # by bucket: the sets in which some owner has records
+
+    @property
+    def is_covered(self) -> bool:
+        """Whether some owner of each set has reported."""
+        return all(map(self.is_reported, self.unsettled))
+
+    @property
+    def may_settle(self) -> bool:
+        """Whether enough owners of each set have reported, so that they only have to agree."""
+        return all(self._are_enough(number, self._reports.get(number, ())) for number in self.unsettled)
+
+    def is_reported(self, number: int) -> bool:
+        return number in self._reports
+
+    def add(self, owner: NodeId, report: Report) -> None:
+        for bucket, samples in report.samples.items():
+            self._occupied[bucket].update(samples)
+        for number in report.sets:
+            replicas = self.unsettled.get(number)
+            if replicas is not None and owner in replicas.serving:
+                self._reports.setdefault(number, {}).setdefault(owner, []).append(report)
+                if self._is_settled(number):
+                    del self.unsettled[number]
+
+    def total(self, bucket: int) -> Counts:
+        """Of the sets on which an owner has reported."""
+        return total(
+            best_of(self._samples(bucket, number)).live for number in self._occupied[bucket] & self._reports.keys()
+        )
+
+    def _are_enough(self, number: int, owners: Collection[NodeId]) -> bool:
+        replicas = self.unsettled[number]
+        return replicas.votes(owners, reading=True) >= replicas.needed(self._need)
+
+    def _is_settled(self, number: int) -> bool:
+        if not self._are_enough(number, self._reports[number]):
+            return False
+        compared = (self._samples(bucket, number) for bucket in self._exact)
+        return all(self._are_enough(number, supporters(best_of(each), each)) for each in compared)
+
+    def _samples(self, bucket: int, number: int) -> Samples:
+        return {
+            owner: [report.samples.get(bucket, {}).get(number, EMPTY) for report in reports]
+            for owner, reports in self._reports[number].items()
+        }

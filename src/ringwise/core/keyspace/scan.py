@@ -1,0 +1,414 @@
+"""Scans: the keys of a bucket, page by page, in all slots (R9).
+
+    scan(cursor, count) ─▶ R owners of every slot name their keys after the cursor ─▶ the page ends with the shortest answer
+        ─▶ ordinary reads (reads/read.py) leave out the keys that were deleted ─▶ done(Page)
+
+If the client wants only names, a key on which the owners agree needs no read (verdicts.py).
+
+A cursor is a position (core/data/keys.py): the slot of a key, and the first bits of its hash. Slots count from the first one of
+the bucket. No node keeps state for a cursor. A scan begins and ends with 0.
+
+Invariants
+* A key that exists during the whole scan is never missed: the W owners that acknowledged it and the R owners that name their keys
+  have one in common (R + W > N).
+* Keys with the same position are on the same page.
+* All owners of a page answer under the same topology; else they are asked again (T5).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from functools import partial
+from itertools import islice
+from typing import NamedTuple, TypeAlias
+
+from msgspec import structs
+
+from ringwise.core.cluster.bucket_catalog import Bucket
+from ringwise.core.consistency import Level
+from ringwise.core.data.collections.page_faults import PageUnreadable
+from ringwise.core.data.keys import KEY_AT, POSITION_BITS, USUAL_KEY_BYTES, position_of
+from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.outline import outline
+from ringwise.core.data.merging.register import decode
+from ringwise.core.data.record import head_of, size_of
+from ringwise.core.errors import Failure, Overloaded, ReadNotAnswered
+from ringwise.core.keyspace.verdicts import ByOwner, Names, agreed, verdict_on
+from ringwise.core.peers import messages
+from ringwise.core.peers.link import Link, Request
+from ringwise.core.peers.messages import Answer, NodeId, ScanReply, encode
+from ringwise.core.peers.topology_sync import sync_topology
+from ringwise.core.replication.reads.read import ReadCoordinator
+from ringwise.core.sink import OUTLINE, Collector
+from ringwise.core.store.shared_state import NodeProtocol, SharedState, TopologyChange
+
+# With more members than this, a page asks only the owners of some slots, so that it does not disturb all of them.
+MEMBERS_ASKED_MAX = 8
+SLOTS_ASKED = 512
+# The records of a page stay in memory until it is complete. So a few are read at first, and then as many as their size allows.
+FIRST_READS = 32
+PAGE_BYTES = 1024 * 1024
+# Someone may create many keys with one position, which all belong on one page. Only so many of them are read in a turn.
+SAME_POSITION_READS = 256
+
+
+class Page(NamedTuple):
+    """`cursor` is that of the next page, 0 after the last one. `found` has the keys that exist, with records or outlines,
+    or perhaps with b"" if only names were asked for."""
+
+    cursor: int
+    found: list[tuple[bytes, bytes]]
+
+
+Done: TypeAlias = Callable[[Page | Failure], None]
+
+
+@dataclass(eq=False)
+class _PageInProgress:
+    start: int  # a position
+    count: int
+    level: Level
+    done: Done
+    deadline_ms: float
+    bucket: Bucket
+    is_judged: bool
+    alive: set[bytes] = field(default_factory=set)  # keys that need no read
+    unread: Names = field(default_factory=list)
+    end: int = 0  # the position at which `unread` ends
+    position: int = -1  # of the last key that was read
+    found: list[tuple[bytes, bytes]] = field(default_factory=list)
+    size: int = 0  # bytes of the records that were read
+
+
+@dataclass(eq=False)
+class _NameRequest(Request):
+    """Asks owners for the keys of a page."""
+
+    scans: ScanCoordinator
+    page: _PageInProgress
+    needs: list[tuple[tuple[NodeId, ...], int]]  # the sets of owners of the slots, and how many of each must answer
+    end: int  # where the shortest answer ends
+    id: int
+    epoch: int
+    started_ms: float
+    prefix: bytes  # the incarnation of the bucket
+    frame: bytes
+    names: dict[bytes, int] = field(default_factory=dict)  # their positions
+    verdicts: ByOwner = field(default_factory=dict)
+    asked: set[NodeId] = field(default_factory=set)
+    pending: set[NodeId] = field(default_factory=set)
+    answered: set[NodeId] = field(default_factory=set)
+    hedges: int = 0
+
+    def answer(self, link: Link, message: Answer) -> None:
+        if isinstance(message, ScanReply) and link.peer in self.pending:
+            self.scans.receive(self, link, message)
+
+    def lost(self, peer: NodeId) -> None:
+        self.pending.discard(peer)
+        self.scans.ask_more(self)
+
+
+class ScanCoordinator(NodeProtocol):
+    """Coordinates scans, on any node, and names this node's keys to other coordinators."""
+
+    def __init__(self, shared: SharedState, reads: ReadCoordinator) -> None:
+        super().__init__(shared)
+        self._me = self._peers.me
+        self._reads = reads
+        self._requests: dict[int, _NameRequest] = {}  # unanswered, by id
+        self._deadlines = self._timers.watch(self._requests, self._config.hedge_ms, self._check)
+        self._rotation = 0  # spreads the requests over the owners
+        # As many names as fit into a frame. The store ends a page of long ones earlier.
+        self.count_max = max(1, self._config.frame_bytes_max // (USUAL_KEY_BYTES + 8))
+
+    def scan(
+        self,
+        cursor: int,
+        count: int,
+        level: Level,
+        done: Done,
+        bucket: Bucket | None = None,
+        names_only: bool = False,
+    ) -> None:
+        """Makes the page at a cursor, from about `count` keys, deleted ones included. Calls `done` once, now or later."""
+        bucket = bucket or self._buckets.home
+        if cursor >= len(bucket.slots) << POSITION_BITS:
+            done(Page(0, []))
+            return
+        start = cursor + (bucket.slots.start << POSITION_BITS)
+        deadline_ms = self._now.now_ms + self._timeout_ms
+        count = max(1, min(count, self.count_max))
+        is_judged = names_only and not (level.repair or level.linearizable)  # R3: these reads wait for the disks
+        self._begin(_PageInProgress(start, count, level, done, deadline_ms, bucket, is_judged))
+
+    # -- names
+
+    def _begin(self, page: _PageInProgress) -> None:
+        topology = self._topology
+        first, last = page.start >> POSITION_BITS, page.bucket.slots.stop
+        if len(topology.members) > MEMBERS_ASKED_MAX:
+            last = min(last, first + SLOTS_ASKED)
+        needs: list[tuple[tuple[NodeId, ...], int]] = []
+        try:
+            topology.check_member(self._me)
+            page.bucket.check()
+            for number in sorted(set(topology.owner_set[first:last])) if len(topology.sets) > 1 else [0]:
+                page.level.check(len(topology.sets[number].owners))
+                replicas = topology.in_scope(number, page.level.read_scope)
+                if page.level.sloppy:
+                    replicas = topology.reachable(number, page.level.read_scope, self._peers.is_up)
+                needs += [(part.serving, part.needed(page.level.r)) for part in replicas.groups]
+        except Failure as error:
+            page.done(error)
+            return
+        number, epoch, prefix, end = self._peers.next_id(), topology.epoch, page.bucket.prefix, last << POSITION_BITS
+        frame = encode(messages.Scan(number, epoch, prefix, page.start, end, page.count, page.is_judged))
+        self._ask(_NameRequest(self, page, needs, end, number, epoch, self._now.now_ms, prefix, frame))
+
+    def _ask(self, request: _NameRequest) -> None:
+        page = request.page
+        self._requests[request.id] = request
+        self._deadlines.note_new()
+        if any(self._me in owners for owners, _ in request.needs):
+            request.asked.add(self._me)
+            request.pending.add(self._me)
+            then = partial(self._add_own, request)
+            if not self._list(request.prefix, page.start, request.end, page.count, page.is_judged, then):
+                self._fail(request, Overloaded("scan", self._config.cold_queue_max))
+        self.ask_more(request)
+
+    def ask_more(self, request: _NameRequest, extra: int = 0) -> None:
+        """Asks as many further owners of each set as it needs, and `extra` ones; fails the page if too few can answer."""
+        if request.id not in self._requests:
+            return
+        self._rotation += 1
+        is_complete = True
+        for owners, need in request.needs:
+            answered = sum(owner in request.answered for owner in owners)
+            if answered >= need:
+                continue
+            is_complete = False
+            expected = answered + sum(owner in request.pending for owner in owners)
+            if expected < need + extra:
+                expected += self._ask_owners(request, owners, need + extra - expected)
+            if expected < need:
+                self._fail(request, ReadNotAnswered(needed=need, acknowledged=expected))
+                return
+        if is_complete:
+            self._read_names(request)
+
+    def _ask_owners(self, request: _NameRequest, owners: tuple[NodeId, ...], missing: int) -> int:
+        candidates = [owner for owner in self._peers.up(owners) if owner not in request.asked]
+        shift = self._rotation % len(candidates) if candidates else 0
+        count = 0
+        for owner in self._nearest(candidates[shift:] + candidates[:shift]):
+            if count == missing:
+                break
+            if self._peers.ask(owner, request, request.frame):
+                request.asked.add(owner)
+                request.pending.add(owner)
+                count += 1
+        return count
+
+    def _add_own(self, request: _NameRequest, listed: ScanReply) -> None:
+        request.pending.discard(self._me)
+        self._add_listed(request, self._me, listed)
+
+    def _add_listed(self, request: _NameRequest, owner: NodeId, listed: ScanReply) -> None:
+        if not listed.refused:
+            slot_of, earlier = request.page.bucket.slot_of, request.names
+            names = {key: position_of(slot_of(key), key) for key in listed.keys if key not in earlier}
+            request.verdicts[owner] = dict(zip(listed.keys, listed.verdicts, strict=False))
+            self._add(request, owner, names, listed.end)
+        self.ask_more(request)
+
+    def _add(self, request: _NameRequest, owner: NodeId, names: dict[bytes, int], end: int) -> None:
+        request.answered.add(owner)
+        request.names.update(names)
+        request.end = min(request.end, end)
+
+    def receive(self, request: _NameRequest, link: Link, message: ScanReply) -> None:
+        """An owner has named its keys, or refuses."""
+        peer = link.peer
+        sync_topology(self._peers, self._topology, link, {message.refused})
+        if message.refused == messages.BEHIND:
+            self._peers.ask(peer, request, request.frame)
+            return
+        self._peers.answered(peer, message.id)
+        if message.refused == messages.STALE:  # it sends its topology, and then the page begins again
+            return
+        request.pending.discard(peer)
+        self._add_listed(request, peer, message)
+
+    def apply_topology(self, change: TopologyChange) -> None:
+        """T5: asks again for names that other owners have now."""
+        for request in list(self._requests.values()):
+            if self._is_old(request):
+                del self._requests[request.id]
+                self._begin(request.page)
+
+    def _is_old(self, request: _NameRequest) -> bool:
+        return request.epoch < self._topology.changed_max or request.prefix not in self._buckets.live
+
+    # -- records
+
+    def _read_names(self, request: _NameRequest) -> None:
+        del self._requests[request.id]
+        page = request.page
+        if self._is_old(request):
+            self._begin(page)
+            return
+        page.end = request.end
+        page.unread = sorted([(position, key) for key, position in request.names.items() if position < page.end])
+        if page.is_judged:
+            page.alive, dead = agreed(page.unread, request.verdicts, self._topology)
+            page.unread = [name for name in page.unread if name[1] not in dead] if dead else page.unread
+        self._read(page, FIRST_READS)
+
+    def _read(self, page: _PageInProgress, count: int) -> None:
+        """Reads the next keys, or ends the page."""
+        names = page.unread
+        if not names or (page.size >= PAGE_BYTES and names[0][0] != page.position):
+            end, slots = names[0][0] if names else page.end, page.bucket.slots
+            is_last = end >= slots.stop << POSITION_BITS
+            page.done(Page(0 if is_last else end - (slots.start << POSITION_BITS), page.found))
+            return
+        unjudged = list(islice((at for at, (_, key) in enumerate(names) if key not in page.alive), count))
+        taken = unjudged[-1] + 1 if len(unjudged) == count else len(names)
+        batch, page.unread, keys = names[:taken], names[taken:], [names[at][1] for at in unjudged]
+        page.position = batch[-1][0]
+
+        def read_copies(index: int) -> None:
+            self._reads.get(keys[index], page.level, reads, index, page.bucket, ordered=False, raw=True)
+
+        if not keys:
+            page.found += [(key, b"") for _, key in batch]
+            self._read(page, count)
+            return
+        reads = _Reads(len(keys), partial(self._add_records, page, batch), read_copies, self._now.wall_ms)
+        for index, key in enumerate(keys):
+            self._reads.get(key, page.level, reads, index, page.bucket)
+
+    def _add_records(self, page: _PageInProgress, batch: Names, reads: _Reads) -> None:
+        if reads.failures:
+            page.done(reads.failures.popitem()[1])
+            return
+        wall_ms = self._now.wall_ms
+        page.size += reads.size
+        records = iter(reads.records)
+        for _, key in batch:
+            if key in page.alive:
+                page.found.append((key, b""))
+            elif versions.visible_version(head_of(record := next(records)), wall_ms) is not None:
+                page.found.append((key, record))
+            elif reads.sloppy:  # owners have gone since they named the key, and the one that is left may have missed it
+                page.done(ReadNotAnswered(needed=2, acknowledged=1))
+                return
+        if page.unread and page.unread[0][0] == page.position:
+            self._timers.after(0, partial(self._read, page, SAME_POSITION_READS))
+            return
+        mean = reads.size // len(reads.records) + 1
+        self._read(page, min(self.count_max, max(1, (PAGE_BYTES - page.size) // mean)))
+
+    # -- for other coordinators
+
+    def name_keys(self, link: Link, message: messages.Scan) -> None:
+        """Answers with the keys that this node has, deleted ones included."""
+        topology = self._topology
+        first, last = message.start >> POSITION_BITS, (message.end - 1) >> POSITION_BITS
+        count = min(message.limit, self.count_max)
+        reply = partial(self._reply, link, message.id)
+        refused = 0
+        if message.epoch > topology.epoch:
+            refused = messages.BEHIND
+        elif message.bucket not in self._buckets.live or (
+            message.epoch < topology.changed_max
+            and message.epoch < max(islice(topology.changed, first, last + 1), default=0)
+        ):
+            refused = messages.STALE
+        elif not self._list(message.bucket, message.start, message.end, count, message.judge, reply):
+            refused = messages.OVERLOADED
+        if refused:
+            self._peers.post(link, encode(ScanReply(message.id, 0, [], refused)))
+
+    def _reply(self, link: Link, request_id: int, listed: ScanReply) -> None:
+        self._peers.post(link, encode(structs.replace(listed, id=request_id)))
+
+    def _list(
+        self, prefix: bytes, start: int, end: int, count: int, judge: bool, then: Callable[[ScanReply], None]
+    ) -> bool:
+        """Lists this node's keys, in a reply without an id. False if too many walks wait."""
+        damaged = ScanReply(0, 0, [], messages.DAMAGED)
+
+        def named(names: Names | None, upto: int) -> None:
+            then(damaged if names is None else ScanReply(0, upto, [key for _, key in names], 0))
+
+        def with_verdicts(rows: list[tuple[bytes, bytes]] | None, upto: int) -> None:
+            keys, verdicts = [rkey[KEY_AT:] for rkey, _ in rows or ()], [verdict for _, verdict in rows or ()]
+            then(damaged if rows is None else ScanReply(0, upto, keys, 0, verdicts))
+
+        if judge:
+            return self._store.judge(prefix, start, end, count, partial(verdict_on, self._now.wall_ms), with_verdicts)
+        return self._store.names(prefix, start, end, count, named)
+
+    # -- deadlines
+
+    def _fail(self, request: _NameRequest, error: Failure) -> None:
+        if self._requests.pop(request.id, None) is not None:
+            request.page.done(error)
+
+    def _check(self, request: _NameRequest) -> float:
+        """Asks one more owner if answers are slow, and fails a page that is past its deadline."""
+        now_ms, hedge_ms = self._now.now_ms, self._config.hedge_ms
+        if now_ms >= request.page.deadline_ms:
+            need, answered = min(
+                ((need, sum(owner in request.answered for owner in owners)) for owners, need in request.needs),
+                key=lambda counts: counts[1] - counts[0],
+            )
+            self._fail(request, ReadNotAnswered(needed=need, acknowledged=answered))
+        elif now_ms - request.started_ms >= hedge_ms * (1 + request.hedges):
+            request.hedges += 1
+            self.ask_more(request, extra=1)
+        return min(request.page.deadline_ms, request.started_ms + hedge_ms * (1 + request.hedges))
+
+
+class _Reads(Collector):
+    """Collects the records of some keys. `done` is called when all reads have ended.
+
+    If no majority can agree on a linearizable key, `read_copies` reads it at the level of the scan, which promises no more.
+    """
+
+    def __init__(
+        self, count: int, done: Callable[[_Reads], None], read_copies: Callable[[int], None], wall_ms: int
+    ) -> None:
+        self._wall_ms = wall_ms
+        self.size = 0  # bytes of the whole records
+        self._read_copies = read_copies
+        self._read_again: set[int] = set()
+        self._done = done
+        super().__init__(count)
+
+    def need(self) -> int:
+        return OUTLINE
+
+    def found(self, index: int, record: bytes) -> None:
+        record = decode(record).state if index in self._read_again else record
+        self.size += size_of(record)
+        try:
+            record = outline(record, self._wall_ms)
+        except PageUnreadable as fault:
+            super().failed(index, fault.failure)
+        else:
+            super().found(index, record)
+
+    def failed(self, index: int, error: Failure) -> None:
+        if not (isinstance(error, ReadNotAnswered) or index in self._read_again):
+            self._read_again.add(index)
+            self._read_copies(index)
+            return
+        super().failed(index, error)
+
+    def complete(self) -> None:
+        self._done(self)

@@ -1,0 +1,87 @@
+"""Lets commands of several steps on a key exclude each other, such as the RENAMEs of one source (R11).
+
+They reserve a name that no key can have, at the owners of the key. So they can still update the key itself, and as each holds one
+name, none waits for another that waits for it.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from enum import Enum, auto
+from functools import partial
+from typing import TypeAlias
+
+from ringwise.core.cluster.bucket_catalog import Bucket
+from ringwise.core.cluster.document import NodeId
+from ringwise.core.consistency import Level
+from ringwise.core.leases.holder import Claim, Reserving
+
+# Gets the call that ends its exclusion, and may make it more than once.
+Start: TypeAlias = Callable[[Callable[[], None]], None]
+
+
+class Exclusions:
+    """The commands of this node that wait for an exclusion, or hold one."""
+
+    def __init__(self, me: NodeId, reserving: Reserving) -> None:
+        self.me, self.reserving = me, reserving
+        self.queues: dict[bytes, _Queue] = {}
+
+    def enter(self, key: bytes, level: Level, bucket: Bucket, start: Start) -> None:
+        """Calls `start`, now or in a later turn."""
+        name = bucket.row_key(b"", key)  # no key is empty
+        if name in self.queues:
+            self.queues[name].waiting.append((level, start))
+        else:
+            queue = self.queues[name] = _Queue(self, bucket.slot_of(key), name, (level, start))
+            queue.begin()
+
+    def is_entered(self, key: bytes, bucket: Bucket) -> bool:
+        return bucket.row_key(b"", key) in self.queues
+
+    def renew(self, key: bytes, bucket: Bucket) -> None:
+        """For the command that holds the exclusion. Without this, it ends after a request timeout."""
+        self.reserving.renew(self.queues[bucket.row_key(b"", key)])
+
+
+class _State(Enum):
+    RELEASED = auto()
+    RESERVING = auto()
+    HELD = auto()  # by the first command that waits
+
+
+class _Queue(Claim):
+    def __init__(self, exclusions: Exclusions, slot: int, name: bytes, first: tuple[Level, Start]) -> None:
+        self._queues, self.reserving = exclusions.queues, exclusions.reserving
+        self.peer, self.slot, self.rkey, self.tries = exclusions.me, slot, name, 0
+        self.waiting = deque([first])  # one for each connection at most (B2)
+        self._state = _State.RELEASED
+        self._ended = 0  # commands behind which the name has still to be reserved again
+
+    def begin(self) -> None:
+        assert self._state is not _State.HELD, "only its command ends an exclusion"
+        if self.waiting:
+            self._state = _State.RESERVING
+            self.reserving.reserve(self, self.waiting[0][0])
+        else:
+            del self._queues[self.rkey]
+
+    def held(self) -> None:
+        assert self._state is _State.RESERVING
+        self._state = _State.HELD
+        _, start = entry = self.waiting[0]
+        start(partial(self._end, entry))
+
+    def _end(self, entry: tuple[Level, Start]) -> None:
+        if not self.waiting or self.waiting[0] is not entry:
+            return
+        assert self._state is _State.HELD
+        self._state = _State.RELEASED
+        self.waiting.popleft()
+        self.reserving.release(self)
+        self.tries, self._ended = 0, self._ended + 1
+        if self._ended == 1:  # commands that end at once follow each other in this loop, and not in ever deeper calls
+            while self._ended:
+                self.begin()
+                self._ended -= 1

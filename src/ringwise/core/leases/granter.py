@@ -1,0 +1,402 @@
+"""An owner's part in reservations (R11): one coordinator at a time holds a key, and the others wait in their order.
+
+    Reserve ─▶ is the key free? ─ yes ─▶ Granted, with the checksum of the record
+                                └ no ─▶ queued, until the holder releases it, its link breaks, or a request timeout has passed
+
+Reservations are in memory only. If one ends early, two updates may run at once, and at most one succeeds (fence.py).
+A grant may bring the promise of a ballot, which saves the holder its prepare (R12). Releases and grants carry the sender's
+stamp, so the clock of each holder is past that of the one before.
+
+Invariant: a queue has at most one entry for each node, because a node takes one turn at a time on a key. The lock of a
+bulk part (R17) is no such turn: it never queues, and the requests of its own node wait for it as all others do.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Container, Sequence
+from dataclasses import dataclass
+from functools import partial
+from itertools import takewhile
+from math import inf
+from typing import Protocol
+
+from msgspec import structs
+
+from ringwise.core import turn_end
+from ringwise.core.cluster.ring import group_row, slot_of_row
+from ringwise.core.data.keys import BUCKET_BYTES, KEY_AT, key_of
+from ringwise.core.data.merging.linearizable import is_linearizable
+from ringwise.core.data.merging.register import is_register
+from ringwise.core.data.merging.versions import max_stamp
+from ringwise.core.data.record import CHECKSUM, UNKNOWN
+from ringwise.core.peers import messages
+from ringwise.core.peers.link import Link
+from ringwise.core.peers.messages import Granted, NodeId, Reserve, Vouch, Vouched, encode
+from ringwise.core.store.eviction import Eviction
+from ringwise.core.store.shared_state import NodeProtocol, SharedState
+
+IN_REGISTER = b"R"  # in the place of a checksum: this owner would refuse an ordinary write (V10)
+EVICTED = b"E"  # the same: it has no record, and another owner has missed the last one (S7)
+IN_GROUP = b"G"  # the same: a step on the group with the name of the key may be open (R12)
+_NO_PROMISE = frozenset({EVICTED, IN_GROUP, UNKNOWN})
+# For so long after a slow sync, an empty answer precedes each one, so that the owner does not seem silent.
+SLOW_DISK_MS = 5_000
+BULK_ID = 2**63  # of the lock of a bulk part: above that of any request, so that no release ends it
+
+
+class Votes(Protocol):
+    """On the steps of groups (consensus/acceptor.py)."""
+
+    def new_ballot(self) -> bytes: ...
+    def promise_with_grant(self, name: bytes, slot: int, ballot: bytes, rkey: bytes, is_synced: bool) -> bool: ...
+    def withdraw(self, name: bytes, ballot: bytes) -> None: ...
+    def after_log(self, then: Callable[[], None], is_synced: bool = False) -> None: ...
+
+
+class Asker(Protocol):
+    """A request of a coordinator."""
+
+    peer: NodeId
+    id: int
+    epoch: int
+
+    def granted(self, slot: int, rkey: bytes) -> None:
+        """It has waited for the key, and holds it now."""
+
+    def lapse(self) -> None:
+        """One of its grants has ended early."""
+
+
+@dataclass(eq=False, slots=True)
+class _Remote:
+    reservations: Reservations
+    link: Link
+    peer: NodeId
+    id: int
+    epoch: int
+    ballot: bytes
+    compared: dict[bytes, bytes]  # this and the next as in `Reserve`
+    synced: Container[bytes]
+
+    def granted(self, slot: int, rkey: bytes) -> None:
+        self.reservations.tell(self, slot, rkey)
+
+    def lapse(self) -> None:
+        self.reservations.note_lapse(self)
+
+
+class Reservations(NodeProtocol):
+    """The keys that are reserved at this owner."""
+
+    votes: Votes
+    on_hidden_set: Callable[[int, bytes, bytes, bytes], None]  # gets slot, row key, the SET, and what has hidden it
+
+    def __init__(self, shared: SharedState, started_ms: int, eviction: Eviction) -> None:
+        super().__init__(shared)
+        self._eviction = eviction
+        self.term = (started_ms << 20) + int.from_bytes(self._dots.prefix[-4:])  # no other run has it
+        self._lapsed: dict[NodeId, _Remote] = {}  # the last request of each node that has lost a grant
+        self._holders: dict[bytes, tuple[Asker, int, float]] = {}  # by row key: with slot and time, the oldest first
+        self.names = self._holders.keys()
+        self._queues: dict[bytes, dict[NodeId, Asker]] = {}
+        # Keys whose last holder has written another record than this node has, so its write may be on the way: since when,
+        # and the checksum of that record, if it has told one.
+        self._doubted: dict[bytes, tuple[float, bytes | None]] = {}
+        self._between: dict[bytes, list[Callable[[], None]]] = {}
+        self._kept: dict[int, Callable[[], None]] = {}  # by slot
+        # By row key, the oldest first: the last plain SET that came while it was reserved, when, and who held it.
+        self._sets: dict[bytes, tuple[bytes, float, Asker | None]] = {}
+        self.with_sets = self._sets.keys()  # the row keys that have such a SET
+        self.ended_early = 0
+        self._slow_sync_ms = -inf  # when a promise has last waited long for the disk
+        self._lapsing = b""  # the name whose reservation is just ending early
+        self.open_groups: Container[bytes] = ()  # their names (consensus/acceptor.py)
+        self._timer = self._timers.add(self._expire)
+        self._untold: dict[_Remote, dict[bytes, int]] = {}  # the grants of this turn after a wait, with their slots
+        self._turn.on(turn_end.GRANTS, self._tell_all)
+
+    def holder_of(self, rkey: bytes) -> NodeId:
+        """Of the key, or of its group; b"" if it is free."""
+        holder = self._holders.get(group_row(rkey))
+        return holder[0].peer if holder else b""
+
+    def note_sets(self, rkeys: Sequence[bytes], records: Sequence[bytes]) -> None:
+        for rkey, record in zip(rkeys, records, strict=True):
+            if holder := self._holders.get(group_row(rkey)):
+                self._sets.pop(rkey, None)
+                self._sets[rkey] = record, self._now.now_ms, holder[0]
+
+    def note_set_elsewhere(self, rkey: bytes, record: bytes) -> None:
+        """Notes a SET that another owner has named in its vote, unless a later SET has come here."""
+        if (known := self._sets.get(rkey)) is None or max_stamp(known[0]) <= max_stamp(record):
+            self._sets.pop(rkey, None)
+            self._sets[rkey] = record, self._now.now_ms, None
+            self._timer.after(self._timeout_ms)
+
+    def overlapping_set(self, rkey: bytes, since_ms: float = -inf) -> bytes:
+        """The record of such a SET, if there was one."""
+        record, at_ms, _ = self._sets.get(rkey, (b"", since_ms, None))
+        return record if at_ms >= since_ms else b""
+
+    def has_held_since_set(self, peer: NodeId, rkey: bytes) -> bool:
+        """Whether the node holds a key of `with_sets`, and got it before that SET came."""
+        holder = self._holders.get(group_row(rkey))
+        return holder is not None and holder[0].peer == peer and holder[0] is self._sets[rkey][2]
+
+    def is_held_by_other(self, peer: NodeId, name: bytes) -> bool:
+        return name in self._holders and self._holders[name][0].peer != peer
+
+    def after_holder(self, rkey: bytes, then: Callable[[], None]) -> None:
+        """Calls `then` between the present holder of the key and the next one."""
+        self._between.setdefault(group_row(rkey), []).append(then)
+        self._want(slot_of_row(rkey))
+
+    def if_holder_lapses(self, rkey: bytes, then: Callable[[], None]) -> None:
+        """Calls `then` before the next holder, but only if the present reservation ends without a release."""
+        name = group_row(rkey)
+        self.after_holder(rkey, lambda: then() if name == self._lapsing else None)
+
+    def when_wanted(self, peer: NodeId, slot: int, name: bytes, then: Callable[[], None]) -> None:
+        """Calls `then`, now or later, when the node should not keep the reservation of a grouped bucket any longer (R12)."""
+        holder = self._holders.get(name)
+        if holder is None or holder[0].peer != peer or self._queues.get(name) or name in self._between:
+            then()
+        else:
+            self._kept[slot] = then
+
+    def _want(self, slot: int) -> None:
+        if slot in self._kept:
+            self._kept.pop(slot)()
+
+    def has_older(self) -> bool:
+        """Whether a key is held under an older topology, so that a new owner must not copy it yet (T4)."""
+        changed = self._topology.changed
+        return any(asker.epoch < changed[slot] for asker, slot, _ in self._holders.values())
+
+    def checksum(self, rkey: bytes, record: bytes | None) -> bytes | None:
+        """That of this node's record; UNKNOWN if it may lack the last update; None if it is not in memory."""
+        if record and is_linearizable(record):
+            return IN_REGISTER
+        if rkey in self.open_groups:
+            return IN_GROUP
+        if not record:
+            if record is None:
+                return None
+            if self._eviction.has_buckets and self._eviction.has_evicted_missed_write(rkey):
+                return EVICTED
+        return UNKNOWN if rkey in self._doubted else record[CHECKSUM]
+
+    def reserve(self, asker: Asker, slot: int, rkey: bytes) -> bool:
+        """Returns whether the asker holds the key at once. HOT"""
+        if rkey in self._holders:
+            holder = self._holders[rkey]
+            if holder[0].peer != asker.peer or holder[0].id == BULK_ID:
+                self._queues.setdefault(rkey, {})[asker.peer] = asker
+                self._want(slot)
+                return False
+            if holder[0].id > asker.id:  # a frame that came late
+                return False
+            del self._holders[rkey]
+        self._holders[rkey] = asker, slot, self._now.now_ms
+        if not self._timer.is_set:
+            self._timer.after(self._timeout_ms)
+        return True
+
+    def release(self, peer: NodeId, upto: int, rkey: bytes, written: bytes) -> None:
+        """Ends a node's reservation, or its wait, if its id is at most `upto`. `written`: the checksum of its write, or b"".
+        HOT"""
+        holder = self._holders.get(rkey)
+        if holder is not None and holder[0].peer == peer and holder[0].id <= upto:
+            if written:
+                if rkey in self._doubted:
+                    del self._doubted[rkey]
+                if peer != self._peers.me and (self._store.find(holder[1], rkey) or b"")[CHECKSUM] != written:
+                    self._doubted[rkey] = self._now.now_ms, written
+            if rkey in self._queues or rkey in self._between:
+                self._end(rkey)
+            else:
+                del self._holders[rkey]
+        elif (waiting := self._queues.get(rkey, {}).get(peer)) is not None and waiting.id <= upto:
+            del self._queues[rkey][peer]
+
+    def is_free(self, slot: int, name: bytes) -> bool:
+        """Whether nobody holds it, and no write of an earlier holder is still to come."""
+        if name in self._doubted and self._doubted[name][1] == (self._store.find(slot, name) or b"")[CHECKSUM]:
+            del self._doubted[name]
+        return name not in self._holders and name not in self._doubted
+
+    def is_locked_here(self, name: bytes) -> bool:
+        """By a bulk part of this node."""
+        return (holder := self._holders.get(name)) is not None and (holder[0].peer, holder[0].id) == (
+            self._peers.me,
+            BULK_ID,
+        )
+
+    def unlock(self, asker: Asker, name: bytes) -> None:
+        if name in self._holders and self._holders[name][0] == asker:
+            self._end(name)
+
+    def _end(self, rkey: bytes) -> None:
+        _, slot, _ = self._holders.pop(rkey)
+        for then in self._between.pop(rkey, ()):
+            then()
+        if queue := self._queues.pop(rkey, None):
+            asker = queue.pop(next(iter(queue)))
+            self._queues[rkey] = queue
+            self._holders[rkey] = asker, slot, self._now.now_ms
+            asker.granted(slot, rkey)
+
+    def receive(self, link: Link, message: Reserve) -> None:
+        """The answer waits for no holder, so that contention never looks like a late peer. HOT"""
+        if message.stamp > self._clock.last:
+            self._clock.follow(message.stamp, self._now.wall_ms)
+        peer, upto = link.peer, message.id - 1
+        for rkey, ballot in message.withdrawn.items():
+            self.votes.withdraw(rkey, ballot)
+        for rkey, written in message.released.items():
+            self.release(peer, upto, rkey, written)
+        if not message.slots:
+            return
+        asker = _Remote(
+            self, link, peer, message.id, message.epoch, message.ballot, message.compared, {*message.synced}
+        )
+        topology = self._topology
+        checksums: dict[bytes, bytes] = {}
+        refused = messages.BEHIND if message.epoch > topology.epoch else 0
+        is_older = message.epoch < topology.epoch
+        for rkey, slot in () if refused else message.slots.items():
+            if is_older and (topology.changed[slot] > message.epoch or rkey[:BUCKET_BYTES] not in self._live):
+                refused = messages.STALE
+            elif self.reserve(asker, slot, rkey):
+                if (checksum := self.checksum(rkey, self._store.find(slot, rkey))) is None:
+                    self.tell(asker, slot, rkey)
+                else:
+                    checksums[rkey] = checksum
+        self._grant(asker, Granted(message.id, checksums, refused, self._clock.last, self.term, {}))
+
+    def _grant(self, asker: _Remote, grants: Granted) -> None:
+        """Adds the promises that were asked for, as far as nothing is unusual. HOT"""
+        synced: Granted | None = None  # the other grants do not wait for the disk
+        for name in [*filter(asker.compared.__contains__, grants.checksums)] if asker.compared and grants.term else ():
+            slot, rkey, is_synced = self._holders[name][1], asker.compared[name], name in asker.synced
+            record = None if grants.checksums[name] in _NO_PROMISE else self._store.find(slot, rkey)
+            if record is None or (is_register if is_synced else is_linearizable)(record) or name in self._doubted:
+                continue
+            if not self.votes.promise_with_grant(name, slot, asker.ballot, rkey, is_synced):
+                continue
+            if is_synced:
+                synced = synced or structs.replace(grants, checksums={}, promised={})
+                synced.checksums[name], synced.promised[name] = grants.checksums.pop(name), record[CHECKSUM]
+            else:
+                grants.promised[name] = record[CHECKSUM]
+        if grants.promised:
+            self.votes.after_log(partial(self._post, asker.link, grants))
+        elif synced is None or grants.checksums or self._now.now_ms < self._slow_sync_ms + SLOW_DISK_MS:
+            self._peers.post(asker.link, encode(grants))
+        if synced is not None:
+            self.votes.after_log(partial(self._post_synced, asker.link, synced, self._now.now_ms), is_synced=True)
+
+    def _post_synced(self, link: Link, grants: Granted, since_ms: float) -> None:
+        if self._now.now_ms - since_ms > self._config.hedge_ms / 2:
+            self._slow_sync_ms = self._now.now_ms
+        self._post(link, grants)
+
+    def _post(self, link: Link, grants: Granted) -> None:
+        self._peers.post(link, encode(structs.replace(grants, promised={}) if self._store.failed else grants))
+
+    def tell(self, asker: _Remote, slot: int, rkey: bytes) -> None:
+        """Tells another node that it holds the key, as soon as the record is in memory (B4)."""
+        self._untold.setdefault(asker, {})[rkey] = slot
+        self._turn.asked |= turn_end.GRANTS
+
+    def _tell_all(self) -> None:
+        untold, self._untold = self._untold, {}
+        for asker, slots in untold.items():
+            checksums = {}
+            for rkey, slot in slots.items():
+                if (checksum := self.checksum(rkey, self._store.find(slot, rkey))) is None:
+                    unreadable = partial(self._tell_now, asker, {rkey: UNKNOWN})
+                    self._loader.load(slot, rkey, partial(self.tell, asker, slot, rkey), unreadable)
+                else:
+                    checksums[rkey] = checksum
+            if checksums:
+                self._tell_now(asker, checksums)
+
+    def _tell_now(self, asker: _Remote, checksums: dict[bytes, bytes], _error: object = None) -> None:
+        """Without a term if one of the grants has ended meanwhile."""
+        holds_all = all(rkey in self._holders and self._holders[rkey][0] is asker for rkey in checksums)
+        self._grant(asker, Granted(asker.id, checksums, 0, self._clock.last, self.term if holds_all else 0, {}))
+
+    def renew(self, peer: NodeId, rkey: bytes) -> bool:
+        """Returns whether the node holds the key, and has done so all the time. Then its time begins anew."""
+        holder = self._holders.get(rkey)
+        if holder is None or holder[0].peer != peer or holder[0].id == BULK_ID:
+            return False
+        self._holders[rkey] = *self._holders.pop(rkey)[:2], self._now.now_ms
+        asker, lapsed = holder[0], self._lapsed.get(peer)  # a frame that came twice may have got the key again
+        return not (isinstance(asker, _Remote) and lapsed and lapsed.link is asker.link and asker.id <= lapsed.id)
+
+    def vouch(self, peer: NodeId, question: Vouch) -> bool:
+        """Whether no other update of the key can succeed without the write of this node."""
+        if self.renew(peer, question.rkey):
+            return True
+        record = self._store.find(question.slot, question.rkey)
+        if not record or record[CHECKSUM] != question.written or question.rkey in self.open_groups:
+            return False
+        if (holder := self._holders.get(question.rkey)) is not None:
+            self._end_early([(question.rkey, holder)])
+        return True
+
+    def answer_vouch(self, link: Link, message: Vouch) -> None:
+        if message.written:
+            self._peers.post(link, encode(Vouched(message.id, self.vouch(link.peer, message))))
+        else:
+            self.renew(link.peer, message.rkey)
+
+    def note_lapse(self, asker: _Remote) -> None:
+        self.term += 1
+        last = self._lapsed.get(asker.peer)
+        if last is None or last.link is not asker.link or last.id < asker.id:
+            self._lapsed[asker.peer] = asker
+
+    def link_down(self, peer: NodeId) -> None:
+        for queue in self._queues.values():
+            queue.pop(peer, None)
+        self._end_early([item for item in self._holders.items() if item[1][0].peer == peer])
+
+    def _expire(self) -> float:
+        """Its three tables have one timeout. So while the timer is set, a new entry is never due before it."""
+        late_ms = self._now.now_ms - self._timeout_ms
+        if self._holders:
+            old = takewhile(lambda item: item[1][2] <= late_ms, self._holders.items())
+            self._end_early([item for item in old if self._renewed_ms(item[0]) <= late_ms])
+        for rkey, _ in list(takewhile(lambda item: item[1][0] <= late_ms, self._doubted.items())):
+            del self._doubted[rkey]
+        for rkey, _ in list(takewhile(lambda item: item[1][1] <= late_ms, self._sets.items())) if self._sets else ():
+            del self._sets[rkey]
+        times_ms = [
+            next((each[0] for each in self._doubted.values()), inf),
+            next((each[1] for each in self._sets.values()), inf),
+        ]
+        for rkey, (_, _, at_ms) in self._holders.items():
+            times_ms.append(at_ms if at_ms > late_ms else self._renewed_ms(rkey))
+            if at_ms > late_ms:
+                break
+        return min(times_ms) + self._timeout_ms
+
+    def _renewed_ms(self, name: bytes) -> float:
+        """B6: a busy slot renews an exclusion, whose holder may be waiting for the long step. It does not renew the reservation
+        of a key, because the long step may be waiting for that."""
+        _, slot, at_ms = self._holders[name]
+        is_exclusion = len(name) > KEY_AT and not key_of(name)
+        return self._long_steps.since_ms(slot, at_ms) if is_exclusion else at_ms
+
+    def _end_early(self, held: list[tuple[bytes, tuple[Asker, int, float]]]) -> None:
+        for rkey, holder in held:
+            if self._holders.get(rkey) is holder:
+                self.ended_early += 1
+                holder[0].lapse()
+                self._doubted[rkey] = self._doubted.get(rkey, (self._now.now_ms,))[0], None
+                self._lapsing = rkey
+                self._end(rkey)
+                self._lapsing = b""

@@ -1,0 +1,580 @@
+"""Forwarding (R1): a node that owns no copy of a key sends writes to an owner, because only owners issue dots (V2).
+
+    this node ─ Forward(operations) ─▶ an owner coordinates them (forward_receiver.py) ─ ForwardReply(outcomes) ─▶ this node
+
+If an owner refuses for a reason of its own, it has applied nothing, and another owner gets the operation. If an owner dies, or is
+silent past its deadline, another owner gets the plain SETs and deletes, with the same stamps. The outcome of others is unknown,
+unless they have a receipt (receipts.py).
+
+The Forwards to an owner have a *round*. An owner that gets one late refuses the rest of that round. Then this node resends its
+unanswered batches in the next round, in their order, and with their ids, by which the owner recognises those that it has taken.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+from functools import partial
+from typing import TypeAlias
+
+from msgspec import structs
+
+from ringwise.core import turn_end
+from ringwise.core.cluster.bucket_catalog import Bucket
+from ringwise.core.cluster.ring import GROUPED, OWN_NUMBERS, slot_in, tag_of
+from ringwise.core.consistency import EACH, LINEARIZABLE, LOCAL, Level, level_named
+from ringwise.core.errors import (
+    Busy,
+    ClockSkewed,
+    Failure,
+    NotHere,
+    Overloaded,
+    QuorumNotReached,
+    Relayed,
+    TooLate,
+    UnknownOutcome,
+    WritesStopped,
+    as_unknown,
+)
+from ringwise.core.hybrid_clock import wall_of
+from ringwise.core.operations.group import WideStep
+from ringwise.core.operations.table import BUNDLE, MARK, QUERY, READ_LATEST, Step, step_of
+from ringwise.core.peers import messages
+from ringwise.core.peers.link import Link, Request
+from ringwise.core.peers.messages import Answer, Forward, ForwardedUpdate, ForwardedWrite, ForwardReply, NodeId, encode
+from ringwise.core.peers.topology_sync import sync_topology
+from ringwise.core.replication.receipts import Receipts
+from ringwise.core.sink import Sink, Then
+from ringwise.core.store.shared_state import NodeProtocol, SharedState
+
+Operation: TypeAlias = ForwardedWrite | ForwardedUpdate
+Tried: TypeAlias = tuple[NodeId, ...]  # the owners that have had an operation before, in that order
+
+SILENT_TIMEOUTS = 1.25  # request timeouts. The owner has a deadline of its own, which comes first
+RETRY_TIMEOUTS = 4  # for which a DEL is sent again: its owners may be slow although this node is not
+ROUNDS_MAX = 16  # in which a batch is sent, so that its clients get an answer from an owner that is always late
+OWNER_TROUBLE = frozenset((WritesStopped.code, TooLate.code, ClockSkewed.code))  # another owner may take the operation
+
+WRITE, READ = 1, -1  # `Forwarding._unfinished` counts writes of a key upwards from 0, and reads downwards
+_FIRST_GROUPED = OWN_NUMBERS + GROUPED  # number of a bucket
+
+
+@dataclass(eq=False)
+class ForwardBatch(Request):
+    """Operations of one turn for the same owner."""
+
+    nested = True
+
+    forwarding: Forwarding
+    owner: NodeId
+    tried: Tried
+    operations: list[Operation] = field(default_factory=list)
+    sinks: list[Sink] = field(default_factory=list)
+    indexes: list[int] = field(default_factory=list)
+    size: int = 0
+    id: int = 0  # this and the others are set when the batch is sent
+    started_ms: float = 0.0
+    first_round: int = 0
+    round: int = 0
+    frame: bytes = b""
+    unanswered: set[int] = field(default_factory=set)  # positions
+
+    @property
+    def rkeys(self) -> list[bytes]:
+        """The groups of its operations, in any bucket: a step may use any key of its group."""
+        return [b"" if each.bucket >= _FIRST_GROUPED else tag_of(each.key) for each in self.operations]
+
+    def answer(self, link: Link, message: Answer) -> None:
+        if isinstance(message, ForwardReply):
+            self.forwarding.receive(self, link, message)
+
+    def lost(self, peer: NodeId) -> None:
+        self.forwarding.lost(self, peer)
+
+    # A forgotten batch misses the end of its link. If it were resent on a new link, the owner would run it twice.
+    forgotten = lost
+
+
+def is_repeatable(operation: Operation) -> bool:
+    """Whether a second owner may coordinate it, although the first one may have applied it."""
+    if isinstance(operation, ForwardedWrite):
+        return operation.blind
+    return operation.operation == (READ_LATEST if operation.level == LINEARIZABLE.name.encode() else "delete")
+
+
+def _refusal(operation: Operation) -> Failure:
+    """No owner takes the operation."""
+    if operation.again:  # the first one may have applied it
+        return UnknownOutcome(needed=1, acknowledged=0, detail="its coordinator died, and no other could take it up")
+    return QuorumNotReached(needed=1, acknowledged=0)
+
+
+def _size(operation: Operation) -> int:
+    if isinstance(operation, ForwardedWrite):
+        return len(operation.key) + len(operation.write.value)
+    return len(operation.key) + sum([len(each) for each in operation.arguments if isinstance(each, bytes)])
+
+
+@dataclass(eq=False, slots=True)
+class _InOrder(Sink):
+    """Passes an outcome on, and then starts the operations that wait for it (B1)."""
+
+    _forwarding: Forwarding
+    _key: bytes
+    _sink: Sink
+    _kind: int  # 0 once it has left the order
+
+    def need(self) -> int:
+        return self._sink.need()
+
+    def reads_at_length(self, index: int) -> None:
+        """Other clients must not wait so long. Its own connection keeps later writes back (server/connection/order.py)."""
+        self._sink.reads_at_length(index)
+        kind, self._kind = self._kind, 0
+        self._forwarding.finish(self._key, kind)
+
+    def fallback_counted(self, index: int) -> None:
+        self._sink.fallback_counted(index)
+
+    def found_linearizable(self, index: int) -> None:
+        self._sink.found_linearizable(index)
+
+    def stored(self, index: int, record: bytes) -> None:
+        self._sink.stored(index, record)
+        self._forwarding.finish(self._key, self._kind)
+
+    def found(self, index: int, record: bytes) -> None:
+        self._sink.found(index, record)
+        self._forwarding.finish(self._key, self._kind)
+
+    def updated(self, index: int, before: bytes, after: bytes) -> None:
+        self._sink.updated(index, before, after)
+        self._forwarding.finish(self._key, self._kind)
+
+    def replied(self, index: int, reply: bytes) -> None:
+        self._sink.replied(index, reply)
+        self._forwarding.finish(self._key, self._kind)
+
+    def failed(self, index: int, error: Failure) -> None:
+        self._sink.failed(index, error)
+        self._forwarding.finish(self._key, self._kind)
+
+
+@dataclass(eq=False, slots=True)
+class _RunHere(_InOrder):
+    """The sink of an operation that this node runs itself after all, and must not forward again."""
+
+    _operation: Operation
+
+    def updated(self, index: int, before: bytes, after: bytes) -> None:
+        if isinstance(self._operation, ForwardedWrite):  # its repetition is a step
+            self._sink.stored(index, after)
+        else:
+            self._sink.updated(index, before, after)
+
+    def failed(self, index: int, error: Failure) -> None:
+        self._sink.failed(index, as_unknown(error) if self._operation.again else error)
+
+    def is_forwarded(self) -> bool:
+        return True
+
+
+class Forwarding(NodeProtocol):
+    """Forwards the operations of clients."""
+
+    run_here: Callable[[Operation, Sink, int], None]  # as if another node had sent it (forward_receiver.py)
+
+    def __init__(self, shared: SharedState) -> None:
+        super().__init__(shared)
+        self.receipts = Receipts(shared)
+        self.open: dict[NodeId, ForwardBatch] = {}  # the last one for each owner, which so gets all in their order
+        self._full: list[ForwardBatch] = []  # the earlier batches of this turn
+        self._sent: dict[int, ForwardBatch] = {}  # unanswered, by id
+        self._rounds: dict[NodeId, int] = {}  # by owner, if it is past the first one
+        # By key. All keys of a grouped bucket count as the empty one.
+        self._unfinished: dict[bytes, int] = {}  # operations under way
+        self._waiting: dict[bytes, deque[Callable[[], None]]] = {}  # operations that start after these
+        self.held_back: dict[bytes, deque[Callable[[], None]]] = {}  # by group: those that start after all its writes
+        # While key events are on, by slot and whether W was 1: the owner that has coordinated the last change, and when.
+        self._coordinators: dict[tuple[int, bool], tuple[NodeId, float]] = {}
+        self._deadlines = self._timers.watch(
+            self._sent, self._config.request_timeout_ms, self._check, self._long_steps.announced
+        )
+        self._turn.on(turn_end.FORWARDS, self.seal)
+
+    def send_step(self, key: bytes, step: Step, level: Level, sink: Sink, index: int, bucket: Bucket) -> None:
+        if not self.receipts.send(self._send_step, key, step, level, sink, index, bucket):
+            self._send_step(key, step, level, sink, index, bucket)
+
+    def send_with_receipt(self, key: bytes, step: Step, level: Level, sink: Sink, bucket: Bucket) -> bool:
+        """For an owner, whose connections keep the order. Returns False if it can have no receipt, and was not sent."""
+        return self.receipts.send(partial(self._send_step, ordered=False), key, step, level, sink, 0, bucket)
+
+    def _send_step(
+        self, key: bytes, step: Step, level: Level, sink: Sink, index: int, bucket: Bucket, ordered: bool = True
+    ) -> None:
+        try:
+            self._topology.check_member(self._peers.me)
+            bucket.check()
+            if step.is_part or step.name == BUNDLE:  # its coordinator chooses another way (R17, B5)
+                raise NotHere
+        except Failure as error:
+            sink.failed(index, error)
+            return
+        arguments, stamp = list(step.arguments()), self._clock.issue()
+        update = ForwardedUpdate(key, level.name.encode(), step.name, arguments, stamp, False, bucket.number, step.kind)
+        if ordered and (self._waiting or bucket.has_events) and isinstance(step, WideStep):
+            name = bucket.group_of(key)
+            others = [
+                each for each in (self._unfinished if bucket.has_events else self._waiting) if tag_of(each) == name
+            ]
+            self._behind(others, partial(self.send, update, bucket.slot_of(key), sink, index))
+        else:
+            # R7: a read may need this step, which would wait for that read for ever.
+            self.send(update, bucket.slot_of(key), sink, index, ordered=ordered and step.name != MARK)
+
+    def _behind(self, keys: list[bytes], then: Callable[[], None]) -> None:
+        """B1: calls `then` when those that wait for these keys have started, and those that are not forwarded have ended."""
+        while keys:
+            if keys[-1] in self._waiting or self._unfinished.get(keys[-1], 0) < 0:
+                self._waiting.setdefault(keys[-1], deque()).append(partial(self._behind, keys, then))
+                return
+            keys.pop()
+        then()
+
+    def send(self, operation: Operation, slot: int, sink: Sink, index: int, *, ordered: bool = True) -> None:
+        """Sends an operation to an owner of its slot. HOT
+
+        `ordered`: reads and forwarded writes reach the owners by different ways (B1). So a write waits for the reads of its key
+        that are under way, a read waits for the writes, and later operations wait behind them.
+        """
+        key = operation.key if operation.bucket < _FIRST_GROUPED else b""
+        if ordered:
+            unfinished = self._unfinished.get(key, 0)
+            if unfinished < 0 or key in self._waiting:
+                self._waiting.setdefault(key, deque()).append(partial(self.send, operation, slot, sink, index))
+                return
+            self._unfinished[key] = unfinished + WRITE
+            sink = _InOrder(self, key, sink, WRITE)
+            if self._shared.has_key_events and self._send_as_step(operation, sink, index):
+                if key in self._unfinished:  # B1: its connection holds nothing back, and it may be repeated
+                    self._waiting.setdefault(key, deque())
+                return
+        self.add(operation, slot, sink, index, ())
+
+    def _send_as_step(self, operation: Operation, sink: Sink, index: int) -> bool:
+        """R19: a plain SET that an owner forwards gets a receipt. All its tries share one place in the order."""
+        bucket = self._buckets.get(operation.bucket)
+        if bucket is None or not (isinstance(operation, ForwardedWrite) and operation.blind):
+            return False
+        outcome, level = Then(partial(sink.stored, index), partial(sink.failed, index)), level_named(operation.level)
+        send = partial(self._send_step, ordered=False)
+        return self.receipts.send(send, operation.key, step_of(operation.write), level, outcome, index, bucket)
+
+    def is_busy(self, key: bytes, bucket: Bucket) -> bool:
+        """Whether operations on a key are under way, or wait for these."""
+        return (b"" if bucket.grouped else key) in self._unfinished
+
+    def is_group_busy(self, key: bytes, bucket: Bucket) -> bool:
+        """The same for all keys of its group."""
+        return bucket.group_of(key) in map(tag_of, self._unfinished)
+
+    def holds_back(self, key: bytes, bucket: Bucket, again: Callable[[], None]) -> bool:
+        """B1: whether an operation that this node would coordinate has to wait for forwarded ones of its group. Then `again`
+        will start it."""
+        if self._has_writes(name := bucket.group_of(key)):
+            self.held_back.setdefault(name, deque())
+        return self.follows_held(key, bucket, again)
+
+    def follows_held(self, key: bytes, bucket: Bucket, again: Callable[[], None]) -> bool:
+        """The same for any operation that comes after such a one."""
+        if (held := self.held_back.get(bucket.group_of(key))) is not None:
+            held.append(again)
+        return held is not None
+
+    def _has_writes(self, group: bytes) -> bool:
+        return any(count > 0 and tag_of(key) == group for key, count in self._unfinished.items())
+
+    def has_own_keys(self, bucket: Bucket) -> bool:
+        """Whether changes of keys that this node owns are on their way to another owner, or may wait for that."""
+        operations = (
+            each for batch in (*self._sent.values(), *self.open.values(), *self._full) for each in batch.operations
+        )
+        keys = *self._waiting, *(each.key for each in operations if each.bucket == bucket.number)
+        return any(self._peers.me in self._topology.serving[bucket.slot_of(key)] for key in keys)
+
+    def recent_coordinator(self, slot: int, need: int) -> NodeId | None:
+        """The owner that has just changed the slot for this node, if a read of `need` owners could miss that (R13)."""
+        for was_one in (True, False) if need == 1 else (True,):
+            owner, at_ms = self._coordinators.get((slot, was_one), (None, 0.0))
+            if owner and self._now.now_ms < at_ms + self._timeout_ms and self._peers.is_up(owner):
+                return owner
+        return None
+
+    def read(self, key: bytes, bucket: Bucket, sink: Sink, again: Callable[[], None]) -> Sink | None:
+        """The sink for a read of a key that this node does not own, or for another operation that it does not forward. None if
+        it has to wait: `again` will start it."""
+        if self.held_back and self.follows_held(key, bucket, again):
+            return None
+        if bucket.grouped:
+            key = b""
+        unfinished = self._unfinished.get(key, 0)
+        if unfinished > 0 or key in self._waiting:
+            self._waiting.setdefault(key, deque()).append(again)
+            return None
+        self._unfinished[key] = unfinished + READ
+        return _InOrder(self, key, sink, READ)
+
+    def finish(self, key: bytes, kind: int) -> None:
+        """An operation on the key has ended. After the last one, the waiting operations start in order."""
+        if not kind:
+            return
+        unfinished = self._unfinished.pop(key) - kind
+        if unfinished:
+            self._unfinished[key] = unfinished
+            return
+        waiting = self._waiting.pop(key, None)
+        while waiting:
+            waiting.popleft()()
+            new_queue = self._waiting.get(key)
+            if new_queue is not None:  # the operation has to wait again, and so do those behind it
+                new_queue.extend(waiting)
+                break
+        if self.held_back and (group := tag_of(key)) in self.held_back and not self._has_writes(group):
+            for again in self.held_back.pop(group):
+                again()
+
+    def owners_up(self, operation: Operation, slot: int, tried: Tried) -> list[NodeId]:
+        """The owners that may coordinate the operation, the best first."""
+        topology = self._topology
+        owners: Sequence[NodeId] = topology.serving[slot]
+        if topology.spans_datacenters:
+            level = level_named(operation.level)
+            if LOCAL not in (level.read_scope, level.write_scope):
+                if self._stays_nearby(operation, slot, level):
+                    nearby = [each for each in self._nearest(self._peers.up(topology.local[slot])) if each not in tried]
+                    return nearby or [each for each in topology.local[slot] if each == self._peers.me]
+                owners = self._nearest(owners)
+            elif tried and operation.again:  # R1: only there, a read shows what the first one did
+                datacenter = topology.datacenter_of.get(tried[-1])
+                owners = [owner for owner in owners if topology.datacenter_of[owner] == datacenter]
+            else:  # R10: the level would mean other owners in another data centre
+                owners = topology.local[slot]
+                if level.sloppy and not any(map(self._peers.is_up, owners)):
+                    owners = topology.reachable(topology.owner_set[slot], LOCAL, self._peers.is_up).serving
+        return [owner for owner in self._peers.up(owners) if owner not in tried] if tried else self._peers.up(owners)
+
+    def _stays_nearby(self, operation: Operation, slot: int, level: Level) -> bool:
+        """R12: only a holder in this data centre orders a step with those at local levels here. So when the owners nearby
+        have failed, an owner runs the step itself. Another node gives up, if the level needs a majority here anyway. Writes take
+        the same way, which keeps their order with the steps (B1)."""
+        if isinstance(operation, ForwardedUpdate) and operation.operation == QUERY:
+            return False
+        if self._peers.me not in (nearby := self._topology.local[slot]):
+            return level.read_scope == EACH
+        return len(nearby) > 1
+
+    def _choose(self, operation: Operation, slot: int, sink: Sink, index: int, tried: Tried) -> NodeId | None:
+        """The owner that gets the operation; None if it has failed, or runs here."""
+        owners = self.owners_up(operation, slot, tried)
+        if owners == [self._peers.me]:
+            self.run_here(operation, _RunHere(self, b"", sink, 0, operation), index)
+            return None
+        for owner in owners:
+            if not self._peers.full(owner):
+                return owner
+        error = Overloaded("send", self._config.queue_bytes_max)
+        if not owners:
+            sink.failed(index, _refusal(operation))
+        else:
+            sink.failed(index, as_unknown(error) if operation.again else error)
+        return None
+
+    def add(self, operation: Operation, slot: int, sink: Sink, index: int, tried: Tried) -> None:
+        """To the batch of the best owner that has not had it, without regard to the order. HOT"""
+        owners = self._topology.serving[slot]
+        # The first owner is the best one. If it has a batch, it is up and has room.
+        batch = None if tried or self._topology.spans_datacenters or not owners else self.open.get(owners[0])
+        owner = self._choose(operation, slot, sink, index, tried) if batch is None else batch.owner
+        if owner is None:
+            return
+        batch = batch or self.open.get(owner)
+        size = _size(operation)
+        if batch is not None and (batch.size + size > self._config.frame_bytes_max or batch.tried != tried):  # B3
+            self._full.append(batch)
+            batch = None
+        if batch is None:
+            batch = self.open[owner] = ForwardBatch(self, owner, tried)
+            self._turn.asked |= turn_end.FORWARDS
+        batch.size += size
+        batch.operations.append(operation)
+        batch.sinks.append(sink)
+        batch.indexes.append(index)
+
+    def seal(self) -> None:
+        """Sends the batches of the turn."""
+        while self.open:  # again if an owner went down in this turn, and others get its operations
+            batches = [*self._full, *self.open.values()]
+            self.open, self._full = {}, []
+            for batch in batches:
+                self._send(batch)
+
+    def _send(self, batch: ForwardBatch) -> None:
+        batch.id = self._peers.next_id()
+        batch.unanswered = set(range(len(batch.operations)))
+        batch.first_round = batch.round = self._rounds.get(batch.owner, 1)
+        self._sent[batch.id] = batch
+        self._deadlines.note_new()
+        if not self._ask(batch, False):
+            self._refuse(batch)
+
+    def _ask(self, batch: ForwardBatch, is_resent: bool) -> bool:
+        """Its deadline counts from now. False if it cannot be sent."""
+        batch.started_ms, epoch, stamp = self._now.now_ms, self._topology.epoch, self._clock.last
+        batch.frame = encode(
+            Forward(batch.id, epoch, batch.operations, self._now.wall_ms, stamp, batch.round, is_resent)
+        )
+        return self._peers.ask(batch.owner, batch, batch.frame)
+
+    def _begin_round(self, owner: NodeId, number: int) -> None:
+        """Resends the batches that the owner has not answered."""
+        self._rounds[owner] = number
+        batches = [
+            each for each in self._sent.values() if each.owner == owner and number < each.first_round + ROUNDS_MAX
+        ]
+        for batch in batches:
+            self._peers.answered(owner, batch.id)
+        for batch in batches:
+            batch.round = number
+            if not self._ask(batch, True):
+                self.lost(batch, owner)
+
+    def _came_late(self, batch: ForwardBatch, number: int) -> None:
+        """The owner has refused the batch in this round, and has not taken it in an earlier one."""
+        if number == self._rounds.get(batch.owner, 1):
+            self._begin_round(batch.owner, number + 1)
+        if batch.round == number:  # that was its last one
+            self._end(batch)
+            for operation, sink, index in zip(batch.operations, batch.sinks, batch.indexes, strict=True):
+                sink.failed(index, as_unknown(TooLate()) if operation.again else TooLate())
+
+    def _pass_on(self, batch: ForwardBatch, position: int) -> bool:
+        """Gives an operation that its owner has not applied to one that has not had it. False if none is up."""
+        operation, tried = batch.operations[position], (*batch.tried, batch.owner)
+        slot = slot_in(operation.bucket, operation.key)
+        if not self.owners_up(operation, slot, tried):
+            return False
+        self.add(operation, slot, batch.sinks[position], batch.indexes[position], tried)
+        return True
+
+    def _refuse(self, batch: ForwardBatch) -> None:
+        """The owner has applied nothing. If another one is up, it gets the operations."""
+        self._end(batch)
+        for position in sorted(batch.unanswered):
+            if not self._pass_on(batch, position):
+                batch.sinks[position].failed(batch.indexes[position], _refusal(batch.operations[position]))
+
+    def receive(self, batch: ForwardBatch, link: Link, message: ForwardReply) -> None:
+        """The owner tells the outcomes of some operations."""
+        if message.refused:
+            self._receive_refusal(batch, link, message)
+            return
+        for each in batch.operations if self._shared.has_key_events else ():
+            if isinstance(each, ForwardedUpdate) and each.operation == QUERY:
+                continue
+            change = slot_in(each.bucket, each.key), level_named(each.level).w == 1
+            self._coordinators[change] = link.peer, self._now.now_ms
+        for outcome in message.outcomes:
+            position = outcome.position
+            if position not in batch.unanswered:
+                continue
+            batch.unanswered.discard(position)
+            operation, sink, index = batch.operations[position], batch.sinks[position], batch.indexes[position]
+            if outcome.sloppy:
+                sink.fallback_counted(index)
+            if not outcome.code and isinstance(operation, ForwardedWrite):
+                sink.stored(index, outcome.after)
+            elif outcome.reply:
+                sink.replied(index, outcome.reply)
+            elif not outcome.code:
+                sink.updated(index, outcome.before, outcome.after)
+            elif (
+                not outcome.after
+                and self._is_of_owner(batch, operation, outcome.code)
+                and self._pass_on(batch, position)
+            ):
+                continue
+            elif operation.again and not outcome.after:  # an error with `after` is an unknown outcome
+                sink.failed(index, _refusal(operation))
+            elif is_repeatable(operation) and self._may_wait_longer(batch, operation, outcome.code):
+                self.add(operation, slot_in(operation.bucket, operation.key), sink, index, ())
+            else:
+                sink.failed(index, Relayed(outcome.code, outcome.text, unknown=bool(outcome.after)))
+        if not batch.unanswered:
+            self._end(batch)
+
+    def _is_of_owner(self, batch: ForwardBatch, operation: Operation, code: str) -> bool:
+        """Whether the reason for a refusal may not hold at the other owners. One that lacks a quorum at once may be cut off."""
+        if code != QuorumNotReached.code or self._now.now_ms - batch.started_ms >= self._config.request_timeout_ms:
+            return code in OWNER_TROUBLE
+        topology, slot = self._topology, slot_in(operation.bucket, operation.key)
+        replicas = topology.in_scope(topology.owner_set[slot], level_named(operation.level).read_scope)
+        others = {*filter(self._peers.is_up, replicas.writers)} - {*batch.tried, batch.owner}
+        return replicas.is_majority(others)
+
+    def _may_wait_longer(self, batch: ForwardBatch, operation: Operation, code: str) -> bool:
+        """An owner refuses a DEL after one request timeout, because another owner may have got it by then. But it has more
+        time behind a long step (B6), and on slow nodes (B3) unless a later write of its key is under way (B1)."""
+        now_ms = self._now.now_ms
+        if code == Busy.code and self._is_busy(operation, now_ms - SILENT_TIMEOUTS * self._timeout_ms):
+            return True
+        if code not in (Busy.code, QuorumNotReached.code) or isinstance(operation, ForwardedWrite):
+            return False
+        has_waited = now_ms - batch.started_ms >= self._config.request_timeout_ms
+        is_alone = self._unfinished.get(operation.key if operation.bucket < _FIRST_GROUPED else b"") == WRITE
+        age_ms = max(now_ms - batch.started_ms, wall_of(self._clock.last - operation.stamp))
+        return has_waited and is_alone and age_ms < RETRY_TIMEOUTS * self._timeout_ms
+
+    def _receive_refusal(self, batch: ForwardBatch, link: Link, message: ForwardReply) -> None:
+        if message.refused == messages.BEHIND:  # it gets the topology, and then the batch again
+            sync_topology(self._peers, self._topology, link, {messages.BEHIND})
+            self._peers.ask(link.peer, batch, batch.frame)
+        elif message.refused == messages.LATE:
+            self._came_late(batch, message.round)
+        else:
+            self._refuse(batch)
+
+    def _end(self, batch: ForwardBatch) -> None:
+        self._sent.pop(batch.id, None)
+        self._peers.answered(batch.owner, batch.id)
+
+    def lost(self, batch: ForwardBatch, peer: NodeId) -> None:
+        """R1: the owner will not answer. Another one gets the operations that may be repeated."""
+        if self._sent.pop(batch.id, None) is None:
+            return
+        for position in sorted(batch.unanswered):
+            operation, sink, index = batch.operations[position], batch.sinks[position], batch.indexes[position]
+            bucket = self._buckets.get(operation.bucket)  # R12: in a grouped one, the reply of a DEL has to be exact
+            if not (operation.again or (bucket and bucket.grouped)) and is_repeatable(operation):
+                operation = structs.replace(operation, again=True)
+                self.add(operation, slot_in(operation.bucket, operation.key), sink, index, (peer,))
+            else:
+                detail = "its coordinator died, or did not answer in time"
+                sink.failed(index, UnknownOutcome(needed=1, acknowledged=0, detail=detail))
+        batch.unanswered.clear()
+
+    def _is_busy(self, operation: Operation, since_ms: float) -> bool:
+        """Whether it may have had to wait for a long step since then (B6)."""
+        return self._long_steps.since_ms(slot_in(operation.bucket, operation.key), since_ms) > since_ms
+
+    def _check(self, batch: ForwardBatch) -> float:
+        """Gives up an owner that is silent."""
+        unanswered = (batch.operations[at] for at in batch.unanswered)
+        if self._peers.is_up(batch.owner) and any(self._is_busy(each, batch.started_ms) for each in unanswered):
+            self._peers.renew(batch.owner, batch)
+        due_ms = batch.started_ms + SILENT_TIMEOUTS * self._timeout_ms
+        if due_ms < self._now.now_ms:
+            self._peers.answered(batch.owner, batch.id)
+            self.lost(batch, batch.owner)
+        return due_ms

@@ -1,0 +1,72 @@
+"""A write with whole large collections, as after a COPY, waits until a worker has made their indexes (B6).
+
+That takes half a second for 100,000 members. Later writes of the same keys wait behind it, and their slots are busy meanwhile.
+To all else, these are frames that come late.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import partial
+
+from msgspec import structs
+
+from ringwise.core.data.collections.indexed_collection import indexed_if_large, is_worth_an_index
+from ringwise.core.operations.table import failure_of
+from ringwise.core.peers.chunks import Chunk
+from ringwise.core.store.shared_state import NodeProtocol, SharedState
+
+LARGE_BYTES = 512 * 1024  # of such collections in one frame: some 7,000 short members
+
+
+@dataclass(eq=False)
+class _Waiting:
+    rkeys: frozenset[bytes]
+    sent: Chunk
+    stores: list[Callable[[Chunk], None]]  # it may come twice: as the changes of a step, and as their write (R12)
+    chunk: Chunk | None = None  # when it is ready
+
+
+def _indexed(chunk: Chunk) -> Chunk:
+    return structs.replace(chunk, records=list(map(indexed_if_large, chunk.records)))
+
+
+class LargeWrites(NodeProtocol):
+    """The writes that wait at this owner."""
+
+    def __init__(self, shared: SharedState) -> None:
+        super().__init__(shared)
+        self.waiting: list[_Waiting] = []
+
+    def take(self, chunk: Chunk, store: Callable[[Chunk], None]) -> bool:
+        """Returns whether the write has to wait. Then `store` gets its chunk later, with the indexes."""
+        for each in self.waiting:
+            if each.sent == chunk:
+                each.stores.append(store)
+                return True
+        is_large = sum(map(len, filter(is_worth_an_index, chunk.records))) >= LARGE_BYTES
+        if not is_large and all(each.rkeys.isdisjoint(chunk.rkeys) for each in self.waiting):
+            return False
+        write = _Waiting(frozenset(chunk.rkeys), chunk, [store], None if is_large else _indexed(chunk))
+        self.waiting.append(write)
+        if is_large:
+            ends = [self._long_steps.keep_busy(slot) for slot in set(chunk.slots)]
+            self._store.compute(partial(_indexed, chunk), partial(self._made, write, ends))
+        return True
+
+    def _made(self, write: _Waiting, ends: list[Callable[[], None]], chunk: Chunk | BaseException) -> None:
+        for end in ends:
+            end()
+        if isinstance(chunk, BaseException):  # it gets no answer, and the node's status tells the mistake
+            failure_of(chunk, self._conditions)
+            self.waiting.remove(write)
+        else:
+            write.chunk = chunk
+        waiting, self.waiting = self.waiting, []
+        for each in waiting:
+            if each.chunk is not None and all(each.rkeys.isdisjoint(other.rkeys) for other in self.waiting):
+                for store in each.stores:
+                    store(each.chunk)
+            else:
+                self.waiting.append(each)

@@ -1,0 +1,501 @@
+"""Read quorums (Dynamo, section 4.5; rules R1 to R3): asks as many owners as a batch needs, and counts their answers.
+
+    digests of this node's records ─▶ other owners ─▶ R answers ─▶ equal: answered   ─▶ different: read_repair.py merges them
+
+An owner sends its record only if the digest differs. A read has no effect, so it may ask another owner at any time: when a link
+breaks, or when an answer is slow.
+
+If too few owners are up for a sloppy level, fallback nodes make up the number. One that has no copy knows nothing of the key, so
+it counts only when an owner has answered.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Sequence
+from functools import partial
+from operator import itemgetter
+from typing import Any
+
+from ringwise.core import turn_end
+from ringwise.core.cluster.formats import Format
+from ringwise.core.cluster.quorum import Replicas
+from ringwise.core.data.collections import collection_sync, deltas
+from ringwise.core.data.collections.collection_excerpts import is_excerpt, lacks_only_sums
+from ringwise.core.data.collections.collection_sync import is_stub
+from ringwise.core.data.collections.page_faults import PageCold, PageUnreadable, without_waiting
+from ringwise.core.data.merging import versions
+from ringwise.core.data.record import EXCERPT, FORM_AT, PATCH, STUB
+from ringwise.core.data.strings import patches
+from ringwise.core.data.strings.large_string import LargeString
+from ringwise.core.errors import ReadNotAnswered
+from ringwise.core.handoff.fallbacks import Fallbacks
+from ringwise.core.peers import messages
+from ringwise.core.peers.batch import AWAITS_LOG, picker
+from ringwise.core.peers.link import Link
+from ringwise.core.peers.messages import NodeId, ReadReply, encode
+from ringwise.core.peers.topology_sync import sync_topology
+from ringwise.core.replication.reads.at_owner import ReadsAtOwner
+from ringwise.core.replication.reads.batch import ReadBatch, ReadRequest
+from ringwise.core.replication.reads.read_repair import ReadAgain, ReadRepair
+from ringwise.core.replication.routes import ByConsensus
+from ringwise.core.sink import MEMBERS
+from ringwise.core.store.shared_state import NodeProtocol, SharedState
+from ringwise.core.transfer.catch_up import CatchUp
+
+FETCHES_MAX = 3  # of a large collection from one owner for one read
+_PARTS = bytes([STUB]), bytes([EXCERPT]), bytes([PATCH])  # forms of records
+_ONLY_BYTES = frozenset([bytes])
+_checksum_of = itemgetter(slice(8))
+
+
+class ReadQuorum(NodeProtocol):
+    """The read batches of a node that wait for answers."""
+
+    def __init__(
+        self,
+        shared: SharedState,
+        linearizable: ByConsensus,
+        fallbacks: Fallbacks,
+        catch_up: CatchUp,
+        at_owner: ReadsAtOwner,
+        read_again: ReadAgain,
+    ) -> None:
+        super().__init__(shared)
+        self._at_owner = at_owner
+        self._fallbacks = fallbacks
+        self._catch_up = catch_up
+        self.repair = ReadRepair(shared, linearizable, catch_up, read_again)
+        self.sent: dict[int, ReadBatch] = {}  # unanswered, by id: the oldest first
+        # This node's own records count for these when the log is synced (R3). The end of the turn takes them.
+        self.unsynced: list[ReadBatch] = []
+        self._rotation = 0  # spreads the requests over the owners
+        self._deadlines = self._timers.watch(self.sent, self._config.hedge_ms, self._check)
+
+    # -- asking
+
+    def send(self, batch: ReadBatch) -> None:
+        """Counts this node's own records, and asks other owners. HOT"""
+        batch.counter = self
+        batch.begin(self._peers, self._topology, self._now.now_ms, reading=True)
+        tally = batch.tally
+        if batch.about or not _ONLY_BYTES.issuperset(map(type, batch.records)):
+            batch.digests = list(map(partial(self._digest, batch), tally.positions))
+        else:
+            batch.digests = [*map(_checksum_of, batch.records)]
+        # R3, R7: such a read shows only what is on the disk.
+        batch.synced = batch.level is not None and (
+            batch.level.synced or (batch.level.repair and self._store.sync_mode == "batch")
+        )
+        self.sent[batch.id] = batch
+        self._deadlines.note_new()
+        if batch.owned and batch.synced:
+            batch.state = AWAITS_LOG
+            self.unsynced.append(batch)
+            self._turn.asked |= turn_end.ACKNOWLEDGEMENTS
+        elif batch.owned:
+            self._count(batch, tally.positions)
+        elif batch.is_fallback:
+            copies = self._copies(batch, tally.positions, {})
+            batch.asked.append((self._peers.me, copies))
+            self._count(batch, copies)
+        are_all_near = batch.replicas.datacenter is not None or not self._topology.spans_datacenters
+        if tally.open and not (batch.is_healthy and are_all_near and self._ask_fewest(batch)):
+            self.ask_more(batch)
+
+    def _ask_fewest(self, batch: ReadBatch) -> bool:
+        """Asks just the owners that a healthy batch needs. False if a request could not be sent. HOT"""
+        self._rotation += 1
+        if batch.is_mixed:
+            chosen = self._spread(batch)
+            return all(map(partial(self._ask, batch, request_id=batch.id), chosen, chosen.values()))
+        for owner in self._other_owners(batch, 0)[: batch.need - batch.owned]:
+            if not self._ask(batch, owner, batch.tally.positions, batch.id):
+                return False
+        return True
+
+    def _other_owners(self, batch: ReadBatch, position: int) -> list[NodeId]:
+        """In the order in which they are asked. HOT"""
+        others = [*batch.sets[position].serving]
+        if batch.owned:
+            others.remove(self._peers.me)
+        # R11: the owners at which updates reserve, since only these keep a new register from refusing the write.
+        if batch.raw or not others:
+            return sorted(others)
+        first = (self._rotation + position) % len(others)
+        return others[first:] + others[:first]
+
+    def _spread(self, batch: ReadBatch) -> dict[NodeId, list[int]]:
+        """The positions for each owner. Any owner will do, so each read joins the requests that there are already. HOT"""
+        me, missing, shift = self._peers.me, batch.need - batch.owned, self._rotation
+        chosen: dict[NodeId, list[int]] = {}
+        if batch.raw or not missing:
+            for position in batch.tally.positions:
+                for owner in self._other_owners(batch, position)[:missing]:
+                    chosen.setdefault(owner, []).append(position)
+            return chosen
+        for position, replicas in enumerate(batch.sets):
+            wanted, owners = missing, replicas.serving
+            for owner in owners if shift & 1 else reversed(owners):
+                if owner in chosen:
+                    chosen[owner].append(position)
+                    if not (wanted := wanted - 1):
+                        break
+            else:
+                others = [owner for owner in owners if owner != me and owner not in chosen]
+                for owner in (others * 2)[(shift + position) % len(others) :][:wanted]:
+                    chosen[owner] = [position]
+        return chosen
+
+    def _digest(self, batch: ReadBatch, position: int) -> bytes:
+        """R3: reads that repair compare checksums, so that the copies agree as a whole. Others ask for what this node lacks."""
+        record, names = batch.records[position], batch.names(position)
+        is_checksum = (batch.repair and names is None) or (type(record) is bytes and not batch.about)
+        try:
+            return (
+                record[:8]
+                if is_checksum and type(record) is not LargeString
+                else without_waiting(collection_sync.question, record, names)
+            )
+        except (PageCold, PageUnreadable):  # an owner that differs then answers with a stub
+            return record[:8]
+
+    def ask_more(self, batch: ReadBatch, extra: int = 0) -> None:
+        """Asks as many further nodes as each read needs, and `extra` ones. Fails the reads that too few nodes can answer."""
+        self._rotation += 1
+        chosen: dict[tuple[NodeId, bool], list[int]] = {}
+        hopeless: list[int] = []
+        for replicas, asked, answers, positions in _alike(batch):
+            # R10: with parts, any of the owners may be the one that its data centre needs.
+            missing = len(replicas.owners) if replicas.parts else batch.need - answers + extra
+            nodes = self._candidates(batch, replicas, asked)[:missing] if missing > 0 else []
+            if answers + len(nodes) < batch.need:
+                hopeless += positions
+                continue
+            for node in nodes:
+                chosen.setdefault((node, node not in replicas.owners), []).extend(positions)
+        own = chosen.pop((self._peers.me, True), None)
+        sent = [
+            self._ask(batch, node, sorted(positions), self._peers.next_id(), is_fallback)
+            for (node, is_fallback), positions in chosen.items()
+        ]
+        if own:  # its copies have counted before, so it has none of these
+            batch.asked.append((self._peers.me, own))
+            self._note_no_copy(batch, self._peers.me, own)
+        for position in hopeless:
+            self.fail(batch, position)
+        if not batch.tally.open:
+            self.sent.pop(batch.id, None)
+        elif own or not all(sent):
+            self.ask_more(batch)
+
+    def _candidates(self, batch: ReadBatch, replicas: Replicas, asked: Sequence[NodeId]) -> list[NodeId]:
+        """The nodes that may still be asked, the best first."""
+        up = self._peers.up(replicas.serving)
+        candidates = [owner for owner in up if owner not in asked]
+        shift = self._rotation % len(candidates) if candidates else 0
+        candidates = candidates[shift:] + candidates[:shift]
+        if self._topology.spans_datacenters and replicas.datacenter is None:
+            candidates = self._nearest(candidates)
+        too_few = len(up) + batch.owned < batch.need  # R2: a slow owner is no reason to ask a fallback node
+        if too_few and batch.level is not None and batch.level.sloppy:
+            available = self._fallbacks.available(replicas, reading=True)
+            skipped = asked if batch.is_fallback else (*asked, self._peers.me)
+            candidates += [node for node in available if node not in skipped]
+        return candidates
+
+    def _ask(
+        self, batch: ReadBatch, node: NodeId, positions: Sequence[int], request_id: int, is_fallback: bool = False
+    ) -> bool:
+        """HOT"""
+        request = ReadRequest(batch, node, positions, request_id, batch.started_ms, None, is_fallback)
+        batch.asked.append((node, positions))
+        if not self._peers.ask(node, request, self._frame(request)):
+            return False
+        batch.pending[request] = None
+        return True
+
+    def _frame(self, request: ReadRequest) -> bytes:
+        """HOT"""
+        batch = request.batch
+        columns: tuple[Any, Any, Any] = batch.slots, batch.rkeys, batch.digests
+        if len(request.positions) < len(batch.slots):
+            pick = picker(request.positions)
+            columns = pick(batch.slots), pick(batch.rkeys), pick(batch.digests)
+        if not (request.is_fallback and self._topology.allows(Format.FALLBACK_READS)):
+            return encode(messages.Read(request.id, batch.epoch, batch.synced, *columns))
+        absent = self._absent_owners(request)
+        return encode(messages.FallbackRead(request.id, batch.epoch, batch.synced, *columns, absent=absent))
+
+    def _absent_owners(self, request: ReadRequest) -> tuple[NodeId, ...]:
+        owners = {owner for position in request.positions for owner in request.batch.sets[position].serving}
+        return tuple(sorted(owner for owner in owners if not self._peers.is_up(owner)))
+
+    # -- answers
+
+    def count_synced(self, batches: list[ReadBatch]) -> None:
+        """The log is synced, so this node's own records count."""
+        for batch in batches:
+            batch.end_log_wait()
+            self._count(batch, batch.tally.positions)
+
+    def give_up_sync(self, batches: list[ReadBatch]) -> None:
+        """The log has failed (S3), so other owners are asked in the place of this node."""
+        for batch in batches:
+            batch.end_log_wait()
+            self.ask_more(batch)
+
+    def receive(self, request: ReadRequest, link: Link, message: ReadReply) -> None:
+        """A node has answered, for all reads of a request or for some. HOT"""
+        batch, asked = request.batch, request.positions
+        if len(asked) < batch.tally.count and (message.positions or message.differing or message.refused):
+            message = ReadReply(  # with the positions in the batch
+                message.id,
+                list(request.in_batch(message.positions)),
+                [(asked[at], record) for at, record in message.differing],
+                [(asked[at], reason) for at, reason in message.refused],
+            )
+        if message.differing or request.to_fetch:
+            parts = [each for each in message.differing if each[1][FORM_AT : FORM_AT + 1] in _PARTS]
+            if parts:
+                message.differing[:] = [
+                    (at, patches.expanded(batch.records[at], each)) for at, each in message.differing
+                ]
+            to_fetch = {
+                position for position, record in parts and message.differing if _is_to_fetch(batch, position, record)
+            }
+            if to_fetch or request.to_fetch:
+                self._fetch_collections(request, link, message, to_fetch)
+                return
+        self._receive_records(request, link, message)
+
+    def _receive_records(self, request: ReadRequest, link: Link, message: ReadReply) -> None:
+        """An answer without records that stand for more. HOT"""
+        batch, peer = request.batch, link.peer
+        if message.refused:
+            reasons = {reason for _, reason in message.refused}
+            sync_topology(self._peers, self._topology, link, reasons)
+            if messages.BEHIND in reasons:  # it gets the topology, and then the request again
+                self._peers.ask(peer, request, self._frame(request))
+                return
+        if message.positions or not message.refused:
+            fresh = request.count_answer(self._peers, message.positions)
+            if message.differing or request.is_fallback:
+                differing = dict(message.differing)
+                if request.is_fallback:
+                    answered, fresh = fresh, self._copies(batch, fresh, differing)
+                    self._note_no_copy(batch, peer, sorted({*answered}.difference(fresh)))
+                for position in differing.keys() & fresh:
+                    batch.differing.setdefault(position, []).append(differing[position])
+            self._count(batch, fresh, peer)
+            if batch.without_copy:
+                self._count_beside_owner(batch, fresh)
+        if message.refused:
+            self._peers.answered(peer, request.id)
+            stale = {i for i, reason in message.refused if reason == messages.STALE}
+            request.missing = stale.intersection(
+                request.unanswered
+            )  # these begin again when its newer topology is here
+            if not request.missing:
+                batch.pending.pop(request, None)
+        if message.refused or request.is_fallback:
+            self.ask_more(batch)
+
+    def _copies(self, batch: ReadBatch, positions: Sequence[int], differing: dict[int, bytes]) -> list[int]:
+        """R2: the positions for which a fallback node has a copy."""
+        records = batch.records
+        copies = [i for i in positions if _is_copy(differing.get(i, records[i]), records[i])]
+        batch.by_fallback = batch.by_fallback.union(copies)
+        return copies
+
+    def _note_no_copy(self, batch: ReadBatch, node: NodeId, positions: Sequence[int]) -> None:
+        """A fallback node has answered these reads without a copy."""
+        batch.without_copy = batch.without_copy or {}
+        for position in positions:
+            batch.without_copy.setdefault(position, []).append(node)
+        self._count_beside_owner(batch, positions)
+
+    def _count_beside_owner(self, batch: ReadBatch, positions: Sequence[int]) -> None:
+        """R2: counts the fallback nodes without a copy, for those of these reads that an owner has answered."""
+        tally = batch.tally
+        by_node: dict[NodeId, list[int]] = {}
+        for position in filter(tally.is_open, positions):
+            if not tally.answered(position).isdisjoint(batch.sets[position].serving):
+                for node in batch.lacking_copy(position):
+                    by_node.setdefault(node, []).append(position)
+        for node, some in by_node.items():
+            batch.by_fallback = batch.by_fallback.union(some)
+            self._count(batch, some, node)
+
+    def _fetch_collections(self, request: ReadRequest, link: Link, message: ReadReply, positions: set[int]) -> None:
+        """V4: this node first fetches what it lacks of these collections; all other records count now."""
+        request.to_fetch |= positions
+        answered = message.positions or (() if message.refused else request.positions)
+        others = [position for position in answered if position not in positions]
+        if others or message.refused:
+            differing = [pair for pair in message.differing if pair[0] not in positions]
+            self._receive_records(request, link, ReadReply(message.id, others, differing, message.refused))
+        if request.to_fetch.issuperset(request.unanswered):  # else the peer still loads some keys (B4)
+            self._peers.answered(link.peer, request.id)  # the pages may take long, and the peer is not late
+        batch = request.batch
+        for position, reply in message.differing:
+            if position in positions and self._waits_for(batch, position, reply):
+                batch.fetching = batch.fetching or {}
+                batch.fetching[position, link.peer] = reply
+                self._fetch(request, link, position, reply, batch.records[position])
+
+    def _waits_for(self, batch: ReadBatch, position: int, reply: bytes) -> bool:
+        """Whether a reader is left after those that can do so have gone to an owner with the collection. The owner with the
+        most changes sends none away, so two that copy from each other do not both refuse."""
+        if not batch.tally.is_open(position):
+            return False
+        goes_away = not batch.owned or (
+            self._catch_up.is_copying(batch.rkeys[position])
+            and _changes_in(reply) > _changes_in(batch.records[position])
+        )
+        if not (goes_away and self._at_owner.take_over(batch, position)):
+            return True
+        if not batch.tally.open:
+            self.sent.pop(batch.id, None)
+        return False
+
+    def _long_fetches(self, batch: ReadBatch) -> set[int]:
+        """The positions whose readers need all of a collection that is on its way. They have no deadline."""
+        positions = set()
+        for (position, _), reply in list((batch.fetching or {}).items()):
+            if self._waits_for(batch, position, reply) and batch.level and batch.sinks[position].need() == MEMBERS:
+                batch.sinks[position].reads_at_length(batch.indexes[position])
+                positions.add(position)
+        return positions
+
+    def _fetch(
+        self, request: ReadRequest, link: Link, position: int, reply: bytes, known: bytes, tries: int = FETCHES_MAX
+    ) -> None:
+        """`reply`: the stub or excerpt that the peer has answered with. `known`: the state that this node has."""
+        then, batch = partial(self._fetched, request, link, position, reply, tries - 1), request.batch
+        slot, rkey = batch.slots[position], batch.rkeys[position]
+        if batch.owned and position not in batch.raw and collection_sync.lacks_only_drops(known, reply):
+            then(known)
+        elif batch.owned:  # if this takes many pages, an excerpt has to do
+            self._catch_up.bring(link.peer, slot, rkey, then, peer_waits=is_excerpt(reply))
+        else:
+            known = known if collection_sync.continues(reply, known) else b""
+            self._catch_up.fetch(link.peer, slot, rkey, known, then)
+
+    def _fetched(
+        self, request: ReadRequest, link: Link, position: int, reply: bytes, tries: int, record: bytes | None
+    ) -> None:
+        """The fetch may have been under way for another read, or the pages were made for one. Then it lacks changes that the peer
+        had when it answered."""
+        if request not in request.batch.pending or request.batch.id not in self.sent:
+            return
+        if is_excerpt(reply):
+            try:
+                record = reply if record is None else versions.merge(record, reply)
+            except PageUnreadable:
+                record = None
+        elif record is not None and tries and not collection_sync.has_all(record, reply):
+            self._fetch(request, link, position, reply, record, tries)
+            return
+        (request.batch.fetching or {}).pop((position, link.peer), None)
+        if record is None:
+            self._receive_records(request, link, ReadReply(request.id, [], [], [(position, messages.DAMAGED)]))
+        else:
+            self._receive_records(request, link, ReadReply(request.id, [position], [(position, record)], []))
+
+    def _count(self, batch: ReadBatch, positions: Sequence[int], peer: NodeId = b"") -> None:
+        """Counts the copy of a peer, or else of this node, and answers the reads that have enough. HOT"""
+        reached = batch.tally.add(peer or self._peers.me, positions)
+        if not reached:
+            return
+        if not batch.tally.open:
+            self.sent.pop(batch.id, None)
+        sinks, indexes, records, differing = batch.sinks, batch.indexes, batch.records, batch.differing
+        for i in batch.by_fallback.intersection(reached) if batch.by_fallback else ():
+            self._fallbacks.counted(batch.rkeys[i], reading=True)
+            sinks[i].fallback_counted(indexes[i])
+            if i in batch.raw and batch.lacking_copy(i):  # an update asks
+                sinks[i].owners_differ(indexes[i])
+        # T4: a reader that follows another document may ask the other one of two partners. So both get the record first (R3).
+        merges = batch.replicas.partner is not None and batch.repair
+        for i in reached:
+            if merges or i in differing:
+                self.repair.answer(batch, i)
+            else:
+                sinks[i].found(indexes[i], records[i])
+
+    def fail(self, batch: ReadBatch, position: int) -> None:
+        """Ends a read that cannot reach its level, unless it has ended already."""
+        tally = batch.tally
+        if tally.close(position):
+            error = ReadNotAnswered(needed=tally.need, acknowledged=tally.acknowledged(position))
+            batch.sinks[position].failed(batch.indexes[position], error)
+
+    def _check(self, batch: ReadBatch) -> float:
+        """Asks one more owner if answers are slow, and fails the reads that are past their deadline."""
+        age_ms, hedge_ms = self._now.now_ms - batch.started_ms, self._config.hedge_ms
+        if age_ms < hedge_ms:
+            return batch.started_ms + hedge_ms
+        long = self._long_fetches(batch)
+        if age_ms < self._timeout_ms:
+            slow_ms = self._hedge_ms(dict(batch.asked))
+            if age_ms >= slow_ms + hedge_ms * batch.hedges:
+                batch.hedges += 1
+                self.ask_more(batch, extra=1)
+            return batch.started_ms + min(self._timeout_ms, slow_ms + hedge_ms * batch.hedges)
+        if batch.level is None and self._catch_up.is_copying(batch.rkeys[0]):
+            self._loader.refuse_waiting(batch.rkeys[0])  # S4: a lost collection takes as long as it is large
+        else:
+            if not long:
+                self.sent.pop(batch.id, None)
+            for position in batch.tally.unreached():
+                if position not in long:
+                    self.fail(batch, position)
+        return self._now.now_ms + hedge_ms
+
+
+def _alike(batch: ReadBatch) -> Iterable[tuple[Replicas, Sequence[NodeId], int, Sequence[int]]]:
+    """The unfinished reads in groups: their replicas, the nodes that were asked, the answers that they have or await, and their
+    positions."""
+    tally, own = batch.tally, batch.state is AWAITS_LOG
+    if not tally.open:
+        return ()
+    if tally.is_uniform and not (batch.asked or batch.is_mixed):  # so that no single read has to be looked at
+        return [(batch.replicas, (), tally.acknowledged(0) + own, tally.positions)]
+    asked: dict[int, list[NodeId]] = {position: [] for position in tally.unreached()}
+    for node, positions in batch.asked:
+        for position in asked.keys() & positions:
+            asked[position].append(node)
+    awaited = Counter(position for request in batch.pending for position in request.unanswered)
+    if batch.without_copy:  # these answers will count with that of an owner
+        for position in {at for request in batch.pending if not request.is_fallback for at in request.unanswered}:
+            awaited[position] += len({*batch.lacking_copy(position)} - tally.answered(position))
+    groups: dict[object, tuple[Replicas, Sequence[NodeId], int, list[int]]] = {}
+    for position, nodes in asked.items():
+        replicas, answers = batch.sets[position], tally.acknowledged(position) + awaited[position] + own
+        groups.setdefault((id(replicas), answers, *nodes), (replicas, nodes, answers, []))[3].append(position)
+    return groups.values()
+
+
+def _is_to_fetch(batch: ReadBatch, position: int, record: bytes) -> bool:
+    """Whether a reply is no answer yet. A stub stands for a large collection. An excerpt is too little for an owner that is about
+    to change its members: it also has to know what these have replaced, or a removed member could come back (V3)."""
+    if is_excerpt(record):
+        try:
+            return batch.owned and position in batch.raw and not lacks_only_sums(batch.records[position], record)
+        except PageUnreadable:
+            return True
+    return is_stub(record)
+
+
+def _changes_in(record: bytes) -> int:
+    """How many writes a record, or the state of a stub, has seen without a gap."""
+    seen = collection_sync.progress_of(record) if is_stub(record) else versions.seen_dots(record)
+    return sum(seen.vector.values())
+
+
+def _is_copy(reply: bytes, local_record: bytes = b"") -> bool:
+    """Whether a fallback node has a copy. It has none if it has nothing, or only the changes of the time since it took the
+    owner's place (V3). A reply with a delta says that it has `local_record`, and more."""
+    record = local_record if deltas.is_delta(reply) else reply
+    return bool(record) and not versions.is_partial(record)

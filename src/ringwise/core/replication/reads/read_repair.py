@@ -1,0 +1,312 @@
+"""Read repair (Dynamo, section 4.5; rule R3): if the owners have different records, they get the merged record.
+
+    one, quorum   merge ─▶ answer the client ─▶ send the merged record to the owners
+    strong, all   merge ─▶ send the merged record to the owners ─▶ enough have stored it ─▶ answer the client
+
+So reads at `strong` and `all` never go back to an older value.
+
+An update hides a SET that it has not seen, if that is old (R11). So the reader must not show such a SET as if it came later. If
+its node was paused meanwhile, it reads again. At `strong` and `all`, it shows an old value that an owner has lacked only through
+a step, which waits for the updates that are under way.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import partial, reduce
+from typing import NamedTuple, TypeAlias
+
+from ringwise.core import turn_end
+from ringwise.core.data.collections import deltas
+from ringwise.core.data.collections.collection_excerpts import is_excerpt
+from ringwise.core.data.collections.indexed_collection import as_indexed
+from ringwise.core.data.collections.page_faults import PageCold, PageUnreadable, without_waiting
+from ringwise.core.data.keys import key_of
+from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.linearizable import has_mark, is_linearizable
+from ringwise.core.data.merging.outline import is_outline
+from ringwise.core.data.merging.register import NO_BALLOT, Register, decode, is_fast, is_register, votes_needed
+from ringwise.core.data.merging.validation import is_state
+from ringwise.core.data.record import FORM_AT, ROWS, Indexed, head_of
+from ringwise.core.data.strings.large_string import as_large
+from ringwise.core.errors import Failure, ReadNotAnswered, UnknownOutcome
+from ringwise.core.hybrid_clock import wall_of
+from ringwise.core.operations.marking import as_one_register
+from ringwise.core.operations.table import READ_LATEST, Step
+from ringwise.core.replication.reads.batch import Names, ReadBatch
+from ringwise.core.replication.routes import ByConsensus
+from ringwise.core.sink import NULL_SINK, NullSink, Sink, Then
+from ringwise.core.store.shared_state import NodeProtocol, SharedState
+from ringwise.core.transfer.catch_up import CatchUp
+
+REPAIR_MS = (
+    1_000.0  # between two repairs of a large collection, because most of its differences are writes on their way
+)
+REPAIRED_MAX = 10_000
+REMOTE_COLLECTIONS_MAX = 16
+REMOTE_BYTES_MAX = 64 * 1024 * 1024  # memory for all remote collections but the last
+
+ReadAgain: TypeAlias = Callable[[ReadBatch, int], None]  # gets a position whose reader has no answer
+
+
+class MergedRecord(NamedTuple):
+    """A merged record on its way to the owners: the arguments of `WriteCoordinator.repair`."""
+
+    slot: int
+    rkey: bytes
+    record: bytes
+    need: int
+    sink: Sink
+    sink_index: int
+    names: Names  # the members of a large collection that the reader asked about
+    scope: int  # of the read (R10)
+    sloppy: bool = False
+    synced: bool = False
+
+
+class ReadRepair(NodeProtocol):
+    """Answers reads for which the owners have different records."""
+
+    def __init__(
+        self, shared: SharedState, linearizable: ByConsensus, catch_up: CatchUp, read_again: ReadAgain
+    ) -> None:
+        super().__init__(shared)
+        self._linearizable, self._catch_up = linearizable, catch_up
+        self._read_again = read_again
+        self.merged: list[MergedRecord] = []  # the write coordinator sends them at the end of the turn
+        # Large strings and collections that this node has fetched without owning them. The next read asks only for changes.
+        self.remote_collections: dict[bytes, Indexed] = {}
+        self._next_repair_ms: dict[bytes, float] = {}  # by row key, for large collections
+        self._merging = 0  # reads, in a worker
+
+    @property
+    def is_quiescent(self) -> bool:
+        """V8: it has no record that it has still to send to the owners."""
+        return not self._merging
+
+    def answer(self, batch: ReadBatch, position: int) -> None:
+        """Merges the records, answers the reader, and prepares the repair."""
+        others = batch.differing.get(position, [])
+        agree = not batch.owned and len(others) == batch.need == others.count(others[0])
+        is_synced = batch.level is not None and batch.level.synced
+        is_small = agree and batch.is_healthy and others[0] and others[0][FORM_AT] < ROWS
+        if is_small and (is_synced or not is_linearizable(others[0])):  # as most reads without a copy here
+            batch.sinks[position].found(batch.indexes[position], others[0])
+            return
+        record = batch.records[position]
+        if is_synced and any(map(is_register, answers := (record, *others))) and not any(map(has_mark, answers)):
+            self._answer_with_register(batch, position, others)
+            return
+        if batch.without_copy and others and not batch.owned:
+            agree = len(others) == _copies_read(batch, position) == others.count(others[0])
+        if not (batch.owned or batch.is_fallback or _confirms(batch, position, others)):
+            record = b""
+        merge = versions.copy_merge if batch.level is None else versions.merge  # S4: the record of this node was lost
+        try:
+            record = without_waiting(reduce, merge, others, record)
+        except PageCold:
+            others = others.copy()  # later answers do not count
+            self._merge_later(batch, position, merge, record, others)
+        except PageUnreadable as fault:
+            batch.sinks[position].failed(batch.indexes[position], fault.failure)
+        else:
+            self._answer_with(batch, position, record, others, agree)
+
+    def _answer_with_register(self, batch: ReadBatch, position: int, others: list[bytes]) -> None:
+        """V10: only a step may convert it, so nothing is repaired."""
+        sink, index = batch.sinks[position], batch.indexes[position]
+        answers = [*others, *[batch.records[position]] * (batch.tally.acknowledged(position) - len(others))]
+        try:
+            register = as_one_register(answers, len(batch.sets[position].owners))
+        except PageUnreadable as fault:
+            sink.failed(index, fault.failure)
+        else:
+            sink.found(index, register)
+
+    def _merge_later(
+        self, batch: ReadBatch, position: int, merge: Callable[[bytes, bytes], bytes], own: bytes, others: list[bytes]
+    ) -> None:
+        """V4: an owner first joins into its own record those answers whose join may be long."""
+        slot, rkey = batch.slots[position], batch.rkeys[position]
+        long = [each for each in others if batch.owned and self._catch_up.is_long_join(rkey, own, each)]
+        if not long:
+            self._merge_in_worker(batch, position, partial(reduce, merge, others, own), others)
+            return
+
+        def joined(state: bytes | None) -> None:
+            self._merging -= 1
+            if state is None:
+                batch.sinks[position].failed(batch.indexes[position], ReadNotAnswered(batch.need, batch.need - 1))
+            else:
+                self._merge_later(batch, position, merge, state, others)
+
+        self._merging += 1
+        self._catch_up.join(slot, rkey, long[0], joined)
+
+    def _merge_in_worker(
+        self, batch: ReadBatch, position: int, merge: Callable[[], bytes], others: list[bytes]
+    ) -> None:
+        """B4: each change that this node has missed may need pages from the disk."""
+        results: list[bytes] = []
+
+        def merged(fault: PageUnreadable | None) -> None:
+            self._merging -= 1
+            if fault is None:
+                self._answer_with(batch, position, results[0], others, agree=False)
+            else:
+                batch.sinks[position].failed(batch.indexes[position], fault.failure)
+
+        self._merging += 1
+        self._loader.read_pages(lambda: results.append(merge()), merged)
+
+    def _answer_with(self, batch: ReadBatch, position: int, record: bytes, others: list[bytes], agree: bool) -> None:
+        """`record`: the merged one. `agree`: this node has no copy, and the owners have sent equal ones."""
+        slot, rkey = batch.slots[position], batch.rkeys[position]
+        sink, index = batch.sinks[position], batch.indexes[position]
+        if batch.level is None:
+            record = _without_failed_state(record, others, len(batch.replicas.owners))
+        is_synced = batch.level is not None and batch.level.synced
+        # A merge hides the first state of a register, which may still fail.
+        is_marked = is_linearizable(record) or (position in batch.raw and any(map(is_register, others)))
+        if is_marked and not (batch.level is None or is_synced):  # V10
+            sink.found_linearizable(index)
+            if position not in batch.raw:
+                about = None if (some := batch.names(position)) is None else lambda: some
+                self._linearizable.read(key_of(rkey), sink, index, batch.bucket, about, ordered=False)
+                return
+        if position in batch.raw and batch.owned and batch.bucket and batch.bucket.rules.evicts:
+            have = len(others) - others.count(b"")
+            lack = len(others) - have if batch.records[position] else _copies_read(batch, position) - have
+            is_under_way = (
+                wall_of(versions.max_stamp(record)) >= self._now.wall_ms - 2 * self._config.request_timeout_ms
+            )
+            # S7: a mark would keep an old value for good, so then one owner without it is enough.
+            if (lack if is_synced else 2 * lack > len(batch.replicas.owners)) and not is_under_way:
+                sink.most_owners_lack(index)
+        names = batch.names(position)
+        if not (batch.owned or is_marked) and names is None:
+            self._keep(rkey, record)
+        moves = batch.repair and batch.replicas.partner is not None and record
+        if (agree and others[0] == record and not moves) or not (others or record):
+            sink.found(index, record)  # the owners agree, and at most this node has no copy
+        elif batch.repair:
+            answer = _AnswerWhenStored(sink, index, partial(self._show_stored, batch, position, record, others.copy()))
+            scope = batch.replicas.scope
+            self._turn.asked |= turn_end.READ_REPAIRS
+            self.merged.append(
+                MergedRecord(slot, rkey, record, batch.need, answer, index, names, scope, synced=is_synced)
+            )
+        else:
+            if position in batch.raw:  # an update asks
+                sink.owners_differ(index)
+            self._show(batch, position, record)
+            if self._is_due(batch, position, record) and self._topology.formed and not self._store.failed:
+                self._turn.asked |= turn_end.READ_REPAIRS
+                self.merged.append(MergedRecord(slot, rkey, record, 1, NULL_SINK, 0, names, batch.replicas.scope))
+
+    def _show_stored(self, batch: ReadBatch, position: int, record: bytes, others: list[bytes]) -> None:
+        level, bucket, sink, index = batch.level, batch.bucket, batch.sinks[position], batch.indexes[position]
+        copies = [*others, *[batch.records[position]] * (len(others) < batch.need)]
+        is_ordinary = position not in batch.raw and not is_linearizable(record)
+        if not (level and bucket and is_ordinary and not level.synced and self._has_old_news(record, copies)):
+            sink.found(index, record)
+            return
+
+        def show(latest: bytes) -> None:
+            if is_outline(latest) or is_linearizable(latest):
+                self._read_again(batch, position)
+            else:
+                sink.found(index, latest)
+
+        def fail(error: Failure) -> None:
+            sink.failed(index, ReadNotAnswered(batch.need, 0) if error.code == UnknownOutcome.code else error)
+
+        sink.reads_at_length(index)  # B1: or a forwarded step would wait for this read
+        self._linearizable.run(key_of(batch.rkeys[position]), Step(READ_LATEST), level, Then(show, fail), 0, bucket)
+
+    def _has_old_news(self, record: bytes, copies: list[bytes]) -> bool:
+        """Whether it has an old value that one of the copies has not seen."""
+        value = versions.newest(head_of(record)) if is_state(record) else None
+        if value is None or value.tombstone or wall_of(self._clock.last - value.stamp) < self._config.update_lag_ms / 2:
+            return False
+        return any(not each or (is_state(each) and not versions.seen_dots(each).has(*value.dot)) for each in copies)
+
+    def _show(self, batch: ReadBatch, position: int, record: bytes) -> None:
+        """An update has its own protection from a pause (R11), and a large collection is no SET."""
+        was_paused = self._now.was_paused_since(batch.started_ms, self._config.update_lag_ms / 2)
+        if was_paused and batch.level and position not in batch.raw and not (is_excerpt(record) or as_indexed(record)):
+            self._read_again(batch, position)
+        else:
+            batch.sinks[position].found(batch.indexes[position], record)
+
+    def _is_due(self, batch: ReadBatch, position: int, record: bytes) -> bool:
+        if (
+            batch.owned
+            and batch.records[position]
+            and self._store.find(batch.slots[position], batch.rkeys[position]) == b""
+        ):
+            return False  # S7: it has evicted its record during the read, maybe after a later write
+        if type(record) is bytes:
+            return not is_excerpt(record)
+        if not batch.owned or record == batch.records[position]:
+            return False
+        rkey, now_ms = batch.rkeys[position], self._now.now_ms
+        if now_ms < self._next_repair_ms.get(rkey, 0.0):
+            return False
+        if len(self._next_repair_ms) >= REPAIRED_MAX:
+            self._next_repair_ms.clear()
+        self._next_repair_ms[rkey] = now_ms + REPAIR_MS
+        return True
+
+    def _keep(self, rkey: bytes, record: bytes) -> None:
+        collection = as_indexed(record) or as_large(record)
+        if collection is None or collection.encoded_size > REMOTE_BYTES_MAX:  # it would keep pages on the disk
+            return
+        kept = self.remote_collections
+        kept.pop(rkey, None)
+        kept[rkey] = collection
+        while len(kept) > 1 and (
+            len(kept) > REMOTE_COLLECTIONS_MAX or sum(each.memory_size for each in kept.values()) > REMOTE_BYTES_MAX
+        ):
+            del kept[next(iter(kept))]
+
+
+def _without_failed_state(record: bytes, others: list[bytes], owners: int) -> bytes:
+    """R7: a fast state in the place of a lost record counts as a vote. So it is left out if too many owners cannot accept it."""
+    fast, theirs = decode(record), list(map(decode, others))
+    if not is_fast(fast.accepted):
+        return record
+    refusing = [each.ordinary for each in theirs if not versions.covers(fast.base, each.ordinary)]
+    if owners - len(refusing) >= votes_needed(fast.accepted, owners):
+        return record
+    return Register(fast.promised, NO_BALLOT, reduce(versions.merge, refusing, fast.base)).encode()
+
+
+def _copies_read(batch: ReadBatch, position: int) -> int:
+    """The answers that have counted, without those of fallback nodes that have no copy (R2)."""
+    count = batch.tally.acknowledged(position)
+    if batch.without_copy:
+        count -= len(batch.tally.answered(position).intersection(batch.lacking_copy(position)))
+    return count
+
+
+def _confirms(batch: ReadBatch, position: int, others: list[bytes]) -> bool:
+    """Whether an owner has the remote collection that this node keeps, or has sent its changes. Else it is out of date."""
+    return _copies_read(batch, position) > len(others) or any(map(deltas.is_delta, others))
+
+
+@dataclass(eq=False, slots=True)
+class _AnswerWhenStored(NullSink):
+    """Answers a read as soon as enough owners have the record that it shows."""
+
+    _sink: Sink
+    _index: int
+    _answer: Callable[[], None]
+
+    def stored(self, index: int, record: bytes) -> None:
+        self._answer()
+
+    def failed(self, index: int, error: Failure) -> None:
+        needed, acknowledged = getattr(error, "needed", 0), getattr(error, "acknowledged", 0)
+        self._sink.failed(self._index, ReadNotAnswered(needed=needed, acknowledged=acknowledged))

@@ -1,0 +1,169 @@
+"""Forwards a step with a receipt (R19), and again if its outcome is unknown.
+
+    the step with a receipt ─┬─ an outcome ─▶ the client
+                             ├─ unknown ────▶ again, mostly to another owner ─▶ its outcome, or that in the receipt
+                             └─ no majority ▶ at a sloppy level, the step without a receipt
+
+Invariant: after an unknown outcome, the client gets only the outcome in a receipt, or UNKNOWN.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import partial
+
+from msgspec import structs
+
+from ringwise.core.cluster.bucket_catalog import Bucket
+from ringwise.core.cluster.formats import Format
+from ringwise.core.consistency import EACH, LOCAL, LOCAL_STRONG, MAJORITY, STRONG, Level
+from ringwise.core.data.merging.linearizable import is_linearizable
+from ringwise.core.errors import Busy, Failure, QuorumNotReached, Relayed, UnknownOutcome, as_unknown
+from ringwise.core.operations.internal_keys import receipt_key
+from ringwise.core.operations.receipt import EMPTIED, StepWithReceipt, decode_receipt, decode_records
+from ringwise.core.operations.table import (
+    BUNDLE,
+    COMMANDS,
+    DECIDE,
+    DROP_REMOVED,
+    HAS_PLACED,
+    MARK,
+    MERGE_LATE,
+    READ_LATEST,
+    REPLYING,
+    Step,
+)
+from ringwise.core.replication.routes import Run
+from ringwise.core.replication.shown import Shown
+from ringwise.core.sink import Sink
+from ringwise.core.store.shared_state import NodeProtocol, SharedState
+
+REPEATS_MAX = 3  # at once
+# Request timeouts for which an unknown outcome waits for late owners, and between two tries. By then, TCP has given a link up.
+PATIENCE_TIMEOUTS, PAUSE_TIMEOUTS = 10, 0.25
+_REPLYING = frozenset((COMMANDS, BUNDLE, *REPLYING))
+_HARMLESS_TWICE = frozenset(
+    (READ_LATEST, MARK, MERGE_LATE, DROP_REMOVED, DECIDE, HAS_PLACED)
+)  # their callers repeat them
+_PASSING = frozenset((UnknownOutcome.code, QuorumNotReached.code, Busy.code))
+_ANY_TAG = b"g"  # for the receipts of a grouped bucket
+
+
+def asks_later(shared: SharedState, slot: int, level: Level, began_ms: float, ask: Callable[[], None]) -> bool:
+    """Whether a majority may still tell the outcome of a step. Then it calls `ask` after a pause."""
+    topology, peers, timeout_ms = shared.topology, shared.peers, shared.config.request_timeout_ms
+    replicas = topology.in_scope(topology.owner_set[slot], level.read_scope)
+    has_time = shared.now.now_ms < began_ms + PATIENCE_TIMEOUTS * timeout_ms
+    if is_worth := has_time and replicas.is_majority([*filter(peers.may_answer, replicas.writers)]):
+        peers.timers.after(PAUSE_TIMEOUTS * timeout_ms, ask)
+    return is_worth
+
+
+class Receipts(NodeProtocol):
+    """Chooses the steps that get a receipt, and knows which are under way."""
+
+    def __init__(self, shared: SharedState) -> None:
+        super().__init__(shared)
+        self.queues: set[int] = set()  # the buckets in which a client of this node has used a blocking pop
+        # The steps that this node has sent or got, each with a request id. The oldest is first.
+        self._unfinished: dict[object, int] = {}
+
+    def begin(self, step: object) -> None:
+        self._unfinished[step] = self._peers.next_id()
+
+    def end(self, step: object) -> None:
+        self._unfinished.pop(step, None)
+
+    def has_pending(self, last_id: int) -> bool:
+        """V8: until a step has ended, its sender may repeat it and a late owner may run it. Both have to find its receipt."""
+        return next(iter(self._unfinished.values()), last_id + 1) <= last_id
+
+    def send(self, send: Run, key: bytes, step: Step, level: Level, sink: Sink, index: int, bucket: Bucket) -> bool:
+        """Returns False if the step gets no receipt, and was not sent. `send` forwards a step as it is. HOT"""
+        if not self._is_wanted(key, step, level, sink, bucket):
+            return False
+        if bucket.evicts or step.only_reads or step.is_part or step.name in _HARMLESS_TWICE:
+            return False
+        if step.name not in _REPLYING and not self._topology.allows(Format.RECORD_RECEIPTS):
+            return False
+        group, strict = bucket.group_of(key), self._strict(level, bucket.slot_of(key))
+        name = receipt_key(group or _ANY_TAG, self._dots.prefix, self._clock.issue(), self._rng.getrandbits(32))
+        if strict is None or bucket.group_of(name) != group or len(name) > self._config.key_bytes_max:
+            return False
+        if bucket.grouped:
+            sink.hold_back_others()
+
+        def forward(attempt: StepWithReceipt, outcome: Sink) -> None:
+            send(key, attempt, strict, outcome, index, bucket)
+
+        first = StepWithReceipt.of(key, step, name, bucket.prefix, False)
+        without_majority = partial(send, key, step, level, sink, index, bucket) if level.sloppy else None
+        later = partial(asks_later, self._shared, bucket.slot_of(key), strict, self._now.now_ms)
+        self.begin(tries := _Forwarded(self, first, sink, forward, without_majority, later))
+        forward(first, tries)
+        return True
+
+    def _is_wanted(self, key: bytes, step: Step, level: Level, sink: Sink, bucket: Bucket) -> bool:
+        """If an owner forwards for the sake of key events, that must not cost its clients an outcome (R13). HOT"""
+        if step.decides or level.linearizable or (bucket.number in self.queues and sink.may_carry_job()):
+            return True
+        return bucket.has_events and self._peers.me in self._topology.serving[bucket.slot_of(key)]
+
+    def show(self, sink: Sink, index: int, before: bytes, after: bytes) -> None:
+        (Shown(sink, self._now) if is_linearizable(after) else sink).updated(index, before, after)
+
+    def _strict(self, level: Level, slot: int) -> Level | None:
+        """Returns the level without fallback nodes, at which a step is agreed or refused; None if it has no majority."""
+        replicas = self._topology.in_scope(self._topology.owner_set[slot], level.read_scope)
+        if min(replicas.needed(level.r), replicas.needed(level.w)) < replicas.needed(MAJORITY):
+            return None
+        if level.write_scope not in (level.read_scope, EACH):
+            return None
+        if not level.sloppy:
+            return level
+        if not replicas.is_majority([*filter(self._peers.is_up, replicas.writers)]):
+            return None
+        return LOCAL_STRONG if level.read_scope == LOCAL else STRONG
+
+
+@dataclass(eq=False, slots=True)
+class _Forwarded(Sink):
+    """The sink of all tries of a step. B1: its connection holds later commands on its keys back meanwhile."""
+
+    _receipts: Receipts
+    _step: StepWithReceipt
+    _sink: Sink
+    _forward: Callable[[StepWithReceipt, Sink], None]
+    _without_majority: Callable[[], None] | None
+    _asks_later: Callable[[Callable[[], None]], bool]
+    _repeats: int = 0
+
+    def replied(self, index: int, reply: bytes) -> None:
+        self._receipts.end(self)
+        if (receipt := decode_receipt(reply)).code:
+            self._sink.failed(index, Relayed(receipt.code, receipt.text, unknown=receipt.code == UnknownOutcome.code))
+        elif self._step.step.name in _REPLYING:
+            self._sink.replied(index, receipt.reply)
+        else:
+            self._receipts.show(self._sink, index, *decode_records(receipt.reply))
+
+    def failed(self, index: int, error: Failure) -> None:
+        """A step at a sloppy level has a second try, because its owner may just have been finding out that it is cut off."""
+        if error.code == UnknownOutcome.code:
+            self._step = structs.replace(self._step, is_repeated=True)
+        has_waited = error.code in (QuorumNotReached.code, Busy.code) and self._without_majority and not self._repeats
+        if (self._step.is_repeated or has_waited) and self._repeats < REPEATS_MAX:
+            self._repeats += 1
+            self._forward(self._step, self)
+            return
+        may_pass = self._step.is_repeated and error.code in _PASSING and str(error) != EMPTIED
+        if may_pass and self._asks_later(partial(self._forward, self._step, self)):
+            return
+        self._receipts.end(self)
+        if self._step.is_repeated:
+            self._sink.failed(index, as_unknown(error))
+        elif error.code == QuorumNotReached.code and self._without_majority:
+            self._without_majority()
+        else:
+            self._sink.failed(index, error)

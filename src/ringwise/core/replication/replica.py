@@ -1,0 +1,608 @@
+"""An owner's part in writes and reads: it applies the records that coordinators send, and answers their questions.
+
+    frame ─▶ compared with this node's records ─▶ memtable ─▶ commit log (at the end of the turn) ─▶ answer
+
+Nearly every record in a frame was made from the state that this node has, which a checksum of eight bytes proves. Then it
+replaces that state, and nothing is decoded. Otherwise the two are merged (V1), and the merged state goes into the log.
+
+Only keys that are not in memory wait for the disk (B4): they are answered later, and their operations keep their order (B1).
+Everything else in the frame is answered at the end of the turn.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Sequence
+from functools import partial
+from operator import itemgetter
+from typing import Any, Protocol
+
+from msgspec import Struct, structs
+
+from ringwise.core import turn_end
+from ringwise.core.data.collections import collection_excerpts, collection_sync, deltas
+from ringwise.core.data.collections import indexed_collection as rows
+from ringwise.core.data.collections.page_faults import PageCold, PageUnreadable, without_waiting
+from ringwise.core.data.collections.reconciliation import is_worth_ranges
+from ringwise.core.data.keys import BUCKET_BYTES, is_memory_row, is_whole_slot
+from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.linearizable import MARK_ACTOR, is_linearizable, refuses
+from ringwise.core.data.merging.register import NO_BALLOT, decode, is_register
+from ringwise.core.data.merging.validation import is_state
+from ringwise.core.data.record import CHECKSUM, UNKNOWN, encoded, size_of
+from ringwise.core.data.strings import patches
+from ringwise.core.errors import Failure, Overloaded
+from ringwise.core.leases.granter import Reservations
+from ringwise.core.peers import messages
+from ringwise.core.peers.chunks import Chunk, decode_chunk
+from ringwise.core.peers.link import Link
+from ringwise.core.peers.messages import NodeId, Read, ReadReply, SpareWrite, SyncedWrite, Write, WriteReply
+from ringwise.core.rate_limit import KeyRateLimit
+from ringwise.core.replication.large_writes import LARGE_BYTES, LargeWrites
+from ringwise.core.store.eviction import Eviction
+from ringwise.core.store.proposals import has_found
+from ringwise.core.store.shared_state import NodeProtocol, SharedState
+from ringwise.core.transfer.catch_up import BACKLOG_BYTES_MAX, CatchUp
+
+PATCH_FETCHES = 2  # the first may have been under way before the patch was made
+GAP_DOTS = 64  # changes beyond a gap; fewer are probably on their way, and each of them makes every write slower
+_OF_LINEARIZABLE = frozenset({SyncedWrite, SpareWrite})
+_checksum_of: Callable[[Any], bytes] = itemgetter(slice(8))
+
+
+class Hints(Protocol):
+    """The part of hinted handoff that a replica needs (core/handoff/hints.py)."""
+
+    def hints_of(self, rkey: bytes) -> list[NodeId]: ...
+    def room_for(self, owner: NodeId, rkeys: Sequence[bytes]) -> bool: ...
+    def keep(self, owner: NodeId, rkeys: Sequence[bytes], counted: bool) -> None: ...
+
+
+class _Tried(Struct):
+    """A merge in a worker. Its result counts if this node's record is still the same."""
+
+    local: bytes
+    record: bytes
+    merged: bytes = b""
+
+    def merge(self) -> None:
+        self.merged = versions.merge(self.local, self.record)
+
+    def has_result(self, local: bytes, record: bytes) -> bool:
+        return bool(self.merged) and self.local is local and self.record is record
+
+
+def _is_long_delta(record: bytes) -> bool:
+    return len(record) > deltas.LONG_BYTES and deltas.is_delta(record)
+
+
+class Replica(NodeProtocol):
+    """Applies the writes and answers the reads of other nodes."""
+
+    def __init__(
+        self,
+        shared: SharedState,
+        catch_up: CatchUp,
+        hints: Hints,
+        reservations: Reservations,
+        eviction: Eviction,
+    ) -> None:
+        super().__init__(shared)
+        self._eviction = eviction
+        self._guarded = shared.guarded
+        self._reservations, self._reserved = reservations, reservations.names
+        self._catch_up = catch_up
+        self._hints = hints
+        self._large = LargeWrites(shared)
+        self._cold_writes: Counter[bytes] = Counter()  # that wait for pages, by row key
+        self._tried: _Tried | None = (
+            None  # of the present write. It waits only once, because the cache may be too small for it
+        )
+        self._gap_limit = KeyRateLimit()
+        # The node sends these when this turn's chunks are logged, and in sync mode `batch` synced.
+        self.replies: list[tuple[Link, WriteReply | ReadReply]] = []
+        self.synced_replies: list[tuple[Link, WriteReply | ReadReply]] = []  # these wait for store/synced_log.py
+        # Replies about keys that were loaded in this turn: one for each request.
+        self.late_writes: dict[tuple[int, int], tuple[Link, WriteReply, Write]] = {}
+        self.late_reads: dict[tuple[int, int, bool], tuple[Link, ReadReply, bool]] = {}
+        self._turn.on(turn_end.LOADED_KEYS, self.gather_late)
+
+    # -- writes
+
+    def write(self, link: Link, message: Write, indexed: Chunk | None = None) -> None:
+        """Merges the records of a frame into this node's own. `indexed`: its chunk, if it has waited. HOT"""
+        self._shared.requests += 1
+        chunk, size = indexed or decode_chunk(message.chunk), 0 if indexed else len(message.chunk)
+        may_wait = size and (size >= LARGE_BYTES or self._large.waiting)
+        if may_wait and self._large.take(chunk, partial(self.write, link, message)):
+            return
+        if size * rows.SORTED_SHARE >= rows.INDEX_FROM_BYTES and chunk.records and rows.may_be_large(chunk.records):
+            chunk = structs.replace(chunk, records=list(map(rows.indexed_if_large, chunk.records)))
+        refusal = messages.STALE if link.peer in self._topology.former else self._refusal(message)
+        slots, rkeys = chunk.slots, chunk.rkeys
+        if not refusal and rkeys and rkeys[0][:BUCKET_BYTES] not in self._live:
+            refusal = messages.STALE  # T5: the bucket was flushed; all rows of a frame are of one incarnation
+        if not refusal and message.owner:
+            refusal = self._keep_hints(message, chunk)
+        if refusal:
+            self.replies.append((link, WriteReply(message.id, [], [], [(i, refusal) for i in range(len(slots))])))
+            self._turn.asked |= turn_end.ACKNOWLEDGEMENTS
+            return
+        is_guarded = self._guarded and type(message) is messages.Sets and not self._guarded.keys().isdisjoint(rkeys)
+        is_offer = UNKNOWN in chunk.bases
+        if is_offer and any(map(is_linearizable, chunk.records)):
+            self._shared.synced_log.note()
+        if self._reserved and type(message) is messages.Sets and link.peer not in self._topology.distant:
+            self._reservations.note_sets(rkeys, chunk.records)
+        is_cache_hint = is_offer and self._eviction.has_buckets and is_memory_row(rkeys[0])
+        if message.epoch >= self._topology.changed_max and not (is_cache_hint or is_guarded):
+            others = self._journal.store_chunk(chunk, message.chunk)
+            if not others:
+                reply = WriteReply(message.id, [], [], [], self._reservations.term if self._reserved else 0)
+                (self._replies_to(message) if type(message) in _OF_LINEARIZABLE else self.replies).append((link, reply))
+                self._turn.asked |= turn_end.ACKNOWLEDGEMENTS
+                return
+        else:
+            others = list(range(len(slots)))
+        self._write_each(link, message, chunk, others)
+
+    def _keep_hints(self, message: Write, chunk: Chunk) -> int:
+        """R2: keeps a hint for each key as a fallback node. Returns 0, or the reason for a refusal."""
+        owner, rkeys = message.owner, chunk.rkeys
+        if rkeys and is_memory_row(rkeys[0]):  # S7: a hint without a whole record would make owners evict theirs
+            if any(self._topology.changed[slot] > message.epoch for slot in chunk.slots):
+                return messages.STALE
+            if any(len(base) > messages.DIGEST_BYTES for base in chunk.bases):
+                return messages.LACKING
+        if owner not in self._topology.members:
+            return messages.STALE  # the owner was replaced (T4), and the coordinator does not know it yet
+        if not self._hints.room_for(owner, rkeys):
+            return messages.NO_ROOM
+        self._hints.keep(owner, rkeys, True)
+        return 0
+
+    def _write_each(self, link: Link, message: Write, chunk: Chunk, positions: list[int]) -> None:
+        """Writes the records at these positions one by one. The others of the frame are in the memtable already."""
+        reply = WriteReply(message.id, [], [], [], self._reservations.term if self._reserved else 0)
+        unanswered = {at for at in positions if not self._write_one(link, message, chunk, at, reply)}
+        reply.positions.extend(at for at in range(len(chunk.slots)) if unanswered and at not in unanswered)
+        if reply.positions or reply.refused or not unanswered:
+            self._replies_to(message).append((link, reply))
+
+    def _replies_to(self, message: Write) -> list[tuple[Link, WriteReply | ReadReply]]:
+        self._turn.asked |= turn_end.ACKNOWLEDGEMENTS
+        if type(message) is SpareWrite:  # R7: a read must not show it before the disk has it
+            self._shared.synced_log.note()
+        return self.synced_replies if type(message) is SyncedWrite else self.replies
+
+    def _write_one(
+        self,
+        link: Link,
+        message: Write,
+        chunk: Chunk,
+        position: int,
+        reply: WriteReply,
+        fetches: int = PATCH_FETCHES,
+    ) -> bool:
+        """Returns False if the record is refused, or answered later."""
+        if self._cold_writes and chunk.rkeys[position] in self._cold_writes and self._tried is None:
+            self._write_cold(link, message, chunk, position)
+            return False
+        try:
+            return self._apply(link, message, chunk, position, reply, fetches)
+        except PageCold:
+            self._write_cold(link, message, chunk, position)
+            return False
+        except PageUnreadable as fault:
+            again = partial(self._write_loaded, link, message, chunk, position)
+            self._loader.recover(fault, again, partial(self._refuse_write, link, message, position))
+            return False
+
+    def _write_cold(self, link: Link, message: Write, chunk: Chunk, position: int) -> None:
+        """B4, B6: a worker tries the merge, which reads its pages. To all else, this is a frame that comes late."""
+        if not self._loader.has_room_for_pages:
+            self._late_write(link, message).refused.append((position, messages.OVERLOADED))
+            return
+        slot, rkey, record = chunk.slots[position], chunk.rkeys[position], chunk.records[position]
+        local = self._store.find(slot, rkey) or b""
+        is_long = _is_sifted(local, record) and not self._catch_up.is_long_join(rkey, local, record)
+        tried = _Tried(local, record if is_long or deltas.is_delta(record) else b"")
+        end_busy = self._long_steps.keep_busy(slot) if _is_long_delta(record) else None
+
+        def write(_fault: PageUnreadable | None) -> None:
+            self._cold_writes[rkey] -= 1
+            if not self._cold_writes[rkey]:
+                del self._cold_writes[rkey]
+            if end_busy is not None:
+                end_busy()
+            self._tried = tried
+            self._write_loaded(link, message, chunk, position)
+            self._tried = None
+
+        self._cold_writes[rkey] += 1
+        self._loader.read_pages(tried.merge, write, is_long=is_long)
+
+    def _apply(self, link: Link, message: Write, chunk: Chunk, position: int, reply: WriteReply, fetches: int) -> bool:
+        slot, rkey, record = chunk.slots[position], chunk.rkeys[position], chunk.records[position]
+        if self._store.failed:
+            reply.refused.append((position, messages.NOT_WRITING))
+        elif rkey[:BUCKET_BYTES] not in self._live or self._topology.changed[slot] > message.epoch:
+            reply.refused.append((position, messages.STALE))
+        elif not record and is_whole_slot(rkey):
+            self._eviction.evict_slot(rkey[:BUCKET_BYTES], slot, partial(self._written, link, message, position))
+        elif (local := self._store.find(slot, rkey)) is None:
+            again = partial(self._write_loaded, link, message, chunk, position)
+            self._loader.load(slot, rkey, again, partial(self._refuse_write, link, message, position))
+        elif refuses(local, record) and not _is_stub_with_mark(record):
+            reply.refused.append((position, self._refuse_ordinary(link, message, slot, rkey, local, record)))
+        elif type(message) is messages.Sets and rkey in self._guarded:
+            reply.refused.append((position, messages.LINEARIZABLE))
+        elif patches.is_patch(record):
+            is_written = self._write_patch(slot, rkey, local, record, position, reply)
+            if rkey in self._reservations.with_sets and local[:8] != chunk.bases[position][:8]:
+                self._meet_set(link, chunk, position, local, reply if is_written else None)
+            if is_written:
+                return True
+            if fetches and (local or self._topology.stores(self._peers.me, slot)):
+                retry = partial(self._write_loaded, link, message, chunk, position)
+                self._catch_up.bring(
+                    link.peer, slot, rkey, lambda state: retry(fetches - 1 if state else 0), is_string=True
+                )
+            else:  # it gets the whole string
+                reply.refused.append((position, messages.LACKING))
+        elif collection_sync.is_stub(record):
+            if (state := self._catch_up.staged.resolve(rkey, record)) is not None:
+                self._merge(link, slot, rkey, local, state, position, reply)
+                return True
+            self._write_large(link, message, chunk, position, local)
+        elif self._catch_up.is_backlogged(rkey, local) and deltas.is_delta(record):
+            reply.refused.append((position, messages.LACKING))
+        elif local and record and local[:8] == chunk.bases[position] and not is_register(record):
+            self._journal.store(slot, rkey, local[:8], record)  # V1: it was made from this one, which was on the disk
+            return True
+        elif type(local) is not bytes and self._needs_long_join(rkey, local, record):
+            self._write_long(link, message, chunk, position)
+        elif type(local) is not bytes and self._tried is None and _is_long_delta(record):
+            self._write_cold(link, message, chunk, position)
+        else:
+            is_repair = not local and is_memory_row(rkey) and chunk.bases[position] == UNKNOWN
+            if not (is_repair and self._eviction.may_be_overwritten(slot, record)):
+                self._merge(link, slot, rkey, local, record, position, reply)
+            if rkey in self._reservations.with_sets and type(message) is not messages.Sets:
+                self._meet_set(link, chunk, position, local, reply)
+            return True
+        return False
+
+    def _meet_set(self, link: Link, chunk: Chunk, position: int, before: bytes, reply: WriteReply | None) -> None:
+        """R11: a write comes to a key that got a plain SET while it was reserved. Without a reply, it is still to be merged."""
+        slot, rkey, reservations = chunk.slots[position], chunk.rkeys[position], self._reservations
+        overlapping = reservations.overlapping_set(rkey)
+        if reply is not None:
+            if not versions.is_hidden(overlapping, self._store.find(slot, rkey) or b""):
+                return
+            reply.hidden.append((position, overlapping))
+        is_update = chunk.bases[position] != UNKNOWN and reservations.has_held_since_set(link.peer, rkey)
+        if is_update and not versions.is_hidden(overlapping, before):
+            reservations.on_hidden_set(slot, rkey, overlapping, chunk.records[position])
+
+    def _write_patch(
+        self, slot: int, rkey: bytes, local: bytes, patch: bytes, position: int, reply: WriteReply
+    ) -> bool:
+        """V3: returns False if this node has missed a change of the string."""
+        if (state := patches.applied(local, patch)) is not None:
+            self._journal.store(slot, rkey, local[:8], state)
+        elif not patches.is_in(local, patch):
+            return False
+        elif stamp := versions.shadowing_stamp(local, patches.head_in(patch)):
+            reply.higher.append((position, stamp))
+        return True
+
+    def _refuse_ordinary(self, link: Link, message: Write, slot: int, rkey: bytes, local: bytes, record: bytes) -> int:
+        """V10: the sender does not know that the key is linearizable. If it is an owner, it gets the record by a hint."""
+        if type(message) in _OF_LINEARIZABLE and is_register(local):
+            return messages.LACKING  # it is this node that has missed the conversion
+        if not record and is_memory_row(rkey) and is_register(local):
+            self._evict_ordinary(slot, rkey, local)
+        if self._topology.stores(link.peer, slot):
+            self._hints.keep(link.peer, [rkey], False)
+        return messages.LINEARIZABLE
+
+    def _evict_ordinary(self, slot: int, rkey: bytes, local: bytes) -> None:
+        """S7: this node has missed a write, which the sender has evicted since. It keeps its promise, but not the old value."""
+        register = decode(local)
+        if register.accepted == NO_BALLOT and register.state:
+            self._dots.retire(register.state)
+            self._journal.store(slot, rkey, local[:8], register._replace(state=b"").encode())
+
+    def _write_large(self, link: Link, message: Write, chunk: Chunk, position: int, local: bytes) -> None:
+        """The sender has a large collection (V4). The write is acknowledged when this node has all changes in it."""
+        slot, rkey, stub = chunk.slots[position], chunk.rkeys[position], chunk.records[position]
+
+        def caught_up(state: bytes | None) -> None:
+            reply = self._late_write(link, message)
+            # V10: it may have voted meanwhile, without this write.
+            if is_register(self._store.find(slot, rkey) or b"") and not _is_stub_with_mark(stub):
+                reply.refused.append((position, messages.LINEARIZABLE))
+            elif state is not None and collection_sync.has_all(state, stub):
+                reply.positions.append(position)
+                if rkey in self._reservations.with_sets:
+                    self._meet_set(link, chunk, position, local, reply)
+            else:
+                reply.refused.append((position, messages.LACKING))
+
+        if collection_sync.has_all(local, stub):
+            caught_up(local)
+        else:
+            self._catch_up.bring(link.peer, slot, rkey, caught_up, peer_waits=True)
+
+    def _needs_long_join(self, rkey: bytes, local: bytes, record: bytes) -> bool:
+        is_joined = self._tried is not None and self._tried.has_result(local, record)
+        return not is_joined and self._catch_up.is_long_join(rkey, local, record)
+
+    def _write_long(self, link: Link, message: Write, chunk: Chunk, position: int) -> None:
+        """V4: the record is joined in parts. Then it is written again, which changes nothing, and makes its reply."""
+        slot, rkey, record = chunk.slots[position], chunk.rkeys[position], chunk.records[position]
+
+        def joined(state: bytes | None) -> None:
+            if state is None:
+                self._late_write(link, message).refused.append((position, messages.LACKING))
+                return
+            # A join that only fills missing changes has the same checksum, and is not stored. So it would look necessary again.
+            if (local := self._store.find(slot, rkey)) and local == state:
+                self._tried = _Tried(local, record, local)
+            self._write_loaded(link, message, chunk, position)
+            self._tried = None
+
+        self._catch_up.join(slot, rkey, record, joined)
+
+    def _merge(
+        self,
+        link: Link,
+        slot: int,
+        rkey: bytes,
+        local: bytes,
+        record: bytes,
+        position: int,
+        reply: WriteReply,
+    ) -> None:
+        """Stores the merged state. The reply gets the stamp of a version that hides the write (V5)."""
+        if not record and is_memory_row(rkey):  # S7: this node has missed a write, which the sender has evicted since
+            self._eviction.evict(slot, rkey, local)
+            return
+        if not local and is_memory_row(rkey) and (deltas.is_delta(record) or collection_excerpts.is_excerpt(record)):
+            # S7: a part of an evicted collection would look like all of it.
+            self._catch_up.bring(link.peer, slot, rkey, partial(self._merge_fetched, link, slot, rkey, record))
+            return
+        if collection_excerpts.is_excerpt(record):
+            record = collection_excerpts.delta_from_excerpt(local, record)
+            if not record:
+                return
+        if (tried := self._tried) is not None:
+            state = tried.merged if tried.has_result(local, record) else versions.merge(local, record)
+        elif type(local) is not bytes and (deltas.is_delta(record) or _is_sifted(local, record)):
+            state = without_waiting(versions.merge, local, record)
+        else:
+            state = versions.merge(local, record)
+        self._shared.late_writes.keep_replaced(rkey, state, local, record)
+        if state != record and is_memory_row(rkey) and _overwrites(record, local):
+            self._dots.retire(local)  # S7: the writer had evicted the key, so its context lacks these versions
+            state = record
+        stamp = versions.shadowing_stamp(state, record) if state != record else 0
+        if state != local:
+            self._journal.store(slot, rkey, local[:8], state)
+        if stamp:
+            reply.higher.append((position, stamp))
+            holder, is_replaced = self._reservations.holder_of(rkey), versions.is_replaced(record, state)
+            is_replaced = is_replaced or has_found(self._shared.proposals, rkey, record, stamp)
+            if holder or is_replaced:
+                reply.contested.append(position)
+                reply.holders.append(b"" if is_replaced else holder)
+        if isinstance(state, rows.IndexedCollection) and len(state.cloud) + len(state.progress.missing) > GAP_DOTS:
+            self._fill_gap(link, slot, rkey)
+        elif len(state) > BACKLOG_BYTES_MAX and deltas.is_delta(state) and self._topology.stores(self._peers.me, slot):
+            self._fill_gap(link, slot, rkey)  # a new owner, whose copy has not come to this key yet
+
+    def _merge_fetched(self, link: Link, slot: int, rkey: bytes, change: bytes, _state: bytes | None) -> None:
+        """Applies a change to an evicted collection that was fetched again, because the fetched state may lack it."""
+        local = self._store.find(slot, rkey)
+        if local and not (is_register(local) or self._store.failed) and rkey[:BUCKET_BYTES] in self._live:
+            self._merge(link, slot, rkey, local, change, 0, WriteReply(0, [], [], []))
+
+    def _fill_gap(self, link: Link, slot: int, rkey: bytes) -> None:
+        """V3: asks the sender for the missing changes of a collection. If they do not come, hints and repair bring them."""
+        if self._gap_limit.allows(rkey, self._now.now_ms):
+            self._catch_up.bring(link.peer, slot, rkey, lambda _state: None)
+
+    def _write_loaded(
+        self, link: Link, message: Write, chunk: Chunk, position: int, fetches: int = PATCH_FETCHES
+    ) -> None:
+        """The old record is in memory now. Meanwhile, the log may have failed, or the slot or the bucket may have changed."""
+        if self._write_one(link, message, chunk, position, self._late_write(link, message), fetches):
+            self._written(link, message, position)
+
+    def _refusal(self, message: Write) -> int:
+        """The reason why nothing of this frame may be applied, or 0."""
+        if message.epoch > self._topology.epoch or not self._topology.formed:
+            return messages.BEHIND
+        if message.stamp < self._clock.floor:
+            return messages.OBSOLETE_FRAME
+        if self._store.failed:
+            return messages.NOT_WRITING
+        if self._store.is_full:
+            return messages.OVERLOADED
+        return 0 if message.stamp <= self._clock.last or self._observe(message.stamp) else messages.FAR_STAMP
+
+    # -- reads
+
+    def read(self, link: Link, message: Read) -> None:
+        """Looks up keys, and answers with the records that differ from the asker's digests. HOT"""
+        self._shared.requests += not message.background
+        refusal = messages.BEHIND if message.epoch > self._topology.epoch else 0
+        if message.rkeys and message.rkeys[0][:BUCKET_BYTES] not in self._live:
+            refusal = refusal or messages.STALE  # T5: the bucket was flushed
+        if refusal:
+            refused = [(i, refusal) for i in range(len(message.slots))]
+            self._reply(link, ReadReply(message.id, [], [], refused), False)
+            return
+        records = list(map(self._store.find, message.slots, message.rkeys, message.digests))
+        differing: list[tuple[int, bytes]] = []
+        cold: list[int] = []
+        size = 0
+        if None in records or list(map(_checksum_of, records)) != message.digests:
+            for position, (record, digest) in enumerate(zip(records, message.digests, strict=False)):
+                if record is None:
+                    cold.append(position)
+                elif record[CHECKSUM] != digest[CHECKSUM]:
+                    try:
+                        difference = (
+                            versions.reply_for(record, digest)
+                            if type(record) is bytes
+                            else without_waiting(_difference, record, digest)
+                        )
+                    except (PageCold, PageUnreadable):
+                        cold.append(position)
+                        continue
+                    if difference is not None:
+                        differing.append((position, difference))
+                        size += size_of(difference)
+        changed = self._topology.changed
+        stale = (
+            [i for i, slot in enumerate(message.slots) if changed[slot] > message.epoch]
+            if message.epoch < self._topology.changed_max
+            else []
+        )
+        if not cold and not stale and size <= self._config.frame_bytes_max:
+            hinted = self._hints.hints_of(message.rkeys[0]) if message.digests == [b""] else []
+            self._reply(link, ReadReply(message.id, [], differing, [], hinted), message.synced)
+            return
+        for position in cold:
+            if position not in stale:
+                slot, rkey, digest = message.slots[position], message.rkeys[position], message.digests[position]
+                again = partial(self._read_loaded, link, message.id, message.synced, position, slot, rkey, digest)
+                refuse = partial(self._refuse_read, link, message.id, message.synced, position)
+                if records[position] is None:
+                    self._loader.load(slot, rkey, again, refuse)
+                else:  # it lacks a page
+                    again()
+        unanswered = {*cold, *stale}
+        positions = [position for position in range(len(message.slots)) if position not in unanswered]
+        refused = [(position, messages.STALE) for position in stale]
+        self._reply_in_frames(link, ReadReply(message.id, positions, differing, refused), message.synced)
+
+    def _reply(self, link: Link, reply: ReadReply, synced: bool) -> None:
+        """Only a reply with `synced` values has to wait for the disk."""
+        if synced:
+            self.synced_replies.append((link, reply))
+            self._turn.asked |= turn_end.ACKNOWLEDGEMENTS
+        else:
+            self._peers.post(link, messages.encode(reply))
+
+    def _reply_in_frames(self, link: Link, reply: ReadReply, synced: bool) -> None:
+        """Sends a reply in as many frames as it takes (B3)."""
+        records = dict(reply.differing)
+        part = ReadReply(reply.id, [], [], reply.refused)
+        size = 0
+        for position in reply.positions:
+            part.positions.append(position)
+            if position in records:
+                part.differing.append((position, records[position]))
+                size += size_of(records[position])
+                if size > self._config.frame_bytes_max:
+                    self._reply(link, part, synced)
+                    part, size = ReadReply(reply.id, [], [], []), 0
+        if part.positions or part.refused:
+            self._reply(link, part, synced)
+
+    def _read_loaded(
+        self, link: Link, request_id: int, synced: bool, position: int, slot: int, rkey: bytes, digest: bytes
+    ) -> None:
+        reply = self._late_read(link, request_id, synced)
+        if rkey[:BUCKET_BYTES] not in self._live:  # flushed during the load
+            reply.refused.append((position, messages.STALE))
+            return
+        record = self._store.find(slot, rkey)
+        assert record is not None
+        differences: list[bytes | None] = []
+
+        def compare() -> None:
+            differences.append(_difference(record, digest))
+
+        def answer(fault: PageUnreadable | None) -> None:
+            if fault is None:
+                late = self._late_read(link, request_id, synced)
+                late.positions.append(position)
+                late.differing.extend((position, each) for each in differences if each is not None)
+            else:  # B1: the record that takes its place may have later writes
+                self._refuse_read(link, request_id, synced, position, fault.failure)
+
+        try:
+            without_waiting(compare)
+        except PageUnreadable as fault:
+            answer(fault)
+        except PageCold:
+            if self._loader.has_room_for_pages:
+                self._loader.read_pages(compare, answer)
+            else:
+                reply.refused.append((position, messages.OVERLOADED))
+        else:
+            answer(None)
+
+    # -- replies about keys that had to be loaded
+
+    def _late_write(self, link: Link, message: Write) -> WriteReply:
+        reply = WriteReply(message.id, [], [], [])
+        self._turn.asked |= turn_end.LOADED_KEYS
+        return self.late_writes.setdefault((id(link), message.id), (link, reply, message))[1]
+
+    def _written(self, link: Link, message: Write, position: int) -> None:
+        self._late_write(link, message).positions.append(position)
+
+    def _late_read(self, link: Link, request_id: int, synced: bool) -> ReadReply:
+        reply = ReadReply(request_id, [], [], [])
+        self._turn.asked |= turn_end.LOADED_KEYS
+        return self.late_reads.setdefault((id(link), request_id, synced), (link, reply, synced))[1]
+
+    def _refuse_write(self, link: Link, message: Write, position: int, error: Failure) -> None:
+        self._late_write(link, message).refused.append((position, _reason(error)))
+
+    def _refuse_read(self, link: Link, request_id: int, synced: bool, position: int, error: Failure) -> None:
+        self._late_read(link, request_id, synced).refused.append((position, _reason(error)))
+
+    def gather_late(self) -> None:
+        """Before the end of a turn: adds the replies about keys that were loaded in it."""
+        if self.late_writes:
+            for link, reply, message in self.late_writes.values():
+                if reply.positions or reply.refused:  # a reply without positions would acknowledge the whole frame
+                    self._replies_to(message).append((link, reply))
+            self.late_writes = {}
+        if self.late_reads:
+            for late_read in self.late_reads.values():
+                self._reply_in_frames(*late_read)
+            self.late_reads = {}
+
+
+def _difference(record: bytes, digest: bytes) -> bytes | None:
+    """The answer to a reader, which needs no page any more. Raises PageUnreadable."""
+    difference = versions.reply_for(record, digest)
+    return difference and encoded(difference)
+
+
+def _is_stub_with_mark(record: bytes) -> bool:
+    return collection_sync.is_stub(record) and MARK_ACTOR in collection_sync.progress_of(record).vector
+
+
+def _is_sifted(local: bytes, record: bytes) -> bool:
+    """Whether their merge may have to read all pages of a large collection."""
+    return is_worth_ranges(local) and not is_register(local) and is_state(record)
+
+
+def _overwrites(record: bytes, local: bytes) -> bool:
+    """Whether `record` is a whole state, with a SET or DEL that came after everything in `local`."""
+    if deltas.is_delta(record) or is_linearizable(record):
+        return False
+    newest = versions.newest(record)
+    return newest is not None and newest.stamp > versions.max_stamp(local)
+
+
+def _reason(error: Failure) -> int:
+    return messages.OVERLOADED if isinstance(error, Overloaded) else messages.DAMAGED

@@ -1,0 +1,305 @@
+"""Write batches (B2, B3): writes of one turn with the same bucket and level, which are logged, sent and counted together.
+
+open, until the turn ends ─▶ closed, in parts that fit into a frame ─▶ sent: quorum.py counts the acknowledgements
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
+from typing import NamedTuple, Protocol, TypeAlias
+
+from msgspec import field
+
+from ringwise.core import turn_end
+from ringwise.core.cluster.bucket_catalog import code_of
+from ringwise.core.cluster.document import NODE_ID_BYTES
+from ringwise.core.cluster.quorum import Replicas
+from ringwise.core.consistency import EVERYWHERE, MAJORITY
+from ringwise.core.data.collections import collection_sync
+from ringwise.core.data.collections.collection_sync import RECORD_BYTES_MAX, goes_as_stub
+from ringwise.core.data.collections.indexed_collection import IndexedCollection
+from ringwise.core.data.keys import BUCKET_BYTES
+from ringwise.core.data.merging import versions
+from ringwise.core.data.record import CHECKSUM, FORM_AT, REGISTER, UNKNOWN, Dot, head_of
+from ringwise.core.data.strings.large_string import LargeString
+from ringwise.core.data.types.counter import is_value
+from ringwise.core.peers.batch import LATER, OPEN, BatchRequest, QuorumBatch
+from ringwise.core.peers.link import Link
+from ringwise.core.peers.messages import Answer, NodeId, WriteReply
+from ringwise.core.replication.batch_groups import GROUP_SHIFT, INTERNAL
+from ringwise.core.sink import Sink
+from ringwise.core.store.shared_state import NodeProtocol, SharedState
+
+# Slot, row key, checksum of the record before, record, and the sink with the writer's index.
+Row: TypeAlias = tuple[int, bytes, bytes, bytes, Sink, int]
+WriteId: TypeAlias = tuple[bytes, Dot]  # the row key, and the dot that the write got
+_NO_CODE = -(2**63)
+
+
+class IssuedWrite(NamedTuple):
+    """A write as its coordinator made it."""
+
+    record: bytes
+    blind: bool  # a plain SET: it replaces all that its coordinator had
+    has_ended_locally: bool = False  # with a majority of its own data centre alone
+
+
+class AnswerCounter(Protocol):
+    """Gets the answers to a batch (quorum.py)."""
+
+    def acknowledged(self, request: WriteRequest, reply: WriteReply) -> None: ...
+    def refused(self, request: WriteRequest, link: Link, message: WriteReply) -> None: ...
+    def lost(self, request: WriteRequest) -> None: ...
+
+
+class WriteRequest(BatchRequest["WriteBatch"]):
+    """The writes of a batch for one owner."""
+
+    stands_for: NodeId = b""  # that owner, if the peer is a fallback node
+    is_far_behind: bool = False  # the peer needs pages to catch up with a large collection
+
+    @property
+    def owner(self) -> NodeId:
+        return self.stands_for or self.peer
+
+    def answer(self, link: Link, message: Answer) -> None:
+        if isinstance(message, WriteReply) and self in self.batch.pending:
+            if message.refused:
+                self.batch.counter.refused(self, link, message)
+            else:
+                self.batch.counter.acknowledged(self, message)
+
+    def lost(self, peer: NodeId) -> None:
+        self.batch.counter.lost(self)
+
+    forgotten = lost  # R4: a peer that is silent for so long is assumed to lack the write
+
+
+class WriteBatch(QuorumBatch[WriteRequest]):
+    """Writes of one turn with the same bucket and level."""
+
+    blind: bool  # plain SETs, which are written again if an owner knows a greater stamp (V5)
+    sloppy: bool = False
+    local: bool = True  # whether this node stores the records, as an owner or as a fallback node
+    is_repair: bool = False  # records that were read, and no new writes
+    in_pages: bool = False  # large records, of which each owner fetches what it lacks
+    has_collections: bool = False  # or large strings, of which only the changes are logged and sent (V3)
+    is_synced: bool = False  # an owner counts when it has the writes on its disk (R7)
+    is_again: bool = False  # other nodes may have these writes from an earlier batch
+    rows: list[Row] = field(default_factory=list)  # the columns are made of them when the batch is closed
+    sent: tuple[Sequence[bytes], Sequence[bytes]] = LATER  # two more: bases and records as in a chunk
+    fallbacks: frozenset[tuple[Replicas, NodeId]] = frozenset()  # that were asked, for each set
+    joined: frozenset[int] = frozenset()  # rows that stay in the frame of the one before (R12)
+    stored_at: NodeId = b""  # an owner that has acknowledged all rows already (R12)
+    are_others_spare: bool = False  # the syncs of that owner and of this node are enough, and no others count (R7)
+    apart: int = _NO_CODE  # the code of the batch that `open_apart` has made of it
+    sent_again: frozenset[int] = frozenset()  # positions that later batches have (T4)
+    greater_stamps: dict[int, int] = field(default_factory=dict)  # that owners know, by position (V5)
+    # Those of these SETs that an update may have found: the position, and whether a majority may have had that stamp first.
+    contested: tuple[tuple[int, bool], ...] = ()
+    # Acknowledgements with such stamps that do not count yet, each with the positions of these writes.
+    objections: tuple[tuple[WriteRequest, WriteReply, list[int]], ...] = ()
+    # Set when the batch is sent:
+    counter: AnswerCounter = LATER
+    chunk: bytes = LATER
+    place: NodeId = LATER  # the replica that this node is, or whose place it takes
+    # The writes in the first `_indexed_rows` rows, with their positions.
+    _writes: dict[WriteId, tuple[int, IssuedWrite]] = field(default_factory=dict)
+    _indexed_rows: int = 0
+
+    @property
+    def below_majority(self) -> bool:
+        """Whether the batch may be answered without an owner that knows a greater stamp (V5)."""
+        return 2 * self.need <= len(self.replicas.owners)
+
+    @property
+    def prefix(self) -> bytes:
+        """The incarnation of the bucket (T5); b"" while the batch is empty."""
+        return self.rows[0][1][:BUCKET_BYTES] if self.rows else b""
+
+    def close(self) -> None:
+        """Turns the rows into columns. No row comes after that."""
+        self.slots, self.rkeys, bases, self.records, self.sinks, self.indexes = zip(*self.rows, strict=True)
+        sent = self.records
+        if self.has_collections and not self.in_pages:
+            bases, sent = zip(*map(collection_sync.as_sent, bases, sent), strict=True)
+        self.sent = bases, sent
+
+    def by_owner(self) -> dict[NodeId, Sequence[int]]:
+        """The positions of the writes that each node stores. HOT"""
+        if not self.is_mixed:
+            return dict.fromkeys(self.replicas.writers, self.tally.positions)
+        positions: defaultdict[NodeId, list[int]] = defaultdict(list)
+        for position, replicas in enumerate(self.sets):
+            for owner in replicas.writers:
+                positions[owner].append(position)
+        return dict(positions)
+
+    def find_write(self, rkey: bytes, dot: Dot, actor_prefix: bytes) -> IssuedWrite | None:
+        """The write that got the dot, if it is in this batch and has no answer yet."""
+        for position in range(self._indexed_rows, len(self.rows)):
+            for write_id, write in self.writes_at(position, actor_prefix):
+                self._writes[write_id] = position, write
+        self._indexed_rows = len(self.rows)
+        if (rkey, dot) not in self._writes:
+            return None
+        position, write = self._writes[rkey, dot]
+        return write if self.state is OPEN or self.tally.is_open(position) else None
+
+    def writes_at(self, position: int, actor_prefix: bytes) -> Iterator[tuple[WriteId, IssuedWrite]]:
+        """The write of a value in a row, if it has one."""
+        _, rkey, _, record, _, _ = self.rows[position]
+        if not self.is_repair and (dot := dot_of(record, actor_prefix)) is not None:
+            yield (rkey, dot), IssuedWrite(record, self.blind)
+
+
+def dot_of(record: bytes, actor_prefix: bytes) -> Dot | None:
+    """The dot of the last write of this node in a record, if that wrote a value. The actors of a node begin with its id, and in
+    this run with `actor_prefix` (V2)."""
+    own = [
+        each
+        for each in versions.living_versions(head_of(record))
+        if each.actor.startswith(actor_prefix[:NODE_ID_BYTES])
+    ]
+    last = max(own, key=lambda each: (each.actor.startswith(actor_prefix), each.actor, each.counter), default=None)
+    return (last.actor, last.counter) if last is not None and is_value(last) else None
+
+
+class WriteBatches(NodeProtocol):
+    """The write batches of a node, from their first write to their last answer."""
+
+    def __init__(self, shared: SharedState) -> None:
+        super().__init__(shared)
+        self.open: dict[int, WriteBatch] = {}  # by bucket, group of owners and level
+        self.sent: dict[int, WriteBatch] = {}  # unanswered, by id: the oldest first
+        self.proposed = shared.proposals  # V2: their dots are issued
+
+    def avoid_proposed(self, rkey: bytes) -> None:
+        """Before a write that does not replace a proposed record: it gets a new actor."""
+        if rkey in self.proposed:
+            self._dots.retire(self.proposed[rkey][1])
+
+    def open_apart(self, like: WriteBatch, stored_at: NodeId) -> WriteBatch:
+        """In the place of an open batch, for changes of groups that this node stores, and that `stored_at` has already."""
+        batch = self.open.get(like.apart)
+        if batch is None or batch.stored_at != stored_at:
+            like.apart = -self._peers.next_id()
+            batch = self.open[like.apart] = WriteBatch(like.replicas, like.need, False, like.sloppy, True)
+            self._turn.asked |= turn_end.BATCHES
+            batch.is_healthy, batch.is_synced, batch.stored_at = like.is_healthy, like.is_synced, stored_at
+        return batch
+
+    def add(
+        self, batch: WriteBatch, slot: int, rkey: bytes, local_record: bytes, record: bytes, sink: Sink, index: int
+    ) -> bytes:
+        """Puts a record into an open batch, and into the memtable in the place of `local_record`. Returns the record that this
+        node has now. Raises PageUnreadable before it has changed anything."""
+        base, state = local_record[CHECKSUM], record
+        if type(record) is not bytes:
+            batch.has_collections |= isinstance(record, (IndexedCollection, LargeString))
+            if isinstance(record, IndexedCollection):
+                state = local_record if record[CHECKSUM] == base else record.unconfirmed or record
+                if (record.is_placed or record.encoded_size > RECORD_BYTES_MAX) and goes_as_stub(
+                    base, record, local_record
+                ):
+                    if batch.local:  # the log needs its head, which the chunk lacks
+                        self._journal.store(slot, rkey, base, state)
+                    batch.rows.append((slot, rkey, base, record, sink, index))
+                    return state
+            if not (batch.in_pages and state is local_record):
+                record = collection_sync.ready_to_send(base, record, local_record)
+        if batch.local:
+            self._journal.stage(slot, rkey, base, state)
+        # An owner merges a register, since it has promises of its own (V10).
+        batch.rows.append(
+            (slot, rkey, UNKNOWN if record and record[FORM_AT] == REGISTER else base, record, sink, index)
+        )
+        return state
+
+    def send_again(self, batch: WriteBatch, positions: Sequence[int]) -> None:
+        """T4: puts these writes of a batch into new ones, for the present owners of their slots: the same records and dots."""
+        batch.sent_again = batch.sent_again.union(positions)
+        for row in [batch.rows[position] for position in positions]:
+            again = self.open_internal(row[0], row[1], batch.need, batch.blind, batch, batch.in_pages, batch.is_repair)
+            again.has_collections |= batch.has_collections
+            again.rows.append(row)
+
+    def regroup(self) -> None:
+        """Slots have other owners: the open batches are made anew."""
+        batches = list(self.open.values())
+        self.open.clear()
+        for batch in batches:
+            self.send_again(batch, range(len(batch.rows)))
+
+    def open_internal(
+        self,
+        slot: int,
+        rkey: bytes,
+        need: int,
+        blind: bool,
+        first: WriteBatch | None = None,
+        in_pages: bool = False,
+        is_repair: bool | None = None,
+        scope: int = EVERYWHERE,
+        is_stored: bool = False,
+        sloppy: bool = False,
+        synced: bool = False,
+    ) -> WriteBatch:
+        """The open batch for repairs, or for writes that are made again as those of `first` were (V5)."""
+        is_repair = not blind if is_repair is None else is_repair
+        number = self._topology.owner_set[slot]
+        scope = scope if first is None else first.replicas.scope
+        replicas = self._topology.in_scope(number, scope)
+        local = is_stored or self._peers.me in replicas.serving
+        if first is not None:
+            local, sloppy, synced = first.local, first.sloppy, first.is_synced
+            if not first.below_majority:  # N may have grown since
+                need = replicas.needed(MAJORITY) if replicas.parts else max(need, replicas.needed(MAJORITY))
+        code = (
+            code_of(rkey) | number << GROUP_SHIFT | INTERNAL | blind << 18 | local << 17 | sloppy << 16 | in_pages << 15
+        )
+        code |= is_repair << 14 | scope << 12 | synced << 11 | need
+        batch = self.open.get(code)
+        if batch is None:
+            batch = self.open[code] = WriteBatch(replicas, need, blind, sloppy, local, is_repair, in_pages)
+            self._turn.asked |= turn_end.BATCHES
+            batch.is_synced = synced
+        batch.is_again |= first is not None
+        return batch
+
+    def close(self) -> list[WriteBatch]:
+        """Ends the open batches, and returns them in parts that fit into a frame (B3)."""
+        parts: list[WriteBatch] = []
+        for batch in self.open.values():
+            if batch.rows:
+                batch.close()
+                fits = batch.in_pages or sum(map(len, batch.sent[1])) <= self._config.frame_bytes_max
+                parts += (batch,) if fits else self._parts(batch)
+        self.open.clear()
+        return parts
+
+    def _parts(self, batch: WriteBatch) -> list[WriteBatch]:
+        size_max, sizes = self._config.frame_bytes_max, map(len, batch.sent[1])
+        parts: list[WriteBatch] = []
+        total = size_max
+        for position, (row, size) in enumerate(zip(batch.rows, sizes, strict=True)):
+            total += size
+            if total > size_max and position not in batch.joined:  # a record that is larger than a frame travels alone
+                total = size
+                flags = batch.blind, batch.sloppy, batch.local, batch.is_repair, False, batch.has_collections
+                parts.append(WriteBatch(batch.replicas, batch.need, *flags))
+                parts[-1].is_healthy, parts[-1].is_again = batch.is_healthy, batch.is_again
+                parts[-1].stored_at, parts[-1].is_synced = batch.stored_at, batch.is_synced
+            parts[-1].rows.append(row)
+        for part in parts:
+            part.close()
+        return parts
+
+    def find_write(self, rkey: bytes, dot: Dot) -> IssuedWrite | None:
+        """The write that got the dot, if it has no answer yet."""
+        for batch in (*self.sent.values(), *self.open.values()):
+            write = batch.find_write(rkey, dot, self._dots.prefix)
+            if write is not None:
+                return write
+        return None

@@ -1,0 +1,512 @@
+"""Write quorums (Dynamo, sections 4.5 and 4.6; rules R2, R4): sends batches to the owners, and counts their acknowledgements.
+
+    batch ─┬─▶ commit log of this node ─────────────────▶ its own acknowledgement ─┐
+           ├─▶ other owners ────────────────────────────▶ theirs ──────────────────┼─▶ W acknowledgements ─▶ the clients get OK
+           └─▶ a fallback node for an owner that is down ▶ its acknowledgement ────┘   too few ─▶ unknown outcome
+
+Invariant: nothing is sent, and no own acknowledgement counts, before the batch is in the log (core/turn_end.py).
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Container, Sequence
+
+from ringwise.core import turn_end
+from ringwise.core.cluster.formats import Format
+from ringwise.core.cluster.quorum import LOST, Replicas
+from ringwise.core.data.collections.collection_sync import is_stub
+from ringwise.core.data.collections.indexed_collection import IndexedCollection
+from ringwise.core.data.collections.page_faults import PageUnreadable
+from ringwise.core.data.keys import BUCKET_NUMBER_BYTES, key_of
+from ringwise.core.data.merging import versions
+from ringwise.core.data.strings.large_string import LargeString
+from ringwise.core.errors import UnknownOutcome
+from ringwise.core.handoff.fallbacks import Fallbacks
+from ringwise.core.handoff.hints import HintedHandoff
+from ringwise.core.leases.granter import Reservations
+from ringwise.core.peers import messages
+from ringwise.core.peers.batch import AWAITS_LOG, picker
+from ringwise.core.peers.chunks import encode_chunk, encode_offers, encode_rows
+from ringwise.core.peers.link import Link
+from ringwise.core.peers.messages import NodeId, WriteReply, encode
+from ringwise.core.peers.topology_sync import sync_topology
+from ringwise.core.replication.large_writes import LARGE_BYTES
+from ringwise.core.replication.routes import ByConsensus
+from ringwise.core.replication.writes.batch import WriteBatch, WriteBatches, WriteRequest
+from ringwise.core.replication.writes.relay import RelaySender
+from ringwise.core.replication.writes.shadowed import ShadowedWrites
+from ringwise.core.store.proposals import has_found
+from ringwise.core.store.shared_state import NodeProtocol, SharedState
+from ringwise.wire.frame import Frame
+
+
+class WriteQuorum(NodeProtocol):
+    """The write batches of a node that wait for acknowledgements."""
+
+    def __init__(
+        self,
+        shared: SharedState,
+        batches: WriteBatches,
+        linearizable: ByConsensus,
+        reservations: Reservations,
+        hints: HintedHandoff,
+        fallbacks: Fallbacks,
+    ) -> None:
+        super().__init__(shared)
+        self._me = self._peers.me
+        self._batches = batches
+        self._sent = batches.sent
+        self._linearizable, self._holder_of = linearizable, reservations.holder_of
+        self._hints = hints
+        self._fallbacks = fallbacks
+        self._shadowed_writes = ShadowedWrites(shared, batches, linearizable)
+        self.relays = RelaySender(shared, self)
+        self.unlogged: list[WriteBatch] = []  # the end of the turn takes them, and calls `count_logged` when it is time
+        self.unsynced: list[WriteBatch] = []  # the same, for those that wait for the disk in every mode
+        # Requests that an owner has refused because it has a newer topology. It gets the writes again under that topology.
+        self._stale: dict[WriteRequest, WriteRequest] = {}
+        self._objected: dict[int, WriteBatch] = {}  # by id: batches whose objections wait for a slow owner
+        watch, timeout_ms = self._timers.watch, self._config.request_timeout_ms
+        self._objection_deadlines = watch(self._objected, 0, self._check_objections)
+        self._deadlines = watch(self._sent, timeout_ms, self._check, self._long_steps.announced)
+        self._stale_deadlines = watch(self._stale, 0, self._check_stale)
+
+    @property
+    def is_quiescent(self) -> bool:
+        """Whether no owner will get a batch again (V8)."""
+        return not self._stale
+
+    # -- sending
+
+    def send(self, batch: WriteBatch) -> None:
+        """Puts a closed batch into the log of this turn, and into the outboxes of the other owners. HOT"""
+        batch.counter = self
+        batch.begin(self._peers, self._topology, self._now.now_ms)
+        if batch.in_pages:  # the owners get an offer, and fetch what they lack (core/transfer/catch_up.py)
+            changed = [row[:4] for row in batch.rows if row[2] != row[3][:8]]
+            if changed and batch.local:
+                self._journal.log_staged(encode_rows(changed))
+            batch.chunk = encode_offers([(slot, rkey, b"", record) for slot, rkey, _, record, _, _ in batch.rows])
+        else:
+            batch.chunk = encode_chunk(batch.slots, batch.rkeys, batch.sent[0], batch.sent[1])
+        self._sent[batch.id] = batch
+        self._deadlines.note_new()
+        if batch.local:
+            batch.state = AWAITS_LOG
+            if not batch.in_pages:
+                self._journal.log_staged(batch.chunk)
+            (self.unsynced if batch.is_synced else self.unlogged).append(batch)
+            self._turn.asked |= turn_end.ACKNOWLEDGEMENTS
+        batch.place = self._me
+        by_owner = batch.by_owner()
+        # A node that was an owner when it made the write is no fallback node at levels that count owners only. It has no vote.
+        is_fallback = by_owner.pop(self._me, None) is None and batch.local and batch.sloppy
+        if is_fallback:
+            self._take_place(batch, by_owner)
+        if batch.stored_at in by_owner:
+            del by_owner[batch.stored_at]
+            batch.tally.add(batch.stored_at, batch.tally.positions)
+            if batch.is_synced and batch.is_healthy and batch.need == 2:
+                batch.are_others_spare = self._topology.allows(Format.SPARE_WRITES)
+        if batch.is_repair:  # a local read has found nothing wrong in other data centres
+            by_owner = {owner: all_ for owner, all_ in by_owner.items() if owner not in batch.replicas.distant}
+        if self._topology.spans_datacenters and not (is_fallback or batch.in_pages or batch.is_synced):
+            self._send_to_relays(batch, by_owner)
+        ask, is_shared = self._peers.ask, not (batch.is_mixed or batch.has_collections)
+        frame: Frame = b""
+        for owner, positions in by_owner.items():
+            request = WriteRequest(batch, owner, positions, batch.id, batch.started_ms)
+            frame = (is_shared and frame) or self._frame(request)
+            if not ask(owner, request, frame):
+                self._missed(request)
+                continue
+            batch.pending[request] = None
+            if not batch.is_healthy and not self._peers.is_up(owner):
+                for replicas, some in batch.by_set(positions):
+                    self._ask_fallback(batch, owner, replicas, some)
+        if not batch.local:
+            self.fail_hopeless(batch)
+
+    def _take_place(self, batch: WriteBatch, by_owner: dict[NodeId, Sequence[int]]) -> None:
+        """R2: this node is a fallback node, and takes the place of the first owner."""
+        batch.by_fallback = frozenset(batch.tally.positions)
+        owner = next(filter(batch.replicas.has_vote, by_owner), None)
+        if owner is not None:
+            batch.place = owner
+            del by_owner[owner]
+            self._hints.keep(owner, batch.rkeys, True)
+
+    def _send_to_relays(self, batch: WriteBatch, by_owner: dict[NodeId, Sequence[int]]) -> None:
+        """R10: sends each write once to each other data centre. Leaves in `by_owner` what does not go in this way."""
+        topology, everything = self._topology, batch.tally.positions
+        distant = {owner for owner in by_owner if owner in topology.distant and self._peers.is_up(owner)}
+        groups: dict[tuple[NodeId, ...], list[int]] = {}
+        for replicas, positions in batch.by_set(everything):
+            by_datacenter: dict[str, list[NodeId]] = {}
+            for owner in replicas.writers:
+                if owner in distant and not self._to_offer(batch, owner, positions):
+                    by_datacenter.setdefault(topology.datacenter_of[owner], []).append(owner)
+            for owners in by_datacenter.values():
+                if len(owners) > 1:
+                    groups.setdefault(tuple(owners), []).extend(positions)
+        for group, some in groups.items():
+            some.sort()
+            requests = [WriteRequest(batch, owner, some, self._peers.next_id(), batch.started_ms) for owner in group]
+            if self.relays.send(requests, self._chunk(requests[0])):
+                batch.pending.update(dict.fromkeys(requests))
+                for owner in group:
+                    if left := sorted(set(by_owner.pop(owner)).difference(some)):
+                        by_owner[owner] = left
+
+    def send_directly(self, request: WriteRequest) -> None:
+        """The writes have not reached their owner through a relay. If it has no vote, it gets a hint: the link may be full."""
+        if request.peer in request.batch.sets[request.positions[0]].distant or not self._ask(request):
+            self.lost(request)
+
+    def _ask(self, request: WriteRequest) -> bool:
+        return self._peers.ask(request.peer, request, self._frame(request))
+
+    def _frame(self, request: WriteRequest) -> Frame:
+        """HOT"""
+        batch = request.batch
+        try:
+            chunk = self._chunk(request)
+        except PageUnreadable:
+            chunk = encode_offers([(*row[:2], b"", row[3]) for row in picker(request.positions)(batch.rows)])
+        kind = messages.Write
+        if batch.is_synced:
+            kind = messages.SpareWrite if batch.are_others_spare else messages.SyncedWrite
+        kind = messages.Sets if batch.blind and batch.need > 1 else kind
+        write = kind(request.id, batch.epoch, self._clock.last, chunk, request.stands_for)
+        return encode(write) if len(chunk) < LARGE_BYTES else messages.encode_large(write)
+
+    def _chunk(self, request: WriteRequest) -> bytes:
+        """HOT"""
+        batch, positions = request.batch, request.positions
+        if request.is_far_behind:  # no patch of a large string fits its state, and it has not fetched the string
+            rows = picker(positions)(batch.rows)
+            return encode_rows(
+                [(*row[:3], row[3].encoded() if type(row[3]) is LargeString else row[3]) for row in rows]
+            )
+        offered = self._to_offer(batch, request.peer, positions) if batch.has_collections else ()
+        if len(positions) == len(batch.rows) and not offered:
+            return batch.chunk
+        pick = picker(positions)
+        if offered or batch.in_pages:
+            return encode_rows([row[:4] for row in pick(batch.rows)], offered)
+        return encode_chunk(pick(batch.slots), pick(batch.rkeys), pick(batch.sent[0]), pick(batch.sent[1]))
+
+    def _to_offer(self, batch: WriteBatch, peer: NodeId, positions: Sequence[int]) -> set[int]:
+        """V3: the places in `positions` of large collections of which the peer may have missed a change of this node. HOT"""
+        hints = self._hints
+        if (hints.ready and not hints.waiting) or not batch.has_collections or batch.in_pages:
+            return set()
+        return {
+            at
+            for at, (_, rkey, _, record, _, _) in enumerate(picker(positions)(batch.rows))
+            if isinstance(record, IndexedCollection)
+            and record.rows
+            and (not hints.ready or peer in hints.hints_of(rkey))
+        }
+
+    def _missed(self, request: WriteRequest, positions: Sequence[int] | None = None) -> None:
+        """R2, R4: a node lacks these writes; None: all of the request. A fallback node gets these, or else this node keeps hints
+        beside its own records."""
+        batch = request.batch
+        batch.is_healthy = False
+        if not batch.local:
+            return
+        if not (batch.blind or batch.is_repair or request.stands_for):
+            for i in request.positions if positions is None else positions:
+                batch.sinks[i].acknowledged(request.peer, batch.id, 0)
+        if batch.sent_again:
+            positions = [
+                i for i in (request.positions if positions is None else positions) if i not in batch.sent_again
+            ]
+        if positions is None:
+            groups = batch.by_set(request.positions)
+            positions = [i for each in groups if not self._ask_fallback(batch, request.owner, *each) for i in each[1]]
+        if positions:
+            self._hints.keep(request.owner, [batch.rkeys[i] for i in positions], False)
+
+    def _ask_fallback(self, batch: WriteBatch, owner: NodeId, replicas: Replicas, positions: Sequence[int]) -> bool:
+        if not (batch.sloppy and replicas.has_vote(owner)):
+            return False
+        if batch.started_ms + self._timeout_ms < self._now.now_ms:
+            return False  # the client has its answer, and a fallback node would be late at once
+        if batch.has_collections and any(is_stub(batch.sent[1][i]) for i in positions):
+            return False  # it would have to fetch a whole large collection
+        for node in self._fallbacks.available(replicas):
+            if node != self._me and (replicas, node) not in batch.fallbacks:
+                request = WriteRequest(batch, node, positions, self._peers.next_id(), batch.started_ms, None, owner)
+                if self._ask(request):
+                    batch.fallbacks |= {(replicas, node)}
+                    batch.pending[request] = None
+                    return True
+        return False
+
+    # -- acknowledgements
+
+    def count_logged(self, batches: list[WriteBatch]) -> None:
+        """The log has these batches, which is this node's own acknowledgement."""
+        for batch in batches:
+            batch.end_log_wait()
+            self._count(batch, batch.place, batch.tally.positions)
+            if batch.tally.open and not batch.is_healthy:
+                self.fail_hopeless(batch)
+
+    def give_up_log(self, batches: list[WriteBatch]) -> None:
+        """The log has failed (S3), so this node will never acknowledge these batches."""
+        for batch in batches:
+            batch.end_log_wait()
+            self.fail_hopeless(batch)
+
+    def acknowledged(self, request: WriteRequest, reply: WriteReply) -> None:
+        """Counts what a node has stored. R2: an owner and its fallback node count once, because only one copy is left when the
+        hint is handed over. HOT"""
+        batch = request.batch
+        fresh = request.count_answer(self._peers, reply.positions and request.in_batch(reply.positions))
+        for at, record in reply.hidden:
+            batch.sinks[request.positions[at]].hides(record, batch.records[request.positions[at]])
+        if request.stands_for:
+            batch.by_fallback = batch.by_fallback.union(fresh)
+        elif reply.term and not (batch.blind or batch.is_repair):
+            sinks, owner, batch_id, term = batch.sinks, request.peer, batch.id, reply.term
+            for i in fresh:
+                sinks[i].acknowledged(owner, batch_id, term)
+        if not batch.tally.open or batch.are_others_spare:
+            return
+        if reply.higher or batch.objections:
+            self._count_with_objections(request, reply, fresh)
+        else:
+            self._count(batch, request.stands_for or request.peer, fresh)
+
+    def _count_with_objections(self, request: WriteRequest, reply: WriteReply, fresh: Sequence[int]) -> None:
+        """V5: an acknowledgement that tells of a greater stamp counts last. If the others are enough, the SET need not be written
+        again, and must not: an update may have found its value there."""
+        batch = request.batch
+        shadowed = {request.positions[at] for at, _ in reply.higher}
+        if shadowed:
+            batch.objections += ((request, reply, [i for i in fresh if i in shadowed]),)
+            self._objected[batch.id] = batch
+            self._objection_deadlines.note_new()
+        self._count(batch, request.owner, [i for i in fresh if i not in shadowed])
+        voters = {each.peer for each in batch.pending}
+        if batch.replicas.distant:  # a local level
+            voters -= self._topology.distant
+        if not (batch.blind and batch.is_healthy and voters):
+            self._count_objections(batch, () if batch.is_healthy else self._contested(batch))
+
+    def _count_objections(self, batch: WriteBatch, spared: Container[int] = ()) -> None:
+        """Those at the `spared` positions go on waiting."""
+        objections, batch.objections, stamps = batch.objections, (), batch.greater_stamps
+        objectors = Counter(position for _, _, positions in objections for position in positions)
+        for request, reply, positions in objections:
+            for at, stamp in reply.higher:
+                if (position := request.positions[at]) not in spared:
+                    stamps[position] = max(stamp, stamps.get(position, 0))
+                    if batch.blind:
+                        self._note_contest(batch, position, reply, at, objectors[position])
+            if left := [i for i in positions if i in spared]:
+                batch.objections += ((request, reply, left),)
+        for request, _, positions in objections:
+            self._count(batch, request.owner, [i for i in positions if i not in spared])
+
+    def _note_contest(self, batch: WriteBatch, position: int, reply: WriteReply, at: int, objectors: int) -> None:
+        """V5: notes a SET that an update may have read, although the result of that update is not stored here yet."""
+        rkey, replicas = batch.rkeys[position], batch.sets[position]
+        if batch.need > 2 and objectors < len(replicas.writers) - 1:
+            if at in reply.contested or self._holder_of(rkey):
+                batch.contested += ((position, 2 * batch.tally.acknowledged(position) < len(replicas.owners)),)
+        elif not batch.below_majority:
+            # The holder is this node or an owner that objects, so it can tell.
+            is_told = (at, b"") in zip(reply.contested, reply.holders, strict=False)
+            if is_told or has_found(
+                self._batches.proposed, rkey, batch.records[position], batch.greater_stamps[position]
+            ):
+                batch.contested += ((position, False),)
+
+    def _contested(self, batch: WriteBatch) -> set[int]:
+        """V5: the SETs that an update may have found at a slow owner. They wait for it, or until they are replaced here. For
+        an owner that seems to be down, they wait only if it holds the key, or an update has replaced them elsewhere."""
+        found, objectors = set(), {self._me, *(request.peer for request, _, _ in batch.objections)}
+        for request, reply, _ in batch.objections if batch.blind else ():
+            for at, _ in reply.higher:
+                i = request.positions[at]
+                holders = {
+                    each for position, each in zip(reply.contested, reply.holders, strict=False) if position == at
+                }
+                if (own := self._holder_of(batch.rkeys[i])) and own not in holders:
+                    reply.contested.append(at)  # the write of that update may come later than its release
+                    reply.holders.append(own)
+                    holders.add(own)
+                is_doubtful = holders if batch.is_healthy else holders - objectors - batch.tally.answered(i)
+                local = self._store.find(batch.slots[i], batch.rkeys[i]) if is_doubtful else None
+                if local and not versions.is_replaced(batch.records[i], local):
+                    found.add(i)
+        return found
+
+    def refused(self, request: WriteRequest, link: Link, message: WriteReply) -> None:
+        """A node has refused some writes of a request, or all."""
+        batch, peer = request.batch, link.peer
+        refused = [(request.positions[at], reason) for at, reason in message.refused]
+        reasons = {reason for _, reason in refused}
+        sync_topology(self._peers, self._topology, link, reasons)
+        if messages.BEHIND in reasons:  # it gets the topology, and then the request again
+            if not self._ask(request):
+                self.lost(request)
+            return
+        if messages.NO_ROOM in reasons:
+            self._fallbacks.refused(peer)
+            self._peers.answered(peer, request.id)
+            self.lost(request)
+            return
+        if message.positions:
+            self.acknowledged(request, message)
+        if messages.LACKING in reasons and request in batch.pending and not (batch.in_pages or request.is_far_behind):
+            request.is_far_behind = True  # it fetches the rest in pages, and takes the new changes alone meanwhile
+            if self._ask(request):
+                return
+        batch.is_healthy = False
+        linearizable = [position for position, reason in refused if reason == messages.LINEARIZABLE]
+        if linearizable and request in batch.pending:
+            request.count_answer(self._peers, linearizable)
+            self._make_steps(batch, linearizable)
+        is_void = self._me in self._topology.former or batch.prefix not in self._live
+        is_stale = messages.STALE in reasons and not is_void
+        if is_stale and request in batch.pending and batch.epoch == self._topology.epoch:
+            self._peers.answered(peer, request.id)
+            self._stale[request] = request  # until the newer topology is here
+            self._stale_deadlines.note_new()
+            return
+        if request in batch.pending:
+            missed = request.count_answer(self._peers, [position for position, _ in refused])
+            # Other nodes would refuse a stamp that is too far ahead, too. And `move` has sent stale writes again.
+            whole = len(missed) == len(request.positions) and messages.FAR_STAMP not in reasons and not is_stale
+            self._missed(request, None if whole else missed)
+        self.fail_hopeless(batch)
+
+    def _make_steps(self, batch: WriteBatch, positions: Sequence[int]) -> None:
+        """V10: these keys are linearizable or guarded, which this owner did not know. A plain SET begins anew; the outcome of
+        others is unknown, unless enough owners have not known it, either."""
+        for position in positions if batch.blind else ():
+            version = versions.newest(batch.records[position])
+            if version is not None and batch.tally.close(position):
+                bucket = self._buckets.get(int.from_bytes(batch.rkeys[position][:BUCKET_NUMBER_BYTES], "big"))
+                sink, index = batch.sinks[position], batch.indexes[position]
+                self._linearizable.write_again(key_of(batch.rkeys[position]), version, sink, index, bucket)
+
+    def _count(self, batch: WriteBatch, owner: NodeId, positions: Sequence[int]) -> None:
+        """Counts one more copy, and answers the writes that have enough. HOT"""
+        reached = batch.tally.add(owner, positions)
+        if not reached:
+            return
+        if not batch.tally.open:
+            self._sent.pop(batch.id, None)
+        sinks, indexes, records = batch.sinks, batch.indexes, batch.records
+        for i in sorted(batch.by_fallback.intersection(reached)) if batch.by_fallback else ():
+            self._fallbacks.counted(batch.rkeys[i], reading=False)
+            sinks[i].fallback_counted(indexes[i])
+        if batch.replicas.distant:
+            self._shadowed_writes.remember_local(batch, reached)
+        if batch.below_majority or batch.greater_stamps:
+            reached = self._shadowed_writes.complete(batch, reached)
+        for i in reached:
+            sinks[i].stored(indexes[i], records[i])
+
+    # -- writes that do not reach their level
+
+    def lost(self, request: WriteRequest) -> None:
+        """The peer will not answer."""
+        if request in request.batch.pending:
+            del request.batch.pending[request]
+            self._missed(request, None if request.missing is None else request.unanswered)
+        self.fail_hopeless(request.batch)
+
+    def fail_hopeless(self, batch: WriteBatch) -> None:
+        """Fails the writes that too few owners can still acknowledge. They may be stored somewhere, so the outcome is unknown."""
+        waiting_sets = self._contested(batch) if batch.objections and not batch.is_healthy else ()
+        self._count_objections(batch, waiting_sets)
+        tally = batch.tally
+        own = {batch.place} if batch.state is AWAITS_LOG else set()
+        unreached, pending = tally.unreached(), {} if batch.are_others_spare else batch.pending
+        if tally.is_uniform and not batch.is_mixed and all(request.missing is None for request in pending):
+            waiting = own.union([request.owner for request in pending])
+            if tally.open and batch.replicas.outcome(tally.answered(0), waiting, tally.need) is not LOST:
+                return  # mostly, so that no single write has to be looked at
+        awaited = {i: set(own) for i in unreached if i not in waiting_sets}
+        for request in pending if unreached else ():
+            for i in awaited.keys() & request.unanswered:
+                awaited[i].add(request.owner)
+        for i, waiting in awaited.items():
+            if batch.sets[i].outcome(tally.answered(i), waiting, tally.need) is LOST:
+                self._fail(batch, i)
+        if not tally.open:
+            self._sent.pop(batch.id, None)
+
+    def _fail(self, batch: WriteBatch, position: int, detail: str = "") -> None:
+        tally = batch.tally
+        if tally.close(position):
+            self._shadowed_writes.remember(batch, [position])
+            error = UnknownOutcome(needed=tally.need, acknowledged=tally.acknowledged(position), detail=detail)
+            batch.sinks[position].failed(batch.indexes[position], error)
+
+    def give_up(self, detail: str, ended: frozenset[bytes] | None = None) -> None:
+        """Fails all writes, or those to these incarnations of buckets (T5)."""
+        for batch in [batch for batch in self._sent.values() if ended is None or batch.prefix in ended]:
+            del self._sent[batch.id]
+            for position in batch.tally.unreached():
+                self._fail(batch, position, detail)
+        for request in [each for each in self._stale if ended is None or each.batch.prefix in ended]:
+            del self._stale[request]
+
+    def _renew(self, batch: WriteBatch) -> None:
+        """B6: an owner is still making the indexes, so the deadline counts from now."""
+        batch.started_ms = self._now.now_ms
+        for request in batch.pending:
+            if self._peers.is_up(request.peer):
+                self._peers.renew(request.peer, request)
+
+    def _check(self, batch: WriteBatch) -> float:
+        """Fails the writes that are past their deadline."""
+        is_large = batch.has_collections and len(batch.chunk) >= LARGE_BYTES
+        if is_large and self._long_steps.since_ms(batch.slots[0], 0) > batch.started_ms:
+            self._renew(batch)
+        if (due_ms := batch.started_ms + self._timeout_ms) <= self._now.now_ms:
+            del self._sent[batch.id]
+            for position in batch.tally.unreached():
+                self._fail(batch, position)
+        return due_ms
+
+    def _check_objections(self, batch: WriteBatch) -> float:
+        slow_ms = batch.started_ms + self._hedge_ms(())
+        if not (batch.objections and batch.id in self._sent):
+            del self._objected[batch.id]
+        elif slow_ms <= self._now.now_ms:
+            self._count_objections(batch, self._contested(batch))
+        return slow_ms
+
+    def _check_stale(self, request: WriteRequest) -> float:
+        if (due_ms := request.started_ms + self._timeout_ms) <= self._now.now_ms:
+            del self._stale[request]
+            self.lost(request)
+        return due_ms
+
+    # -- a change of owners
+
+    def move(self) -> None:
+        """T4, T5: slots have other owners, which get the unfinished writes: the same dots, in frames of the new epoch."""
+        changed = self._topology.changed
+        stale = list(self._stale)
+        self._stale.clear()
+        for batch in dict.fromkeys((*self._sent.values(), *(request.batch for request in stale))):
+            moved = [i for i, slot in enumerate(batch.slots) if changed[slot] > batch.epoch]
+            self._batches.send_again(batch, [i for i in moved if batch.tally.close(i)])
+            if not batch.tally.open:
+                self._sent.pop(batch.id, None)
+        for request in stale:
+            if request in request.batch.pending:  # its peer lacks writes whose clients have their answer
+                del request.batch.pending[request]
+                self._missed(request, request.unanswered)
+                self.fail_hopeless(request.batch)

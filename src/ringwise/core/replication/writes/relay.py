@@ -1,0 +1,172 @@
+"""Sends a write to another data centre once (R10). One owner there is the *relay*: it passes the write on to the others.
+
+    coordinator ══ RelayWrite ══▶ relay ── Write ──▶ the other owners in its data centre
+    coordinator ◀═ RelayReply ═══ relay ◀─ WriteReply ─┘
+
+The relay only carries messages. The coordinator counts each owner's acknowledgement, and keeps the hints. If an owner refuses, or
+no answer comes soon, the coordinator sends the write to this owner directly, now or by a hint (quorum.py).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Protocol
+
+from ringwise.core.peers.link import Link, Request
+from ringwise.core.peers.messages import Answer, NodeId, RelayReply, RelayWrite, Write, WriteReply, encode
+from ringwise.core.peers.requests import Peers
+from ringwise.core.replication.replica import Replica
+from ringwise.core.replication.writes.batch import WriteRequest
+from ringwise.core.store.shared_state import NodeProtocol, SharedState
+
+PATIENCE = 0.4  # request timeouts. Then there is still time to send the write directly
+
+
+class Coordinator(Protocol):
+    """The sender of a batch (quorum.py)."""
+
+    def acknowledged(self, request: WriteRequest, reply: WriteReply) -> None: ...
+    def send_directly(self, request: WriteRequest) -> None: ...
+
+
+@dataclass(eq=False, slots=True)
+class _Crossing(Request):
+    """Writes on their way to their owners in one other data centre."""
+
+    sender: RelaySender
+    writes: WriteRequest  # that of the relay
+    waits_for: dict[NodeId, WriteRequest]
+    id: int
+    started_ms: float
+
+    @property
+    def rkeys(self) -> Sequence[bytes]:
+        return self.writes.rkeys
+
+    def answer(self, link: Link, message: Answer) -> None:
+        if isinstance(message, RelayReply):
+            self.sender.receive(self, message.owner, message.reply)
+        elif isinstance(message, WriteReply):
+            self.sender.receive(self, self.writes.peer, message)
+
+    def lost(self, peer: NodeId) -> None:
+        self.sender.end(self)
+
+    forgotten = lost
+
+
+class RelaySender(NodeProtocol):
+    """The coordinator's part."""
+
+    def __init__(self, shared: SharedState, coordinator: Coordinator) -> None:
+        super().__init__(shared)
+        self._coordinator = coordinator
+        self._crossings: dict[int, _Crossing] = {}  # unanswered, by id: the oldest first
+        self.relayed = 0  # writes that went to a relay
+        self.repeated = 0  # writes that an owner then had to get directly
+        self._deadlines = self._timers.watch(self._crossings, PATIENCE * self._config.request_timeout_ms, self._check)
+
+    def send(self, requests: list[WriteRequest], chunk: bytes) -> bool:
+        """Sends the same writes to these owners, which are up and in one other data centre. False if they could not be sent."""
+        # A coordinator keeps its relay, so that its writes keep their order. Different coordinators take different ones.
+        relay, count = requests[self._topology.rank % len(requests)], len(requests[0].positions)
+        crossing = _Crossing(
+            self, relay, {each.peer: each for each in requests}, self._peers.next_id(), self._now.now_ms
+        )
+        others = [each.peer for each in requests if each is not relay]
+        message = RelayWrite(crossing.id, relay.batch.epoch, self._clock.last, chunk, b"", count, others)
+        if not self._peers.ask(relay.peer, crossing, encode(message)):
+            return False
+        self._crossings[crossing.id] = crossing
+        self._deadlines.note_new()
+        self.relayed += count
+        return True
+
+    def receive(self, crossing: _Crossing, owner: NodeId, reply: WriteReply | None) -> None:
+        """An owner has answered. None: the relay cannot reach it."""
+        request = crossing.waits_for.get(owner)
+        if request is None:
+            return
+        if reply is None or reply.refused:
+            self._repeat(crossing, owner)
+        else:
+            self._coordinator.acknowledged(request, reply)
+            if request not in request.batch.pending:
+                del crossing.waits_for[owner]
+        if not crossing.waits_for:
+            self.end(crossing)
+
+    def end(self, crossing: _Crossing) -> None:
+        """Owners that have not answered through the relay get the writes directly."""
+        self._crossings.pop(crossing.id, None)
+        self._peers.answered(crossing.writes.peer, crossing.id)
+        while crossing.waits_for:
+            self._repeat(crossing, next(iter(crossing.waits_for)))
+
+    def _repeat(self, crossing: _Crossing, owner: NodeId) -> None:
+        request = crossing.waits_for.pop(owner)
+        self.repeated += len(request.positions)
+        self._coordinator.send_directly(request)
+
+    def _check(self, crossing: _Crossing) -> float:
+        """Gives up a relay that is slow."""
+        if (due_ms := crossing.started_ms + PATIENCE * self._timeout_ms) <= self._now.now_ms:
+            self.end(crossing)
+        return due_ms
+
+
+@dataclass(eq=False, slots=True)
+class _PassedOn(Request):
+    """A write that this node has passed on. The answers go back to its coordinator."""
+
+    peers: Peers
+    coordinator: Link
+    message: RelayWrite
+    pending: dict[NodeId, set[int]]  # the positions that each owner has still to answer for
+    id: int
+    started_ms: float
+
+    def answer(self, link: Link, message: Answer) -> None:
+        if not isinstance(message, WriteReply):
+            return
+        owner = link.peer
+        if message.positions and not message.refused:
+            missing = self.pending.setdefault(owner, set(range(self.message.count)))
+            missing.difference_update(message.positions)
+        if message.refused or not (message.positions and self.pending[owner]):
+            self.peers.answered(owner, self.id)
+        self.peers.post(self.coordinator, encode(RelayReply(self.message.id, owner, message)))
+
+    def lost(self, peer: NodeId) -> None:
+        self.peers.post(self.coordinator, encode(RelayReply(self.message.id, peer, None)))
+
+
+class Relay(NodeProtocol):
+    """The relay's part."""
+
+    def __init__(self, shared: SharedState, replica: Replica) -> None:
+        super().__init__(shared)
+        self._replica = replica
+        self._linked: dict[NodeId, int] = {}  # by peer: this node's greatest stamp when their link came up
+
+    def link_up(self, peer: NodeId) -> None:
+        self._linked[peer] = self._clock.last
+
+    def receive(self, link: Link, message: RelayWrite) -> None:
+        """Stores the records, and passes them on with the epoch and the stamp of their coordinator."""
+        self._replica.write(link, message)
+        peers = self._peers
+        request = _PassedOn(peers, link, message, {}, peers.next_id(), self._now.now_ms)
+        frame = encode(Write(request.id, message.epoch, message.stamp, message.chunk))
+        for owner in message.others:
+            if not (self._may_pass_on(link, message, owner) and peers.ask(owner, request, frame)):
+                request.lost(owner)
+
+    def _may_pass_on(self, link: Link, message: RelayWrite, owner: NodeId) -> bool:
+        """V8: an owner that has restarted no longer knows which frames are obsolete. So it gets none from before its link."""
+        is_member = link.peer not in self._topology.former
+        linked = self._linked[owner] = min(
+            self._linked.get(owner, 0), self._clock.last
+        )  # V7: it may have been set back
+        return is_member and self._peers.is_up(owner) and message.stamp >= linked

@@ -1,0 +1,212 @@
+"""Writes a SET again if an owner knows a version with a greater stamp, which would hide it (V5).
+
+    SET k 1 ─▶ W owners; one of them knows a greater stamp ─▶ SET k 1 again, above that stamp ─▶ W owners ─▶ OK
+
+If the coordinator has replaced the SET meanwhile, the replacement keeps its place. It is raised above the greater stamp only if
+that stamp can hide it. Other replacements must stay as they are, because a later write may be above them already. So the
+coordinator remembers the writes that a greater stamp can hide: those that are under way, and for a while those that ended before
+more than half of the owners had answered.
+
+If a replacement has ended at a local majority, the greater stamp may be that of a later write, or of an earlier one in another
+data centre. A stamp does not tell which, so a SET that needs other data centres gets UNKNOWN.
+
+An update may have found the SET before W owners have acknowledged it. A second write would then take effect again, so the
+coordinator first waits for the updates that are under way (`WriteQuorum._note_contest`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from math import inf
+
+from ringwise.core.consistency import LOCAL_QUORUM, STRONG
+from ringwise.core.data.collections.page_faults import PageUnreadable
+from ringwise.core.data.keys import BUCKET_BYTES, BUCKET_NUMBER_BYTES, key_of
+from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.linearizable import is_linearizable
+from ringwise.core.data.record import Dot, Sibling, head_of
+from ringwise.core.errors import Failure, Flushed, UnknownOutcome
+from ringwise.core.hybrid_clock import stamp_above
+from ringwise.core.operations.table import READ_LATEST, Step
+from ringwise.core.replication.routes import ByConsensus
+from ringwise.core.replication.writes.batch import IssuedWrite, WriteBatch, WriteBatches, WriteId
+from ringwise.core.sink import Then
+from ringwise.core.store.shared_state import NodeProtocol, SharedState
+
+
+class ShadowedWrites(NodeProtocol):
+    """Writes again what an earlier write would hide."""
+
+    def __init__(self, shared: SharedState, batches: WriteBatches, linearizable: ByConsensus) -> None:
+        super().__init__(shared)
+        self._batches, self._linearizable = batches, linearizable
+        self._loading = 0  # SETs that wait for their record, or for updates
+        # Ended writes that a greater stamp can hide, in two generations.
+        self._ended: dict[WriteId, IssuedWrite] = {}
+        self._ended_before: dict[WriteId, IssuedWrite] = {}
+        self._next_generation_ms = 0.0
+        self._timer = self._timers.add(self._forget_old)
+
+    def complete(self, batch: WriteBatch, reached: Sequence[int]) -> Sequence[int]:
+        """Of the writes that have reached their level, returns those that are complete. The others are written again."""
+        shadowed = [i for i in reached if i in batch.greater_stamps]
+        if batch.below_majority or not batch.blind:
+            self.remember(batch, reached if batch.below_majority else shadowed)
+        if not (shadowed and batch.blind):
+            return reached
+        contested = dict(reversed(batch.contested))  # only the first count of a position has no objection in it
+        # Of two SETs of a key, the later one first, so that the earlier one finds it raised.
+        for i in reversed(shadowed):
+            if i in contested and i not in batch.by_fallback and self._has_value_to_raise(batch, i):
+                self._wait_for_updates(batch, i, contested[i])
+            else:
+                self._write_again(batch, i)
+        return [i for i in reached if i not in batch.greater_stamps]
+
+    def _is_replaced(self, batch: WriteBatch, position: int) -> bool:
+        local = self._store.find(batch.slots[position], batch.rkeys[position])
+        return bool(local and versions.is_replaced(batch.records[position], local))
+
+    def _has_value_to_raise(self, batch: WriteBatch, position: int) -> bool:
+        """Whether the SET, or a write that has replaced it, may have to be written again."""
+        rkey, version = batch.rkeys[position], versions.newest(batch.records[position])
+        local = self._store.find(batch.slots[position], rkey)
+        if not (local and version and self._is_replaced(batch, position)):
+            return True
+        return find_replacement(head_of(local), version, partial(self._find_write, batch, rkey)) is not None
+
+    def _wait_for_updates(self, batch: WriteBatch, position: int, may_be_earlier: bool) -> None:
+        """`may_be_earlier`: a majority may have had the greater stamp before the SET began."""
+        rkey, greater_stamp = batch.rkeys[position], batch.greater_stamps[position]
+        if (bucket := self._buckets.get(int.from_bytes(rkey[:BUCKET_NUMBER_BYTES]))) is None:
+            self._fail(batch, position, Flushed())
+            return
+
+        def go_on(latest: bytes) -> None:
+            # An update that has replaced both may have found either one.
+            is_alive = any(each.stamp == greater_stamp for each in versions.values(head_of(latest)))
+            if may_be_earlier and not is_alive and self._is_replaced(batch, position):
+                self._lost(batch, position, Failure("an update has replaced it, together with a write that hid it"))
+            elif self._now.now_ms > batch.started_ms + self._timeout_ms:  # R1: another owner may have got it by now
+                self._lost(batch, position, Failure("another write hides it, and updates have held the key too long"))
+            else:
+                self._loaded(batch, position)
+
+        self._loading += 1
+        self.remember(batch, [position])
+        level = LOCAL_QUORUM if batch.replicas.distant else STRONG
+        sink = Then(go_on, partial(self._lost, batch, position))
+        self._linearizable.run(key_of(rkey), Step(READ_LATEST), level, sink, 0, bucket)
+
+    def _write_again(self, batch: WriteBatch, position: int) -> None:
+        try:
+            self._write_above(batch, position)
+        except PageUnreadable as fault:
+            self._fail(batch, position, fault.failure)
+
+    def _write_above(self, batch: WriteBatch, position: int) -> None:
+        slot, rkey, record = batch.slots[position], batch.rkeys[position], batch.records[position]
+        sink, index, greater_stamp = batch.sinks[position], batch.indexes[position], batch.greater_stamps[position]
+        if rkey[:BUCKET_BYTES] not in self._live:
+            self._fail(batch, position, Flushed())
+            return
+        local_record = self._store.find(slot, rkey)
+        if local_record is None:
+            self._loading += 1
+            self._loader.load(slot, rkey, partial(self._loaded, batch, position), partial(self._lost, batch, position))
+            return
+        if is_linearizable(local_record):  # V10: the first write is a late one now
+            self._fail(batch, position, Failure("the key has become linearizable"))
+            return
+        version = versions.newest(record)
+        assert version is not None
+        context = versions.context_of_version(record, version)
+        # A fallback node may have handed its copy over, and have no record any more.
+        if local_record and versions.version_at(local_record, version.actor, version.counter) is None:
+            find_write = partial(self._find_write, batch, rkey)
+            replacement = find_replacement(local_record, version, find_write)
+            if replacement is None or replacement.stamp > greater_stamp:
+                same = self._batches.open_internal(slot, rkey, batch.need, False, batch)
+                self._batches.add(same, slot, rkey, local_record, local_record, sink, index)
+                return
+            if (issued := find_write(replacement.dot)) and issued.has_ended_locally:
+                self._fail(
+                    batch, position, Failure("a write at a local level has replaced it, and is hidden by another")
+                )
+                return
+            version = replacement
+            context = versions.context_with_version(context, version, local_record)
+        self._clock.follow(greater_stamp, self._now.wall_ms)
+        if local_record:
+            version, contributions = versions.with_contributions(version, local_record)
+            context = versions.context_with_versions(context, contributions)
+        write, stamp = versions.repetition_of(version, context), self._clock.issue()
+        again = self._batches.open_internal(slot, rkey, batch.need, True, batch)
+        self._batches.avoid_proposed(rkey)
+        record = self._dots.write(local_record, write, stamp_above(greater_stamp, stamp))
+        self._batches.add(again, slot, rkey, local_record, record, sink, index)
+
+    def _loaded(self, batch: WriteBatch, position: int) -> None:
+        self._loading -= 1
+        self._write_again(batch, position)
+
+    def _lost(self, batch: WriteBatch, position: int, error: Failure) -> None:
+        self._loading -= 1
+        self._fail(batch, position, error)
+
+    def _find_write(self, replaced: WriteBatch, rkey: bytes, dot: Dot) -> IssuedWrite | None:
+        write_id = rkey, dot
+        write = self._batches.find_write(rkey, dot) or self._ended.get(write_id) or self._ended_before.get(write_id)
+        return None if write and write.has_ended_locally and replaced.replicas.distant else write
+
+    def remember_local(self, batch: WriteBatch, positions: Sequence[int]) -> None:
+        """These writes have reached a local level. That matters for the SETs under way that wait for other data centres."""
+        if self._loading or any(sent.blind and not sent.replicas.distant for sent in self._batches.sent.values()):
+            for position in () if batch.below_majority else positions:
+                for write_id, write in batch.writes_at(position, self._dots.prefix):
+                    self._ended[write_id] = write._replace(has_ended_locally=True)
+                    self._timer.at(self._next_generation_ms)
+
+    def remember(self, batch: WriteBatch, positions: Sequence[int]) -> None:
+        """These writes have ended, and a greater stamp can hide them. That matters for the SETs under way that they replaced."""
+        if self._loading or any(sent.blind and not sent.below_majority for sent in self._batches.sent.values()):
+            for position in positions:
+                self._ended.update(batch.writes_at(position, self._dots.prefix))
+                self._timer.at(self._next_generation_ms)
+
+    def _fail(self, batch: WriteBatch, position: int, error: Failure) -> None:
+        """The second write was refused. Nobody can say "not applied", because W owners have the first one."""
+        self._ended.update(batch.writes_at(position, self._dots.prefix))
+        self._timer.at(self._next_generation_ms)
+        unknown = UnknownOutcome(needed=batch.need, acknowledged=batch.need, detail=str(error))
+        batch.sinks[position].failed(batch.indexes[position], unknown)
+
+    def _forget_old(self) -> float:
+        """Forgets the writes that ended more than four request timeouts ago."""
+        if self._now.now_ms >= self._next_generation_ms:
+            self._ended_before, self._ended = self._ended, {}
+            self._next_generation_ms = self._now.now_ms + 2 * self._timeout_ms
+        return self._next_generation_ms if self._ended or self._ended_before else inf
+
+
+def find_replacement(
+    record: bytes, replaced: Sibling, find_write: Callable[[Dot], IssuedWrite | None]
+) -> Sibling | None:
+    """The living version that took the place of another one, if a greater stamp can hide it; `find_write` knows such writes.
+
+    A SET replaces everything. Of other writes, the last one took the place.
+    """
+    sets: list[Sibling] = []
+    others: list[Sibling] = []
+    for version in versions.values(record):
+        write = find_write((version.actor, version.counter))
+        if write is None:
+            if version.actor == replaced.actor and version.counter > replaced.counter:
+                return None
+        elif version.stamp > replaced.stamp:
+            if write.blind:
+                sets.append(version)
+            elif versions.version_at(write.record, replaced.actor, replaced.counter) is None:
+                others.append(version)
+    return max(sets or others, key=lambda version: version.stamp, default=None)

@@ -1,0 +1,433 @@
+"""Coordinating writes (Dynamo, sections 4.4 and 4.5; rules R1, V2, V5, B1). An owner does that, or a fallback node (R2).
+
+    SET ─▶ write.py makes a record with a new dot, and puts it into the memtable ─▶ batch.py: with other writes of the turn
+        ─▶ end of the turn ─▶ quorum.py logs the batch, sends it to the other owners, and counts W acknowledgements ─▶ OK
+
+A node that owns no copy forwards the write (forwarding.py). A write waits for its old record if that is only on disk (B4).
+
+Invariant: a write of a client gets one dot, here and nowhere else.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Protocol
+
+from msgspec import structs
+
+from ringwise.core import turn_end
+from ringwise.core.cluster.bucket_catalog import Bucket
+from ringwise.core.cluster.forming import Forming
+from ringwise.core.consistency import EVERYWHERE, Level
+from ringwise.core.data.collections import collection_excerpts
+from ringwise.core.data.collections.collection_sync import SENT_WHOLE_MAX
+from ringwise.core.data.collections.indexed_collection import IndexedCollection
+from ringwise.core.data.collections.page_faults import PageUnreadable
+from ringwise.core.data.keys import BUCKET_BYTES
+from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.linearizable import is_linearizable
+from ringwise.core.data.merging.versions import Write
+from ringwise.core.data.record import CHECKSUM, COUNT_AT, FORM_AT, PLAIN
+from ringwise.core.errors import (
+    ClockSkewed,
+    Failure,
+    Flushed,
+    Overloaded,
+    QuorumNotReached,
+    Replaced,
+    SiblingsTooLarge,
+    WritesStopped,
+    as_unknown,
+)
+from ringwise.core.handoff.fallbacks import Fallbacks
+from ringwise.core.handoff.hints import HintedHandoff
+from ringwise.core.leases.granter import Reservations
+from ringwise.core.peers import messages
+from ringwise.core.peers.chunks import OFFERED
+from ringwise.core.replication.batch_groups import HEALTHY, NOT_BLIND
+from ringwise.core.replication.forwarding import Forwarding
+from ringwise.core.replication.reads.batch import Names
+from ringwise.core.replication.reads.read import ReadCoordinator
+from ringwise.core.replication.routes import ByConsensus
+from ringwise.core.replication.writes.batch import WriteBatch, WriteBatches
+from ringwise.core.replication.writes.quorum import WriteQuorum
+from ringwise.core.sink import Sink, resume_write
+from ringwise.core.store.shared_state import NodeProtocol, SharedState, TopologyChange
+
+
+class Put(Protocol):
+    """A client's plain SET in one bucket (`WriteCoordinator.put`)."""
+
+    def __call__(
+        self, key: bytes, value: bytes, level: Level, sink: Sink, index: int, expiry_ms: int = 0, /
+    ) -> None: ...
+
+
+class WriteCoordinator(NodeProtocol):
+    """Coordinates writes."""
+
+    def __init__(
+        self,
+        shared: SharedState,
+        forming: Forming,
+        forwarding: Forwarding,
+        linearizable: ByConsensus,
+        reservations: Reservations,
+        reads: ReadCoordinator,
+        hints: HintedHandoff,
+        fallbacks: Fallbacks,
+    ) -> None:
+        super().__init__(shared)
+        self._me = self._peers.me
+        self._forming = forming
+        self._forwarding = forwarding
+        self._linearizable = linearizable
+        self._reads = reads
+        self._fallbacks = fallbacks
+        self.batches = WriteBatches(shared)
+        self.quorum = WriteQuorum(shared, self.batches, linearizable, reservations, hints, fallbacks)
+        self.open, self._proposed = self.batches.open, self.batches.proposed
+        # These leave before a write of their key, or the owners would seem to differ.
+        self._open_reads = reads.open_keys
+        self._owner_set = self._topology.owner_set
+        self._groups = reads.groups
+        self._stage = self._journal.stage_value
+        self._reserved, self._note_sets = reservations.names, reservations.note_sets
+        self._guarded = shared.guarded
+        self._home = self._buckets.home
+        self.floors: dict[int, int] = {}  # R11: by slot, a stamp that an update may have had
+        self._turn.on(turn_end.READ_REPAIRS, self._write_merged)
+        self._turn.on(turn_end.BATCHES, self.seal)
+
+    # -- writes of clients
+
+    def put(
+        self,
+        key: bytes,
+        value: bytes,
+        level: Level,
+        sink: Sink,
+        index: int,
+        expiry_ms: int = 0,
+        bucket: Bucket | None = None,
+        stamp: int = 0,
+    ) -> None:
+        """A plain SET, in the default bucket if none is given. It replaces all that this node has of the key (V5). HOT
+
+        `stamp`: that of the node which has forwarded it. This node's clock has passed it.
+        """
+        bucket = bucket or self._home
+        slot, rkey = bucket.slot_of(key), bucket.heads[len(key)] + key
+        if rkey in self._open_reads:
+            self.seal()
+        batch = self.open.get(bucket.code | self._groups[self._owner_set[slot]] | level.code)
+        if batch is None:
+            if level.linearizable:
+                self._linearizable.write(key, Write(value, "", 0, expiry_ms), level, sink, index, bucket)
+                return
+            again = partial(
+                resume_write, sink, index, self.put, key, value, level, sink, index, expiry_ms, bucket, stamp
+            )
+            batch = self._open_batch(slot, level, True, again, sink, index, bucket)
+            if batch is None:
+                return
+        if not batch.local:
+            self._forward(key, slot, Write(value, "", 0, expiry_ms), level, True, sink, index, bucket)
+        elif (old := self._store.find(slot, rkey)) is None:
+            again = partial(
+                resume_write, sink, index, self.put, key, value, level, sink, index, expiry_ms, bucket, stamp
+            )
+            self._loader.load(slot, rkey, again, partial(sink.failed, index))
+        elif rkey in self._guarded or (old and (old[FORM_AT] != PLAIN or old[COUNT_AT] > 1) and is_linearizable(old)):
+            self._linearizable.write(key, Write(value, "", 0, expiry_ms), level, sink, index, bucket)
+        else:
+            base = old[CHECKSUM]
+            try:
+                if self._proposed and rkey in self._proposed:  # it comes after that step, if the step takes effect
+                    old = versions.merge(old, self._proposed[rkey][1])
+                    del self._proposed[rkey]  # the store has its dots from now on
+                if not stamp or stamp <= versions.max_stamp(old) or stamp <= self.floors.get(slot, 0):
+                    stamp = self._clock.issue()
+                record = self._dots.put(old, value, stamp, expiry_ms)
+            except PageUnreadable as fault:
+                sink.failed(index, fault.failure)
+                return
+            self._stage(slot, rkey, base, record)
+            batch.rows.append((slot, rkey, base, record, sink, index))
+            if self._reserved and batch.need > 1:  # R11: at once, because the holder's write may come in this turn
+                self._note_sets((rkey,), (record,))
+
+    def write(
+        self,
+        key: bytes,
+        write: Write,
+        level: Level,
+        sink: Sink,
+        index: int,
+        bucket: Bucket | None = None,
+        *,
+        stamp: int = 0,
+        blind: bool = False,
+    ) -> None:
+        """A write with a context or a content type. `stamp`: that of the node which has forwarded it.
+
+        The context of a client may be from the future only if the key is, too (V7).
+        """
+        if level.linearizable:
+            self._linearizable.write(key, write, level, sink, index, bucket)
+            return
+        bucket = bucket or self._buckets.home
+        slot = bucket.slot_of(key)
+        rkey = bucket.row_key(key)
+        blind = blind or (write.context is None and not write.tombstone)
+        again = partial(
+            resume_write, sink, index, self.write, key, write, level, sink, index, bucket, stamp=stamp, blind=blind
+        )
+        batch = self.batch_for(slot, rkey, level, blind, again, sink, index, bucket)
+        if batch is None:
+            return
+        if not batch.local:
+            self._forward(key, slot, write, level, blind, sink, index, bucket)
+            return
+        local_record = self._local_record(slot, rkey, again, sink, index)
+        if local_record is None:
+            return
+        if is_linearizable(local_record) or (rkey in self._guarded and not write.derived):
+            self._linearizable.write(key, write, level, sink, index, bucket)
+            return
+        context = write.context
+        try:
+            if stamp:
+                self._clock.observe(stamp, self._now.wall_ms)
+            if context is not None and (write.derived or context.stamp <= versions.max_stamp(local_record)):
+                self._clock.follow(context.stamp, self._now.wall_ms)
+            elif context is not None:
+                self._clock.observe(context.stamp, self._now.wall_ms)
+        except Failure as error:
+            sink.failed(index, error)
+            return
+        greatest = max(versions.max_stamp(local_record), context.stamp if context is not None else 0)
+        if context is not None and bucket.last_wins:  # V6: it replaces versions that its writer has not seen, too
+            write = structs.replace(write, context=versions.context_with_record(context, local_record))
+        if write.derived:  # V6: its stamp is just above its context, so that writes which came meanwhile are newer
+            stamp = 0
+        elif stamp <= greatest or stamp <= self.floors.get(slot, 0):
+            stamp = self._clock.issue()
+        self.batches.avoid_proposed(rkey)
+        try:
+            record = self._dots.write(local_record, write, stamp)
+            if len(record) > (limit := self._config.siblings_bytes_max) and versions.adds_sibling(local_record, record):
+                sink.failed(index, SiblingsTooLarge(len(record), limit))
+                return
+            self.batches.add(batch, slot, rkey, local_record, record, sink, index)
+        except PageUnreadable as fault:
+            self._loader.recover(fault, again, partial(sink.failed, index))
+            return
+        if blind and batch.need > 1:
+            self._note_sets((rkey,), (record,))
+
+    # -- records that were read
+
+    def confirm(
+        self, key: bytes, record: bytes, level: Level, sink: Sink, index: int, bucket: Bucket, names: Names = None
+    ) -> None:
+        """Brings a record that was read to as many owners as a write needs, because fewer may have it (R1). Fallback nodes
+        count only if too few owners are up."""
+        slot = bucket.slot_of(key)
+        replicas = self._topology.in_scope(self._owner_set[slot], level.write_scope)
+        need = replicas.needed(level.w)
+        sloppy = level.sloppy and replicas.votes([*filter(self._peers.is_up, replicas.writers)]) < need
+        if sloppy and names is None and isinstance(record, IndexedCollection) and record.encoded_size > SENT_WHOLE_MAX:
+            sink.stored(
+                index, record
+            )  # V3: fallback nodes keep only its changes, and each of these has had its own write
+        else:
+            self.repair(
+                slot, bucket.row_key(key), record, need, sink, index, names, level.write_scope, sloppy, level.synced
+            )
+
+    def repair(
+        self,
+        slot: int,
+        rkey: bytes,
+        record: bytes,
+        need: int,
+        sink: Sink,
+        index: int,
+        names: Names = None,
+        scope: int = EVERYWHERE,
+        sloppy: bool = False,
+        synced: bool = False,
+    ) -> None:
+        """Brings a merged record to the owners (R3), without a new dot. `names`: only these members of a large collection."""
+        if rkey[:BUCKET_BYTES] not in self._live:
+            sink.failed(index, Flushed())
+            return
+        replicas, is_excerpt = self._topology.sets[self._owner_set[slot]], collection_excerpts.is_excerpt(record)
+        # T4: a partner's vote counts only with that of this node, and of two owners none can be spared.
+        shares_vote = self._me == replicas.extra and replicas.partner is not None and need > 1 and not is_excerpt
+        owned = (shares_vote and not self._store.failed) or self._me in replicas.serving
+        local_record = self._store.find(slot, rkey) if owned else b""
+        if local_record is None:
+            again = partial(self.repair, slot, rkey, record, need, sink, index, names, scope, sloppy, synced)
+            self._loader.load(slot, rkey, again, partial(sink.failed, index))
+            return
+        if owned and (self._store.failed or not self._topology.formed):
+            sink.failed(index, WritesStopped(self._store.failure or "the cluster is forming; try again"))
+            return
+        in_pages = need > 1 and names is None and owned and isinstance(record, IndexedCollection)
+        batch = self.batches.open_internal(
+            slot, rkey, need, False, in_pages=in_pages, scope=scope, is_stored=owned, sloppy=sloppy, synced=synced
+        )
+        if is_excerpt:  # it is marked, because it is not the whole record
+            batch.rows.append((slot, rkey, OFFERED, record, sink, index))
+            return
+        try:
+            merged = versions.merge(local_record, record) if local_record else record
+            self._shared.late_writes.keep_replaced(rkey, merged, local_record)
+            if isinstance(merged, IndexedCollection) and names is not None:
+                merged = collection_excerpts.with_confirmation(merged, names)
+            elif need == 1 and isinstance(merged, IndexedCollection) and merged[:8] == local_record[:8]:
+                sink.stored(index, merged)  # nothing is new here, and the other owners are about to get it
+                return
+            self.batches.add(batch, slot, rkey, local_record, merged, sink, index)
+        except PageUnreadable as fault:
+            sink.failed(index, fault.failure)
+
+    # -- batches
+
+    def batch_for(
+        self,
+        slot: int,
+        rkey: bytes,
+        level: Level,
+        blind: bool,
+        again: Callable[[], None],
+        sink: Sink,
+        index: int,
+        bucket: Bucket,
+        is_chosen: bool = False,
+    ) -> WriteBatch | None:
+        """The batch for a write; None if the write was refused, or `again` will begin it once more.
+
+        `is_chosen`: it is too late to refuse it (R12), so it may fill the memtable as far as the write of a peer may.
+        """
+        if rkey in self._open_reads:
+            self.seal()
+        code = bucket.code | self._groups[self._owner_set[slot]] | level.code | NOT_BLIND * (not blind)
+        return self.open.get(code) or self._open_batch(slot, level, blind, again, sink, index, bucket, is_chosen)
+
+    def _local_record(self, slot: int, rkey: bytes, again: Callable[[], None], sink: Sink, index: int) -> bytes | None:
+        """This node's record; None if it has to be loaded, and `again` will run."""
+        record = self._store.find(slot, rkey)
+        if record is None:
+
+            def loaded() -> None:
+                if rkey[:BUCKET_BYTES] in self._live:
+                    again()
+                else:  # T5: what an update has read is void, too
+                    sink.failed(index, Flushed())
+
+            self._loader.load(slot, rkey, loaded, partial(sink.failed, index))
+        return record
+
+    def _open_batch(
+        self,
+        slot: int,
+        level: Level,
+        blind: bool,
+        again: Callable[[], None],
+        sink: Sink,
+        index: int,
+        bucket: Bucket,
+        is_chosen: bool = False,
+    ) -> WriteBatch | None:
+        """None if the write was refused, or waits until the cluster has formed. A batch that is not `local` only says that its
+        writes are forwarded."""
+        if self._forming.holds_writes:
+            self._forming.wait(again, sink, index)
+            return None
+        try:
+            self._topology.check_member(self._me)
+            group = self._groups.present(self._owner_set[slot])
+            batch = self._new_batch(slot, level, blind, bucket, bool(group & HEALTHY), is_chosen)
+        except Failure as error:
+            sink.failed(index, error)
+            return None
+        self._turn.asked |= turn_end.BATCHES
+        return self.open.setdefault(bucket.code | group | level.code | NOT_BLIND * (not blind), batch)
+
+    def _new_batch(
+        self, slot: int, level: Level, blind: bool, bucket: Bucket, is_healthy: bool, is_chosen: bool
+    ) -> WriteBatch:
+        """Raises the reason why the writes cannot reach their level, or must not be taken now."""
+        if self._now.skew_ms:
+            raise ClockSkewed(self._now.skew_ms)
+        replicas = self._topology.in_scope(self._owner_set[slot], level.write_scope)
+        copies, serving = len(replicas.owners), replicas.serving
+        level.check(copies + len(replicas.distant))
+        bucket.check()
+        need = replicas.needed(level.w)  # of all owners, also while one of them is bootstrapping (T4)
+        batch = WriteBatch(replicas, need, blind, level.sloppy, self._me in serving)
+        batch.is_healthy, batch.is_synced = is_healthy, level.synced
+        up = copies if is_healthy else replicas.votes([*filter(self._peers.is_up, replicas.writers)])
+        if up < need and level.sloppy and (batch.local or not up):
+            available = self._fallbacks.available(replicas)
+            batch.local = batch.local or self._me in available  # V2: if no owner is up, a fallback node coordinates
+            up = min(copies, up + len(available))
+        if batch.local:
+            if self._store.failed:
+                raise WritesStopped(self._store.failure)
+            if self._store.is_full if is_chosen else self._store.overloaded:
+                raise Overloaded("memtable", self._config.memtable_bytes)
+            if up < need:
+                raise QuorumNotReached(needed=need, acknowledged=up)
+            if not is_healthy and up - sum(map(self._peers.full, serving)) < need:
+                raise Overloaded("send", self._config.queue_bytes_max)
+        return batch
+
+    def _forward(
+        self, key: bytes, slot: int, write: Write, level: Level, blind: bool, sink: Sink, index: int, bucket: Bucket
+    ) -> None:
+        stamp = self._clock.issue()
+        forwarded = messages.ForwardedWrite(key, level.name.encode(), stamp, write, blind, False, bucket.number)
+        self._forwarding.send(forwarded, slot, sink, index)
+
+    def _write_merged(self) -> None:
+        repair = self._reads.quorum.repair
+        merged, repair.merged = repair.merged, []
+        for record in merged:
+            self.repair(*record)
+
+    def seal(self) -> None:
+        """Sends the open batches: writes before reads, which therefore see these writes on every owner (B1)."""
+        if self.open:
+            self._send_open()
+        self._reads.seal()
+
+    def _send_open(self) -> None:
+        for batch in self.batches.close():
+            self.quorum.send(batch)
+
+    # -- a new topology
+
+    def apply_topology(self, change: TopologyChange) -> None:
+        """T5: writes to flushed buckets end. All others go on with the present owners."""
+        if change.ended:
+            self._give_up(Flushed(), "the database was flushed meanwhile", change.ended)
+        former = self._topology.former.get(self._me)
+        if change.moved and former is not None:
+            self._give_up(Replaced(former.story), "this node is no member any more")
+        elif change.moved:
+            self.quorum.move()
+            self.batches.regroup()
+            self._send_open()
+
+    def _give_up(self, refusal: Failure, detail: str, ended: frozenset[bytes] | None = None) -> None:
+        """Refuses the writes that no other node has. The outcome of all others is unknown."""
+        for code, batch in [item for item in self.open.items() if ended is None or item[1].prefix in ended]:
+            del self.open[code]
+            for _, _, _, _, sink, index in batch.rows:
+                sink.failed(index, as_unknown(refusal) if batch.is_again else refusal)
+        self.quorum.give_up(detail, ended)

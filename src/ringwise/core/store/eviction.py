@@ -1,0 +1,150 @@
+"""Evicts records of `memory` buckets that are above their limit (S7). storage/engines/memory.py chooses them.
+
+An eviction is no deletion: it leaves no tombstone, and other owners do not hear of it. So a node also evicts the slots in which
+it may have missed writes, and remembers for each slot the greatest stamp that it has evicted: an older record may be overwritten.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Collection
+from dataclasses import dataclass
+from functools import partial
+from math import inf
+
+from ringwise.core import turn_end
+from ringwise.core.data.keys import POSITION_BITS, is_memory_row
+from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.linearizable import has_mark, is_linearizable
+from ringwise.core.data.merging.register import NO_BALLOT, decode, is_register
+from ringwise.core.data.record import CHECKSUM_BYTES
+from ringwise.core.peers.messages import NodeId
+from ringwise.core.store.shared_state import NodeProtocol, SharedState, TopologyChange
+from ringwise.core.timers import SOON
+
+EVICTIONS_MAX = 256  # in a turn, beside one for each key that the turn has added: three milliseconds
+STALE_SLOTS_MAX = 8  # at once
+RETIRED_BYTES_MAX = 8 * 1024 * 1024  # a bit for each of 64 million new keys
+
+
+@dataclass(eq=False, slots=True)
+class _StaleSlot:
+    prefix: bytes
+    slot: int
+    position: int  # the keys before it are evicted
+    then: Callable[[], None]
+
+
+class Eviction(NodeProtocol):
+    """Keeps the `memory` buckets of this node within their limits."""
+
+    def __init__(self, shared: SharedState, hints_of: Callable[[bytes], list[NodeId]]) -> None:
+        super().__init__(shared)
+        self._hints_of = hints_of
+        self.has_buckets = False
+        self.evicted = 0  # keys since the start
+        self._keys = 0  # after the last turn
+        self._stamps: dict[int, int] = {}  # by slot: the greatest that was evicted
+        self._unknown_upto = self._clock.last  # what was evicted before the start, or by earlier owners
+        self._stale: deque[_StaleSlot] = deque()
+        self.compared: set[NodeId] = set()  # peers whose copies repair has compared since a write could be missed (R5)
+        self._timer = self._timers.add(self._evict_stale)
+        self.apply_rules(())
+        self._turn.on(turn_end.EVICTION, self.end_turn)
+
+    def apply_topology(self, change: TopologyChange) -> None:
+        if change.moved:
+            self._unknown_upto = self._clock.last
+            self.doubt()
+
+    def doubt(self) -> None:
+        """A write may have been missed without a hint, for example because its coordinator has died."""
+        self.compared = set()
+
+    def may_lack_upto(self, slot: int) -> int:
+        """No key with a greater stamp is absent from this slot because it was evicted."""
+        return max(
+            self._stamps.get(slot, 0), min(self._unknown_upto, self._clock.last)
+        )  # V7: it may have been set back
+
+    def may_be_overwritten(self, slot: int, record: bytes) -> bool:
+        """Whether this node may have evicted a later write of the same key. A mere promise does not protect an old value."""
+        if is_register(record):
+            register = decode(record)
+            record = register.state if register.accepted == NO_BALLOT else b""
+        return bool(record) and not has_mark(record) and versions.max_stamp(record) < self.may_lack_upto(slot)
+
+    def evict(self, slot: int, rkey: bytes, record: bytes) -> None:
+        self._dots.retire(record)  # V2: an older copy may come back from another owner
+        self._stamps[slot] = max(self._stamps.get(slot, 0), versions.max_stamp(record))
+        self._journal.store(slot, rkey, record[:CHECKSUM_BYTES], b"")
+
+    def has_evicted_missed_write(self, rkey: bytes) -> bool:
+        """Of a key without a record: whether an owner has missed a write that this node has evicted."""
+        return is_memory_row(rkey) and bool(self._hints_of(rkey))
+
+    def evict_slot(self, prefix: bytes, slot: int, then: Callable[[], None]) -> None:
+        """Evicts all keys of a bucket in the slot, in the background. `then` is called in the turn that logs the last one."""
+        self._stale.append(_StaleSlot(prefix, slot, slot << POSITION_BITS, then))
+        self._timer.wake()
+
+    def limit_retired_dots(self) -> None:
+        if len(self._dots.retired) > RETIRED_BYTES_MAX:  # by evictions, and by all other removals (V2)
+            self._dots.renew(self._rng.randbytes(4))
+
+    def _evict_stale(self) -> float:
+        for _ in range(min(len(self._stale), STALE_SLOTS_MAX)):
+            stale = self._stale.popleft()
+            end, listed = stale.slot + 1 << POSITION_BITS, partial(self._evict_page, stale)
+            if not self._store.cached(stale.position, end, EVICTIONS_MAX // STALE_SLOTS_MAX, b"", listed):
+                self._stale.append(stale)
+                self._timer.wake()
+        return SOON if self._stale else inf
+
+    def _evict_page(self, stale: _StaleSlot, page: list[tuple[bytes, bytes]] | None, end: int) -> None:
+        if page is None or self._store.failed:
+            return  # the sender of the hint asks again
+        for at, rkey in [(at, rkey) for at, (rkey, _) in enumerate(page) if rkey.startswith(stale.prefix)]:
+            record = self._store.find(stale.slot, rkey)
+            if record is None:  # after a start, or a linearizable key. The cache need not hold two of them at once
+                rest = partial(self._evict_page, stale, page[at:], end)
+                self._loader.load(stale.slot, rkey, rest, lambda _error: None)
+                return
+            if record and not is_linearizable(record):
+                self.evict(stale.slot, rkey, record)
+        stale.position = end
+        if end >> POSITION_BITS == stale.slot:
+            self._stale.append(stale)
+            self._timer.wake()
+        else:
+            self.doubt()  # a read may bring an old copy back from an owner that has not got its hint yet
+            stale.then()
+
+    def apply_rules(self, fresh: Collection[bytes]) -> None:
+        """Tells the store the present buckets. The `fresh` incarnations have no rows yet."""
+        rules = self._buckets.memory_rules()
+        if rules or self.has_buckets:
+            self._store.set_memory_buckets(rules, fresh)
+        self.has_buckets = bool(rules)
+        if rules:
+            self._turn.asked |= turn_end.EVICTION
+
+    def end_turn(self) -> None:
+        """The writes of the turn are in the log, so the evictions follow them there."""
+        store = self._store
+        keys = store.memory_keys
+        allowed = 0 if store.failed else EVICTIONS_MAX + max(0, keys - self._keys)
+        while allowed and (victim := store.victim()):
+            allowed, keys = allowed - 1, keys - 1
+            if self._topology.stores(self._peers.me, victim[0]):
+                self.evict(*victim)
+                self.evicted += 1
+                if self._shared.has_key_events:
+                    self._shared.note_vanished(*victim[1:])
+            else:  # it may be a late write to a linearizable key, whose owners cannot evict the old value (V10)
+                store.spill(*victim[:2])
+        self._keys = keys
+        if self.has_buckets:
+            self._turn.next |= turn_end.EVICTION
+        if not (allowed or store.failed):
+            self._timer.wake()  # for another turn

@@ -1,0 +1,337 @@
+"""The interface between the core and storage.
+
+Reads from memory return at once. Whatever needs the disk calls back in a later turn.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Mapping, Sequence
+from typing import NamedTuple, Protocol, TypeAlias, TypeVar
+
+from msgspec import Struct
+
+from ringwise.core.budget import Budget
+from ringwise.core.cluster.document import BucketRules
+from ringwise.core.data.collections.tree import Tree
+from ringwise.core.data.merging.field_times import Expired
+from ringwise.core.data.record import CHECKSUM_BYTES
+from ringwise.core.store.counts import Counts
+from ringwise.core.store.lost_range import Losses
+
+T = TypeVar("T")
+
+# Of records, and of pages. At a millisecond each, an event loop asks for no more (bench/slow_disk.py).
+READS_AT_ONCE = 8
+
+NamesCallback: TypeAlias = Callable[[list[tuple[int, bytes]] | None, int], None]
+DigestsCallback: TypeAlias = Callable[[list[tuple[bytes, bytes]] | None, int], None]
+# (row key, checksum) of the accepted records, the number of entries that were looked at, and the time of the next one.
+DueCallback: TypeAlias = Callable[[list[tuple[bytes, bytes]], int, int], None]
+# (expiry, row key, what has expired) of keys or their fields, and the time up to which all were told before.
+ExpiredCallback: TypeAlias = Callable[[list[tuple[int, bytes, Expired]], int], None]
+
+
+UNREADABLE = bytes(CHECKSUM_BYTES)  # the digest of a record that cannot be read: no other replica has it
+
+
+class DueQuestion(NamedTuple):
+    """Asks for the records that may have something to collect (V8). Times are wall milliseconds."""
+
+    until_ms: int  # they are due by then
+    limit: int  # about so many are looked at
+    wanted: bytes  # a byte for each slot: 1 if its records may be accepted
+    accepts: Callable[[bytes], bool]  # it has to accept dead records, and need not get them. A worker may call it
+    pause_ms: int  # a record that stays is due again after so long, at the earliest
+    is_held_up: bool = False  # nothing can be collected at present
+
+
+class Remains(Struct, gc=False):
+    """What collection needs of a dead record (V8)."""
+
+    slot: int
+    record: bytes  # with its checksum and its dots, but perhaps without its values
+    counted: int  # its packed counts
+    dead_ms: int  # it was dead by this time of the wall clock
+    has_expired: bool  # False: it was deleted
+
+
+class Backlog(NamedTuple):
+    """How far the background work of a store is."""
+
+    scrubbed_ms: int = 0  # by the wall clock, when the last pass of the scrub ended; 0 if none has
+    scrub_share: float = 0.0  # of the pass that is under way
+    unknown: bytes = b""  # by slot: 1 if the scrub has to make its summary anew. The last slots exist in few clusters
+    compaction_bytes: int = 0
+
+    @property
+    def unknown_slots(self) -> int:
+        """With those that the cluster does not have."""
+        return self.unknown.count(1)
+
+
+class SlotRoots(Protocol):
+    @property
+    def roots(self) -> Sequence[int]:
+        """Returns the root of each slot's Merkle tree."""
+
+
+class HashTrees(SlotRoots, Protocol):
+    """Protocols only read the Merkle trees (repair/merkle_tree.py), which the store keeps up to date."""
+
+    ready: bytearray
+
+    @property
+    def buckets(self) -> Mapping[bytes, SlotRoots]: ...
+    def all_ready(self, shared: bytes) -> bool: ...
+    def root(self, shared: bytes) -> int: ...
+    def groups(self, shared: bytes) -> list[int]: ...
+    def slots(self, group: int, shared: bytes) -> list[int | None]: ...
+    def leaves_of(self, slot: int) -> list[int]: ...
+
+
+class LogFailed(Exception):
+    """An append to the commit log has failed (S3)."""
+
+
+class Store(Protocol):
+    """This node's records, by slot and row key."""
+
+    sync_mode: str  # "periodic", "batch" or "off" (S3)
+    budget: Budget  # of all background work of the node (S5)
+    writes_pages: bool  # flushes store large collections as pages, which release 0.4.0 cannot read (S10)
+
+    @property
+    def waits_for_sync(self) -> bool:
+        """No write is acknowledged before it is on the disk: always, or because the present sync takes too long (S3)."""
+
+    @property
+    def position(self) -> int:
+        """The end of the commit log."""
+
+    @property
+    def synced(self) -> int:
+        """The log position up to which everything is on the disk."""
+
+    @property
+    def removed_members(self) -> int:
+        """About how many removals from large collections have left a version (V9), since the start."""
+
+    @property
+    def written(self) -> int:
+        """The number of records that were logged since the start, without removals."""
+
+    @property
+    def failed(self) -> bool:
+        """The log takes no entries, until there is room again or the node is restarted (S3)."""
+
+    @property
+    def failure(self) -> str:
+        """Why the log has failed, and what an operator can do."""
+
+    @property
+    def pressure(self) -> float:
+        """How full the memtable is. At 1, a flush is due (S5)."""
+
+    @property
+    def overloaded(self) -> bool:
+        """The memtable is full, because writes come faster than they are flushed (S5)."""
+
+    @property
+    def is_full(self) -> bool:
+        """It has no room even for the writes that other nodes have begun."""
+
+    def find(self, slot: int, rkey: bytes, known: bytes = b"") -> bytes | None:
+        """The record of a key, or b"" if there is none. None if it is not in memory: then `load` it.
+
+        If `known` begins with the checksum of the record, it may return only that checksum.
+        """
+
+    def put(self, slot: int, rkey: bytes, base: bytes | None, record: bytes) -> None:
+        """Puts a record into the memtable. The caller appends it to the log in the same turn.
+
+        `base`: the checksum of the record that it replaces, or None if that one could not be read.
+        """
+
+    def peek_many(self, slots: Sequence[int], rkeys: Sequence[bytes]) -> list[bytes | None]:
+        """`find` for background work on many keys, which does not count as a use of them."""
+
+    def remove_many(self, slots: Sequence[int], rkeys: Sequence[bytes], present: Sequence[bytes]) -> None:
+        """`put` of no record in the place of each `present` one, for rows of one incarnation."""
+
+    def replace_many(
+        self, slots: Sequence[int], rkeys: Sequence[bytes], bases: Sequence[bytes], records: Sequence[bytes]
+    ) -> list[int]:
+        """Puts each record whose base is the checksum of the present one, or whose key has no record.
+
+        Returns the positions of all others: their keys have another record, or one that is not in memory.
+        """
+
+    def take(self, slots: Sequence[int], rkeys: Sequence[bytes], records: Sequence[bytes], in_haste: bool) -> list[int]:
+        """Puts records of one incarnation that another owner has, if their keys are surely absent. Returns the positions of the
+        others. They need no `append`, and a crash loses them until `flush_taken` is true (T4).
+
+        `in_haste`: no client waits for this node, so its flushes need no pauses.
+        """
+
+    def stage(
+        self, slot: int, rkey: bytes, trees: Sequence[Tree], then: Callable[[list[Tree] | BaseException], None]
+    ) -> None:
+        """Stores the pages of a state that is not the key's record yet (S10). In a later turn, `then` gets equal trees that take
+        next to no memory, or the disk's error. The pages go when no state has them any more. It needs `writes_pages`."""
+
+    def flush_taken(self) -> bool:
+        """Returns whether all taken records are on the disk. If not, they are flushed soon."""
+
+    def append(self, chunks: Sequence[bytes]) -> int:
+        """Appends to the commit log, and returns its new end. Raises LogFailed, and then `failed` is set."""
+
+    def sync_soon(self) -> None:
+        """Has the log synced up to its present end, in every sync mode but `off`."""
+
+    def load(self, slot: int, rkey: bytes, then: Callable[[], None]) -> bool:
+        """Loads a record, and calls `then`. Calls for one key are answered in their order. False if too many wait (B4)."""
+
+    def pin(self, rkey: bytes) -> None:
+        """Once its record is loaded, it stays in memory, however small the cache is. For a step that needs several (R12)."""
+
+    def unpin(self, rkey: bytes) -> None: ...
+
+    def names(self, bucket: bytes, start: int, end: int, limit: int, then: NamesCallback) -> bool:
+        """Lists the bucket's keys with start <= position < end (core/data/keys.py): about `limit` of them, deleted ones included.
+
+        `then` is called at once or in a later turn. It gets pairs (position, key) in ascending order, and the position up to
+        which the list is complete; keys of one position are never separated. It gets None in place of the list if the disk
+        could not be read. Returns False if too many wait (B4).
+        """
+
+    @property
+    def tree(self) -> HashTrees:
+        """The Merkle tree of all buckets, without the writes that are still to be folded in (R5)."""
+
+    def fold(self, limit: int) -> bool:
+        """Adds up to `limit` written keys to the tree, in about a microsecond each. Returns whether the tree has them all."""
+
+    def digests(self, start: int, end: int, limit: int, wanted: bytes, then: DigestsCallback) -> bool:
+        """As `names`, for all buckets, with pairs (row key, checksum of the record) in any order.
+
+        `wanted` has a byte for each slot, 1 or 0. If it is empty, all are wanted, and the leaves of the tree that lie completely
+        in the range are corrected.
+        """
+
+    def cached(self, start: int, end: int, limit: int, wanted: bytes, then: DigestsCallback) -> bool:
+        """As `digests`, for the `memory` buckets alone, which are in no tree (S7)."""
+
+    def read_range(
+        self, start: int, end: int, limit: int, wanted: bytes, bytes_max: int, then: DigestsCallback
+    ) -> bool:
+        """As `digests`, with the records in the place of their checksums, about `bytes_max` of them. They are not checked.
+
+        Of a large collection, and of a record above `bytes_max`, it still lists the checksum.
+        """
+
+    def search(
+        self,
+        start: int,
+        end: int,
+        limit: int,
+        wanted: bytes,
+        accepts: Callable[[bytes], bool],
+        then: DigestsCallback,
+    ) -> bool:
+        """As `digests`, for the records in the `wanted` slots that the function `accepts`. They may have been replaced meanwhile.
+
+        A worker may call `accepts`.
+        """
+
+    def judge(
+        self,
+        bucket: bytes,
+        start: int,
+        end: int,
+        limit: int,
+        verdict: Callable[[bytes | None], bytes],
+        then: DigestsCallback,
+    ) -> bool:
+        """As `names`, with pairs (row key, verdict) in any order, and without those whose verdict is b"".
+
+        A worker may call `verdict`. It gets None for a record that is damaged, and may for one too large to read along.
+        """
+
+    def settle(self, limit: int) -> bool:
+        """Adds up to `limit` written keys to the counts, for two milliseconds at most. Returns whether these have them all."""
+
+    def counts(self, bucket: bytes, wanted: bytes) -> Counts | None:
+        """Of a bucket in the `wanted` slots, as far as it is settled (S9). None while some of these slots are not ready.
+
+        That takes up to two milliseconds. If `wanted` is empty, it returns the counts of all slots at once, ready or not.
+        """
+
+    def counts_by_slot(self, bucket: bytes) -> tuple[Mapping[int, int], Mapping[int, int]]:
+        """The packed counts of a bucket, and how many of these keys `due` has found expired, with records that stay for now."""
+
+    @property
+    def expired_keys(self) -> int:
+        """The number of such keys in all buckets and slots."""
+
+    def due(self, question: DueQuestion, then: DueCallback) -> None:
+        """Finds records in the index of deaths (S9). They may have been replaced meanwhile. Ask one question at a time."""
+
+    def remains(self, rkeys: Sequence[bytes]) -> list[Remains | None]:
+        """Of the present records, as far as they were lately found dead. Their `record` is enough for `remove_many`."""
+
+    def read_remains(self, rkeys: Sequence[bytes], until_ms: int, then: Callable[[], None]) -> None:
+        """Reads records for `remains`, past the cache. Calls `then` now or in a later turn."""
+
+    def watch_expiries(self, buckets: frozenset[bytes]) -> None:
+        """Turns `find_expired` on for the buckets with these numbers, and off for all others (R13)."""
+
+    def find_expired(self, until_ms: int, then: ExpiredCallback) -> bool:
+        """Call it several times a second, and soon again if it returns True. `then` gets each key about a second after its
+        expiry at most, perhaps more than once."""
+
+    def has_lost(self, slot: int, rkey: bytes) -> bool:
+        """After a PageUnreadable: whether the record is a damaged one now (S4)."""
+
+    def take_unpurged(self) -> list[tuple[int, bytes]]:
+        """(slot, row key) of the collections that have raised Unpurged since the last call (S10)."""
+
+    def scrub(self, wall_ms: int) -> list[tuple[int, bytes]]:
+        """Tells the scrub the time. Returns (slot, row key) of the records that it has found damaged since the last call, with
+        an empty row key for a place that could not be listed."""
+
+    @property
+    def losses(self) -> Losses: ...
+
+    @property
+    def backlog(self) -> Backlog: ...
+
+    def set_live_buckets(
+        self, live: Collection[bytes], fresh: Collection[bytes], void: Sequence[tuple[bytes, bytes]]
+    ) -> None:
+        """From now on, only hints and the rows of these incarnations of buckets (six bytes each) count.
+
+        `fresh`: incarnations that have just begun, and have no rows yet. `void`: ranges of other prefixes (low <= prefix < high,
+        ascending), whose rows are removed in the background.
+        """
+
+    def set_memory_buckets(self, rules: Mapping[bytes, BucketRules], fresh: Collection[bytes]) -> None:
+        """The live incarnations that have the engine `memory`, with their rules (S7)."""
+
+    @property
+    def memory_keys(self) -> int:
+        """The number of keys in `memory` buckets."""
+
+    def spill(self, slot: int, rkey: bytes) -> None:
+        """Leaves a victim to the disk, in place of evicting it."""
+
+    def victim(self) -> tuple[int, bytes, bytes] | None:
+        """(slot, row key, record) that should be evicted next; None if all `memory` buckets are within their limits."""
+
+    def read_pages(self, job: Callable[[], T], then: Callable[[T | BaseException], None]) -> None:
+        """As `compute`, for a job that mostly waits for pages. Many of them wait side by side, and one computes at a time."""
+
+    def compute(self, job: Callable[[], T], then: Callable[[T | BaseException], None]) -> None:
+        """Runs a long job in a worker. `then` gets its result, or its exception, in a later turn."""
+
+    def end_turn(self) -> bool:
+        """Starts the work for the disk that the turn has collected. Returns whether its background work should run soon."""

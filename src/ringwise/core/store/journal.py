@@ -1,0 +1,129 @@
+"""The one way by which protocols store a record (S2): into the memtable at once, and into the log at the end of the turn, before
+anything is sent."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Sequence
+from itertools import groupby
+
+from ringwise.core import turn_end
+from ringwise.core.data.collections.collection_sync import changes_since, ready_to_send
+from ringwise.core.data.collections.head import collection_in, encode_head, is_inline
+from ringwise.core.data.collections.indexed_collection import in_latest_snapshot
+from ringwise.core.data.collections.pages import Snapshot
+from ringwise.core.data.keys import BUCKET_BYTES, may_have_pages, storage_key
+from ringwise.core.data.record import CHECKSUM_BYTES, size_of
+from ringwise.core.peers.chunks import Chunk, Row, encode_chunk, encode_rows
+from ringwise.core.store.interface import LogFailed, Store
+from ringwise.core.turn_end import TurnEnd
+
+CHUNK_ROWS_MAX, ROW_BYTES_MAX = 256, 16 * 1024  # a larger record begins a chunk
+
+
+class Journal:
+    """What this turn has stored."""
+
+    def __init__(self, store: Store, turn: TurnEnd) -> None:
+        self._store, self.turn = store, turn
+        turn.on(turn_end.LOG, self.commit)
+        self.entries: list[bytes | list[Row]] = []  # chunks, encoded or not
+        self._votes: list[Row] = []  # the last of these with votes
+        self.first: list[Row] = []  # one chunk, which the log has as a whole or not at all
+        # A batch of writes is encoded once, for the log and for its frames. So it stages its rows, and logs them when it closes.
+        self.stage_value = store.put  # nobody waits for a plain value
+        # Row keys that blocked commands wait for (core/updates/waiters.py).
+        self.watched: Collection[bytes] = ()
+        self.changed: dict[bytes, None] = {}  # those of them that were stored
+        self.on_commit: Callable[[list[bytes]], None] | None = None  # gets all chunks, while keys are tracked (R18)
+
+    def log_staged(self, chunk: bytes) -> None:
+        self.entries.append(chunk)
+        self.turn.asked |= turn_end.LOG
+
+    def stage(self, slot: int, rkey: bytes, base: bytes | None, record: bytes) -> None:
+        """Into the memtable alone."""
+        self._store.put(slot, rkey, base, record)
+        if rkey in self.watched:
+            self.changed[rkey] = None
+            self.turn.asked |= turn_end.WAITERS
+
+    def store(
+        self, slot: int, rkey: bytes, base: bytes | None, record: bytes, *, first: bool = False, chunk: bytes = b""
+    ) -> None:
+        """`base`: the checksum of the present record; None if that cannot be read.
+
+        `first`: for hints, so that a log with a torn end has no copy without its hint. `chunk`: the row, if it is encoded
+        already. Raises PageUnreadable before it has changed anything.
+        """
+        logged = record if chunk or type(record) is bytes else self._as_logged(slot, rkey, base or b"", record)
+        self.stage(slot, rkey, base, record)
+        self.turn.asked |= turn_end.LOG
+        entries, row = self.entries, (slot, rkey, base or b"", logged)
+        last = entries[-1] if entries and not chunk and size_of(record) <= ROW_BYTES_MAX else None
+        if first:
+            self.first.append(row)
+        elif isinstance(last, list) and len(last) < CHUNK_ROWS_MAX and last[0][1].startswith(rkey[:BUCKET_BYTES]):
+            last.append(row)
+        else:
+            entries.append(chunk or [row])
+
+    def store_vote(self, slot: int, rkey: bytes, base: bytes, row: bytes) -> None:
+        """The same for a row of step_rows.py, which is plain, and for which no command waits. HOT"""
+        self._store.put(slot, rkey, base, row)
+        votes, entries = self._votes, self.entries
+        if not entries or entries[-1] is not votes or len(votes) >= CHUNK_ROWS_MAX or len(row) > ROW_BYTES_MAX:
+            votes = self._votes = []
+            entries.append(votes)
+            self.turn.asked |= turn_end.LOG
+        votes.append((slot, rkey, base, row))
+
+    def _as_logged(self, slot: int, rkey: bytes, base: bytes, record: bytes) -> bytes:
+        """A large collection to which no delta leads is logged as its head, with the pages that are only in memory (S10)."""
+        state = collection_in(record)
+        may_page = state is not None and self._store.writes_pages and may_have_pages(rkey)
+        if state is None or not may_page or is_inline(state) or changes_since(base, record):
+            return ready_to_send(base, record)
+        state = in_latest_snapshot(state)
+        generation = state.rows.snapshot.generation_of(storage_key(slot, rkey))
+        if generation is None and type(state.rows.snapshot) is not Snapshot:  # the pages are those of another key
+            return ready_to_send(base, record)
+        return encode_head(record, state.trees, generation)
+
+    def store_chunk(self, chunk: Chunk, encoded: bytes) -> list[int]:
+        """The same for the records of a frame that were made from the present ones. Returns the positions of the others. HOT"""
+        others = self._store.replace_many(chunk.slots, chunk.rkeys, chunk.bases, chunk.records)
+        if self.watched:
+            self.changed.update(dict.fromkeys(filter(self.watched.__contains__, chunk.rkeys)))
+            self.turn.asked |= turn_end.WAITERS
+        if not others:
+            self.entries.append(encoded)
+            self.turn.asked |= turn_end.LOG
+        elif len(left := set(others)) < len(chunk.slots):
+            rows = zip(chunk.slots, chunk.rkeys, chunk.bases, chunk.records, strict=True)
+            self.entries.append([row for position, row in enumerate(rows) if position not in left])
+            self.turn.asked |= turn_end.LOG
+        return others
+
+    def remove(self, rows: Sequence[tuple[int, bytes, bytes]]) -> None:
+        """Removes records: (slot, row key, present record). HOT"""
+        for _, of_bucket in groupby(rows, lambda row: row[1][:BUCKET_BYTES]):
+            slots, rkeys, present = zip(*of_bucket, strict=True)
+            self._store.remove_many(slots, rkeys, present)
+            bases = [record[:CHECKSUM_BYTES] for record in present]
+            self.entries.append(encode_chunk(slots, rkeys, bases, [b""] * len(rkeys)))
+            self.turn.asked |= turn_end.LOG
+
+    def commit(self) -> None:
+        """One append. If it fails, the store says so, and the operations that rely on it are refused."""
+        chunks = [each if isinstance(each, bytes) else encode_rows(each) for each in self.entries]
+        if self.first:
+            chunks.insert(0, encode_rows(self.first))
+            self.first.clear()
+        self.entries.clear()
+        self._votes.clear()
+        if self.on_commit is not None:
+            self.on_commit(chunks)
+        try:
+            self._store.append(chunks)
+        except LogFailed:
+            return

@@ -1,0 +1,86 @@
+"""Keeps ordinary states that have met the record of a linearizable key, until the owners have agreed on them (V10).
+
+Fallback nodes, and owners that lack the mark, acknowledge ordinary writes. A marked record replaces such a state, or its owner
+refuses it. So the state gets a row of its own among the hints, and is handed over from there
+(core/consensus/late_handover.py).
+
+    key of the row    six zeros, in the place of an owner | checksum of the state | row key
+
+Invariant: the row is in the log before the record or the hint that had the state is gone.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+
+from ringwise.core.cluster.document import NODE_ID_BYTES
+from ringwise.core.cluster.ring import slot_of
+from ringwise.core.data.keys import HINTS
+from ringwise.core.data.merging import register
+from ringwise.core.data.merging.dots import DotSource
+from ringwise.core.data.merging.linearizable import is_linearizable, is_set_aside
+from ringwise.core.data.merging.versions import has_seen_all
+from ringwise.core.data.record import CHECKSUM_BYTES, encoded
+from ringwise.core.store.interface import Store
+from ringwise.core.store.journal import Journal
+from ringwise.core.store.synced_log import SyncedLog
+from ringwise.core.timers import Signal
+
+LATE = bytes(NODE_ID_BYTES)  # the keys of these rows begin with it
+_ROW_KEY_AT = len(LATE) + CHECKSUM_BYTES
+
+
+def written_row(key: bytes) -> bytes:
+    """The row key to which a late write belongs."""
+    return key[_ROW_KEY_AT:]
+
+
+class LateWrites:
+    """The late writes on this node, by the keys of their rows."""
+
+    def __init__(self, store: Store, journal: Journal, dots: DotSource, synced_log: SyncedLog) -> None:
+        self._synced_log = synced_log
+        self._store = store
+        self._dots = dots
+        self.keys: set[bytes] = set()
+        self.queue: deque[bytes] = deque()  # those that are not being handed over
+        self.added = Signal()
+        self._journal = journal
+
+    def keep(self, rkey: bytes, state: bytes) -> None:
+        """Keeps an ordinary state of a key that is linearizable."""
+        self._dots.retire(state)  # V2: the agreed state may lack the last dots of this node
+        key = LATE + state[:CHECKSUM_BYTES] + rkey
+        if state and key not in self.keys:
+            self._put(key, b"", encoded(state))  # the pages of a collection end with its own key
+            self.add(key)
+
+    def keep_replaced(self, rkey: bytes, record: bytes, *before: bytes) -> None:
+        """The result of a merge takes the place of those `before`. If it is linearizable, this keeps what it has set aside.
+
+        That a register has seen a state proves nothing, because what it has accepted need not last.
+        """
+        if not (is_linearizable(record) or any(map(register.is_register, before))):
+            return
+        self._synced_log.note()
+        ordinary = register.decode(record).ordinary
+        for each in before:
+            if register.is_register(record) or register.is_register(each) or is_set_aside(each):
+                state = register.decode(each).ordinary
+                if state and not has_seen_all(ordinary, state):
+                    self.keep(rkey, state)
+
+    def add(self, key: bytes) -> None:
+        """Adds a row to the index."""
+        if key not in self.keys:
+            self.keys.add(key)
+            self.queue.append(key)
+            self.added.notify()
+
+    def delete(self, key: bytes) -> None:
+        """The key has the write, or a later one."""
+        self.keys.remove(key)
+        self._put(key, key[len(LATE) : _ROW_KEY_AT], b"")
+
+    def _put(self, key: bytes, base: bytes, state: bytes) -> None:
+        self._journal.store(slot_of(key), HINTS.row_key(key), base, state, first=True)

@@ -1,0 +1,201 @@
+"""Loads records that are not in memory (B4), and replaces damaged ones (S4).
+
+An operation on such a key waits here until the store has loaded the record, and then begins again. A record that cannot be
+read, or whose checksum is wrong, is not absent: this node has lost it, and gets it from other owners. Any N - majority + 1 of
+them have every write that a majority acknowledged, so that many must answer. If they do not, the operation fails, and the next
+one tries again.
+
+A client may have seen a write that only the lost record had. So after such a loss, the node issues its dots under a new
+incarnation (V2).
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable, Iterable, Iterator
+from itertools import takewhile
+from typing import TypeAlias
+
+from ringwise.core import turn_end
+from ringwise.core.config import NodeConfig
+from ringwise.core.data.collections.page_faults import PageUnreadable
+from ringwise.core.data.keys import is_btree_row, split_storage_key
+from ringwise.core.data.merging.dots import DotSource
+from ringwise.core.errors import Failure, Overloaded, RecordDamaged
+from ringwise.core.fibers import wait, wait_for_each
+from ringwise.core.sink import NullSink
+from ringwise.core.status_conditions import Conditions
+from ringwise.core.store.interface import READS_AT_ONCE, Store
+from ringwise.core.store.journal import Journal
+from ringwise.core.store.page_loads import Job, PageLoads, Then
+
+Operation: TypeAlias = tuple[Callable[[], None], Callable[[Failure], None]]  # begins it again, or refuses it
+
+
+class LostRecord(NullSink):
+    """A damaged record, and the operations that wait until other owners have sent it."""
+
+    def __init__(self, loader: RecordLoader, slot: int, rkey: bytes) -> None:
+        self._loader = loader
+        self.slot = slot
+        self.rkey = rkey
+        self.waiting: list[Operation] = []
+
+    def found(self, index: int, record: bytes) -> None:
+        self._loader.restore(self, record)
+        for again, _ in self.waiting:
+            again()
+
+    def failed(self, index: int, error: Failure) -> None:
+        self._loader.give_up(self)
+        for _, refuse in self.waiting:
+            refuse(error)
+
+
+class RecordLoader:
+    """Loads records for all protocols of a node."""
+
+    def __init__(
+        self,
+        store: Store,
+        dots: DotSource,
+        config: NodeConfig,
+        conditions: Conditions,
+        rng: random.Random,
+        journal: Journal,
+    ) -> None:
+        self._store = store
+        self._dots = dots
+        self._config = config
+        self._conditions = conditions
+        self._rng = rng
+        self._journal = journal
+        self._pages, self._long_reads = PageLoads(store.read_pages, READS_AT_ONCE), PageLoads(store.compute, 1)
+        self._lost: dict[bytes, LostRecord] = {}
+        self.to_fetch: list[LostRecord] = []  # from other owners (`ReadCoordinator.fetch_lost`)
+        self.damaged = 0  # records and lost ranges, in this run
+        self._loss = 0  # the number of the last loss of a range
+        self.last_load = 0  # its number
+        self._loading: dict[int, bytes] = {}  # row keys of the loads under way by number, the oldest first
+
+    def has_pending(self, upto: int) -> bool:
+        """Whether a load with a number up to this one is still under way."""
+        return bool(self._loading) and next(iter(self._loading)) <= upto
+
+    def rows(self, upto: int) -> Iterator[bytes]:
+        """The row keys of these loads."""
+        return map(self._loading.__getitem__, takewhile(upto.__ge__, self._loading))
+
+    def load(self, slot: int, rkey: bytes, again: Callable[[], None], refuse: Callable[[Failure], None]) -> None:
+        """Calls `again` when the record is in memory, or `refuse`. Calls for one key are answered in their order."""
+        number = self.last_load = self.last_load + 1
+        self._loading[number] = rkey
+
+        def succeed() -> None:
+            del self._loading[number]
+            again()
+
+        def fail(error: Failure) -> None:
+            del self._loading[number]
+            refuse(error)
+
+        def loaded() -> None:
+            if self._store.find(slot, rkey) is not None:
+                succeed()
+            else:
+                self._fetch(slot, rkey, (succeed, fail))
+
+        lost = self._lost.get(rkey)
+        if lost is not None and len(lost.waiting) < self._config.cold_queue_max:
+            lost.waiting.append((succeed, fail))  # B1: behind earlier operations
+        elif lost is not None or not self._store.load(slot, rkey, loaded):
+            fail(Overloaded("cold key", self._config.cold_queue_max))
+
+    def wait_for(self, slot: int, rkey: bytes) -> None:
+        """`load` for a fiber."""
+        wait(lambda then: self.load(slot, rkey, then, then))
+
+    def wait_for_all(self, rows: Iterable[tuple[int, bytes]]) -> None:
+        """The same for the cold ones of some slots and row keys. A record that cannot be loaded stays cold. HOT"""
+        if cold := [row for row in rows if self._store.find(*row) is None]:
+            wait_for_each(lambda row, then: self.load(*row, then, then), cold, len(cold))
+
+    @property
+    def has_room_for_pages(self) -> bool:
+        return len(self._pages.waiting) + len(self._long_reads.waiting) < self._config.cold_queue_max
+
+    def read_pages(self, job: Job, then: Then, *, is_long: bool = False) -> None:
+        """After a PageCold: a worker runs a job that reads the pages. `then` gets its fault, if it has one."""
+        number = self.last_load = self.last_load + 1
+        self._loading[number] = b""
+
+        def done(fault: PageUnreadable | None) -> None:
+            del self._loading[number]
+            then(fault)
+
+        (self._long_reads if is_long else self._pages).add(job, done)
+
+    def recover(self, fault: PageUnreadable, again: Callable[[], None], refuse: Callable[[Failure], None]) -> None:
+        """As `load`, for an operation that has met a damaged page. It is refused if another try could meet the same one."""
+        slot, rkey = split_storage_key(fault.head_key)
+        if self._store.has_lost(slot, rkey):
+            self.load(slot, rkey, again, refuse)
+        else:
+            refuse(fault.failure)
+
+    def wait_for_repair(self, fault: PageUnreadable) -> None:
+        """`recover` for a fiber."""
+        wait(lambda then: self.recover(fault, then, then))
+
+    def repair_scrubbed(self, wall_ms: int) -> None:
+        """Has the records repaired that the scrub has found damaged. If that fails, its next pass finds them again."""
+        for slot, rkey in self._store.scrub(wall_ms):
+            self._report_damage()
+            if rkey:
+                self.load(slot, rkey, lambda: None, lambda _error: None)
+
+    def note_loss(self) -> None:
+        """The store has lost a range. All its records need only one new incarnation: each makes version vectors longer."""
+        if self._loss != self._store.losses.number:
+            self._loss = self._store.losses.number
+            self._note_damage()
+
+    def _note_damage(self) -> None:
+        self.damaged += 1
+        self._report_damage()
+        self._dots.renew(self._rng.randbytes(4))  # V2: before the node writes anything else
+
+    def _report_damage(self) -> None:
+        self._conditions.set(
+            "records_damaged",
+            "records on this node's disk are damaged; each is fetched from the other owners when it is found",
+            "check the disk (dmesg, SMART); if it is bad, run 'ringwise replace' for this node, and start it on another one",
+        )
+
+    def _fetch(self, slot: int, rkey: bytes, operation: Operation) -> None:
+        """The record is damaged: has it fetched from other owners."""
+        if rkey not in self._lost:
+            losses = self._store.losses
+            if losses.covers(slot, rkey) and not (losses.is_salvaging or is_btree_row(rkey)):
+                self.note_loss()
+            else:
+                self._note_damage()
+            self._lost[rkey] = LostRecord(self, slot, rkey)
+            self.to_fetch.append(self._lost[rkey])
+            self._journal.turn.asked |= turn_end.LOST_RECORDS
+        self._lost[rkey].waiting.append(operation)
+
+    def restore(self, lost: LostRecord, record: bytes) -> None:
+        """Puts the merged state of the other owners in the place of the damaged record."""
+        del self._lost[lost.rkey]
+        if self._store.find(lost.slot, lost.rkey) is None:
+            self._journal.store(lost.slot, lost.rkey, None, record)
+
+    def refuse_waiting(self, rkey: bytes) -> None:
+        """The lost record is on its way, but too late for the operations that wait for it."""
+        waiting, self._lost[rkey].waiting = self._lost[rkey].waiting, []
+        for _, refuse in waiting:
+            refuse(RecordDamaged("this node is copying it from the other owners"))
+
+    def give_up(self, lost: LostRecord) -> None:
+        del self._lost[lost.rkey]

@@ -1,0 +1,138 @@
+"""What all protocols of a node share: the links to its peers, the topology, the store, clocks and settings."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from math import inf
+from typing import NamedTuple
+
+from ringwise.core import turn_end
+from ringwise.core.cluster.bucket_catalog import BucketCatalog
+from ringwise.core.cluster.topology import Topology
+from ringwise.core.config import NodeConfig
+from ringwise.core.data.merging.dots import DotSource
+from ringwise.core.errors import StampTooFar
+from ringwise.core.fibers import Fibers
+from ringwise.core.hybrid_clock import HybridClock, wall_of
+from ringwise.core.peers import messages
+from ringwise.core.peers.requests import Peers
+from ringwise.core.slices import Slices
+from ringwise.core.status_conditions import Conditions
+from ringwise.core.store.expiry_search import ExpirySearch
+from ringwise.core.store.guarded_keys import GuardedKeys
+from ringwise.core.store.interface import Store
+from ringwise.core.store.journal import Journal
+from ringwise.core.store.late_writes import LateWrites
+from ringwise.core.store.long_steps import LongSteps
+from ringwise.core.store.proposals import Proposals
+from ringwise.core.store.record_loader import RecordLoader
+from ringwise.core.store.synced_log import SyncedLog
+
+
+class TopologyChange(NamedTuple):
+    """The effect of a newer topology document on operations that are under way (T5)."""
+
+    ended: frozenset[bytes]  # incarnations of buckets that were flushed or dropped
+    moved: bool  # slots have other owners
+
+
+@dataclass(eq=False)
+class SharedState:
+    """One for each node."""
+
+    peers: Peers
+    topology: Topology
+    store: Store
+    dots: DotSource
+    clock: HybridClock
+    config: NodeConfig
+    rng: random.Random
+    conditions: Conditions
+    slices: Slices = field(default_factory=Slices)
+
+    def __post_init__(self) -> None:
+        self.buckets = BucketCatalog(self.topology)
+        self.now = self.peers.now
+        self.journal = Journal(self.store, self.peers.turn)
+        self.loader = RecordLoader(self.store, self.dots, self.config, self.conditions, self.rng, self.journal)
+        self.synced_log, self.guarded = SyncedLog(self.store, self.peers.turn), GuardedKeys()
+        self.proposals: Proposals = {}
+        self.expiry_search = ExpirySearch(self.store, self.topology, self.peers.timers)
+        self.late_writes = LateWrites(self.store, self.journal, self.dots, self.synced_log)
+        self.long_steps = LongSteps(self.slices, self.peers, self.topology, self.config)
+        self.fibers, self.slices.in_worker = Fibers(), self.loader.read_pages
+        self.requests = 0  # grows while this node serves clients, or their coordinators
+        self.has_key_events = False  # in any bucket (R13)
+        # Meanwhile: (row key, record) of the keys that this node has evicted, or found expired in a linearizable step.
+        self.vanished: list[tuple[bytes, bytes]] = []
+        self.keeps_records = False  # S8: a backup waits for this node's snapshot, so no record is deleted
+
+    def note_vanished(self, rkey: bytes, record: bytes) -> None:
+        self.vanished.append((rkey, record))
+        self.peers.turn.asked |= turn_end.KEY_EVENTS
+
+
+class NodeProtocol:
+    """A protocol of a node. It has the shared state under these names."""
+
+    # Python finds the attributes of an object more slowly if more than 30 of them are not in slots.
+    __slots__ = (
+        "_buckets", "_clock", "_conditions", "_config", "_dots", "_journal", "_live", "_loader", "_long_steps", "_now",
+        "_peers", "_rng", "_shared", "_store", "_timers", "_topology", "_turn",
+    )  # fmt: skip
+
+    def __init__(self, shared: SharedState) -> None:
+        self._shared = shared
+        self._peers = shared.peers
+        self._topology = shared.topology
+        self._buckets = shared.buckets
+        self._live = shared.buckets.live  # incarnations in force, as the prefixes of row keys; changed in place
+        self._store = shared.store
+        self._dots = shared.dots
+        self._clock = shared.clock
+        self._now = shared.now
+        self._timers, self._turn = shared.peers.timers, shared.peers.turn
+        self._config = shared.config
+        self._rng = shared.rng
+        self._conditions = shared.conditions
+        self._journal = shared.journal
+        self._loader = shared.loader
+        self._long_steps = shared.long_steps
+
+    def _refuse_epoch(self, epoch: int) -> int:
+        """T5: the reason to refuse a question that needs the same epoch here, or 0."""
+        if epoch == self._topology.epoch:
+            return 0
+        return messages.BEHIND if epoch > self._topology.epoch else messages.STALE
+
+    def _nearest(self, nodes: Iterable[messages.NodeId]) -> list[messages.NodeId]:
+        """R10: those in this node's data centre first, in their order. Then the others, by their measured round trips."""
+        distant, round_trips_ms = self._topology.distant, self._peers.round_trips_ms
+        return sorted(nodes, key=lambda node: round_trips_ms.get(node, inf) if node in distant else -1.0)
+
+    @property
+    def _timeout_ms(self) -> float:
+        """How long this node waits for an answer: the request timeout, or longer while it is slow itself (B3)."""
+        return self._config.request_timeout_ms * self._now.slowness
+
+    def _hedge_ms(self, nodes: Iterable[messages.NodeId]) -> float:
+        """After this time, the answers of these nodes count as slow. The way to another data centre takes longer."""
+        distant = self._topology.distant.intersection(nodes)
+        way_ms = max((self._peers.round_trips_ms.get(node, 0.0) for node in distant), default=0.0)
+        return self._config.hedge_ms * self._now.slowness + way_ms
+
+    def _observe(self, stamp: int) -> bool:
+        """V7: the clock advances past another member's stamp. Returns False if this is too far in the future."""
+        try:
+            self._clock.observe(stamp, self._now.wall_ms)
+        except StampTooFar:
+            if not self._now.confirm(wall_of(stamp), self._clock.max_offset_ms):
+                return False
+            self._timers.wake_all()  # the node believes the jump of its clock now
+            self._clock.observe(stamp, self._now.wall_ms)
+        return True
+
+    def apply_topology(self, change: TopologyChange) -> None:
+        """A newer document is in force. The node calls this once for each document."""

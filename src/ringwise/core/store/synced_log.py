@@ -1,0 +1,55 @@
+"""Answers that wait for the disk in every sync mode but `off`: those about linearizable keys (R7), and reads at `strong` in
+sync mode `batch` (R3).
+
+A node remembers up to which position its log has anything that such an answer may rest on. So a read waits only while a write of
+a linearizable key is on its way to the disk, and never for plain writes.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+
+from ringwise.core import turn_end
+from ringwise.core.fibers import Work
+from ringwise.core.store.interface import Store
+from ringwise.core.turn_end import TurnEnd
+
+
+class SyncedLog:
+    """Of one node. The calls keep their order."""
+
+    def __init__(self, store: Store, turn: TurnEnd) -> None:
+        self._store, self._turn = store, turn
+        self._position = 0
+        self._new: list[Work] = []
+        self._waiting: deque[tuple[int, list[Work]]] = deque()
+        self._is_noted = False
+        turn.on(turn_end.SYNCED_ANSWERS, self.go_on)
+
+    def note(self) -> None:
+        """This turn stores something that the answers from now on rest on."""
+        self._is_noted = True
+        self._turn.asked |= turn_end.SYNCED_ANSWERS
+
+    def after(self, then: Work) -> None:
+        """Calls `then` when all that was noted is on the disk, or the log has failed; at the earliest at the end of the turn."""
+        self._new.append(then)
+        self._turn.asked |= turn_end.SYNCED_ANSWERS
+
+    def go_on(self) -> None:
+        """The log has all of this turn. HOT"""
+        store, waiting = self._store, self._waiting
+        if self._is_noted or store.waits_for_sync:
+            self._position, self._is_noted = store.position, False
+        if self._new:
+            waiting.append((self._position, self._new))
+            self._new = []
+            if self._position > store.synced and store.sync_mode != "batch":
+                store.sync_soon()
+        due: list[Work] = []
+        while waiting and (waiting[0][0] <= store.synced or store.failed or store.sync_mode == "off"):
+            due += waiting.popleft()[1]
+        if waiting:
+            self._turn.next |= turn_end.SYNCED_ANSWERS
+        for then in due:
+            then()

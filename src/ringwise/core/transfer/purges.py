@@ -1,0 +1,76 @@
+"""Drops the ended members of a large collection, if many have ended and many are left (S10).
+
+    the store asks for it ─▶ this node catches up with the other owners ─▶ tree_transfer.py writes the rest, in staged parts
+
+It also drops a large collection that one of another type hides, once a write has replaced it (replaced_types.py).
+The collector asks for that.
+
+A purge deletes members at all owners. So it must not rest on an expiry that a write has extended or removed elsewhere,
+nor drop a type that a later write shows there.
+
+Invariant: a purge first fixes the time by which it judges expiry, and then gets the changes of all owners, since one may have
+acknowledged such a write alone. If an owner does not answer, it drops only what a DEL has ended.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from functools import partial
+
+from ringwise.core.peers.messages import NodeId
+from ringwise.core.store.shared_state import NodeProtocol, SharedState
+from ringwise.core.transfer.catch_up import CatchUp
+
+
+@dataclass(slots=True)
+class _Purge:
+    slot: int
+    rkey: bytes
+    wall_ms: int
+    unasked: list[NodeId]
+    answered: list[NodeId]
+
+
+class Purges(NodeProtocol):
+    """The purges of this node. If one fails, the store or the collector asks again."""
+
+    def __init__(self, shared: SharedState, catch_up: CatchUp) -> None:
+        super().__init__(shared)
+        self._catch_up = catch_up
+        self._running: set[bytes] = set()  # row keys
+
+    def begin_wanted(self) -> None:
+        for slot, rkey in self._store.take_unpurged():
+            self._begin(slot, rkey)
+
+    def drop_replaced_types(self, slot: int, rkey: bytes) -> None:
+        """Does nothing while an owner is down."""
+        if all(owner == self._peers.me or self._peers.is_up(owner) for owner in self._writers(slot)):
+            self._begin(slot, rkey)
+
+    def _begin(self, slot: int, rkey: bytes) -> None:
+        me = self._peers.me
+        if rkey not in self._running and self._topology.stores(me, slot):
+            self._running.add(rkey)
+            self._go_on(_Purge(slot, rkey, self._now.slowest_ms, self._peers.up(self._writers(slot)), [me]))
+
+    def _go_on(self, purge: _Purge) -> None:
+        slot, rkey = purge.slot, purge.rkey
+        if purge.unasked:
+            owner = purge.unasked.pop()
+            bring = partial(self._catch_up.bring, owner, slot, rkey)
+            # Twice, because the first call may only join a question that was sent before the purge began.
+            bring(lambda _state: bring(partial(self._brought, purge, owner)))
+        else:
+            knows_all = all(owner in purge.answered for owner in self._writers(slot))
+            wall_ms = purge.wall_ms if knows_all else 0
+            self._catch_up.purge(slot, rkey, wall_ms, lambda _state: self._running.remove(rkey))
+
+    def _writers(self, slot: int) -> Sequence[NodeId]:
+        return self._topology.sets[self._topology.owner_set[slot]].writers
+
+    def _brought(self, purge: _Purge, owner: NodeId, state: bytes | None) -> None:
+        if state is not None:
+            purge.answered.append(owner)
+        self._go_on(purge)

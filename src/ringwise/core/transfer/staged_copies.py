@@ -1,0 +1,164 @@
+"""An owner's part in a large copy (V11): it stages the parts that come, and keeps the body until a step places it.
+
+Nothing of this is logged. A copy that is given up, or whose owner restarts, leaves only pages that the free list deletes (S10).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import partial
+from math import inf
+
+from ringwise.core.cluster.bucket_catalog import Bucket
+from ringwise.core.cluster.ring import slot_of_row
+from ringwise.core.data.collections import collection_sync
+from ringwise.core.data.collections.building import body_of, empty_trees, placed, with_part
+from ringwise.core.data.collections.indexed_collection import IndexedCollection
+from ringwise.core.data.collections.tree import Tree
+from ringwise.core.data.keys import BUCKET_BYTES, BUCKET_NUMBER_BYTES
+from ringwise.core.data.merging import register, versions
+from ringwise.core.data.record import CHECKSUM
+from ringwise.core.operations.table import MISTAKES, failure_of
+from ringwise.core.peers import messages
+from ringwise.core.peers.link import Link
+from ringwise.core.peers.messages import FindStaged, StagedReply, StagePart, encode
+from ringwise.core.store.shared_state import NodeProtocol, SharedState
+
+KEPT_TIMEOUTS = 60  # request timeouts without a part
+LOOK_MS = 50  # until a copy that was placed gives up its memory
+LOGGED_BYTES_MAX = 2 * 1024 * 1024  # of pages in memory that the log gets with the head
+Reply = Callable[[int], None]  # gets 0, or the reason for a refusal
+
+
+@dataclass(eq=False)
+class _Copy:
+    bucket: Bucket
+    slot: int
+    rkey: bytes
+    name: bytes  # of its body in the bucket
+    trees: list[Tree]
+    used_ms: float = 0.0
+    count: int = 0  # of the parts in the trees
+    is_busy: bool = False
+
+    @property
+    def memory_bytes(self) -> int:
+        return sum(tree.memory_bytes for tree in self.trees)
+
+
+class StagedCopies(NodeProtocol):
+    """Those for the keys of this node."""
+
+    def __init__(
+        self, shared: SharedState, is_pending: Callable[[int], bool], is_proposed: Callable[[bytes], bool]
+    ) -> None:
+        """`is_pending`: whether this node has accepted changes in a slot that are not settled (R12). `is_proposed`: whether
+        it may still store a change of a row key, as its holder."""
+        super().__init__(shared)
+        self._is_pending, self._is_proposed = is_pending, is_proposed
+        self._copies: dict[bytes, _Copy] = {}  # by actor
+        self._timer = self._timers.add(self._drop_ended)
+
+    def receive(self, link: Link, message: StagePart | FindStaged) -> None:
+        self.answer(message, lambda refused: self._peers.post(link, encode(StagedReply(message.id, refused))))
+
+    def answer(self, message: StagePart | FindStaged, reply: Reply) -> None:
+        """The sender repeats a message that gets no answer."""
+        if message.epoch > self._topology.epoch:
+            return
+        bucket = self._buckets.get(int.from_bytes(message.rkey[:BUCKET_NUMBER_BYTES]))
+        if bucket is None or not bucket.has_pages or message.rkey[:BUCKET_BYTES] not in self._live:
+            reply(messages.STALE)
+        elif isinstance(message, FindStaged):
+            self._find(message, reply)
+        elif self._store.failed:
+            reply(messages.NOT_WRITING)
+        else:
+            self._take(bucket, message, reply)
+
+    # -- parts
+
+    def _take(self, bucket: Bucket, message: StagePart, reply: Reply) -> None:
+        actor = message.actor
+        if not message.number and actor not in self._copies:
+            trees = empty_trees(message.role)
+            self._copies[actor] = _Copy(bucket, message.slot, message.rkey, bucket.row_key(actor), trees)
+            self._timer.after(LOOK_MS)
+        if (copy := self._copies.get(actor)) is None or message.number > copy.count:
+            reply(messages.LACKING)
+            return
+        copy.used_ms = self._now.now_ms
+        if message.number < copy.count:
+            reply(0)
+        elif not copy.is_busy:
+            copy.is_busy = True
+            then = partial(self._appended, copy, message, reply)
+            self._store.compute(partial(with_part, copy.trees, message.part), then)
+
+    def _appended(self, copy: _Copy, message: StagePart, reply: Reply, trees: list[Tree] | BaseException) -> None:
+        if isinstance(trees, list):
+            copy.trees, room = trees, self._config.memtable_bytes // 2
+            is_full = sum(each.memory_bytes for each in self._copies.values()) > room
+            has_share = copy.memory_bytes * len(self._copies) > room
+            if (is_full or copy.memory_bytes > LOGGED_BYTES_MAX) if message.part.totals else is_full and has_share:
+                self._store.stage(copy.slot, copy.rkey, trees, partial(self._keep, copy, message, reply))
+                return
+        self._keep(copy, message, reply, trees)
+
+    def _keep(self, copy: _Copy, message: StagePart, reply: Reply, trees: list[Tree] | BaseException) -> None:
+        if isinstance(trees, BaseException):
+            if isinstance(trees, MISTAKES):  # the store reports its own faults
+                failure_of(trees, self._conditions)
+            self._drop(message.actor)
+            reply(messages.DAMAGED)
+            return
+        copy.trees, copy.count, copy.is_busy = trees, copy.count + 1, False
+        if (totals := message.part.totals) is not None:
+            copy.bucket.staged[copy.name] = body_of(message.role, message.actor, trees, totals)
+        reply(0)
+
+    # -- bodies
+
+    def _bodies(self, rkey: bytes) -> list[IndexedCollection]:
+        """Those that are complete, for this key."""
+        own = [each.bucket.staged.get(each.name) for each in self._copies.values() if each.rkey == rkey]
+        return list(filter(None, own))
+
+    def next_body(self, rkey: bytes, record: bytes) -> IndexedCollection | None:
+        """One that the record has not seen. A peer whose state is far from the record has probably just placed it."""
+        state = register.decode(record).state
+        return next((body for body in self._bodies(rkey) if body.rows and not versions.has_seen_all(state, body)), None)
+
+    def resolve(self, rkey: bytes, stub: bytes) -> IndexedCollection | None:
+        """The state that a stub stands for, if this node has its body."""
+        states = (placed(body, *collection_sync.placement_in(stub)) for body in self._bodies(rkey))
+        return next((each for each in states if each[CHECKSUM] == stub[CHECKSUM]), None)
+
+    def has_result(self, rkey: bytes, stub: bytes) -> bool:
+        """Whether the record in memory, ordinary or linearizable, has all of the state that a stub stands for."""
+        return collection_sync.has_all(register.decode(self._store.find(slot_of_row(rkey), rkey) or b"").state, stub)
+
+    def _find(self, message: FindStaged, reply: Reply) -> None:
+        slot, rkey, stub = message.slot, message.rkey, message.stub
+        if self._store.find(slot, rkey) is None:
+            self._loader.load(slot, rkey, partial(self._find, message, reply), lambda _error: reply(messages.DAMAGED))
+        else:
+            has_it = self.resolve(rkey, stub) or self.has_result(rkey, stub)
+            reply(0 if has_it or self._is_proposed(rkey) else messages.LACKING)
+
+    def _drop_ended(self) -> float:
+        """Drops the copies that were placed, or given up."""
+        for actor, copy in list(self._copies.items()):
+            is_old = copy.used_ms + KEPT_TIMEOUTS * self._timeout_ms < self._now.now_ms
+            if not copy.is_busy and (self._is_placed(actor, copy) or (is_old and not self._is_pending(copy.slot))):
+                self._drop(actor)
+        return self._now.now_ms + LOOK_MS if self._copies else inf
+
+    def _is_placed(self, actor: bytes, copy: _Copy) -> bool:
+        record = self._store.find(copy.slot, copy.rkey) if copy.name in copy.bucket.staged else None
+        return record is not None and versions.seen_dots(record).has_actor(actor)
+
+    def _drop(self, actor: bytes) -> None:
+        copy = self._copies.pop(actor)
+        copy.bucket.staged.pop(copy.name, None)

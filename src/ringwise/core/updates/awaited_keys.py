@@ -1,0 +1,202 @@
+"""The keys of an owner that blocked commands wait for (R14): it wakes their nodes when it has stored something.
+
+waiters.py has the other side, and the messages. A line counts for some seconds after it was told, or after its node and this
+owner have agreed on all their lines.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable
+from functools import partial
+from math import inf
+from typing import NamedTuple
+
+from xxhash import xxh3_64_intdigest
+
+from ringwise.core import turn_end
+from ringwise.core.data.collections.page_faults import PageUnreadable
+from ringwise.core.data.keys import BUCKET_BYTES
+from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.lifetime import NEVER, lifetime
+from ringwise.core.data.merging.register import is_register
+from ringwise.core.data.record import state_in_register
+from ringwise.core.data.types import or_stream
+from ringwise.core.data.types.or_map import KINDS
+from ringwise.core.peers.link import Link
+from ringwise.core.peers.messages import Awaiting, Line, NodeId, Wake
+from ringwise.core.peers.requests import Peers
+from ringwise.core.store.shared_state import NodeProtocol, SharedState
+
+TELL_MS = 1_000
+FORGET_MS = 3 * TELL_MS + TELL_MS // 2  # a node tells its lines again two periods after the last agreement
+LINES_MAX = 500  # in a frame (B3)
+STIRRED = 0  # as the ticket of a Wake: the key has no members, but a command would not simply find it absent
+
+
+def digest_of(line: Line) -> int:
+    """That of several lines is the exclusive or of theirs."""
+    return line.length and xxh3_64_intdigest(b"%b %d %d %b" % (line.role.encode(), line.ticket, line.length, line.rkey))
+
+
+def send_lines(peers: Peers, by_node: dict[NodeId, list[Line]], message: type[Awaiting | Wake]) -> None:
+    for node, lines in by_node.items():
+        for at in range(0, len(lines), LINES_MAX):
+            peers.post_over_any_link(node, message(lines[at : at + LINES_MAX]))
+
+
+class _Heard(NamedTuple):
+    line: Line
+    at_ms: float
+
+
+class AwaitedKeys(NodeProtocol):
+    """The lines of all nodes for the keys that this node owns. `wake_own` gets those of this node."""
+
+    def __init__(self, shared: SharedState, wake_own: Callable[[list[Line]], None]) -> None:
+        super().__init__(shared)
+        self._wake_own = wake_own
+        self.heard: dict[bytes, dict[tuple[NodeId, str], _Heard]] = {}  # by row key, then by node and content type
+        self._journal.watched = self.heard
+        self.changed = self._journal.changed  # of these keys, in this turn
+        self._unsettled: dict[bytes, None] = {}  # not absent at the last look, so their Wake may have been lost
+        self._moves_ms: dict[
+            bytes, int
+        ] = {}  # from when a stream does not end at the id for which all its readers wait
+        self._digests: dict[NodeId, int] = {}  # of the lines of each node
+        self._agreed_ms: dict[NodeId, float] = {self._peers.me: inf}
+        self._review_ms = 0.0
+        self._timer = self._timers.add(self._review)
+
+    def receive(self, link: Link, message: Awaiting) -> None:
+        self.note(link.peer, message.lines)
+        if message.digest and message.digest == self._digests.get(link.peer):
+            self._agreed_ms[link.peer] = self._now.now_ms
+            moved = self.moved() if message.question else []
+            if len(moved) <= LINES_MAX:
+                self._peers.post_over_any_link(link.peer, Wake([], message.digest, message.question, moved))
+
+    def moved(self) -> list[bytes]:
+        """The keys at which `$` may mean another id than that of their lines."""
+        return [*self.changed, *(rkey for rkey, at_ms in self._moves_ms.items() if at_ms <= self._now.wall_ms)]
+
+    def note(self, node: NodeId, lines: list[Line]) -> None:
+        for line in lines:
+            self._forget(node, line)
+            if line.length and (line.role in KINDS or line.role.startswith(or_stream.ROW)):
+                self.heard.setdefault(line.rkey, {})[node, line.role] = _Heard(line, self._now.now_ms)
+                self._digests[node] = self._digests.get(node, 0) ^ digest_of(line)
+            if line.rkey in self.heard:
+                self._look_at(line.rkey)
+        self._timer.at(self._review_ms)
+
+    def _look_at(self, rkey: bytes) -> None:
+        self.changed[rkey] = None
+        self._turn.asked |= turn_end.WAITERS
+
+    def _forget(self, node: NodeId, line: Line) -> None:
+        heard = self.heard.get(line.rkey, {})
+        if before := heard.pop((node, line.role), None):
+            if digest := self._digests.pop(node, 0) ^ digest_of(before.line):
+                self._digests[node] = digest
+            if not heard:
+                del self.heard[line.rkey]
+                self._moves_ms.pop(line.rkey, None)
+                self._unsettled.pop(line.rkey, None)
+
+    def is_spoken_for(self, slot: int, rkey: bytes, role: str) -> bool:
+        """Whether the key has members here, and all of them are for commands that wait."""
+        earlier = sum(line.length for _, line in self._lines_for(rkey) if line.role == role)
+        return bool(earlier) and 0 < self._count(_state_in(self._store.find(slot, rkey) or b""), role) <= earlier
+
+    def _lines_for(self, rkey: bytes) -> list[tuple[NodeId, Line]]:
+        """Of the nodes that are up."""
+        return [(node, each.line) for (node, _), each in self.heard.get(rkey, {}).items() if self._peers.is_up(node)]
+
+    def _count(self, state: bytes, role: str) -> int:
+        wall_ms = self._now.wall_ms
+        is_there = state and versions.allows_type(role, state, wall_ms)
+        return versions.fields_in(KINDS[role], state, wall_ms).count if is_there else 0
+
+    def wake(self) -> None:
+        """For the keys that have changed."""
+        by_node: defaultdict[NodeId, list[Line]] = defaultdict(list)
+        changed = list(self.changed)
+        self.changed.clear()
+        for rkey in changed:
+            if rkey in self.heard and rkey[:BUCKET_BYTES] in self._live:
+                for node, line in self._to_wake(rkey):
+                    by_node[node].append(line)
+        own = by_node.pop(self._peers.me, [])
+        send_lines(self._peers, by_node, Wake)
+        self._wake_own(own)
+
+    def _to_wake(self, rkey: bytes) -> list[tuple[NodeId, Line]]:
+        slot = next(iter(self.heard[rkey].values())).line.slot
+        record, self._moves_ms[rkey] = self._store.find(slot, rkey), 0
+        if record is None:  # if it cannot be loaded, the other owners wake, and this one tries again in a second
+            self._unsettled[rkey] = None
+            self._loader.load(slot, rkey, partial(self._look_at, rkey), lambda _error: None)
+            return []
+        state, lines = _state_in(record), self._lines_for(rkey)
+        of_streams = [each for each in lines if each[1].role not in KINDS]
+        others = [each for each in lines if each[1].role in KINDS]
+        try:
+            self._note_end(rkey, state)
+            return self._for_entries(rkey, record, of_streams) + self._for_members(rkey, record, others)
+        except PageUnreadable:
+            self._unsettled[rkey] = None
+            return []
+
+    def _note_end(self, rkey: bytes, state: bytes) -> None:
+        roles = {role for _, role in self.heard[rkey] if or_stream.is_for_all(role)}
+        stream = or_stream.stream_in(state, self._now.wall_ms) if roles else None
+        if not roles or (stream is not None and roles == {or_stream.wanted_after(stream.head().last)}):
+            del self._moves_ms[rkey]
+            if roles and self._now.wall_ms < (ends_ms := lifetime(state).ends_ms) < NEVER:
+                self._moves_ms[rkey] = ends_ms
+
+    def _for_entries(self, rkey: bytes, record: bytes, lines: list[tuple[NodeId, Line]]) -> list[tuple[NodeId, Line]]:
+        """All readers of a stream, and the first consumer of each group. An expiry ends the wait of a consumer, too."""
+        state, wall_ms, wanted = _state_in(record), self._now.wall_ms, {line.role for _, line in lines}
+        roles = {role for role in wanted if or_stream.has_wanted(state, wall_ms, role)}
+        stirs = bool(lines) and (is_register(record) or or_stream.stream_in(state, wall_ms) is None)
+        if roles or stirs or (any(map(or_stream.is_for_group, wanted)) and versions.registers(state)):
+            self._unsettled[rkey] = None
+        stirred = [(node, line._replace(ticket=STIRRED)) for node, line in lines if stirs and line.role not in roles]
+        woken = {}
+        for node, line in sorted(lines, key=lambda each: each[1].ticket, reverse=True):
+            if line.role in roles:
+                woken[line.role, or_stream.is_for_all(line.role) and node] = node, line
+        return [*woken.values(), *stirred]
+
+    def _for_members(self, rkey: bytes, record: bytes, lines: list[tuple[NodeId, Line]]) -> list[tuple[NodeId, Line]]:
+        if not lines:
+            return []
+        if not (state := _state_in(record)) or versions.visible_version(state, self._now.wall_ms) is None:
+            return [(node, line._replace(ticket=STIRRED)) for node, line in lines] if is_register(record) else []
+        self._unsettled[rkey] = None
+        roles = {role for role in {line.role for _, line in lines} if self._count(state, role)}
+        served = [(line.ticket, node, line) for node, line in lines if line.role in roles]
+        stirred = [(node, line._replace(ticket=STIRRED)) for node, line in lines if line.role not in roles]
+        return [min(served)[1:], *stirred] if served else stirred
+
+    def _review(self) -> float:
+        """Once in a period: forgets the lines that no longer count, and wakes again."""
+        if self._now.now_ms < self._review_ms:
+            return self._review_ms if self.heard else inf
+        self._review_ms = self._now.now_ms + TELL_MS
+        for rkey in self._unsettled:
+            self._look_at(rkey)
+        self._unsettled.clear()
+        old_ms = self._now.now_ms - FORGET_MS
+        doubtful = {node for node in self._digests if self._agreed_ms.get(node, -inf) <= old_ms}
+        for heard in list(self.heard.values()) if doubtful else ():
+            for (node, _), (line, at_ms) in list(heard.items()):
+                if node in doubtful and at_ms <= old_ms:
+                    self._forget(node, line)
+        return self._review_ms if self.heard else inf
+
+
+def _state_in(record: bytes) -> bytes:
+    return state_in_register(record) if is_register(record) else record

@@ -1,0 +1,116 @@
+"""A key that several owners use all the time stays with the first one (B5). The others send it their commands, which then share
+its rounds. Those of one turn are a bundle, with one receipt (R19). A bundle runs at `strong`, and only steps of one level
+share a round. So the first owner bundles its own commands, too.
+
+Invariants
+* Only a command that has certainly not run there runs here.
+* No command passes a plain SET of this node (B1).
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from functools import partial
+
+from ringwise.core.cluster.bucket_catalog import Bucket
+from ringwise.core.cluster.formats import Format
+from ringwise.core.consensus.held_keys import HeldKeys
+from ringwise.core.consensus.hold import Hold, Waiting
+from ringwise.core.consistency import QUORUM, STRONG
+from ringwise.core.errors import Failure, UnknownOutcome
+from ringwise.core.operations.bundle import Bundle, decode_replies
+from ringwise.core.operations.table import BUNDLE, COMMANDS
+from ringwise.core.replication.forwarding import Forwarding
+from ringwise.core.replication.routes import Run
+from ringwise.core.sink import Sink
+from ringwise.core.store.shared_state import NodeProtocol, SharedState
+
+CONTENDED_STEPS_MIN = 3  # that have waited together for another holder. For fewer, a receipt costs more than it saves
+SENT_FOR_MS = 500  # afterwards, this node finds out whether the key is still contended
+LONE_BUNDLES_MAX = 4  # of one command, in a row. Then the contention was only a burst
+BUNDLED_MAX, BUNDLED_BYTES_MAX = 64, 4096  # commands, and the size of each
+
+
+class Bundling(NodeProtocol):
+    """`run_here` runs a step as any other."""
+
+    def __init__(self, shared: SharedState, forwarding: Forwarding, keys: HeldKeys, run_here: Run) -> None:
+        super().__init__(shared)
+        self._forwarding, self._keys, self._run_here = forwarding, keys, run_here
+        self.names: dict[bytes, int] = {}  # the row keys of their groups, each with its count of lone bundles
+        self._unsent: dict[bytes, _Sent] = {}  # by row key
+
+    def note_queued(self, hold: Hold, other_holds: int) -> None:
+        """It has waited for another holder. A node with many holds is just busy, and their rounds share frames anyway."""
+        if len(hold.waiting) < CONTENDED_STEPS_MIN + other_holds or not hold.may_decide or hold.bucket.grouped:
+            return
+        if self._topology.allows(Format.BUNDLES) and not self._topology.spans_datacenters:
+            self.note_contended(hold.rkey)
+
+    def note_contended(self, name: bytes) -> None:
+        if name not in self.names:
+            self.names[name] = 0
+            self._timers.after(SENT_FOR_MS, partial(self._forget, name))
+
+    def _forget(self, name: bytes) -> None:
+        self.names.pop(name, None)
+
+    def _is_for_another(self, slot: int) -> bool:
+        return next(filter(self._peers.is_up, self._topology.serving[slot]), self._peers.me) != self._peers.me
+
+    def takes(self, name: bytes, rkey: bytes, waiting: Waiting, bucket: Bucket) -> bool:
+        """Of a step on one of the `names`. HOT"""
+        step = waiting.step
+        if not (step.is_brief and step.name == COMMANDS and waiting.level in (QUORUM, STRONG)):
+            return False
+        if waiting.sink.is_forwarded() or waiting.sink.may_hold_on():
+            return False
+        if bucket.has_events or sum(map(len, step.parts())) > BUNDLED_BYTES_MAX:
+            return False
+        if (sent := self._unsent.get(rkey)) is None or len(sent.steps) == BUNDLED_MAX:
+            sent = self._unsent[rkey] = _Sent(self, name, bucket, [])
+            self._keys.acceptor.after_log(partial(self._send, rkey, sent))
+        sent.steps.append(waiting)
+        return True
+
+    def _send(self, rkey: bytes, sent: _Sent) -> None:
+        self._unsent.pop(rkey, None)
+        if sent.name in self.names:
+            self.names[sent.name] = lone = self.names[sent.name] + 1 if len(sent.steps) == 1 else 0
+            if lone == LONE_BUNDLES_MAX:
+                self._forget(sent.name)
+        key, bundle = sent.steps[0].key, Bundle(BUNDLE, steps=[each.step for each in sent.steps])
+        has_write = any(rkey in each.rkeys for each in self._keys.writes.batches.sent.values() if each.blind)
+        if not self._is_for_another(sent.bucket.slot_of(key)):
+            self._run_here(key, bundle, STRONG, sent, 0, sent.bucket)
+        elif has_write or not self._forwarding.send_with_receipt(key, bundle, STRONG, sent, sent.bucket):
+            self.take_back(sent, 0)
+
+    def take_back(self, sent: _Sent, first: int) -> None:
+        self._forget(sent.name)
+        for each in sent.steps[first:]:
+            self._run_here(each.key, each.step, each.asked, each.sink, each.index, sent.bucket)
+
+
+@dataclass(eq=False, slots=True)
+class _Sent(Sink):
+    """The sink of a bundle."""
+
+    _bundling: Bundling
+    name: bytes
+    bucket: Bucket
+    steps: list[Waiting]
+
+    def replied(self, index: int, reply: bytes) -> None:
+        replies = decode_replies(reply)
+        for each, its in zip(self.steps, replies, strict=False):
+            each.sink.replied(each.index, its)
+        if len(replies) < len(self.steps):
+            self._bundling.take_back(self, len(replies))
+
+    def failed(self, index: int, error: Failure) -> None:
+        if error.code != UnknownOutcome.code:
+            self._bundling.take_back(self, 0)
+            return
+        for each in self.steps:
+            each.sink.failed(each.index, error)

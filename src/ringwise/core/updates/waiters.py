@@ -1,0 +1,295 @@
+"""Commands that wait until a key has a member, such as BLPOP (R14).
+
+    their node: a line for each key ── Awaiting: the ticket of the first in the line ──▶ each owner (awaited_keys.py)
+    the first one tries again       ◀── Wake ── the owner has stored members, and knows no node with an earlier ticket
+
+A waiter holds no reservation, and gets no member here: it runs its command again, as any client would. So no data depend on these
+messages. Each second, a node sends an owner one digest of its lines. If the owner does not agree, the node tells them all again,
+which makes up for lost messages and restarts.
+
+A line is *quiet* when a command has waited in it for a while, and nobody has woken it. The next commands join it without a try,
+and the owners are not told who comes and goes. They have a ticket that is too early, so they wake this node, which then tells
+them the present one.
+
+A reader of streams may wait behind `$`, their last ids. It joins their quiet lines, too, and asks each owner one question:
+whether the streams still end where these lines wait. That is as good as a read of them all.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+from itertools import takewhile
+from math import inf
+from typing import Protocol, TypeAlias
+
+from msgspec import Struct
+
+from ringwise.core import turn_end
+from ringwise.core.cluster.bucket_catalog import Bucket
+from ringwise.core.data.keys import BUCKET_BYTES
+from ringwise.core.data.types.or_stream import is_for_all
+from ringwise.core.peers.link import Link
+from ringwise.core.peers.messages import Awaiting, Line, NodeId, Wake
+from ringwise.core.store.shared_state import NodeProtocol, SharedState
+from ringwise.core.updates.awaited_keys import STIRRED, TELL_MS, AwaitedKeys, digest_of, send_lines
+
+QUIET_MS = 500  # far longer than a Wake takes
+
+Wanted: TypeAlias = tuple[int, bytes, str]  # slot, row key, and the role of the waiter
+
+
+class Waiter(Protocol):
+    keys: list[bytes]
+    has_tried: bool
+
+    @property
+    def bucket(self) -> Bucket: ...
+
+    def roles(self) -> Sequence[str]:
+        """For each key: the content type of the collection, or what is wanted of a stream (core/data/types/or_stream.py)."""
+
+    def wake(self) -> None:
+        """One of its keys may have a member now."""
+
+
+@dataclass(eq=False, slots=True)
+class _Line:
+    wanted: Wanted
+    owners: Sequence[NodeId]
+    told: Line  # what they have
+    waiters: dict[Waiter, int] = field(default_factory=dict)  # with their tickets
+    is_quiet: bool = False
+    woken_ms: float = -1.0
+
+    @property
+    def truth(self) -> Line:
+        return Line(*self.wanted, next(iter(self.waiters.values()), 0), len(self.waiters))
+
+
+class _Place(Struct):
+    ticket: int
+    lines: list[_Line]
+    since_ms: float
+
+
+class _Question(Struct):
+    """For a waiter behind `$`."""
+
+    lines: list[_Line]
+    then: Callable[[bool], None]
+    until_ms: float
+    owners: set[tuple[NodeId, ...]]  # of each line
+    agreed: set[NodeId] = set()
+
+
+class Waiters(NodeProtocol):
+    """The waiters of this node."""
+
+    def __init__(self, shared: SharedState) -> None:
+        super().__init__(shared)
+        self._places: dict[Waiter, _Place] = {}  # in the order of arrival
+        self._lines: dict[Wanted, _Line] = {}
+        self.untold: dict[_Line, None] = {}  # lines that have changed in this turn
+        self._vacant: dict[_Line, float] = {}  # quiet lines without a waiter, and since when
+        self._digests: dict[NodeId, int] = {}  # of what each other owner was told
+        self._asked: dict[NodeId, int] = {}  # the digests that they have yet to agree to
+        self._agreed: set[NodeId] = {self._peers.me}
+        self._quiet_readers: dict[bytes, _Line] = {}  # by row key: a quiet line for all entries of its stream
+        self._questions: dict[int, _Question] = {}
+        self._epoch = 0
+        self._review_ms = 0.0
+        self._owned = AwaitedKeys(shared, self._wake)
+        self.changed, self.receive = self._owned.changed, self._owned.receive
+        self._timer = self._timers.add(self._review)
+        self._turn.on(turn_end.WAITERS, self.seal)
+
+    def add(self, waiter: Waiter, ticket: int = 0) -> None:
+        lines = [self._lines.get(each) or self._open(each) for each in _wanted_by(waiter)]
+        self._enter(waiter, lines, ticket)
+
+    def add_if_quiet(self, waiter: Waiter) -> bool:
+        """Adds a newcomer that need not try, because the owners would have told of any change of its keys."""
+        lines = []
+        for wanted in _wanted_by(waiter):
+            line = self._lines.get(wanted)
+            if line is None or not line.is_quiet:
+                return False
+            lines.append(line)
+        self._enter(waiter, lines, 0)
+        return True
+
+    def add_at_ends(self, waiter: Waiter, then: Callable[[list[str] | None], None]) -> bool:
+        """The same behind `$`. In a later turn, `then` gets its roles, or None if it has to try after all."""
+        heads, readers = waiter.bucket.heads, self._quiet_readers
+        lines = [line for key in waiter.keys if (line := readers.get(heads[len(key)] + key))]
+        if len(set(lines)) < len(waiter.keys) or self._topology.spans_datacenters:
+            return False
+
+        def answered(is_right: bool) -> None:
+            then([line.wanted[2] for line in lines] if is_right else None)
+
+        self._enter(waiter, lines, 0)
+        number, owners = self._clock.issue(), {tuple(line.owners) for line in lines}
+        self._questions[number] = _Question(lines, answered, self._now.now_ms + self._hedge_ms(()), owners)
+        self._timer.after(self._hedge_ms(()))
+        for owner in sorted({each for some in owners for each in some} - {self._peers.me}):
+            self._peers.post_over_any_link(owner, Awaiting([], self._digests.get(owner, 0), number))
+        return True
+
+    def _take_answer(self, owner: NodeId, number: int, moved: list[bytes]) -> None:
+        question, rkeys = self._questions[number], {*moved, *self._owned.moved()}
+        question.agreed |= {owner, self._peers.me}
+        if rkeys and any(line.wanted[1] in rkeys for line in question.lines):
+            self._questions.pop(number).then(False)
+        elif all(len(question.agreed.intersection(some)) > len(some) // 2 for some in question.owners):
+            self._questions.pop(number).then(True)
+
+    def _open(self, wanted: Wanted) -> _Line:
+        is_live = wanted[1][:BUCKET_BYTES] in self._live
+        line = _Line(wanted, self._topology.serving[wanted[0]] if is_live else (), Line(*wanted, 0, 0))
+        return self._lines.setdefault(wanted, line)
+
+    def _enter(self, waiter: Waiter, lines: list[_Line], ticket: int) -> None:
+        ticket = ticket or self._clock.issue()
+        self._places[waiter] = _Place(ticket, lines, self._now.now_ms)
+        for line in lines:
+            line.waiters[waiter] = ticket
+            if line.is_quiet:
+                self._vacant.pop(line, None)
+            else:
+                self._tell_later(line)
+
+    def remove(self, waiter: Waiter) -> None:
+        place, now_ms = self._places.pop(waiter), self._now.now_ms
+        for line in place.lines:
+            del line.waiters[waiter]
+            if not line.is_quiet and line.woken_ms < place.since_ms <= now_ms - QUIET_MS and line not in self.untold:
+                line.is_quiet = self._is_watched(line)
+                if line.is_quiet and is_for_all(line.wanted[2]):
+                    self._quiet_readers[line.wanted[1]] = line
+            if not line.is_quiet:
+                self._tell_later(line)
+            elif not line.waiters:
+                self._vacant[line] = now_ms
+
+    def _is_watched(self, line: _Line) -> bool:
+        """Whether most owners have the line. The one that coordinates a plain SET does not look for waiters."""
+        return len(self._agreed.intersection(line.owners)) > max(1, len(line.owners) // 2)
+
+    def is_late(self, waiter: Waiter) -> bool:
+        """Whether this node owns a key of a newcomer, and all its members are for earlier waiters."""
+        return bool(self._owned.heard) and any(self._owned.is_spoken_for(*each) for each in _wanted_by(waiter))
+
+    # -- owners
+
+    def woken(self, link: Link, message: Wake) -> None:
+        if message.digest and self._asked.get(link.peer) == message.digest:
+            del self._asked[link.peer]
+            self._agreed.add(link.peer)
+        if message.question in self._questions:
+            self._take_answer(link.peer, message.question, message.moved)
+        self._wake(message.lines)
+
+    def _wake(self, woken: list[Line]) -> None:
+        """Each owner sends it, so the later ones may name a ticket that was served already."""
+        for slot, rkey, role, ticket, _ in woken:
+            if (line := self._lines.get((slot, rkey, role))) is None:
+                continue
+            self._end_quiet(line)
+            if ticket == STIRRED:
+                for waiter in [each for each in line.waiters if not each.has_tried]:
+                    waiter.wake()
+            elif is_for_all(role):
+                for waiter in list(line.waiters):
+                    waiter.wake()
+            elif line.waiters and line.truth.ticket == ticket:
+                next(iter(line.waiters)).wake()
+
+    def _end_quiet(self, line: _Line) -> None:
+        line.woken_ms = self._now.now_ms
+        if line.is_quiet:
+            line.is_quiet = False
+            if self._quiet_readers.get(line.wanted[1]) is line:
+                del self._quiet_readers[line.wanted[1]]
+            self._vacant.pop(line, None)
+            self._tell_later(line)
+
+    def _tell_later(self, line: _Line) -> None:
+        self.untold[line] = None
+        self._turn.asked |= turn_end.WAITERS
+
+    def _tell(self) -> None:
+        by_owner: defaultdict[NodeId, list[Line]] = defaultdict(list)
+        for line in self.untold:
+            before, line.told = line.told, line.truth
+            difference = digest_of(before) ^ digest_of(line.told)
+            for owner in line.owners:
+                by_owner[owner].append(line.told)
+                self._digests[owner] = self._digests.get(owner, 0) ^ difference
+            if not line.waiters:
+                del self._lines[line.wanted]
+        self.untold.clear()
+        self._digests.pop(self._peers.me, None)
+        self._owned.note(self._peers.me, by_owner.pop(self._peers.me, []))
+        send_lines(self._peers, by_owner, Awaiting)
+        self._timer.at(self._review_ms)
+
+    def _compare(self) -> None:
+        """Tells all lines to the owners that have not agreed to the last digest, and sends the next one."""
+        self._digests = {owner: digest for owner, digest in self._digests.items() if digest}
+        doubtful, self._asked = self._asked.keys() & self._digests, dict(self._digests)
+        if lost := self._agreed & doubtful:
+            self._agreed -= lost
+            for line in [each for each in self._lines.values() if each.is_quiet and not self._is_watched(each)]:
+                self._end_quiet(line)
+        for owner, digest in self._digests.items():
+            if owner in doubtful and (owner in self._peers.links or owner in self._peers.incoming):
+                lines = [line.told for line in self._lines.values() if owner in line.owners]
+                send_lines(self._peers, {owner: lines}, Awaiting)
+            self._peers.post_over_any_link(owner, Awaiting([], digest))
+
+    # -- turns
+
+    def seal(self) -> None:
+        """Tells the owners of the lines that have changed, and wakes the first waiter of each key that has."""
+        if self.untold:
+            self._tell()
+        if self.changed:
+            self._owned.wake()
+
+    def _review(self) -> float:
+        for number, question in list(self._questions.items()):
+            if question.until_ms <= self._now.now_ms or self._epoch != self._topology.epoch:
+                self._questions.pop(number).then(False)
+        if self._epoch != self._topology.epoch:
+            self._epoch = self._topology.epoch
+            self._line_up_anew()
+        now_ms = self._now.now_ms
+        if now_ms >= self._review_ms:
+            self._review_ms = now_ms + TELL_MS
+            for line in list(takewhile(lambda each: self._vacant[each] <= now_ms - TELL_MS, self._vacant)):
+                self._end_quiet(line)
+            self._compare()
+        return min([self._review_ms if self._lines else inf, *(each.until_ms for each in self._questions.values())])
+
+    def _line_up_anew(self) -> None:
+        """Keys may have other owners, or other row keys."""
+        places, self._places = self._places, {}
+        for line in self._lines.values():
+            line.waiters.clear()
+            self._tell_later(line)
+        self._vacant.clear()
+        self._quiet_readers.clear()
+        self._tell()
+        for waiter, place in places.items():
+            self.add(waiter, place.ticket)
+        for waiter in [each for each in places if each.bucket.dropped]:
+            waiter.wake()
+
+
+def _wanted_by(waiter: Waiter) -> list[Wanted]:
+    bucket = waiter.bucket
+    pairs = dict.fromkeys(zip(waiter.keys, waiter.roles(), strict=True))
+    return [(bucket.slot_of(key), bucket.heads[len(key)] + key, role) for key, role in pairs]

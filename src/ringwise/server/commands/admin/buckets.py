@@ -1,0 +1,213 @@
+"""RW.BUCKET, SELECT, FLUSHDB and FLUSHALL: buckets and their rules (T2).
+
+The connection uses a view of the node on the selected bucket (core/bucket_view.py), so other commands need not know of it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Annotated, TypeAlias, cast
+
+from ringwise.core.cluster import bucket_rules as buckets
+from ringwise.core.cluster.bucket_rules import Settings
+from ringwise.core.cluster.copies import Copies, copies_in, copies_text, datacenter_named, parse_copies
+from ringwise.core.cluster.document import NUMBERED_BUCKETS, BucketRules, Document
+from ringwise.core.cluster.document_changes import ChangeRefused
+from ringwise.core.cluster.ring import is_grouped
+from ringwise.core.consistency import ALL
+from ringwise.core.errors import NoSuchBucket, QuorumNotReached, Refused
+from ringwise.core.fibers import wait
+from ringwise.core.keyspace.key_counts import BucketKeys
+from ringwise.server.commands.keys.keyspace import any_key
+from ringwise.server.errors import SYNTAX, CommandError, printable
+from ringwise.server.execute.arguments import integer_of
+from ringwise.server.execute.call import Call
+from ringwise.server.execute.parser import REPEATED, AnyOf, Options, choice, followed
+from ringwise.server.execute.planned import planned
+from ringwise.server.execute.view import DONE, View
+from ringwise.server.node_interface import Node, document_of
+from ringwise.wire.replies import OK, Value
+
+INT_MAX = 2**31 - 1  # Redis's own limit, which its error names
+
+
+def select(call: Call) -> None:
+    """SELECT: a number from 0 to 15, as in Redis, or a name."""
+    label = call.arguments[1].decode("utf-8", "replace")
+    call.client.select(_bucket(call, label) if buckets.is_name(label) else numbered_bucket(call, call.arguments[1]))
+    call.reply(OK)
+
+
+def numbered_bucket(call: Call | View, text: bytes) -> Node:
+    """The node with the bucket of that number."""
+    number = integer_of(text)
+    if not -INT_MAX - 1 <= number <= INT_MAX:
+        raise CommandError(f"ERR value is out of range, value must between {-INT_MAX - 1} and {INT_MAX}")
+    if not 0 <= number < NUMBERED_BUCKETS:
+        raise CommandError("ERR DB index is out of range")
+    return _bucket(call, str(number))
+
+
+def _bucket(call: Call | View, label: str) -> Node:
+    node: Node | None = call.node.select(label)
+    if node is None:
+        raise NoSuchBucket(label)
+    return node
+
+
+@planned
+def rw_bucket(call: Call, action: bytes, *words: bytes) -> Value:
+    document = document_of(call.node)
+    match action.upper(), words:
+        case b"LIST", []:
+            return [described(rules) for rules in _visible(call, document)]
+        case b"USAGE", []:
+            return _usage(call)
+        case b"SHOW", [name]:
+            return described(_named(document, name))
+        case b"CREATE", [name, *options]:
+            label, settings = printable(name), _settings(call, options)
+            return _change(call, lambda document: buckets.create(document, label, settings), label)
+        case b"SET", [name, *options] if options:
+            label, settings = printable(name), _settings(call, options)
+            return _change(call, partial(buckets.change, label=label, settings=settings), label)
+        case b"DROP", [name]:
+            return _change(call, partial(buckets.drop, label=printable(name)), None)
+    raise CommandError(SYNTAX)
+
+
+def _visible(call: Call, document: Document) -> list[BucketRules]:
+    return [rules for rules in document.all_buckets() if call.client.rights.uses_bucket(rules.label)]
+
+
+def _usage(call: Call) -> Value:
+    """Keys and bytes are those of one copy of the whole bucket. The requests are those of this node's clients."""
+    wait(call.node.key_counts.update)
+    counts, usage = call.node.key_counts.buckets, []
+    for rules in _visible(call, document_of(call.node)):
+        bucket, counted = _bucket(call, rules.label).bucket, counts.get(rules.number, BucketKeys(0, 0, 0))
+        fields = {"keys": counted.keys, "bytes": counted.size_bytes, "requests": bucket.requests}
+        usage.append({"bucket": rules.label, **fields, "full": int(bucket.is_full)})
+    return cast("Value", usage)
+
+
+def _named(document: Document, name: bytes) -> BucketRules:
+    rules = buckets.find(document, name.decode("utf-8", "replace"))
+    if rules is None:
+        raise NoSuchBucket(printable(name))
+    return rules
+
+
+def _copies(_call: Call, text: bytes) -> Copies:
+    try:
+        return parse_copies(text.decode("utf-8", "replace"))
+    except ValueError as error:
+        raise CommandError(f"ERR {error}") from error
+
+
+_Text: TypeAlias = Annotated[str | None, lambda _call, text: printable(text)]
+
+
+class _Rules(Options):
+    n: Annotated[Copies | None, _copies] = None
+    home: _Text = None
+    levels: Annotated[
+        Sequence[tuple[str, bytes]], AnyOf(R=followed("r"), W=followed("w"), LEVEL=followed("rw")), REPEATED
+    ] = ()
+    policy: _Text = None
+    engine: _Text = None
+    conditions: _Text = None
+    ttl: int | None = None
+    cache_ms: int | None = None
+    max_mb: int | None = None
+    quota_mb: int | None = None
+    # Redis calls them allkeys-lru and allkeys-lfu.
+    eviction: Annotated[str | None, lambda _call, text: printable(text.lower()).removeprefix("allkeys-")] = None
+    log: Annotated[object, choice(ON=True, OFF=False)] = None
+    atomic: Annotated[object, choice(YES=True, NO=False)] = None
+    grouped: Annotated[object, choice(YES=True, NO=False)] = None
+
+
+def _settings(call: Call, words: Sequence[bytes]) -> Settings:
+    rules = _Rules.of(call, words)
+    values = {name: value for name, value in vars(rules).items() if name in Settings.__struct_fields__}
+    for names, text in rules.levels:
+        values |= dict.fromkeys(names, "" if text.lower() == b"default" else printable(text.lower()))
+    if rules.home is not None:
+        home = datacenter_named(rules.home)
+        n = rules.n or copies_in(document_of(call.node).replicas, home) or BucketRules().n
+        if not isinstance(n, int):
+            raise CommandError("ERR a bucket with a home has all its copies there, so its N is a single number")
+        values["n"] = {home: n}
+    _check_function(call, rules.policy or "")
+    return Settings(ttl_s=rules.ttl, **values)
+
+
+def _check_function(call: Call, policy: str) -> None:
+    """This node must have the merge function; another node that lacks it keeps siblings."""
+    name, names = policy.removeprefix(buckets.MERGE), call.node.merging.names
+    if name != policy and name not in names:
+        raise CommandError(
+            f"ERR this node has no merge function {name}: install a package with an entry point of that name in group "
+            f"ringwise.merge on every node, and restart them; there are: {', '.join(names) or 'none'}"
+        )
+
+
+def _change(call: Call, change: Callable[..., Document | None], label: str | None) -> Value:
+    """Returns the bucket's new rules, or OK if the bucket is dropped (label None)."""
+    try:
+        change(document_of(call.node))  # a refusal needs no majority
+    except buckets.NeedsEmpty as refusal:
+        call.node, call.level = _bucket(call, label or ""), ALL
+        if _has_keys(call):
+            raise Refused(refusal.reason) from None
+        return _change(call, partial(change, is_empty=True), label)
+    except ChangeRefused as refusal:
+        raise Refused(refusal.reason) from None
+    call.hold_back_others()
+    decided = wait(partial(call.node.change_buckets, change))
+    # Another client may have dropped the bucket in the meantime.
+    return DONE if label is None else described(_named(decided, label.encode()))
+
+
+def _has_keys(call: Call) -> bool:
+    try:
+        return bool(any_key(call))
+    except QuorumNotReached as error:
+        raise CommandError(
+            f"{error.code} this change needs an empty bucket, and only {error.acknowledged} of {error.needed} owners can "
+            "confirm that; nothing was changed, try again when all members are up"
+        ) from error
+
+
+def described(rules: BucketRules) -> dict[bytes | str, Value]:
+    log = "on" if rules.log else "off"
+    of_memory: dict[bytes | str, Value] = {"max_mb": rules.max_mb, "eviction": rules.eviction, "log": log}
+    return {
+        "bucket": rules.label,
+        "number": rules.number,
+        "n": rules.n if isinstance(rules.n, int) else copies_text(rules.n),
+        "r": rules.r or "default",
+        "w": rules.w or "default",
+        "policy": rules.policy,
+        "ttl": rules.ttl_s,
+        "cache_ms": rules.cache_ms,
+        "engine": rules.engine,
+        "flushes": rules.flushes,
+        **(of_memory if rules.evicts else {}),
+        **({"conditions": rules.conditions} if rules.conditions != "agreed" else {}),
+        **({"quota_mb": rules.quota_mb} if rules.quota_mb else {}),
+        **({"atomic": "yes"} if rules.atomic else {}),
+        **({"grouped": "yes"} if is_grouped(rules.number) else {}),
+    }
+
+
+def flush(call: Call, _how: Annotated[None, choice(ASYNC=None, SYNC=None)] = None, *, of_all: bool) -> Value:
+    """Removes all keys of the selected bucket, or of each, at once. ASYNC or SYNC, their space is freed in the background."""
+    call.hold_back_others()
+    wait(call.node.flush_all if of_all else call.node.flush)
+    return DONE
+
+
+flushdb, flushall = planned(partial(flush, of_all=False)), planned(partial(flush, of_all=True))

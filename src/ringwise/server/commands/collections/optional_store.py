@@ -1,0 +1,54 @@
+"""What SORT and the geo searches share: they order members in memory, and then reply with them or store them."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from ringwise.core.cluster.formats import RELEASE_BEFORE, Format
+from ringwise.core.errors import OverLimit
+from ringwise.server.commands.collections.combined import MEMBER_BYTES
+from ringwise.server.execute.call import Call
+from ringwise.server.execute.function import Function
+from ringwise.server.execute.long_replies import REPLY_BYTES_MAX
+from ringwise.server.execute.parser import OneOf
+from ringwise.server.execute.shapes import PlanFunction
+from ringwise.server.execute.view import View
+
+
+class LastOf(OneOf):
+    """For words that do not exclude each other: the last one counts."""
+
+
+@dataclass(eq=False, kw_only=True)
+class OptionalStore(PlanFunction):
+    """Without STORE, it runs as a read, so a large collection stays at its owners (V4)."""
+
+    as_read: Function
+
+    def __call__(self, call: Call) -> None:
+        if len(call.command.keys_of(call.arguments)) == 1:
+            self.as_read(call)
+        else:
+            super().__call__(call)
+
+
+class Room:
+    """Bounds the members and values that one command keeps in memory."""
+
+    def __init__(self, advice: str) -> None:
+        self._left_bytes = REPLY_BYTES_MAX
+        self._advice = advice
+
+    def take(self, value: bytes | None) -> None:
+        """Raises OverLimit."""
+        self._left_bytes -= len(value or b"") + MEMBER_BYTES
+        if self._left_bytes < 0:
+            raise OverLimit(f"the command would keep more than {REPLY_BYTES_MAX} bytes in memory; {self._advice}")
+
+
+def check_upgraded(view: View) -> None:
+    """Before a store, whose key event older owners do not know (T6)."""
+    if not view.node.topology.allows(Format.STORED_SEARCHES):
+        raise OverLimit(
+            f"{view.name.upper()} stores only if all members are newer than {RELEASE_BEFORE}; finish the upgrade"
+        )

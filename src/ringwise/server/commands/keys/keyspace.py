@@ -1,0 +1,125 @@
+"""Commands on all keys of a bucket: SCAN, KEYS, RANDOMKEY, DBSIZE. They ask the whole cluster, page by page.
+
+On the cluster port, listing.py decides which node answers.
+
+A page of the node is a turn's work. A command asks for each further page in a turn of its own, so that other connections are
+served in between, and ends when its connection is closed. As in Redis, earlier commands of the connection are done first, and
+later ones wait.
+
+SCAN reads further pages until it has half as many live keys as its COUNT says. After a mass deletion or expiry most names on the
+owners are of dead keys, and with a page for each ten of them the client would need thousands of requests.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from math import inf
+
+from ringwise.core.cluster.ring import SLOTS, slot_of
+from ringwise.core.data.keys import POSITION_BITS
+from ringwise.core.data.merging import versions
+from ringwise.core.data.record import head_of
+from ringwise.core.fibers import wait
+from ringwise.core.store.counts import Counts
+from ringwise.server.commands.collections.pages import ScanOptions
+from ringwise.server.commands.keys.key_info import type_of
+from ringwise.server.errors import CommandError
+from ringwise.server.execute.arguments import integer_of
+from ringwise.server.execute.call import Call
+from ringwise.server.execute.planned import planned
+from ringwise.server.execute.walk import PAGE_NAMES, Walk, matching_keys
+from ringwise.wire.replies import Encoded, Value, bulk
+
+PAGE_NAMES_MAX = 1000  # of SCAN; the node gives about as many (core/keyspace/scan.py)
+# After so long, or so many names, a SCAN answers with the keys that it has, so that no client waits too long for a page.
+SCAN_MS = 250.0
+SCAN_NAMES = 10_000
+READ_KEYS_MAX = 5_000  # that DBSIZE reads: a fraction of a second
+READ_RECORDS_MAX = 20_000  # with those of deleted and expired keys
+
+
+def scan(call: Call, cursor: int, options: ScanOptions) -> Value:
+    now, walk = call.node.now, Walk(call, cursor)
+    count = asked = min(options.count, PAGE_NAMES_MAX)
+    found: list[Value] = []
+    alive = names = 0  # `alive` includes keys that do not match: as in Redis, the client asks again for more
+    end_ms = now.now_ms + SCAN_MS
+    while page := walk.page(asked, not options.type):
+        alive, names = alive + len(page.found), names + asked
+        found += [
+            key
+            for key, record in page.found
+            if (options.match is None or options.match(key))
+            and (not options.type or type_of(versions.visible_version(head_of(record), now.wall_ms)) == options.type)
+        ]
+        if 2 * alive >= count or names >= SCAN_NAMES or now.now_ms >= end_ms:
+            break
+        # As many as contain the missing keys, if the same share of them is alive as so far.
+        asked = min(PAGE_NAMES, max(1, names * (count - alive) // max(1, alive)))
+    return [b"%d" % walk.cursor, found]
+
+
+def keys(call: Call, pattern: bytes) -> Value:
+    matching = matching_keys(call, pattern)
+    return Encoded(b"*%d\r\n%b" % (len(matching), b"".join(map(bulk, matching))))
+
+
+def dbsize(call: Call) -> Value:
+    """The owners' counts include keys that have just expired. So a small bucket is read, as is one on whose
+    count too few owners agree. The first page may have all keys, and fails if the level cannot be reached."""
+    node, walk, count, is_first = call.node, Walk(call), 0, True
+    while page := walk.page():
+        count += len(page.found)
+        if is_first and not walk.is_over:
+            counts: Counts | None = wait(partial(node.key_counts.count, node.bucket, call.level))
+            if counts is not None and (counts.keys > READ_KEYS_MAX or counts.records > READ_RECORDS_MAX):
+                return counts.keys
+        is_first = False
+    return count
+
+
+@planned
+def randomkey(call: Call) -> Value:
+    """One of the first keys behind a random position; each position has about as many."""
+    start = call.node.rng.randrange(len(call.node.bucket.slots) << POSITION_BITS)
+    return any_key(call, start)
+
+
+def any_key(call: Call, start: int = 0) -> bytes | None:
+    """None if the bucket is empty."""
+    for walk in (Walk(call, start), Walk(call, end=start))[: 2 if start else 1]:
+        while page := walk.page():
+            if page.found:
+                return call.node.rng.choice(page.found)[0]
+    return None
+
+
+@planned
+def keys_in_slot(call: Call, *_words: bytes) -> Value:
+    """CLUSTER GETKEYSINSLOT: names of keys of a slot in the whole cluster, from any node."""
+    if (most := integer_of(call.arguments[3])) < 0:
+        raise CommandError("ERR Invalid number of keys")
+    matching, (slot, walk) = list[Value](), _slot(call)
+    while page := walk.page():
+        matching.extend(key for key, _ in page.found if slot_of(key) == slot)
+        if len(matching) >= most:
+            break
+    return matching[:most]
+
+
+@planned
+def count_keys_in_slot(call: Call, *_words: bytes) -> Value:
+    count, (slot, walk) = 0, _slot(call)
+    while page := walk.page():
+        count += sum(slot_of(key) == slot for key, _ in page.found)
+    return count
+
+
+def _slot(call: Call) -> tuple[int, Walk]:
+    """The slot that a command names, and the pages that have its keys."""
+    slot = integer_of(call.arguments[2])
+    if not 0 <= slot < SLOTS:
+        raise CommandError("ERR Invalid slot")
+    shared = len(call.node.bucket.slots) == SLOTS  # else any page may have such keys
+    start, end = (slot << POSITION_BITS, (slot + 1) << POSITION_BITS) if shared else (0, inf)
+    return slot, Walk(call, start, end)

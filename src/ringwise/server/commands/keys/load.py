@@ -1,0 +1,141 @@
+"""RW.LOAD and RW.PLACE: how `ringwise import` and `restore --bucket` replace a key in one step (core/operations/load.py)."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import partial
+
+from msgspec import msgpack
+
+from ringwise.core.cluster.formats import RELEASE_BEFORE, Format
+from ringwise.core.config import WHOLE_BYTES_MAX
+from ringwise.core.data.causal_context import Context
+from ringwise.core.data.merging import versions
+from ringwise.core.data.record import Sibling, size_of
+from ringwise.core.data.types import hyperloglog
+from ringwise.core.data.types.counter import is_session
+from ringwise.core.data.types.or_map import HASH, LIST, SORTED, score_bytes
+from ringwise.core.data.types.or_set import MEMBER
+from ringwise.core.errors import BadContext, CopyTooLarge, OverLimit, WrongType
+from ringwise.core.fibers import wait
+from ringwise.core.operations.copy import copied_values
+from ringwise.core.operations.large_copy import content_of
+from ringwise.core.operations.load import load_collection, load_staged, load_strings
+from ringwise.core.slices import paced
+from ringwise.server.commands.collections.sorted_sets import score_in
+from ringwise.server.commands.keys.versions import content_type_of
+from ringwise.server.errors import SYNTAX, CommandError
+from ringwise.server.execute import large_copies
+from ringwise.server.execute.arguments import FLAGS_MAX, integer_of
+from ringwise.server.execute.function import always
+from ringwise.server.execute.parser import Data, Key
+from ringwise.server.execute.plan import PlanView, after_writes
+from ringwise.server.execute.shapes import plan
+from ringwise.server.execute.view import DONE, View
+from ringwise.wire.replies import Value
+
+WORDS_MAX = 4_000  # of a value: a few milliseconds
+
+
+@plan(apart_if=always)
+def rw_load(view: View, key: Key, context: bytes, kind: bytes, head: bytes, *words: Data) -> Value:
+    """`head` is the expiry. For a string, whose siblings have their own, it is the context of its sessions."""
+    expected = _expected(view, key, context)
+    if len(words) > WORDS_MAX:
+        raise OverLimit(f"RW.LOAD takes a value of at most {WORDS_MAX} arguments")
+    if kind.lower() == b"string":
+        view.ask(key, load_strings, expected, _sessions(head), _siblings(view, words))
+    else:
+        expiry_ms, (role, values) = integer_of(head, least=0), _collection(kind.lower(), words)
+        view.ask(key, load_collection, expected, view.collection_bytes_max, expiry_ms, role.encode(), *values)
+    return DONE
+
+
+@plan(reads=True, apart_if=always)
+def rw_place(view: View, source: Key, key: Key, context: bytes, expiry: bytes) -> Value:
+    """Unlike RENAME, it relies on nobody writing to the source.
+
+    With STRING for the expiry, the source is a list with the arguments that follow this word in RW.LOAD.
+    """
+    assert isinstance(view, PlanView), "it is never part of a step"
+    expected = _expected(view, key, context)
+    view.exclude(source, lasts=True)
+    view.fetch([source])
+    record, shown = view.read(source), view.visible(source)
+    if shown is None or versions.is_plain(shown) or source == key:
+        raise CommandError("ERR the source must be another key, with a collection")
+    if expiry.lower() != b"string":
+        _place_collection(view, record, shown, key, expected, integer_of(expiry, least=0))
+    elif shown.content_type == LIST.entry:
+        sessions, *words = _values(view, record, shown)
+        siblings = view.at_length(_siblings, view, words)
+        view.ask(key, load_strings, expected, _sessions(sessions), siblings)
+    else:
+        raise WrongType
+    with after_writes(1, "of 2 keys were written"):
+        view.delete([source])
+    return DONE
+
+
+def _place_collection(
+    view: PlanView, record: bytes, shown: Sibling, key: bytes, expected: bytes, expiry_ms: int
+) -> None:
+    if view.bucket.has_pages and size_of(record) >= large_copies.FROM_BYTES:
+        content = view.at_length(content_of, shown.content_type, record, view.wall_ms)
+        staged = wait(partial(view.node.copying.stage, view.bucket, key, content, view.call.level))
+        if staged is not None:
+            view.ask(key, load_staged, expected, staged.actor, expiry_ms)
+            return
+    role, values = shown.content_type.encode(), _values(view, record, shown)
+    view.ask(key, load_collection, expected, view.collection_bytes_max, expiry_ms, role, *values)
+
+
+def _values(view: View, record: bytes, shown: Sibling) -> list[bytes]:
+    """Raises CopyTooLarge unless they fit into one step."""
+    if size_of(record) > WHOLE_BYTES_MAX:
+        raise CopyTooLarge(WHOLE_BYTES_MAX)
+    return view.at_length(copied_values, record, shown, view.wall_ms)
+
+
+def _expected(view: View, key: bytes, context: bytes) -> bytes:
+    """The first argument of the operations. Raises a Failure, also if some owners do not know them."""
+    if not view.node.topology.allows(Format.WHOLE_LOADS):
+        raise OverLimit(f"{view.name.upper()} needs all members to be newer than {RELEASE_BEFORE}; finish the upgrade")
+    return context and Context.parse(context, view.bucket.context_key(key)).token()
+
+
+def _sessions(token: bytes) -> bytes:
+    if token:
+        context = Context.parse(token)
+        if context.stamp or not all(is_session(actor) for actor, _ in (*context.vector, *context.cloud)):
+            raise BadContext("the context has more than the sessions of RW.INCR")
+    return token
+
+
+def _siblings(view: View, words: Sequence[bytes]) -> bytes:
+    if not words or len(words) % 4:
+        raise CommandError(SYNTAX)
+    siblings = []
+    for at in paced(range(0, len(words), 4), WORDS_MAX):
+        value, content_type, flags, expiry = words[at : at + 4]
+        if not 0 <= integer_of(flags) <= FLAGS_MAX:
+            raise CommandError(f"ERR flags are a number from 0 to {FLAGS_MAX}")
+        siblings.append((value, content_type_of(view, content_type), int(flags), integer_of(expiry, least=0)))
+    return msgpack.encode(siblings)
+
+
+def _collection(kind: bytes, words: Sequence[bytes]) -> tuple[str, Sequence[bytes]]:
+    """Its content type, and its values for `load_collection`. The words are those of SADD, RPUSH, HSET, ZADD or RW.PFLOAD."""
+    match kind:
+        case b"set":
+            return MEMBER, words
+        case b"list":
+            return LIST.entry, words
+        case b"hash" if not len(words) % 2:
+            return HASH.entry, words
+        case b"zset" if not len(words) % 2:
+            pairs = zip(words[::2], words[1::2], strict=True)
+            return SORTED.entry, [part for score, name in pairs for part in (name, score_bytes(score_in(score)))]
+        case b"hyperloglog" if len(words) == 1 and hyperloglog.is_redis_dense(words[0]):
+            return hyperloglog.ESTIMATE, [hyperloglog.from_redis(words[0])]
+    raise CommandError(SYNTAX)

@@ -1,0 +1,42 @@
+"""R7: random histories of one linearizable key have an order that explains all replies, through crashes that lose all that is
+not synced."""
+
+import pytest
+from tests.core.consensus.histories import History
+
+from ringwise.core.consensus.inquiry import Inquiry
+from ringwise.core.store.guarded_keys import GuardedKeys
+from ringwise.core.store.synced_log import SyncedLog
+from ringwise.sim.checks.linearizability import Register, check
+
+SEEDS = range(20)
+
+
+def violation(history):
+    return check(history.run(), Register())
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_all_replies_have_one_order(seed):
+    history = History(seed, count=2_000)
+    assert violation(history) is None
+    assert sum(call.outcome == "ok" for call in history.calls) > 3
+
+
+@pytest.mark.parametrize("seed", range(40))
+def test_a_key_that_becomes_linearizable_keeps_the_order_of_plain_writes(seed):
+    assert violation(History(seed, plain=0.7, count=400)) is None
+
+
+FAULTS = {
+    "nothing waits for the disk": (0.0, SyncedLog, "note", lambda _self: None),
+    "a plain SET passes an open step": (0.7, GuardedKeys, "__contains__", lambda _self, _rkey: False),
+    "a step whose outcome is unknown runs again": (0.0, Inquiry, "begin", lambda self: self.replied(0, b"-")),
+}
+
+
+@pytest.mark.parametrize("fault", FAULTS)
+def test_a_planted_fault_is_found(fault, monkeypatch):
+    plain, *patch = FAULTS[fault]
+    monkeypatch.setattr(*patch)
+    assert any(violation(History(seed, plain=plain, count=400 if plain else 2_000)) for seed in range(100))

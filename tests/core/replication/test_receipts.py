@@ -1,0 +1,218 @@
+"""R19: a forwarded step takes effect once and gets its reply, after whichever message its owner fails."""
+
+from dataclasses import replace
+from itertools import count
+from urllib.parse import quote
+
+import pytest
+from tests.core.replacing import FAST
+from tests.core.transcript import Scene
+from tests.server.fake import Connection
+from tests.server.racing import encoded
+
+from ringwise.core.data.causal_context import Context
+from ringwise.core.operations import receipt
+from ringwise.core.replication import receipts
+
+TIMEOUT_MS = 100
+FAULTS = {"dies": ("crash", "start"), "is paused": ("pause", "resume"), "is cut off": ("cut", "heal")}
+LIST = "LRANGE k 0 -1"
+ACROSS = quote("redis.call('INCR', 'other') return redis.call('INCR', KEYS[1])")
+POP = quote("return redis.call('RPOP', KEYS[1])")
+STEPS = {  # what is there, the step, its reply, a read, and its reply
+    "a pop": ("RPUSH k x y z", "BRPOP k 1", "[k, z]", LIST, "[x, y]"),
+    "a pop of several keys": ("RPUSH k x y z", "BRPOP none k 1", "[k, z]", LIST, "[x, y]"),
+    "a pop by score": ("ZADD k 1 x 2 y", "BZPOPMIN k 1", "[k, x, 1]", "ZRANGE k 0 -1", "[y]"),
+    "a plain pop": ("RPUSH k x y z", "RPOP k", "z", LIST, "[x, y]"),
+    "a plain pop by score": ("ZADD k 1 x 2 y", "ZPOPMIN k", "[x, 1]", "ZRANGE k 0 -1", "[y]"),
+    "a pop of a set": ("SADD k x", "SPOP k", "x", "SCARD k", "0"),
+    "a pop in a script": ("RPUSH k x y z", f"EVAL {POP} 1 k", "z", LIST, "[x, y]"),
+    "a pop at numbers": ("RPUSH k x y z", "RW.AT r=2,w=2 RPOP k", "z", LIST, "[x, y]"),
+    "a linearizable pop": ("RPUSH k x y z", "RW.AT linearizable RPOP k", "z", LIST, "[x, y]"),
+    "a linearizable SET": ("SET k 1", "RW.AT linearizable SET k 2", "OK", "GET k", "2"),
+    "a lock": ("PING", "SET k mine NX PX 60000", "OK", "GET k", "mine"),
+    "a take": ("SET k 1", "GETDEL k", "1", "GET k", "nil"),
+    "a push": ("RPUSH k x", "LPUSH k y", "2", LIST, "[y, x]"),
+    "a linearizable push": ("RW.AT linearizable RPUSH k x", "LPUSH k y", "2", LIST, "[y, x]"),
+    "a batch": ("SET k 1", "MULTI; INCR k; HSET other f v; EXEC", "[2, 1]", "GET k", "2"),
+    "a transaction": ("SET k 1", "MULTI; INCR k; INCR {k}b; EXEC", "[2, 1]", "MGET k {k}b", "[2, 1]"),
+    "a script that finds more keys": ("SET k 1", f"MULTI; EVAL {ACROSS} 1 k; EXEC", "[2]", "MGET k other", "[2, 1]"),
+}
+
+
+class Queue(Scene):
+    """d forwards to a."""
+
+    def __init__(self, first, has_consumer=False):
+        super().__init__(5, replace(FAST, request_timeout_ms=TIMEOUT_MS))
+        self.command("a>", first)
+        assert not has_consumer or self.command("d>", "RPUSH jobs j; BLPOP jobs 1") == ["d< [jobs, j]"]
+
+    def after_hops(self, line, hops):
+        """False if it has its reply by then."""
+        self.send("d", line)
+        for _ in range(hops):
+            self.hop()
+        self.step(self.node("a"))
+        return not self.output
+
+    def strike(self, fault):
+        if fault == "is paused":
+            self.do_hold("a>*")
+        output = self.command(FAULTS[fault][0], "a")
+        for _ in range(6 * TIMEOUT_MS // 10):
+            output = output or self.command("tick", "10")
+        return output
+
+    def mend(self, fault):
+        return self.command(FAULTS[fault][1], "a") + self.command("deliver") + self.command("tick", str(3 * TIMEOUT_MS))
+
+
+def problems(fault, first, line, reply, read, value, meanwhile="PING"):
+    for hops in count():
+        queue = Queue(first, has_consumer=line.startswith(("LPUSH", "MULTI")))
+        if not queue.after_hops(line, hops):
+            assert hops > 3
+            return
+        told = queue.strike(fault)
+        queue.command("b>", meanwhile)
+        told += queue.mend(fault) + queue.command("c>", f"RW.AT all {read}")
+        told = [each for each in told if not each.startswith("b<")]  # b may have had to wait for a
+        if told != [f"d< {reply}", f"c< {value}"]:
+            yield hops, told
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("fault", FAULTS)
+@pytest.mark.parametrize("step", STEPS)
+def test_a_step_takes_effect_once(step, fault):
+    assert [*problems(fault, *STEPS[step])] == []
+
+
+@pytest.mark.parametrize(
+    "step", ["a pop", "a plain pop", "a plain pop by score", "a pop in a script", "a lock", "a linearizable SET"]
+)
+def test_a_job_survives_the_owner_that_has_popped_it(step):
+    assert [*problems("dies", *STEPS[step])] == []
+
+
+@pytest.mark.parametrize("fault", ["is cut off", "is paused"])
+def test_a_late_owner_takes_nothing_for_a_client_that_has_got_nothing(fault):
+    assert [*problems(fault, "PING", "RPOP k", "nil", LIST, "[x]", "RPUSH k x")] == []
+
+
+def test_a_repetition_that_finds_nothing_keeps_the_first_owner_from_popping():
+    queue = Queue("PING")
+    queue.command("hold", "a>bc")
+    assert queue.command("d>", "RPOP k") + queue.command("cut", "a>d") == []
+    queue.command("pause", "a")
+    assert queue.command("tick", "60") == ["d< nil"]
+    queue.command("b>", "RPUSH k x")
+    queue.mend("is paused")
+    assert queue.command("c>", LIST) == ["c< [x]"]
+
+
+def test_without_receipts_a_job_is_lost(monkeypatch):
+    monkeypatch.setattr(receipts.Receipts, "send", lambda *_: False)
+    assert ["d< -UNKNOWN", "c< [x, y]"] in (told for _, told in problems("dies", *STEPS["a pop"]))
+
+
+def test_the_outcome_is_unknown_if_the_reply_is_too_long_to_keep(monkeypatch):
+    monkeypatch.setattr(receipt, "REPLY_BYTES_MAX", 5)
+    assert {(*told,) for _, told in problems("dies", *STEPS["a pop"])} == {("d< -UNKNOWN", "c< [x, y]")}
+
+
+def test_a_large_job_fits_into_a_receipt():
+    queue = Queue("PING")
+    queue.command("a>", "EVAL", quote("redis.call('RPUSH', KEYS[1], 'x', string.rep('j', 900000))"), "1 k")
+    queue.command("hold", "a>d")
+    (reply,) = queue.command("d>", "RPOP k") + queue.strike("dies")
+    assert reply.startswith("d< jjj")
+    assert queue.command("c>", LIST) == ["c< [x]"]
+
+
+@pytest.mark.parametrize("cut", ["a>bc", "ad>bce"])
+@pytest.mark.parametrize(("line", "reply"), [("LPUSH k y", "2"), ("RPOP k", "x")])
+def test_a_step_goes_on_at_quorum_although_its_first_owner_has_no_majority(cut, line, reply):
+    queue = Queue("RPUSH k x")
+    queue.command("cut", cut)
+    assert queue.command("d>", line) + queue.command("tick", str(3 * TIMEOUT_MS)) == [f"d< {reply}"]
+
+
+def test_no_command_sees_a_receipt():
+    queue = Queue("PING", has_consumer=True)
+    queue.command("d>", "LPUSH k y")
+    assert queue.command("d>", "KEYS *") == ["d< [k]"]
+
+
+def test_no_receipt_is_collected_while_its_sender_may_repeat_the_step():
+    """After a pause, the sender may have forgotten the request, and still wait for its step."""
+    queue, quiescent = Queue("RPUSH k x y"), []
+    peers, owner = queue.node("d").peers, queue.ids["a"]
+    queue.command("drop", "a>d", "ForwardReply")
+    assert queue.command("d>", "RPOP k") == []
+    for request in [*peers.unanswered(owner)]:
+        peers.answered(owner, request.id)
+    barrier = queue.node("d")._barrier
+    barrier._background = ()  # which does not run in a scene
+    barrier.ask(lambda: quiescent.append(True))
+    assert queue.command("heal") + queue.command("tick", str(TIMEOUT_MS)) == quiescent == []
+    assert queue.command("tick", str(2 * TIMEOUT_MS)) == ["d< y"] and quiescent
+
+
+@pytest.mark.parametrize(
+    "line", ["INCR k", f"MULTI; INCR k; {'INCR other; ' * 32}EXEC", f"MULTI; INCR other; {'INCR k; ' * 32}EXEC"]
+)
+def test_other_updates_need_no_agreement(line):
+    queue = Queue("PING", has_consumer=True)
+    queue.command("trace", "AcceptStep")
+    (reply,) = queue.command("d>", line)
+    assert reply.startswith(("d< 1", "d< [1, 1, 2"))
+
+
+def replies_with_key_events(line, rival="PING", event="expired"):
+    """Those of b, for each message after which a may die. Before b notices that, a client of c sends `rival`."""
+    for hops in count(1):
+        scene = Scene(3, replace(FAST, request_timeout_ms=TIMEOUT_MS))
+        scene.command("a>", "SET k 1; CONFIG SET notify-keyspace-events EA")
+        Connection(scene.node("c")).session.receive(encoded(f"SUBSCRIBE __keyevent@0__:{event}"))
+        scene.command("tick", str(2 * TIMEOUT_MS))
+        scene.send("b", line)
+        for _ in range(hops):
+            scene.hop()
+        if scene.output:
+            return
+        scene.do_hold("a>*")
+        told = scene.command("cut", "a>c") + scene.command("tick", "10") + scene.command("c>", rival)
+        told += scene.command("crash", "a") + scene.command("tick", str(6 * TIMEOUT_MS))
+        yield next(each for each in told if each.startswith("b<"))
+
+
+@pytest.mark.parametrize(
+    ("line", "rival", "reply"),
+    [
+        ("DEL k", "PING", "1"),
+        ("DEL k", "SET k 3", "1"),
+        ("DEL k; SET k 2", "PING", "OK"),
+        ("SET k 2; DEL k", "PING", "1"),
+        ("SET k 2", "INCR k", "OK"),
+        ("SET k 2; DEL k; SET k 4; GET k", "PING", "4"),
+    ],
+)
+def test_key_events_change_no_reply_at_an_owner_that_survives(line, rival, reply):
+    assert {*replies_with_key_events(line, rival)} == {f"b< {reply}"}
+
+
+@pytest.mark.parametrize("event", ["expired", "set"])
+@pytest.mark.parametrize("rival", ["SET k 3", "INCR k", "DEL k"])
+def test_key_events_give_no_error_to_a_set_beside_another_write(rival, event):
+    assert {*replies_with_key_events("SET k 2", rival, event)} == {"b< OK"}
+
+
+@pytest.mark.parametrize("line", ["SET k 4; GET k", "SET k 2; SET k 4; GET k", "SET k 3; INCR k"])
+def test_a_set_that_is_forwarded_for_its_event_keeps_its_place(line):
+    assert {*replies_with_key_events(line, event="set")} == {"b< 4"}
+
+
+def test_key_events_give_no_error_to_a_write_with_a_context():
+    assert "b< -UNKNOWN" not in replies_with_key_events(f"RW.PUT k 2 CONTEXT {Context([]).token(b'k').decode()}")

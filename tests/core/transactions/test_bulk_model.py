@@ -1,0 +1,214 @@
+"""An exhaustive model of bulk parts (R17) at three owners, beside the ordinary holder of a group (R12).
+
+A record is the steps that have written it. Each action is that of one owner, so any frame may be late, and any holder may stop
+for ever. There are no reservations, since each one may lapse. That a decision is agreed is taken for granted.
+"""
+
+from graphlib import CycleError, TopologicalSorter
+from typing import NamedTuple
+
+import pytest
+from tests.core.models import Violation, explore, put
+
+LOST, CIRCLE = "a step has missed an earlier write", "the steps have no order"
+A, B, C = range(3)
+ENDED = 99
+
+
+class Copy(NamedTuple):
+    """Of one group at one owner."""
+
+    record: tuple = ()
+    promised: int = 0
+    asked: int = 0
+    accepted: int = 0
+    settled: int = 0
+    pending: tuple = ()  # a record
+
+
+class World(NamedTuple):
+    copies: tuple = (Copy(),) * 9
+    commits: frozenset = frozenset()
+    aborts: frozenset = frozenset()
+
+    def at(self, owner, group):
+        return self.copies[3 * owner + group]
+
+    def change(self, owner, group, **changes):
+        return self._replace(copies=put(self.copies, 3 * owner + group, self.at(owner, group)._replace(**changes)))
+
+    def accept(self, owner, group, ballot, record):
+        return self.change(owner, group, promised=ballot, asked=ballot, accepted=ballot, pending=record)
+
+    def store(self, owner, group, record):
+        return self.change(owner, group, record=max(self.at(owner, group).record, record, key=len))
+
+    def settle(self, owner, group, ballot):
+        own = self.at(owner, group)
+        world = self.change(owner, group, settled=max(own.settled, ballot), promised=max(own.promised, ballot))
+        return world.change(owner, group, accepted=ballot, pending=()) if ballot >= own.accepted else world
+
+
+class Bulk(NamedTuple):
+    ballot: int  # and its name
+    holder: int
+    partner: int
+    writes: tuple
+    reads: tuple = ()
+    done: int = 0
+    found: tuple = ()  # groups, and their copies at the holder
+
+
+class Ordinary(NamedTuple):
+    """It prepares and accepts at two owners. Its write may reach two others."""
+
+    ballot: int
+    voters: tuple
+    storers: tuple
+    writes: tuple = (0,)
+    done: int = 0
+    found: tuple = ()
+    votes: tuple = ()
+    record: tuple = ()
+
+
+def is_free(me, world, owner, passes_open):
+    copies = {group: world.at(owner, group) for group in me.writes + me.reads}
+    is_calm = passes_open or all(each.asked <= each.settled for each in copies.values())
+    return is_calm and all(copies[group].promised < me.ballot for group in me.writes)
+
+
+def still_counts(me, world, fault):
+    for group, before in me.found:
+        own = world.at(me.holder, group)
+        if own.record != before.record and fault != "the holder does not compare again":
+            return False
+        if group in me.writes:
+            if own.promised != me.ballot and fault != "the holder accepts below a promise":
+                return False
+        elif (own.asked > own.settled and fault != "the holder passes a step that has opened since") or (
+            own.accepted != before.accepted and fault != "the holder passes a step that has ended since"
+        ):
+            return False
+    return True
+
+
+def bulk_moves(me, world, fault):
+    ballot, found, on = me.ballot, dict(me.found), me._replace(done=me.done + 1)
+
+    def each(action, owner, world=world):
+        for group in me.writes:
+            world = action(world, owner, group, (*found[group].record, ballot))
+        return world
+
+    def accept(world, owner, group, record):
+        return world.accept(owner, group, ballot, record)
+
+    def end(world, owner, group, _record):
+        own = world.at(owner, group)
+        if own.asked != ballot:
+            return world
+        if own.accepted == ballot or fault == "the holder settles what it has only promised":
+            return world.settle(owner, group, ballot)
+        return world.change(owner, group, asked=own.settled)
+
+    if me.done == 0 and is_free(me, world, me.holder, fault == "the holder passes an open step"):
+        copies = tuple((group, world.at(me.holder, group)) for group in me.writes + me.reads)
+        for group in me.writes:
+            world = world.change(me.holder, group, promised=ballot, asked=ballot)
+        yield on._replace(found=copies), world
+    elif me.done == 1 and is_free(me, world, me.partner, fault == "the partner passes an open step"):
+        is_same = all(world.at(me.partner, group).record == copy.record for group, copy in me.found)
+        if is_same or fault == "the partner compares nothing":
+            yield on, each(accept, me.partner)
+    elif me.done == 2 and still_counts(me, world, fault):
+        yield on, world if fault == "the partner alone has the intents" else each(accept, me.holder)
+    elif me.done == 3 and ballot not in world.aborts:
+        yield on, each(World.store, me.partner)._replace(commits=world.commits | {ballot})
+    elif me.done == 4:  # its own write may be slower than that of the third owner
+        for owner in {A, B, C} - {me.partner}:
+            yield on, each(end, me.holder, each(World.store, owner))
+    elif me.done == 5:
+        yield me._replace(done=ENDED), each(end, me.partner)
+    if 0 < me.done <= 3:  # it gives up
+        yield me._replace(done=5), each(end, me.holder)
+
+
+def ordinary_moves(me, world, bulks):
+    (group,), ballot, on = me.writes, me.ballot, me._replace(done=me.done + 1)
+    owner = (me.storers if me.done in (5, 6) else me.voters)[(me.done - (me.done > 2)) % 2]
+    own = world.at(owner, group)
+    if me.done < 2 and ballot > own.promised:
+        yield on._replace(votes=(*me.votes, own)), world.change(owner, group, promised=ballot, asked=ballot)
+    elif me.done == 2:
+        record = max((world.at(each, group).record for each in me.voters), key=len)
+        pending = max(me.votes, key=lambda vote: (vote.accepted, not vote.pending)).pending
+        if pending and pending[-1] in bulks - world.commits:
+            pending, world = (), world._replace(aborts=world.aborts | {pending[-1]})
+        record = max(record, pending, key=len)
+        yield on._replace(votes=(), found=((group, Copy(record)),), record=(*record, ballot)), world
+    elif me.done in (3, 4) and ballot >= own.promised:
+        world = world.accept(owner, group, ballot, me.record)
+        yield on, world._replace(commits=world.commits | {ballot}) if me.done == 4 else world
+    elif me.done in (5, 6):
+        yield on, world.store(owner, group, me.record)
+    elif me.done in (7, 8):
+        yield on, world.settle(owner, group, ballot)
+
+
+def check(steps, world):
+    taken = [each for each in steps if each.ballot in world.commits]
+    before = {each.ballot: set() for each in taken}
+    for step in taken:
+        for group, copy in step.found:
+            for other in (each for each in taken if group in each.writes and each is not step):
+                if other.ballot in copy.record:
+                    before[step.ballot].add(other.ballot)
+                elif group in step.writes and step.ballot not in dict(other.found)[group].record:
+                    raise Violation(LOST)
+                else:
+                    before[other.ballot].add(step.ballot)
+    try:
+        TopologicalSorter(before).prepare()
+    except CycleError:
+        raise Violation(CIRCLE) from None
+
+
+def explore_steps(steps, fault=""):
+    bulks = {each.ballot for each in steps if type(each) is Bulk}
+
+    def moves(_number, me, world, _steps):
+        return bulk_moves(me, world, fault) if type(me) is Bulk else ordinary_moves(me, world, bulks)
+
+    return explore((tuple(steps), World()), moves, check)
+
+
+TRANSFERS = [Bulk(1, A, B, (0, 1)), Bulk(2, C, B, (0, 1)), Bulk(3, B, C, (0,), (1,))]
+RING = [Bulk(1, A, B, (1,), (0,)), Bulk(2, B, C, (2,), (1,)), Bulk(3, C, A, (0,), (2,))]
+AFTER_ORDINARY = [Ordinary(1, (B, C), (A, C)), Bulk(2, A, B, (0, 1)), Ordinary(3, (A, C), (B, C))]
+BEFORE_ORDINARY = [Bulk(1, A, B, (0, 1)), Ordinary(2, (A, C), (B, C)), Ordinary(3, (B, C), (A, C), (1,))]
+LATE_WRITE = [Bulk(1, A, B, (1,), (0,)), Bulk(2, C, B, (2,), (1,)), Bulk(3, A, C, (0,), (2,))]
+
+
+@pytest.mark.parametrize("steps", [TRANSFERS, RING, AFTER_ORDINARY, BEFORE_ORDINARY, LATE_WRITE])
+def test_bulk_parts_lose_nothing_and_have_an_order(steps):
+    assert explore_steps(steps) > 100
+
+
+@pytest.mark.parametrize(
+    ("fault", "steps", "found"),
+    [
+        ("the holder passes an open step", [Ordinary(1, (A, C), (A, C)), AFTER_ORDINARY[1]], LOST),
+        ("the partner passes an open step", TRANSFERS, LOST),
+        ("the partner compares nothing", TRANSFERS, LOST),
+        ("the holder does not compare again", AFTER_ORDINARY, LOST),
+        ("the holder accepts below a promise", BEFORE_ORDINARY, LOST),
+        ("the holder passes a step that has opened since", LATE_WRITE, CIRCLE),
+        ("the holder passes a step that has ended since", LATE_WRITE, CIRCLE),
+        ("the partner alone has the intents", BEFORE_ORDINARY, LOST),
+        ("the holder settles what it has only promised", AFTER_ORDINARY, LOST),
+    ],
+)
+def test_each_rule_is_needed(fault, steps, found):
+    with pytest.raises(Violation, match=found):
+        explore_steps(steps, fault)

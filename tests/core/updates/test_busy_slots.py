@@ -1,0 +1,73 @@
+"""B6: deadlines stand still while a slot is busy, but only for those who may wait, and only while its step can go on."""
+
+from dataclasses import replace
+from types import SimpleNamespace
+
+from tests.core.rebalancing.moves import SLOT
+from tests.core.replacing import FAST
+from tests.core.transcript import Scene
+
+from ringwise.core.consensus.proposer import _LeaseLost
+from ringwise.core.consistency import QUORUM
+
+TIMEOUT_MS = 100
+CONFIG = replace(FAST, request_timeout_ms=TIMEOUT_MS)
+
+
+def test_a_del_with_key_events_waits_for_a_long_step():
+    scene = Scene(3, CONFIG)
+    for line in "SET k 1", "CONFIG SET notify-keyspace-events KEA", "SUBSCRIBE __keyspace@0__:other":
+        scene.command("a>", line)
+        scene.command("tick", TIMEOUT_MS)
+    owner, holder = scene.node("a"), SimpleNamespace(peer=scene.ids["c"], id=0)
+    assert owner.bucket.has_events
+    owner._shared.long_steps.keep_busy(SLOT)
+    rkey = owner.bucket.row_key(b"k")
+    assert owner.reservations.reserve(holder, SLOT, rkey)
+    assert scene.command("a>", "DEL k") == []
+    for _ in range(6):
+        assert scene.command("tick", TIMEOUT_MS // 2) == []
+        assert owner.reservations.renew(holder.peer, rkey)
+    owner.reservations.release(holder.peer, 0, rkey, b"")
+    assert scene.command("tick", 10) == ["a< 1"]
+
+
+def test_a_part_that_has_lost_its_group_keeps_no_slot_busy():
+    """It may wait for long, and the deadlines of other steps have to run meanwhile."""
+    scene = Scene(5, CONFIG)
+    owner = scene.node("a")
+    scene.command("drop", "a>d", "PartReply")
+    scene.command("d>", "MSETNX k 1 other 1")
+    scene.command("tick", TIMEOUT_MS // 2)
+    assert SLOT in owner._shared.long_steps._running
+    (part,) = (each for step in owner.participant.steps.values() for each in step.parts.values() if each.slot == SLOT)
+    scene.command("hold", "a>bc")
+    part._request.set(_LeaseLost())
+    scene.command("tick", 0.6 * TIMEOUT_MS)  # a step that has just ended gives the others half a timeout
+    assert SLOT not in owner._shared.long_steps._running
+
+
+def test_a_reservation_that_nobody_renews_lapses_in_a_busy_slot():
+    """The step that keeps the slot busy may be waiting for it."""
+    scene = Scene(3, CONFIG)
+    scene.command("hold", "b>a")
+    scene.node("c")._shared.long_steps.keep_busy(SLOT)
+    scene.command("a>", "INCR k")
+    scene.command("pause", "a")
+    assert scene.node("b").reservations.names
+    scene.command("tick", 1.5 * TIMEOUT_MS)
+    assert not scene.node("b").reservations.names
+
+
+def test_an_exclusion_lasts_while_its_slot_is_busy():
+    """R13: the messages of the next step would otherwise pass those of a long one."""
+    scene, holders = Scene(3, CONFIG), []
+    end_busy = scene.node("c")._shared.long_steps.keep_busy(SLOT)
+    for name in "ab":
+        node = scene.node(name)
+        node.exclusions.enter(b"k", QUORUM, node.bucket, lambda _end, name=name: holders.append(name))
+        scene.command("tick", 3 * TIMEOUT_MS)
+    assert holders == ["a"]
+    end_busy()
+    scene.command("tick", 2 * TIMEOUT_MS)
+    assert holders == ["a", "b"]
