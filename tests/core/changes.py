@@ -9,7 +9,7 @@ from ringwise.core.data.merging import versions
 from ringwise.core.data.types.counter import amount_text
 from ringwise.core.data.types.or_map import HASH, score_bytes
 from ringwise.core.hybrid_clock import HybridClock
-from ringwise.core.operations import copy, counters, hyperloglogs, maps, sets
+from ringwise.core.operations import copy, counters, hashes, hyperloglogs, sets, sorted_sets
 from ringwise.core.operations.draft import Draft
 
 BUCKET = Bucket(BucketRules())
@@ -73,29 +73,29 @@ class StoreMembers(Change):
 
 class SetFields(Change):
     def __init__(self, pairs, bytes_max):
-        super().__init__(maps.hash_set, bytes_max, *flat(pairs))
+        super().__init__(hashes.hash_set, bytes_max, *flat(pairs))
 
 
 class SetScores(Change):
     def __init__(self, pairs, conditions, bytes_max):
         super().__init__(
-            maps.score_set, bytes_max, conditions, *flat((name, score_bytes(score)) for name, score in pairs)
+            sorted_sets.score_set, bytes_max, conditions, *flat((name, score_bytes(score)) for name, score in pairs)
         )
 
 
 class AddToField(Change):
     def __init__(self, field, amount, bytes_max):
-        super().__init__(maps.hash_increment, bytes_max, field, amount_text(amount), not isinstance(amount, int))
+        super().__init__(hashes.hash_increment, bytes_max, field, amount_text(amount), not isinstance(amount, int))
 
 
 class AddToScore(Change):
     def __init__(self, member, amount, conditions, bytes_max):
-        super().__init__(maps.score_increment, bytes_max, conditions, member, score_bytes(amount))
+        super().__init__(sorted_sets.score_increment, bytes_max, conditions, member, score_bytes(amount))
 
 
 class RemoveFields(Change):
     def __init__(self, entry, names):
-        super().__init__(maps.hash_remove if entry == HASH.entry else maps.score_remove, *names)
+        super().__init__(hashes.hash_remove if entry == HASH.entry else sorted_sets.score_remove, *names)
 
 
 class StoreAll(Change):

@@ -10,7 +10,7 @@ from tests.server.racing import Grouped
 
 from ringwise.core.data.collections import deltas, differences
 from ringwise.core.data.collections.head import collection_in
-from ringwise.core.operations import lists, long_change, maps, streams
+from ringwise.core.operations import copy, hashes, lists, long_change, maps, sorted_sets, streams
 from ringwise.core.tombstones import collector, local_tombstones
 from ringwise.server.commands.collections import range_removal
 
@@ -19,7 +19,7 @@ KEY = "{k}a"
 
 @pytest.fixture(autouse=True)
 def short_steps(monkeypatch):
-    for module in (long_change, lists, maps, streams):
+    for module in (long_change, lists, copy, hashes, maps, sorted_sets, streams):
         monkeypatch.setattr(module, "AT_ONCE", 10)
     for module in (long_change, differences):
         monkeypatch.setattr(module, "WHOLE_BYTES_MAX", 3_000)

@@ -14,7 +14,7 @@ from ringwise.core import slices
 from ringwise.core.consensus import proposer, read_set, short_cut, write_set
 from ringwise.core.consensus.held_keys import HeldKeys
 from ringwise.core.data import record
-from ringwise.core.operations import copy, lists, long_change, maps, sets
+from ringwise.core.operations import copy, hashes, lists, long_change, maps, sets, sorted_sets
 from ringwise.core.replication import large_writes
 from ringwise.server.commands.collections import lists as list_commands
 
@@ -187,14 +187,14 @@ def test_a_command_on_many_members_pauses_and_gives_the_same(monkeypatch, before
         return client(transaction(line, after)), client(after)
 
     expected, parts = replies(Sliced(count=3)), []
-    for module in (long_change, lists, maps, sets):
+    for module in (long_change, lists, copy, hashes, maps, sorted_sets, sets):
         monkeypatch.setattr(module, "AT_ONCE", 4)
     monkeypatch.setattr(long_change, "pause", lambda: parts.append(slices.pause()))
     assert replies(Sliced(count=3)) == expected and len(parts) > 1
 
 
 def test_a_command_that_fails_in_a_later_part_has_changed_nothing(monkeypatch):
-    for module in (long_change, maps):
+    for module in (long_change, copy, hashes, maps, sorted_sets):
         monkeypatch.setattr(module, "AT_ONCE", 4)
     cluster = Sliced(count=3)
     for node in cluster.nodes:

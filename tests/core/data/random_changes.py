@@ -10,7 +10,7 @@ from ringwise.core.data.types.or_map import score_bytes
 from ringwise.core.data.types.sorted_set import ranked
 from ringwise.core.errors import Failure
 from ringwise.core.hybrid_clock import stamp_at
-from ringwise.core.operations import expiry, lists, maps, sets
+from ringwise.core.operations import expiry, hashes, lists, sets, sorted_sets
 from ringwise.core.operations.draft import Draft
 
 LIMIT = 1 << 30
@@ -25,18 +25,18 @@ def draw(rng, kind, wall_ms):
     by_kind = {
         "set": [(sets.set_add, LIMIT, name), (sets.set_add, LIMIT, name, other), (sets.set_remove, name)],
         "hash": [
-            (maps.hash_set, LIMIT, name, b"%d" % number),
-            (maps.hash_set, LIMIT, name, b"1", other, b"2"),
-            (maps.hash_increment, LIMIT, name, b"%d" % number),
-            (maps.hash_remove, name),
+            (hashes.hash_set, LIMIT, name, b"%d" % number),
+            (hashes.hash_set, LIMIT, name, b"1", other, b"2"),
+            (hashes.hash_increment, LIMIT, name, b"%d" % number),
+            (hashes.hash_remove, name),
         ],
         "zset": [
-            (maps.score_set, LIMIT, 0, name, score),
-            (maps.score_set, LIMIT, 0, name, score, other, score),
-            (maps.score_increment, LIMIT, 0, name, score),
-            (maps.score_increment, LIMIT, 0, other, score),
-            (maps.score_remove, name),
-            (maps.score_pop, 1, left),
+            (sorted_sets.score_set, LIMIT, 0, name, score),
+            (sorted_sets.score_set, LIMIT, 0, name, score, other, score),
+            (sorted_sets.score_increment, LIMIT, 0, name, score),
+            (sorted_sets.score_increment, LIMIT, 0, other, score),
+            (sorted_sets.score_remove, name),
+            (sorted_sets.score_pop, 1, left),
         ],
         "list": [
             (lists.list_push, LIMIT, left, True, name),

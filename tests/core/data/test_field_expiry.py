@@ -17,19 +17,19 @@ from ringwise.core.data.merging.validation import check_record
 from ringwise.core.data.types.or_map import FIELD_EXPIRY, HASH, expiry_value, pack_field
 from ringwise.core.errors import RecordDamaged, WrongType
 from ringwise.core.hybrid_clock import stamp_at
-from ringwise.core.operations import counters, expiry, maps, sets, strings
+from ringwise.core.operations import counters, expiry, hashes, sets, strings
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.field_expiry import KEEP, drop_expired, fields_expire, fields_set
 from ringwise.sim.small_trees import small_trees
 
 CHANGES = {
-    "set": lambda draft, name, number: maps.hash_set(draft, LIMIT, name, b"%d" % number),
-    "add": lambda draft, name, number: maps.hash_increment(draft, LIMIT, name, b"%d" % number),
+    "set": lambda draft, name, number: hashes.hash_set(draft, LIMIT, name, b"%d" % number),
+    "add": lambda draft, name, number: hashes.hash_increment(draft, LIMIT, name, b"%d" % number),
     "expire": lambda draft, name, ms: fields_expire(draft, LIMIT, ms, 0, [name]),
     "persist": lambda draft, name, _: fields_expire(draft, LIMIT, 0, 0, [name]),
     "setex": lambda draft, name, ms: fields_set(draft, LIMIT, ms, [name, b"7"]),
     "keep": lambda draft, name, _: fields_set(draft, LIMIT, KEEP, [name, b"8"]),
-    "remove": lambda draft, name, _: maps.hash_remove(draft, name),
+    "remove": lambda draft, name, _: hashes.hash_remove(draft, name),
 }
 RARE = [
     lambda draft, *_: drop_expired(draft, draft.wall_ms),

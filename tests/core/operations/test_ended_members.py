@@ -11,7 +11,7 @@ from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.data.types import or_list
 from ringwise.core.data.types.or_map import HASH, SORTED, score_bytes
 from ringwise.core.hybrid_clock import stamp_at
-from ringwise.core.operations import expiry, lists, maps, sets, strings
+from ringwise.core.operations import expiry, hashes, lists, sets, sorted_sets, strings
 from ringwise.core.operations.draft import Draft
 
 LIMIT = 10**6
@@ -24,18 +24,18 @@ TYPES = {
         lambda *at: versions.members_in(*at).by_name,
     ),
     "hash": (
-        lambda draft, new: maps.hash_set(draft, 0, new, b"1"),
-        maps.hash_remove,
+        lambda draft, new: hashes.hash_set(draft, 0, new, b"1"),
+        hashes.hash_remove,
         lambda *at: versions.fields_in(HASH, *at),
     ),
     "counts": (
-        lambda draft, new: maps.hash_increment(draft, 0, new, b"1"),
-        maps.hash_remove,
+        lambda draft, new: hashes.hash_increment(draft, 0, new, b"1"),
+        hashes.hash_remove,
         lambda *at: versions.fields_in(HASH, *at),
     ),
     "sorted": (
-        lambda draft, new: maps.score_set(draft, 0, 0, new, score_bytes(1)),
-        maps.score_remove,
+        lambda draft, new: sorted_sets.score_set(draft, 0, 0, new, score_bytes(1)),
+        sorted_sets.score_remove,
         lambda *at: versions.fields_in(SORTED, *at),
     ),
     "list": (

@@ -16,7 +16,7 @@ from ringwise.core.data.types import or_map
 from ringwise.core.data.types.or_map import score_bytes
 from ringwise.core.errors import Failure
 from ringwise.core.hybrid_clock import stamp_at
-from ringwise.core.operations import counters, expiry, maps, sets, strings
+from ringwise.core.operations import counters, expiry, hashes, sets, sorted_sets, strings
 from ringwise.core.operations.draft import Draft
 
 
@@ -41,11 +41,15 @@ def draw(rng, kind, wall_ms):
             (strings.set_, b"5"),
         ],
         [(sets.set_add, 0, one), (sets.set_add, 0, one, other), (sets.set_remove, one)],
-        [(maps.hash_set, 0, one, b"1", other, b"2"), (maps.hash_increment, 0, one, b"3"), (maps.hash_remove, one)],
         [
-            (maps.score_set, 0, rng.choice([0, 1, 2, 20]), one, score),
-            (maps.score_increment, 0, 0, one, score),
-            (maps.score_remove, one),
+            (hashes.hash_set, 0, one, b"1", other, b"2"),
+            (hashes.hash_increment, 0, one, b"3"),
+            (hashes.hash_remove, one),
+        ],
+        [
+            (sorted_sets.score_set, 0, rng.choice([0, 1, 2, 20]), one, score),
+            (sorted_sets.score_increment, 0, 0, one, score),
+            (sorted_sets.score_remove, one),
         ],
     ]
     rare = [(strings.delete,), (expiry.expire, wall_ms + 3), (expiry.expire, wall_ms + 50), *rng.choice(by_kind)]
@@ -90,5 +94,5 @@ def test_a_large_sorted_set_is_in_order_before_its_first_range_is_read(parts):
     draft = Draft(b"", 1000, 1000, DotSource(bytes(6), b"inc1"), Stopped(0, stamp_at(1000)), BUCKET)
     for number, part in enumerate(parts):
         members = [(b"%d:%d" % (number, i), score_bytes(i)) for i in range(int(part * 500) - 1)]
-        maps.score_set(draft, 0, 0, *(each for pair in members for each in pair))
+        sorted_sets.score_set(draft, 0, 0, *(each for pair in members for each in pair))
     assert draft.record.derived is not None

@@ -5,14 +5,14 @@ from tests.core.changes import BUCKET, Stopped
 
 from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.hybrid_clock import stamp_at
-from ringwise.core.operations import lists, maps, streams
+from ringwise.core.operations import hashes, lists, streams
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.group import _OneDraft
 from ringwise.core.operations.row_writes import ROWS_MAX
 
 LIMIT = 1 << 30
 ADDITIONS = {
-    "hash": lambda draft, value: maps.hash_set(draft, LIMIT, value, value),
+    "hash": lambda draft, value: hashes.hash_set(draft, LIMIT, value, value),
     "list": lambda draft, value: lists.list_push(draft, LIMIT, False, True, value),
     "stream": lambda draft, value: streams.stream_add(draft, LIMIT, True, streams.ANY, streams.ANY, value, None),
 }

@@ -12,7 +12,7 @@ from ringwise.core.data.collections.pages import hash_of, hash_of_entries
 from ringwise.core.data.keys import is_page
 from ringwise.core.data.record import unpack
 from ringwise.core.data.types.or_map import score_bytes
-from ringwise.core.operations import maps
+from ringwise.core.operations import hashes, sorted_sets
 from ringwise.storage import store
 from ringwise.storage.memtable.cold_reads import COMPARED_HEADS
 from ringwise.storage.pages import writer
@@ -26,7 +26,7 @@ def key(tmp_path):
 
 
 def set_fields(key, numbers, value=b"v" * 100):
-    key.apply(maps.hash_set, 0, *(word for number in numbers for word in (b"%d" % number, value)))
+    key.apply(hashes.hash_set, 0, *(word for number in numbers for word in (b"%d" % number, value)))
 
 
 def test_the_hash_of_a_stored_leaf_follows_its_changes(key):
@@ -36,7 +36,7 @@ def test_the_hash_of_a_stored_leaf_follows_its_changes(key):
         key.crash()
         set_fields(key, range(count), b"%d" % number)
         set_fields(key, range(2000 + number, 2000 + number + count))
-        key.apply(maps.hash_remove, *(b"%d" % (500 + number + each) for each in range(count)))
+        key.apply(hashes.hash_remove, *(b"%d" % (500 + number + each) for each in range(count)))
         rows, expected = key.find().rows, 0
         for keys, values in rows.runs(0, rows.size):
             expected ^= hash_of_entries(keys, values)
@@ -111,7 +111,7 @@ def test_the_engine_is_asked_once_in_a_turn_for_a_key_that_needs_the_disk(key, m
 
 
 def test_a_small_sorted_set_is_stored_with_its_order(key):
-    key.apply(maps.score_set, 0, 0, *(word for at in range(40) for word in (b"%d" % at, score_bytes(-at))))
+    key.apply(sorted_sets.score_set, 0, 0, *(word for at in range(40) for word in (b"%d" % at, score_bytes(-at))))
     key.flush()
     key.crash()
     assert is_head(key.row()) and key.find().derived[0] == (-39, b"39")
@@ -156,7 +156,7 @@ def test_a_collection_without_members_gets_no_head(key, monkeypatch):
     monkeypatch.setattr(indexed_collection, "INDEX_FROM_BYTES", 1)
     set_fields(key, range(50))
     full = key.find()
-    key.apply(maps.hash_remove, *(b"%d" % number for number in range(50)))
+    key.apply(hashes.hash_remove, *(b"%d" % number for number in range(50)))
     empty = indexed_collection.index_state(unpack(key.find()), missing={(next(iter(full.vector)), 1)})
     assert gets_head(full) and not gets_head(empty)
 

@@ -19,7 +19,7 @@ from ringwise.core.data.record import encoded
 from ringwise.core.data.types.or_list import elements
 from ringwise.core.data.types.or_map import score_bytes
 from ringwise.core.data.types.sorted_set import SCORE, Range, rank_of, ranked
-from ringwise.core.operations import expiry, lists, maps, strings
+from ringwise.core.operations import expiry, hashes, lists, sorted_sets, strings
 from ringwise.sim.small_ring import small_ring
 from ringwise.sim.small_trees import small_trees
 from ringwise.storage.errors import FlushFailed
@@ -37,7 +37,7 @@ def paged(request, tmp_path):
 def fill(paged, members=3_000):
     for first in range(0, members, 500):
         pairs = [part for number in range(first, first + 500) for part in (b"m%d" % number, score_bytes(number))]
-        paged.apply(maps.score_set, LIMIT, 0, *pairs)
+        paged.apply(sorted_sets.score_set, LIMIT, 0, *pairs)
     paged.flush()
 
 
@@ -137,7 +137,7 @@ def test_pages_do_not_pile_up_behind_a_flush_that_fails(paged, monkeypatch):
     monkeypatch.setattr(paged.store, "_memtable_bytes_max", 30_000)
     paged.engine.fail_flushes = True
     for number in range(0, 3_000, 100):
-        paged.apply(maps.score_remove, b"m%d" % number)
+        paged.apply(sorted_sets.score_remove, b"m%d" % number)
         paged.work(1)
     assert paged.store.overloaded and paged.store.is_full
     paged.engine.fail_flushes = False
@@ -149,7 +149,7 @@ def test_a_state_from_before_several_flushes_can_become_the_record(paged):
     fill(paged)
     earlier = paged.find()
     expected = encoded(earlier)
-    for change in [(maps.score_remove, b"m1", b"m2000"), (maps.score_pop, 500, True), (strings.delete,)]:
+    for change in [(sorted_sets.score_remove, b"m1", b"m2000"), (sorted_sets.score_pop, 500, True), (strings.delete,)]:
         paged.apply(*change)
         paged.flush()
     paged.put(earlier)
@@ -168,7 +168,7 @@ def test_a_command_reads_and_writes_only_the_paths_to_its_members(paged):
     assert scores[b"m77"] == 77 and reader.reads == 2
     assert rank_of(ranked(scores), (4000.0, b"m4000")) == 4000 and reader.reads == 4
     assert Range(SCORE, b"(10", b"5000").count_in(ranked(scores)) == 4990 and reader.reads == 8
-    paged.apply(maps.score_increment, LIMIT, 0, b"m5", score_bytes(5000))
+    paged.apply(sorted_sets.score_increment, LIMIT, 0, b"m5", score_bytes(5000))
     paged.flush()
     assert paged.stored_pages() <= pages + 8
 
@@ -222,7 +222,7 @@ def test_pages_that_only_the_journal_of_the_btree_has_are_read_and_flushed_again
         raise FlushFailed("the power is cut")
 
     fill(paged)
-    paged.apply(maps.score_pop, 700, True)
+    paged.apply(sorted_sets.score_pop, 700, True)
     expected = as_bytes(paged.find())
     monkeypatch.setattr(paged.engine.btree, "write", fail)
     paged.begin_flush()
@@ -244,7 +244,7 @@ def test_a_verification_finds_a_missing_page(paged):
 
 def test_a_join_that_ends_many_members_and_leaves_many_is_staged_part_by_part(paged):
     def add(prefix):
-        paged.apply(maps.hash_set, LIMIT, *(part for number in range(150) for part in (prefix % number, b"v")))
+        paged.apply(hashes.hash_set, LIMIT, *(part for number in range(150) for part in (prefix % number, b"v")))
 
     with small_trees(ALWAYS):
         add(b"old%d")

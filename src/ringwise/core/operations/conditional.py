@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from ringwise.core.data.merging import versions
 from ringwise.core.operations.draft import NX, XX, Draft
-from ringwise.core.operations.maps import hash_set
+from ringwise.core.operations.hashes import hash_set
 from ringwise.core.operations.strings import delete, set_
 
 EQUAL, DIFFERENT, SAME_VERSION = 16, 32, 64  # conditions beside NX and XX

@@ -10,6 +10,7 @@ later version of the source stays.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
+from functools import partial
 from itertools import chain, filterfalse
 
 import msgspec
@@ -28,14 +29,22 @@ from ringwise.core.data.types import or_set as sets
 from ringwise.core.data.types.counter import CONTRIBUTION, is_value
 from ringwise.core.data.types.hyperloglog import ESTIMATE
 from ringwise.core.data.types.or_list import elements
-from ringwise.core.data.types.or_map import HASH, LIST, SORTED, STREAM
+from ringwise.core.data.types.or_map import (
+    HASH,
+    LIST,
+    SORTED,
+    STREAM,
+    Kind,
+)
 from ringwise.core.data.types.or_stream import stream_in
 from ringwise.core.errors import OverLimit
 from ringwise.core.operations.draft import Draft
+from ringwise.core.operations.hashes import hash_set
 from ringwise.core.operations.lists import list_store, list_store_entries
 from ringwise.core.operations.long_change import AT_ONCE, in_parts
-from ringwise.core.operations.maps import store_all
+from ringwise.core.operations.maps import replace_all
 from ringwise.core.operations.sets import set_store
+from ringwise.core.operations.sorted_sets import score_set
 from ringwise.core.operations.streams import copied_rows, stream_store
 from ringwise.core.operations.strings import delete
 from ringwise.core.slices import paced
@@ -159,3 +168,12 @@ def later_versions(record: bytes, seen: Context) -> Iterable[Sibling]:
         return unseen(records.unpack(record).siblings, DotSet(seen))
     few, are_left = sift(state, sieve := Seen.by(seen))
     return filterfalse(sieve.takes, chain(state.others, few if are_left else all_versions(state)))
+
+
+def store_all(draft: Draft, kind: Kind, bytes_max: int, *pairs: bytes) -> None:
+    if len(pairs) > AT_ONCE:
+        add = partial(hash_set, draft, bytes_max) if kind is HASH else partial(score_set, draft, bytes_max, 0)
+        in_parts(draft, pairs, lambda part: add(*part), lambda part: store_all(draft, kind, bytes_max, *part))
+        return
+    payloads = dict(zip(pairs[::2], pairs[1::2], strict=True))
+    replace_all(draft, kind, bytes_max, [(kind.entry, maps.entry_of(*each)) for each in payloads.items()])

@@ -11,8 +11,9 @@ from ringwise.core.data.record import Sibling
 from ringwise.core.data.types.counter import collection_expiry
 from ringwise.core.data.types.or_map import FIELD_EXPIRY, HASH, entry_of, expiry_value
 from ringwise.core.operations.draft import GT, LT, NX, XX, Draft
+from ringwise.core.operations.hashes import hash_remove, hash_set
 from ringwise.core.operations.long_change import in_parts
-from ringwise.core.operations.maps import fields_of, hash_remove, hash_set, with_headroom
+from ringwise.core.operations.maps import fields_of, with_headroom
 from ringwise.core.operations.row_writes import NewRows, write_rows
 
 NO_FIELD, NO_EXPIRY, NOT_MET, CHANGED, DELETED = -2, -1, 0, 1, 2  # what Redis replies for a field

@@ -37,7 +37,7 @@ from ringwise.core.data.types.or_map import (
 from ringwise.core.data.types.or_set import MEMBER
 from ringwise.core.data.types.or_stream import Stream, stream_in
 from ringwise.core.errors import NotANumber, ScoreNotANumber
-from ringwise.core.operations import lists, maps, sets, streams
+from ringwise.core.operations import hashes, lists, maps, sets, sorted_sets, streams
 from ringwise.core.operations.copy import forget, has_later_increments, read_context
 from ringwise.core.operations.draft import Draft
 
@@ -167,10 +167,12 @@ def put_changes(draft: Draft, bytes_max: int, content_type: bytes, expiry_ms: in
 
 def _put_fields(draft: Draft, bytes_max: int, kind: Kind, written: dict[bytes, Shown], removed: list[bytes]) -> None:
     if pairs := [part for name, shown in written.items() for part in (name, shown.value)]:
-        maps.hash_set(draft, bytes_max, *pairs) if kind is HASH else maps.score_set(draft, bytes_max, 0, *pairs)
+        hashes.hash_set(draft, bytes_max, *pairs) if kind is HASH else sorted_sets.score_set(
+            draft, bytes_max, 0, *pairs
+        )
     if expiries := [(FIELD_EXPIRY, expiry_value(name, at_ms)) for name, (_, at_ms) in written.items() if at_ms]:
         draft.write_each(expiries, ())
-    (maps.hash_remove if kind is HASH else maps.score_remove)(draft, *removed)
+    (hashes.hash_remove if kind is HASH else sorted_sets.score_remove)(draft, *removed)
 
 
 def _put_rows(draft: Draft, bytes_max: int, role: str, values: Sequence[bytes], names: Sequence[bytes]) -> None:
@@ -190,7 +192,7 @@ def _add_difference(draft: Draft, bytes_max: int, kind: Kind, change: Change) ->
     with suppress(NotANumber, ScoreNotANumber):  # then it was a value, and that of the target is newer
         if kind is HASH:
             amount = add(decimal_of(after.value), decimal_of(before.value).copy_negate() if before else 0)
-            maps.hash_increment(draft, bytes_max, name, amount_text(amount), is_decimal=True)
+            hashes.hash_increment(draft, bytes_max, name, amount_text(amount), is_decimal=True)
         else:
             difference = score_from(after.value) - (score_from(before.value) if before else 0.0)
-            maps.score_increment(draft, bytes_max, 0, name, score_bytes(difference))
+            sorted_sets.score_increment(draft, bytes_max, 0, name, score_bytes(difference))

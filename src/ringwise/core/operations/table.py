@@ -23,15 +23,16 @@ from ringwise.core.operations import (
     decision,
     expiry,
     field_expiry,
+    hashes,
     hyperloglogs,
     large_copy,
     late,
     lists,
     load,
-    maps,
     marking,
     repeated,
     sets,
+    sorted_sets,
     source_changes,
     stream_groups,
     streams,
@@ -63,7 +64,7 @@ _LOADING: Sequence[Callable[..., object]] = load.load_strings, load.load_collect
 _WITHOUT_DEFAULT_TTL = {MERGE_LATE, *map(name_of, _LOADING)}
 _REPLYING: Sequence[Callable[..., object]] = (
     *(lists.list_push, lists.list_pop, lists.list_trim, lists.list_set, lists.list_insert, lists.list_remove),
-    *(lists.list_peek, lists.list_put, lists.list_drop, maps.score_take, maps.score_remove_part),
+    *(lists.list_peek, lists.list_put, lists.list_drop, sorted_sets.score_take, sorted_sets.score_remove_part),
     *(large_copy.is_absent, large_copy.place_staged, source_changes.put_changes, source_changes.leave),
     *(streams.stream_trim, stream_groups.group_read, field_expiry.drop_expired),
     *(decision.decide, large_copy.has_placed),
@@ -85,15 +86,28 @@ _ALL: Sequence[Callable[..., object]] = (
     *(conditional.set_if, conditional.delete_if, conditional.hash_set_new),
     *(copy.move_out, sets.set_add, sets.set_remove, sets.set_pop, sets.set_store),
     *(bits.change_bits, marking.mark),
-    *(maps.hash_set, maps.hash_increment, maps.hash_remove),
-    *(maps.score_set, maps.score_increment, maps.score_remove, maps.score_pop, maps.score_remove_range),
+    *(hashes.hash_set, hashes.hash_increment, hashes.hash_remove),
+    *(
+        sorted_sets.score_set,
+        sorted_sets.score_increment,
+        sorted_sets.score_remove,
+        sorted_sets.score_pop,
+        sorted_sets.score_remove_range,
+    ),
     *_REPLYING,
 )
 # They take something away for one client, or rest on a condition.
 _DECIDING = {
     name_of(each)
     for each in (
-        *(lists.list_pop, lists.list_drop, sets.set_pop, maps.score_pop, maps.score_take, stream_groups.group_read),
+        *(
+            lists.list_pop,
+            lists.list_drop,
+            sets.set_pop,
+            sorted_sets.score_pop,
+            sorted_sets.score_take,
+            stream_groups.group_read,
+        ),
         *(strings.take, strings.put_if_current, strings.delete_if_current, load.load_collection),
         *(conditional.set_if, conditional.delete_if, conditional.hash_set_new),
         *(decision.decide, large_copy.has_placed),

@@ -63,7 +63,7 @@ from ringwise.server.execute.arguments import EX, EXAT, PX, PXAT
 from ringwise.server.execute.call import Command, CommandTable, Handler, with_subcommands
 from ringwise.server.execute.part_commands import PartCommands
 from ringwise.server.execute.view import DONE
-from ringwise.server.transactions import multi
+from ringwise.server.transactions import exec, multi, watch
 from ringwise.wire.replies import Value
 
 Positions = tuple[int, int, int]
@@ -324,7 +324,7 @@ TABLE = CommandTable((
          script_flags=scripts.flags_of_evalsha),
     _row("evalsha_ro", -3, "readonly movablekeys noscript", NO_KEYS, scripts.evalsha.variant(read_only=True),
          "Does what EVALSHA does, and refuses writes", find_keys=_OF_SCRIPT),
-    _row("exec", 1, ABOUT, NO_KEYS, multi.exec_,
+    _row("exec", 1, ABOUT, NO_KEYS, exec.exec_,
          "Runs the commands since MULTI: those of each group atomically"),
     _row("exists", -2, "readonly fast", ALL_KEYS, strings.exists, "Returns how many of the keys exist"),
     _row("expire", -3, "write fast", ONE_KEY, expiry.expire, "Sets the time to live in seconds: key seconds [NX | XX | GT | LT]"),
@@ -598,10 +598,10 @@ TABLE = CommandTable((
     _row("type", 2, "readonly fast", ONE_KEY, key_info.type_, "Returns string, set, hash, zset, list, stream or none"),
     _row("unlink", -2, "write fast", ALL_KEYS, strings.delete, "Does what DEL does"),
     _row("unsubscribe", -1, SUBSCRIBES, NO_KEYS, pubsub.unsubscribe, "Ends subscriptions to these channels, or to all"),
-    _row("unwatch", 1, FREE, NO_KEYS, multi.unwatch, "Ends WATCH"),
+    _row("unwatch", 1, FREE, NO_KEYS, watch.unwatch, "Ends WATCH"),
     _row("wait", 3, "noscript", NO_KEYS, wait.wait, "Returns how many other replicas have the writes of this connection",
          barrier=True),
-    _row("watch", -2, FREE, ALL_KEYS, multi.watch, "Lets the next EXEC do nothing if one of these keys has changed"),
+    _row("watch", -2, FREE, ALL_KEYS, watch.watch, "Lets the next EXEC do nothing if one of these keys has changed"),
     _row("xack", -4, "write fast", ONE_KEY, stream_groups.xack, "Acknowledges pending entries: key group id [id …]"),
     _row("xadd", -5, "write denyoom fast", ONE_KEY, streams.xadd,
          "Adds an entry, and returns its id: key [NOMKSTREAM] [options of XTRIM] * | id field value [field value …]"),

@@ -13,9 +13,11 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import NamedTuple
 
+from ringwise.server.access.screening import screen_transaction
 from ringwise.server.connection.command_queue import Watch
 from ringwise.server.connection.order import Order, TransactionOrder
 from ringwise.server.connection.reply_batch import ReplyBatch
+from ringwise.server.errors import CommandError
 from ringwise.server.execute.call import Call
 from ringwise.server.execute.function import Function
 from ringwise.server.execute.long_replies import REPLY_BYTES_MAX
@@ -24,6 +26,11 @@ from ringwise.server.transactions.one_step import CHANGE_THE_MEANING, Known, One
 from ringwise.wire.replies import Value, error
 from ringwise.wire.resp import Request
 
+ABORTED = "EXECABORT Transaction discarded because of previous errors."
+EXEC_SWITCHED_OFF = (
+    "ERR EXEC without MULTI, which is switched off on this node (rw.multi no): what was sent between the two has run, command by "
+    "command; with redis-py, call pipeline(transaction=False)"
+)
 # Commands of a batch that are under way at once, since their values are in memory before their sizes are known. As many begin in
 # one turn; then other connections are served.
 UNDER_WAY_MAX = 256
@@ -274,3 +281,18 @@ class _Part(Batch):
 
     def _end(self) -> None:
         self._whole.count_ended()
+
+
+def exec_(call: Call) -> None:
+    client = call.client
+    queue, client.queue = client.queue, None
+    if queue is None:
+        # Libraries that send a whole batch at once show this error rather than MULTI's.
+        raise CommandError("ERR EXEC without MULTI" if client.clients.multi else EXEC_SWITCHED_OFF)
+    watched, client.watch = client.watch, None
+    if queue.failed:
+        raise CommandError(ABORTED)
+    if client.is_screened:
+        screen_transaction(client, call.table, queue.commands)
+    call.hold_back_others()
+    Transaction(call, queue.commands).begin(watched)

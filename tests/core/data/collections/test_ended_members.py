@@ -24,7 +24,7 @@ from ringwise.core.data.types.or_list import elements
 from ringwise.core.data.types.or_map import score_bytes
 from ringwise.core.errors import Failure
 from ringwise.core.hybrid_clock import stamp_at
-from ringwise.core.operations import counters, expiry, lists, maps, sets, strings
+from ringwise.core.operations import counters, expiry, hashes, lists, sets, sorted_sets, strings
 from ringwise.core.operations.late import with_late
 from ringwise.core.transfer.restored_parts import parts_of
 from ringwise.sim.small_trees import small_trees
@@ -32,14 +32,14 @@ from ringwise.sim.small_trees import small_trees
 TYPES = [
     [lambda name: Change(sets.set_add, LIMIT, name), lambda name: Change(sets.set_remove, name)],
     [
-        lambda name: Change(maps.hash_set, LIMIT, name, b"1"),
-        lambda name: Change(maps.hash_increment, LIMIT, name, b"2"),
-        lambda name: Change(maps.hash_remove, name),
+        lambda name: Change(hashes.hash_set, LIMIT, name, b"1"),
+        lambda name: Change(hashes.hash_increment, LIMIT, name, b"2"),
+        lambda name: Change(hashes.hash_remove, name),
     ],
     [
-        lambda name: Change(maps.score_increment, LIMIT, 0, name, score_bytes(2)),
-        lambda name: Change(maps.score_set, LIMIT, 0, name, score_bytes(1)),
-        lambda _: Change(maps.score_pop, 1, True),
+        lambda name: Change(sorted_sets.score_increment, LIMIT, 0, name, score_bytes(2)),
+        lambda name: Change(sorted_sets.score_set, LIMIT, 0, name, score_bytes(1)),
+        lambda _: Change(sorted_sets.score_pop, 1, True),
     ],
     [lambda name: Change(lists.list_push, LIMIT, True, True, name), lambda _: Change(lists.list_pop, False, 1)],
 ]

@@ -1,5 +1,6 @@
-"""Ranges of a sorted set by rank, by score, or by the bytes of members, for ZRANGE and ZREMRANGEBY….
+"""Sorted sets: their scores, their order, and their ranges by rank, by score, or by the bytes of members.
 
+They are stored and merged as maps from members to scores (or_map.py), and operations/sorted_sets.py changes them.
 A sorted set is in the order of (score, member). Limits and errors are written as in Redis, since clients know them.
 """
 

@@ -8,7 +8,7 @@ from typing import NamedTuple
 from ringwise.core.data.merging import versions
 from ringwise.core.data.types.or_map import FIELD_EXPIRY_MS_MAX, HASH
 from ringwise.core.errors import WrongType
-from ringwise.core.operations import maps
+from ringwise.core.operations import hashes
 from ringwise.core.operations.draft import GT, LT, NX, XX
 from ringwise.core.operations.field_expiry import KEEP, NO_EXPIRY, NO_FIELD, fields_expire, fields_set
 from ringwise.core.slices import paced_if_many
@@ -193,7 +193,7 @@ def hgetex(view: View, key: bytes, time: _Time | None, *names: Member) -> Value:
 @step(prepare=_only_fields, decides_if=always)
 def hgetdel(view: View, key: bytes, *names: Member) -> Value:
     values = dict(zip(names, _values(view, key, paced_if_many(names)), strict=True))
-    view.apply(key, maps.hash_remove, *values)
+    view.apply(key, hashes.hash_remove, *values)
     return [values.pop(name, None) for name in names]
 
 

@@ -11,7 +11,7 @@ from ringwise.core.data.collections.rows import sorted_in_runs
 from ringwise.core.data.types.combinations import Combination
 from ringwise.core.data.types.or_map import SORTED, score_bytes
 from ringwise.core.data.types.sorted_set import SCORE, Range, ranked
-from ringwise.core.operations import maps
+from ringwise.core.operations import sorted_sets
 from ringwise.core.operations.draft import NX, XX
 from ringwise.core.slices import paced
 from ringwise.server.commands.collections import combined
@@ -35,7 +35,7 @@ _Unit: TypeAlias = Annotated[float, _metres_in]
 
 
 class _AddOptions(Options):
-    conditions: Annotated[int, AnyOf(NX=NX, XX=XX, CH=maps.COUNTS_CHANGED)] = 0
+    conditions: Annotated[int, AnyOf(NX=NX, XX=XX, CH=sorted_sets.COUNTS_CHANGED)] = 0
 
 
 def _placed(view: View, key: Key, options: _AddOptions, *rest: Data) -> tuple[bytes, int, int, list[bytes]]:
@@ -54,7 +54,7 @@ def _placed(view: View, key: Key, options: _AddOptions, *rest: Data) -> tuple[by
     decides_if=lambda _key, _limit, conditions, _flat: conditions & (NX | XX) != 0,
 )
 def geoadd(view: View, key: bytes, limit: int, conditions: int, flat: MemberPairs) -> Value:
-    return view.apply(key, maps.score_set, limit, conditions, *flat)
+    return view.apply(key, sorted_sets.score_set, limit, conditions, *flat)
 
 
 @read

@@ -8,7 +8,7 @@ from typing import Annotated
 from ringwise.core.data.merging import versions
 from ringwise.core.data.record import size_of
 from ringwise.core.data.types.or_map import LazyMapping
-from ringwise.core.operations import maps
+from ringwise.core.operations import hashes
 from ringwise.core.operations.conditional import hash_set_new
 from ringwise.core.slices import paced_if_many
 from ringwise.server.commands.collections.pages import Cursor, FieldOptions, page_reply
@@ -33,7 +33,7 @@ def _pairs(view: View, key: Key, *pairs: Data, reply: Value = None) -> tuple[byt
 
 @step(prepare=_pairs, splits=Members(width=2))
 def hset(view: View, key: bytes, limit: int, pairs: MemberPairs, reply: Value) -> Value:
-    added = view.apply(key, maps.hash_set, limit, *pairs)
+    added = view.apply(key, hashes.hash_set, limit, *pairs)
     return reply or added
 
 
@@ -44,7 +44,7 @@ def hsetnx(view: View, key: Key, field: NewMember, value: Data) -> Value:
 
 @step(splits=Members())
 def hdel(view: View, key: Key, *fields: Member) -> Value:
-    return view.apply(key, maps.hash_remove, *fields)
+    return view.apply(key, hashes.hash_remove, *fields)
 
 
 @step
@@ -60,7 +60,7 @@ def hincrbyfloat(
 
 
 def _increment(view: View, key: Key, field: bytes, amount: bytes, is_decimal: bool) -> bytes:
-    return view.apply(key, maps.hash_increment, view.collection_bytes_max, field, amount, is_decimal)
+    return view.apply(key, hashes.hash_increment, view.collection_bytes_max, field, amount, is_decimal)
 
 
 @read

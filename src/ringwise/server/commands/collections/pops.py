@@ -13,7 +13,7 @@ from ringwise.core.data.merging.outline import is_outline
 from ringwise.core.data.types.or_list import elements
 from ringwise.core.data.types.or_map import LIST, SORTED, Kind
 from ringwise.core.errors import Failure
-from ringwise.core.operations import lists, maps
+from ringwise.core.operations import lists, sorted_sets
 from ringwise.server.commands.collections.sets import KEY_COUNT
 from ringwise.server.errors import is_refusal
 from ringwise.server.execute.arguments import check_key, distinct
@@ -68,7 +68,7 @@ def _pop(view: View, pop: Pop) -> Value:
         keys = [key for key in keys if view.visible(key) is not None]
     for key in keys:
         if pop.kind is not LIST:
-            if members := view.ask(key, maps.score_take, pop.most or 1, not pop.first):
+            if members := view.ask(key, sorted_sets.score_take, pop.most or 1, not pop.first):
                 pairs: list[Any] = [[member, Double(score)] for score, member in members]
                 return [key, pairs] if pop.most else [key, *pairs[0]]
         elif taken := view.ask(key, lists.list_pop, pop.first, pop.most or 1):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from ringwise.core.data.record import size_of
-from ringwise.core.operations import long_change, maps
+from ringwise.core.operations import long_change, sorted_sets
 from ringwise.core.operations.table import COMMANDS
 from ringwise.server.execute.arguments import can_be
 from ringwise.server.execute.call import Call
@@ -33,7 +33,7 @@ class RangeRemoval(StepFunction):
         rest: list[bytes] = []
         while True:
             with after_writes(total, "members were removed"):
-                count, rest = view.ask(key, maps.score_remove_part, by, start, stop, REMOVED_AT_ONCE, *rest)
+                count, rest = view.ask(key, sorted_sets.score_remove_part, by, start, stop, REMOVED_AT_ONCE, *rest)
             total += count
             if not rest:
                 return total

@@ -16,7 +16,7 @@ from ringwise.core.data.record import size_of
 from ringwise.core.data.types.combinations import Combination
 from ringwise.core.data.types.or_map import SORTED
 from ringwise.core.data.types.sorted_set import LEX, RANK, SCORE, Range, rank_of, ranked
-from ringwise.core.operations import maps
+from ringwise.core.operations import sorted_sets
 from ringwise.core.slices import paced
 from ringwise.server.commands.collections import combined
 from ringwise.server.commands.collections.range_removal import RangeRemoval
@@ -136,4 +136,4 @@ def zcount(view: View, key: Key, start: bytes, stop: bytes, *, by: bytes) -> Val
 @RangeRemoval
 def zremrange(view: View, key: Key, start: bytes, stop: bytes, *, by: bytes) -> Value:
     Range(by, start, stop).check()
-    return view.apply(key, maps.score_remove_range, by, start, stop)
+    return view.apply(key, sorted_sets.score_remove_range, by, start, stop)

@@ -12,7 +12,7 @@ from typing import Annotated
 from ringwise.core.data.merging import versions
 from ringwise.core.data.types.or_map import score_bytes
 from ringwise.core.data.types.sorted_set import Ranked, score_of
-from ringwise.core.operations import maps
+from ringwise.core.operations import sorted_sets
 from ringwise.core.operations.draft import GT, LT, NX, XX
 from ringwise.server.commands.collections.pages import Cursor, PageOptions, page_reply
 from ringwise.server.commands.collections.random_members import by_chance, pairs
@@ -36,7 +36,7 @@ Scores = Mapping[bytes, float]
 
 
 class _AddOptions(Options):
-    conditions: Annotated[int, AnyOf(NX=NX, XX=XX, GT=GT, LT=LT, CH=maps.COUNTS_CHANGED)] = 0
+    conditions: Annotated[int, AnyOf(NX=NX, XX=XX, GT=GT, LT=LT, CH=sorted_sets.COUNTS_CHANGED)] = 0
     incr: bool = False
 
 
@@ -69,7 +69,7 @@ def _scored(view: View, key: Key, options: _AddOptions, *rest: Data) -> tuple[by
 def zadd(view: View, key: bytes, limit: int | None, conditions: int, flat: MemberPairs) -> Value:
     if limit is None:
         return _increment(view, key, flat[0], flat[1], conditions)
-    return view.apply(key, maps.score_set, limit, conditions, *flat)
+    return view.apply(key, sorted_sets.score_set, limit, conditions, *flat)
 
 
 def score_in(text: bytes, trouble: str = NOT_A_FLOAT) -> float:
@@ -84,7 +84,7 @@ def _amount(_view: View, key: Key, amount: bytes, member: Data) -> tuple[bytes, 
 
 
 def _increment(view: View, key: bytes, member: Member, amount: bytes, conditions: int) -> Value:
-    score = view.apply(key, maps.score_increment, view.collection_bytes_max, conditions, member, amount)
+    score = view.apply(key, sorted_sets.score_increment, view.collection_bytes_max, conditions, member, amount)
     return None if score is None else Double(score)
 
 
@@ -93,12 +93,12 @@ zincrby = step(_increment, prepare=_amount)
 
 @step(splits=Members())
 def zrem(view: View, key: Key, *members: Member) -> Value:
-    return view.apply(key, maps.score_remove, *members)
+    return view.apply(key, sorted_sets.score_remove, *members)
 
 
 @step(decides_if=always)
 def zpop(view: View, key: Key, count: PopCount = None, *, highest: bool) -> Value:
-    members = with_scores(view.apply(key, maps.score_pop, 1 if count is None else count, highest))
+    members = with_scores(view.apply(key, sorted_sets.score_pop, 1 if count is None else count, highest))
     return [part for pair in members for part in pair] if count is None else pairs(view, members)
 
 

@@ -1,0 +1,127 @@
+"""Sorted sets (V9): ZADD, ZINCRBY, ZREM and their kin. A score has eight bytes."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from math import inf, isnan
+
+from ringwise.core.data.record import Sibling, size_of
+from ringwise.core.data.types.or_map import (
+    SORTED,
+    Fields,
+    Payload,
+    score_bytes,
+    score_from,
+    score_in,
+    sum_of_scores,
+)
+from ringwise.core.data.types.sorted_set import LEX, Range, Ranked, rank_of, ranked
+from ringwise.core.errors import ScoreNotANumber
+from ringwise.core.operations.draft import GT, LT, NX, XX, Draft
+from ringwise.core.operations.long_change import AT_ONCE, check_removal, in_parts
+from ringwise.core.operations.maps import contribute, fields_of, remove_fields, with_headroom
+from ringwise.core.operations.row_writes import NewRows, write_rows
+
+COUNTS_CHANGED = 16  # ZADD with CH
+
+
+def score_set(draft: Draft, bytes_max: int, conditions: int, *pairs: bytes) -> int:
+    """`pairs`: member, score, … Returns how many members are new, or have another score if that counts."""
+    if len(pairs) > AT_ONCE:
+        return in_parts(draft, pairs, lambda part: score_set(draft, bytes_max, conditions, *part))
+    fields, count, adds = fields_of(SORTED, draft, pairs[::2]), 0, False
+    chosen: dict[bytes, Payload] = {}
+    for at in range(0, len(pairs), 2):
+        member, payload = pairs[at], pairs[at + 1]
+        old = score_from(chosen[member]) if member in chosen else fields.score(member)
+        if not conditions or _meets(old, score_from(payload), conditions):
+            count += old is None or bool(conditions & COUNTS_CHANGED and old != score_from(payload))
+            adds |= old is None
+            chosen[member] = payload
+    if chosen:
+        _write_entries(draft, fields, chosen, bytes_max if adds else with_headroom(bytes_max))
+    return count
+
+
+def _meets(old: float | None, new: float, conditions: int) -> bool:
+    """NX: only new members; XX: only present ones; GT and LT: present members only if their score becomes greater, or less."""
+    if old is None:
+        return not conditions & XX
+    return not (conditions & NX or (conditions & GT and new <= old) or (conditions & LT and new >= old))
+
+
+def _write_entries(draft: Draft, fields: Fields, payloads: Mapping[bytes, Payload], bytes_max: int) -> None:
+    """Writes an entry for each field, which replaces the known versions of it."""
+    new: NewRows = {}
+    replaced: list[Sibling] = []
+    for name, payload in payloads.items():
+        entry, covered = fields.replaced_by(name, payload)
+        new[name] = fields.kind.entry, entry
+        replaced += covered
+    write_rows(draft, fields, new, replaced, bytes_max, fields.kind.noun)
+
+
+def score_increment(draft: Draft, bytes_max: int, conditions: int, member: bytes, amount: Payload) -> float | None:
+    """Returns the score; None if it would not meet the conditions. Raises ScoreNotANumber. HOT"""
+    fields = fields_of(SORTED, draft, (member,))
+    field, actor = fields.of(member), draft.dots.last_actor(draft.written)
+    old = fields.score(member)
+    if conditions and not _meets(old, inf, conditions & (NX | XX)):
+        return None
+    own = score_from(amount)
+    if isnan(new := (old or 0.0) + own):
+        raise ScoreNotANumber
+    if conditions and not _meets(old, new, conditions):
+        return None
+    parts = [] if field.base is None else [score_in(field.base)]
+    for each in field.counted:
+        if each.actor == actor:
+            own = sum_of_scores((own, score_in(each)))
+        else:
+            parts.append(score_in(each))
+    contribute(draft, fields, member, field, actor, score_bytes(own), bytes_max)
+    return sum_of_scores((*parts, own))
+
+
+def score_remove(draft: Draft, *members: bytes) -> int:
+    return remove_fields(draft, fields_of(SORTED, draft), members)
+
+
+def score_pop(draft: Draft, count: int, highest: bool) -> Ranked:
+    """Removes the members with the lowest or highest scores, and returns them in this order."""
+    fields = fields_of(SORTED, draft)
+    members = ranked(fields.scores())
+    chosen = list(members[: -count - 1 : -1] if highest else members[:count])
+    remove_fields(draft, fields, [member for _, member in chosen])
+    return chosen
+
+
+def score_take(draft: Draft, count: int, highest: bool) -> Ranked:
+    """The same for ZMPOP and the blocking pops, as an operation that replies (core/operations/table.py)."""
+    return score_pop(draft, count, highest)
+
+
+def score_remove_range(draft: Draft, by: bytes, start: bytes, stop: bytes) -> int:
+    fields = fields_of(SORTED, draft)
+    range_, members = Range(by, start, stop), ranked(fields.scores())
+    if len(members) > AT_ONCE:
+        check_removal(size_of(draft.written), len(range_.ranks_in(members)), is_scattered=True)
+    return remove_fields(draft, fields, [member for _, member in range_.of(members)])
+
+
+def score_remove_part(
+    draft: Draft, by: bytes, start: bytes, stop: bytes, most: int, *rest: bytes
+) -> tuple[int, list[bytes]]:
+    """The same for up to `most` members. Returns how many, and the `rest` with which it goes on, if there is any: the score and
+    the name of its first member, and of its last one. So ranks count as they were at the first part."""
+    fields = fields_of(SORTED, draft)
+    range_, members = Range(by, start, stop), ranked(fields.scores())
+    if rest:
+        first, behind = (score_from(rest[0]), rest[1]), (score_from(rest[2]), rest[3] + b"\0")
+        ranks = range(rank_of(members, first), rank_of(members, behind))
+    else:
+        ranks = range_.ranks_in(members)
+    part, left = members[ranks.start : ranks.start + len(ranks[:most])], ranks[most:]
+    ends = [members[left[0]], members[left[-1]]] if left else []
+    count = remove_fields(draft, fields, [member for _, member in (range_.of(part) if by == LEX else part)])
+    return count, [each for score, member in ends for each in (score_bytes(score), member)]

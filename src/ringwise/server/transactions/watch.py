@@ -1,0 +1,57 @@
+"""WATCH and UNWATCH. The connection keeps a fingerprint of each watched key, which EXEC compares (R11)."""
+
+from __future__ import annotations
+
+from ringwise.core.errors import OverLimit
+from ringwise.core.operations.group import NoStep, no_step
+from ringwise.server.connection.command_queue import Watch
+from ringwise.server.errors import CommandError
+from ringwise.server.execute.arguments import check_key, distinct
+from ringwise.server.execute.call import Call
+from ringwise.server.execute.groups import is_one_group, may_cross
+from ringwise.server.execute.lines import Lines
+from ringwise.server.execute.plan import PlanView
+from ringwise.server.execute.steps import run_step
+from ringwise.server.execute.used_groups import GROUPS_MAX
+from ringwise.server.execute.view import DONE
+from ringwise.server.transactions.multi import SWITCHED_OFF
+from ringwise.wire.replies import OK, Value
+
+NO_WATCH = "watched keys need the same bucket and the same {hashtag}"
+
+
+def watch(call: Call) -> None:
+    if call.client.queue is not None:
+        raise CommandError("ERR WATCH inside MULTI is not allowed")
+    client, node = call.client, call.node
+    keys = [check_key(call, key) for key in distinct(call.arguments[1:])]
+    before = client.watch or Watch(node.bucket, {}, node.now.now_ms)
+    if before.bucket is not node.bucket:
+        raise NoStep(NO_WATCH)
+    if not (may_cross(call.client) or is_one_group(node.bucket, {*keys, *before.fingerprints})):
+        raise no_step(node.bucket, NO_WATCH)
+    if not client.clients.multi:
+        raise CommandError(SWITCHED_OFF)
+
+    call.hold_back_others()
+    PlanView.of(call).start(_note, keys, before)
+
+
+def _note(view: PlanView, keys: list[bytes], before: Watch) -> Value:
+    groups: dict[bytes, list[bytes]] = {}
+    for key in keys:
+        groups.setdefault(view.bucket.group_of(key), []).append(key)
+    if len(groups) > GROUPS_MAX:
+        raise OverLimit(f"a transaction may watch {GROUPS_MAX} groups of keys")
+    fingerprints: dict[bytes, bytes] = {}
+    for some in groups.values():
+        fingerprints |= run_step(
+            view, Lines([], some, view.call.level, False, watched=dict.fromkeys(some, b""))
+        ).fingerprints
+    view.call.client.watch = before._replace(fingerprints=fingerprints | before.fingerprints)
+    return DONE
+
+
+def unwatch(call: Call) -> None:
+    call.client.watch = None
+    call.reply(OK)
