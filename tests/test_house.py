@@ -246,3 +246,9 @@ def test_commands_know_no_form_of_a_record(room):
 def test_only_collections_and_storage_know_the_bytes_of_pages():
     files = files_with(r"\b(encode_page|decode_page|as_lists|from_lists)\b")
     assert files and all(name.startswith(("core/data/collections/", "storage/")) for name in files), files
+
+
+def test_each_package_names_the_file_to_read_first():
+    for init in SOURCE.glob("*/**/__init__.py"):
+        named = re.findall(r"[\w/]+\.py", ast.get_docstring(ast.parse(init.read_text())))
+        assert any((init.parent / name).exists() for name in named), init

@@ -45,6 +45,7 @@ from tests.cluster.backup_commands import ringwise, running
 from ringwise.admin.node_client import Credentials, NodeClient
 from ringwise.cli.jobs import document_at
 from ringwise.core.cluster.formats import FORMAT_BEFORE, RELEASE_BEFORE
+from ringwise.core.consensus.intents import intent_in
 from ringwise.core.data import record
 from ringwise.core.data.collections.head import is_head
 from ringwise.core.data.keys import KEY_AT, key_of, storage_key
@@ -53,8 +54,7 @@ from ringwise.core.data.merging.register import is_register
 from ringwise.core.operations.decision import is_commit
 from ringwise.core.operations.receipt import decode_receipt
 from ringwise.core.peers.chunks import decode_chunk
-from ringwise.core.replica.intents import intent_in
-from ringwise.core.replica.step_rows import STEPS, decode_row
+from ringwise.core.store.step_rows import STEPS, decode_row
 from ringwise.storage.disk import OsDisk
 from ringwise.storage.engines.engines import Engines
 from ringwise.storage.log.commitlog import read_log, segments_of

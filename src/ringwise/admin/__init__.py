@@ -1,1 +1,4 @@
-"""Programs that work on a cluster from outside. Their options and their output are in cli/."""
+"""This package has the programs that work on a cluster from outside.
+
+They parse no options and draw no tables, which is the job of cli/. Read node_client.py first.
+"""

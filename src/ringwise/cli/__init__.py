@@ -1,7 +1,7 @@
-"""The `ringwise` command, with one file for each subcommand.
+"""This package is the `ringwise` command, with one file for each subcommand.
 
 An error is one line on stderr. Exit code 1 means an error, and 2 wrong usage. With --json, an error leaves
-stdout empty, so that no program reads it as a result.
+stdout empty, so that no program reads it as a result. Read options.py first.
 """
 
 from __future__ import annotations

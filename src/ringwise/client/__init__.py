@@ -2,7 +2,7 @@
 
 The modules here have no sockets: they build requests, read replies, choose a node, and decide which requests may be sent again.
 `asynchronous/` is the client itself. `scripts/generate_blocking_client.py` writes `blocking/` from it. `backends/` has the code
-that differs between the two.
+that differs between the two. Read asynchronous/client.py first.
 """
 
 from ringwise.client.asynchronous.client import AsyncClient

@@ -1,1 +1,4 @@
-"""Client connections without their sockets: Redis commands and HTTP requests in, replies out."""
+"""This package serves clients: Redis commands and HTTP requests come in, and replies go out.
+
+It has no sockets, and knows no form of a record. Read connection/session.py first.
+"""

@@ -1,5 +1,7 @@
 """A deterministic simulator: real nodes run in virtual time, under faults, and keep the promises of docs/internals/protocol.md.
 
+A seed determines a whole history. Read simulator.py first.
+
     nodes, link                  build and connect the nodes of every cluster in one process
     lockstep                     such a cluster that a test or a benchmark moves step by step
     simulator                    one history from one seed, from the first node to the last check

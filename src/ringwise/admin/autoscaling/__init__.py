@@ -1,1 +1,5 @@
-"""Automatic scaling: observer.py measures the load, policy.py decides, and autoscaler.py acts through a provider."""
+"""This package adds and removes nodes as the load changes.
+
+The observer measures, the policy decides without any I/O, and only a provider starts or stops a node. Read
+autoscaler.py first.
+"""

@@ -1,1 +1,4 @@
-"""Questions about all keys of a bucket: scans (R9) and counts (S9)."""
+"""This package answers questions about all keys of a bucket: scans, counts and quotas (R9, S9, S11).
+
+A scan shows every key that exists during the whole scan. No write waits for a count. Read scan.py first.
+"""

@@ -1,1 +1,4 @@
-"""The changes that updates such as `INCR` and `HSET` make to a record, as pure functions."""
+"""This package has the changes that updates such as INCR and HSET make to a key, with a file for each type.
+
+An operation changes only its draft, so it can be undone or run again. Read draft.py first.
+"""

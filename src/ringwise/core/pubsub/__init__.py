@@ -1,1 +1,4 @@
-"""Publish and subscribe (R13): which node has subscribers of what, and the messages on their way to them."""
+"""This package brings published messages to the nodes that have subscribers (R13).
+
+No message is delivered twice, and none is stored. Read broker.py first.
+"""

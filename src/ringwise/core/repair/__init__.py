@@ -1,1 +1,4 @@
-"""Brings copies up to date: anti-entropy, and the bootstrap of an empty node (Dynamo, section 4.7)."""
+"""This package compares replicas by their Merkle trees, and repairs them (Dynamo, section 4.7; R5).
+
+A record that it fetches is merged, so a repair never loses a write. Read merkle_tree.py first.
+"""

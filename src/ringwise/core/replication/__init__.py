@@ -1,5 +1,6 @@
-"""Coordinates the requests of clients: writes, reads, updates and scans (Dynamo, section 4.5).
+"""This package replicates plain reads and writes by quorums (Dynamo, section 4.5; R1 to R3).
 
-Each package imports only those before it: linearizable/, reads/, writes/, keyspace/, updates/. forwarding.py
-brings a request to an owner, where forward_receiver.py gives it to one of them.
+The coordinator's side is in reads/ and writes/, and the owners' side in replica.py. Each write is coordinated once, by
+an owner, to which forwarding.py brings it. A node logs a write before it sends or acknowledges it. Read writes/write.py
+first.
 """

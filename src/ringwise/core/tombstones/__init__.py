@@ -1,1 +1,4 @@
-"""Tombstone collection: deletes tombstones and expired records when no old copy can bring them back."""
+"""This package collects the records of deleted and expired keys (V8).
+
+A record goes only with a proof that no old copy can come back. Time alone is no proof. Read collector.py first.
+"""

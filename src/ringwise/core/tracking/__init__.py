@@ -1,1 +1,5 @@
-"""Invalidations for the caches of clients: CLIENT TRACKING (R18)."""
+"""This package invalidates the caches of clients that use CLIENT TRACKING (R18).
+
+An invalidation never overtakes the value that it concerns. In doubt, a client is told to drop everything. Read
+tracked_keys.py first.
+"""

@@ -1,1 +1,5 @@
-"""Steps across groups (R17): two-phase commit, in which each phase is a part of an agreed step (R12)."""
+"""This package commits transactions across groups of keys, by two-phase commit over consensus (R17).
+
+A transaction is whole or absent. Its decision is written once, and recovery.py finds it when a coordinator has died.
+Read coordinator.py first.
+"""

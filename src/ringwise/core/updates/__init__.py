@@ -1,1 +1,5 @@
-"""Updates (R11, R12, R14): steps run while their key or group is reserved, and blocked commands wait for members."""
+"""This package queues the commands that read before they write, and those that block (R11, R14, B5).
+
+The updates of a key run one after another, under its lease. Their result is fenced (leases/) or agreed (consensus/). A
+blocked command holds no lease. Read updates.py first.
+"""

@@ -1,4 +1,4 @@
-"""Runs the commands of a MULTI in their order, and collects the replies.
+"""EXEC runs the commands of a MULTI in their order, and collects the replies.
 
     DEL h    SET x 1    HSET h f 1    MGET x y    INCR x    INCR x
     └────────── one step ──┘          two groups  └─ one step ─┘

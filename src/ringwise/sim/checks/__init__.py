@@ -1,4 +1,4 @@
-"""The checks of a history. Each violation begins with the name of its check.
+"""This package checks a history. Each violation begins with the name of its check. Read operations.py first.
 
 Reads and writes (`operations`):
 

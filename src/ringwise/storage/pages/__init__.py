@@ -1,1 +1,4 @@
-"""The stored pages of large collections (S10): their reads, their cache, their flush, and their deletion."""
+"""This package reads, caches, stores and frees the pages of large collections (S10).
+
+A stored page never changes, and is deleted only when no state in memory can read it. Read flush.py first.
+"""

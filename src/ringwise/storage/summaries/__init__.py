@@ -1,1 +1,5 @@
-"""What a store knows of all its records without reading them: Merkle trees, counts of keys, and an index of deaths (S9)."""
+"""This package keeps what a store knows of its records without reading them: Merkle trees, counts and expiries (S9).
+
+A flush stores the summaries in the same atomic step as the records, and the scrub corrects them. Read summaries.py
+first.
+"""

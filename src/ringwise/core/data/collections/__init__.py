@@ -1,1 +1,5 @@
-"""Large collections as B+trees of pages (V4). Only this package knows the bytes of a page and of a head."""
+"""This package keeps large collections as B+trees of pages (V4, S10).
+
+Only it knows the bytes of a page and of a head. Pages are copied on write, so an earlier state stays readable. Read
+indexed_collection.py first.
+"""
