@@ -17,8 +17,7 @@ from ringwise.admin.transfer.importer import Importer
 from ringwise.admin.transfer.journal import Journal
 from ringwise.admin.transfer.json_lines import FileSource, key_lines
 from ringwise.client.errors import QuotaReached
-from ringwise.core.cluster.formats import Format
-from ringwise.core.cluster.topology import Topology
+from ringwise.core.errors import OverLimit
 from ringwise.storage.backups.backup import snapshot_name
 
 LATER_MS = 4102444800000
@@ -242,9 +241,12 @@ def test_a_restored_counter_knows_its_sequence_numbers(monkeypatch, tmp_path, ru
     assert [increment(1), increment(2), increment(3)] == [10, 10, 15]
 
 
-def test_a_cluster_that_is_being_upgraded_takes_all_values(monkeypatch):
+def test_a_cluster_with_members_of_0_5_0_takes_all_values(monkeypatch):
+    def refuse_as_0_6_0(view, *_):
+        raise OverLimit(f"{view.name.upper()} needs all members to be newer than 0.5.0; finish the upgrade")
+
     shop = Shop(monkeypatch, "TTL 9000")
-    monkeypatch.setattr(Topology, "allows", lambda _, feature: feature < Format.WHOLE_LOADS)
+    monkeypatch.setattr("ringwise.server.commands.keys.load._expected", refuse_as_0_6_0)
     run, new = shop.transfer("import", VALUES)
     shop.reset(FEW, exist=True)
     result = run("--replace")

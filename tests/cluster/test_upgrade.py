@@ -27,6 +27,7 @@ from checks.releases import (
     SECOND,
     SIXTH,
     THIRD,
+    TRANSFER,
     USER,
     VERSIONS,
     changes,
@@ -324,7 +325,8 @@ def test_beside_an_older_release_a_node_ends_and_the_way_through_the_last_releas
 
 
 @pytest.mark.long
-def test_a_lock_stays_held_if_a_member_has_been_down_since_the_release_before_the_last(tmp_path):
+@pytest.mark.parametrize("first", [{}, {f"0 EVAL {TRANSFER} 2 debit credit": 1}], ids=["lock", "transfer"])
+def test_a_lock_stays_held_if_a_member_has_been_down_since_the_release_before_the_last(first, tmp_path):
     """So the nodes of the last release still use the older format, which the first write of this version raises."""
     old, last = (check_out(release, tmp_path / release) for release in (TOO_OLD, OLDEST_PEER))
 
@@ -340,6 +342,8 @@ def test_a_lock_stays_held_if_a_member_has_been_down_since_the_release_before_th
         assert formats() == {FORMAT_BEFORE - 1}
         n2.stop()
         fixtures.start([n1, n2], running=1)
+        assert differences(n2.port, first) == []
+        assert not first or FORMAT_BEFORE in formats()
         for node in (n2, n1):
             assert_held(node.port, "0", "lock")
         assert formats() == {FORMAT_BEFORE}

@@ -5,7 +5,7 @@ if `topology.allows` its feature. So the meaning of such a check stays the same 
 
 To add a feature, give it a line in `Format`. The features of one release share a number, which is `FORMAT`.
 After a release, raise `FORMAT` and `FORMAT_BEFORE` by one. A node writes under no older format, so its checks can go.
-A line stays while the command line asks an older cluster for it, or while it keeps an older directory readable for its release.
+A line stays while the command line asks an older cluster for it, or while an older directory or backup depends on it.
 """
 
 from enum import IntEnum
@@ -17,17 +17,9 @@ class Format(IntEnum):
     AGREED_STEPS = 12  # 0.4.0: owners agree on a step of a group, and a backup pauses such steps (R12)
     COLLECTION_PAGES = 13  # 0.5.0: engines keep a large collection as a head and pages (S10)
     RESTORE_IN_PARTS = 13  # 0.5.0: a restore sends a large collection in parts (S8)
-    WHOLE_LOADS = 14  # 0.6.0: an import replaces a key by one operation (S8)
     BACKUP_LAYOUTS = 14  # 0.6.0: the snapshots of a backup share their members and owners, and not their epoch (S8)
-    RECORD_RECEIPTS = 14  # 0.6.0: a receipt may have the records before and after an operation (R19)
-    STORED_SEARCHES = 14  # 0.6.0: owners know the key events of SORT and of geo searches that store (R13)
-    FALLBACK_READS = 14  # 0.6.0: a fallback node learns whose place it takes, and refuses if it reaches that owner (R2)
-    STEP_QUESTIONS = 14  # 0.6.0: the prepares and accepts of a turn share a frame (R12)
-    BULK_PARTS = 14  # 0.6.0: one frame locks and checks many groups (R17)
-    BUNDLES = 14  # 0.6.0: owners send their commands on a contended key to the first one (B5)
-    SPARE_WRITES = 14  # 0.6.0: the third owner of a linearizable key does not sync a write at once (R7)
 
 
 FORMAT = 15  # the newest that this version can read, and that of the features of 0.7.0
-FORMAT_BEFORE = 13  # that of the oldest release that runs beside this version. Stored documents may be older
-RELEASE_BEFORE = "0.5.0"
+FORMAT_BEFORE = 14  # that of the oldest release that runs beside this version. Stored documents may be older
+RELEASE_BEFORE = "0.6.0"

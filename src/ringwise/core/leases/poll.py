@@ -10,7 +10,6 @@ from collections import defaultdict
 from collections.abc import Iterable
 
 from ringwise.core import turn_end
-from ringwise.core.cluster.formats import Format
 from ringwise.core.cluster.quorum import LOST, PENDING, WON
 from ringwise.core.consistency import Level
 from ringwise.core.peers.link import Link, Request
@@ -37,11 +36,7 @@ class Polls(NodeProtocol):
 
     def ask(self, owner: NodeId, poll: Poll) -> bool:
         """As `Peers.ask`. HOT"""
-        if (
-            poll.shared is None
-            or len(poll.frame) > SHARED_BYTES_MAX
-            or not self._topology.allows(Format.STEP_QUESTIONS)
-        ):
+        if poll.shared is None or len(poll.frame) > SHARED_BYTES_MAX:
             return self._peers.ask(owner, poll, poll.frame)
         self._unsent[owner, poll.shared.is_synced].append(poll)
         self._turn.asked |= turn_end.STEP_QUESTIONS

@@ -16,7 +16,6 @@ from functools import partial
 from msgspec import structs
 
 from ringwise.core.cluster.bucket_catalog import Bucket
-from ringwise.core.cluster.formats import Format
 from ringwise.core.consistency import EACH, LOCAL, LOCAL_STRONG, MAJORITY, STRONG, Level
 from ringwise.core.data.merging.linearizable import is_linearizable
 from ringwise.core.errors import Busy, Failure, QuorumNotReached, Relayed, UnknownOutcome, as_unknown
@@ -84,8 +83,6 @@ class Receipts(NodeProtocol):
         if not self._is_wanted(key, step, level, sink, bucket):
             return False
         if bucket.evicts or step.only_reads or step.is_part or step.name in _HARMLESS_TWICE:
-            return False
-        if step.name not in _REPLYING and not self._topology.allows(Format.RECORD_RECEIPTS):
             return False
         group, strict = bucket.group_of(key), self._strict(level, bucket.slot_of(key))
         name = receipt_key(group or _ANY_TAG, self._dots.prefix, self._clock.issue(), self._rng.getrandbits(32))

@@ -21,7 +21,6 @@ from math import inf
 from msgspec import Struct, structs
 
 from ringwise.core.cluster.bucket_catalog import Bucket
-from ringwise.core.cluster.formats import Format
 from ringwise.core.consensus.agreement import Voting
 from ringwise.core.consensus.held_keys import HeldKeys
 from ringwise.core.consensus.hold import HeldKey
@@ -153,7 +152,7 @@ class BulkParts(NodeProtocol):
 
     def allows(self, bucket: Bucket, level: Level) -> bool:
         is_usual = not (bucket.evicts or bucket.has_events or level.synced or self._topology.spans_datacenters)
-        return is_usual and self._topology.allows(Format.BULK_PARTS) and self.locks.can_vote
+        return is_usual and self.locks.can_vote
 
     def new(self, bucket: Bucket, level: Level, decision: bytes) -> BulkPart | None:
         return BulkPart(self._shared, self, bucket, level, decision) if self.allows(bucket, level) else None

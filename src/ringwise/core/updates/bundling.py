@@ -13,7 +13,6 @@ from dataclasses import dataclass
 from functools import partial
 
 from ringwise.core.cluster.bucket_catalog import Bucket
-from ringwise.core.cluster.formats import Format
 from ringwise.core.consensus.held_keys import HeldKeys
 from ringwise.core.consensus.hold import Hold, Waiting
 from ringwise.core.consistency import QUORUM, STRONG
@@ -44,7 +43,7 @@ class Bundling(NodeProtocol):
         """It has waited for another holder. A node with many holds is just busy, and their rounds share frames anyway."""
         if len(hold.waiting) < CONTENDED_STEPS_MIN + other_holds or not hold.may_decide or hold.bucket.grouped:
             return
-        if self._topology.allows(Format.BUNDLES) and not self._topology.spans_datacenters:
+        if not self._topology.spans_datacenters:
             self.note_contended(hold.rkey)
 
     def note_contended(self, name: bytes) -> None:

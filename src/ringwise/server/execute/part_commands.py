@@ -1,7 +1,7 @@
 """The commands of a step across groups, where their group is held (R17).
 
-The coordinator sends a list of *items*, and adds to it. For another run, it takes back all of them; one of release 0.5.0 may keep
-the first ones. Items that have run on its copies come with their time and their seed, so that they give the same replies here.
+The coordinator sends a list of *items*, and adds to it. For another run, it takes back all of them.
+Items that have run on its copies come with their time and their seed, so that they give the same replies here.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ TOO_LONG = f"the replies of one group have more than {REPLIES_BYTES_MAX} bytes"
 
 class Change(Struct, array_like=True, gc=False):
     sent_ms: int
-    kept: int  # of the items so far
+    kept: int  # of the items so far: all or none
     items: list[Item]
     seed: int = 0  # if they have run before, at `sent_ms`
     defers: bool = False  # see `Commands`
@@ -127,7 +127,7 @@ class PartCommands:
         self._replies: list[bytes] = []  # of those that have run, and stay
         self._told: list[bytes] = []
         self._has_run_anew = False  # since it has told them
-        self._marks: list[tuple[int, int]] = []  # before each that has run: of the drafts, and the number of key events
+        self._start = 0, 0  # before the first item: the mark of the drafts, and the number of key events
 
     def change(self, packed: bytes) -> None:
         change = _CHANGE.decode(packed)
@@ -146,26 +146,23 @@ class PartCommands:
 
     def run(self, drafts: Drafts, announcement: Announcement | None, is_anew: bool) -> None:
         if is_anew:
-            self._replies, self._marks, self._has_run_anew, self._room = [], [], True, REPLIES_BYTES_MAX
+            self._replies, self._has_run_anew = [], True
             self.view = ItemView.of(self._table, self._node, drafts)
             if announcement is not None:
                 self.view.announcement = announcement
                 announcement.begin()
-        elif undone := self._marks[len(self._replies) :]:
-            del self._marks[len(self._replies) :]
-            self._room = REPLIES_BYTES_MAX - sum(map(len, self._replies))
-            drafts.undo(undone[0][0])
+        elif not self._replies:  # the coordinator has taken its items back
+            drafts.undo(self._start[0])
             if announcement is not None:
-                del announcement.events[undone[0][1] :]
+                del announcement.events[self._start[1] :]
+        if not self._replies:
+            self._start = drafts.mark(), len(announcement.events) if announcement else 0
+            self._room = REPLIES_BYTES_MAX
         view = self.view
         for item, change in self._items[len(self._replies) :]:
             view.seed = change.seed and change.seed + len(self._replies)
             view.now_ms = change.sent_ms if change.seed else max(drafts.now_ms, change.sent_ms)
             view.wall_ms = change.sent_ms if change.seed else drafts.wall_ms
-            if self._marks and (change.seed or change.defers):  # without a mark, successive changes become one (B5)
-                self._marks.append(self._marks[0])
-            else:
-                self._marks.append((drafts.mark(), len(announcement.events) if announcement else 0))
             reply = view.reply_to(item)
             self._replies.append(reply if len(reply) <= self._room else OVER_LIMIT + TOO_LONG.encode())
             self._room -= len(self._replies[-1])

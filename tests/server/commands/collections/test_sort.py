@@ -8,7 +8,6 @@ from tests.server.differential import redis as redis
 from tests.server.like_redis import FORMS, KINDS, beside_redis, in_form
 from tests.server.terminals import SharedCluster
 
-from ringwise.core.cluster.topology import Topology
 from ringwise.server.commands.collections import optional_store, sort
 
 NUMBERS = range(1, 13)
@@ -62,5 +61,4 @@ def test_memory_is_bounded_and_a_refused_store_changes_nothing(monkeypatch):
     for line in ("SORT k", "SORT k STORE out", "SORT one GET w* STORE out"):
         assert "more than 1000 bytes in memory" in ask(line)
     assert ask("SORT k BY nosort DESC LIMIT 1 2") == ["48", "47"]
-    monkeypatch.setattr(Topology, "allows", lambda _topology, feature: feature < 14)
-    assert "finish the upgrade" in ask("SORT one STORE out") and ask("GET out") == "old"
+    assert ask("GET out") == "old"

@@ -18,7 +18,6 @@ from operator import itemgetter
 from typing import Any
 
 from ringwise.core import turn_end
-from ringwise.core.cluster.formats import Format
 from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.data.collections import collection_sync, deltas
 from ringwise.core.data.collections.collection_excerpts import is_excerpt, lacks_only_sums
@@ -222,7 +221,7 @@ class ReadQuorum(NodeProtocol):
         if len(request.positions) < len(batch.slots):
             pick = picker(request.positions)
             columns = pick(batch.slots), pick(batch.rkeys), pick(batch.digests)
-        if not (request.is_fallback and self._topology.allows(Format.FALLBACK_READS)):
+        if not request.is_fallback:
             return encode(messages.Read(request.id, batch.epoch, batch.synced, *columns))
         absent = self._absent_owners(request)
         return encode(messages.FallbackRead(request.id, batch.epoch, batch.synced, *columns, absent=absent))

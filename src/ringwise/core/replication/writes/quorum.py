@@ -13,7 +13,6 @@ from collections import Counter
 from collections.abc import Container, Sequence
 
 from ringwise.core import turn_end
-from ringwise.core.cluster.formats import Format
 from ringwise.core.cluster.quorum import LOST, Replicas
 from ringwise.core.data.collections.collection_sync import is_stub
 from ringwise.core.data.collections.indexed_collection import IndexedCollection
@@ -108,7 +107,7 @@ class WriteQuorum(NodeProtocol):
             del by_owner[batch.stored_at]
             batch.tally.add(batch.stored_at, batch.tally.positions)
             if batch.is_synced and batch.is_healthy and batch.need == 2:
-                batch.are_others_spare = self._topology.allows(Format.SPARE_WRITES)
+                batch.are_others_spare = True
         if batch.is_repair:  # a local read has found nothing wrong in other data centres
             by_owner = {owner: all_ for owner, all_ in by_owner.items() if owner not in batch.replicas.distant}
         if self._topology.spans_datacenters and not (is_fallback or batch.in_pages or batch.is_synced):

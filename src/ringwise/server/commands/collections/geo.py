@@ -16,7 +16,7 @@ from ringwise.core.operations.draft import NX, XX
 from ringwise.core.slices import paced
 from ringwise.server.commands.collections import combined
 from ringwise.server.commands.collections.geohash import LATITUDE_MAX, LONGITUDE_MAX, Area, Place
-from ringwise.server.commands.collections.optional_store import LastOf, OptionalStore, Room, check_upgraded
+from ringwise.server.commands.collections.optional_store import LastOf, OptionalStore, Room
 from ringwise.server.commands.collections.sorted_sets import Scores, score_in
 from ringwise.server.errors import SYNTAX, CommandError
 from ringwise.server.execute.arguments import check_key, limit_for
@@ -260,7 +260,6 @@ def _reply_or_store(view: View, key: bytes, search: _Search) -> Value:
     view.fetch([key])
     if search.target is None:  # it is part of a step
         return _reply(view, key, search)
-    check_upgraded(view)
     result = view.at_length(_result, view, key, search)
     return combined.store(view, search.target, SORTED.entry, [key], lambda: result)
 

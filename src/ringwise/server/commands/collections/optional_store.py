@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from ringwise.core.cluster.formats import RELEASE_BEFORE, Format
 from ringwise.core.errors import OverLimit
 from ringwise.server.commands.collections.combined import MEMBER_BYTES
 from ringwise.server.execute.call import Call
@@ -12,7 +11,6 @@ from ringwise.server.execute.function import Function
 from ringwise.server.execute.long_replies import REPLY_BYTES_MAX
 from ringwise.server.execute.parser import OneOf
 from ringwise.server.execute.shapes import PlanFunction
-from ringwise.server.execute.view import View
 
 
 class LastOf(OneOf):
@@ -44,11 +42,3 @@ class Room:
         self._left_bytes -= len(value or b"") + MEMBER_BYTES
         if self._left_bytes < 0:
             raise OverLimit(f"the command would keep more than {REPLY_BYTES_MAX} bytes in memory; {self._advice}")
-
-
-def check_upgraded(view: View) -> None:
-    """Before a store, whose key event older owners do not know (T6)."""
-    if not view.node.topology.allows(Format.STORED_SEARCHES):
-        raise OverLimit(
-            f"{view.name.upper()} stores only if all members are newer than {RELEASE_BEFORE}; finish the upgrade"
-        )

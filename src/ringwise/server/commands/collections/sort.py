@@ -19,7 +19,7 @@ from ringwise.core.data.types.sorted_set import RANK, Range, ranked
 from ringwise.core.operations.copy import place
 from ringwise.core.slices import paced
 from ringwise.server.commands.collections.option_keys import patterns_in
-from ringwise.server.commands.collections.optional_store import LastOf, OptionalStore, Room, check_upgraded
+from ringwise.server.commands.collections.optional_store import LastOf, OptionalStore, Room
 from ringwise.server.commands.collections.sorted_sets import score_in
 from ringwise.server.errors import SYNTAX, CommandError
 from ringwise.server.execute.arguments import limit_for
@@ -164,7 +164,6 @@ def _reply(view: View, values: Values) -> Value:
 
 
 def _store(view: View, target: bytes, values: Values) -> int:
-    check_upgraded(view)
     items = view.at_length(lambda: [value or b"" for value in paced(values)])
     replaces, bytes_max, expiry_ms, flags = True, limit_for(view, items, LIST.noun), 0, 0
     view.send(target, place, replaces, bytes_max, expiry_ms, flags, LIST.entry.encode(), *items)

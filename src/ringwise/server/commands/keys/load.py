@@ -7,7 +7,6 @@ from functools import partial
 
 from msgspec import msgpack
 
-from ringwise.core.cluster.formats import RELEASE_BEFORE, Format
 from ringwise.core.config import WHOLE_BYTES_MAX
 from ringwise.core.data.causal_context import Context
 from ringwise.core.data.merging import versions
@@ -98,9 +97,7 @@ def _values(view: View, record: bytes, shown: Sibling) -> list[bytes]:
 
 
 def _expected(view: View, key: bytes, context: bytes) -> bytes:
-    """The first argument of the operations. Raises a Failure, also if some owners do not know them."""
-    if not view.node.topology.allows(Format.WHOLE_LOADS):
-        raise OverLimit(f"{view.name.upper()} needs all members to be newer than {RELEASE_BEFORE}; finish the upgrade")
+    """Returns the first argument of the operations. Raises BadContext."""
     return context and Context.parse(context, view.bucket.context_key(key)).token()
 
 
