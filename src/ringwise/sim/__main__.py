@@ -6,6 +6,7 @@
     python -m ringwise.sim --seed 17 --trace --key k3  the same, without the messages that do not name this key
     python -m ringwise.sim --linearizable              200 seeds with clients that use linearizable keys
     python -m ringwise.sim --datacenters               200 seeds with two or three data centres
+    python -m ringwise.sim --machines                  200 seeds with several processes on each host; also with --queues
     python -m ringwise.sim --mixed                     200 seeds, each with a combination of features
     python -m ringwise.sim --races                     the same with only racing steps, and more faults that hit them
     python -m ringwise.sim --across                    the same, with steps across groups
@@ -56,6 +57,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("--nodes", type=int, default=0, metavar="N", help="at least so many nodes in each history")
     parser.add_argument("--linearizable", action="store_true", help="all clients use linearizable keys")
     parser.add_argument("--datacenters", action="store_true", help="the nodes are in two or three data centres")
+    parser.add_argument("--machines", action="store_true", help="each host has several processes")
     parser.add_argument("--mixed", action="store_true", help="each seed draws a combination of features")
     parser.add_argument("--races", action="store_true", help="as --mixed, with only racing steps and more faults")
     parser.add_argument("--across", action="store_true", help="as --races, with steps across groups")
@@ -72,6 +74,10 @@ def main(arguments: Sequence[str] | None = None) -> int:
         if any(history.keywords.values()) or options.crash_points or options.crash_point:
             parser.error(f"with --{kind}, the seed draws the nodes, data centres, commands and faults")
         history = partial(kinds[kind])
+    if options.machines:
+        if kind not in (None, "queues") or options.datacenters or options.nodes:
+            parser.error("--machines goes only with --linearizable or --queues")
+        history = partial(history, machines=True)
     if options.seed is not None:
         return run_one(partial(history, options.seed), options.trace, options.key)
     if options.crash_point is not None:

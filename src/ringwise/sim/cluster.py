@@ -75,10 +75,12 @@ class Cluster:
                 scenario.work_ms,
                 scenario.turn_ms,
                 scenario.datacenter_of(name),
+                scenario.host_of(name),
             )
             for number, name in enumerate(names)
         ]
         self.network.datacenter_of = {machine.name: machine.datacenter for machine in self.machines}
+        self.witness.hosts.update((machine.name, machine.host) for machine in self.machines)
         self.datacenters = sorted({machine.datacenter for machine in self.machines})
         self.default_level = "local_quorum" if scenario.datacenters > 1 else "quorum"
         for machine in self.machines[scenario.nodes :]:
@@ -104,6 +106,10 @@ class Cluster:
 
     def machine(self, name: str) -> Machine:
         return self.machines[int(name[1:]) - 1]
+
+    def on_host(self, host: str) -> list[Machine]:
+        """Returns the processes of a host, in the order of their ports."""
+        return [machine for machine in self.machines if machine.host == host]
 
     def counted_by(self, operation: Operation, names: Iterable[str]) -> list[str]:
         """Those of these machines that the level of the operation counts."""

@@ -1,4 +1,4 @@
-"""Histories of workers at five nodes, at the default level. One owner at a time is cut off alone, or killed.
+"""Histories of workers at the default level. One owner at a time is killed, or cut off with the other processes of its host.
 
 A majority of each key's owners stays connected, so all that checks/jobs.py asks must hold, also while the links heal.
 """
@@ -45,11 +45,12 @@ COUNTERS = "INCR", "WATCH @; GET @; MULTI; INCR @; EXEC"
 
 
 class JobSimulation(Simulation):
-    def __init__(self, seed: int, write: Callable[[str], None] | None = None) -> None:
+    def __init__(self, seed: int, write: Callable[[str], None] | None = None, machines: bool = False) -> None:
         rng = random.Random(seed)
         scenario = Scenario(nodes=5, hints=True, repairs=True, witnessed=False)
+        scenario = scenario.on_machines(seed) if machines else scenario
         super().__init__(seed, replace(scenario, network=Quality(rng.choice((0.1, 0.5, 5.0)))), rng, write)
-        self.command += " --queues"
+        self.command += " --queues --machines" if machines else " --queues"
         self._bucket = GROUPED if seed % 3 == 0 else "0"
         self._away: list[tuple[str, float, float]] = []  # machines, from when and until when
 
@@ -89,7 +90,7 @@ class JobSimulation(Simulation):
         nemesis.mend()
         if not scheduler.run_until(self._is_calm, 5 * HEAL_MS):
             raise AssertionError("the cluster does not recover")
-        self._away.append((victim.name, from_ms, scheduler.now_ms))
+        self._away += [(each.name, from_ms, scheduler.now_ms) for each in cluster.on_host(victim.host)]
 
     def _send(self, machine: Machine, key: bytes, words: str) -> None:
         if machine.up:
@@ -120,5 +121,5 @@ class JobSimulation(Simulation):
         return self._acknowledged >= len(self.history.operations) / 2 and self.history.faults > 0
 
 
-def run_jobs(seed: int, write: Callable[[str], None] | None = None) -> Report:
-    return JobSimulation(seed, write).run_and_report()
+def run_jobs(seed: int, write: Callable[[str], None] | None = None, machines: bool = False) -> Report:
+    return JobSimulation(seed, write, machines).run_and_report()

@@ -54,6 +54,7 @@ SLICE_PAUSE_MS = 2.0
 AUDIT_RUNS = 16  # of the timers, between two searches for one that should be set
 CLOCK_READ_MS = 0.01
 PAUSE_MS_MAX = 2_000.0  # gossip promises not to call a process dead that pauses for so long (core/gossip/presets.py)
+PORTS = 9379, 7379, 8379  # The first process of a host has these for peers, clients and HTTP.
 SKEW_MS_MAX = 5_000  # far below the maximum clock offset, so that no stamp is refused for it
 LATEST_CLOCK_MS = 120_000  # no clock of a history is so far ahead
 
@@ -71,6 +72,7 @@ class World(Protocol):
     has_slices: bool
     violations: list[Violation]
 
+    def on_host(self, host: str) -> "list[Machine]": ...
     def machine(self, name: str) -> "Machine": ...
     def topology_installed(self, machine: "Machine", topology: Topology) -> None: ...
     def member_changed(self, machine: "Machine", node: NodeId, before: State, after: State) -> None: ...
@@ -113,11 +115,16 @@ class Machine:
         work_ms: float,
         turn_ms: float,
         datacenter: str = "",
+        host: str = "",
     ) -> None:
-        """`seed`: the machine to join. The one that is its own seed founds the cluster."""
+        """`seed`: the machine to join. The one that is its own seed founds the cluster.
+
+        Several of them may share a `host`. They then stand for the processes of one machine, and some faults hit them all.
+        """
         self.world = world
         self.name = name
         self.datacenter = datacenter
+        self.host = host or name
         self.disk = TornDisk(rng, partial(self.count_down, "step"))
         self.medium = Medium()
         self.up = False
@@ -311,7 +318,7 @@ class Machine:
         packets, node.liveness.datagrams = node.liveness.datagrams, []
         for packet in packets:
             assert packet.address is not None
-            receiver = world.machine(packet.address.host.removesuffix(".sim"))
+            receiver = world.on_host(packet.address.host.removesuffix(".sim"))[packet.address.peer_port - PORTS[0]]
             world.network.datagram(self, receiver, packet.payload)
         topology = node.topology
         # A founder that dies before its first save has told nobody, and founds another cluster (runtime/admission.py).
@@ -347,7 +354,8 @@ class Machine:
         store.witness, store.name = world.witness, self.name
         store.wall_ms = lambda: EPOCH_MS + LATEST_CLOCK_MS + int(world.scheduler.now_ms)
         identity.begin(store.position, rng.randbytes)
-        member = Member(self.name, identity.node, f"{self.name}.sim", 9379, 7379, 8379, dc=self.datacenter)
+        peer_port, port, http_port = (first + self.world.on_host(self.host).index(self) for first in PORTS)
+        member = Member(self.name, identity.node, f"{self.host}.sim", peer_port, port, http_port, dc=self.datacenter)
         topology = Topology()
         store.owns = lambda slot: identity.node in topology.owners[slot]
         self._node = node = build_node(

@@ -11,6 +11,7 @@ record that all owners have lost.
 import random
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
+from itertools import product
 
 from ringwise.core.data.keys import is_page, key_of, split_storage_key
 from ringwise.core.data.record import is_intact
@@ -76,6 +77,9 @@ class Nemesis:
         if len(cluster.datacenters) > 1:
             faults["cut data centre"] = (4, self._cut_datacenter)
             faults["crash data centre"] = (3, self._crash_datacenter)
+        if any(machine.host != machine.name for machine in cluster.machines):
+            faults["cut host"] = (8, self._cut_host)
+            faults["crash host"] = (4, self._crash_host)
         self._faults = [each for name, each in faults.items() for _ in range(kinds.count(name) if kinds else 1)]
 
     def plan(self, from_ms: float, until_ms: float, faults_max: int = FAULTS_MAX, faults_min: int = FAULTS_MIN) -> None:
@@ -94,7 +98,7 @@ class Nemesis:
 
     def strike(self, machine: Machine, kinds: Sequence[str]) -> None:
         """Let one of these faults hit a process between any two of its next actions: "pause" or "crash"; "cut" from all
-        others, or "split" from some of them; or "mute"."""
+        others, or "split" from some of them; or "mute". The last three hit its whole host."""
         fault = self._strike(machine, self._rng.choice(kinds))
 
         def hit() -> None:
@@ -193,6 +197,9 @@ class Nemesis:
         datacenter = self._any().datacenter
         yield from self._crash_each([machine for machine in self._machines if machine.datacenter == datacenter])
 
+    def _crash_host(self) -> Fault:
+        yield from self._crash_each(self._cluster.on_host(self._any().host))
+
     def _crash_several(self) -> Fault:
         yield from self._crash_each(self._rng.sample(self._machines, self._rng.randint(2, len(self._machines) - 1)))
 
@@ -227,9 +234,10 @@ class Nemesis:
             yield f"{name} {'loses power' if self._power else 'is killed'} within its work", duration_ms / 2
             machine.start()
         else:
-            others = [each.name for each in self._machines if each is not machine]
+            own = [each.name for each in self._cluster.on_host(machine.host)]
+            others = [each.name for each in self._machines if each.name not in own]
             others = self._rng.sample(others, len(others) // 2) if kind == "split" else others
-            directions = {(name, other) for other in others} | {(other, name) for other in others if kind != "mute"}
+            directions = {*product(own, others), *(product(others, own) if kind != "mute" else ())}
             self._scheduler.after(0.0, machine.resume)
             yield from self._block(directions, f"{name} is {kind} within its work: {' '.join(others)}", duration_ms)
 
@@ -333,6 +341,9 @@ class Nemesis:
     def _cut_datacenter(self) -> Fault:
         datacenter = self._any().datacenter
         yield from self._separate([machine.name for machine in self._machines if machine.datacenter == datacenter])
+
+    def _cut_host(self) -> Fault:
+        yield from self._separate([machine.name for machine in self._cluster.on_host(self._any().host)])
 
     def _separate(self, some: list[str]) -> Fault:
         others = [machine.name for machine in self._machines if machine.name not in some]

@@ -22,6 +22,7 @@ CHANGES_EVERY = 7
 class Scenario:
     nodes: int = 3  # when the cluster forms
     datacenters: int = 1  # the machines are dealt out to them
+    processes: int = 1  # so many successive nodes share a host, as with `--processes`
     spares: int = 0  # machines that may join it later. With any, members also leave (sim/member_changes.py)
     power: bool = False  # crashes may lose power, so the log is synced before each acknowledgement
     work_ms: float = 1.0  # how long a piece of slow work takes
@@ -77,6 +78,15 @@ class Scenario:
         mix = replace(self.mix, levels=DATACENTER_LEVELS)
         return replace(self, datacenters=count, nodes=3 * count + min(1, self.nodes - 3), mix=mix)
 
+    def on_machines(self, seed: int) -> "Scenario":
+        """Returns the same on three hosts with two or three processes each, or on four with two."""
+        hosts, processes = ((3, 3), (3, 2), (4, 2))[seed % 3]
+        return replace(self, nodes=hosts * processes, processes=processes, spares=0, hints=True)
+
+    def host_of(self, name: str) -> str:
+        """Returns the name of the first node on the host of this one."""
+        return f"n{(int(name[1:]) - 1) // self.processes * self.processes + 1}"
+
     def datacenter_of(self, machine: str) -> str:
         return "" if self.datacenters == 1 else f"dc{(int(machine[1:]) - 1) % self.datacenters + 1}"
 
@@ -87,4 +97,5 @@ class Scenario:
     def __str__(self) -> str:
         nodes = f"{self.nodes}+{self.spares}" if self.spares else f"{self.nodes}"
         where = f" in {self.datacenters} data centres" if self.datacenters > 1 else ""
+        where += f" on {self.nodes // self.processes} hosts" if self.processes > 1 else ""
         return f"{nodes} nodes{where}, {self.sync_mode:8}"

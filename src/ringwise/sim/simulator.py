@@ -244,19 +244,23 @@ def run(
     nodes: int = 0,
     linearizable: bool = False,
     datacenters: bool = False,
+    machines: bool = False,
 ) -> Report:
     """The history of a seed, with at least so many nodes. The seed also gives the conditions, unless there is a scenario.
 
-    `linearizable`: all clients use linearizable keys. `datacenters`: there are two or three.
+    `linearizable`: all clients use linearizable keys. `datacenters`: there are two or three. `machines`: each host has
+    several processes.
     """
     rng = random.Random(seed)
     drawn = Scenario.draw(seed, rng, nodes)
     indexed_bytes = INDEXED_BYTES_MIN if is_indexed(seed) else indexed_collection.INDEX_FROM_BYTES_DEFAULT
     drawn = replace(drawn, mix=REGISTERS, collection=False) if linearizable else drawn
     drawn = drawn.in_datacenters(seed) if datacenters else drawn
+    drawn = drawn.on_machines(seed) if machines else drawn
     simulation = Simulation(seed, scenario or drawn, rng, write)
     simulation.command += f" --nodes {nodes}" if nodes else ""
     simulation.command += " --linearizable" if linearizable else ""
     simulation.command += " --datacenters" if datacenters else ""
+    simulation.command += " --machines" if machines else ""
     with small_trees(indexed_bytes):
         return simulation.run_and_report()

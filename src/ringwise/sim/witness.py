@@ -11,8 +11,9 @@ Some errors are certain as soon as they happen:
 """
 
 from collections import defaultdict
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
+from functools import partial
 from math import inf
 
 from ringwise.core.data import record
@@ -80,10 +81,13 @@ class KeyVersions:
     collections: list[tuple[float, Vector]] = field(default_factory=list)  # when, and what was collected by then
     dropped_members: set[Dot] = field(default_factory=set)  # of removed members that an owner dropped (V8)
     copies: defaultdict[str, CopyTimes] = field(default_factory=lambda: defaultdict(CopyTimes))  # by node
+    hosts: Mapping[str, str] = field(default_factory=dict)  # by node
 
     def count_copies(self, dot: Dot, time_ms: float) -> int:
-        """How many nodes had stored a record that covers the dot by that time."""
-        return sum(times.first_ms(dot) <= time_ms for times in self.copies.values())
+        """Returns how many hosts had stored a record that covers the dot by that time."""
+        return len(
+            {self.hosts.get(node, node) for node, times in self.copies.items() if times.first_ms(dot) <= time_ms}
+        )
 
     def visible(self, covered: Vector) -> list[Version]:
         """The covered versions that no other covered one has seen, also those that are no values."""
@@ -110,7 +114,8 @@ class Witness:
         """`collection`: tombstones are collected. Without it, only fallback nodes drop records, and owners have these."""
         self._now_ms = now_ms
         self._collection = collection
-        self.keys: defaultdict[bytes, KeyVersions] = defaultdict(KeyVersions)
+        self.hosts: dict[str, str] = {}
+        self.keys: defaultdict[bytes, KeyVersions] = defaultdict(partial(KeyVersions, hosts=self.hosts))
         self.violations: list[Violation] = []
         # By actor and counter. They count when a record that has seen them is stored, which tells their key. Their own node is
         # not always the first: another owner may store a chosen step before it (R12).

@@ -7,14 +7,18 @@ The copy is an ordinary record of the fallback node, which deletes it when the o
 acknowledgement counts towards W, and its copy towards R. Without a copy, it counts only beside an owner. So a write and a read
 may miss each other although both reach their level. Levels that promise more (`strong`, `all`, numbers) count owners only.
 
-Invariant: a fallback node answers a read only in the place of owners that it does not reach, either. Every update begins with a
-read, so an owner goes on without the others only on a side that is really cut off.
+Invariants
+* A fallback node answers a read only in the place of owners that it does not reach, either. Every update begins with a read, so
+  an owner goes on without the others only on a side that is really cut off.
+* If the owners are on different machines, each machine counts once for a request. So a process on the machine of an owner can
+  take only that owner's place, and a machine that is cut off is no quorum, however many processes it has.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping
 
+from ringwise.core.cluster.machines import Machine, machine_of
 from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.cluster.ring import slot_of, successors
 from ringwise.core.handoff.hints import HintedHandoff
@@ -34,21 +38,42 @@ class Fallbacks(NodeProtocol):
         self._hints, self._silent_peers = hints, silent_peers
         self._epoch = 0
         self._orders: dict[Replicas, list[NodeId]] = {}  # under this epoch
+        self._machines: dict[NodeId, Machine] = {}
+        self._domains: dict[Replicas, Callable[[NodeId], Hashable]] = {}
         self._full: dict[NodeId, float] = {}  # when to ask such a node again
         self.writes = 0  # that a fallback node helped to reach their level
         self.reads = 0
         self.watchers: list[Callable[[bytes], None]] = []  # called with the row key of each of these
 
+    def _follow_epoch(self) -> None:
+        if self._topology.epoch != self._epoch:
+            self._epoch, self._orders, self._domains = self._topology.epoch, {}, {}
+            self._machines = {node: machine_of(member) for node, member in self._topology.members.items()}
+
+    def failure_domain(self, replicas: Replicas) -> Callable[[NodeId], Hashable]:
+        """Returns a function that is equal for the nodes that count once together: those of one machine. In a data centre
+        where even the owners share a machine, as on a single host, each node counts by itself."""
+        self._follow_epoch()
+        if replicas not in self._domains:
+            machines = self._machines
+            of_owners = [machines[owner] for owner in replicas.owners if owner in machines]
+            crowded = {machine.dc for machine in of_owners if of_owners.count(machine) > 1}
+
+            def domain(node: NodeId) -> Hashable:
+                return machines[node] if node in machines and machines[node].dc not in crowded else node
+
+            self._domains[replicas] = domain
+        return self._domains[replicas]
+
     def order(self, replicas: Replicas) -> list[NodeId]:
         """The members without these replicas, in their order on the ring, from where it first meets this set of nodes.
 
         So all slots of the set have the same fallback nodes, and their writes can travel together. At a local level, only
-        members in the data centre of these owners count (R10).
+        members in the data centre of these owners count (R10). Those on the machine of an owner come first, because each of them
+        can take only one place.
         """
         topology = self._topology
-        if topology.epoch != self._epoch:
-            self._epoch = topology.epoch
-            self._orders = {}
+        self._follow_epoch()
         order = self._orders.get(replicas)
         if order is None:
             slot = topology.owner_set.index(topology.sets.index(replicas)) if replicas in topology.sets else 0
@@ -62,13 +87,47 @@ class Fallbacks(NodeProtocol):
             }
             weights = [(name, topology.members[node].weight) for name, node in others.items()]
             order = self._orders[replicas] = [others[name] for name in successors(slot, weights)]
+            domain = self.failure_domain(replicas)
+            of_owners = set(map(domain, replicas.owners))
+            order.sort(key=lambda node: domain(node) not in of_owners)
         return order
 
     def available(self, replicas: Replicas, *, reading: bool = False) -> list[NodeId]:
-        """The nodes that can take an owner's place now, perhaps including this one. Readers need no room for hints."""
+        """Returns the nodes that can count beside the owners that are up, perhaps with this one. Readers need no room for
+        hints."""
         if len(self._topology.members) <= len(replicas.owners):
             return []
-        return [node for node in self.order(replicas) if self._is_available(node, reading)]
+        domain, is_up = self.failure_domain(replicas), self._peers.is_up
+        voters = replicas.serving if reading else list(filter(replicas.has_vote, replicas.writers))
+        counted = {domain(node) for node in voters if is_up(node)} - {
+            domain(node) for node in voters if not is_up(node)
+        }
+        return [
+            node for node in self.order(replicas) if domain(node) not in counted and self._is_available(node, reading)
+        ]
+
+    def votes(self, replicas: Replicas, nodes: Iterable[NodeId]) -> int:
+        """Returns how many of these available nodes can count together."""
+        return len(set(map(self.failure_domain(replicas), nodes)))
+
+    def for_owner(self, replicas: Replicas, owner: NodeId, places: Mapping[NodeId, NodeId]) -> Iterator[NodeId]:
+        """Yields the peers that can take a write for this owner. `places` has the owner of each fallback node so far."""
+        if not (order := self.order(replicas)):
+            return
+        domain = self.failure_domain(replicas)
+        taken = {**{node: node for node in replicas.writers if replicas.has_vote(node)}, **places}
+        barred = {domain(node) for node, place in taken.items() if place != owner} - {domain(owner)}
+        for node in order:
+            is_new = node != self._peers.me and node not in places
+            if is_new and domain(node) not in barred and self._is_available(node, reading=False):
+                yield node
+
+    def own_place(self, replicas: Replicas, owners: Iterable[NodeId]) -> NodeId | None:
+        """Returns the owner for which this node counts when it coordinates a write: the one on its machine, or else one for
+        which no process of that owner's machine can."""
+        domain = self.failure_domain(replicas)
+        own, served = domain(self._peers.me), set(map(domain, self.available(replicas)))
+        return min(owners, key=lambda owner: (domain(owner) != own, domain(owner) in served), default=None)
 
     def _is_available(self, node: NodeId, reading: bool) -> bool:
         if node in self._topology.bootstrapping:  # it counts for nothing (T4)

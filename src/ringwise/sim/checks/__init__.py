@@ -3,7 +3,7 @@
 Reads and writes (`operations`):
 
     lost       an acknowledged write is part of what `all` reads at the end (V1)
-    copies     when a write is acknowledged, as many nodes have stored it as its level asks for (R2)
+    copies     when a write is acknowledged, as many machines have stored it as its level asks for (R2)
     ghost      a refused write was not applied
     twice      an operation is coordinated once. Only a blind write may be sent to a second owner (R1), or written again (V5)
     dots       no dot names two writes (V2), and stamps grow (V1). The witness notices this when it happens

@@ -20,6 +20,7 @@ REMEMBERING_FAULTS = {
     "disorder",
     "slow disk",
     "cut data centre",
+    "cut host",
 }
 TIMEOUT_MS = 60_000.0
 

@@ -202,7 +202,7 @@ def _check_order(key: KeyHistory) -> Iterator[Violation]:
     for write, versions in writes:
         copies = max(key.versions.count_copies(version.dot, write.ended_ms) for version in versions)
         if copies < write.w:
-            yield key.violation("copies", f"{copies} nodes had stored {write} when it was acknowledged", write)
+            yield key.violation("copies", f"{copies} machines had stored {write} when it was acknowledged", write)
     for operation in acknowledged:
         earlier = [
             (write, versions)

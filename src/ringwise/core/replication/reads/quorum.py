@@ -402,8 +402,18 @@ class ReadQuorum(NodeProtocol):
         else:
             self._receive_records(request, link, ReadReply(request.id, [position], [(position, record)], []))
 
+    def _on_new_machine(self, batch: ReadBatch, positions: Sequence[int], node: NodeId) -> list[int]:
+        """Returns the positions for which the machine of this node has not counted yet (R2)."""
+        new: list[int] = []
+        for replicas, some in batch.by_set(positions):
+            domain = self._fallbacks.failure_domain(replicas)
+            new += [i for i in some if domain(node) not in map(domain, batch.tally.answered(i))]
+        return sorted(new)
+
     def _count(self, batch: ReadBatch, positions: Sequence[int], peer: NodeId = b"") -> None:
         """Counts the copy of a peer, or else of this node, and answers the reads that have enough. HOT"""
+        if batch.by_fallback:
+            positions = self._on_new_machine(batch, positions, peer or self._peers.me)
         reached = batch.tally.add(peer or self._peers.me, positions)
         if not reached:
             return

@@ -168,7 +168,7 @@ class ReadCoordinator(NodeProtocol):
         if up < batch.need and level.sloppy:
             available = self._fallbacks.available(replicas, reading=True)
             batch.is_fallback = me in available
-            up += len(available)
+            up += self._fallbacks.votes(replicas, available)
         if up < batch.need:
             raise ReadNotAnswered(needed=batch.need, acknowledged=up)
         self._turn.asked |= turn_end.BATCHES

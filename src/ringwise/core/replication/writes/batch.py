@@ -89,7 +89,8 @@ class WriteBatch(QuorumBatch[WriteRequest]):
     is_again: bool = False  # other nodes may have these writes from an earlier batch
     rows: list[Row] = field(default_factory=list)  # the columns are made of them when the batch is closed
     sent: tuple[Sequence[bytes], Sequence[bytes]] = LATER  # two more: bases and records as in a chunk
-    fallbacks: frozenset[tuple[Replicas, NodeId]] = frozenset()  # that were asked, for each set
+    # Each entry has a set, a fallback node that was asked for it, and the owner whose place that node takes.
+    fallbacks: tuple[tuple[Replicas, NodeId, NodeId], ...] = ()
     joined: frozenset[int] = frozenset()  # rows that stay in the frame of the one before (R12)
     stored_at: NodeId = b""  # an owner that has acknowledged all rows already (R12)
     are_others_spare: bool = False  # the syncs of that owner and of this node are enough, and no others count (R7)

@@ -128,11 +128,12 @@ class WriteQuorum(NodeProtocol):
             self.fail_hopeless(batch)
 
     def _take_place(self, batch: WriteBatch, by_owner: dict[NodeId, Sequence[int]]) -> None:
-        """R2: this node is a fallback node, and takes the place of the first owner."""
+        """R2: this node is a fallback node, and takes the place of an owner."""
         batch.by_fallback = frozenset(batch.tally.positions)
-        owner = next(filter(batch.replicas.has_vote, by_owner), None)
+        owner = self._fallbacks.own_place(batch.replicas, filter(batch.replicas.has_vote, by_owner))
         if owner is not None:
             batch.place = owner
+            batch.fallbacks += ((batch.replicas, self._me, owner),)
             del by_owner[owner]
             self._hints.keep(owner, batch.rkeys, True)
 
@@ -236,13 +237,13 @@ class WriteQuorum(NodeProtocol):
             return False  # the client has its answer, and a fallback node would be late at once
         if batch.has_collections and any(is_stub(batch.sent[1][i]) for i in positions):
             return False  # it would have to fetch a whole large collection
-        for node in self._fallbacks.available(replicas):
-            if node != self._me and (replicas, node) not in batch.fallbacks:
-                request = WriteRequest(batch, node, positions, self._peers.next_id(), batch.started_ms, None, owner)
-                if self._ask(request):
-                    batch.fallbacks |= {(replicas, node)}
-                    batch.pending[request] = None
-                    return True
+        places = {node: place for each, node, place in batch.fallbacks if each == replicas}
+        for node in self._fallbacks.for_owner(replicas, owner, places):
+            request = WriteRequest(batch, node, positions, self._peers.next_id(), batch.started_ms, None, owner)
+            if self._ask(request):
+                batch.fallbacks += ((replicas, node, owner),)
+                batch.pending[request] = None
+                return True
         return False
 
     # -- acknowledgements

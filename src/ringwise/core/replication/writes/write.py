@@ -375,7 +375,7 @@ class WriteCoordinator(NodeProtocol):
         if up < need and level.sloppy and (batch.local or not up):
             available = self._fallbacks.available(replicas)
             batch.local = batch.local or self._me in available  # V2: if no owner is up, a fallback node coordinates
-            up = min(copies, up + len(available))
+            up = min(copies, up + self._fallbacks.votes(replicas, available))
         if batch.local:
             if self._store.failed:
                 raise WritesStopped(self._store.failure)

@@ -1,0 +1,38 @@
+"""Histories with several processes on each host pass, and fail if two processes of one machine count as two (R2)."""
+
+from functools import partial
+
+import pytest
+
+from ringwise.core.cluster.machines import Machine
+from ringwise.core.handoff import fallbacks
+from ringwise.sim.jobs import run_jobs
+from ringwise.sim.scenario import Scenario
+from ringwise.sim.simulator import run
+from ringwise.sim.small_ring import small_ring
+
+CUT_OFF = Scenario(nodes=9, processes=3, hints=True, duration_ms=20_000, faults=("cut host",))
+
+
+def run_writes(seed):
+    with small_ring():
+        return run(seed, CUT_OFF)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("history", "check"), [(run_writes, "copies"), (partial(run_jobs, machines=True), "given")])
+def test_a_machine_that_is_its_own_quorum_is_found(history, check, monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr(fallbacks, "machine_of", lambda member: Machine("", "", member.name))
+        finding = (seed for seed in range(1, 10) if any(each.startswith(check) for each in history(seed).violations))
+        seed = next(finding, 0)
+    assert seed, "no seed finds it"
+    assert not history(seed).violations, "the seed fails without the fault, too"
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("seed", [1, 2, 3])
+@pytest.mark.parametrize("history", [run, run_jobs])
+def test_a_history_on_machines_passes(history, seed):
+    report = history(seed, machines=True)
+    assert not report.violations, str(report)
