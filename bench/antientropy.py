@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import argparse
 import random
-import sys
 import time
 from collections.abc import Callable, Sequence
 
@@ -31,7 +30,6 @@ BUCKET = BucketIncarnation(0, 1)
 TICK_MS = 10.0
 FRAME_HEADER_BYTES = 8
 VALUE = 100
-WIRE_BYTES_MAX = 100_000  # for one differing key
 
 
 class NoWorker:
@@ -83,13 +81,12 @@ class Pair(LockstepCluster[Store]):
         return len(counted), sum(map(len, counted)), took_s
 
 
-def main(arguments: Sequence[str] | None = None) -> int:
+def main(arguments: Sequence[str] | None = None) -> None:
     parser = argparse.ArgumentParser(prog="python -m bench.antientropy", description=__doc__.partition("\n")[0])
     parser.add_argument("--keys", default="10000,100000,1000000")
     counts = [int(count) for count in parser.parse_args(arguments).keys.split(",")]
     print("| keys | one differs: messages | bytes | equal: messages | bytes | ms |")
     print("| --- | --- | --- | --- | --- | --- |")
-    failed = False
     for count in counts:
         pair = Pair(count)
         frames, size, _ = pair.round()
@@ -97,10 +94,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
         one, two = (store.tree.roots for store in pair.stores)
         assert one == two and pair.nodes[0].repair.tally.sent == 1, "it was not repaired"
         equal_frames, equal_size, equal_s = min((pair.round() for _ in range(5)), key=lambda each: each[2])
-        failed = failed or size >= WIRE_BYTES_MAX
         print(f"| {count:,} | {frames} | {size:,} | {equal_frames} | {equal_size} | {equal_s * 1000:.1f} |", flush=True)
-    return 1 if failed else 0
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    main()

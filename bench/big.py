@@ -186,10 +186,11 @@ class Trial:
         seconds = self.options.seconds
         for name, reads in YCSB_READS.items():
             yield from self.run_load(f"YCSB {name}", lambda reads=reads: self.commands(ycsb(self.keys, reads)), seconds)
-            load = Load(self.commands(ycsb(self.keys, reads, int(self.rate * seconds / 6))), self.rate / 2, seconds / 3)
+            commands = self.commands(ycsb(self.keys, reads, int(self.rate * seconds / 6)))
+            load = Load(commands, self.rate / 2, seconds / 3, waits=True)
             is_answered, _ = uvloop.run(drive(load, self.ports[:1], CONNECTIONS))
             if load.failures or not is_answered:
-                raise BenchmarkError(f"YCSB {name} at half load: {load.first_failure or 'the nodes fell behind'}")
+                raise BenchmarkError(f"YCSB {name} at half load: {load.first_failure or 'replies are missing'}")
             yield f"YCSB {name}, p99 at half load, ms", load.latencies.percentile_ms(99)
 
     def keyspace(self) -> Figures:

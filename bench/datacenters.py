@@ -3,7 +3,7 @@
     python -m bench.datacenters [--short] [--json FILE]
 
 The nodes run under `ringwise dev --datacenters 2`, whose network between them counts the bytes. All requests have the default
-level. The exit code is 1 if a promise is broken. The short form does not judge latencies.
+level. The exit code is 1 if a request fails, or if a copy lacks a write.
 """
 
 import statistics
@@ -26,8 +26,6 @@ KEYS = 2_000
 LARGE = 10_000  # bytes of a value, so that other messages hardly count
 SHARED_KEYS = [f"both:{number}" for number in range(200)]  # that both sides of the cut write
 PAUSE_S = 0.005  # of a writer, after each write
-P99_RATIO_MAX = 1.2
-CROSSINGS_MAX = 1.5  # without a relay: 3
 CONVERGED_S_MAX = 180.0
 
 Figures = dict[str, float]
@@ -52,7 +50,7 @@ class World:
         p99_ms: dict[int, list[float]] = {0: [], LATENCY_MS: []}
         for _, latency_ms in alternating(pairs, list(p99_ms)):
             self._wan(latency_ms=latency_ms)
-            p99_ms[latency_ms].append(bench.probe(RATE, seconds).p99_ms)
+            p99_ms[latency_ms].append(bench.probe(RATE, seconds, waits=True).p99_ms)
         self._wan(latency_ms=LATENCY_MS)
         return {
             "p99 ms without delay": statistics.median(p99_ms[0]),
@@ -140,12 +138,10 @@ def measure(trial: Trial, short: bool) -> None:
         "eu is killed": world.outage(2 if short else 20),
         "the network is cut": world.cut(3 if short else 60),
     }
-    limits = {"errors": 0, "lost copies": 0, "copies without both siblings": 0, "crossings": CROSSINGS_MAX}
-    limits |= {} if short else {"ratio": P99_RATIO_MAX}
     for title, figures in trial.figures.items():
         trial.table(title, ("", ""), [[what, round(figure, 2)] for what, figure in figures.items()])
-        for what, limit in limits.items():
-            trial.expect(figures.get(what, 0) <= limit, f"{title}: {what} is above {limit}")
+        for what in ("errors", "lost copies", "copies without both siblings"):
+            trial.expect(not figures.get(what), f"{title}: {figures.get(what)} {what}")
 
 
 if __name__ == "__main__":

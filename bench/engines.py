@@ -84,7 +84,7 @@ def stalls(directory: Path, scale: float) -> None:
             with closing(OneNode(directory / f"{pair}-{memtable_mb}", f"--memtable-mb={memtable_mb}")) as node:
                 node.start()
                 node.settle()
-                load = openloop.Load(requests, STALL_RATE, STALL_SECONDS * scale)
+                load = openloop.Load(requests, STALL_RATE, STALL_SECONDS * scale, waits=True)
                 finished = uvloop.run(_drive(load, node.port, compacts=memtable_mb < 4096))
                 if load.failures or not finished:
                     raise servers.BenchmarkError(f"writes have failed: {load.first_failure}")

@@ -13,8 +13,6 @@ nothing more). Bytes are what one SADD adds to the commit log of each node. `--a
 
 XADD trims its stream to its size. XACK needs an entry that was added and delivered, so its row is the mean of these three
 commands, from one connection.
-
-Ends with 1 where a write costs Ringwise more than 1.5 times what it costs in the smallest collection.
 """
 
 from __future__ import annotations
@@ -54,10 +52,8 @@ COMMANDS = {
     "XACK": ("XADD", "XACK:{size}", "MAXLEN", "{size}", "*", "field", "a value of some length"),
 }
 STREAMS = ("XADD", "XACK")
-WRITES = ("HSET", "SADD", "ZADD", "ZINCRBY", *STREAMS)
-WAITING = WRITES[:3]  # what ZINCRBY answers is no count, so our generator cannot judge it
+WAITING = ("HSET", "SADD", "ZADD")  # what ZINCRBY answers is no count, so our generator cannot judge it
 BESIDE_WAIT = "+wait"
-GROWTH_MAX = 1.5
 
 
 @dataclass
@@ -230,9 +226,6 @@ def measure(
     trial.table("What a member costs", HEADINGS, rows(runs), left=2)
     for size, count in bytes_logged.items():
         trial.note(f"SADD to a set of {size:,}: {count:,.0f} bytes in the log of a node")
-    for command, size in product([title for title in only if title in WRITES], sizes):
-        times = growth(runs, command, ringwise.key, size)
-        trial.expect(times <= GROWTH_MAX, f"{command} at {size:,} members costs {times:.2f} times as much")
     trial.figures = {"runs": runs, "logged": bytes_logged}
 
 

@@ -68,16 +68,24 @@ class Load:
     """The schedule and the tally, shared by all lanes.
 
     It ends if it falls behind, unless it `persists`. Then it drops the requests of a connection that takes no more bytes.
+    If it `waits`, it neither ends nor drops requests, so a slow server shows in the latencies.
     With a `limit_ms`, it also ends early if its p99 cannot be below that any more.
     """
 
     def __init__(
-        self, requests: Requests, rate: float, seconds: float, *, persists: bool = False, limit_ms: float = 0.0
+        self,
+        requests: Requests,
+        rate: float,
+        seconds: float,
+        *,
+        persists: bool = False,
+        limit_ms: float = 0.0,
+        waits: bool = False,
     ) -> None:
         self.requests = requests
         self.limit_ms = limit_ms
         self.persists = persists
-        self.behind_max = max(rate * BEHIND_SECONDS_MAX, 1000)  # unanswered requests
+        self.behind_max = float("inf") if waits else max(rate * BEHIND_SECONDS_MAX, 1000)  # unanswered requests
         self.dropped = 0
         self.errors: Counter[str] = Counter()  # by their first word
         self.rate = rate
@@ -243,9 +251,9 @@ class Bench:
         self.say = say
         self.probes: list[Probe] = []
 
-    def probe(self, rate: float, seconds: float, limit_ms: float = 0.0) -> Probe:
+    def probe(self, rate: float, seconds: float, limit_ms: float = 0.0, *, waits: bool = False) -> Probe:
         self.system.settle()
-        load = Load(self.requests, rate, seconds, limit_ms=limit_ms)
+        load = Load(self.requests, rate, seconds, limit_ms=limit_ms, waits=waits)
         cpu_before = self.system.cpu_seconds()
         finished, took = uvloop.run(drive(load, self.system.ports))
         probe = Probe(

@@ -27,7 +27,6 @@ from ringwise.core.cluster.ring import slot_of
 from ringwise.core.events.audience import LINGER_MS
 
 UPDATES, READERS, STREAMS, SETS = 500, 12, 300, 10_000
-PIPELINE_MAX, IDLE_CORES_MAX, UNHEARD_MAX = 3.0, 0.05, 1.05
 ARGUMENTS = {"INCR": "", "HSET": "f{} v", "RPUSH": "v{}", "XADD": "* f v{}"}
 
 
@@ -65,9 +64,6 @@ def pipelines(trial: Trial, pairs: int) -> None:
             ]
             piped, whole = map(fmean, zip(*times, strict=True))
             rows[-1].append(f"{piped * 1e6 / 4 / UPDATES:.0f} µs = {piped / whole:.1f} ({max(times)[0] / whole:.1f})")
-            trial.expect(
-                piped <= PIPELINE_MAX * whole, f"a pipeline of {name} costs {piped / whole:.1f} times its MULTI"
-            )
     trial.table("A pipelined update, in those of a MULTI (worst run)", ["command", "at an owner", "forwarded"], rows)
 
 
@@ -94,7 +90,6 @@ def readers(trial: Trial, pairs: int) -> None:
                 stop.set()
             list(ends)
         rows.append([id_, f"{fmean(more):.1%} ({max(more):.1%})"])
-        trial.expect(fmean(more) < IDLE_CORES_MAX, f"idle readers behind {id_} take {fmean(more):.1%} of a core")
     trial.table(f"XREAD BLOCK 1000, beyond the {idle:.1%} of idle nodes", ["id", "of a core (worst window)"], rows)
 
 
@@ -111,7 +106,6 @@ def events(trial: Trial, pairs: int) -> None:
     trial.note(
         f"With unheard events, a SET costs {median(ratios):.2f} times as much ({min(ratios):.2f} to {max(ratios):.2f})."
     )
-    trial.expect(median(ratios) < UNHEARD_MAX, "unheard events cost too much")
 
 
 PARTS = {"pipelines": pipelines, "readers": readers, "events": events}

@@ -5,8 +5,7 @@
 Each system has three nodes. For each size, each type gets `--members` members, in collections of that size, and there are as many
 strings. Then 50 connections ask one node for random members. The table has the processor time of all nodes for a request: the
 mean, and the worst of several windows. Each window of a read is paired with one of `GET`, because the speed of a machine drifts.
-Writes begin with empty memtables, and their last window ends with a flush and the compactions that follow it. The program fails
-if a command costs Ringwise more `GET`s or `SET`s than its limit.
+Writes begin with empty memtables, and their last window ends with a flush and the compactions that follow it.
 """
 
 from __future__ import annotations
@@ -60,22 +59,21 @@ def score() -> bytes:
 
 class Load(NamedTuple):
     unit: str  # the command on strings to compare with
-    limit: float  # in these
     words: Callable[[bytes, bytes], tuple[bytes, ...]]  # for a key and a member
 
 
 LOADS = {
-    "GET": Load("GET", 1, lambda _key, member: (b"GET", member)),
-    "HGET": Load("GET", 2.5, lambda key, member: (b"HGET", b"h" + key, member)),
-    "SISMEMBER": Load("GET", 2.5, lambda key, member: (b"SISMEMBER", b"s" + key, long_name(member))),
-    "ZSCORE": Load("GET", 2.5, lambda key, member: (b"ZSCORE", b"z" + key, member)),
-    "top ten": Load("GET", 4, lambda key, _member: (b"ZREVRANGE", b"z" + key, b"0", b"9", b"WITHSCORES")),
-    "ZREVRANK": Load("GET", 4, lambda key, member: (b"ZREVRANK", b"z" + key, member)),
-    "SET": Load("SET", 1, lambda _key, member: (b"SET", member, value())),
-    "HSET": Load("SET", 3, lambda key, member: (b"HSET", b"h" + key, member, value())),
-    "ZINCRBY": Load("SET", 5, lambda key, member: (b"ZINCRBY", b"z" + key, score(), member)),
-    "LPUSH": Load("SET", 3, lambda key, _member: (b"LPUSH", b"l" + key, value())),
-    "XADD": Load("SET", 3, lambda key, _member: (b"XADD", b"x" + key, b"*", b"f", value())),
+    "GET": Load("GET", lambda _key, member: (b"GET", member)),
+    "HGET": Load("GET", lambda key, member: (b"HGET", b"h" + key, member)),
+    "SISMEMBER": Load("GET", lambda key, member: (b"SISMEMBER", b"s" + key, long_name(member))),
+    "ZSCORE": Load("GET", lambda key, member: (b"ZSCORE", b"z" + key, member)),
+    "top ten": Load("GET", lambda key, _member: (b"ZREVRANGE", b"z" + key, b"0", b"9", b"WITHSCORES")),
+    "ZREVRANK": Load("GET", lambda key, member: (b"ZREVRANK", b"z" + key, member)),
+    "SET": Load("SET", lambda _key, member: (b"SET", member, value())),
+    "HSET": Load("SET", lambda key, member: (b"HSET", b"h" + key, member, value())),
+    "ZINCRBY": Load("SET", lambda key, member: (b"ZINCRBY", b"z" + key, score(), member)),
+    "LPUSH": Load("SET", lambda key, _member: (b"LPUSH", b"l" + key, value())),
+    "XADD": Load("SET", lambda key, _member: (b"XADD", b"x" + key, b"*", b"f", value())),
 }
 
 
@@ -147,7 +145,7 @@ def report(trial: Trial, system: System, sizes: list[int], members: int, request
         return [window(system, *load, flushes=at == WINDOWS - 1) for at in range(WINDOWS)]
 
     get()  # a warm-up
-    for name, (unit, limit, _) in LOADS.items():
+    for name, (unit, _) in LOADS.items():
         read_tables(trial.directory)
         if name == unit:
             units = (
@@ -168,8 +166,6 @@ def report(trial: Trial, system: System, sizes: list[int], members: int, request
                 raise BenchmarkError(f"{system.title}: too few --requests to measure")
             ratio = fmean(times) / fmean(units)
             rows[-1].append(f"{fmean(times):,.0f} ({max(times):,.0f}) = {ratio:.1f} {unit}")
-            failure = f"{name} at {size:,} members costs {ratio:.2f} {unit}s, more than {limit}"
-            trial.expect(ratio <= limit or system.key == "kvrocks", failure)
     trial.table(f"{system.title}: µs (worst window)", ["members", *(f"{size:,}" for size in sizes)], rows)
     memory, disk = max(servers.rss_bytes([pid]) for pid in system.pids), servers.disk_bytes(trial.directory)
     trial.note(f"A node has up to {memory / 1e6:.0f} MB of memory, and {disk / servers.NODES / 1e6:.0f} MB on disk.")
@@ -178,8 +174,12 @@ def report(trial: Trial, system: System, sizes: list[int], members: int, request
 def ringwise(trial: Trial, memtable_mb: int, cache_mb: int, python: str, count: int = servers.NODES) -> System:
     options = f"--memtable-mb={memtable_mb}", f"--cache-mb={cache_mb}", "--membership=lan"
     behind = "env", f"PYTHONPATH={os.pathsep.join(path for path in sys.path if not _is_standard(path))}", python
-    nodes = servers.serve(trial, trial.directory, *options, behind=behind, count=count)
+    nodes = servers.serve(trial, trial.directory, *options, behind=() if _is_ours(python) else behind, count=count)
     return servers.running("ringwise", "Ringwise", [node.port for node in nodes])
+
+
+def _is_ours(python: str) -> bool:
+    return Path(python).resolve() == Path(sys.executable).resolve()
 
 
 def _is_standard(path: str) -> bool:

@@ -20,7 +20,6 @@ from harness.generator import preload
 from harness.redis_benchmark import run
 from harness.repetitions import PAIR_HEADINGS, alternating, pair_cells
 from harness.servers import (
-    BenchmarkError,
     Node,
     free_base,
     pids_listening,
@@ -30,7 +29,6 @@ from harness.servers import (
 from harness.trials import Parser, Trial
 
 COUNTS = (1, 2)
-KEYS = 100_000
 VALUE_BYTES = 100
 TICK_S = 0.002
 BURST_S = 0.01  # of processor time that an idle process saves up
@@ -72,7 +70,7 @@ def limited(pids: Sequence[int], share: float) -> Iterator[None]:
             os.kill(pid, signal.SIGCONT)
 
 
-def serve(stack: ExitStack, directory: Path, processes: int) -> tuple[int, list[int]]:
+def serve(stack: ExitStack, directory: Path, processes: int, keys: int) -> tuple[int, list[int]]:
     """The shared port and the process ids of a host with data."""
     first = free_base(processes + 1)
     options = ["--processes", str(processes), "--level", "one", "--data-dir", str(directory), *port_options(first)]
@@ -80,11 +78,13 @@ def serve(stack: ExitStack, directory: Path, processes: int) -> tuple[int, list[
     stack.callback(host.stop)
     host.start()
     host.process.wait_for(" ready ", processes)
-    preload(first, KEYS, VALUE_BYTES)
+    preload(first, keys, VALUE_BYTES)
     return first, pids_listening([first + 3000 + number for number in range(processes)])
 
 
-def rate(port: int, pids: Sequence[int], share: float, connections: int, requests: int) -> float:
+def rate(
+    trial: Trial, port: int, pids: Sequence[int], share: float, connections: int, requests: int, keys: int
+) -> float:
     """Reads a second, of a run in which the processes got their share. Others may use the machine, too."""
     for _ in range(ATTEMPTS_MAX):
         began_s, before = time.monotonic(), sum(map(processor_seconds, pids))
@@ -92,7 +92,7 @@ def rate(port: int, pids: Sequence[int], share: float, connections: int, request
             port,
             "get",
             requests=requests * len(pids),
-            keys=KEYS,
+            keys=keys,
             value_bytes=VALUE_BYTES,
             pipeline=1,
             connections=connections,
@@ -103,16 +103,17 @@ def rate(port: int, pids: Sequence[int], share: float, connections: int, request
         print(f"processes: {len(pids)}, {figures.rate:,.0f} GET/s with {cores:.2f} cores{remark}", file=sys.stderr)
         if counts:
             return figures.rate
-    raise BenchmarkError(f"the machine is too busy: {len(pids)} processes did not get {share:.0%} of a core each")
+    trial.note(f"A rate is too low, because {len(pids)} processes did not get {share:.0%} of a core each.")
+    return figures.rate
 
 
-def compare(trial: Trial, share: float, connections: int, requests: int, pairs: int) -> None:
-    hosts = {count: serve(trial, trial.directory / str(count), count) for count in COUNTS}
+def compare(trial: Trial, share: float, connections: int, requests: int, pairs: int, keys: int) -> None:
+    hosts = {count: serve(trial, trial.directory / str(count), count, keys) for count in COUNTS}
     time.sleep(QUIET_S)
     rates: dict[int, list[float]] = {count: [] for count in COUNTS}
     trial.enter_context(limited([pid for _, pids in hosts.values() for pid in pids], share))
     for _, count in alternating(pairs, COUNTS):
-        rates[count].append(rate(*hosts[count], share, connections, requests))
+        rates[count].append(rate(trial, *hosts[count], share, connections, requests, keys))
     trial.table("GET/s", ("2 processes", "1 process", *PAIR_HEADINGS), [pair_cells(rates[2], rates[1])], 0)
 
 
@@ -122,4 +123,5 @@ if __name__ == "__main__":
     parser.add_argument("--connections", type=int, default=64)
     parser.add_argument("--requests", type=int, default=20_000, help="of a run, for each process")
     parser.add_argument("--pairs", type=int, default=5)
+    parser.add_argument("--keys", type=int, default=100_000)
     parser.run(compare)

@@ -151,7 +151,7 @@ def light_requests() -> list[bytes]:
 
 def cores_at(rate: int, seconds: float, system: System) -> float:
     """The share of a core that all nodes take together."""
-    requests = openloop.Load(light_requests(), rate, seconds)
+    requests = openloop.Load(light_requests(), rate, seconds, waits=True)
     began_s, before = time.monotonic(), system.cpu_seconds()
     if not rate:
         time.sleep(seconds)

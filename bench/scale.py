@@ -1,11 +1,12 @@
 """How gossip and the topology document grow with the cluster (R6, T2, T4): prints a table of docs/reference/scale.md.
 
-    .venv/bin/python -m bench.scale
+    .venv/bin/python -m bench.scale [NODES …]
 
 In a simulated cluster of so many nodes, with the preset `lan`, one node dies. Then a formed cluster takes in one more node.
 Every change of the document goes to every member as a whole.
 """
 
+import argparse
 import time
 from collections.abc import Callable, Iterator
 
@@ -67,9 +68,12 @@ def row(count: int) -> list[str]:
 
 
 def main() -> None:
+    parser = argparse.ArgumentParser(prog="python -m bench.scale", description=__doc__.partition("\n")[0])
+    parser.add_argument("nodes", type=int, nargs="*", default=(3, 10, 30, 100, 1_000))
+    counts = parser.parse_args().nodes
     print("|", " | ".join(COLUMNS), "|")
     print("|" + " ---: |" * len(COLUMNS))
-    for count in (3, 10, 30, 100, 1_000):
+    for count in counts:
         print("|", " | ".join(row(count)), "|", flush=True)
 
 

@@ -78,7 +78,8 @@ def compare(trial: Trial, system: System, disk: NetworkDisk, read_ms: float, ite
     headings = ["", "page cache", f"{read_ms:g} ms a read", "ratio", "reads for a request", "in a main thread"]
     trial.table(f"{system.title}: requests a second (processor time of one, in µs)", headings, rows)
     light = openloop.Bench(replace(system, ports=system.ports[:1]), drawn("GET", items, requests), report.say)
-    probe = light.probe(LIGHT_RATE, LIGHT_SECONDS)
+    probe = light.probe(LIGHT_RATE, min(LIGHT_SECONDS, requests / LIGHT_RATE), waits=True)
+    trial.expect(not (probe.failures or probe.lost), f"{system.title}: GET: {probe.first_failure or 'no reply'}")
     trial.note(f"{LIGHT_RATE} GETs a second: the median is {probe.p50_ms:.1f} ms, and p99 is {probe.p99_ms:.1f} ms.")
 
 

@@ -153,22 +153,26 @@ def as_svg(results: list[Result]) -> str:
     return "\n".join([head, '<rect width="800" height="345" fill="white"/>', *parts, "</svg>\n"])
 
 
-def run(trial: Trial, memory_mb: int, times: float, seconds: float, systems: list[str], plot: Path | None) -> None:
+def run(
+    trial: Trial, memory_mb: int, times: float, seconds: float, systems: list[str], plot: Path | None, no_limit: bool
+) -> None:
     keys = int(times * (memory_mb << 20) / VALUE_BYTES)
     results: list[Result] = []
     for system in systems:
         with trial.part(system) as part:
             node = None
             if system != "Redis":
-                behind = part.enter_context(memory_limit(memory_mb << 20))
+                behind = () if no_limit else part.enter_context(memory_limit(memory_mb << 20))
                 node = part.enter_context(closing(OneNode(part.directory, behind=behind)))
                 node.start()
                 node.create(system)
             port = node.port if node else servers.redis_alone(part, part.directory / "redis").ports[0]
             results += measure(system, port, node, keys, seconds)
     results.sort(key=lambda each: each.workload)
-    title = f"{keys:,} keys, {memory_mb} MiB of memory, {CONNECTIONS} connections, {seconds:.0f} s each"
+    memory = "no limit" if no_limit else f"{memory_mb} MiB"
+    title = f"{keys:,} keys, {memory} of memory, {CONNECTIONS} connections, {seconds:g} s each"
     trial.table(title, HEADINGS, [each.row() for each in results], 2)
+    trial.expect_none([f"{each.workload} on {each.system}" for each in results if each.errors], "runs had errors")
     if plot:
         plot.write_text(as_svg([each for each in results if each.workload in READ_SHARES]))
 
@@ -180,4 +184,5 @@ if __name__ == "__main__":
     parser.add_argument("--seconds", type=float, default=15)
     parser.add_some_of("--systems", COLOURS)
     parser.add_argument("--plot", type=Path, metavar="FILE.svg")
+    parser.add_argument("--no-limit", action="store_true", help="do not limit the memory, which needs root")
     parser.run(run)

@@ -15,7 +15,7 @@ from .conftest import Cluster, run_program
 
 def test_an_outage_and_a_cut_lose_nothing(tmp_path: Path) -> None:
     figures, _ = run_program("bench.datacenters", tmp_path / "figures.json", "--short")
-    assert figures["a write crosses once"]["crossings"] > 1
+    assert 1 < figures["a write crosses once"]["crossings"] <= 1.5  # It is 3 without a relay.
     assert figures["a write crosses once"]["ms of one write at each_quorum"] >= 80
     assert figures["the network is cut"]["acknowledged writes"] > 0
 
