@@ -18,7 +18,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
-.PHONY: help docs setup up check test test-slow long lint test-programs slow-programs ci-setup test-bytecode bench big cost chaos grow hostile deploy-checks sim spread mutants clean
+.PHONY: help docs setup up check test test-slow long lint test-programs slow-programs ci-setup test-bytecode bench big cost chaos grow hostile overload script-checks soak libraries task-queues redis-suite install-checks release-fixture deploy-checks sim spread mutants clean
 
 help:
 	@echo "make up       set-up, then a three-node cluster on this machine"
@@ -35,6 +35,14 @@ help:
 	@echo "make chaos    what clients see while a node fails, eight ways (about ten minutes)"
 	@echo "make grow     what clients notice while members join, leave and lose a disk (about four minutes)"
 	@echo "make hostile  what clients see while others do their worst (about fifteen minutes)"
+	@echo "make overload  three times the capacity, for a minute; needs root, or ARGS='--share 0'"
+	@echo "make script-checks  how long other clients wait during large and slow scripts; needs a quiet machine"
+	@echo "make soak     whether memory, disk and p99 stay flat while sessions expire (over half an hour)"
+	@echo "make libraries  whether libraries of five languages give the same results as on Redis; ARGS='--only rq' chooses"
+	@echo "make task-queues  Celery, dramatiq, RQ and BullMQ while nodes fail; ARGS='--only rq' chooses"
+	@echo "make redis-suite REDIS_SOURCE=FOLDER   Redis's own tests, from the source of Redis 7.2.6"
+	@echo "make install-checks  the installation on the oldest and the newest Python; needs micromamba"
+	@echo "make release-fixture RELEASE=COMMIT   has a release write the data that the tests of upgrades open"
 	@echo "make deploy-checks  the files in deploy/, in network namespaces; needs root and micromamba (about ten minutes)"
 	@echo "make mutants  whether the tests notice small mistakes in the files that keep data (hours; goes on where it stopped)"
 	@echo "make docs     writes the pages of commands, options and metrics from the code"
@@ -125,6 +133,35 @@ hostile: $(VENV)/.test
 	@scripts/debian-packages redis-server redis-tools libfaketime
 	$(BIN)/python -m checks.hostile
 
+overload: $(VENV)/.test
+	$(BIN)/python -m checks.overload $(ARGS)
+
+script-checks: $(VENV)/.test
+	$(BIN)/python -m checks.scripts
+	$(BIN)/python -m checks.slow_scripts
+
+soak: $(VENV)/.test
+	$(BIN)/python -m checks.soak $(ARGS)
+
+libraries: $(VENV)/.test
+	@scripts/debian-packages redis-server nodejs npm
+	$(BIN)/python -m checks.libraries $(ARGS)
+
+task-queues: $(VENV)/.test
+	@scripts/debian-packages redis-server nodejs npm
+	$(BIN)/python -m checks.task_queues $(ARGS)
+
+redis-suite: $(VENV)/.test
+	@scripts/debian-packages tcl
+	$(BIN)/python -m checks.redis_suite $(or $(REDIS_SOURCE),$(error set REDIS_SOURCE to the source of Redis 7.2.6)) $(ARGS)
+
+install-checks: $(VENV)/.test
+	$(BIN)/python -m checks.install $(ARGS)
+
+release-fixture: $(VENV)/.test
+	@scripts/debian-packages libfaketime
+	$(BIN)/python -m checks.release_fixtures $(or $(RELEASE),$(error set RELEASE to a commit of checks/releases.py))
+
 deploy-checks: $(VENV)/.test
 	@scripts/debian-packages iproute2 python3-venv systemd
 	@scripts/deploy-tools
@@ -139,7 +176,7 @@ docs: setup
 	$(BIN)/python -m scripts.generate_reference
 
 spread: setup
-	$(BIN)/python bench/spread.py
+	$(BIN)/python -m bench.spread
 
 mutants: $(VENV)/.test
 	nice -n 15 $(BIN)/python -m checks.mutants

@@ -1,0 +1,75 @@
+"""Programs of bench/ and checks/ run at tiny sizes, so that they keep working. No test here judges a speed."""
+
+import re
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from checks.releases import has_history
+
+pytestmark = pytest.mark.long
+
+ROOT = Path(__file__).parents[2]
+FIGURE = r"\d[\d,.]*"
+# Each command has a text that it must print. In that text, # stands for a figure.
+RUNS = {
+    "bench.expiry --seconds 1 --window 0.25 --loads delete --only ringwise": "| delete | # (#) |",
+    "bench.hot_keys --nodes 3 --requests 100 --rounds 1": "| Ringwise, 3 nodes | `SADD` | # | # |",
+    "bench.lists --handovers 20": "| Ringwise | # | # |",
+    "bench.members --sizes 200 --requests 100 --pairs 1 --only HSET,XACK": "| 200 | ringwise | # | # | # | 1.00 |",
+    "bench.overheads --only pipelines --pairs 1": "| XADD | # µs = # (#) | # µs",
+    "bench.pages --sizes 200 --members 200 --requests 20 --only ringwise": "| XADD | # (#) = # SET |",
+    "bench.processes --keys 100 --requests 200 --connections 4 --pairs 1": "| # | # | # | # |",
+    "bench.processor_time src --only incr --pairs 1 --seconds 0.01": "| INCR, 500 keys | # | # | # (# to #) |",
+    "bench.pubsub --subscribers 3 --repetitions 1 --seconds 0.01": "| Ringwise | # | # | # | # | # | 0 |",
+    "bench.restore --keys 100": "| restore of one key | # |",
+    "bench.scale 3": "| 3 | # | # | # | # | 12,288 |",
+    "bench.scale_cost 3": "| `INCR` | any node | # | 1.0 |",
+    "bench.slow_disk --items 1000 --requests 100 --only ringwise": "| HGET | # (#) | # (#) |",
+    "bench.ycsb --no-limit --memory-mb 1 --times 0.5 --seconds 0.1 --systems lsm": "| load | lsm | - | # |",
+    "checks.many_nodes --nodes 4 --idle-seconds 0.5": "| 4 | # | # | # | # | # |",
+}
+NEEDS = {
+    "bench.hot_keys": ["redis-server"],
+    "bench.lists": ["redis-server"],
+    "bench.members": ["redis-server", "redis-benchmark"],
+    "bench.processes": ["redis-benchmark"],
+    "bench.pubsub": ["redis-server"],
+    "bench.slow_disk": ["cc"],
+    "checks.many_nodes": ["ip"],
+}
+
+
+def figures_of(command, expected):
+    """Runs a program, which must succeed and print the expected text. Returns the figures in that text."""
+    # `timeout` sends SIGTERM, so a program that hangs still stops its servers.
+    words = ["timeout", "400", sys.executable, "-m", *command.split()]
+    done = subprocess.run(words, cwd=ROOT, capture_output=True, text=True, check=False)
+    found = re.search(f"({FIGURE})".join(map(re.escape, expected.split("#"))), done.stdout)
+    assert done.returncode == 0 and found, done.stdout + done.stderr
+    return [float(figure.replace(",", "")) for figure in found.groups()]
+
+
+@pytest.mark.parametrize("command", RUNS, ids=lambda command: command.split()[0])
+def test_a_program_prints_its_figures(command):
+    for tool in NEEDS.get(command.split()[0], ()):
+        if not shutil.which(tool):
+            pytest.skip(f"{tool} is not on this machine")
+    assert figures_of(command, RUNS[command])
+
+
+def test_a_repair_of_one_key_sends_a_small_share_of_the_data():
+    _, repair_bytes, _, equal_bytes = figures_of("bench.antientropy --keys 10000", "| 10,000 | # | # | # | # |")
+    assert 0 < equal_bytes < repair_bytes < 100_000
+
+
+def test_both_python_clients_are_measured(shared):
+    assert all(figures_of(f"bench.client --port {shared.port} --callers 2 --calls 50 --pairs 1", "| put | # | # |"))
+
+
+@pytest.mark.skipif(not has_history(), reason="the earlier release is not in this clone")
+def test_a_join_is_measured():
+    """With fewer keys, chance could give the new node a smaller share than the program waits for."""
+    assert all(figures_of("checks.join_speed --keys 12000 --memtable-mb 1", "now: # keys"))
