@@ -4,6 +4,7 @@ import re
 
 import pytest
 from msgspec.structs import replace
+from tests.core.cluster.hosts import on_hosts
 from tests.core.nodes import Cluster
 from tests.core.outages import isolate
 from tests.server.fake import Connection, request
@@ -38,7 +39,16 @@ def is_served(cluster, *words):
     ],
 )
 def test_each_command_is_served_if_the_page_says_so(count, dead, datacenters):
-    cluster = Cluster(count, datacenters=tuple(datacenters))
+    compare_page_with_commands(Cluster(count, datacenters=tuple(datacenters)), dead)
+
+
+@pytest.mark.parametrize("dead", [4, 3])
+def test_the_page_counts_each_machine_once(monkeypatch, dead):
+    monkeypatch.setattr("tests.core.nodes.document_of", lambda *_: on_hosts("aabbcc"))
+    compare_page_with_commands(Cluster(), dead)
+
+
+def compare_page_with_commands(cluster, dead):
     for node in cluster.nodes[-dead:]:
         isolate(cluster, node)
     me, up = cluster.nodes[0], {node.id for node in cluster.nodes[:-dead]}

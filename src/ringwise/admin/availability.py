@@ -14,6 +14,7 @@ from typing import NamedTuple
 
 from ringwise.core.cluster.bucket_rules import level_of
 from ringwise.core.cluster.document import Document, NodeId
+from ringwise.core.cluster.machines import failure_domain, machine_of
 from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.cluster.ring import SLOTS, is_grouped, slots_of_bucket
 from ringwise.core.cluster.topology import Topology
@@ -48,6 +49,7 @@ class Availability:
         self._topology = Topology()
         self._topology.me = me
         self._topology.install(document)
+        self._machines = {node: machine_of(member) for node, member in self._topology.members.items()}
 
     def shares(self, level: Level, slots: range = range(SLOTS)) -> Shares:
         counts = Counter(self._topology.owner_set[slots.start : slots.stop])
@@ -69,16 +71,19 @@ class Availability:
         return reads, reads and sets and writers > 0, sets
 
     def _fallbacks(self, level: Level, replicas: Replicas, nodes: Set[NodeId]) -> int:
-        """How many of these nodes can take the place of an owner."""
+        """Returns how many of these nodes can take the place of an owner. Each machine counts once."""
         if not level.sloppy:
             return 0
         topology = self._topology
         near = [node for node in nodes if replicas.datacenter in (None, topology.datacenter_of.get(node))]
-        return sum(
-            node not in replicas.writers and node not in topology.bootstrapping and topology.members[node].weight > 0
+        domain = failure_domain(self._machines, replicas.owners)
+        able = {
+            domain(node)
             for node in near
-            if node in topology.members
-        )
+            if node in topology.members and topology.members[node].weight > 0
+            if node not in replicas.writers and node not in topology.bootstrapping
+        }
+        return len(able - {domain(owner) for owner in replicas.serving if owner in nodes})
 
     def verdict(self, default: Level) -> Verdict:
         """`default` is the level of the node."""

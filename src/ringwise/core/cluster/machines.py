@@ -7,10 +7,10 @@ Members share a machine if they advertise the same host, and have the same rack 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Callable, Hashable, Iterable, Mapping
 from typing import NamedTuple
 
-from ringwise.core.cluster.document import Member
+from ringwise.core.cluster.document import Member, NodeId
 
 
 class Machine(NamedTuple):
@@ -33,3 +33,11 @@ def machine_names(members: Iterable[Member]) -> dict[Machine, str]:
         machine: next((label for label in (machine.host, machine.rack) if uses[label] == 1), "/".join(machine))
         for machine in machines
     }
+
+
+def failure_domain(machines: Mapping[NodeId, Machine], owners: Iterable[NodeId]) -> Callable[[NodeId], Hashable]:
+    """Returns a function that is equal for the nodes that count once together in a quorum of these owners: those of one
+    machine. In a data centre where even the owners share a machine, as on a single host, each node counts by itself (R2)."""
+    of_owners = [machines[owner] for owner in owners if owner in machines]
+    crowded = {machine.dc for machine in of_owners if of_owners.count(machine) > 1}
+    return lambda node: machines[node] if node in machines and machines[node].dc not in crowded else node
