@@ -231,7 +231,7 @@ def test_an_empty_node_waits_for_the_one_before(cluster):
     cluster.ask_to_join(new, asked)
     second = cluster.owners[1]
     cluster.split(second)
-    assert "is being filled, and one is replaced at a time: wait for it" in str(lose(cluster, asked, second.name))
+    assert "of the owners of a slot, one is replaced at a time: wait for it" in str(lose(cluster, asked, second.name))
     cluster.heal()
     new.store.sync_mode = "off"
     expect_healthy(cluster)

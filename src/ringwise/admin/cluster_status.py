@@ -5,6 +5,8 @@
 
 from __future__ import annotations
 
+import dataclasses
+from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -274,53 +276,12 @@ def _attention(cluster: ClusterStatus) -> list[str]:
             f"under-replicated: {len(cluster.members)} of {cluster.replicas} copies, for want of members: "
             "start more nodes with --join"
         )
+    machines = shared_machines(cluster.members)
     for member in cluster.members:
-        name = member.name or member.address
-        if member.is_out_of_reach:
-            lines.append(
-                f"{name} serves in the cluster, but cannot be asked from here ({member.silence}): "
-                "run this command where its clients run, or open that port, or correct its --advertise-clients"
-            )
-        elif member.in_its_place == FOREIGN and not member.answers:
-            replace = "" if member.lost or cluster.needs_recovery else f"run 'ringwise replace {name}', and "
-            lines.append(
-                f"{name} is down, and {member.silence}, as after a start on an empty disk without --join: stop that node; "
-                f"if the data of {name} are lost, {replace}start it on an empty directory, with --join"
-            )
-        elif member.in_its_place == EMPTY and member.lost:
-            lines.append(f"{name} is back with an empty directory, and is about to take its place: its log says more")
-        elif member.in_its_place == EMPTY and not member.answers:
-            remedy = "ringwise recover" if cluster.needs_recovery else f"ringwise replace {name}"
-            lines.append(
-                f"{name} is back with an empty directory, and waits: "
-                f"start it on its own directory; if that is lost for good: {remedy}"
-            )
-        elif not member.answers and member.lost:
-            lines.append(f"{name} was given up for lost: start it on an empty directory, with --join, and it is filled")
-        elif "max number of clients" in member.refusal:
-            lines.append(
-                f"{name} refuses more clients: let some close idle connections, or start it with a higher 'ulimit -n'"
-            )
-        elif member.refusal:
-            lines.append(
-                f"{name} refuses to tell its state: {member.refusal}; has it the same credentials as the others?"
-            )
-        elif not member.answers:
-            lost = "" if cluster.needs_recovery else f"; if it is lost for good: ringwise replace {name}"
-            lines.append(f"{name} does not answer: start it again, or look into its log{lost}")
-        elif member.cut_off:
-            lines.append(f"{name} is cut off by 'ringwise dev partition'; join it again: ringwise dev heal")
-        elif not member.linked:
-            lines.append(
-                f"{name} answers clients, but the node asked has no link to it: "
-                "open its peer port, and give it the credentials of the others"
-            )
-        elif member.gossip in ("dead", "left"):  # a suspect clears itself, or is dead, within seconds
-            lines.append(f"{name} answers clients, but gossip still calls it {member.gossip}: it is just back, or slow")
-        elif member.epoch != cluster.epoch and cluster.change is None:  # a change has many epochs
-            lines.append(f"{name} has epoch {member.epoch} of the topology, not {cluster.epoch}")
-        if member.answers and member.lost:
-            lines.append(f"{name} was given up for lost, and is up: stop it, or it keeps its place after a minute")
+        if member.machine not in machines:
+            lines += _member_warnings(cluster, member)
+    for machine, members in machines.items():
+        lines += _machine_warnings(cluster, machine, members)
     lines += _conditions(cluster.members)
     silent = [member.name for member in cluster.members if member.is_down]
     if cluster.needs_recovery and silent:
@@ -343,6 +304,78 @@ def _attention(cluster: ClusterStatus) -> list[str]:
     return lines
 
 
+def shared_machines(members: list[MemberStatus]) -> dict[str, list[MemberStatus]]:
+    """Returns the machines that have several members, and are not the only one of their data centre."""
+    machines: dict[str, list[MemberStatus]] = {}
+    for member in members:
+        machines.setdefault(member.machine, []).append(member)
+    sizes = Counter(member.datacenter for member in members)
+    return {name: each for name, each in machines.items() if name and 1 < len(each) < sizes[each[0].datacenter]}
+
+
+def _machine_warnings(cluster: ClusterStatus, machine: str, members: list[MemberStatus]) -> list[str]:
+    """Returns what is wrong with a machine: once if all its members are in the same state, and otherwise for each."""
+    name, argument = f"machine {machine} ({', '.join(each.name for each in members)})", f"--machine {machine}"
+    # On an empty disk, only the first process runs until it is a member. So it speaks for the others.
+    first = max(members, key=lambda each: bool(each.in_its_place))
+    lines = _member_warnings(cluster, first, name, argument)
+    alike = [dataclasses.replace(each, silence=first.silence, in_its_place=first.in_its_place) for each in members]
+    if all(_member_warnings(cluster, each, name, argument) == lines for each in alike):
+        return lines
+    return [line for member in members for line in _member_warnings(cluster, member)]
+
+
+def _member_warnings(cluster: ClusterStatus, member: MemberStatus, name: str = "", argument: str = "") -> list[str]:
+    """Returns what is wrong with a member. If it speaks for its machine, that has this `name`, and `argument` in commands."""
+    name = name or member.name or member.address
+    argument = argument or name
+    lines = []
+    if member.is_out_of_reach:
+        lines.append(
+            f"{name} serves in the cluster, but cannot be asked from here ({member.silence}): "
+            "run this command where its clients run, or open that port, or correct its --advertise-clients"
+        )
+    elif member.in_its_place == FOREIGN and not member.answers:
+        replace = "" if member.lost or cluster.needs_recovery else f"run 'ringwise replace {argument}', and "
+        lines.append(
+            f"{name} is down, and {member.silence}, as after a start on an empty disk without --join: stop that node; "
+            f"if the data of {name} are lost, {replace}start it on an empty directory, with --join"
+        )
+    elif member.in_its_place == EMPTY and member.lost:
+        lines.append(f"{name} is back with an empty directory, and is about to take its place: its log says more")
+    elif member.in_its_place == EMPTY and not member.answers:
+        remedy = "ringwise recover" if cluster.needs_recovery else f"ringwise replace {argument}"
+        lines.append(
+            f"{name} is back with an empty directory, and waits: "
+            f"start it on its own directory; if that is lost for good: {remedy}"
+        )
+    elif not member.answers and member.lost:
+        lines.append(f"{name} was given up for lost: start it on an empty directory, with --join, and it is filled")
+    elif "max number of clients" in member.refusal:
+        lines.append(
+            f"{name} refuses more clients: let some close idle connections, or start it with a higher 'ulimit -n'"
+        )
+    elif member.refusal:
+        lines.append(f"{name} refuses to tell its state: {member.refusal}; has it the same credentials as the others?")
+    elif not member.answers:
+        lost = "" if cluster.needs_recovery else f"; if it is lost for good: ringwise replace {argument}"
+        lines.append(f"{name} does not answer: start it again, or look into its log{lost}")
+    elif member.cut_off:
+        lines.append(f"{name} is cut off by 'ringwise dev partition'; join it again: ringwise dev heal")
+    elif not member.linked:
+        lines.append(
+            f"{name} answers clients, but the node asked has no link to it: "
+            "open its peer port, and give it the credentials of the others"
+        )
+    elif member.gossip in ("dead", "left"):  # a suspect clears itself, or is dead, within seconds
+        lines.append(f"{name} answers clients, but gossip still calls it {member.gossip}: it is just back, or slow")
+    elif member.epoch != cluster.epoch and cluster.change is None:  # a change has many epochs
+        lines.append(f"{name} has epoch {member.epoch} of the topology, not {cluster.epoch}")
+    if member.answers and member.lost:
+        lines.append(f"{name} was given up for lost, and is up: stop it, or it keeps its place after a minute")
+    return lines
+
+
 def state_of(member: MemberStatus) -> str:
     if member.is_out_of_reach:
         return "up, not asked"
@@ -358,9 +391,11 @@ def state_of(member: MemberStatus) -> str:
 
 
 def _conditions(members: list[MemberStatus]) -> list[str]:
-    """Each one once, with the members that have it."""
+    """Returns each one once, with the members that have it. An empty node at a member's address has a warning already."""
+    explained = [f":{member.peer_port}, " for member in members if member.in_its_place == EMPTY]
     names: dict[str, list[str]] = {}
     for member in members:
-        for text in member.conditions.values():
-            names.setdefault(text, []).append(member.name)
+        for condition, text in member.conditions.items():
+            if condition != "member_refused" or not any(port in text for port in explained):
+                names.setdefault(text, []).append(member.name)
     return [f"{', '.join(each)}: {text}" for text, each in names.items()]

@@ -7,7 +7,7 @@ from typing import Any
 
 import click
 
-from ringwise.admin.node_client import DECISION_TIMEOUT_S, NodeClient
+from ringwise.admin.node_client import DECISION_TIMEOUT_S, NodeClient, NodeError
 from ringwise.cli.node_options import at_node
 from ringwise.cli.options import as_json
 from ringwise.cli.output import print_result, print_table, size_text
@@ -16,6 +16,11 @@ PLAN_TIMEOUT_S = 60.0  # for 1,000 members on a busy machine
 MOVES_SHOWN_MAX = 100  # pairs of members
 WATCH = "ringwise status --watch shows the progress"
 ABORT = "ringwise abort takes it back"
+MEMBER_OR_MACHINE = "name one member, or give --machine"
+
+whole_machine = click.option(
+    "--machine", metavar="NAME", help="All members of this machine, by the host or rack that 'ringwise status' shows."
+)
 
 
 @click.command()
@@ -50,16 +55,24 @@ def plan(
 
 
 @click.command()
-@click.argument("name")
+@click.argument("name", required=False)
+@whole_machine
 @at_node
 @as_json
-def leave(name: str, node: NodeClient, as_json: bool) -> None:
-    """Let member NAME hand its data over to the others. Then its process ends by itself."""
-    _change(node, as_json, f"{name} hands its data over, and then leaves; {WATCH}, and {ABORT}", "LEAVE", name)
+def leave(name: str | None, node: NodeClient, as_json: bool, machine: str | None = None) -> None:
+    """Let member NAME, or a whole machine, hand its data over to the others. Then its processes end by themselves."""
+    text = f"hands its data over, and then leaves; {WATCH}, and {ABORT}"
+    if machine is not None and name is None:
+        change_machine(node, as_json, text, "RW.MEMBERS", "LEAVE-MACHINE", machine)
+    elif name is not None and machine is None:
+        _change(node, as_json, f"{name} {text}", "LEAVE", name)
+    else:
+        raise click.UsageError(MEMBER_OR_MACHINE)
 
 
 @click.command()
 @click.argument("name", required=False)
+@whole_machine
 @click.option("--datacenter", multiple=True, metavar="NAME", help="All members of this data centre. May be repeated.")
 @click.option("--force", is_flag=True, help="Needs no vote, if too few voters are left.")
 @click.option("--drop-bucket", multiple=True, metavar="NAME", help="Drops this bucket, which has no copy elsewhere.")
@@ -72,20 +85,27 @@ def remove(
     drop_bucket: tuple[str, ...],
     node: NodeClient,
     as_json: bool,
+    machine: str | None = None,
 ) -> None:
-    """Remove member NAME, which is down and will not come back. The others copy its slots from one another.
+    """Remove member NAME, or a whole machine, which is down for good. The others copy its slots from one another.
 
     What was acknowledged by fewer than a majority may be lost with it.
     """
-    if datacenter and name is None:
+    if machine is not None and not (name or datacenter or force or drop_bucket):
+        text = f"is removed, and the others copy its slots; {WATCH}"
+        change_machine(node, as_json, text, "RW.MEMBERS", "REMOVE-MACHINE", machine)
+        return
+    if datacenter and name is None and machine is None:
         labels = ",".join(datacenter)
         dropped = "".join(f"bucket {label} is dropped\n" for label in drop_bucket)
         text = f"{dropped}the nodes in {labels} are no members any more; {WATCH}"
         options = (["FORCE"] if force else []) + (["DROP", *drop_bucket] if drop_bucket else [])
         _change(node, as_json, text, "REMOVE-DATACENTERS", labels, *options)
         return
-    if name is None or datacenter or force or drop_bucket:
-        raise click.UsageError("name one member, or give --datacenter; --force and --drop-bucket are for data centres")
+    if name is None or machine is not None or datacenter or force or drop_bucket:
+        raise click.UsageError(
+            "name one member, or give --datacenter or --machine; --force and --drop-bucket are for data centres"
+        )
     _change(node, as_json, f"{name} is no member any more, and the others copy its slots; {WATCH}", "REMOVE", name)
 
 
@@ -128,6 +148,19 @@ def pace(keys: int, node: NodeClient, as_json: bool) -> None:
 def abort(node: NodeClient, as_json: bool) -> None:
     """Take back the change of the members that is under way. Slots that have moved move back."""
     _change(node, as_json, f"the change is taken back; {WATCH}", "ABORT")
+
+
+def change_machine(node: NodeClient, as_json: bool, outcome: str, *command: str) -> None:
+    """Sends a command on a machine, and prints the machine and its members before the `outcome`."""
+    try:
+        reply = node.json(*command, timeout_s=DECISION_TIMEOUT_S)
+    except NodeError as error:
+        if error.reason.startswith(("ERR syntax error", "ERR wrong number of arguments")):
+            raise click.ClickException(
+                "--machine needs a node of 0.7.0 or later: name the members one by one"
+            ) from None
+        raise
+    print_result(as_json, reply, f"machine {reply['machine']} ({', '.join(reply['nodes'])}) {outcome}")
 
 
 def _change(node: NodeClient, as_json: bool, text: str, *arguments: str, timeout_s: float = DECISION_TIMEOUT_S) -> None:

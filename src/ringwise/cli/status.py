@@ -13,7 +13,14 @@ from dataclasses import asdict
 
 import click
 
-from ringwise.admin.cluster_status import ClusterStatus, MemberStatus, change_status, cluster_status, state_of
+from ringwise.admin.cluster_status import (
+    ClusterStatus,
+    MemberStatus,
+    change_status,
+    cluster_status,
+    shared_machines,
+    state_of,
+)
 from ringwise.admin.node_client import CallError, NodeClient
 from ringwise.admin.sizes import size_text
 from ringwise.cli.jobs import status_line
@@ -170,13 +177,10 @@ def _refusals(cluster: ClusterStatus) -> Iterator[str]:
 
 
 def _grouped(members: list[MemberStatus], columns: Row, rows: list[Row]) -> tuple[Row, list[Row]]:
-    """Returns the table with the rows of each data centre and machine side by side, and its name before the first of them.
-
-    Machines get a column if some have several members, and some data centre has several machines.
-    """
+    """Returns the table with the rows of each data centre and machine side by side, and its name before the first of them."""
     datacenters, machines = [each.datacenter for each in members], [each.machine for each in members]
     groups = {"data centre": datacenters} if len(set(datacenters)) > 1 else {}
-    if len(set(datacenters)) < len(set(machines)) < len(members):
+    if shared_machines(members):
         groups["machine"] = machines
         rows = [tuple(cell.removeprefix(f"{name}:") for cell in row) for row, name in zip(rows, machines, strict=True)]
     order = sorted(range(len(rows)), key=lambda at: [names.index(names[at]) for names in groups.values()])

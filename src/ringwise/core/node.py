@@ -286,6 +286,7 @@ class Node:
         self.regroup = requests.regroup
         self.set_pace = requests.set_pace
         self.remove = requests.remove
+        self.change_machine = requests.change_machine
         self.remove_datacenters = requests.remove_datacenters
         self.recover = requests.recover
         self.abort = requests.abort

@@ -23,6 +23,7 @@ from ringwise.core.cluster.bucket_rules import flush_all
 from ringwise.core.cluster.copies import label_of
 from ringwise.core.cluster.document import Document, Member
 from ringwise.core.cluster.document_changes import ChangeRefused, flush
+from ringwise.core.cluster.machine_changes import MachineChange, members_on
 from ringwise.core.cluster.paxos import Change, Paxos, ProposalFailed
 from ringwise.core.cluster.regrouping import regroup
 from ringwise.core.cluster.slot_moves import (
@@ -59,6 +60,13 @@ class LostMember(NamedTuple):
     """A member whose data are lost, and the epoch from which on its place is free."""
 
     member: Member
+    epoch: int
+
+
+class ChangedMachine(NamedTuple):
+    """The members of a machine, and the epoch of a document that has their change."""
+
+    members: list[Member]
     epoch: int
 
 
@@ -185,6 +193,19 @@ class TopologyRequests(NodeProtocol):
             done(Refused(f"{name} is up: it hands its data over if it leaves, so use 'leave'"))
         else:
             self._change_members(lambda newest: remove(newest, name, member.id), done, done)
+
+    def change_machine(self, kind: MachineChange, name: str, done: Callable[[ChangedMachine | Failure], None]) -> None:
+        """Replaces, removes or drains all members of a machine. A second request does no harm."""
+        document = self._topology.document
+        if document is None:
+            done(NotReady())
+            return
+        try:
+            members, change = members_on(document, name), kind(document, name, self._peers.is_up)
+        except ChangeRefused as refusal:
+            done(Refused(refusal.reason))
+            return
+        self._change_members(change, lambda decided: done(ChangedMachine(members, decided.epoch)), done)
 
     def _member(self, name: str) -> Member | Failure:
         members = {member.name: member for member in self._topology.members.values()}

@@ -160,6 +160,11 @@ def _with_own_slots(document: Document, rules: BucketRules, grouped: bool) -> Do
     first = slots_of_bucket(rules.number).start
     owners, changed = document.owners(), document.changed()
     owners[first : first + OWN_SLOTS] = plan(members, rules.n, None, OWN_SLOTS)
+    filling = set(document.bootstrapping)
+    if any(len(filling.intersection(each)) > 1 for each in owners[first : first + OWN_SLOTS]):  # T4
+        raise ChangeRefused(
+            "several of its owners are being filled in the place of lost ones: wait for them", again=True
+        )
     changed[first : first + OWN_SLOTS] = [document.epoch + 1] * OWN_SLOTS
     table = make_table(document.members, owners, changed)
     return structs.replace(with_rules(document, [rules]), table=table, own_named=named)

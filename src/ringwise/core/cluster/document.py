@@ -17,7 +17,7 @@ from __future__ import annotations
 import struct
 from bisect import bisect_right
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from functools import cached_property
 from itertools import accumulate, chain, pairwise, repeat
 from typing import Any, NamedTuple
@@ -372,6 +372,11 @@ class Document(msgspec.Struct, array_like=True, frozen=True, dict=True):
     def changed(self) -> list[int]:
         """By slot: the epoch of the last change of its owners."""
         return list(self.changes)
+
+
+def names_of(members: Iterable[Member]) -> str:
+    """Returns their names for a message."""
+    return ", ".join(member.name for member in members)
 
 
 def indexes(raw: bytes) -> tuple[int, ...]:

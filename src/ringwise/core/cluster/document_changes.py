@@ -7,9 +7,10 @@ Invariants
 - Before the cluster is `formed`, no owner applies a write, so a new member gets its slots at once (T3). Afterwards, slots move to
   it with their data (slot_moves.py).
 - A node that took such a place is `bootstrapping`, and counts for nothing until it has the data (T4).
+- No slot has two such owners.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from itertools import groupby
 from typing import Any
@@ -32,7 +33,7 @@ from ringwise.core.cluster.document import (
     indexes,
     pack_numbers,
 )
-from ringwise.core.cluster.formats import FORMAT, FORMAT_BEFORE
+from ringwise.core.cluster.formats import FORMAT, FORMAT_BEFORE, Format
 from ringwise.core.cluster.placement import plan
 from ringwise.core.cluster.ring import OWN_SLOTS, SLOTS, own_range
 from ringwise.core.cluster.voters import choose_voters
@@ -168,12 +169,18 @@ def bootstrapped(document: Document, node: NodeId) -> Document | None:
     return document.successor(bootstrapping=_without(document.bootstrapping, node))
 
 
-def check_no_bootstrap(document: Document, old: Member) -> None:
-    """T4: if two owners of a slot lacked data, a majority could answer without an acknowledged write."""
+def check_no_bootstrap(document: Document, lost: Collection[NodeId]) -> None:
+    """Refuses if another owner of their slots is being filled. With two empty owners, a majority could lack a write (T4)."""
+    filling = set(document.bootstrapping).difference(lost)
+    # An older version would plan a new bucket with two empty owners for a slot.
+    if filling and document.allows(Format.JOINT_REFILLS):
+        lists = (set(owners) for number in document.used_numbers for owners in document.routes[number].lists)
+        filling &= {node for owners in lists if owners.intersection(lost) for node in owners}
     for member in document.members:
-        if member.id in document.bootstrapping and member.id != old.id:
+        if member.id in filling:
             raise ChangeRefused(
-                f"{member.name} is being filled, and one is replaced at a time: wait for it", again=True
+                f"{member.name} is being filled, and of the owners of a slot, one is replaced at a time: wait for it",
+                again=True,
             )
 
 
@@ -183,7 +190,7 @@ def _replace(document: Document, old: Member, member: Member) -> Document:
     The table refers to members by index, so it stays as it is. The new epoch in `changed` makes owners refuse frames from nodes
     that do not know the document yet (T5).
     """
-    check_no_bootstrap(document, old)
+    check_no_bootstrap(document, [old.id])
     if document.table.routes:
         raise ChangeRefused("slots are moving to other members: wait for them", again=True)
     epoch, index = document.epoch + 1, document.members.index(old)
@@ -229,14 +236,16 @@ def _check_room(members: Sequence[Member], newcomer: Member) -> None:
 
 def _with_name(document: Document, member: Member) -> Member:
     """Names a member that has no name: as the document calls its id, or as a member whose place it can take
-    (the one at its address first, then a lost one), or else the first of n1, n2, n3 … that is free."""
+    (the one at its address first, then a lost one, best of its host and rack), or else the first of
+    n1, n2, n3 … that is free."""
     if member.name:
         return member
     members = document.members
+    lost = [other for other in members if other.id in document.lost and other.dc == member.dc]
     places = [
         *(other for other in members if other.id == member.id),
         *(other for other in members if _address(other) == _address(member)),
-        *(other for other in members if other.id in document.lost and other.dc == member.dc),
+        *sorted(lost, key=lambda other: (other.host != member.host, other.rack != member.rack)),
     ]
     names = {other.name for other in members}
     free = (f"n{number}" for number in range(1, len(members) + 2) if f"n{number}" not in names)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from typing import NamedTuple
 
 from ringwise.core.cluster.bucket_rules import copies_decided_by
@@ -53,4 +53,17 @@ def needs_recovery(document: Document, lost: Collection[NodeId]) -> bool:
     gone = set(lost)
     if len(set(document.voters) - gone) < document.majority():
         return True
-    return any(len(gone.intersection(document.routes[number].lists[0])) > 1 for number in document.used_numbers)
+    datacenter_of = {member.id: member.dc for member in document.members}
+
+    def is_stuck(owners: Sequence[NodeId]) -> bool:
+        """An empty node copies from all other owners, or from a majority."""
+        count = len(gone.intersection(owners))
+        return count > 1 and 2 * count >= len(owners)
+
+    lists = (document.routes[number].lists[0] for number in document.used_numbers)
+    return any(
+        is_stuck(owners) or is_stuck([owner for owner in owners if datacenter_of[owner] == datacenter])
+        for owners in lists
+        if len(gone.intersection(owners)) > 1
+        for datacenter in document.datacenters
+    )

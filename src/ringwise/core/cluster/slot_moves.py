@@ -56,6 +56,7 @@ from ringwise.core.cluster.document import (
     PreferenceList,
     Route,
     Table,
+    names_of,
 )
 from ringwise.core.cluster.document_changes import (
     FORMER_MAX,
@@ -75,14 +76,21 @@ SLOTS_AT_ONCE = 8192
 
 def set_weight(document: Document, name: str, weight: float) -> Document | None:
     """Gives a member another weight. With 0, it hands its data over and leaves."""
-    member = _member(document, name)
-    if member.weight == weight:
+    return set_weights(document, [_member(document, name)], weight)
+
+
+def set_weights(document: Document, changed: Sequence[Member], weight: float) -> Document | None:
+    """Gives all these members the weight."""
+    if all(member.weight == weight for member in changed):
         return None
     if not 0 <= weight <= WEIGHT_MAX:
         raise ChangeRefused(f"a weight is above 0 and at most {WEIGHT_MAX:g}")
     if not document.formed:
-        raise ChangeRefused(f"the cluster holds no data yet: start {name} again, with another weight")
-    return change_members(document, _with_weight(document, member, weight))
+        raise ChangeRefused(f"the cluster holds no data yet: start {names_of(changed)} again, with another weight")
+    members = [structs.replace(each, weight=weight) if each in changed else each for each in document.members]
+    if not weight:
+        _check_copies(document, members, document.buckets)
+    return change_members(document, members)
 
 
 def set_pace(document: Document, keys_per_s: int) -> Document | None:
@@ -102,15 +110,21 @@ def remove(document: Document, name: str, node: NodeId) -> Document | None:
     member = _member(document, name)
     if member.id != node:
         raise ChangeRefused(f"another data directory has the name {name} now")
+    return remove_all(document, [member], name, name)
+
+
+def remove_all(document: Document, removed: Sequence[Member], name: str, argument: str) -> Document:
+    """Removes these members. A refusal calls them `name`, and `argument` stands for them in a command."""
     if not document.formed:
         raise ChangeRefused(f"the cluster holds no data yet: start {name} on an empty directory with --join")
     if document.bootstrapping:
         raise ChangeRefused("a node is being filled in the place of a lost one: wait for it", again=True)
-    following = _without_members(document, [member])
+    following = _without_members(document, removed)
     _check_copies(document, following.members, document.buckets)
     if names := ", ".join(rules.label for rules in _buckets_without_copy(following)):
         raise ChangeRefused(
-            f"{name} has the last copy of keys in bucket {names}: start it again, or give these keys up: ringwise replace {name}"
+            f"{name} has the last copy of keys in bucket {names}: start it again, or give these keys up: "
+            f"ringwise replace {argument}"
         )
     return following
 
@@ -237,16 +251,25 @@ def declare_lost(document: Document, name: str, node: NodeId | None = None) -> D
     old = next((member for member in document.members if member.name == name), None)
     if old is None:
         raise ChangeRefused(f"there is no member {name}")
-    if node not in (None, old.id) or (old.id in document.lost and not document.table.routes):
+    return declare_all_lost(document, [old]) if node in (None, old.id) else None
+
+
+def declare_all_lost(document: Document, members: Sequence[Member]) -> Document | None:
+    """Declares the data of all these members lost. Returns None if they are so already."""
+    ids = [member.id for member in members]
+    lost = list(dict.fromkeys([*document.lost, *ids]))
+    if lost == document.lost and not document.table.routes:
         return None
     if not document.formed:
-        raise ChangeRefused(f"the cluster holds no data yet: start {name} on an empty directory with --join")
-    check_no_bootstrap(document, old)
-    lost = [*(each for each in document.lost if each != old.id), old.id]
+        raise ChangeRefused(
+            f"the cluster holds no data yet: start {names_of(members)} on an empty directory with --join"
+        )
+    check_no_bootstrap(document, ids)
     if not document.table.routes:
         return document.successor(lost=lost)
     draft = _Draft(document)
-    draft.cancel(old.id)
+    for node in ids:
+        draft.cancel(node)
     return document.successor(lost=lost, table=draft.table(document.members), unplanned=True)
 
 
@@ -546,14 +569,6 @@ def _member(document: Document, name: str) -> Member:
         if member.name == name and member.id not in document.former_ids:
             return member
     raise ChangeRefused(f"there is no member {name}")
-
-
-def _with_weight(document: Document, member: Member, weight: float) -> list[Member]:
-    members = list(document.members)
-    members[members.index(member)] = structs.replace(member, weight=weight)
-    if not weight:
-        _check_copies(document, members, document.buckets)
-    return members
 
 
 def _check_copies(document: Document, members: Sequence[Member], buckets: Sequence[BucketRules]) -> None:

@@ -519,7 +519,8 @@ TABLE = CommandTable((
     _row("rw.members", -1, ABOUT, NO_KEYS, members.rw_members,
          "Returns host:port of every member (grouped with DATACENTERS), or changes the members: "
          "STATUS | PLAN [ADD n] [LEAVE name] [WEIGHT name w] | PLAN REGROUP | REGROUP | "
-         "LEAVE name | REMOVE name | REMOVE-DATACENTERS names [FORCE] [DROP bucket …] | RECOVER name … | "
+         "LEAVE name | REMOVE name | LEAVE-MACHINE name | REMOVE-MACHINE name | "
+         "REMOVE-DATACENTERS names [FORCE] [DROP bucket …] | RECOVER name … | "
          "WEIGHT name w | PACE keys | ABORT"),
     _row("rw.pfload", 3, "write denyoom", ONE_KEY, hyperloglog.rw_pfload,
          "Does what PFMERGE does, with a HyperLogLog as GET shows it: key value"),
@@ -532,7 +533,7 @@ TABLE = CommandTable((
     _row("rw.repair", -1, "admin", NO_KEYS, repair.rw_repair,
          "Compares the copies of this node with those of its peers, and repairs both: [SLOT n | STATUS]"),
     _row("rw.replace", -1, "admin", NO_KEYS, replace.rw_replace,
-         "Declares the data of a member lost, so that an empty node takes its place: [NAME | STATUS]"),
+         "Declares the data of a member or machine lost, so that empty nodes take its place: [NAME | MACHINE name | STATUS]"),
     _row("rw.restore", -3, "admin", NO_KEYS, backup.rw_restore,
          "Runs a phase of `ringwise restore`: BEGIN name buckets | LOAD name offset size bytes | VERIFY name | "
          "END name [users] | BUCKET name source target"),

@@ -5,6 +5,7 @@ RW.MEMBERS STATUS                                     the slots of each member, 
 RW.MEMBERS PLAN [ADD n] [LEAVE name] [WEIGHT name w]  what a change would move; LEAVE and WEIGHT may be repeated
 RW.MEMBERS PLAN REGROUP
 RW.MEMBERS LEAVE name | REMOVE name | WEIGHT name w | REGROUP | ABORT
+RW.MEMBERS LEAVE-MACHINE name | REMOVE-MACHINE name
 RW.MEMBERS DATACENTERS
 RW.MEMBERS REMOVE-DATACENTERS name,… [FORCE] [DROP bucket …]
 RW.MEMBERS RECOVER name …                             goes on without the members that are down (T8)
@@ -22,12 +23,13 @@ from ringwise.core.cluster.copies import datacenter_named, label_of
 from ringwise.core.cluster.document import COPYING, SWITCHED, Document
 from ringwise.core.cluster.document_changes import MEMBERS_MAX, ChangeRefused
 from ringwise.core.cluster.losses import needs_recovery
+from ringwise.core.cluster.machine_changes import drain_machine, remove_machine
 from ringwise.core.cluster.machines import machine_names, machine_of
 from ringwise.core.cluster.regrouping import count_sets, is_worth_regrouping
 from ringwise.core.cluster.ring import SLOTS
 from ringwise.core.errors import Refused
 from ringwise.core.fibers import wait
-from ringwise.server.commands.admin.replace import copying
+from ringwise.server.commands.admin.replace import change_machine, copying
 from ringwise.server.errors import SYNTAX, CommandError, printable
 from ringwise.server.execute.arguments import integer_of
 from ringwise.server.execute.call import Call
@@ -85,6 +87,10 @@ def rw_members(call: Call, action: bytes | None = None, *words: bytes) -> Value:
             change = partial(node.set_weight, printable(name), 0.0)
         case b"REMOVE", [name]:
             change = partial(node.remove, printable(name))
+        case b"LEAVE-MACHINE", [name]:
+            return change_machine(call, drain_machine, name)
+        case b"REMOVE-MACHINE", [name]:
+            return change_machine(call, remove_machine, name)
         case b"REMOVE-DATACENTERS", [labels, *rest]:
             names, how = [datacenter_named(printable(each)) for each in labels.split(b",")], _Removal.of(call, rest)
             change = partial(node.remove_datacenters, names, how.force, drop=how.drop)

@@ -1,26 +1,40 @@
-"""RW.REPLACE [NAME | STATUS]: gives a member's data up for lost, or shows the bootstrap of nodes that replace members (T4)."""
+"""RW.REPLACE [NAME | MACHINE name | STATUS]: gives data up for lost, or shows how far replacements are filled (T4)."""
 
 from __future__ import annotations
 
 from functools import partial
 
+from ringwise.core.cluster.machine_changes import MachineChange, replace_machine
 from ringwise.core.cluster.ring import SLOTS
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.fibers import wait
-from ringwise.server.errors import printable
+from ringwise.server.errors import SYNTAX, CommandError, printable
 from ringwise.server.execute.call import Call
 from ringwise.server.execute.planned import planned
 from ringwise.server.node_interface import Node, members_up
 from ringwise.wire.replies import Value
 
+MACHINE_NAME_BYTES_MAX = 512  # a host name, a rack and a data centre
+
 
 @planned
-def rw_replace(call: Call, name: bytes = b"STATUS") -> Value:
+def rw_replace(call: Call, name: bytes = b"STATUS", machine: bytes | None = None) -> Value:
+    if machine is not None:
+        if name.upper() != b"MACHINE":
+            raise CommandError(SYNTAX)
+        return change_machine(call, replace_machine, machine)
     if name.upper() == b"STATUS":
         return _status(call.node)
     call.hold_back_others()
     member, epoch = wait(partial(call.node.replace, printable(name)))
     return {"node": member.name, "id": member.id.hex(), "address": f"{member.host}:{member.peer_port}", "epoch": epoch}
+
+
+def change_machine(call: Call, kind: MachineChange, name: bytes) -> Value:
+    """Changes all members of a machine, and returns their names."""
+    call.hold_back_others()
+    members, epoch = wait(partial(call.node.change_machine, kind, printable(name, MACHINE_NAME_BYTES_MAX)))
+    return {"machine": name, "nodes": [member.name for member in members], "epoch": epoch}
 
 
 def _status(node: Node) -> Value:

@@ -1,0 +1,119 @@
+"""`status`, `replace`, `remove` and `leave` on machines with several members, against real nodes in this process."""
+
+import json
+
+import pytest
+from msgspec import structs
+from tests.cli.in_process import Site
+from tests.core.cluster.hosts import on_hosts
+from tests.core.outages import isolate, rejoin
+from tests.core.replacing import FAST, LIVE, write
+
+from ringwise.core.cluster.ring import slot_of
+
+KEYS = 60
+
+
+def site_on(hosts, monkeypatch):
+    monkeypatch.setattr("tests.core.nodes.document_of", lambda *_: on_hosts(hosts))
+    site = Site(monkeypatch, len(hosts), FAST)
+    write(site, site.nodes[0], KEYS)
+    return site
+
+
+def nodes_on(site, host):
+    return [node for node in site.nodes if node.member.host == host]
+
+
+def kill(site, host):
+    return [site.kill(site.nodes.index(node)) for node in nodes_on(site, host)]
+
+
+def start_empty(site, dead):
+    new = site.start_empty(len(site.nodes), structs.replace(dead.member, name=""))
+    site.listening |= dict.fromkeys(site.ports_of(dead), new)
+    return new
+
+
+def warnings(site):
+    lines = json.loads(site.ringwise("status", "--json").stdout)["attention"]
+    return [line for line in lines if "under-replicated" not in line]
+
+
+def settle(site):
+    for _ in range(2_000):
+        site.pass_time(50)
+        for store in site.stores:
+            store.sync()
+            store.end_turn()
+        document = site.nodes[0].topology.document
+        if not (document.settled or document.bootstrapping):
+            return document
+    raise AssertionError("the change does not end")
+
+
+def expect_all_copies(site):
+    owners = settle(site).owners()
+    for key in (b"key-%d" % number for number in range(KEYS)):
+        nodes = [site.by_id[owner] for owner in owners[slot_of(key)]]
+        assert all(node.store.records.get(LIVE.row_key(key)) for node in nodes)
+        assert len({node.member.host for node in nodes}) == 3
+
+
+def test_one_warning_and_one_command_replace_a_machine(monkeypatch):
+    site = site_on("abcabc", monkeypatch)
+    assert not warnings(site) and "stop it first" in str(site.ringwise("replace", "--machine", "c").exception)
+    dead = kill(site, "c")
+    (line,) = warnings(site)
+    assert line.startswith("machine c (n3, n6) does not answer") and line.endswith("ringwise replace --machine c")
+    new = [start_empty(site, dead[0])]
+    site.nodes[0].conditions.set("member_refused", f"the node at c:{dead[0].member.peer_port}, x, is refused", "see")
+    (line,) = warnings(site)
+    assert "back with an empty directory" in line and line.endswith("ringwise replace --machine c")
+    assert json.loads(site.ringwise("replace", "--machine", "c", "--json").stdout)["nodes"] == ["n3", "n6"]
+
+    new.append(start_empty(site, dead[1]))
+    for node in new:
+        site.ask_to_join(node, site.nodes[0])
+        assert site.ringwise("replace", "--machine", "c").exit_code == 0
+    assert site.nodes[0].topology.bootstrapping == {node.id for node in new}
+
+    # The empty nodes make up no majority of owners. But they vote on the topology, as new voters.
+    away = nodes_on(site, "b")
+    for node in away:
+        isolate(site, node)
+    assert "NOQUORUM" in str(site.ask("RW.AT strong GET key-0"))
+    assert site.ringwise("pace", "100000").exit_code == 0
+    assert "is being filled" in str(site.ringwise("replace", "--machine", "b").exception)
+    for node in away:
+        rejoin(site, node)
+    expect_all_copies(site)
+
+
+def test_a_single_member_that_is_down_has_its_own_warning(monkeypatch):
+    site = site_on("abcabc", monkeypatch)
+    site.kill(5)
+    (line,) = warnings(site)
+    assert line.startswith("n6 does not answer") and line.endswith("ringwise replace n6")
+    isolate(site, site.nodes[1])
+    isolate(site, site.nodes[4])
+    assert sum(line.startswith("machine b (n2, n5) answers clients, but") for line in warnings(site)) == 1
+
+
+@pytest.mark.parametrize("command", ["remove", "leave"])
+def test_one_command_takes_a_machine_away(monkeypatch, command):
+    site = site_on("abcdd", monkeypatch)
+    if command == "remove":
+        kill(site, "d")
+    for _ in range(2):
+        assert site.ringwise(command, "--machine", "d").stdout.startswith("machine d (n4, n5) ")
+    expect_all_copies(site)
+    document = site.nodes[0].topology.document
+    assert len(document.members) == len(document.voters) == 3
+
+
+@pytest.mark.parametrize("command", ["replace", "remove", "leave"])
+def test_a_command_takes_either_a_member_or_a_machine(monkeypatch, command):
+    site = Site(monkeypatch, 1)
+    assert site.ringwise(command).exit_code == site.ringwise(command, "n1", "--machine", "a").exit_code == 2
+    assert "the machines are 127.0.0.1" in str(site.ringwise(command, "--machine", "a").exception)
