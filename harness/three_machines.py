@@ -1,0 +1,112 @@
+"""Three machines in network namespaces. Each runs one `ringwise serve --processes`, and fails as a whole."""
+
+from __future__ import annotations
+
+import os
+import signal
+import subprocess
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import redis
+
+from harness.clients import call, client_of
+from harness.network import Network, address_of
+from harness.servers import RINGWISE, BenchmarkError, Process, until
+from harness.trials import Trial
+
+MACHINES = (1, 2, 3)
+PORT, PEER_PORT, CLUSTER_PORT = 7379, 9379, 10379
+PATIENCE_S = 300.0
+POLL_S = 0.5  # the questions are a load of their own
+
+
+class ThreeMachines:
+    """A formed cluster. Make it before any thread (harness/network.py). Its methods raise BenchmarkError."""
+
+    def __init__(self, trial: Trial, processes: int, *options: str, program: Path = RINGWISE) -> None:
+        self.network = Network(trial, len(MACHINES))
+        self.processes = processes
+        self._trial, self._options, self._program = trial, options, program
+        self._supervisors: dict[int, Process] = {}
+        for machine in MACHINES:
+            self.start(machine)
+        self.wait_for_members()
+        with self.client(1) as client:
+            until(lambda: _holds(lambda: client.set("formed", 1)), "the cluster takes writes")
+        self.until_all(lambda info: info["formed"], "the cluster is formed")
+
+    def directory(self, machine: int) -> Path:
+        return self._trial.directory / f"machine{machine}"
+
+    def start(self, machine: int) -> None:
+        words = [*self.network.inside(machine), self._program, "serve", "--insecure", "--host", address_of(machine)]
+        words += ["--data-dir", self.directory(machine), "--processes", self.processes]
+        words += ["--expect", len(MACHINES) * self.processes, *self._options]
+        words += [word for seed in MACHINES for word in ("--join", f"{address_of(seed)}:{PEER_PORT}")]
+        self._supervisors[machine] = Process(words, self.directory(machine).with_suffix(".log"))
+        self._trial.callback(self._supervisors[machine].stop)
+
+    def kill(self, machine: int) -> None:
+        """Kills the supervisor and its nodes. The supervisor is stopped first, so that it restarts none."""
+        pids, supervisor = [info["process_id"] for info in self.infos(machine)], self._supervisors.pop(machine)
+        supervisor.popen.send_signal(signal.SIGSTOP)
+        for pid in pids:
+            os.kill(pid, signal.SIGKILL)
+        supervisor.end(signal.SIGKILL)
+
+    def client(self, machine: int) -> redis.Redis:
+        """Returns a client of the shared port. The system gives each connection to any of the processes."""
+        return client_of(PORT, host=address_of(machine))
+
+    def process_clients(self, machine: int) -> list[redis.Redis]:
+        """Returns a client for each process of the machine."""
+        return [client_of(CLUSTER_PORT + each, host=address_of(machine)) for each in range(self.processes)]
+
+    def infos(self, *machines: int) -> list[dict[str, Any]]:
+        """Returns the INFO of each process of these machines, or of all that run. Raises RedisError."""
+        return [
+            call(CLUSTER_PORT + each, "INFO", "server", "memory", "ringwise", host=address_of(machine))
+            for machine in machines or self._supervisors
+            for each in range(self.processes)
+        ]
+
+    def ringwise(self, *words: str, code: int = 0) -> str:
+        """Runs a command against the first machine, and returns its output. It must end with `code`."""
+        line = [self._program, *words, "--host", address_of(1)]
+        done = subprocess.run(line, capture_output=True, text=True, timeout=PATIENCE_S, check=False)
+        if done.returncode != code:
+            raise BenchmarkError(f"ringwise {words[0]} has ended with {done.returncode}: {done.stdout}{done.stderr}")
+        return done.stdout
+
+    def wait_for_members(self) -> float:
+        """Waits until each member that runs has its data, and reaches exactly the others that run. Returns the seconds."""
+        count = len(self._supervisors) * self.processes
+        return self.until_all(
+            lambda info: info["members_up"] == count and not info["filling_members"], f"{count} members serve"
+        )
+
+    def until_all(self, holds: Callable[[dict[str, Any]], object], what: str) -> float:
+        """Waits until this holds for the INFO of each process that runs. Returns the seconds."""
+        return self.until(lambda: all(map(holds, self.infos())), what)
+
+    def until(self, holds: Callable[[], object], what: str, patience_s: float = PATIENCE_S) -> float:
+        """Waits for a condition, which may raise RedisError until then. Returns the seconds."""
+
+        def poll() -> bool:
+            time.sleep(POLL_S)
+            for machine, supervisor in self._supervisors.items():
+                if supervisor.popen.poll() is not None:
+                    raise BenchmarkError(f"machine {machine} has ended:\n{supervisor.tail()}")
+            return _holds(holds)
+
+        return until(poll, what, patience_s)
+
+
+def _holds(condition: Callable[[], object]) -> bool:
+    try:
+        return bool(condition())
+    except redis.RedisError:
+        return False
