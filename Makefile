@@ -18,7 +18,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
-.PHONY: help docs setup up check test test-slow long lint test-programs slow-programs ci-setup test-bytecode bench big cost chaos long-outage grow hostile overload script-checks soak libraries task-queues redis-suite install-checks release-fixture deploy-checks sim spread mutants clean
+.PHONY: help docs setup up check test test-slow long lint test-programs slow-programs ci-setup test-bytecode bench big cost chaos long-outage sync-cost grow hostile overload script-checks soak libraries task-queues redis-suite install-checks release-fixture deploy-checks sim spread mutants clean
 
 help:
 	@echo "make up       set-up, then a three-node cluster on this machine"
@@ -34,6 +34,7 @@ help:
 	@echo "make cost     instructions of each operation, beside the last release (two minutes); ROWS='SET GET' chooses"
 	@echo "make chaos    what clients see while a node fails, eight ways (about ten minutes)"
 	@echo "make long-outage  sessions, locks and a queue while a machine is dead for twenty minutes"
+	@echo "make sync-cost  the processor time of a refill and of a return after an outage, beside 0.6.0 (about an hour)"
 	@echo "make grow     what clients notice while members join, leave and lose a disk (about four minutes)"
 	@echo "make hostile  what clients see while others do their worst (about fifteen minutes)"
 	@echo "make overload  three times the capacity, for a minute; needs root, or ARGS='--share 0'"
@@ -130,6 +131,9 @@ chaos: $(VENV)/.test
 long-outage: $(VENV)/.test
 	@scripts/debian-packages iproute2
 	$(BIN)/python -m checks.long_outage $(ARGS)
+
+sync-cost: $(VENV)/.test
+	$(BIN)/python -m checks.sync_cost $(ARGS)
 
 grow: $(VENV)/.test
 	$(BIN)/python -m checks.grow

@@ -15,6 +15,7 @@ from hypothesis import settings
 from tests.rotation import due_cases
 
 from ringwise.core.data.record import alarms
+from ringwise.core.fibers import Fibers
 
 # Without cached bytecode, each of the many hundred processes that tests start would compile Ringwise again.
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
@@ -151,4 +152,6 @@ def collected() -> Iterator[None]:
     gc.collect()
     gc.freeze()
     yield
+    for fibers in [each for each in gc.get_objects() if type(each) is Fibers]:
+        fibers.cancel_all()  # the collector frees no fiber that waits, and so not its cluster either
     gc.collect()

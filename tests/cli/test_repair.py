@@ -18,7 +18,7 @@ from ringwise.core.cluster.ring import ALL_SLOTS, slot_of, slot_of_row
 from ringwise.core.config import NodeConfig
 from ringwise.core.consistency import ALL
 from ringwise.core.peers.messages import LACKING, WriteReply
-from ringwise.core.repair.key_exchange import KeyExchange
+from ringwise.core.repair.remote import Remote
 from ringwise.core.store.interface import UNREADABLE
 from ringwise.core.timers import SOON
 
@@ -119,14 +119,14 @@ def test_a_record_that_only_the_cache_has_is_not_called_repaired(scene, number):
 
 def test_a_record_that_the_peer_does_not_take_is_not_called_repaired(scene, monkeypatch):
     scene.empty(1)
-    answer = KeyExchange.answer
+    answer = Remote.answer
 
-    def lacking(exchange, link, message):
+    def lacking(remote, link, message):
         if isinstance(message, WriteReply):
             message.refused.append((0, LACKING))
-        answer(exchange, link, message)
+        answer(remote, link, message)
 
-    monkeypatch.setattr(KeyExchange, "answer", lacking)
+    monkeypatch.setattr(Remote, "answer", lacking)
     told = scene.repair()
     assert told.exit_code == 1 and "still differ" in told.stderr
 

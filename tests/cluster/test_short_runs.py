@@ -29,6 +29,7 @@ RUNS = {
     "bench.scale_cost 3": "| `INCR` | any node | # | 1.0 |",
     "bench.slow_disk --items 1000 --requests 100 --only ringwise": "| HGET | # (#) | # (#) |",
     "bench.ycsb --no-limit --memory-mb 1 --times 0.5 --seconds 0.1 --systems lsm": "| load | lsm | - | # |",
+    "checks.sync_cost --keys 1000 --cases large --versions now --clients": "| now | # + # + # = # | # | # / # |",
     "checks.many_nodes --nodes 4 --idle-seconds 0.5": "| 4 | # | # | # | # | # |",
 }
 NEEDS = {

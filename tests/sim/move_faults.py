@@ -49,4 +49,4 @@ def earlier_owner_counts_alone(patch: Patch) -> None:
 def read_before_it_is_copied(patch: Patch) -> None:
     """Reads go to the new owner before it has the data."""
     patch.setattr(hash_responder, "BULK_KEYS", 4)
-    patch.setattr(Bootstrap, "_has_enough", lambda self: self._begun is not None)
+    patch.setattr(Bootstrap, "_has_enough", lambda _: True)

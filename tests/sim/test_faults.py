@@ -40,11 +40,11 @@ from ringwise.core.keyspace.scan import ScanCoordinator
 from ringwise.core.node import Node
 from ringwise.core.operations.table import OPERATIONS
 from ringwise.core.peers import batch as batches
-from ringwise.core.repair import hash_responder
+from ringwise.core.repair import hash_responder, range_sync
 from ringwise.core.repair.bootstrap import Bootstrap
 from ringwise.core.repair.key_exchange import KeyExchange
 from ringwise.core.repair.merkle_tree import MerkleTree
-from ringwise.core.repair.record_fetch import RecordFetch
+from ringwise.core.repair.range_sync import RangeSync
 from ringwise.core.replication.forward_receiver import ForwardReceiver
 from ringwise.core.replication.forwarding import ForwardBatch, Forwarding
 from ringwise.core.replication.reads.batch import ReadBatch
@@ -537,7 +537,8 @@ def difference_believed_once(patch: Patch) -> None:
     add = KeyExchange.add
     patch.setattr(KeyExchange, "add", lambda self, key: add(self, key._replace(seen_ms=-inf)))
     patch.setattr(KeyExchange, "_is_unchanged", lambda *_: True)
-    patch.setattr(KeyExchange, "merge", RecordFetch.merge)
+    fetch = RangeSync.fetch
+    patch.setattr(RangeSync, "fetch", lambda self, batch, **_: fetch(self, batch))
 
 
 def tree_not_updated_by_merges(patch: Patch) -> None:
@@ -799,6 +800,24 @@ def test_writes_under_way_are_no_difference() -> None:
     """The scenario of the fault has no violation without it."""
     for seed in (1, 2, 3, 4):
         assert run_short(seed, SLOW).violations == []
+
+
+@pytest.mark.parametrize(
+    "scenario",
+    [
+        SLOW,
+        REPAIRS,
+        replace(REPAIRS, collection=True),
+        replace(REPAIRS, mix=FIELDS),
+        replace(POWER, repairs=True, hints=False),
+    ],
+    ids=["under way", "partitions", "tombstones", "hashes", "power"],
+)
+@pytest.mark.long
+def test_owners_that_copy_each_difference_in_bulk_lose_nothing(scenario, monkeypatch):
+    monkeypatch.setattr(range_sync, "MUCH", 1)
+    for seed in (1, 2):
+        assert run_short(seed, scenario).violations == []
 
 
 @pytest.mark.long

@@ -29,7 +29,7 @@ def a_del_that_finds_nothing_writes_nothing(patch):
 
 def a_cache_that_missed_writes_keeps_its_keys(patch):
     patch.setattr(Eviction, "evict_slot", lambda _self, _prefix, _slot, then: then())
-    patch.setattr(PeerRepair, "_caches", property(lambda _: None, lambda *_: None), raising=False)
+    patch.setattr(PeerRepair, "_compare_caches", lambda _: None)
 
 
 def a_key_is_released_before_its_update(patch):

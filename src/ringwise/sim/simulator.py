@@ -190,6 +190,8 @@ class Simulation:
             self.run()
         except Exception:
             self.violations.append(Violation("exception", b"", traceback.format_exc()))
+        for machine in self.cluster.machines:
+            machine.end_fibers()
         return self.report()
 
     def report(self) -> Report:

@@ -151,15 +151,13 @@ def two_owners_move_at_once(patch: Patch) -> None:
 
 def surplus_copy_is_deleted_unasked(patch: Patch) -> None:
     """A copy is deleted, although no owner has said that it has the record."""
-    find = SurplusCopies._found
 
-    def found(self: SurplusCopies, epoch: int, page: list[tuple[bytes, bytes]] | None, end: int) -> None:
-        for rkey, _ in page or ():
-            if not self._hints.hints_of(rkey):
-                self._hints.note_unneeded(rkey)
-        find(self, epoch, page and [], end)
+    def delete(self, digests):
+        for rkey in digests:
+            self._hints.note_unneeded(rkey)
+        return True
 
-    patch.setattr(SurplusCopies, "_found", found)
+    patch.setattr(SurplusCopies, "_ask_owners", delete)
 
 
 def hint_for_an_earlier_owner_is_forgotten(patch: Patch) -> None:

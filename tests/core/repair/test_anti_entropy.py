@@ -392,4 +392,4 @@ def test_a_regular_round_spends_no_time_on_members_without_shared_slots() -> Non
     node = cluster.nodes[0]
     node.topology.install(join(node.topology.document, Member("n9", b"newest", "127.0.0.1", 1, 2, 3)))
     node.repair._begin_round()
-    assert sorted(node.repair._waiting) == [each.id for each in cluster.nodes[1:]]
+    assert sorted(node.repair.round.waiting) == [each.id for each in cluster.nodes[1:]]

@@ -641,8 +641,9 @@ def test_a_page_that_meets_a_full_disk_is_fetched_again() -> None:
     take = store.take
 
     def fail_once_for_each_donor(slots, *rest):
-        store.failed = new.bootstrap._current not in met
-        met.add(new.bootstrap._current)
+        donor = next(each for each in new.bootstrap.donors.values() if each.has_work)
+        store.failed = donor not in met
+        met.add(donor)
         return list(range(len(slots))) if store.failed else take(slots, *rest)
 
     store.take = fail_once_for_each_donor

@@ -43,7 +43,6 @@ class GivenUpSlots(CopySearch):
         self._had_by: dict[bytes, set[NodeId]] = {}  # the owners that have the record
         self._brought: set[bytes] = set()  # the others have the record, as soon as there is no hint with the key
         self.is_done = False  # the others have everything
-        self._timer = self._timers.add(self._go_on)
 
     @property
     def present(self) -> list[Replicas]:
@@ -58,26 +57,29 @@ class GivenUpSlots(CopySearch):
             return [each for each in self._topology.sets if each.removed and me in each.serving and each.serving[1:]]
         return [replicas for replicas in self._topology.sets if replicas.gives_up and replicas.leaving == me]
 
-    def _go_on(self) -> float:
+    def _plan(self) -> float:
         """Begins a search when this node gives up other slots than before."""
         topology, given_up = self._topology, self.present
         if not given_up:
+            self._job.cancel()
             self.is_done = False
             self._conditions.clear("slots_wait")
             return inf
         if self._topology_epoch != topology.epoch:
             self._topology_epoch = topology.epoch
             wanted = topology.slots_where(given_up.__contains__)
-            since = max(compress(topology.changed, wanted))
-            if since != self._epoch:
-                self.is_done = False
-                self._end_page()
-                self._begin(since, wanted)
-        if not self._hints.ready:
-            return self._now.now_ms + HINTS_MS
-        if not self.is_done:
-            self.is_done = self._step()
-        return inf if self.is_done else self._step_ms
+            self._job.run(max(compress(topology.changed, wanted)), partial(self._bring_copies, wanted))
+        return inf
+
+    def _bring_copies(self, wanted: bytes) -> None:
+        self.is_done = False
+        self._end_page()
+        self._search(wanted)
+        self.is_done = True
+
+    def _wait_for_turn(self) -> None:
+        while not self._hints.ready:
+            self._job.sleep(HINTS_MS)
 
     def _end_page(self) -> None:
         self._had_by.clear()
@@ -114,22 +116,22 @@ class GivenUpSlots(CopySearch):
         slot = slot_of_row(rkey)
         own = self._store.find(slot, rkey)
         if own is None:  # if that fails, the search asks again
-            self._loader.load(slot, rkey, partial(self._has_loaded, self._epoch, rkey, theirs), lambda _: None)
+            self._loader.load(slot, rkey, partial(self._has_loaded, self._job.purpose, rkey, theirs), lambda _: None)
         elif is_register(own) or is_register(theirs):  # repair brings no state below a promise, or with a fast ballot
             self._settle(
-                rkey, Then(partial(self._has_settled, self._epoch, rkey))
+                rkey, Then(partial(self._has_settled, self._job.purpose, rkey))
             )  # if it fails, the search asks again
         else:
             self._hints.offer(rkey)
             self._brought.add(rkey)
 
-    def _has_loaded(self, epoch: int, rkey: bytes, theirs: bytes) -> None:
+    def _has_loaded(self, search: object, rkey: bytes, theirs: bytes) -> None:
         """At once, because a small cache would have lost the record before the search asks again."""
-        if epoch == self._epoch and rkey[:BUCKET_BYTES] in self._live:
+        if search == self._job.purpose and rkey[:BUCKET_BYTES] in self._live:
             self._differs(rkey, theirs)
 
-    def _has_settled(self, epoch: int, rkey: bytes, _state: bytes) -> None:
-        if epoch == self._epoch:
+    def _has_settled(self, search: object, rkey: bytes, _state: bytes) -> None:
+        if search == self._job.purpose:
             self._brought.add(rkey)
 
     def _unreadable(self) -> bool:

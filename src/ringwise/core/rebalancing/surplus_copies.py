@@ -40,32 +40,41 @@ class SurplusCopies(CopySearch):
         self._noticed = -1  # the last one, for which a search begins at this time:
         self._begin_ms = 0.0
         self._has_found = False  # a surplus copy, in the present search
-        self._timer = self._timers.add(self._go_on)
 
     @property
     def is_quiescent(self) -> bool:
         """No copy is left that the owners may not have (V8)."""
         return self._searched == self._topology.changed_max
 
-    def _go_on(self) -> float:
+    def _plan(self) -> float:
         topology, now_ms = self._topology, self._now.now_ms
         if self.is_quiescent or not topology.formed or self._peers.me in topology.former:
+            self._job.cancel()
             return inf
         if self._noticed != topology.changed_max:
+            self._job.cancel()
             self._noticed = topology.changed_max
             self._begin_ms = now_ms + SETTLE_MS + self._rng.uniform(0, SETTLE_SPREAD_MS)
-        if not self._hints.ready or (self._hints.unneeded and self._store.failed):
-            return max(self._begin_ms, now_ms + HINTS_MS)
-        if now_ms < self._begin_ms or self._hints.unneeded:
+        if now_ms < self._begin_ms:
             return self._begin_ms
-        if self._epoch != self._noticed:
-            elsewhere = topology.slots_where(lambda replicas: self._peers.me not in replicas.writers)
-            self._begin(self._noticed, bytes(map(and_, elsewhere, map(self._searched.__lt__, topology.changed))))
-        if self._has_found and now_ms < self._begin_ms + YIELD_MS and self._are_slots_copied():
-            return self._begin_ms + YIELD_MS
-        if self._step():
-            self._searched, self._has_found = self._epoch, False
-        return inf if self.is_quiescent else self._step_ms
+        self._job.run(self._noticed, self._delete_copies)
+        return inf
+
+    def _delete_copies(self) -> None:
+        elsewhere = self._topology.slots_where(lambda replicas: self._peers.me not in replicas.writers)
+        self._search(bytes(map(and_, elsewhere, map(self._searched.__lt__, self._topology.changed))))
+        self._searched, self._has_found = self._noticed, False
+
+    def _wait_for_turn(self) -> None:
+        while True:
+            if not self._hints.ready or (self._hints.unneeded and self._store.failed):
+                self._job.sleep(HINTS_MS)
+            elif self._hints.unneeded:
+                self._job.pause()
+            elif self._has_found and self._now.now_ms < self._begin_ms + YIELD_MS and self._are_slots_copied():
+                self._job.pause(self._begin_ms + YIELD_MS)
+            else:
+                return
 
     def _are_slots_copied(self) -> bool:
         return any(each.filling is not None and self._peers.is_up(each.filling) for each in self._topology.sets)

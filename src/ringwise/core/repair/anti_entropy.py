@@ -1,245 +1,194 @@
 """Anti-entropy: replicas that should be equal find their differences, and repair them (Dynamo, section 4.7; R5).
 
-    every repair_interval_ms, with one peer after another:
+    every repair_interval_ms, with one peer after another: range_sync.py ─▶ the keys that still differ ─▶ key_exchange.py
 
-    root ─ equal? done
-      └─ groups that differ ─ slots that differ ─ leaves that differ ─ keys and digests of those ranges ─▶ key_exchange.py
-         1 message             8 groups each       16 slots each        a page each
-
-It repairs what nothing else does: old copies that no hint and no read has repaired. The node that begins a round asks, and its
-peers remember nothing, so a crash leaves nothing behind. Both nodes of a pair begin rounds, and each exchanges records both ways.
+It repairs what nothing else does: old copies that no hint and no read has repaired. Both nodes of a pair begin rounds, and each
+exchanges records both ways. But a peer that lacks much copies it far more cheaply by itself, so this node leaves that to the peer
+as long as it makes progress.
 
 The keys of `memory` buckets are in no tree, because owners evict different ones (S7). They are listed and compared on request,
 and once after each event by which a write may have been missed.
 
 Invariants
 * Only slots that both nodes own are compared, in all buckets at once, and under one epoch (T5). A change of the topology ends the
-  comparison.
-* If one of the nodes has no complete tree of a slot, a round that an operator has asked for lists the slot's keys. Other rounds
-  leave the slot to a later one.
-* A round that was asked for reports all that it has not compared (report.py).
-* Hashes that differ are only a reason to look at the keys. Listing the keys corrects the leaves, so a wrong tree causes no loop.
-* Requests come first: one question at a time, none while the link is full, and a late answer does not make the peer look dead. It
-  ends the comparison, and the next round tries again.
+  comparison, and so does a late answer. The next round tries again.
+* A round that an operator has asked for leaves nothing to the peer, and also lists the slots that have no complete tree. It
+  reports all that it has not compared (report.py).
 """
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Callable, Iterable
 from dataclasses import replace
+from functools import partial
 from itertools import compress
 from math import inf
 
 from ringwise.core.budget import URGENT, cost_ms
 from ringwise.core.cluster.ring import ALL_SLOTS, POSITIONS_END
-from ringwise.core.data.keys import POSITION_BITS, slots_of_range
+from ringwise.core.data.keys import POSITION_BITS
 from ringwise.core.data.merging.linearizable import is_linearizable
-from ringwise.core.peers import messages
-from ringwise.core.peers.link import Link
-from ringwise.core.peers.messages import NodeId
-from ringwise.core.repair.comparison import GROUPS_AT_ONCE, Comparison, DifferingKey, are_near, position_ranges
-from ringwise.core.repair.hash_responder import FOLDED_AT_ONCE, FOLDS_MAX, HashResponder
+from ringwise.core.peers.messages import DIGEST_BYTES, NodeId
+from ringwise.core.repair.comparison import DifferingKey, Finding
+from ringwise.core.repair.hash_responder import HashResponder
+from ringwise.core.repair.intake import Intake
+from ringwise.core.repair.job import Job
 from ringwise.core.repair.key_exchange import KeyExchange
-from ringwise.core.repair.merkle_tree import GROUP_SLOTS, LEAF_BITS, LEAF_SHIFT, LEAVES
-from ringwise.core.repair.report import Reason, RoundReport, reason_of
+from ringwise.core.repair.pauses import Pace
+from ringwise.core.repair.range_sync import RangeSync
+from ringwise.core.repair.ranges import Range
+from ringwise.core.repair.remote import Remote, SyncFailed
+from ringwise.core.repair.report import Reason, RoundReport
 from ringwise.core.repair.tally import RepairTally
 from ringwise.core.store.eviction import Eviction
 from ringwise.core.store.shared_state import NodeProtocol, SharedState
-from ringwise.core.timers import SOON
 from ringwise.core.transfer.catch_up import CatchUp
 
-SLOTS_AT_ONCE = 16  # of 64 leaves: an answer of 9 KB
-STEPS_AT_ONCE = 8  # questions
+QUESTIONS_AT_ONCE = 8  # questions between two runs of the timers
 QUESTION_MS = 1.0  # what one costs both nodes, beside its keys
-GAP_KEYS = 8  # between two leaves that differ: to list so many more is cheaper than another question
-ANSWER_DEADLINES = 5  # request timeouts that a question may take: a listing may wait for the disk
+PATIENCE_ROUNDS = 6  # for a peer that lacks much, and makes no progress
+
+
+class Round(NodeProtocol):
+    """Compares this node with every peer, one after another."""
+
+    def __init__(self, shared: SharedState, repair: AntiEntropy, report: RoundReport | None) -> None:
+        """Only a round that an operator has asked for has a report."""
+        super().__init__(shared)
+        self._repair, self._tally, self._report = repair, repair.tally, report
+        self.slot = None if report is None else report.slot  # the only one that it compares
+        self.is_requested = report is not None
+        self.current: PeerRepair | None = None
+        self._lacking: dict[bytes, tuple[NodeId, ...]] = {}  # by digest of a cached record: peers without its key
+        me, bootstrapping = self._peers.me, self._topology.bootstrapping  # these get their data in another way (T4)
+        peers = self._topology.members.keys() - {me}
+        self.waiting = [] if me in bootstrapping else sorted(peers - bootstrapping)
+        self.peer_count = len(self.waiting)
+        for peer in sorted(peers.difference(self.waiting)):
+            self.leave_out(peer, Reason.FILLING)
+        self._rng.shuffle(self.waiting)
+        if report is None:  # a report also has to cover the members that get shared slots during its round
+            partners = {owner for each in self._topology.sets if me in each.owners for owner in each.owners}
+            self.waiting = [peer for peer in self.waiting if peer in partners]
+
+    def run(self) -> None:
+        while self.waiting:
+            self._compare_with(self.waiting.pop())
+            if self.waiting:
+                self._repair.job.pause()
+
+    def _compare_with(self, peer: NodeId) -> None:
+        shared = self._repair.responder.shared_with(peer)
+        has_slots = any(shared) if self.slot is None else shared[self.slot]
+        is_able = self._topology.formed and not (self._store.failed or self._store.overloaded)
+        if not (is_able and has_slots and self._peers.is_up(peer)):
+            self.leave_out(peer, Reason.DOWN if is_able else Reason.OVERLOADED)
+            self._repair.behind.pop(peer, None)
+            return
+        self._tally.comparisons += 1
+        try:
+            self.current = PeerRepair(self._shared, self._repair, self, peer)
+            self.current.run()
+        except SyncFailed as failure:
+            self._tally.unanswered += 1
+            self.leave_out(peer, failure.reason)
+        finally:
+            self.current = None
+
+    def leave_out(self, peer: NodeId, reason: Reason, slots: Iterable[int] | None = None) -> None:
+        """Reports slots that were not compared with a peer. Without `slots`: all of the round that both nodes own."""
+        if self._report is None:
+            return
+        if slots is None:
+            shared = self._repair.responder.shared_with(peer)
+            slots = [slot for slot in compress(range(len(shared)), shared) if self.slot in (None, slot)]
+            if not slots and reason is not Reason.TOPOLOGY_CHANGED:
+                return
+        self._report.leave_out(peer, reason, slots)
+
+    def peer_lacks(self, peer: NodeId, key: DifferingKey) -> None:
+        """Evicts a cached key that a quorum of owners lacks. They may have evicted a later write, and lost its hint (S7)."""
+        lacking = self._lacking[key.local] = (*self._lacking.get(key.local, ()), peer)
+        if self._topology.may_be_alone(key.slot, lacking):
+            record = self._store.find(key.slot, key.rkey)
+            if record and record[:DIGEST_BYTES] == key.local and not is_linearizable(record):
+                self._repair.eviction.evict(key.slot, key.rkey, record)
 
 
 class PeerRepair(NodeProtocol):
-    """Anti-entropy with one peer, from the root of the trees down to the keys."""
+    """Runs the part of a round that concerns one peer."""
 
-    def __init__(self, shared: SharedState, repair: AntiEntropy, link: Link) -> None:
+    def __init__(self, shared: SharedState, repair: AntiEntropy, round_: Round, peer: NodeId) -> None:
         super().__init__(shared)
-        self.link = link
-        self._responder = repair.responder
-        self._tally = repair.tally
-        self._account, self._before = repair.account, (self._store.written, repair.tally.exchanged)
-        self._slot = repair.slot
-        self._is_requested = repair.is_requested
-        self._leave_out = repair.leave_out
-        self._peer_lacks = repair.peer_lacks
-        self._done = repair.end_peer
-        self._epoch = self._topology.epoch
-        self._comparison = Comparison(shared, repair.responder, link.peer, self)
-        self.exchange = KeyExchange(
-            shared, repair.catch_up, link.peer, repair.tally, self._go_on, self._not_repaired, repair.settle_register
+        self.peer, self._repair, self._round, self._tally = peer, repair, round_, repair.tally
+        self._epoch, self._before = self._topology.epoch, (self._store.written, repair.tally.exchanged)
+        self._remote = Remote(repair.job, peer, self._obstacle, repair.tally)
+        intake = Intake(repair.job, repair.catch_up, peer, self._count, is_new_owner=False)
+        self.sync = RangeSync(
+            self._remote, repair.responder, intake, Pace(shared, lambda: shared.config.repair_keys_per_s)
         )
-        self._started = False
-        self._folds = 0
-        self._steps_left = 0
-        self._groups: deque[int] = deque()  # to be compared more closely, as the slots and the ranges of positions
-        self._slots: deque[int] = deque()
-        self._ranges: deque[tuple[int, int, bytes]] = deque()  # with the wanted slots, as for `compare_keys`
-        self._listing = 0, 0, b""  # the last range that was asked about
-        self._lacks_trees = False
+        self.exchange = KeyExchange(self.sync, repair.tally, partial(round_.leave_out, peer), repair.settle_register)
         self.reached = 0  # the slots are compared in ascending order, and this is the present one
-        self._compared = repair.eviction.compared  # after another doubt, this set counts no more
-        is_due = repair.eviction.has_buckets and self._slot is None and link.peer not in self._compared
-        self._caches = (0, POSITIONS_END) if is_due else None  # the positions that are left
-        self._is_at_caches = False
 
-    def resume(self) -> None:
-        """Takes a step, and more of them if the answers come before the next call."""
-        self._steps_left = STEPS_AT_ONCE
-        self._step()
-
-    @property
-    def due_ms(self) -> float:
-        is_comparing = self._asking or self._ranges or self._slots or self._groups or self._caches
-        return SOON if is_comparing else self.exchange.due_ms
-
-    def close(self) -> None:
-        self._comparison.cancel()
-        self.exchange.close()
-
-    @property
-    def _asking(self) -> bool:
-        return self._comparison.question is not None or self.exchange.busy
-
-    def _not_repaired(self, slot: int, reason: Reason) -> None:
-        self._leave_out(self.link.peer, reason, [slot])
-
-    def _go_on(self, refusal: Reason | None = None) -> None:
-        """The peer has answered, or has refused."""
-        if refusal is not None:
-            self._done(refusal)
-        elif self._steps_left and not self._asking:
-            self._step()
-
-    def _step(self) -> None:
-        self._steps_left -= 1
-        if self._peers.links.get(self.link.peer) is not self.link:
-            self._done(Reason.DOWN)
-        elif self._epoch != self._topology.epoch:
-            self._done(Reason.TOPOLOGY_CHANGED)
-        elif self._store.failed or self._store.overloaded:
-            self._done(Reason.OVERLOADED)
-        elif self._asking:
-            asked_ms = max(self._comparison.asked_ms, self.exchange.asked_ms)
-            if self._now.now_ms - asked_ms > ANSWER_DEADLINES * self._config.request_timeout_ms:
-                self._done(Reason.NO_ANSWER)
-        elif not self.link.ready():
-            return  # requests first
-        elif self.exchange.due:
-            self.exchange.send_next(self.link)
-        elif not self._started:
-            self._start()
-        elif not self.exchange.full and self._pays():  # if it is full, the first keys are due soon
-            self._compare_next()
-
-    def _pays(self) -> bool:
-        """For one more question (S5). Under writes, trees always differ, and mostly for no lasting reason."""
-        written, exchanged = self._before
-        is_urgent = self._is_requested or self._store.written == written or self._tally.exchanged > exchanged
-        self._account.extra = URGENT if is_urgent else 0.0
-        if may_work := self._account.may_work:
-            self._account.spend(QUESTION_MS)
-        return may_work
-
-    def _start(self) -> None:
-        self._folds += 1
-        if not self._store.fold(FOLDED_AT_ONCE) and self._folds < FOLDS_MAX:
-            return
-        self._started = True
-        if self._slot is not None:
-            self._slots.append(self._slot)
-        elif self._store.tree.all_ready(self._responder.shared_with(self.link.peer)):
-            self._comparison.compare_hashes(self.link, messages.ROOT, [])
+    def run(self) -> None:
+        """Raises SyncFailed."""
+        round_, eviction = self._round, self._repair.eviction
+        compared = eviction.compared  # after another doubt, this set counts no more
+        has_caches = eviction.has_buckets and round_.slot is None and self.peer not in compared
+        for count, found in enumerate(self.sync.of_shared_slots(round_.slot, round_.is_requested), 1):
+            self.reached = max(self.reached, found.upto >> POSITION_BITS)
+            self._take(found)
+            if found.peer_lacks_much and not round_.is_requested and self._repair.catches_up(self.peer, found.upto):
+                break
+            if not count % QUESTIONS_AT_ONCE:
+                self._remote.pause()
         else:
-            self._compare_by_slots()
+            self._repair.behind.pop(self.peer, None)
+        self._tally.equal += self.sync.is_equal
+        if has_caches:
+            self._compare_caches()
+        self.exchange.run(to_the_end=True)
+        if has_caches:
+            compared.add(self.peer)
 
-    def _compare_by_slots(self) -> None:
-        """Some slots have no complete tree, so there is no hash of all slots, and none of the groups."""
-        wanted = self._responder.shared_with(self.link.peer) if self._is_requested else self._store.tree.ready
-        starts = range(0, self._topology.slots, GROUP_SLOTS)
-        self._groups.extend(start // GROUP_SLOTS for start in starts if any(wanted[start : start + GROUP_SLOTS]))
+    def _compare_caches(self) -> None:
+        shared = self._repair.responder.shared_with(self.peer).ljust(ALL_SLOTS, b"\0")
+        for found in self.sync.comparison.pages(Range(0, POSITIONS_END, shared), caches=True):
+            for key in found.differing:
+                if not key.remote:
+                    self._round.peer_lacks(self.peer, key)
+            self._take(found)
+            self._remote.pause()  # a page takes a millisecond or two
 
-    def _compare_next(self) -> None:
-        if self._ranges:
-            self._listing = self._ranges.popleft()
-            self.reached = max(self.reached, self._listing[0] >> POSITION_BITS)
-            self._comparison.compare_keys(self.link, *self._listing)
-        elif self._slots:
-            self._comparison.compare_hashes(self.link, messages.LEAVES, _take(self._slots, SLOTS_AT_ONCE))
-        elif self._groups:
-            self.reached = self._groups[0] * GROUP_SLOTS
-            self._comparison.compare_hashes(self.link, messages.SLOTS, _take(self._groups, GROUPS_AT_ONCE))
-        elif self._caches:
-            self._is_at_caches, self._steps_left = True, 0  # a page takes a millisecond or two
-            shared = self._responder.shared_with(self.link.peer).ljust(ALL_SLOTS, b"\0")
-            self._comparison.compare_keys(self.link, *self._caches, shared, caches=True)
-        elif not self.exchange:
-            if self._is_at_caches:
-                self._compared.add(self.link.peer)
-            self._done(None)
-
-    def trees_lacking(self, slots: list[int]) -> None:
-        self._lacks_trees = True
-        if self._is_requested:
-            wanted = bytearray(ALL_SLOTS)
-            for slot in slots:
-                wanted[slot] = 1
-            self._ranges.extend((*each, bytes(wanted)) for each in position_ranges(slots, POSITION_BITS, are_near))
-
-    def hashes_compared(self, level: int, differing: list[int]) -> None:
-        if not (differing or self._lacks_trees) and (level == messages.ROOT or self._slot is not None):
-            self._tally.equal += 1
-        elif level == messages.ROOT:
-            self._comparison.compare_hashes(self.link, messages.GROUPS, [])
-        elif level == messages.GROUPS:
-            self._groups.extend(differing)
-        elif level == messages.SLOTS:
-            self._slots.extend(differing)
-        else:
-            self._ranges.extend((*each, b"") for each in position_ranges(differing, LEAF_SHIFT, self._is_near))
-        self._go_on()
-
-    def _is_near(self, last: int, leaf: int) -> bool:
-        """Whether two leaves of a slot have few keys between them on this node. Other leaves there are equal, so the peer has no
-        more."""
-        if last + 1 == leaf or last >> LEAF_BITS != leaf >> LEAF_BITS:
-            return last + 1 == leaf
-        leaves_between = self._store.tree.leaves_of(leaf >> LEAF_BITS)[last % LEAVES + 1 : leaf % LEAVES]
-        return sum(map(bool, leaves_between)) <= GAP_KEYS
-
-    def keys_compared(self, differing: list[DifferingKey], listed: int, rest: tuple[int, int] | None) -> None:
-        self._account.spend(cost_ms(listed))
-        if unlisted := self._comparison.unlisted_slots:
-            self._leave_out(self.link.peer, Reason.UNREADABLE, unlisted)
-        for key in differing:
+    def _take(self, found: Finding) -> None:
+        """Notes a finding, exchanges the keys that are due, and waits until the budget allows the next question (S5)."""
+        self._tally.differing += found.copied
+        if found.left_out:
+            self._round.leave_out(self.peer, *found.left_out)
+        for key in found.differing:
             self.exchange.add(key)
-            if self._is_at_caches and not key.remote:
-                self._peer_lacks(self.link.peer, key)
-        if self._is_at_caches:
-            self._caches = rest
-        elif rest is not None:
-            self._ranges.appendleft((*rest, self._listing[2]))
-        self._go_on()
+        account, (written, exchanged) = self._repair.account, self._before
+        account.spend(QUESTION_MS + cost_ms(found.listed))
+        while True:
+            self.exchange.run()
+            # Under writes, trees always differ, and mostly for no lasting reason.
+            is_urgent = self._round.is_requested or self._store.written == written or self._tally.exchanged > exchanged
+            account.extra = URGENT if is_urgent else 0.0
+            if account.may_work:
+                return
+            self._remote.pause()
 
-    def not_compared(self, reason: int) -> None:
-        if reason == messages.NOT_READY:
-            self._compare_by_slots()
-        elif self._is_at_caches or reason not in (messages.DAMAGED, messages.OVERLOADED):
-            self._done(reason_of(reason))
-        else:  # only this range waits
-            start, end, wanted = self._listing
-            slots = (slot for slot in range(*slots_of_range(start, end)) if not wanted or wanted[slot])
-            self._leave_out(self.link.peer, reason_of(reason), slots)
+    def _obstacle(self) -> Reason | None:
+        if self._epoch != self._topology.epoch:
+            return Reason.TOPOLOGY_CHANGED
+        return Reason.OVERLOADED if self._store.failed or self._store.overloaded else None
+
+    def _count(self, keys: int, _size_bytes: int) -> None:
+        self._tally.received += keys
 
 
 class AntiEntropy(NodeProtocol):
-    """The rounds that this node begins: each is a comparison with every peer, one after another."""
+    """Begins the rounds of this node, and tells their progress."""
 
     def __init__(
         self,
@@ -257,63 +206,81 @@ class AntiEntropy(NodeProtocol):
         self.tally = RepairTally()
         self.account = self._store.budget.account(lambda: self._now.now_ms)
         self.responder = HashResponder(shared, self.tally, holds_up)
-        self._due_ms: float | None = None  # the next round
-        self.slot: int | None = None  # the only one that this round compares
         self.report: RoundReport | None = None  # of the last round that was asked for
-        self._waiting: list[NodeId] = []  # peers that the round has still to come to
-        self._peer_count = 0  # of the round
-        self._current: PeerRepair | None = None
-        self._lacking: dict[bytes, tuple[NodeId, ...]] = {}  # by digest of a cached record: peers without its key
-        self._timer = self._timers.add(self._go_on)
+        self.round: Round | None = None
+        self.behind: dict[NodeId, tuple[int, float]] = {}  # from which position on a peer lacks much, and since when
+        self._due_ms: float | None = None  # the next round
+        self.job = Job(shared, self._plan)
+        self._timer = self.job.timer
 
     def begin(self, slot: int | None = None) -> None:
         """Begins a round now, of all slots or of one. It takes the place of a round that is under way."""
         self.eviction.doubt()
         self.report = RoundReport(slot, before=replace(self.tally))
-        self._begin_round(slot)
+        self._begin_round(self.report)
+
+    def _begin_round(self, report: RoundReport | None = None) -> None:
+        self.job.cancel()
+        self.round = Round(self._shared, self, report)
         self._timer.wake()
 
-    def _begin_round(self, slot: int | None = None) -> None:
-        self._close_current()
-        self._lacking.clear()
-        self.slot = slot
-        me, bootstrapping = self._peers.me, self._topology.bootstrapping  # these get their data in another way (T4)
-        peers = self._topology.members.keys() - {me}
-        self._waiting = [] if me in bootstrapping else sorted(peers - bootstrapping)
-        self._peer_count = len(self._waiting)
-        for peer in sorted(peers.difference(self._waiting)):
-            self.leave_out(peer, Reason.FILLING)
-        self._rng.shuffle(self._waiting)
-        if not self.is_requested:  # a report also has to cover the members that get shared slots during its round
-            partners = {owner for each in self._topology.sets if me in each.owners for owner in each.owners}
-            self._waiting = [peer for peer in self._waiting if peer in partners]
-        if not self._waiting:
-            self._end_round()
+    def _plan(self) -> float:
+        interval_ms = self._config.repair_interval_ms
+        if self.round is not None:
+            self.job.run(self.round, partial(self._run, self.round))
+            return inf
+        if self._due_ms is None:  # at random, or nodes that were started together would ask at the same time for ever
+            self._due_ms = self._now.now_ms + interval_ms * self._rng.uniform(0.5, 1.5)
+        if not (interval_ms and self._topology.formed):
+            return inf
+        if self._now.now_ms >= self._due_ms:
+            self._begin_round()
+        return self._due_ms
+
+    def _run(self, round_: Round) -> None:
+        round_.run()
+        self.tally.rounds += 1
+        self.round = self._due_ms = None
+        if self.report is not None and not self.report.is_over:
+            self.report.is_over, self.report.tally = True, self.tally.since(self.report.before)
+
+    def catches_up(self, peer: NodeId, position: int) -> bool:
+        """A peer lacks much from this position on. Returns whether it can be expected to copy that by itself."""
+        before, since_ms = self.behind.get(peer, (-1, self._now.now_ms))
+        if self._now.now_ms - since_ms > PATIENCE_ROUNDS * self._config.repair_interval_ms:
+            return False
+        if position > before:
+            self.behind[peer] = position, self._now.now_ms
+        return True
+
+    @property
+    def _current(self) -> PeerRepair | None:
+        return None if self.round is None else self.round.current
 
     @property
     def running(self) -> bool:
         """A round is under way."""
-        return bool(self._waiting) or self._current is not None
+        return self.round is not None
 
     @property
     def is_requested(self) -> bool:
         """The round under way was asked for."""
-        return self.report is not None and not self.report.is_over
+        return self.round is not None and self.round.is_requested
 
     @property
     def percent(self) -> int:
         """How far the last round that was asked for has come: 100 only when it is over."""
-        if not self.is_requested:
+        if self.round is None or not self.is_requested:
             return 100
-        done: float = self._peer_count - len(self._waiting)
+        done: float = self.round.peer_count - len(self.round.waiting)
         if self._current is not None:
             done -= 1 - self._current.reached / self._topology.slots
-        return min(99, int(100 * done / self._peer_count))
+        return min(99, int(100 * done / max(1, self.round.peer_count)))
 
     @property
     def with_peer(self) -> NodeId | None:
         """The peer with which this node compares itself at the moment."""
-        return None if self._current is None else self._current.link.peer
+        return None if self._current is None else self._current.peer
 
     @property
     def ready(self) -> int:
@@ -322,87 +289,10 @@ class AntiEntropy(NodeProtocol):
 
     @property
     def is_quiescent(self) -> bool:
-        """No record is on its way to a peer, or waits for the disk (V8)."""
-        return self._current is None or self._current.exchange.is_quiescent
+        """No record is on its way between this node and a peer, or waits for the disk (V8)."""
+        return self._current is None or not (self._current.exchange.batch or self._current.sync.is_copying)
 
     @property
     def left(self) -> int:
         """Keys that differ, and are not exchanged yet."""
         return 0 if self._current is None else len(self._current.exchange)
-
-    def _go_on(self) -> float:
-        if self._current is not None:
-            self._current.resume()
-        elif self._waiting:
-            self._compare_next_peer()
-        elif self._due_ms is None:
-            self._schedule()
-        elif self._config.repair_interval_ms and self._now.now_ms >= self._due_ms and self._topology.formed:
-            self._begin_round()
-        if self._current is not None:
-            return self._current.due_ms
-        if self.running or self._due_ms is None:
-            return SOON
-        return self._due_ms if self._config.repair_interval_ms and self._topology.formed else inf
-
-    def _schedule(self) -> None:
-        """The next round is at a random time. Else all nodes of a cluster that was started at once would ask at once for ever."""
-        self._due_ms = self._now.now_ms + self._config.repair_interval_ms * self._rng.uniform(0.5, 1.5)
-
-    def _compare_next_peer(self) -> None:
-        peer = self._waiting.pop()
-        link = self._peers.links.get(peer)
-        shared = self.responder.shared_with(peer)
-        has_slots = any(shared) if self.slot is None else shared[self.slot]
-        able = self._topology.formed and not (self._store.failed or self._store.overloaded)
-        if link is not None and self._peers.is_up(peer) and able and has_slots:
-            self.tally.comparisons += 1
-            self._current = PeerRepair(self._shared, self, link)
-            return
-        self.leave_out(peer, Reason.DOWN if able else Reason.OVERLOADED)
-        if not self._waiting:
-            self._end_round()
-
-    def leave_out(self, peer: NodeId, reason: Reason, slots: Iterable[int] | None = None) -> None:
-        """Reports slots that were not compared with a peer. Without `slots`: all of the round that both nodes own."""
-        if self.report is None or self.report.is_over:
-            return
-        if slots is None:
-            shared = self.responder.shared_with(peer)
-            slots = [slot for slot in compress(range(len(shared)), shared) if self.slot in (None, slot)]
-            if not slots and reason is not Reason.TOPOLOGY_CHANGED:
-                return
-        self.report.leave_out(peer, reason, slots)
-
-    def _close_current(self) -> None:
-        if self._current is not None:
-            self._current.close()
-            self._current = None
-
-    def peer_lacks(self, peer: NodeId, key: DifferingKey) -> None:
-        """Evicts a cached key that a quorum of owners lacks. They may have evicted a later write, and lost its hint (S7)."""
-        lacking = self._lacking[key.local] = (*self._lacking.get(key.local, ()), peer)
-        if self._topology.may_be_alone(key.slot, lacking):
-            record = self._store.find(key.slot, key.rkey)
-            if record and record[: messages.DIGEST_BYTES] == key.local and not is_linearizable(record):
-                self.eviction.evict(key.slot, key.rkey, record)
-
-    def end_peer(self, reason: Reason | None) -> None:
-        """The comparison with a peer is complete, or has ended early for a `reason`."""
-        if reason is not None and self._current is not None:
-            self.tally.unanswered += 1
-            self.leave_out(self._current.link.peer, reason)
-        self._close_current()
-        if not self._waiting:
-            self._end_round()
-
-    def _end_round(self) -> None:
-        self._lacking.clear()
-        self.tally.rounds += 1
-        if self.report is not None and not self.report.is_over:
-            self.report.is_over, self.report.tally = True, self.tally.since(self.report.before)
-        self._schedule()
-
-
-def _take(numbers: deque[int], count: int) -> list[int]:
-    return [numbers.popleft() for _ in range(min(count, len(numbers)))]

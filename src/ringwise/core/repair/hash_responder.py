@@ -61,7 +61,7 @@ class HashResponder(NodeProtocol):
         """`holds_up`: whether steps from before a change of owners keep this node from listing its keys for a peer."""
         super().__init__(shared)
         self._holds_up = holds_up
-        self._tally = tally
+        self.tally = tally
         self._shared_slots: dict[NodeId, bytes] = {}  # under this epoch:
         self._shared_slots_epoch = 0
         self._waiting: list[tuple[Link, GetHashes, int]] = []  # for the tree; the number counts their tries
@@ -101,8 +101,8 @@ class HashResponder(NodeProtocol):
         if not refusal and question.level <= messages.GROUPS:
             ready = self._store.tree.all_ready(self.shared_with(link.peer))
             refusal = 0 if ready else messages.NOT_READY
-        hashes = [] if refusal else self.hashes_of(question, link.peer)
-        self._peers.post(link, self.encode(HashesReply(question.id, hashes, refusal)))
+        hashes = [] if refusal else self.hashes_of(question.level, question.numbers, link.peer)
+        self._peers.post(link, self._encode(HashesReply(question.id, hashes, refusal)))
 
     def send_digests(self, link: Link, question: GetDigests) -> None:
         """Answers with the keys of a range, when the store has listed them."""
@@ -125,7 +125,7 @@ class HashResponder(NodeProtocol):
             elif (self._store.cached if question.caches else self._store.digests)(start, end, limit, wanted, send):
                 return
             refusal = messages.OVERLOADED
-        self._peers.post(link, self.encode(DigestsReply(question.id, 0, [], b"", refusal)))
+        self._peers.post(link, self._encode(DigestsReply(question.id, 0, [], b"", refusal)))
 
     def _send_page(self, link: Link, question: GetDigests, page: list[tuple[bytes, bytes]] | None, end: int) -> None:
         refusal = self._refuse_epoch(question.epoch)
@@ -135,7 +135,7 @@ class HashResponder(NodeProtocol):
             rkeys, digests = [rkey for rkey, _ in page], b"".join([each[:DIGEST_BYTES] for _, each in page])
             records = [_to_send(record) for _, record in page] if question.records else []
             reply = DigestsReply(question.id, end, rkeys, digests, 0, records, self._shared.requests)
-        self._peers.post(link, encode(reply) if question.records else self.encode(reply))
+        self._peers.post(link, encode(reply) if question.records else self._encode(reply))
 
     def roots(self, first: int, last: int) -> list[int]:
         """For first <= slot < last, the hash of its records; 0 if there are none, or if its tree is not ready.
@@ -147,16 +147,16 @@ class HashResponder(NodeProtocol):
             return []
         return list(map(mul, tree.roots[first:last], tree.ready[first:last]))
 
-    def encode(self, message: GetHashes | HashesReply | GetDigests | DigestsReply) -> bytes:
+    def _encode(self, message: HashesReply | DigestsReply) -> bytes:
         """A message as a frame, whose bytes are counted."""
         frame = encode(message)
-        self._tally.hash_bytes += len(frame)
+        self.tally.hash_bytes += len(frame)
         return frame
 
-    def hashes_of(self, question: GetHashes, peer: NodeId) -> list[int | None]:
+    def hashes_of(self, level: int, numbers: list[int], peer: NodeId) -> list[int | None]:
         """This node's own answer to a question, over the slots that it shares with the peer."""
-        tree, numbers, shared = self._store.tree, question.numbers, self.shared_with(peer)
-        match question.level:
+        tree, shared = self._store.tree, self.shared_with(peer)
+        match level:
             case messages.ROOT:
                 return [tree.root(shared)]
             case messages.GROUPS:

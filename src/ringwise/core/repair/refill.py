@@ -12,7 +12,8 @@ The progress is not on disk. After a restart, another loss or a change of owners
 
 from __future__ import annotations
 
-from collections import deque
+from contextlib import suppress
+from functools import partial
 from math import inf
 from typing import Protocol
 
@@ -23,90 +24,61 @@ from ringwise.core.data.keys import POSITION_BITS, storage_key
 from ringwise.core.errors import Failure
 from ringwise.core.fibers import Work
 from ringwise.core.peers.messages import NodeId
-from ringwise.core.repair.anti_entropy import ANSWER_DEADLINES
 from ringwise.core.repair.comparison import Comparison, DifferingKey
 from ringwise.core.repair.hash_responder import HashResponder
+from ringwise.core.repair.job import Job
+from ringwise.core.repair.ranges import Range
+from ringwise.core.repair.remote import Remote, SyncFailed, cannot_copy
 from ringwise.core.store.lost_range import LostRange
 from ringwise.core.store.shared_state import NodeProtocol, SharedState
-from ringwise.core.timers import SOON
 
 LOADS_MAX = 32  # at once; each is a read of its own at other owners
 RETRY_MS = 1_000.0
 
 
-class _Source(NodeProtocol):
-    """One other owner, which lists its keys of a lost range."""
-
-    def __init__(self, shared: SharedState, responder: HashResponder, peer: NodeId, lost: LostRange) -> None:
-        super().__init__(shared)
-        self.comparison = Comparison(shared, responder, peer, self)
-        self._peer = peer
-        self._lost = lost
-        wanted = self._topology.slots_where(lambda each: self._peers.me in each.writers and peer in each.serving)
-        self._wanted = wanted.ljust(ALL_SLOTS, b"\0")
-        self._unlisted: tuple[int, int] | None = lost.slots.start << POSITION_BITS, lost.slots.stop << POSITION_BITS
-        self._keys: deque[DifferingKey] = deque()
-        self._loading = 0
-        self._retry_ms = 0.0
-
-    @property
-    def is_done(self) -> bool:
-        return not (self._unlisted or self._keys or self._loading)
-
-    def step(self) -> bool:
-        """Returns False if it is done, or cannot go on at present."""
-        link, now_ms = self._peers.links.get(self._peer), self._now.now_ms
-        if self.is_done or link is None or not self._peers.is_up(self._peer) or now_ms < self._retry_ms:
-            return False
-        if self.comparison.question is not None:
-            if now_ms - self.comparison.asked_ms > ANSWER_DEADLINES * self._config.request_timeout_ms:
-                self._pause()
-        elif self._keys:
-            for _ in range(min(len(self._keys), LOADS_MAX - self._loading)):
-                self._load(self._keys.popleft())
-        elif self._unlisted and link.ready():
-            self.comparison.compare_keys(link, *self._unlisted, self._wanted)
-        return True
-
-    def _load(self, key: DifferingKey) -> None:
-        def ended(error: Failure | None = None) -> None:
-            self._loading -= 1
-            if error is not None:
-                self._keys.append(key)
-                self._pause()
-
-        if self._store.find(key.slot, key.rkey) is None:
-            self._loading += 1
-            self._loader.load(key.slot, key.rkey, ended, ended)
-
-    def _pause(self) -> None:
-        self.comparison.cancel()
-        self._retry_ms = self._now.now_ms + RETRY_MS
-
-    def keys_compared(self, differing: list[DifferingKey], listed: int, rest: tuple[int, int] | None) -> None:
-        self._keys += (key for key in differing if self._lost.covers(storage_key(key.slot, key.rkey)))
-        self._unlisted = rest
-
-    def not_compared(self, reason: int) -> None:
-        self._pause()
-
-    def hashes_compared(self, level: int, differing: list[int]) -> None:
-        """It asks for no hashes."""
-
-    def trees_lacking(self, slots: list[int]) -> None:
-        """The lists of keys need no trees."""
-
-
 class _RangeRefill(NodeProtocol):
     """The progress with one lost range."""
 
-    def __init__(self, shared: SharedState, responder: HashResponder, lost: LostRange) -> None:
-        super().__init__(shared)
+    def __init__(self, job: Job, responder: HashResponder, lost: LostRange) -> None:
+        super().__init__(job.shared)
+        self._job, self._responder, self._lost = job, responder, lost
         topology, me = self._topology, self._peers.me
         numbers = sorted(set(topology.owner_set[lost.slots.start : min(lost.slots.stop, topology.slots)]))
         self._sets = [topology.sets[number] for number in numbers if me in topology.sets[number].writers]
         peers = sorted({peer for each in self._sets for peer in each.serving} - {me})
-        self.sources = {peer: _Source(shared, responder, peer, lost) for peer in peers}
+        self._unlisted = {peer: self._keys_of(peer) for peer in peers}
+
+    def _keys_of(self, peer: NodeId) -> Range:
+        wanted = self._topology.slots_where(lambda each: self._peers.me in each.writers and peer in each.serving)
+        slots = self._lost.slots
+        return Range(slots.start << POSITION_BITS, slots.stop << POSITION_BITS, wanted.ljust(ALL_SLOTS, b"\0"))
+
+    def go_on(self) -> None:
+        """Asks each owner in turn, as far as it answers, until enough of them have listed their keys."""
+        for peer in self._unlisted:
+            if not self.is_done:
+                with suppress(SyncFailed):  # `records_lost` stays, and the next call goes on at the same page
+                    self._refill_from(peer)
+
+    def _refill_from(self, peer: NodeId) -> None:
+        remote = Remote(self._job, peer, partial(cannot_copy, self._shared, peer), self._responder.tally)
+        for found in Comparison(remote, self._responder).pages(self._unlisted[peer]):
+            lost = [key for key in found.differing if self._lost.covers(storage_key(key.slot, key.rkey))]
+            failed: list[DifferingKey] = []
+            for at in range(0, len(lost), LOADS_MAX):
+                self._job.for_each(partial(self._load, failed), lost[at : at + LOADS_MAX], LOADS_MAX)
+                remote.pause()
+            if failed:
+                return
+            self._unlisted[peer] = self._unlisted[peer].behind(found.upto)
+            remote.pause()
+
+    def _load(self, failed: list[DifferingKey], key: DifferingKey) -> None:
+        try:
+            if self._store.find(key.slot, key.rkey) is None:
+                self._loader.wait_for(key.slot, key.rkey)
+        except Failure:
+            failed.append(key)
 
     @property
     def is_done(self) -> bool:
@@ -114,7 +86,7 @@ class _RangeRefill(NodeProtocol):
 
     def _is_listed(self, replicas: Replicas) -> bool:
         others = set(replicas.serving) - {self._peers.me}
-        done = {peer for peer in others if self.sources[peer].is_done}
+        done = {peer for peer in others if not self._unlisted[peer]}
 
         def meet_each_majority(of: Replicas) -> bool:
             return len(set(of.owners) - done) < QUORUM.needed_writes(len(of.owners))
@@ -141,42 +113,42 @@ class Refill(NodeProtocol):
         self._responder = responder
         self._steps = steps
         self._losses = self._store.losses
-        self._ranges: dict[LostRange, _RangeRefill] = {}
-        self._begun = 0, 0  # the number of the loss, and the epoch
-        self.timer = self._timers.add(self._go_on)
+        self._noted = 0  # the number of the last loss
+        self._job = Job(shared, self._plan)
+        self.timer = self._job.timer
 
-    def _go_on(self) -> float:
-        if not self._losses.to_refill or not self._topology.formed:
-            return inf
-        if self._begun != (self._losses.number, self._topology.epoch):
-            self._begin()
-        may_ask = not (self._store.failed or self._store.overloaded)
-        for lost in list(self._losses.to_refill):
-            if lost not in self._ranges:
-                self._ranges[lost] = _RangeRefill(self._shared, self._responder, lost)
-            if self._ranges[lost].is_done and self._steps.is_loaded:
-                self._close(lost)
-                self._losses.refilled(lost)
-            elif may_ask:
-                may_ask = not any(source.step() for source in self._ranges[lost].sources.values())
-        self._steps.load()
-        self._report()
-        return self._now.now_ms + RETRY_MS if may_ask or self._store.failed else SOON
+    def _plan(self) -> float:
+        if self._losses.to_refill and self._topology.formed:
+            self._job.run((self._losses.number, self._topology.epoch), self._refill)
+            self._steps.load()
+            self._report()
+        else:
+            self._job.cancel()
+        return inf
 
-    def _begin(self) -> None:
-        for lost in list(self._ranges):
-            self._close(lost)
-        if self._begun[0] != self._losses.number:
+    def _refill(self) -> None:
+        losses, number, epoch = self._losses, self._losses.number, self._topology.epoch
+        if self._noted != number:
+            self._noted = number
             self._loader.note_loss()
             self._steps.when_loaded(self._steps.log_lost_rows)
-        self._begun = self._losses.number, self._topology.epoch
-
-    def _close(self, lost: LostRange) -> None:
-        for source in self._ranges.pop(lost).sources.values():
-            source.comparison.cancel()
+        ranges: dict[LostRange, _RangeRefill] = {}
+        while True:  # the store may name further ranges, until the plan finds none
+            for lost in list(losses.to_refill):
+                if lost not in ranges:
+                    ranges[lost] = _RangeRefill(self._job, self._responder, lost)
+                ranges[lost].go_on()
+                is_current = (number, epoch) == (losses.number, self._topology.epoch) and lost in losses.to_refill
+                if is_current and ranges[lost].is_done and self._steps.is_loaded:
+                    del ranges[lost]
+                    losses.refilled(lost)
+                    self._report()
+            self._job.pause()
+            if ranges:
+                self._job.sleep(RETRY_MS)
 
     def _report(self) -> None:
-        if slots := sum(len(lost.slots) for lost in self._ranges):
+        if slots := sum(len(lost.slots) for lost in self._losses.to_refill):
             self._conditions.set(
                 "records_lost",
                 f"this node has lost records in {slots:,} of its slots with a damaged block, and needs the other owners for them",

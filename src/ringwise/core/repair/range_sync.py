@@ -1,0 +1,297 @@
+"""The range sync finds out where this node and a peer differ, and brings what this node lacks (R5, T4, S4).
+
+    compare hashes ─ equal ─▶ done
+       ├─ much differs ───▶ copy the peer's records, page by page, as long as that pays
+       └─ little differs ─▶ descend: root, groups, slots, leaves ─▶ compare keys and digests ─▶ fetch single records
+
+It runs on the fiber of a job, and yields a `Finding` after each question. That has the keys that still differ, and the caller
+decides what becomes of them: anti-entropy looks at them a second time, a new owner fetches them, and a refill loads them.
+
+Two owners begin at the root. A new owner begins at the roots of its slots, because a donor tells other hashes only to owners.
+
+Invariants
+* Between owners, a copy takes only records that are older than any write under way. These need no second look.
+* A copy only brings records. If it is the peer that lacks many, the finding says so.
+* Hashes that differ are only a reason to look at the keys. Listing the keys corrects the leaves, so a wrong tree causes no loop.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import closing
+from functools import partial
+from itertools import compress, islice, takewhile
+
+from ringwise.core.cluster.ring import ALL_SLOTS, slot_of_row
+from ringwise.core.data.keys import BUCKET_BYTES, POSITION_BITS, is_memory_row, slots_of_range
+from ringwise.core.data.merging.versions import max_stamp
+from ringwise.core.data.record import CHECKSUM, is_intact
+from ringwise.core.hybrid_clock import stamp_at
+from ringwise.core.peers.messages import DAMAGED, GROUPS, LEAVES, NOT_READY, OVERLOADED, ROOT, SLOTS, DigestsReply
+from ringwise.core.repair import merkle_tree
+from ringwise.core.repair.comparison import Comparison, DifferingKey, Finding
+from ringwise.core.repair.hash_responder import BULK_FRAMES, FOLDED_AT_ONCE, FOLDS_MAX, HashResponder
+from ringwise.core.repair.intake import Intake, Merged
+from ringwise.core.repair.merkle_tree import GROUP_SLOTS, LEAF_BITS, LEAF_SHIFT
+from ringwise.core.repair.pauses import Pace
+from ringwise.core.repair.ranges import Range, ranges_of, ranges_of_slots
+from ringwise.core.repair.remote import Remote, SyncFailed
+from ringwise.core.repair.report import Reason
+from ringwise.core.store.shared_state import NodeProtocol
+
+AT_ONCE = {SLOTS: 8, LEAVES: 16}  # groups or slots in a question: an answer has 1,024 hashes, or 9 KB
+CHILDREN = {SLOTS: GROUP_SLOTS, LEAVES: merkle_tree.LEAVES}  # hashes for each of these
+MUCH = 32  # differing hashes in an answer. To descend into them costs more than to try a page of records
+COPIED_FOR_ONE = 32  # records cost as much to copy as it costs to find one in the trees
+RECORD_BYTES = 512  # a larger record counts as several of these
+GAP_KEYS = 8  # between two leaves that differ: to list so many more is cheaper than another question
+OWNER_KEYS_MAX = 500  # in a page for an owner, which looks each key up. The store reads about so many in a turn
+BATCH_KEYS_FIRST = 32  # the size of the records is not known yet
+BATCH_KEYS_MAX = 100  # a key on the disk takes the event loop some twenty microseconds, during which requests wait
+BATCH_BYTES = 512 * 1024  # if records vary, twice as much is under way, beside one value of any size: less than 1 MiB
+
+
+class RangeSync(NodeProtocol):
+    """Syncs with one peer. All methods wait on the fiber of its job, and may raise SyncFailed."""
+
+    def __init__(self, remote: Remote, responder: HashResponder, intake: Intake, pace: Pace) -> None:
+        super().__init__(remote.job.shared)
+        self.remote, self._job, self._peer = remote, remote.job, remote.peer
+        self._responder, self._intake, self._pace = responder, intake, pace
+        self.comparison = Comparison(remote, responder)
+        self.is_equal = True  # no hash has differed, and no tree was missing
+        self.is_copying = False  # an owner has asked for a page of records, and has not stored it yet (V8)
+        self._batch_keys = BATCH_KEYS_FIRST
+
+    # -- between owners
+
+    def of_shared_slots(self, only_slot: int | None, is_thorough: bool) -> Iterator[Finding]:
+        """Syncs the slots that both nodes own. Those without a complete tree are listed if `is_thorough`, and else left out."""
+        self._fold()
+        if only_slot is not None:
+            yield from self._descend(LEAVES, [only_slot], is_thorough)
+            return
+        try:
+            groups = self._compare_hashes(ROOT, [])[0] and self._compare_hashes(GROUPS, [])[0]
+        except SyncFailed as failure:
+            if failure.refusal != NOT_READY:
+                raise
+            self.is_equal = False
+            slots = self._responder.shared_with(self._peer) if is_thorough else self._store.tree.ready
+            starts = range(0, self._topology.slots, GROUP_SLOTS)
+            groups = [start // GROUP_SLOTS for start in starts if any(slots[start : start + GROUP_SLOTS])]
+        yield from self._descend(SLOTS, groups, is_thorough)
+
+    def _descend(self, level: int, parents: list[int], is_thorough: bool) -> Iterator[Finding]:
+        """Syncs the slots of some groups, or the leaves of some slots."""
+        for at in range(0, len(parents), AT_ONCE[level]):
+            some = parents[at : at + AT_ONCE[level]]
+            yield Finding((some[0] * GROUP_SLOTS if level == SLOTS else some[0]) << POSITION_BITS)
+            differing, treeless = self._compare_hashes(level, some)
+            if len(differing) >= MUCH:
+                slots = differing if level == SLOTS else sorted({leaf >> LEAF_BITS for leaf in differing})
+                yield from self._as_far_as_readable(self._copy_while_it_pays, ranges_of_slots(slots, ALL_SLOTS))
+                self._fold()
+                differing, treeless = self._compare_hashes(level, some)
+            if treeless and is_thorough:
+                yield from self._as_far_as_readable(self.comparison.pages, ranges_of_slots(treeless))
+            if level == SLOTS:
+                yield from self._descend(LEAVES, differing, is_thorough)
+            else:
+                ranges = ranges_of(differing, LEAF_SHIFT, self._are_near)
+                yield from self._as_far_as_readable(self.comparison.pages, ranges)
+
+    def _compare_hashes(self, level: int, parents: list[int]) -> tuple[list[int], list[int]]:
+        """Returns the numbers of the hashes that differ, and the shared slots of which a node has no complete tree."""
+        theirs = self.remote.hashes(level, parents)
+        own, shared = self._responder.hashes_of(level, parents, self._peer), self._responder.shared_with(self._peer)
+        if len(own) != len(theirs):
+            raise SyncFailed(Reason.UNREADABLE)
+        if level <= GROUPS and not self._store.tree.all_ready(shared):
+            raise SyncFailed(Reason.OVERLOADED, NOT_READY)
+        count = CHILDREN.get(level, len(own))
+        differing, treeless = [], set()
+        for at in [at for at, hashed in enumerate(own) if hashed != theirs[at] or hashed is None]:
+            number = parents[at // count] * count + at % count if parents else at
+            if own[at] is not None and theirs[at] is not None:
+                differing.append(number)
+            elif shared[slot := number >> LEAF_BITS if level == LEAVES else number]:
+                treeless.add(slot)
+        self.is_equal &= not (differing or treeless)
+        return differing, sorted(treeless)
+
+    def _copy_while_it_pays(self, keys: Range) -> Iterator[Finding]:
+        """Copies the old records that differ. It leaves all others to the descent, and so a range in which it gains few."""
+        limit = self._responder.page_keys
+        while keys:
+            asked_ms, gained = self.wait_for_room(), self._intake.gained
+            old = stamp_at(self._now.wall_ms - self._config.repair_confirm_ms)
+            self.is_copying = True
+            try:
+                page, theirs = self._ask_for_records(keys, limit)
+                own, digests = self._own_records(keys._replace(end=page.end)), page.by_row()
+                lacking = [rkey for rkey in digests if own.get(rkey, b"")[CHECKSUM] != digests[rkey]]
+                lacking = [rkey for rkey in lacking if not is_memory_row(rkey)]  # S7: owners evict different keys
+                settled = {rkey: theirs[rkey] for rkey in lacking if rkey in theirs and max_stamp(theirs[rkey]) < old}
+                present = {rkey: settled.pop(rkey) for rkey in own if rkey in settled}
+                self.remote.check()
+                self._intake.merge(present | self._intake.store_absent(settled, False))
+                large = self._keys_of(page, [rkey for rkey in lacking if rkey not in theirs and rkey not in own])
+                while batch := self.next_batch(large):
+                    self.wait_for_room()
+                    self.fetch(batch)
+                    del large[: len(batch)]
+            finally:
+                self.is_copying = False
+            gained = self._intake.gained - gained
+            self._pace.pay(self._peer, "records", gained, asked_ms)
+            if not _pays(gained, page.records):
+                newer = sum(_is_newer(own[rkey], theirs.get(rkey, digests.get(rkey, b"")), old) for rkey in own)
+                yield Finding(keys.start, len(digests), (), gained, _pays(newer, list(own.values())))
+                return
+            yield Finding(page.end, len(digests), (), gained)
+            keys, limit = keys.behind(page.end), OWNER_KEYS_MAX
+
+    def _own_records(self, keys: Range) -> dict[bytes, bytes]:
+        """Reads a page of this node's records past the cache, so that equal ones need no look-up. It may lack some."""
+        limit, bytes_max = 2 * min(OWNER_KEYS_MAX, self._page_keys), 2 * self._page_bytes
+        rows, _ = self._job.list_rows(
+            partial(self._store.read_range, keys.start, keys.end, limit, keys.wanted, bytes_max)
+        )
+        return {rkey: record for rkey, record in rows or () if not is_memory_row(rkey)}
+
+    def _as_far_as_readable(self, sync: Callable[[Range], Iterator[Finding]], ranges: list[Range]) -> Iterator[Finding]:
+        """Leaves out the rest of each range that the peer cannot list at present."""
+        for keys in ranges:
+            upto = keys.start
+            try:
+                for found in sync(keys):
+                    upto = found.upto
+                    yield found
+            except SyncFailed as failure:
+                if failure.refusal not in (DAMAGED, OVERLOADED):
+                    raise
+                yield Finding(upto, left_out=(failure.reason, keys.behind(upto).slots))
+
+    def _are_near(self, last: int, leaf: int) -> bool:
+        """Returns whether few keys lie between two leaves of a slot. The leaves there are equal, so the peer has no more."""
+        if last + 1 == leaf or last >> LEAF_BITS != leaf >> LEAF_BITS:
+            return last + 1 == leaf
+        leaves = self._store.tree.leaves_of(leaf >> LEAF_BITS)
+        return sum(map(bool, leaves[last % len(leaves) + 1 : leaf % len(leaves)])) <= GAP_KEYS
+
+    def _fold(self) -> None:
+        """Gives the tree a moment to take in the latest writes."""
+        for _ in range(FOLDS_MAX):
+            if self._store.fold(FOLDED_AT_ONCE):
+                return
+            self.remote.pause()
+
+    # -- for a new owner
+
+    def of_new_slots(self, keys: Range) -> Iterator[Finding]:
+        """Copies a range as long as this node lacks most of each page, and else compares its keys."""
+        keys, lacks_most = self._without_equal_slots(keys), True
+        while keys and 1 in keys.wanted[slice(*slots_of_range(keys.start, keys.end))]:
+            asked_ms = self.wait_for_room()
+            if lacks_most:
+                found = self._copy_page(keys)
+            else:
+                found = self.comparison.page(keys)
+                found = found._replace(differing=[key for key in found.differing if key.remote])
+                self._pace.note_requests(self._peer, self.comparison.peer_requests)
+            self._pace.pay(self._peer, "records" if lacks_most else "keys", found.copied, asked_ms)
+            yield found
+            keys = keys.behind(found.upto)
+            lacks_most = 2 * (found.copied + len(found.differing)) > found.listed if found.listed else lacks_most
+        yield Finding(keys.end)
+
+    def _without_equal_slots(self, keys: Range) -> Range:
+        first, last = slots_of_range(keys.start, keys.end)
+        self._fold()
+        if not any(compress(self._store.tree.roots[first:last], keys.wanted[first:last])):
+            return keys
+        theirs, wanted = self.remote.page(keys.start, keys.end, 1, b"", roots=True).roots, bytearray(keys.wanted)
+        for slot, root, own in zip(range(first, last), theirs, self._responder.roots(first, last), strict=False):
+            if own and own == root:
+                wanted[slot] = 0
+        return keys._replace(wanted=bytes(wanted))
+
+    def _copy_page(self, keys: Range) -> Finding:
+        gained = self._intake.gained
+        page, theirs = self._ask_for_records(keys, self._responder.bulk_keys)
+        merged = self._intake.merge(self._intake.store_absent(theirs, not self._pace.has_clients))
+        left = [*(set(page.rkeys) - theirs.keys()), *(each.rkey for each in merged if each.state is None)]
+        return Finding(page.end, len(page.rkeys), self._keys_of(page, left), self._intake.gained - gained)
+
+    # -- pages of records
+
+    @property
+    def _page_keys(self) -> int:
+        keys = self._responder.page_keys if self._pace.has_clients else self._responder.bulk_keys
+        return max(1, min(keys, self._pace.keys_per_s() // 10))
+
+    @property
+    def _page_bytes(self) -> int:
+        return self._config.frame_bytes_max * (1 if self._pace.has_clients else BULK_FRAMES)
+
+    def wait_for_room(self) -> float:
+        """Waits until the next page is due, and returns that time."""
+        self.remote.wait_for_link(self._pace.due_ms)
+        while self._store.pressure >= 1:  # the rest of the memtable is for clients
+            self.remote.pause()
+        return self._now.now_ms
+
+    def _ask_for_records(self, keys: Range, limit: int) -> tuple[DigestsReply, dict[bytes, bytes]]:
+        """Returns a page, and its intact records. Large (V4) and damaged ones (S4) have to be fetched by their keys."""
+        limit = min(limit, self._page_keys)
+        page = self.remote.page(keys.start, keys.end, limit, keys.wanted, records=True, bytes_max=self._page_bytes)
+        self._pace.note_requests(self._peer, page.requests)
+        rows = zip(page.rkeys, page.records, strict=True) if len(page.records) == len(page.rkeys) else ()
+        return page, {rkey: record for rkey, record in rows if record and is_intact(record)}
+
+    def _keys_of(self, page: DigestsReply, rkeys: list[bytes]) -> list[DifferingKey]:
+        """Returns those of some rows of the page that are not known to be equal here."""
+        digests, keys = page.by_row() if rkeys else {}, []
+        for rkey in sorted(rkey for rkey in rkeys if rkey[:BUCKET_BYTES] in self._live):
+            local = (self._store.find(slot := slot_of_row(rkey), rkey) or b"")[CHECKSUM]
+            if local != digests[rkey]:
+                keys.append(DifferingKey(slot, rkey, local, digests[rkey], self._now.now_ms))
+        return keys
+
+    # -- single records
+
+    def next_batch(self, keys: Iterable[DifferingKey]) -> list[DifferingKey]:
+        """Returns the first keys for a `fetch`. They are of one incarnation (T5), and their records have about BATCH_BYTES."""
+        batch = list(islice(keys, self._batch_keys))
+        return list(takewhile(lambda key: key.rkey[:BUCKET_BYTES] == batch[0].rkey[:BUCKET_BYTES], batch))
+
+    def fetch(self, batch: list[DifferingKey], only_unchanged: bool = False) -> list[Merged]:
+        """Merges the peer's records that still differ. `only_unchanged` leaves out those that were written since the listing."""
+        merged: list[Merged] = []
+        size = 0
+        with closing(self.remote):
+            for part in self.remote.read([key.rkey for key in batch], [key.local for key in batch]):
+                records = {}
+                for at, record in part.items():
+                    size += len(record or b"")
+                    if record is None:
+                        merged.append(Merged(batch[at].rkey, b"", None))
+                    elif not only_unchanged or record[CHECKSUM] == batch[at].remote:
+                        records[batch[at].rkey] = record
+                merged += self._intake.merge(records)
+        self._batch_keys = max(1, min(BATCH_KEYS_MAX, BATCH_BYTES // (size // len(batch) + 1)))
+        return merged
+
+
+def _pays(needed: int, records: list[bytes]) -> bool:
+    """Returns whether it is cheaper to copy these records than to find the needed ones among them."""
+    cost = max(1, len(records), sum(map(len, records)) // RECORD_BYTES)
+    return 2 * needed > len(records) or needed * COPIED_FOR_ONE >= cost
+
+
+def _is_newer(own: bytes, theirs: bytes, old: int) -> bool:
+    """Returns whether the peer has missed a write before the stamp `old`. A large record is only a checksum here."""
+    if not (is_intact(own) and is_intact(theirs)):
+        return not theirs
+    return own != theirs and max_stamp(theirs) < max_stamp(own) < old

@@ -1,0 +1,50 @@
+"""Turns slots and leaves into the ranges of positions that a listing takes (core/data/keys.py)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import NamedTuple
+
+from ringwise.core.cluster.ring import ALL_SLOTS
+from ringwise.core.data.keys import POSITION_BITS, slots_of_range
+
+GAP_SLOTS = 64  # between two wanted slots: one question is faster than two, although it passes these
+
+
+class Range(NamedTuple):
+    """Has the keys with start <= position < end. `wanted` has a byte for each slot, 1 or 0; if it is empty, all are wanted."""
+
+    start: int
+    end: int
+    wanted: bytes = b""
+
+    def __bool__(self) -> bool:
+        return self.start < self.end
+
+    @property
+    def slots(self) -> list[int]:
+        return [slot for slot in range(*slots_of_range(self.start, self.end)) if not self.wanted or self.wanted[slot]]
+
+    def behind(self, position: int) -> Range:
+        return self._replace(start=max(self.start, position))
+
+
+def ranges_of_slots(slots: list[int], gap: int = GAP_SLOTS) -> list[Range]:
+    """Returns ranges that have exactly these slots, which have to ascend."""
+    wanted = bytearray(ALL_SLOTS)
+    for slot in slots:
+        wanted[slot] = 1
+    return ranges_of(slots, POSITION_BITS, lambda last, slot: slot - last <= gap, bytes(wanted))
+
+
+def ranges_of(
+    numbers: Iterable[int], bits: int, are_near: Callable[[int, int], bool], wanted: bytes = b""
+) -> list[Range]:
+    """Returns the ranges of ascending slots or leaves, and joins near ones. A position has `bits` bits below such a number."""
+    ranges: list[Range] = []
+    last = -1
+    for number in numbers:
+        start = ranges.pop().start if ranges and are_near(last, number) else number << bits
+        ranges.append(Range(start, number + 1 << bits, wanted))
+        last = number
+    return ranges

@@ -1,0 +1,131 @@
+"""An owner that has missed many writes copies them in bulk, and at the first look (R5)."""
+
+from dataclasses import replace
+
+import pytest
+from tests.core.nodes import Cluster
+from tests.core.replacing import LIVE
+
+from ringwise.core.cluster.ring import slot_of, slot_of_row
+from ringwise.core.config import NodeConfig
+from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.dots import DotSource
+from ringwise.core.data.merging.versions import Write
+from ringwise.core.hybrid_clock import stamp_at
+from ringwise.core.peers import messages
+from ringwise.core.peers.chunks import decode_chunk
+from ringwise.core.timers import SOON
+
+CONFIG = NodeConfig(repair_interval_ms=0)
+SPREAD = [key for key in (b"k%d" % number for number in range(5_000)) if slot_of(key) < 1024]
+TAGGED = [b"{tag}%d" % number for number in range(300)]
+
+
+class Outage:
+    """The third node has missed writes, and nobody has hints for it."""
+
+    def __init__(self, config=CONFIG):
+        self.cluster = Cluster(config=config)
+        self.repair, self.store = self.cluster.nodes[2].repair, self.cluster.stores[2]
+        self.dots = [DotSource(b"other%d" % number, b"inc1") for number in range(3)]
+
+    def write(self, keys, at=(0, 1), age_ms=60_000, **fields):
+        stores, write = [self.cluster.stores[number] for number in at], Write(**{"value": b"v"} | fields)
+        for rkey in map(LIVE.row_key, keys):
+            old = stores[0].records.get(rkey, b"")
+            record = self.dots[at[0]].write(old, write, stamp_at(self.cluster.wall_ms - age_ms))
+            for store in stores:
+                store.put(slot_of_row(rkey), rkey, old[:8], record)
+
+    def until(self, is_done, ms, tick_ms=10):
+        """Returns whether it is done in time."""
+        for _ in range(ms // tick_ms):
+            self.cluster.pass_time(tick_ms)
+            self.store.loaded()
+            if is_done():
+                return True
+        return False
+
+    def is_equal(self):
+        return all(store.records == self.store.records for store in self.cluster.stores)
+
+
+@pytest.mark.parametrize("keys", [SPREAD, TAGGED], ids=["spread", "one slot"])
+@pytest.mark.parametrize("missed", ["new", "overwritten", "cold", "a part", "deleted", "expired"])
+def test_old_differences_are_copied_in_bulk_and_logged(keys, missed):
+    outage = Outage()
+    if missed != "new":
+        outage.write(keys, (0, 1, 2), age_ms=90_000)
+    keys = keys[::4] if missed == "a part" else keys
+    fields = {"deleted": {"value": b"", "tombstone": True}, "expired": {"expiry_ms": outage.cluster.wall_ms - 1}}
+    outage.write(keys, **fields.get(missed, {}))
+    if missed == "cold":
+        outage.store.cold.update(outage.store.records)
+    for node in outage.cluster.nodes:
+        node._receivers[messages.Read] = lambda *_: pytest.fail("a record was fetched by its key")
+    outage.repair.begin()
+    assert outage.until(lambda: not outage.repair.running, CONFIG.repair_confirm_ms // 4) and outage.is_equal()
+    assert outage.repair.tally.received == outage.repair.tally.differing == len(keys)
+    assert {rkey for chunk in outage.store.log for rkey in decode_chunk(chunk).rkeys} == set(map(LIVE.row_key, keys))
+
+
+def test_young_differences_get_their_second_look():
+    outage = Outage()
+    outage.write(SPREAD, age_ms=0)
+    outage.repair.begin()
+    assert not outage.until(lambda: outage.store.records, CONFIG.repair_confirm_ms // 2)
+    assert outage.until(outage.is_equal, 10_000)
+
+
+def test_a_copy_keeps_what_only_this_node_has_and_the_peers_get_it():
+    outage = Outage()
+    outage.write(TAGGED, value=b"theirs")
+    outage.write([*TAGGED[:3], b"{tag}own"], (2,), value=b"own")
+    outage.repair.begin()
+    assert outage.until(outage.is_equal, 10_000)
+    siblings = versions.siblings(outage.store.records[LIVE.row_key(TAGGED[0])], outage.cluster.wall_ms)
+    assert {each.value for each in siblings} == {b"own", b"theirs"} and len(outage.store.records) == len(TAGGED) + 1
+
+
+def test_a_damaged_record_is_not_copied():
+    outage, rkey = Outage(), LIVE.row_key(TAGGED[0])
+    outage.write(TAGGED)
+    for store in outage.cluster.stores[:2]:
+        store.records[rkey] += b"rot"
+    outage.repair.begin()
+    assert outage.until(lambda: not outage.repair.running, 10_000)
+    assert outage.cluster.stores[0].records.keys() - outage.store.records.keys() == {rkey}
+    assert list(outage.repair.report.left_out.values()) == [{slot_of(TAGGED[0])}] * 2
+
+
+@pytest.mark.parametrize("has_old_values", [False, True])
+def test_the_others_send_much_only_to_a_node_that_does_not_copy_it_by_itself(has_old_values):
+    outage = Outage(replace(CONFIG, repair_interval_ms=1_000, repair_confirm_ms=100))
+    outage.write(TAGGED if has_old_values else [], (0, 1, 2), age_ms=90_000)
+    outage.write(TAGGED)
+    outage.repair._timer.call = lambda: SOON
+    assert not outage.until(lambda: outage.store.log, 5_000, 50)
+    assert outage.until(outage.is_equal, 10_000, 50)
+
+
+def test_a_node_is_not_quiescent_while_a_page_is_under_way():
+    """The page may have an old value of a key whose tombstone is about to be collected (V8)."""
+    outage = Outage()
+    outage.write(TAGGED)
+    donors = outage.cluster.stores[:2]
+    for store in donors:
+        store.slow_walks = True
+    outage.repair.begin()
+    assert outage.until(lambda: any(store.walking for store in donors), 500) and not outage.repair.is_quiescent
+    assert outage.until(lambda: outage.repair.is_quiescent, 6_000, 100)
+    for store in donors:
+        store.walked()
+    outage.cluster.run()
+    assert not outage.store.records, "a late page is ignored"
+
+
+def test_a_copy_keeps_the_limit_of_keys_a_second():
+    outage = Outage(replace(CONFIG, repair_keys_per_s=300))
+    outage.write(TAGGED)
+    outage.repair.begin()
+    assert not outage.until(outage.is_equal, 800) and outage.until(outage.is_equal, 400)
