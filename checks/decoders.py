@@ -664,6 +664,7 @@ def collection_page() -> Decoder:
 @covers("core/data/collections/collection_sync.py")
 def collection_question() -> Decoder:
     samples = [collection_sync.question(_collection(), names) for names in (None, [b"ann"])]
+    samples.append(collection_sync.FOR_PAGES)
     return Decoder(samples, partial(collection_sync.answer, versions.merge(_collection(), DELTA)), IN_MESSAGE)
 
 

@@ -19,6 +19,7 @@ class Format(IntEnum):
     RESTORE_IN_PARTS = 13  # 0.5.0: a restore sends a large collection in parts (S8)
     BACKUP_LAYOUTS = 14  # 0.6.0: the snapshots of a backup share their members and owners, and not their epoch (S8)
     JOINT_REFILLS = 15  # 0.7.0: members that share no slot are filled at the same time (T4)
+    WHOLE_HEADS = 15  # 0.7.0: a node that lacks a collection gets it as a head with all its pages (T4)
 
 
 FORMAT = 15  # the newest that this version can read, and that of the features of 0.7.0

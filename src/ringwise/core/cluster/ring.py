@@ -24,7 +24,7 @@ from itertools import chain
 
 from xxhash import xxh3_128_intdigest
 
-from ringwise.core.data.keys import BUCKET_BYTES, BUCKET_NUMBER_BYTES, HINTS, POSITION_BITS, key_of
+from ringwise.core.data.keys import BUCKET_BYTES, BUCKET_NUMBER_BYTES, HINTS, KEY_AT, POSITION_BITS, key_of
 
 SLOTS = 16384  # as in Redis Cluster: small enough for a table in every node, large enough for 1,000 nodes
 OWN_SLOTS = 256  # of a bucket with an N of its own: enough to spread it over 50 nodes
@@ -83,6 +83,13 @@ def slot_in(number: int, key: bytes) -> int:
     """The slot of a key in the bucket with this number."""
     slots = slots_of_bucket(number)
     return slots.start + slot_of(key) % len(slots)
+
+
+def slots_of_rows(rkeys: list[bytes]) -> list[int]:
+    """Returns the slots of row keys of one bucket that end with their keys, as all do but hints. HOT"""
+    if rkeys[0][0] >= _OWN_BUCKETS:
+        return list(map(slot_of_row, rkeys))
+    return [slot_of(key) if HASHTAG in (key := rkey[KEY_AT:]) else crc_hqx(key, 0) & 16383 for rkey in rkeys]
 
 
 def slot_of_row(rkey: bytes) -> int:

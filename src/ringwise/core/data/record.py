@@ -69,7 +69,7 @@ REGISTER = 8  # that of a linearizable key up to release 0.4.0 (core/data/mergin
 REGISTER_CHANGE = 9  # in the log: such a record, with a delta in the place of its large state
 PAGED = 10  # a long string that was changed in parts (core/data/strings/large_string.py)
 PATCH = 11  # in frames and in the log: such changes (core/data/strings/patches.py)
-HEAD = 12  # only in an engine: a large collection without its stored pages (core/data/collections/head.py)
+HEAD = 12  # mostly in an engine: a large collection without its stored pages (core/data/collections/head.py)
 RANGES = 13  # only in frames: where two states differ (core/data/collections/reconciliation.py)
 
 # Offsets in a plain record, its checksum included. The vector ends, and the value starts, at DOT_AT + n * ENTRY_BYTES.

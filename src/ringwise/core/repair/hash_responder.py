@@ -10,11 +10,12 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 from math import inf
-from operator import mul
+from operator import itemgetter, mul
 
 from ringwise.core.cluster.ring import ALL_SLOTS
 from ringwise.core.data.collections.deltas import is_delta
 from ringwise.core.data.keys import USUAL_KEY_BYTES, is_memory_row, slots_of_range
+from ringwise.core.data.plain_records import are_plain
 from ringwise.core.peers import messages
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import DIGEST_BYTES, DigestsReply, GetDigests, GetHashes, HashesReply, NodeId, encode
@@ -132,8 +133,10 @@ class HashResponder(NodeProtocol):
         if page is None or refusal:
             reply = DigestsReply(question.id, 0, [], b"", refusal or messages.DAMAGED)
         else:
-            rkeys, digests = [rkey for rkey, _ in page], b"".join([each[:DIGEST_BYTES] for _, each in page])
-            records = [_to_send(record) for _, record in page] if question.records else []
+            rkeys, records = list(map(itemgetter(0), page)), list(map(itemgetter(1), page))
+            digests = b"".join(map(itemgetter(slice(DIGEST_BYTES)), records))
+            if not (question.records and are_plain(records)):
+                records = list(map(_to_send, records)) if question.records else []
             reply = DigestsReply(question.id, end, rkeys, digests, 0, records, self._shared.requests)
         self._peers.post(link, encode(reply) if question.records else self._encode(reply))
 

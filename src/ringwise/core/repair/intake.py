@@ -2,7 +2,7 @@
 
 A record whose key is surely absent here is stored as it is, together with the others of its page. Any other one is joined with
 this node's own (V1), which may have to be loaded first. A stub stands for a large collection, of which catch_up.py brings what
-this node lacks (V4).
+this node lacks (V4). A head has a whole collection for a node without the key, and else counts as a stub.
 
 Invariant: an owner logs all that it stores, because it acknowledges a write that it has already without logging it again. Only a
 new owner bypasses the log, and it counts for nothing until it has flushed (T4).
@@ -13,15 +13,20 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 from itertools import compress
+from math import inf
+from operator import itemgetter
 from typing import NamedTuple
 
-from ringwise.core.cluster.ring import slot_of_row
+from ringwise.core.cluster.ring import slot_of_row, slots_of_rows
 from ringwise.core.data.collections.collection_sync import is_stub
+from ringwise.core.data.collections.head import decode_head, is_head
 from ringwise.core.data.collections.indexed_collection import as_indexed
 from ringwise.core.data.collections.page_faults import PageUnreadable
-from ringwise.core.data.keys import BUCKET_BYTES
+from ringwise.core.data.collections.pages import Snapshot
+from ringwise.core.data.keys import BUCKET_BYTES, is_memory_row
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.linearizable import is_linearizable
+from ringwise.core.data.plain_records import are_plain, greatest_stamp
 from ringwise.core.data.record import CHECKSUM, is_intact, is_ordinary_state, size_of
 from ringwise.core.errors import Failure
 from ringwise.core.fibers import wait
@@ -31,6 +36,8 @@ from ringwise.core.store.shared_state import NodeProtocol
 from ringwise.core.transfer.catch_up import TRANSFERS_MAX, CatchUp
 
 LOADS_MAX = 100  # at once
+
+_prefix_of: Callable[[bytes], bytes] = itemgetter(slice(BUCKET_BYTES))
 
 
 class Merged(NamedTuple):
@@ -54,33 +61,49 @@ class Intake(NodeProtocol):
         self.is_new_owner = is_new_owner
         self.gained = 0  # such records so far
 
-    def store_absent(self, records: dict[bytes, bytes], in_haste: bool) -> dict[bytes, bytes]:
-        """Stores the intact records whose keys are surely absent, and returns all others."""
-        others: dict[bytes, bytes] = {}
-        prefixes = {rkey[:BUCKET_BYTES] for rkey in records}
+    def store_page(self, page: dict[bytes, bytes], old: float = inf, in_haste: bool = False) -> list[bytes]:
+        """Takes the intact records of a page whose stamps are below `old`. Returns the row keys for which that has failed."""
+        others: list[bytes] = []
+        prefixes = set(map(_prefix_of, page))
         for prefix in sorted(prefixes.intersection(self._live)):
-            rkeys = [rkey for rkey in records if rkey.startswith(prefix)] if len(prefixes) > 1 else list(records)
-            is_simple = list(map(_is_simple, map(records.__getitem__, rkeys)))
-            left = [rkey for rkey, simple in zip(rkeys, is_simple, strict=True) if not simple]
-            if rkeys := list(compress(rkeys, is_simple)):
-                left += map(rkeys.__getitem__, self._store_rows(rkeys, list(map(records.__getitem__, rkeys)), in_haste))
-            others.update((rkey, records[rkey]) for rkey in left)
-        return others
+            if is_memory_row(prefix) and not self.is_new_owner:
+                continue  # S7: owners evict different keys
+            rkeys = [rkey for rkey in page if rkey.startswith(prefix)] if len(prefixes) > 1 else list(page)
+            records = list(map(page.__getitem__, rkeys))
+            if not (are_plain(records) and greatest_stamp(records) < min(old, self._clock.last)):
+                stamps = list(map(versions.max_stamp, records))
+                for stamp in sorted(filter(self._clock.last.__lt__, stamps)):
+                    self._clock.follow(stamp, self._now.wall_ms)
+                settled, rkeys = [rkey for rkey, stamp in zip(rkeys, stamps, strict=True) if stamp < old], []
+                for rkey in settled:
+                    (rkeys if _is_simple(page[rkey]) else others).append(rkey)
+                records = list(map(page.__getitem__, rkeys))
+            if rkeys:
+                others += self._store_rows(Chunk(slots_of_rows(rkeys), rkeys, [b""] * len(rkeys), records), in_haste)
+        return [each.rkey for each in self.merge({rkey: page[rkey] for rkey in others}) if each.state is None]
 
-    def _store_rows(self, rkeys: list[bytes], records: list[bytes], in_haste: bool) -> list[int]:
-        """Offers rows of one incarnation to the store, and returns the positions of those that it does not take."""
-        for stamp in sorted(filter(self._clock.last.__lt__, map(versions.max_stamp, records))):
-            self._clock.follow(stamp, self._now.wall_ms)
-        slots = list(map(slot_of_row, rkeys))
+    def _store_rows(self, rows: Chunk, in_haste: bool) -> list[bytes]:
+        """Offers simple rows of one incarnation to the store, and returns the row keys of those that it does not take."""
         if self.is_new_owner:
-            refused = self._store.take(slots, rkeys, records, in_haste)
+            refused = self._store.take(rows.slots, rows.rkeys, rows.records, in_haste)
         else:
-            if any(map(is_linearizable, records)):  # R7: no read shows it before the disk has it
+            if any(map(is_linearizable, rows.records)):  # R7: no read shows it before the disk has it
                 self._shared.synced_log.note()
-            columns = slots, rkeys, [b""] * len(rkeys), records
-            refused = self._journal.store_chunk(Chunk(*columns), encode_chunk(*columns))
-        self._note_gain(len(rkeys) - len(refused), sum(map(len, records)) - sum(len(records[at]) for at in refused))
-        return refused
+            if self._store.find(rows.slots[0], rows.rkeys[0]):  # then it probably has most of these keys
+                self._note_bases(rows)
+            refused = self._journal.store_chunk(rows, encode_chunk(rows.slots, rows.rkeys, rows.bases, rows.records))
+        size_bytes = sum(map(len, rows.records)) - sum(len(rows.records[at]) for at in refused)
+        self._note_gain(len(rows.rkeys) - len(refused), size_bytes)
+        return [rows.rkeys[at] for at in refused]
+
+    def _note_bases(self, rows: Chunk) -> None:
+        """Lets the store replace each own record whose join with the peer's is just the peer's."""
+        for at, (local, record) in enumerate(
+            zip(map(self._store.find, rows.slots, rows.rkeys), rows.records, strict=True)
+        ):
+            is_ordinary = local and _is_simple(local) and not (is_linearizable(local) or is_linearizable(record))
+            if local and is_ordinary and local != record and versions.merge(local, record) == record:
+                rows.bases[at] = local[CHECKSUM]
 
     def merge(self, records: dict[bytes, bytes]) -> list[Merged]:
         """Joins each record with this node's own. Those that wait for the disk or the peer do so side by side."""
@@ -107,7 +130,12 @@ class Intake(NodeProtocol):
         if not may_store or local is None:
             return None
         state: bytes | None
-        if is_stub(record):
+        if is_head(record) and not local:
+            state = decode_head(record, lambda *_: Snapshot())
+            self._clock.follow(versions.max_stamp(state), self._now.wall_ms)
+            self._shared.late_writes.keep_replaced(rkey, state)
+            self._journal.store(slot, rkey, b"", state, chunk=encode_chunk([slot], [rkey], [b""], [record]))
+        elif is_stub(record) or is_head(record):
             state = wait(partial(self._catch_up.bring, self._peer, slot, rkey))
         elif self._catch_up.is_long_join(rkey, local, record):
             state = wait(partial(self._catch_up.join, slot, rkey, record))

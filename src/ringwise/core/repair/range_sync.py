@@ -10,7 +10,8 @@ decides what becomes of them: anti-entropy looks at them a second time, a new ow
 Two owners begin at the root. A new owner begins at the roots of its slots, because a donor tells other hashes only to owners.
 
 Invariants
-* Between owners, a copy takes only records that are older than any write under way. These need no second look.
+* Between owners, a copy takes only records that are older than any write under way. These need no second look. Nor does a
+  large collection, of which a page tells no age, if this node lacks it or most of its neighbours.
 * A copy only brings records. If it is the peer that lacks many, the finding says so.
 * Hashes that differ are only a reason to look at the keys. Listing the keys corrects the leaves, so a wrong tree causes no loop.
 """
@@ -20,11 +21,14 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing
 from functools import partial
-from itertools import compress, islice, takewhile
+from itertools import compress, filterfalse, islice, takewhile
 
+from ringwise.core.cluster.formats import Format
 from ringwise.core.cluster.ring import ALL_SLOTS, slot_of_row
-from ringwise.core.data.keys import BUCKET_BYTES, POSITION_BITS, is_memory_row, slots_of_range
+from ringwise.core.data.collections.collection_sync import FOR_PAGES
+from ringwise.core.data.keys import BUCKET_BYTES, POSITION_BITS, is_memory_row, may_have_pages, slots_of_range
 from ringwise.core.data.merging.versions import max_stamp
+from ringwise.core.data.plain_records import are_plain, have_own_checksums
 from ringwise.core.data.record import CHECKSUM, is_intact
 from ringwise.core.hybrid_clock import stamp_at
 from ringwise.core.peers.messages import DAMAGED, GROUPS, LEAVES, NOT_READY, OVERLOADED, ROOT, SLOTS, DigestsReply
@@ -62,6 +66,8 @@ class RangeSync(NodeProtocol):
         self.is_equal = True  # no hash has differed, and no tree was missing
         self.is_copying = False  # an owner has asked for a page of records, and has not stored it yet (V8)
         self._batch_keys = BATCH_KEYS_FIRST
+        self._lacks_most = intake.is_new_owner  # of the last page
+        self._has_paid = False  # to copy it
 
     # -- between owners
 
@@ -122,35 +128,39 @@ class RangeSync(NodeProtocol):
 
     def _copy_while_it_pays(self, keys: Range) -> Iterator[Finding]:
         """Copies the old records that differ. It leaves all others to the descent, and so a range in which it gains few."""
-        limit = self._responder.page_keys
         while keys:
             asked_ms, gained = self.wait_for_room(), self._intake.gained
             old = stamp_at(self._now.wall_ms - self._config.repair_confirm_ms)
             self.is_copying = True
             try:
-                page, theirs = self._ask_for_records(keys, limit)
-                own, digests = self._own_records(keys._replace(end=page.end)), page.by_row()
-                lacking = [rkey for rkey in digests if own.get(rkey, b"")[CHECKSUM] != digests[rkey]]
-                lacking = [rkey for rkey in lacking if not is_memory_row(rkey)]  # S7: owners evict different keys
-                settled = {rkey: theirs[rkey] for rkey in lacking if rkey in theirs and max_stamp(theirs[rkey]) < old}
-                present = {rkey: settled.pop(rkey) for rkey in own if rkey in settled}
-                self.remote.check()
-                self._intake.merge(present | self._intake.store_absent(settled, False))
-                large = self._keys_of(page, [rkey for rkey in lacking if rkey not in theirs and rkey not in own])
-                while batch := self.next_batch(large):
-                    self.wait_for_room()
-                    self.fetch(batch)
-                    del large[: len(batch)]
+                page, own = self._copy_old_records(keys, old)
             finally:
                 self.is_copying = False
-            gained = self._intake.gained - gained
+            gained, listed = self._intake.gained - gained, len(page.rkeys)
             self._pace.pay(self._peer, "records", gained, asked_ms)
-            if not _pays(gained, page.records):
-                newer = sum(_is_newer(own[rkey], theirs.get(rkey, digests.get(rkey, b"")), old) for rkey in own)
-                yield Finding(keys.start, len(digests), (), gained, _pays(newer, list(own.values())))
+            self._lacks_most, self._has_paid = 2 * gained > listed, _pays(gained, page.records)
+            if not self._has_paid:
+                yield Finding(keys.start, listed, (), gained, _pays(_count_newer(own, page, old), list(own.values())))
                 return
-            yield Finding(page.end, len(digests), (), gained)
-            keys, limit = keys.behind(page.end), OWNER_KEYS_MAX
+            yield Finding(page.end, listed, (), gained)
+            keys = keys.behind(page.end)
+
+    def _copy_old_records(self, keys: Range, old: int) -> tuple[DigestsReply, dict[bytes, bytes]]:
+        """Takes the records of one page whose stamps are below `old`. Returns the page, and the own records that it has read."""
+        page, theirs = self._ask_for_records(keys, OWNER_KEYS_MAX if self._has_paid else self._responder.page_keys)
+        own = {} if self._lacks_most else self._own_records(keys._replace(end=page.end))
+        self.remote.check()
+        self._intake.store_page(
+            {rkey: each for rkey, each in theirs.items() if each != own.get(rkey)} if own else theirs, old
+        )
+        unsent = set(page.rkeys).difference(theirs, own)
+        large = self._keys_of(page, [rkey for rkey in unsent if not is_memory_row(rkey)])
+        while batch := self.next_batch(large):
+            asked_ms = self.wait_for_room()
+            self.fetch(batch)
+            self._pace.pay(self._peer, "batch", 0, asked_ms)
+            del large[: len(batch)]
+        return page, own
 
     def _own_records(self, keys: Range) -> dict[bytes, bytes]:
         """Reads a page of this node's records past the cache, so that equal ones need no look-up. It may lack some."""
@@ -191,19 +201,20 @@ class RangeSync(NodeProtocol):
 
     def of_new_slots(self, keys: Range) -> Iterator[Finding]:
         """Copies a range as long as this node lacks most of each page, and else compares its keys."""
-        keys, lacks_most = self._without_equal_slots(keys), True
+        keys = self._without_equal_slots(keys)
         while keys and 1 in keys.wanted[slice(*slots_of_range(keys.start, keys.end))]:
             asked_ms = self.wait_for_room()
-            if lacks_most:
+            if self._lacks_most:
                 found = self._copy_page(keys)
             else:
                 found = self.comparison.page(keys)
                 found = found._replace(differing=[key for key in found.differing if key.remote])
                 self._pace.note_requests(self._peer, self.comparison.peer_requests)
-            self._pace.pay(self._peer, "records" if lacks_most else "keys", found.copied, asked_ms)
+            self._pace.pay(self._peer, "records" if self._lacks_most else "keys", found.copied, asked_ms)
             yield found
             keys = keys.behind(found.upto)
-            lacks_most = 2 * (found.copied + len(found.differing)) > found.listed if found.listed else lacks_most
+            if found.listed:
+                self._lacks_most = 2 * (found.copied + len(found.differing)) > found.listed
         yield Finding(keys.end)
 
     def _without_equal_slots(self, keys: Range) -> Range:
@@ -220,8 +231,8 @@ class RangeSync(NodeProtocol):
     def _copy_page(self, keys: Range) -> Finding:
         gained = self._intake.gained
         page, theirs = self._ask_for_records(keys, self._responder.bulk_keys)
-        merged = self._intake.merge(self._intake.store_absent(theirs, not self._pace.has_clients))
-        left = [*(set(page.rkeys) - theirs.keys()), *(each.rkey for each in merged if each.state is None)]
+        left = self._intake.store_page(theirs, in_haste=not self._pace.has_clients)
+        left += filterfalse(theirs.__contains__, page.rkeys)
         return Finding(page.end, len(page.rkeys), self._keys_of(page, left), self._intake.gained - gained)
 
     # -- pages of records
@@ -247,7 +258,11 @@ class RangeSync(NodeProtocol):
         limit = min(limit, self._page_keys)
         page = self.remote.page(keys.start, keys.end, limit, keys.wanted, records=True, bytes_max=self._page_bytes)
         self._pace.note_requests(self._peer, page.requests)
-        rows = zip(page.rkeys, page.records, strict=True) if len(page.records) == len(page.rkeys) else ()
+        if len(page.records) != len(page.rkeys):
+            return page, {}
+        rows = zip(page.rkeys, page.records, strict=True)
+        if are_plain(page.records) and have_own_checksums(page.records):
+            return page, dict(rows)
         return page, {rkey: record for rkey, record in rows if record and is_intact(record)}
 
     def _keys_of(self, page: DigestsReply, rkeys: list[bytes]) -> list[DifferingKey]:
@@ -270,8 +285,9 @@ class RangeSync(NodeProtocol):
         """Merges the peer's records that still differ. `only_unchanged` leaves out those that were written since the listing."""
         merged: list[Merged] = []
         size = 0
+        absent = FOR_PAGES if self._topology.allows(Format.WHOLE_HEADS) and may_have_pages(batch[0].rkey) else b""
         with closing(self.remote):
-            for part in self.remote.read([key.rkey for key in batch], [key.local for key in batch]):
+            for part in self.remote.read([key.rkey for key in batch], [key.local or absent for key in batch]):
                 records = {}
                 for at, record in part.items():
                     size += len(record or b"")
@@ -290,8 +306,13 @@ def _pays(needed: int, records: list[bytes]) -> bool:
     return 2 * needed > len(records) or needed * COPIED_FOR_ONE >= cost
 
 
-def _is_newer(own: bytes, theirs: bytes, old: int) -> bool:
-    """Returns whether the peer has missed a write before the stamp `old`. A large record is only a checksum here."""
-    if not (is_intact(own) and is_intact(theirs)):
-        return not theirs
-    return own != theirs and max_stamp(theirs) < max_stamp(own) < old
+def _count_newer(own: dict[bytes, bytes], page: DigestsReply, old: int) -> int:
+    """Counts the own records of which the peer has missed a write before the stamp `old`. A large one is only a checksum here."""
+    theirs, count = dict(zip(page.rkeys, page.records, strict=False)), 0
+    for rkey, record in own.items():
+        other = theirs.get(rkey)
+        if other is None:
+            count += not is_intact(record) or max_stamp(record) < old
+        elif other and other != record and is_intact(record) and is_intact(other):
+            count += max_stamp(other) < max_stamp(record) < old
+    return count

@@ -114,6 +114,15 @@ class StoredSnapshot(Snapshot):
             page.origin = key, page.children
         return page
 
+    def load_many(self, references: list[Reference]) -> Iterator[Page]:
+        keys = [self.prefix + reference[:NUMBER_BYTES] for reference in references]
+        if keys and not may_wait.get():
+            raise PageCold(partial(self.load, references[0]))
+        cached = list(map(self.reader.cache.get, keys))
+        rows = self.reader.some_rows([key for key, page in zip(keys, cached, strict=True) if page is None])
+        for key, reference, page in zip(keys, references, cached, strict=True):
+            yield page or self._read(key, reference, rows.get(key))
+
     def load_once(self, references: Sequence[Reference]) -> Iterator[Page]:
         """Those of these pages that can be read, which the cache does not get. For a worker, which has to win back the
         interpreter lock after each call of the engine, and so reads many in one."""

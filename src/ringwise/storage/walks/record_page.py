@@ -6,7 +6,8 @@ Nothing is checked here: the new owner compares each record with its checksum, a
 from __future__ import annotations
 
 from bisect import bisect_left
-from itertools import accumulate
+from itertools import accumulate, compress
+from operator import itemgetter
 
 from ringwise.core.data.collections.head import is_head
 from ringwise.core.data.collections.indexed_collection import INDEX_FROM_BYTES
@@ -38,11 +39,13 @@ class RecordPage:
             return
         records = self.on_disk
         records.update((rkey, record and self._to_send(record)) for rkey, record in self.in_memory.items())
-        count = bisect_left(list(accumulate([len(records[rkey]) for _, rkey in rows])), self.bytes_max) + 1
+        rkeys = list(map(itemgetter(1), rows))
+        found = list(map(records.__getitem__, rkeys))
+        count = bisect_left(list(accumulate(map(len, found))), self.bytes_max) + 1
         if count < len(rows):
             upto = rows[count - 1][0] + 1
-            rows = rows[: bisect_left(rows, (upto, b""))]
-        then([(rkey, record) for _, rkey in rows if (record := records[rkey])], upto)
+            del rkeys[bisect_left(rows, (upto, b"")) :]
+        then(list(compress(zip(rkeys, found, strict=False), found)), upto)
 
     def _to_send(self, record: bytes) -> bytes:
         """Of a large collection (V4), and of a record that is larger than a page, only the checksum."""

@@ -53,6 +53,19 @@ def test_each_state_is_its_own_sorted_dict(seed):
         for direction in (1, -1):
             found = [entry for run in tree.runs(start, end, direction < 0) for entry in zip(*run, strict=True)]
             assert found == entries[start:end][::direction]
+        in_leaves = [entry for leaf in tree.leaves(start, end) for entry in zip(leaf.keys, leaf.values, strict=True)]
+        assert in_leaves == entries[start:end]
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_a_tree_is_copied_by_whole_leaves(seed):
+    rng, keys = Random(seed), [b"%03d" % number for number in range(300)]
+    source, copy = Tree.of_sorted(keys, keys[::-1], Snapshot()), Tree.of_sorted([], [], Snapshot())
+    while len(copy) < len(source):
+        before, end = copy, len(copy) + rng.choice((1, 7, 60))
+        copy = copy.extended([(leaf.keys, leaf.values) for leaf in source.leaves(len(copy), end)])
+        assert height_of(copy.root) >= height_of(before.root) and list(copy.keys_from(0)) == keys[:end]
+    assert hash_of(copy.root) == hash_of(source.root) and list(map(copy.find, keys)) == keys[::-1]
 
 
 @pytest.mark.parametrize("at_once", [1, 50])

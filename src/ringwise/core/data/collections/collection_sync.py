@@ -24,9 +24,9 @@ from ringwise.core.data.collections import deltas
 from ringwise.core.data.collections.collection_excerpts import excerpt, is_excerpt, shows_type
 from ringwise.core.data.collections.deltas import Revision
 from ringwise.core.data.collections.differences import bridge
-from ringwise.core.data.collections.head import collection_in
+from ringwise.core.data.collections.head import collection_in, encode_head, is_inline
 from ringwise.core.data.collections.indexed_collection import IndexedCollection, as_indexed, copy_of
-from ringwise.core.data.collections.page_faults import PageUnreadable
+from ringwise.core.data.collections.page_faults import PageCold, PageUnreadable, may_wait
 from ringwise.core.data.collections.pages import Snapshot
 from ringwise.core.data.collections.reconciliation import is_worth_ranges
 from ringwise.core.data.collections.rows import ListRows
@@ -58,7 +58,12 @@ class AboutNames(msgspec.Struct, array_like=True, frozen=True, tag=1):
     digest: bytes
 
 
-_question_decoder = msgspec.msgpack.Decoder(AboutAll | AboutNames)
+class AboutPages(msgspec.Struct, array_like=True, frozen=True, tag=3):
+    """Asks for a head with all its pages (head.py), which neither node has to sort or index. The reader has no record."""
+
+
+FOR_PAGES = UNKNOWN + records.pack(AboutPages())
+_question_decoder = msgspec.msgpack.Decoder(AboutAll | AboutNames | AboutPages)
 
 
 def question(record: bytes, names: Collection[bytes] | None = None) -> bytes:
@@ -107,11 +112,19 @@ def answer(record: bytes, question: bytes) -> bytes | None:
         content = _question_decoder.decode(memoryview(question)[CHECKSUM_BYTES:])
         if isinstance(content, AboutAll):
             return _changes_for(record, Progress.of(content, content.missing))
+        if isinstance(content, AboutPages):
+            return stub(record) if is_worth_ranges(record) else _with_all_pages(record)
         is_alike = content.content_type == record.content_type and not record.bodies
         if is_alike or (not content.content_type and shows_type(record)):
             is_same = content.content_type and _digest(record.versions_of(content.names)) == content.digest
             return None if is_same else excerpt(record, content.names)
     return encoded_or_stub(record)
+
+
+def _with_all_pages(state: IndexedCollection) -> bytes:
+    if not (is_inline(state) or may_wait.get()):  # a batch of these would take the event loop too long
+        raise PageCold(lambda: None)
+    return encode_head(state, [tree.with_root(tree.in_memory(), tree.snapshot) for tree in state.trees], None)
 
 
 def progress_in(question: bytes) -> Progress:

@@ -1,5 +1,5 @@
 """The head: what an engine stores under the key of a large collection (S10).
-The log has it only for a staged state.
+The log has it only for a staged state, or for one that a peer has sent with all its pages.
 
     checksum 8 | 0c | xxh3_64_digest(checksum + msgpack) | msgpack `Head`
 

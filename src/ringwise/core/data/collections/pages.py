@@ -82,6 +82,10 @@ class Snapshot:
         """The same for a page that a copy will replace."""
         return self.load(reference)
 
+    def load_many(self, references: list[Reference]) -> Iterable[Page]:
+        """The same for neighbours that a worker copies to another node. No cache needs to keep them."""
+        return map(self.load, references)
+
     def generation_of(self, key: bytes) -> Any:
         """For a head under this storage key (head.py). None if it has no stored pages of that key."""
         return None

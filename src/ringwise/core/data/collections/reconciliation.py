@@ -27,7 +27,7 @@ from ringwise.core.data.collections.bodies import share_a_type
 from ringwise.core.data.collections.comparison import before
 from ringwise.core.data.collections.head import collection_in, decode_head, encode_head, with_collection
 from ringwise.core.data.collections.indexed_collection import TREES, IndexedCollection, with_trees
-from ringwise.core.data.collections.pages import Leaf, Snapshot, hash_of, leaf_of
+from ringwise.core.data.collections.pages import Leaf, Snapshot, hash_of
 from ringwise.core.data.collections.tree import Run, Tree
 from ringwise.core.data.record import CHECKSUM, CHECKSUM_BYTES, COUNT_AT, FORM_AT, RANGES, UNKNOWN
 from ringwise.core.errors import RecordDamaged
@@ -100,11 +100,11 @@ def _about_ranges(tree: Tree, asked: Sequence[KeyRange]) -> _Answer:
             continue
         runs: list[Run] = []
         ranges.append(runs)
-        for keys, values in tree.runs(start, end):
+        for leaf in tree.leaves(start, end):
             if room <= 0:
-                return _Answer(b"", [], ranges, keys[0])
-            runs.append((keys, values))
-            room -= leaf_of(keys, values).memory_bytes
+                return _Answer(b"", [], ranges, leaf.keys[0])
+            runs.append((leaf.keys, leaf.values))
+            room -= leaf.memory_bytes
     return _Answer(b"", [], ranges)
 
 
@@ -164,7 +164,9 @@ class Reconciliation:
         tree, count = self.trees[self._tree], len(answered.ranges)
         further: list[KeyRange] = []
         for (low, high, size, _), found in zip(self._waiting[:count], answered.ranges, strict=True):
-            if isinstance(found, list):
+            if isinstance(found, list) and len(found) > 2 and not size and high is None:  # mostly whole leaves
+                tree = tree.extended(found)
+            elif isinstance(found, list):
                 entries: dict[bytes, bytes | None] = dict.fromkeys(islice(tree.keys_from(tree.count_before(low)), size))
                 for keys, values in found:
                     entries.update(zip(keys, values, strict=True))

@@ -133,6 +133,30 @@ class Tree:
                 start += len(leaf.keys) - at
             yield leaf.keys[part], leaf.values[part]
 
+    def leaves(self, start: int, end: int, below: Page | None = None) -> Iterator[Leaf]:
+        """Yields the same entries as `runs`, for a worker that copies many. It reads the children of a branch together."""
+        page = below or self.root
+        if isinstance(page, Branch):
+            starts = list(accumulate(page.counts, initial=0))
+            first, last = max(0, bisect_right(starts, start) - 1), bisect_left(starts, end)
+            for child, offset in zip(self._pages_of(page.children[first:last]), starts[first:], strict=False):
+                yield from self.leaves(start - offset, end - offset, child)
+        elif keys := page.keys[(part := slice(max(0, start), end))]:
+            yield page if len(keys) == len(page.keys) else leaf_of(keys, page.values[part])
+
+    def in_memory(self, below: Page | None = None) -> Page:
+        """Returns the root with all pages below it, for a worker."""
+        page = below or self.root
+        if isinstance(page, Leaf):
+            return page
+        return Branch(page.keys, list(map(self.in_memory, self._pages_of(page.children))), page.counts, page.height)
+
+    def _pages_of(self, children: list[Child]) -> Iterator[Page]:
+        for at in range(0, len(children), LEAVES_MAX):
+            some = children[at : at + LEAVES_MAX]
+            stored = iter(self.snapshot.load_many([child for child in some if isinstance(child, bytes)]))
+            yield from (next(stored) if isinstance(child, bytes) else child for child in some)
+
     def keys_from(self, rank: int) -> Iterator[bytes]:
         return chain.from_iterable(keys for keys, _ in self.runs(rank, self.size))
 
@@ -194,6 +218,13 @@ class Tree:
         root = _root_of(change.below(self.root, sorted(entries)))
         return type(self)(root, count_of(root), self.memory_bytes + change.growth, self.snapshot)
 
+    def extended(self, runs: Sequence[Run]) -> Self:
+        """Returns the tree with a further leaf for each run. Their keys have to ascend, and to be above all present ones."""
+        leaves = [leaf_of(keys, values) for keys, values in runs]
+        change = _Change(self, {}, {})
+        root = _root_of(change.behind(self.root, leaves))
+        return type(self)(root, count_of(root), self.memory_bytes + change.growth, self.snapshot)
+
     def after(self, flushed: Flushed) -> Self:
         """The same entries in the next snapshot. Pages that the flush has written leave memory. If it has stored a state from
         which this one does not descend, the pages that only this one needs are read."""
@@ -212,7 +243,7 @@ class Tree:
 
 
 class _Change:
-    """One call of `with_entries`."""
+    """One call of `with_entries` or `extended`."""
 
     __slots__ = ("_entries", "_replaced", "_tree", "growth")
 
@@ -242,6 +273,20 @@ class _Change:
             end = start
         after = Branch(keys, children, counts, page.height, page.origin)
         return ([], [after]) if keys is page.keys else _split_branch(after, page is self._tree.root)
+
+    def behind(self, page: Child, leaves: list[Leaf]) -> _Pages:
+        """Returns the pages that take the place of the last one of its level, if these leaves follow."""
+        if isinstance(page, bytes):
+            page = self._tree.snapshot.load_to_change(page)
+            self.growth += page.memory_bytes
+        if isinstance(page, Leaf):
+            self.growth += sum(leaf.memory_bytes for leaf in leaves)
+            leaves = [Leaf(page.keys, page.values, page.memory_bytes), *leaves] if page.keys else leaves
+            return [_separator(lower.keys[-1], upper.keys[0]) for lower, upper in pairwise(leaves)], leaves
+        separators, pages = self.behind(page.children[-1], leaves)
+        children, counts = [*page.children[:-1], *pages], [*page.counts[:-1], *map(count_of, pages)]
+        after = Branch(page.keys + separators, children, counts, page.height, page.origin)
+        return _split_branch(after, page is self._tree.root)
 
     def _leaf_after(self, leaf: Leaf, changed: list[bytes]) -> Leaf:
         keys, values, growth, old = leaf.keys.copy(), leaf.values.copy(), 0, None

@@ -1,0 +1,79 @@
+"""R5, T4: a node that lacks a collection of moderate size gets its pages as they are, and logs them."""
+
+import pytest
+from tests.sim.day import Day
+
+from ringwise.core.cluster.formats import Format
+from ringwise.core.cluster.topology import Topology
+from ringwise.core.data.collections import collection_sync, reconciliation
+from ringwise.core.repair import range_sync
+from ringwise.sim.small_ring import small_ring
+from ringwise.sim.small_trees import small_trees
+
+NUMBERS = " ".join(map(str, range(40)))
+WRITES = [f"{command} {NUMBERS}" for command in ("HSET h", "SADD s", "ZADD z", "RPUSH l")]
+WRITES += ["HEXPIREAT h 4102444800 FIELDS 1 2", "HINCRBY h 4 1", "HDEL h 4", "SREM s 1", "XADD x 1-1 a b"]
+LATER = "HSET h 0 new", "SADD s new", "ZINCRBY z 50 1", "LPOP l", "XADD x 2-1 c d"
+READS = (
+    "HGETALL h",
+    "HEXPIRETIME h FIELDS 1 2",
+    "SMEMBERS s",
+    "ZRANGE z 0 -1 WITHSCORES",
+    "LRANGE l 0 -1",
+    "XRANGE x - +",
+)
+
+
+@pytest.fixture
+def heads(monkeypatch):
+    """Has the collections that were sent with all their pages."""
+    sent, send = [], collection_sync._with_all_pages
+    with small_ring(), small_trees(20), monkeypatch.context() as patch:
+        patch.setattr(reconciliation, "FROM_BYTES", 100_000)
+        patch.setattr(range_sync, "MUCH", 1)
+        patch.setattr(collection_sync, "_with_all_pages", lambda state: (send(state), sent.append(state[:8]))[0])
+        yield sent
+
+
+def run(day, machine, level, lines):
+    replies = []
+    for line in lines:
+        day.until(lambda: all(node.store.pressure < 1 for node in day.cluster.nodes))
+        replies.append(day.call(machine, "RW.AT", level, *line.split()))
+    assert not any(isinstance(reply, Exception) for reply in replies), replies
+    return replies
+
+
+@pytest.mark.parametrize("memtable_bytes", [3_000, 1_000_000], ids=["stored pages", "only the log"])
+@pytest.mark.parametrize("is_upgraded", [True, False])
+def test_a_returning_owner_keeps_them_and_their_later_changes_through_a_crash(
+    heads, monkeypatch, memtable_bytes, is_upgraded
+):
+    monkeypatch.setattr(Topology, "allows", lambda _, feature: is_upgraded or feature < Format.WHOLE_HEADS)
+    day = Day(memtable_bytes=memtable_bytes, cache_bytes=2_000, hints=False, repairs=False)
+    first, _, third = day.machines
+    day.lose(third)
+    run(day, first, "quorum", WRITES)
+    day.wait(3_000)
+    third.start()
+    day.until(lambda: all(all(map(node.is_up, node.topology.members)) for node in day.cluster.nodes))
+    third.input(third.node.repair.begin)
+    day.until(lambda: third.node.repair.tally.rounds)
+    assert third.node.repair.tally.received == 5 and len(heads) == 5 * is_upgraded
+    run(day, first, "all", LATER)
+    expected = run(day, first, "one", READS)
+    day.lose(*day.machines)
+    third.start()
+    assert run(day, third, "one", READS) == expected
+
+
+def test_a_new_owner_gets_more_collections_than_a_donor_prepares_at_once(heads, monkeypatch):
+    """Beside nodes of the release before, each of them takes a supplement."""
+    monkeypatch.setattr(Topology, "allows", lambda _, feature: feature < Format.WHOLE_HEADS)
+    monkeypatch.setattr(collection_sync, "SENT_WHOLE_MAX", 100)
+    monkeypatch.setattr("ringwise.core.repair.bootstrap.TRIES_MAX", 0)
+    day = Day(spares=1)
+    first, *_, new = day.machines
+    run(day, first, "all", [f"SADD {{{number % 3}}}{number} 1 2 3 4 5 6" for number in range(60)])
+    day.grow(first, new)
+    assert new.node.bootstrap.received > 40 and not new.node.bootstrap.unreadable and not heads
