@@ -4,6 +4,7 @@
 
 The third node is either replaced by an empty one, or returns after it has missed writes for which there are no hints. The nodes
 have more data than memory. The time counts from the node's first answer until it has its data and all nodes are quiet.
+That includes the wait for its first round of anti-entropy, and the collection of tombstones meanwhile.
 Afterwards, repairs have to end without a difference.
 
 With `--clients`, one client reads and writes meanwhile, and its requests count, too.
@@ -33,7 +34,7 @@ from checks import releases
 
 OPTIONS = "--memtable-mb=16", "--cache-mb=32", "--hints-max=1"
 VALUE_BYTES = 300
-LOOK_S = 0.5  # a look costs the nodes about a millisecond
+LOOK_S = 1.0  # a look costs the nodes about a millisecond
 SYNC_S_MAX = 900.0
 REQUEST_PAUSE_S = 0.002
 
@@ -111,8 +112,8 @@ def measure(trial: Trial, behind: Sequence[str], case: Case, keys: int, clients:
         return _tally(third.port, "received") + sum(_tally(port, "sent") for port in ports[:2])
 
     def has_everything() -> bool:
-        if missed:  # a few keys have hints
-            return repaired() - repaired_before >= 0.99 * len(missed)
+        if missed:  # a few keys have hints, and the others may collect expired ones before it has them
+            return repaired() - repaired_before >= 0.99 * len(missed) or _tally(third.port, "equal") > 0
         return third.process is not None and " filled " in third.process.said()
 
     third.start(behind)

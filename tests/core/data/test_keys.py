@@ -4,7 +4,16 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ringwise.core.data.keys import KEY_BYTES_LIMIT, BucketIncarnation, hash48, key_of, split_storage_key, storage_key
+from ringwise.core.data.keys import (
+    KEY_BYTES_LIMIT,
+    BucketIncarnation,
+    hash48,
+    key_of,
+    position_of,
+    row_in,
+    split_storage_key,
+    storage_key,
+)
 from ringwise.core.errors import KeyTooLong, RecordDamaged
 
 keys = st.binary(max_size=300)
@@ -24,6 +33,7 @@ def test_keys_come_back(bucket: BucketIncarnation, key: bytes, row: bytes, slot:
     rkey = bucket.row_key(key, row)
     assert key_of(rkey) == key
     assert split_storage_key(storage_key(slot, rkey)) == (slot, rkey)
+    assert row_in(storage_key(slot, rkey)) == (position_of(slot, key), rkey)
 
 
 @given(st.lists(st.tuples(slots, buckets, keys), max_size=20))
@@ -39,8 +49,9 @@ def test_a_damaged_key_is_noticed(slot: int, key: bytes, data: st.DataObject) ->
     stored = bytearray(storage_key(slot, BucketIncarnation(0, 0).row_key(key)))
     at = data.draw(st.integers(8, len(stored) - 1))  # the hash, the length or the key
     stored[at] ^= data.draw(st.integers(1, 255))
-    with pytest.raises(RecordDamaged):
-        split_storage_key(bytes(stored))
+    for split in (split_storage_key, row_in):
+        with pytest.raises(RecordDamaged):
+            split(bytes(stored))
 
 
 @given(st.binary(max_size=40))

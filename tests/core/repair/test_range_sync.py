@@ -14,6 +14,7 @@ from ringwise.core.data.merging.versions import Write
 from ringwise.core.hybrid_clock import stamp_at
 from ringwise.core.peers import messages
 from ringwise.core.peers.chunks import decode_chunk
+from ringwise.core.repair.range_sync import JOINS_MAX
 from ringwise.core.timers import SOON
 
 CONFIG = NodeConfig(repair_interval_ms=0)
@@ -129,3 +130,12 @@ def test_a_copy_keeps_the_limit_of_keys_a_second():
     outage.write(TAGGED)
     outage.repair.begin()
     assert not outage.until(outage.is_equal, 800) and outage.until(outage.is_equal, 400)
+
+
+def test_a_turn_joins_only_a_part_of_a_page():
+    outage = Outage()
+    outage.write(TAGGED, (0, 1, 2), age_ms=90_000)
+    outage.write(TAGGED)
+    outage.repair.begin()
+    assert outage.until(outage.is_equal, 500)
+    assert max(len(decode_chunk(chunk).rkeys) for chunk in outage.store.log) == JOINS_MAX

@@ -39,6 +39,9 @@ KEY_AT = BUCKET_BYTES + 2  # where the key begins in a row key
 _SIZES = [size.to_bytes(2, "big") for size in range(USUAL_KEY_BYTES + 1)]  # of most keys
 _HASH_AT = 2 + BUCKET_BYTES
 _REST_AT = _HASH_AT + HASH_BYTES
+_NAME_AT = _REST_AT + 2
+_REST, _NAME = slice(_REST_AT, None), slice(_NAME_AT, None)
+_unpack_head = Struct(f">H{BUCKET_BYTES}sQ").unpack_from
 _PAGE = bytes(HASH_BYTES + 2)
 _pack_head = Struct(f">H{BUCKET_BYTES}s{HASH_BYTES}s").pack  # it cuts longer bytes
 
@@ -115,6 +118,16 @@ def position_of(slot: int, key: bytes) -> int:
 def position_in(stored: bytes) -> int:
     """The position of a storage key."""
     return int.from_bytes(stored[:2] + stored[_HASH_AT:_REST_AT]) >> _CUT_BITS
+
+
+def row_in(stored: bytes) -> tuple[int, bytes]:
+    """Returns `position_in`, and the row key of `split_storage_key`. HOT: most keys are intact, and have no `row`."""
+    if len(stored) >= _NAME_AT:
+        slot, bucket, hash_and_length = _unpack_head(stored)
+        hashed = hash_and_length >> 16
+        if hashed == xxh3_64_intdigest(stored[_NAME]) >> 16 and hash_and_length & 0xFFFF == len(stored) - _NAME_AT:
+            return slot << POSITION_BITS | hashed >> _CUT_BITS, bucket + stored[_REST]
+    return position_in(stored), split_storage_key(stored)[1]
 
 
 def slots_of_range(start: int, end: int) -> tuple[int, int]:

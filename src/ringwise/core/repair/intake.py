@@ -60,6 +60,7 @@ class Intake(NodeProtocol):
         self._catch_up, self._peer, self._count = catch_up, peer, count
         self.is_new_owner = is_new_owner
         self.gained = 0  # such records so far
+        self.joins = 0  # with a record of this node, so far
 
     def store_page(self, page: dict[bytes, bytes], old: float = inf, in_haste: bool = False) -> list[bytes]:
         """Takes the intact records of a page whose stamps are below `old`. Returns the row keys for which that has failed."""
@@ -104,6 +105,7 @@ class Intake(NodeProtocol):
             is_ordinary = local and _is_simple(local) and not (is_linearizable(local) or is_linearizable(record))
             if local and is_ordinary and local != record and versions.merge(local, record) == record:
                 rows.bases[at] = local[CHECKSUM]
+                self.joins += 1
 
     def merge(self, records: dict[bytes, bytes]) -> list[Merged]:
         """Joins each record with this node's own. Those that wait for the disk or the peer do so side by side."""
@@ -129,6 +131,7 @@ class Intake(NodeProtocol):
             self._loader.wait_for(slot, rkey)
         if not may_store or local is None:
             return None
+        self.joins += bool(local)
         state: bytes | None
         if is_head(record) and not local:
             state = decode_head(record, lambda *_: Snapshot())

@@ -49,7 +49,9 @@ MUCH = 32  # differing hashes in an answer. To descend into them costs more than
 COPIED_FOR_ONE = 32  # records cost as much to copy as it costs to find one in the trees
 RECORD_BYTES = 512  # a larger record counts as several of these
 GAP_KEYS = 8  # between two leaves that differ: to list so many more is cheaper than another question
-OWNER_KEYS_MAX = 500  # in a page for an owner, which looks each key up. The store reads about so many in a turn
+NEARLY_ALL = 0.9  # of a page. If an owner lacks less, to read its own range is cheaper than to look up the equal keys
+LOOKUPS_MAX = 500  # of an owner, between two pauses: the store reads about so many keys in a turn
+JOINS_MAX = 100  # the same for keys that it has: some milliseconds
 BATCH_KEYS_FIRST = 32  # the size of the records is not known yet
 BATCH_KEYS_MAX = 100  # a key on the disk takes the event loop some twenty microseconds, during which requests wait
 BATCH_BYTES = 512 * 1024  # if records vary, twice as much is under way, beside one value of any size: less than 1 MiB
@@ -68,6 +70,7 @@ class RangeSync(NodeProtocol):
         self._batch_keys = BATCH_KEYS_FIRST
         self._lacks_most = intake.is_new_owner  # of the last page
         self._has_paid = False  # to copy it
+        self._were_absent = False  # most of the keys that it has last stored
 
     # -- between owners
 
@@ -138,7 +141,7 @@ class RangeSync(NodeProtocol):
                 self.is_copying = False
             gained, listed = self._intake.gained - gained, len(page.rkeys)
             self._pace.pay(self._peer, "records", gained, asked_ms)
-            self._lacks_most, self._has_paid = 2 * gained > listed, _pays(gained, page.records)
+            self._lacks_most, self._has_paid = gained > NEARLY_ALL * listed, _pays(gained, page.records)
             if not self._has_paid:
                 yield Finding(keys.start, listed, (), gained, _pays(_count_newer(own, page, old), list(own.values())))
                 return
@@ -147,14 +150,18 @@ class RangeSync(NodeProtocol):
 
     def _copy_old_records(self, keys: Range, old: int) -> tuple[DigestsReply, dict[bytes, bytes]]:
         """Takes the records of one page whose stamps are below `old`. Returns the page, and the own records that it has read."""
-        page, theirs = self._ask_for_records(keys, OWNER_KEYS_MAX if self._has_paid else self._responder.page_keys)
+        page, theirs = self._ask_for_records(keys, self._page_keys if self._has_paid else self._responder.page_keys)
         own = {} if self._lacks_most else self._own_records(keys._replace(end=page.end))
+        rows = [row for row in theirs.items() if row[1] != own.get(row[0])] if own else list(theirs.items())
         self.remote.check()
-        self._intake.store_page(
-            {rkey: each for rkey, each in theirs.items() if each != own.get(rkey)} if own else theirs, old
-        )
-        unsent = set(page.rkeys).difference(theirs, own)
-        large = self._keys_of(page, [rkey for rkey in unsent if not is_memory_row(rkey)])
+        while rows:
+            count, joins = LOOKUPS_MAX if self._were_absent else JOINS_MAX, self._intake.joins
+            self._intake.store_page(dict(rows[:count]), old)
+            self._were_absent = (self._intake.joins - joins) * LOOKUPS_MAX < min(count, len(rows)) * JOINS_MAX
+            if rows := rows[count:]:
+                self.remote.pause()
+        unsent = filterfalse(theirs.__contains__, page.rkeys)
+        large = self._keys_of(page, [rkey for rkey in unsent if not (rkey in own or is_memory_row(rkey))])
         while batch := self.next_batch(large):
             asked_ms = self.wait_for_room()
             self.fetch(batch)
@@ -164,7 +171,7 @@ class RangeSync(NodeProtocol):
 
     def _own_records(self, keys: Range) -> dict[bytes, bytes]:
         """Reads a page of this node's records past the cache, so that equal ones need no look-up. It may lack some."""
-        limit, bytes_max = 2 * min(OWNER_KEYS_MAX, self._page_keys), 2 * self._page_bytes
+        limit, bytes_max = 2 * self._page_keys, 2 * self._page_bytes
         rows, _ = self._job.list_rows(
             partial(self._store.read_range, keys.start, keys.end, limit, keys.wanted, bytes_max)
         )

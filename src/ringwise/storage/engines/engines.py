@@ -20,7 +20,7 @@ from pathlib import Path
 import msgspec
 
 from ringwise.core.cluster.ring import ALL_SLOTS
-from ringwise.core.data.keys import is_btree_row
+from ringwise.core.data.keys import BUCKET_BYTES, is_btree_row
 from ringwise.storage.disk import sync_path
 from ringwise.storage.engine import READ_BYTES, Pairs
 from ringwise.storage.engines.btree import DATA_FILE, BtreeEngine
@@ -35,6 +35,7 @@ LSM_DIRECTORY = "engine"
 BTREE_DIRECTORY = "btree"
 _JOURNAL = "journal-"  # the position of its flush follows
 
+_BUCKET = slice(2, 2 + BUCKET_BYTES)  # of a storage key
 _decode_run = msgspec.msgpack.Decoder(Pairs).decode
 
 
@@ -251,9 +252,8 @@ class _Writer:
 
     def add(self, records: Sequence[tuple[bytes, bytes]]) -> None:
         self._engines.lsm.sizes.note(records)
-        run = [pair for pair in records if is_btree_row(pair[0][2:])]
-        if run:
-            self._runs.append(run)
+        if any(map(is_btree_row, {key[_BUCKET] for key, _ in records})):
+            self._runs.append([pair for pair in records if _is_for_btree(pair[0])])
             records = [pair for pair in records if not _is_for_btree(pair[0])]
         self._tables.add(records)
 

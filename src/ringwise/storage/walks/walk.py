@@ -34,8 +34,8 @@ from ringwise.core.data.keys import (
     key_of,
     position_in,
     position_of,
+    row_in,
     slots_of_range,
-    split_storage_key,
 )
 from ringwise.core.store.interface import NamesCallback
 from ringwise.storage.engine import Engine, Worker
@@ -55,6 +55,7 @@ INDEX_BITS = 12  # a million rows in groups of 250
 JUMPS_MAX = 1000  # over rows of other buckets, in one page; each takes as long as ten rows
 
 _POSITION_MASK = (1 << POSITION_BITS) - 1
+_GROUP = slice(2 + BUCKET_BYTES)
 _row_key_in = itemgetter(1)
 
 
@@ -385,11 +386,17 @@ def walk_engine(
                 upto = last + 1
             keys.seek((int.from_bytes(group, "big") + 1).to_bytes(len(group), "big"))
         else:
-            rkey = split_storage_key(stored)[1]
-            rows.append((position, rkey))
-            read += len(rkey) if page is None else len(rkey) + page.add(rkey, keys.value())
-            count, last = count + 1, position
-            keys.next()
+            is_whole = upto >> POSITION_BITS > position >> POSITION_BITS  # then only the limits end the group early
+            while True:  # HOT
+                last, rkey = row = row_in(stored)
+                rows.append(row)
+                read += len(rkey) if page is None else len(rkey) + page.add(rkey, keys.value())
+                count += 1
+                keys.next()
+                if not (is_whole and count < room and read < read_max and keys.valid()):
+                    break
+                if (stored := keys.key())[_GROUP] != group:
+                    break
     rows.sort()
     return cut(rows[: bisect_left(rows, (upto, b""))], upto, limit)
 
