@@ -87,7 +87,7 @@ class RecordCache:
         """Records of one slot, which the engine has now. Removed ones (b"") leave the cache, because the engine knows of them.
         So do the entries of `memory` buckets, which are in memory already. In a full cache, a small record that nobody has read
         counts as evicted at once: a stream of writes must not push out what clients read."""
-        shard = self._shards[slot % self.shard_count]
+        shard, told = self._shards[slot % self.shard_count], b""
         for rkey, record in records:
             is_wanted = rkey in shard
             if is_wanted:
@@ -99,7 +99,9 @@ class RecordCache:
             is_bytes = type(record) is bytes
             size = len(rkey) + (len(record) if is_bytes else memory_size_of(record)) + ENTRY_BYTES
             if is_bytes and not is_wanted and self.bytes + size > self.bytes_max:
-                self._on_evicted(rkey)
+                if rkey[:BUCKET_BYTES] != told:  # as in `pass_by`, one key stands for its bucket in this slot
+                    told = rkey[:BUCKET_BYTES]
+                    self._on_evicted(rkey)
                 continue
             shard[rkey] = record
             self.bytes += size
