@@ -103,7 +103,7 @@ from ringwise.storage.memtable import cold_reads
 from ringwise.storage.pages.reader import row_of_page
 from ringwise.storage.store import Store
 from ringwise.storage.summaries import rows as summary_rows
-from ringwise.storage.summaries.deaths import DeathIndex
+from ringwise.storage.summaries.deaths import PARKED, DeathIndex
 from ringwise.storage.summaries.summaries import Summaries
 from ringwise.wire.frame import MALFORMED, FrameDamaged, FrameReader, frame
 from ringwise.wire.resp import PureParser, RequestParser
@@ -327,12 +327,13 @@ def drain_note() -> Decoder:
 def summary_row() -> Decoder:
     """The bytes as the head, the summary of a slot, marks, and a row of the index of deaths. A store opens, and reads them."""
     keys = [b"\xfet\0\0\0", b"\xfes\0\0\0" + bytes(8), b"\xfed\0\0\0" + bytes(13), b"\xfex\0\0\0" + bytes(8)]
+    keys += [b"\xfey\0\0\0" + bytes(8), PARKED + bytes(13)]
 
     def decode(data: bytes) -> object:
         medium, taken = Medium(), list[list[bytes]]()
         medium.summaries = dict.fromkeys(keys, data)
         engine = ModelEngine(medium)
-        summaries = Summaries(DeathIndex(engine, _Inline()), list, float)
+        summaries = Summaries(DeathIndex(engine, _Inline()), DeathIndex(engine, _Inline(), PARKED), list, float)
         head = summary_rows.load(engine, summaries)
         summaries.deaths.take(1, 1, taken.append)
         return head, taken, [bucket.leaves_of(0) for bucket in summaries.buckets.values()]

@@ -17,6 +17,7 @@ from ringwise.core.config import NodeConfig
 from ringwise.core.data.keys import BUCKET_BYTES, is_memory_row, key_of, position_of
 from ringwise.core.data.merging.field_times import expiries_around
 from ringwise.core.data.merging.lifetime import NEVER, lifetime
+from ringwise.core.data.merging.versions import is_dead
 from ringwise.core.errors import Failure, OverLimit, RecordDamaged
 from ringwise.core.handoff.hints import BUCKET as HINTS
 from ringwise.core.repair.merkle_tree import MerkleTree
@@ -205,7 +206,8 @@ class DictStore:
         ]
         return counts.unpack(sum(own))
 
-    expired_keys = 0
+    def expired_bytes(self, _bucket):
+        return {}
 
     def counts_by_slot(self, bucket):
         packed = {}
@@ -228,6 +230,9 @@ class DictStore:
         page = list(islice(rows, question.limit))
         self.looks_ms.update((rkey, until_ms + question.pause_ms) for rkey, _ in page)
         wanted = [(rkey, record) for rkey, record in page if question.wanted[slot_of_row(rkey)]]
+        for rkey, record in wanted if question.on_dead else ():
+            if is_dead(record, until_ms):
+                question.on_dead(rkey, record)
         accepted = [(rkey, record[:8]) for rkey, record in wanted if question.accepts(record)]
         then(accepted, len(page), until_ms if len(page) == question.limit else NEVER)
 

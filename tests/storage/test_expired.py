@@ -72,6 +72,6 @@ def test_a_collection_that_goes_on_marks_only_what_is_overdue_or_lingers() -> No
 
 
 def test_the_marks_take_at_most_a_quarter_of_the_cache() -> None:
-    machine = expiring(replace(ROOMY, cache_bytes=4 * 8 * 10))
+    machine = expiring(replace(ROOMY, cache_bytes=4 * 12 * 10))
     marked(machine)
     assert len(machine.due(ENDS_MS)[0]) == len(KEYS) and marked(machine) == 10

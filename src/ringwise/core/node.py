@@ -89,8 +89,10 @@ from ringwise.core.store.shared_state import SharedState, TopologyChange
 from ringwise.core.timers import SOON
 from ringwise.core.tombstones.collector import TombstoneCollector
 from ringwise.core.tombstones.expired_fields import ExpiredFields
+from ringwise.core.tombstones.last_contact import LastContacts
 from ringwise.core.tombstones.local_tombstones import LocalTombstones
 from ringwise.core.tombstones.quiescence import Background, QuiescenceBarrier
+from ringwise.core.tombstones.reclaimer import Reclaimer
 from ringwise.core.topology_requests import TopologyRequests
 from ringwise.core.tracking.tracked_keys import TrackedKeys
 from ringwise.core.transactions.bulk_locks import BulkLocks
@@ -248,15 +250,17 @@ class Node:
         self._refill = Refill(shared, self.repair.responder, step_acceptor)
         self.surplus_copies = SurplusCopies(shared, self.hints)
         self.given_up = GivenUpSlots(shared, self.hints, linearizable.settle)
-        background: list[Background] = [self.writes.quorum, self.repair, self.hints, self.merging, self.catch_up]
+        background: list[Background] = [self.writes.quorum, self.repair, self.merging, self.catch_up]
         background += [self.surplus_copies, held, settling, self.reads.quorum.repair]
         background += [self.participant, self.transactions]
-        self._barrier = QuiescenceBarrier(shared, background, forwarding.receipts.has_pending)
+        self._barrier = QuiescenceBarrier(shared, self.hints, background, forwarding.receipts.has_pending)
         self.rebalancing = Rebalancing(shared, paxos, self.bootstrap, self.given_up, self._barrier.ask)
         self._tombstones = LocalTombstones(shared, self._barrier, linearizable)
         expired_fields = ExpiredFields(shared, self.updates)
+        self._contacts = LastContacts(shared, started_ms)
+        self.reclaimer = Reclaimer(shared, self._contacts, self._barrier, self._tombstones, linearizable)
         self.tombstones = TombstoneCollector(
-            shared, self._tombstones, expired_fields, self._purges, self._barrier, chance
+            shared, self._tombstones, expired_fields, self._purges, self._barrier, self.reclaimer, chance
         )
 
         self.scripts = Scripts(peers, topology, self.now, step_acceptor.after_log)
@@ -333,6 +337,7 @@ class Node:
             messages.GetDigests: self.repair.responder.send_digests,
             messages.CheckTombstones: self._tombstones.answer_check,
             messages.Quiesce: self._tombstones.answer_quiesce,
+            messages.QuiesceWithout: self.reclaimer.answer,
             messages.DropTombstones: self._tombstones.answer_drop,
             messages.Silent: self._silent_peers.receive,
             messages.NextMove: self.rebalancing.receive,
@@ -443,6 +448,7 @@ class Node:
             self._slowness = now.slowness
             timers.wake_all()
         self.take_findings()
+        self._contacts.note()
         timers.run()
         timers.due_ms = min(timers.due_ms, now.now_ms + now.choose_sleep_ms(awaits_answers=self.peers.awaits_answers))
 
@@ -478,6 +484,7 @@ class Node:
 
     def link_down(self, link: Link) -> None:
         """A link is broken. Requests that wait for its answers ask other nodes, or fail."""
+        self._contacts.note()
         self.peers.link_down(link)
         self.eviction.doubt()
         if link.peer not in self.peers.links:

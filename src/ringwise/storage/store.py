@@ -446,7 +446,8 @@ class Store(Records, StoreLog):
             or self._logged_records >= REPLAY_RECORDS_MAX * share
             or self._collection_bytes >= self._memtable_bytes_max * share
             or self._removed - self._frozen_removed >= self._removed_max * share
-            or self._summaries.deaths.unflushed * DEATH_BYTES >= self._memtable_bytes_max
+            or (self._summaries.deaths.unflushed + self._summaries.parked.unflushed) * DEATH_BYTES
+            >= self._memtable_bytes_max
             or self._scrub.needs_flush
         )
         if not due and self._has_room(share):
@@ -563,6 +564,7 @@ class Store(Records, StoreLog):
         self.conditions.clear("flush_failed")
         self._reads.flushes += 1
         self._summaries.deaths.flushed()
+        self._summaries.parked.flushed()
         self._log.cut(self._engine.position)
         self._checkpoints.end_flush()
         self._share_cache()

@@ -25,7 +25,7 @@ Invariants
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import islice
@@ -159,6 +159,10 @@ class HintedHandoff(NodeProtocol):
     def is_quiescent(self) -> bool:
         """There are no hints, no copies of a fallback node, and no late writes (V8)."""
         return self.ready and not (self.waiting or self.unneeded or self._late.keys)
+
+    def is_quiescent_without(self, absent: Collection[NodeId]) -> bool:
+        """Returns the same, but allows hints for these members (V12)."""
+        return self.ready and not (self.waiting_for().keys() - absent or self.unneeded or self._late.keys)
 
     # -- keeping
 

@@ -15,7 +15,7 @@ from typing import NamedTuple, TypeAlias
 
 from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.peers.messages import NodeId
-from ringwise.core.store.counts import Counts, total, unpack
+from ringwise.core.store.counts import SIZE_AT, Counts, total, unpack
 
 
 class Sample(NamedTuple):
@@ -42,7 +42,11 @@ Samples: TypeAlias = Mapping[NodeId, Sequence[Sample]]  # by owner: one or more
 
 
 def samples_of(
-    packed: Mapping[int, int], expired: Mapping[int, int], roots: Sequence[int], owner_set: Sequence[int]
+    packed: Mapping[int, int],
+    expired: Mapping[int, int],
+    expired_bytes: Mapping[int, int],
+    roots: Sequence[int],
+    owner_set: Sequence[int],
 ) -> dict[int, Sample]:
     """By the number of each set that has records. All arguments are by slot; a `memory` bucket may have no roots."""
     slots_of = defaultdict[int, list[int]](list)
@@ -50,12 +54,16 @@ def samples_of(
         slots_of[owner_set[slot]].append(slot)
     return {
         number: Sample(
-            unpack(sum(map(packed.__getitem__, slots))),
-            sum(filter(None, map(expired.get, slots))) if expired else 0,
+            unpack(sum(map(packed.__getitem__, slots)) - (_sum_of(expired_bytes, slots) << SIZE_AT)),
+            _sum_of(expired, slots),
             reduce(xor, map(roots.__getitem__, slots)) if roots else 0,
         )
         for number, slots in slots_of.items()
     }
+
+
+def _sum_of(by_slot: Mapping[int, int], slots: Sequence[int]) -> int:
+    return sum(filter(None, map(by_slot.get, slots))) if by_slot else 0
 
 
 def supporters(sample: Sample, samples: Samples) -> list[NodeId]:

@@ -244,7 +244,9 @@ class KeyCounter(NodeProtocol):
                 yield
             packed, expired = store.counts_by_slot(bucket.prefix)
             tree = store.tree.buckets.get(bucket.prefix)
-            samples[bucket.number] = samples_of(packed, expired, tree.roots if tree else (), topology.owner_set)
+            samples[bucket.number] = samples_of(
+                packed, expired, store.expired_bytes(bucket.prefix), tree.roots if tree else (), topology.owner_set
+            )
             summed += len(packed)
         done(Report(sets, samples) if topology.epoch == epoch else Report((), {}))
 

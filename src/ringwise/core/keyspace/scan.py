@@ -263,8 +263,7 @@ class ScanCoordinator(NodeProtocol):
         page.end = request.end
         page.unread = sorted([(position, key) for key, position in request.names.items() if position < page.end])
         if page.is_judged:
-            page.alive, dead = agreed(page.unread, request.verdicts, self._topology)
-            page.unread = [name for name in page.unread if name[1] not in dead] if dead else page.unread
+            page.alive = agreed(page.unread, request.verdicts, self._topology)
         self._read(page, FIRST_READS)
 
     def _read(self, page: _PageInProgress, count: int) -> None:
@@ -315,7 +314,7 @@ class ScanCoordinator(NodeProtocol):
     # -- for other coordinators
 
     def name_keys(self, link: Link, message: messages.Scan) -> None:
-        """Answers with the keys that this node has, deleted ones included."""
+        """Answers with the keys that this node has. Without verdicts, that includes deleted ones."""
         topology = self._topology
         first, last = message.start >> POSITION_BITS, (message.end - 1) >> POSITION_BITS
         count = min(message.limit, self.count_max)

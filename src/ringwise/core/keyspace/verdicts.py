@@ -2,6 +2,8 @@
 
 Each owner adds a verdict to each key that it names: whether the key exists, and the checksum of its record. If all owners that
 have answered for a slot agree, a read at the level of the scan would find just that record. Only the other keys are read.
+
+An owner does not name its deleted and expired keys. If another one has missed a deletion, it alone names the key, which is read.
 """
 
 from __future__ import annotations
@@ -18,10 +20,10 @@ from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import POSITION_BITS
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.linearizable import is_linearizable
-from ringwise.core.data.record import CHECKSUM_BYTES, FORM_AT, PLAIN, ROWS, head_of
+from ringwise.core.data.record import CHECKSUM_BYTES, FORM_AT, GENERAL, PLAIN, ROWS, head_of
 from ringwise.core.peers.messages import NodeId
 
-_UNJUDGED, _ALIVE, _DEAD = b"?", b"+", b"-"  # a verdict begins with one of them
+_UNJUDGED, _ALIVE = b"?", b"+"  # A verdict begins with one of them. A key with any other one is read, too.
 
 Names: TypeAlias = list[tuple[int, bytes]]  # positions and keys
 ByOwner: TypeAlias = dict[NodeId, dict[bytes, bytes]]  # verdicts, by owner and key
@@ -34,35 +36,29 @@ def verdict_on(wall_ms: int, record: bytes | None) -> bytes:
     form = record[FORM_AT]
     if form == PLAIN:
         return _ALIVE + record[:CHECKSUM_BYTES]
-    if (
-        is_linearizable(record)
-        or (form == ROWS and len(record) >= INDEX_FROM_BYTES_DEFAULT)
-        or versions.is_partial(record)
-    ):
+    if (form == ROWS and len(record) >= INDEX_FROM_BYTES_DEFAULT) or versions.is_partial(record):
         return _UNJUDGED
+    if is_linearizable(record):  # Only a deletion needs no clock, such as the release of a lock.
+        return b"" if form == GENERAL and versions.visible_version(record, 0) is None else _UNJUDGED
     try:
-        return (_DEAD if versions.visible_version(head_of(record), wall_ms) is None else _ALIVE) + record[
-            :CHECKSUM_BYTES
-        ]
+        return b"" if versions.visible_version(head_of(record), wall_ms) is None else _ALIVE + record[:CHECKSUM_BYTES]
     except PageUnreadable:
         return _UNJUDGED
 
 
-def agreed(names: Names, verdicts: ByOwner, topology: Topology) -> tuple[set[bytes], set[bytes]]:
-    """The keys that exist, and those that do not, by all owners that have answered for their slots. HOT"""
+def agreed(names: Names, verdicts: ByOwner, topology: Topology) -> set[bytes]:
+    """Returns the keys that exist, by all owners that have answered for their slots. HOT"""
     owner_set = topology.owner_set
     by_set: dict[int, list[bytes]] = defaultdict(list)
     for position, key in names:
         by_set[owner_set[position >> POSITION_BITS]].append(key)
     alive: set[bytes] = set()
-    dead: set[bytes] = set()
     for number, keys in by_set.items():
         owners = topology.sets[number].serving
         common = _common([list(map(of.get, keys)) for owner, of in verdicts.items() if owner in owners])
         kinds = [verdict and verdict[:1] for verdict in common]
         alive.update(compress(keys, map(eq, kinds, repeat(_ALIVE))))
-        dead.update(compress(keys, map(eq, kinds, repeat(_DEAD))))
-    return alive, dead
+    return alive
 
 
 def _common(columns: Sequence[list[bytes | None]]) -> list[bytes | None]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-is_internal_key = re.compile(rb"(?:decision|\{[^}]+\}receipt):[0-9a-f]{20}:[0-9a-f]+:[0-9a-f]+").fullmatch
+is_internal_key = re.compile(rb"(?:decision|\{[^}]+\}receipt):([0-9a-f]{20}):([0-9a-f]+):[0-9a-f]+").fullmatch
 
 
 def decision_key(run: bytes, stamp: int, chance: int) -> bytes:
@@ -14,3 +14,9 @@ def decision_key(run: bytes, stamp: int, chance: int) -> bytes:
 
 def receipt_key(group: bytes, run: bytes, stamp: int, chance: int) -> bytes:
     return b"{%b}receipt:%b:%x:%x" % (group, run.hex().encode(), stamp, chance)
+
+
+def origin_of(key: bytes) -> tuple[bytes, int] | None:
+    """Returns the run and the stamp in an internal key, or None for any other key."""
+    match = is_internal_key(key)
+    return (bytes.fromhex(match[1].decode()), int(match[2], 16)) if match else None

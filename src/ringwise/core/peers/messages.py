@@ -430,6 +430,20 @@ class QuiesceReply(Answer, frozen=True, tag=18):
     """They have ended."""
 
 
+class QuiesceWithout(_Request, frozen=True, tag=140):
+    """Asks the same as `Quiesce`, but hints for the absent members may stay (V12)."""
+
+    absent: list[NodeId]
+
+
+class LastContact(Answer, frozen=True, tag=141):
+    """Tells what a member's clock and next actor were when it last sent a frame to any of the absent ones."""
+
+    stamp: int
+    next_actor: bytes
+    wall_ms: int  # No command that the member still runs judges expiry by an earlier time.
+
+
 class DropTombstones(_Request, frozen=True, tag=19):
     """Asks an owner to remove these records, if they are still the same (V8)."""
 

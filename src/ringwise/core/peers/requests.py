@@ -30,7 +30,7 @@ class Peers:
     """The other members, as a coordinator uses them."""
 
     # What each request uses. Python finds attributes more slowly if more than 30 of them are not in slots.
-    __slots__ = ("__dict__", "_outstanding", "_queues", "_timer", "_unsent", "last_id", "links", "me", "now")
+    __slots__ = ("__dict__", "_outstanding", "_queues", "_timer", "_unsent", "last_id", "links", "me", "now", "sent_to")
 
     def __init__(self, me: NodeId, config: NodeConfig, distant: Container[NodeId] = ()) -> None:
         self.me = me
@@ -53,6 +53,7 @@ class Peers:
         self._queues: set[NodeId] = set()  # peers with requests that wait in a window
         self._with_windows: set[NodeId] = set()  # peers that may have a request in a window, waiting or sent
         self._unsent: list[Link] = []  # links with frames of this turn
+        self.sent_to: set[NodeId] = set()  # These have got frames since tombstones/last_contact.py last looked.
         self.last_id = 0  # the greatest request id so far
         self._huge = me, 0  # the peer that has got the last huge request, and its id
         self.heard_ms: dict[NodeId, float] = {}  # when each peer has last answered
@@ -165,7 +166,8 @@ class Peers:
         if links := self._unsent:
             self._unsent = []
             for link in links:
-                link.flush()
+                if link.flush():
+                    self.sent_to.add(link.peer)
 
     def _send_queued(self) -> None:
         for peer in sorted(self._queues):

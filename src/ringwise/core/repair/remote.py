@@ -85,6 +85,11 @@ class Remote(NodeProtocol):
         self._send(messages.Write, self._clock.last, chunk)
         return self._only_answer(WriteReply).refused
 
+    def ask(self, kind: Callable[..., messages.Message], answer: type[A], *fields: object) -> Callable[[], A]:
+        """Sends any question, and returns a function that waits for its answer. So several peers can work side by side."""
+        self._send(kind, *fields)
+        return lambda: self._only_answer(answer)
+
     def read(self, rkeys: list[bytes], digests: list[bytes]) -> Iterator[dict[int, bytes | None]]:
         """Asks at once for the records of one incarnation that have other digests. The caller has to `close`.
 

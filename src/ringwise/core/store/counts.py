@@ -16,6 +16,7 @@ _KEYS_AT, _EXPIRING_AT, _ENDS_AT = range(_BITS, 4 * _BITS, _BITS)
 _ENDS_BITS = 64 + _BITS
 SIZE_AT = _ENDS_AT + _ENDS_BITS
 PACKED_BYTES = (SIZE_AT + 64) // 8
+TOMBSTONE_BYTES = 1_024  # Up to this size, what is left of a deleted key does not count towards a quota (S11).
 PLAIN_KEY = 1 | 1 << _KEYS_AT  # the counts of a plain record, without its size
 
 
@@ -24,13 +25,15 @@ class Counts(NamedTuple):
     keys: int = 0  # records that are not deleted. An expired one counts until it is collected (V8)
     expiring: int = 0  # keys with a time to live
     ends_ms: int = 0  # the mean time at which they expire
-    size_bytes: int = 0  # of all records with their row keys, about
+    size_bytes: int = 0  # of the records with their row keys, about. Small tombstones count for nothing
 
 
 def pack(rkey: bytes, record: bytes, life: Lifetime) -> int:
     """The counts of one record."""
     if not record:
         return 0
+    if not life.ends_ms and size_of(record) <= TOMBSTONE_BYTES:
+        return 1
     counts = (PLAIN_KEY if life.ends_ms else 1) | len(rkey) + size_of(record) << SIZE_AT
     if 0 < life.ends_ms < NEVER:
         counts |= 1 << _EXPIRING_AT | life.ends_ms << _ENDS_AT
@@ -45,6 +48,11 @@ def unpack(packed: int) -> Counts:
         fields.append(max(0, field - (1 << bits - 1)))
     records, keys, expiring, ends_ms = fields
     return Counts(records, keys, expiring, min(NEVER - 1, ends_ms // max(1, expiring)), max(0, packed))
+
+
+def keys_in(packed: int) -> int:
+    """Returns `unpack(packed).keys`, or a huge number if that is negative."""
+    return packed >> _KEYS_AT & (1 << _BITS) - 1
 
 
 def are_equal(packed: int, other: int) -> bool:

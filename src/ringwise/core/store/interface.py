@@ -43,6 +43,9 @@ class DueQuestion(NamedTuple):
     accepts: Callable[[bytes], bool]  # it has to accept dead records, and need not get them. A worker may call it
     pause_ms: int  # a record that stays is due again after so long, at the earliest
     is_held_up: bool = False  # nothing can be collected at present
+    # While a member is away, this gets the row key and the record of each dead one in the wanted slots, perhaps in a worker.
+    # Those that can only wait are then parked, and are due again at the first question without it.
+    on_dead: Callable[[bytes, bytes], None] | None = None
 
 
 class Remains(Struct, gc=False):
@@ -253,6 +256,7 @@ class Store(Protocol):
         then: DigestsCallback,
     ) -> bool:
         """As `names`, with pairs (row key, verdict) in any order, and without those whose verdict is b"".
+        It may also leave out the rows of deleted and expired keys.
 
         A worker may call `verdict`. It gets None for a record that is damaged, and may for one too large to read along.
         """
@@ -269,9 +273,8 @@ class Store(Protocol):
     def counts_by_slot(self, bucket: bytes) -> tuple[Mapping[int, int], Mapping[int, int]]:
         """The packed counts of a bucket, and how many of these keys `due` has found expired, with records that stay for now."""
 
-    @property
-    def expired_keys(self) -> int:
-        """The number of such keys in all buckets and slots."""
+    def expired_bytes(self, bucket: bytes) -> Mapping[int, int]:
+        """Returns, by slot, how much of the counted size belongs to these expired keys."""
 
     def due(self, question: DueQuestion, then: DueCallback) -> None:
         """Finds records in the index of deaths (S9). They may have been replaced meanwhile. Ask one question at a time."""

@@ -9,8 +9,8 @@ The first owner of a slot finds its dead records in the store's index of deaths 
     DROP      the owners drop the record, if it is still the same, and         nor can a frame that was long on its way
               refuse frames from before the stamp
 
-This waits for a member that is away, however long: it may have a hint, or the last copy of the old value. That costs only
-space, and `status` names the member.
+This waits for a member that is away, however long: it may have a hint, or the last copy of the old value. Meanwhile the
+dead records go to reclaimer.py, which gets most of their space back, and `status` names the member.
 
 A key that is written meanwhile is no longer the same, and stays. If a lost frame leaves the record on one owner, repair brings it
 back to the others, and it is collected again.
@@ -36,6 +36,7 @@ from math import ceil, inf
 from operator import and_
 
 from ringwise.core.budget import URGENT, cost_ms
+from ringwise.core.cluster.first_live_owner import is_first
 from ringwise.core.cluster.ring import slot_of_row
 from ringwise.core.data.collections.indexed_collection import IndexedCollection
 from ringwise.core.data.collections.replaced_types import replaced_types
@@ -52,11 +53,14 @@ from ringwise.core.peers.messages import (
     encode,
 )
 from ringwise.core.peers.topology_sync import sync_topology
+from ringwise.core.store.interface import DueCallback
 from ringwise.core.store.shared_state import NodeProtocol, SharedState
 from ringwise.core.timers import SOON
+from ringwise.core.tombstones.backlog import DeadBacklog
 from ringwise.core.tombstones.expired_fields import ExpiredFields
 from ringwise.core.tombstones.local_tombstones import DeadRecord, LocalTombstones
 from ringwise.core.tombstones.quiescence import QuiescenceBarrier
+from ringwise.core.tombstones.reclaimer import Candidate, Reclaimer
 from ringwise.core.tombstones.removed_members import RemovedMembers
 from ringwise.core.transfer.purges import Purges
 
@@ -70,7 +74,6 @@ SPREAD_MS = 500.0  # over which it counts, because one command can remove more m
 SAVED_KEYS = 1_000
 KEY_READS = 5  # the collection of a record costs each owner as much as so many reads
 IDLE_MS = 500.0  # a node that has served no client for so long makes next to no pauses
-WAITING_PAGE_MS = 250.0  # between two pages while nothing can be collected: a percent of a core
 CALM_MS = 100.0  # until it asks again, if nothing is due
 CALM_SHARE = 0.1  # or up to so much of `collect_after_ms`, since few new records are due earlier
 STEP_MS = 10.0  # between two steps while it has work
@@ -121,6 +124,7 @@ class TombstoneCollector(NodeProtocol):
         fields: ExpiredFields,
         purges: Purges,
         barrier: QuiescenceBarrier,
+        reclaimer: Reclaimer,
         rng: random.Random,
     ) -> None:
         super().__init__(shared)
@@ -128,21 +132,22 @@ class TombstoneCollector(NodeProtocol):
         self.rounds = 0
         self.failed = 0  # rounds that ended early
         self.suspended = False  # no round begins
-        self.waits_for: list[NodeId] = []  # members without which nothing can be collected
+        self._waits_for: list[NodeId] = []  # The last round has failed, or could not begin, because of these members.
         self.behind_ms = 0  # for so long the next entry of the index has been due
         self._local = local
         self._fields = fields
         self._members = RemovedMembers(shared)
         self._purges = purges
         self._barrier = barrier
+        self._reclaimer = reclaimer
         self._rng = rng
+        self.backlog = DeadBacklog(shared, self._live_slots)
         # Finding dead records.
         self._is_finding = False
         self._is_members_turn = False  # the last page was one of the index
         self._next_page_ms = 0.0
         self._found_ms = 0.0  # the last dead record
         self._given_up = 0  # the records of the last round, if it has failed or could not begin
-        self._expired_keys = 0  # of the store, after the last page
         self._looks_left = 0  # entries of the index, in this step
         self._account = self._store.budget.account(lambda: self._now.now_ms)
         self._written = self._requests = 0  # of the store and the node, at the last step
@@ -167,6 +172,7 @@ class TombstoneCollector(NodeProtocol):
         self._not_quiescent: set[NodeId] = set()
         self._drops_own = False  # the other owners have dropped the records
         self._slots: tuple[int, bytes] = -1, b""  # an epoch, and the result of `_own_slots` for it
+        self._first_live: tuple[object, bytes] = None, b""  # It keeps the last result of `_live_slots`.
         self._timer = self._timers.add(self._go_on)
 
     @property
@@ -177,9 +183,16 @@ class TombstoneCollector(NodeProtocol):
     @property
     def waiting(self) -> int:
         """About how many dead records wait for this node: those that it has found, or its share of all its tombstones."""
+        if (held_up := self.backlog.present) is not None:
+            return max(held_up.records, self._given_up)
         counted = [each for prefix in self._live if (each := self._store.counts(prefix, b""))]
         tombstones = sum(each.records - each.keys for each in counted) // max(1, len(self._topology.owners[0]))
         return max(tombstones, self._given_up, len(self._next.records) + len(self._candidates.records))
+
+    @property
+    def waits_for(self) -> list[NodeId]:
+        """Returns the members without which the waiting records cannot be collected."""
+        return away if (away := self._away()) and self.waiting else self._waits_for
 
     @property
     def running(self) -> bool:
@@ -259,20 +272,37 @@ class TombstoneCollector(NodeProtocol):
 
     def _find(self) -> None:
         """Asks for the next page, if it is time: of the index, or of the members of collections that it has named."""
-        is_full = self._next.room <= 0 or not self._account.may_work or self._fields.is_full
+        is_full = self._next.room <= 0 or not self._account.may_work or self._fields.is_full or self._reclaimer.is_full
         is_early = self._now.now_ms < self._next_find_ms or self._looks_left <= 0
         if self.suspended or self._is_finding or is_full or is_early:
             return
         self._is_finding = True
-        limit, epoch = PAGE_NAMES if self.waits_for else self._portion, self._topology.epoch
+        limit, epoch = PAGE_NAMES if self._waits_for else self._portion, self._topology.epoch
         index_waits = self._is_members_turn or self._members.is_full or self._now.now_ms < self._next_page_ms
         self._is_members_turn = not (self._members.waiting and index_waits)
         if self._members.waiting and index_waits:
             self._members.find(limit, partial(self._add_members, epoch))
         else:
-            is_held_up = bool(self.waits_for or self._away())
             then, on_living = partial(self._add_page, epoch), partial(self._add_collection, epoch)
-            self._local.find_due(limit, self._own_slots(), is_held_up, then, on_living)
+            if self._away():
+                self._find_in_outage(limit, then, on_living)
+            else:
+                self._local.find_due(limit, self._own_slots(), bool(self._waits_for), then, on_living)
+
+    def _find_in_outage(
+        self, limit: int, then: DueCallback, on_living: Callable[[bytes, IndexedCollection], None]
+    ) -> None:
+        """No round can begin, so the dead records of the page go to the reclaimer."""
+        candidates, since_ms = list[Candidate | None](), self._now.wall_ms - self._config.collect_after_ms
+
+        def found(_page: list[tuple[bytes, bytes]], looked: int, next_ms: int) -> None:
+            self._reclaimer.add(list(filter(None, candidates)))
+            then([], looked, next_ms)
+
+        def on_dead(rkey: bytes, record: bytes) -> None:
+            candidates.append(Candidate.of(rkey, record, since_ms))
+
+        self._local.find_due(min(limit, PAGE_NAMES // 2), self._live_slots(), True, found, on_living, on_dead)
 
     def _add_collection(self, epoch: int, rkey: bytes, state: IndexedCollection) -> None:
         """It lives, but may have parts that do not."""
@@ -293,6 +323,13 @@ class TombstoneCollector(NodeProtocol):
             self._slots = topology.epoch, bytes(map(and_, first, still)) if 0 in still else first
         return self._slots[1]
 
+    def _live_slots(self) -> bytes:
+        """Returns a byte for each slot: 1 if this node is its first live owner."""
+        if self._first_live[0] != (state := (self._topology.epoch, self._away())):
+            me, is_up = self._peers.me, self._peers.is_up
+            self._first_live = state, self._topology.serving.where(lambda owners: is_first(owners, me, is_up))
+        return self._first_live[1]
+
     def _add_found(self, epoch: int, records: list[tuple[int, DeadRecord]], looked: int) -> None:
         """`records`: each with its slot."""
         self._is_finding = False
@@ -305,8 +342,8 @@ class TombstoneCollector(NodeProtocol):
                 found.add(record, owners[slot])
         if not before:
             self._first_ms = now_ms
-        if now_ms > self._found_ms + FORGET_INTERVALS * self._config.collect_interval_ms + WAITING_PAGE_MS + 1000:
-            self.waits_for, self._given_up = [], 0
+        if now_ms > self._found_ms + FORGET_INTERVALS * self._config.collect_interval_ms + 1000:
+            self._waits_for, self._given_up = [], 0
         # For each record that it finds, the other owners find one that it has to drop. Stale entries are cheap.
         self._account.spend(cost_ms(KEY_READS * len(owners[0]) * (len(found.records) - before) or looked / 2))
 
@@ -322,24 +359,21 @@ class TombstoneCollector(NodeProtocol):
         now_ms = self._now.now_ms
         late_ms = self._now.wall_ms - self._config.collect_after_ms - next_ms
         self.behind_ms = max(0, late_ms)
-        expired_before, self._expired_keys = self._expired_keys, self._store.expired_keys
-        is_in_vain = self._expired_keys <= expired_before and self._away()  # else DBSIZE gains from the next page
         calm_ms = max(CALM_MS, min(-late_ms, CALM_SHARE * self._config.collect_after_ms)) if late_ms < 0 else 0.0
-        self._next_page_ms = now_ms + (max(WAITING_PAGE_MS, calm_ms) if is_in_vain else calm_ms)
+        self._next_page_ms = now_ms + calm_ms
         self._find()
         self._timer.at(self._due_ms())
 
     def _away(self) -> list[NodeId]:
         """The members without which no round begins."""
-        away = [node for node in self._topology.members if node != self._peers.me and not self._peers.is_up(node)]
-        return sorted(away or self._topology.bootstrapping)
+        return self._reclaimer.absent or sorted(self._topology.bootstrapping)
 
     # -- a round
 
     def _begin(self) -> None:
         topology, waits_for = self._topology, self._away()
         if waits_for or self._store.failed or self._store.overloaded or self._shared.keeps_records:
-            self.waits_for, self._given_up = waits_for, len(self._next.records)
+            self._waits_for, self._given_up = waits_for, len(self._next.records)
             self._forget_found()  # they are due again later
             self._not_before_ms = self._now.now_ms + PAUSE_MS
             return
@@ -475,7 +509,7 @@ class TombstoneCollector(NodeProtocol):
             self._end_phase()
 
     def _give_up(self, waits_for: set[NodeId]) -> None:
-        self.waits_for = sorted(waits_for & set(self._topology.members) - {self._peers.me})
+        self._waits_for = sorted(waits_for & set(self._topology.members) - {self._peers.me})
         self._end(succeeded=False)
 
     def _end(self, *, succeeded: bool) -> None:
@@ -483,7 +517,7 @@ class TombstoneCollector(NodeProtocol):
         self.failed += not succeeded
         self._given_up = 0 if succeeded else len(self._candidates.records)
         if succeeded:
-            self.waits_for = []
+            self._waits_for = []
         else:
             self._not_before_ms = self._now.now_ms + PAUSE_MS * self._rng.uniform(0.5, 1.5)
         self._enter(Phase.IDLE)

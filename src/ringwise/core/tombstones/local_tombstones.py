@@ -118,6 +118,7 @@ class LocalTombstones(NodeProtocol):
         is_held_up: bool,
         then: DueCallback,
         on_living: Callable[[bytes, IndexedCollection], None],
+        on_dead: Callable[[bytes, bytes], None] | None = None,
     ) -> None:
         """Lists the dead records, of about `limit` that are due (`Store.due`). Before that, `on_living` gets the row key and
         the state of each living collection among them."""
@@ -139,7 +140,7 @@ class LocalTombstones(NodeProtocol):
             then([each for each in page if each[1] not in living] if living else page, looked, next_ms)
 
         self._store.due(
-            DueQuestion(since_ms, limit, wanted, accepts, self._config.collect_interval_ms, is_held_up), found
+            DueQuestion(since_ms, limit, wanted, accepts, self._config.collect_interval_ms, is_held_up, on_dead), found
         )
 
     def _after_reading(self, members: Iterable[tuple[bytes, bytes]], then: Callable[[], None]) -> None:

@@ -19,6 +19,8 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from ringwise.core import turn_end
+from ringwise.core.handoff.hints import HintedHandoff
+from ringwise.core.peers.messages import NodeId
 from ringwise.core.store.shared_state import NodeProtocol, SharedState
 from ringwise.core.timers import SOON
 
@@ -38,6 +40,7 @@ class _Question:
     last_request: int  # the requests and loads up to these numbers have to end
     last_load: int
     then: Callable[[], None]
+    absent: Sequence[NodeId]
     generation: int = 1
     log_position: int = -1  # up to which the log has to be on the disk
 
@@ -45,25 +48,34 @@ class _Question:
 class QuiescenceBarrier(NodeProtocol):
     """Tells when this node is quiescent. Questions are few: each member asks one at a time."""
 
-    def __init__(self, shared: SharedState, background: Sequence[Background], has_steps: Callable[[int], bool]) -> None:
+    def __init__(
+        self,
+        shared: SharedState,
+        hints: HintedHandoff,
+        background: Sequence[Background],
+        has_steps: Callable[[int], bool],
+    ) -> None:
         """`has_steps`: whether a step with a receipt is under way that had begun by this request id (R19)."""
         super().__init__(shared)
-        self._background, self._has_steps = background, has_steps
-        self._new: dict[Hashable, Callable[[], None]] = {}  # questions of this turn
+        self._hints, self._background, self._has_steps = hints, background, has_steps
+        self._new: dict[Hashable, tuple[Callable[[], None], Sequence[NodeId]]] = {}  # questions of this turn
         self._questions: dict[Hashable, _Question] = {}  # by asker
         self._turn.on(turn_end.QUIESCENCE, self.end_turn)
 
-    def ask(self, then: Callable[[], None], asker: Hashable = None) -> None:
-        """Calls `then` at the end of a turn, when all that is under way now has ended. It replaces the asker's last question."""
-        self._new[asker or then] = then
+    def ask(self, then: Callable[[], None], asker: Hashable = None, absent: Sequence[NodeId] = ()) -> None:
+        """Calls `then` at the end of a turn, when all that is under way now has ended. It replaces the asker's last question.
+
+        Hints for the `absent` members do not hold it up (V12).
+        """
+        self._new[asker or then] = then, absent
         self._turn.asked |= turn_end.QUIESCENCE
 
     def end_turn(self) -> None:
         """No batch is open: every operation waits for a peer or for the disk."""
         if self._new:
             new, self._new = self._new, {}
-            for asker, then in new.items():
-                self._questions[asker] = _Question(self._peers.last_id, self._loader.last_load, then)
+            for asker, (then, absent) in new.items():
+                self._questions[asker] = _Question(self._peers.last_id, self._loader.last_load, then, absent)
         if self._questions and all(protocol.is_quiescent for protocol in self._background):
             self._questions = {asker: each for asker, each in self._questions.items() if not self._answer(each)}
         if self._questions:
@@ -71,6 +83,8 @@ class QuiescenceBarrier(NodeProtocol):
 
     def _answer(self, question: _Question) -> bool:
         """Answers a question if it is time. Returns whether it was."""
+        if not (self._hints.is_quiescent_without(question.absent) if question.absent else self._hints.is_quiescent):
+            return False
         if self._peers.has_pending(question.last_request) or self._loader.has_pending(question.last_load):
             return False
         if self._has_steps(question.last_request):

@@ -36,7 +36,7 @@ from ringwise.storage.engine import Engine, Worker
 from ringwise.storage.engines.memory import MemoryEngine
 from ringwise.storage.memtable.cache import SHARDS, RecordCache
 from ringwise.storage.memtable.cold_reads import ColdReads
-from ringwise.storage.summaries.deaths import NO_SECOND, DeathIndex
+from ringwise.storage.summaries.deaths import NO_SECOND, PARKED, DeathIndex
 from ringwise.storage.summaries.due_records import DueRecords
 from ringwise.storage.summaries.expiries import Expiries
 from ringwise.storage.summaries.listings import Listings
@@ -92,7 +92,9 @@ class Records:
         self._walks = Walks(engine, worker, self.layers, self._has_older)
         self.memory = MemoryEngine(worker, self._walks, self._reads, self._cache, self._peek)
         self._memory_buckets = self.memory.buckets
-        self._summaries = summaries = Summaries(DeathIndex(engine, worker), self.layers, clock_ms)
+        self._summaries = summaries = Summaries(
+            DeathIndex(engine, worker), DeathIndex(engine, worker, PARKED), self.layers, clock_ms
+        )
         self._listings = Listings(summaries, engine, worker, self.layers, self._walks.rows, lambda: self._reads.flushes)
         due = DueRecords(summaries, engine, worker, self.peek_many, lambda: self._reads.flushes)
         self.due, self.read_remains = due.find, due.read_remains
@@ -264,6 +266,9 @@ class Records:
         summary = self._summaries.buckets.get(bucket)
         return summary.counts if summary else {}, self._summaries.expired.by_slot(bucket)
 
+    def expired_bytes(self, bucket: bytes) -> dict[int, int]:
+        return self._summaries.expired.bytes_by_slot(bucket)
+
     @property
     def expired_keys(self) -> int:
         return self._summaries.expired.count
@@ -308,7 +313,7 @@ class Records:
 
     def judge(self, bucket: bytes, start: int, end: int, limit: int, verdict: Select, then: DigestsCallback) -> bool:
         """List (row key, verdict) of a bucket; False if too many walks wait."""
-        wanted = self._summaries.occupied(bucket)
+        wanted, end = self._summaries.with_keys(bucket, start, end, limit)
         search_page = partial(search, self.peek_many, self._engine, self._worker, verdict, JUDGED_BYTES, then)
         if bucket in self._memory_buckets:  # the engine has only their snapshots
             return self._walks.rows({bucket}, start, end, limit, wanted, search_page, removed=False)

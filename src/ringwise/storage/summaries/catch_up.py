@@ -63,7 +63,7 @@ class ReplayedRows:
         for slot, table in self._left:
             ready[slot] = 0
             for rkey in table if summaries.expired.count else ():
-                summaries.expired.mark(slot, rkey, False)
+                summaries.expired.mark(slot, rkey, None)
 
     @property
     def is_done(self) -> bool:
@@ -124,7 +124,7 @@ class ReplayedRows:
                     life, life_before = lifetime(record), lifetime(intact)
                     terms = term(rkey, record[:CHECKSUM_BYTES]) ^ term(rkey, intact[:CHECKSUM_BYTES])
                     counted += counts.pack(rkey, record, life) - counts.pack(rkey, intact, life_before)
-                    if life.due_ms < life_before.due_ms or life.lingers:
+                    if self._summaries.deaths.needs_entry(life, life_before.due_ms):
                         result.deaths.append((rkey, life.look_ms))
                 leaves ^= terms << 64 * (hashed(key_of(rkey)) >> HASH_SHIFT)
                 root ^= terms

@@ -7,11 +7,14 @@ if it brings the time forward, and removes none. Whoever takes an entry looks at
 due time. A stale entry costs one lookup.
 
 An entry is at most a day ahead, so those of keys that were deleted long before their expiry do not pile up.
+
+While a member is away, dead records are *parked* in a second such index, which nobody reads until all are back. So the work of an
+outage follows the keys that die, and not those that have died. A write over a record that may be parked always adds an entry.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from functools import partial
 from heapq import heappop, heappush, merge
 from itertools import islice
@@ -21,6 +24,7 @@ import msgspec
 from xxhash import xxh3_64_digest
 
 from ringwise.core.data.keys import is_memory_row
+from ringwise.core.data.merging.lifetime import NEVER, Lifetime
 from ringwise.core.data.record import UNDECODABLE
 from ringwise.storage.engine import SUMMARY_KEYS, Engine, Pairs, Worker
 from ringwise.storage.errors import ReadFailed
@@ -31,7 +35,7 @@ ROW_KEYS = 128  # in a row of the engine
 ROWS_AT_ONCE = 32
 AGAIN_MS = 60_000  # for rows that could not be read
 
-_KEYS = SUMMARY_KEYS + b"d\0\0\0"
+DUE, PARKED = SUMMARY_KEYS + b"d\0\0\0", SUMMARY_KEYS + b"p\0\0\0"  # The rows of the two indexes begin so.
 _SECOND_BYTES = 5
 _SECOND_MAX = (1 << 8 * _SECOND_BYTES) - 1
 NO_SECOND = _SECOND_MAX + 1
@@ -45,7 +49,8 @@ Page: TypeAlias = tuple[
 class FrozenDeaths:
     """What a flush writes of the index."""
 
-    def __init__(self, entries: dict[int, dict[bytes, None]], taken: set[bytes]) -> None:
+    def __init__(self, kind: bytes, entries: dict[int, dict[bytes, None]], taken: set[bytes]) -> None:
+        self._kind = kind
         self.first_second = min(entries, default=_SECOND_MAX)
         self.entries = entries
         self._taken = taken  # keys of rows
@@ -65,13 +70,14 @@ class FrozenDeaths:
             rkeys, values = iter(self.entries[second]), []
             while some := list(islice(rkeys, ROW_KEYS)):
                 values.append(msgspec.msgpack.encode(some))
-            yield from sorted((_key_of(second) + xxh3_64_digest(value), value) for value in values)
+            yield from sorted((_key_of(self._kind, second) + xxh3_64_digest(value), value) for value in values)
 
 
 class DeathIndex:
     """The index of one store."""
 
-    def __init__(self, engine: Engine, worker: Worker) -> None:
+    def __init__(self, engine: Engine, worker: Worker, kind: bytes = DUE) -> None:
+        self._kind = kind
         self.now_ms = 0  # by the wall clock, about
         self.unflushed = 0  # entries that were added, and rows that were taken
         self.kept_from = NO_SECOND  # entries from this second on are not taken: expiries.py has yet to read them
@@ -79,7 +85,7 @@ class DeathIndex:
         self._worker = worker
         self._entries: dict[int, dict[bytes, None]] = {}  # since the last flush, by second
         self._seconds: list[int] = []  # a heap of these
-        self._next_key: bytes | None = _KEYS  # no row of the engine is before it; None: it has none
+        self._next_key: bytes | None = self._kind  # no row of the engine is before it; None: it has none
         self._taken: set[bytes] = set()  # keys of rows, which the next flush removes
         self._in_hand: tuple[list[bytes], list[bytes]] = [], []  # the entries from memory, and the keys of the rows
         self._frozen: FrozenDeaths | None = None
@@ -96,17 +102,25 @@ class DeathIndex:
         self.unflushed += rkey not in entries
         entries[rkey] = None
 
+    def needs_entry(self, life: Lifetime, before_ms: int) -> bool:
+        """Returns whether a write has to add an entry, if the record before it was due at `before_ms`."""
+        return life.due_ms < before_ms or life.lingers or (0 < before_ms <= self.now_ms < life.due_ms < NEVER)
+
+    def find_first(self) -> None:
+        """Reads the engine at a start, so that `first_ms` is known. Raises ReadFailed."""
+        self._next_key = self.read(self._kind, -1, 0)[2]
+
     @property
     def first_ms(self) -> int:
         """The time of the earliest entry. That of the engine's is known only after a `take`."""
-        on_disk = _SECOND_MAX if self._next_key in (None, _KEYS) else _second_in(self._next_key or b"")
+        on_disk = _SECOND_MAX if self._next_key in (None, self._kind) else _second_in(self._next_key or b"")
         return 1000 * min([on_disk, *self._seconds[:1]])
 
     def take(self, until_ms: int, limit: int, then: Callable[[list[bytes]], None]) -> None:
         """`then` gets about `limit` row keys that are due, the earliest first. They stay in the index until `drop_taken`."""
         self.now_ms, last = until_ms, min(until_ms // 1000, self.kept_from - 1)
         if 0 < self._again_ms <= until_ms:
-            self._again_ms, self._next_key = 0, _KEYS
+            self._again_ms, self._next_key = 0, self._kind
         start = self._next_key
         if start is not None and _second_in(start) <= min([last, *self._seconds[:1]]):
             self._first_flushed = _SECOND_MAX
@@ -122,18 +136,16 @@ class DeathIndex:
         self._in_hand = rkeys, []
         then(rkeys)
 
-    def drop_taken(self, again: Iterable[tuple[bytes, int]]) -> None:
-        """Puts (row key, due time) in the place of the entries that were taken."""
+    def drop_taken(self) -> None:
+        """Removes the entries that were taken. The caller adds those that are still needed in the same turn."""
         self._taken.update(self._in_hand[1])
         self.unflushed += len(self._in_hand[1])
         self._in_hand = [], []
-        for rkey, due_ms in again:
-            self.add(rkey, due_ms)
 
     def freeze(self) -> FrozenDeaths:
         for rkey in self._in_hand[0]:
             self.add(rkey, self.now_ms)
-        self._frozen = FrozenDeaths(self._entries, self._taken)
+        self._frozen = FrozenDeaths(self._kind, self._entries, self._taken)
         self._entries, self._seconds, self._taken, self.unflushed = {}, [], set(), 0
         return self._frozen
 
@@ -146,7 +158,7 @@ class DeathIndex:
 
     def _go_back(self) -> None:
         if self._first_flushed < _SECOND_MAX:
-            first = _key_of(self._first_flushed)
+            first = _key_of(self._kind, self._first_flushed)
             self._next_key = min(self._next_key or first, first)
 
     def between(self, first: int, last: int) -> tuple[list[bytes], bytes]:
@@ -156,14 +168,14 @@ class DeathIndex:
             seconds = range(first, last + 1) if last - first < len(entries) else sorted(entries)
             for second in seconds:
                 rkeys += entries.get(second, ()) if first <= second <= last else ()
-        return rkeys, _key_of(first)
+        return rkeys, _key_of(self._kind, first)
 
     def read(self, start: bytes, last: int, limit: int) -> Page:
         """In a worker: about `limit` entries of the engine, up to the second `last`."""
         rkeys: list[bytes] = []
         keys: list[bytes] = []
         rows = min(ROWS_AT_ONCE, limit // ROW_KEYS + 3)
-        while page := self._engine.summaries(start, _key_of(_SECOND_MAX) + b"\xff" * 9, rows):
+        while page := self._engine.summaries(start, _key_of(self._kind, _SECOND_MAX) + b"\xff" * 9, rows):
             for key, value in page:
                 if _second_in(key) > last or len(rkeys) >= limit:
                     return rkeys, keys, key
@@ -175,7 +187,7 @@ class DeathIndex:
     def _add_read(self, then: Callable[[list[bytes]], None], read: Page | BaseException) -> None:
         if isinstance(read, (ReadFailed, *UNDECODABLE)):  # if it lasts, the scrub adds the entries that are overdue
             self._again_ms = self._again_ms or self.now_ms + AGAIN_MS
-            read = [], [], _key_of(self.now_ms // 1000 + 1)
+            read = [], [], _key_of(self._kind, self.now_ms // 1000 + 1)
         if isinstance(read, BaseException):
             raise read  # a bug
         rkeys, keys, self._next_key = read
@@ -184,9 +196,9 @@ class DeathIndex:
         then(rkeys)
 
 
-def _key_of(second: int) -> bytes:
-    return _KEYS + second.to_bytes(_SECOND_BYTES)
+def _key_of(kind: bytes, second: int) -> bytes:
+    return kind + second.to_bytes(_SECOND_BYTES)
 
 
 def _second_in(key: bytes) -> int:
-    return int.from_bytes(key[len(_KEYS) :][:_SECOND_BYTES])
+    return int.from_bytes(key[len(DUE) :][:_SECOND_BYTES])

@@ -5,6 +5,7 @@
 
 The index keeps a dead record until it is gone, because a round of the collection may fail, and this node may be the first owner
 later. The longer a record has been dead, the less often it is looked at. An expired one that stays gets a mark (expired.py).
+While a member is away, a dead record is parked (deaths.py), unless it may still be reclaimed (V12).
 """
 
 from __future__ import annotations
@@ -17,9 +18,14 @@ from typing import TypeAlias
 from msgspec import Struct
 
 from ringwise.core.cluster.ring import ALL_SLOTS, slot_of_row
-from ringwise.core.data.keys import BUCKET_BYTES, storage_key
+from ringwise.core.data.collections.page_faults import PageUnreadable
+from ringwise.core.data.keys import BUCKET_BYTES, key_of, storage_key
 from ringwise.core.data.merging.lifetime import NEVER, lifetime
+from ringwise.core.data.merging.versions import is_dead, max_stamp
 from ringwise.core.data.record import CHECKSUM_BYTES, FORM_AT, ROWS
+from ringwise.core.hybrid_clock import wall_of
+from ringwise.core.operations.internal_keys import is_internal_key
+from ringwise.core.store import counts
 from ringwise.core.store.interface import DueCallback, DueQuestion, Remains
 from ringwise.storage.engine import Engine, Worker, read_each
 from ringwise.storage.memtable.cold_reads import checked
@@ -42,8 +48,9 @@ class Verdict(Struct, gc=False):
     due_ms: int
     checksum: bytes
     is_accepted: bool = False
-    needs_mark: bool = False
+    marked_size: int | None = None  # It is None if the record needs no mark.
     remains: Remains | None = None
+    is_parked: bool = False
 
 
 class DueRecords:
@@ -57,10 +64,17 @@ class DueRecords:
         self._worker = worker
         self._peek = peek
         self._flushes = flushes
+        self._index = summaries.deaths  # The present question takes its entries from this one.
 
     def find(self, question: DueQuestion, then: DueCallback) -> None:
-        """One question at a time."""
-        self._summaries.deaths.take(question.until_ms, question.limit, partial(self._look_up, question, then))
+        """One question at a time. After an outage, the parked records and the others take turns."""
+        deaths, parked = self._summaries.deaths, self._summaries.parked
+        self._summaries.is_parking = question.on_dead is not None
+        self._index = parked if self._index is deaths and self._parked_ms(question) <= question.until_ms else deaths
+        self._index.take(question.until_ms, question.limit, partial(self._look_up, question, then))
+
+    def _parked_ms(self, question: DueQuestion) -> int:
+        return NEVER if question.on_dead else self._summaries.parked.first_ms
 
     def read_remains(self, rkeys: Sequence[bytes], until_ms: int, then: Callable[[], None]) -> None:
         self._summaries.settle_rows(rkeys)
@@ -80,7 +94,7 @@ class DueRecords:
         cold: list[tuple[int, bytes]] = []
         collections: list[Found] = []
         for slot, rkey, record in zip(slots, rkeys, self._peek(slots, rkeys), strict=True):
-            remains = known.by_row.get(rkey)
+            remains = None if question.on_dead else known.by_row.get(rkey)
             if (record := remains.record if remains else record) is None:
                 cold.append((slot, rkey))
             elif record and record[FORM_AT] >= ROWS:  # a collection may take a hundred times as long as a value
@@ -126,25 +140,36 @@ class DueRecords:
         due_ms, has_expired = life.due_ms, 0 < life.ends_ms <= until_ms
         is_due = due_ms <= until_ms and question.wanted[slot] and rkey[:BUCKET_BYTES] in self._summaries.live
         stays = question.is_held_up or life.lingers or life.ends_ms < until_ms - OVERDUE_PAUSES * question.pause_ms
-        remains = remains_of(slot, rkey, record, life, until_ms) if due_ms <= until_ms else None
-        is_accepted = bool(is_due) and (remains is not None or question.accepts(record))
-        next_ms = due_ms if has_expired else life.look_ms
-        return Verdict(slot, rkey, next_ms, record[:CHECKSUM_BYTES], is_accepted, has_expired and stays, remains)
+        verdict = Verdict(slot, rkey, due_ms if has_expired else life.look_ms, record[:CHECKSUM_BYTES])
+        if has_expired and stays:
+            known = self._summaries.remains.by_row.get(rkey)
+            counted = known.counted if known and known.record is record else counts.pack(rkey, record, life)
+            verdict.marked_size = counted >> counts.SIZE_AT
+        if question.on_dead and (dead_ms := max(due_ms, life.ends_ms)) <= until_ms:
+            if is_due and _is_dead(record, until_ms):
+                question.on_dead(rkey, record)
+            is_recent = dead_ms > until_ms - PAUSES_MAX * question.pause_ms
+            verdict.is_parked = not (is_recent and (has_expired or is_internal_key(key_of(rkey))))
+            verdict.due_ms = dead_ms or wall_of(max_stamp(record))
+            return verdict
+        verdict.remains = remains_of(slot, rkey, record, life, until_ms) if due_ms <= until_ms else None
+        verdict.is_accepted = bool(is_due) and (verdict.remains is not None or question.accepts(record))
+        return verdict
 
     def _mark(self, verdicts: list[Verdict], is_flushed: bool) -> list[tuple[bytes, int]]:
         """Marks the records that are still the same. Returns (row key, due time) of those that a flush may have changed."""
         summaries = self._summaries
         if not summaries.expired.count:
-            verdicts = [each for each in verdicts if each.needs_mark]
+            verdicts = [each for each in verdicts if each.marked_size]
         slots, rkeys = [each.slot for each in verdicts], [each.rkey for each in verdicts]
         summaries.settle_rows(rkeys)
         again = []
         for each, record in zip(verdicts, self._peek(slots, rkeys), strict=True):
             if record is None and is_flushed:
-                again += [(each.rkey, 0)] * each.needs_mark
+                again += [(each.rkey, 0)] * bool(each.marked_size)
             elif record is None or record[:CHECKSUM_BYTES] == each.checksum:
                 is_counted = summaries.bucket_of(each.rkey[:BUCKET_BYTES]) is not None
-                summaries.expired.mark(each.slot, each.rkey, each.needs_mark and is_counted)
+                summaries.expired.mark(each.slot, each.rkey, each.marked_size if is_counted else None)
         return again
 
     def _answer(
@@ -159,6 +184,22 @@ class DueRecords:
             return now_ms + (min(max(pause_ms, (now_ms - due_ms) // 2), PAUSES_MAX * pause_ms) if due_ms else pause_ms)
 
         again = self._mark(verdicts, flushes != self._flushes())
-        again += [(each.rkey, each.due_ms) for each in verdicts if each.due_ms < NEVER]
-        deaths.drop_taken((rkey, next_look_ms(due_ms)) for rkey, due_ms in again)
-        then([(each.rkey, each.checksum) for each in verdicts if each.is_accepted], looked, deaths.first_ms)
+        if any(each.marked_size for each in verdicts):
+            self._summaries.expired.latest_ms = max(self._summaries.expired.latest_ms, now_ms)
+        for each in verdicts:
+            if each.is_parked:
+                self._summaries.parked.add(each.rkey, each.due_ms, now_ms)
+            elif each.due_ms < NEVER:
+                again.append((each.rkey, each.due_ms))
+        self._index.drop_taken()
+        for rkey, due_ms in again:
+            deaths.add(rkey, next_look_ms(due_ms))
+        next_ms = min(deaths.first_ms, self._parked_ms(question))
+        then([(each.rkey, each.checksum) for each in verdicts if each.is_accepted], looked, next_ms)
+
+
+def _is_dead(record: bytes, wall_ms: int) -> bool:
+    try:
+        return is_dead(record, wall_ms)
+    except PageUnreadable:  # S4: the store has noted the damage, and other owners will send the record.
+        return False

@@ -1,7 +1,8 @@
 """The expired keys whose records stay: while a member is down, or because a record outlives its key (V8, S9).
 
 The counts follow from the records alone, so they have an expired key until it is collected. If collection finds one that it
-cannot remove soon, it *marks* it here, and DBSIZE subtracts the marks. A cluster that collects in time has next to none.
+cannot remove soon, it *marks* it here, with its size. DBSIZE and quotas subtract the marks.
+A cluster that collects in time has next to none.
 
 Invariant: a marked record has expired, and is in the counts as a key. Whatever replaces it takes its mark away.
 """
@@ -18,8 +19,12 @@ from ringwise.core.cluster.ring import ALL_SLOTS
 from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.storage.engine import SUMMARY_KEYS, Pairs
 
-KEYS = SUMMARY_KEYS + b"x\0\0\0"
-MARK_BYTES = 8  # the slot, and six bytes of a hash
+KEYS, UNSIZED_KEYS = (
+    SUMMARY_KEYS + b"y\0\0\0",
+    SUMMARY_KEYS + b"x\0\0\0",
+)  # Releases up to 0.6.0 have stored the latter.
+NAME_BYTES, MARK_BYTES = 8, 12  # A mark has the slot, six bytes of a hash, and then the size.
+SIZE_MAX = (1 << 32) - 1
 GROUPS = 1_024  # of a bucket, by further bits of that hash. Each is one string of marks, and one row of the engine
 RUN_GROUPS = 16
 
@@ -32,35 +37,54 @@ class ExpiredKeys:
         self.count_max = 1 << 20  # further keys are not marked
         self._groups: dict[bytes, bytes] = {}  # by bucket and number
         self._by_slot: dict[bytes, Counter[int]] = {}  # by bucket
+        self._bytes_by_slot: dict[bytes, Counter[int]] = {}
+        self._by_bucket = Counter[bytes]()
+        self.latest_ms = 0  # All marked keys had expired by this time.
+        self._unsized: list[bytes] = []  # The next flush removes these rows.
         self._changed: set[bytes] = set()  # groups, since the last flush began
 
     def by_slot(self, prefix: bytes) -> Counter[int]:
         """How many marks a bucket has in each slot."""
         return self._by_slot.get(prefix, Counter())
 
-    def mark(self, slot: int, rkey: bytes, is_expired: bool) -> None:
-        """Sets the mark, or takes it away."""
+    def bytes_by_slot(self, prefix: bytes) -> Counter[int]:
+        return self._bytes_by_slot.get(prefix, Counter())
+
+    def count_in(self, prefix: bytes) -> int:
+        return self._by_bucket[prefix]
+
+    def mark(self, slot: int, rkey: bytes, size: int | None) -> None:
+        """Sets the mark of a row that counts with this size. None takes it away."""
         hashed, prefix = xxh3_64_digest(rkey), rkey[:BUCKET_BYTES]
         name, mark = prefix + (int.from_bytes(hashed[:2]) % GROUPS).to_bytes(2), slot.to_bytes(2) + hashed[2:]
         group = self._groups.get(name, b"")
         at = group.find(mark)
         while at > 0 and at % MARK_BYTES:
             at = group.find(mark, at + 1)
-        if is_expired == (at >= 0) or (is_expired and self.count >= self.count_max):
+        old = group[at : at + MARK_BYTES] if at >= 0 else b""
+        new = b"" if size is None else mark + min(size, SIZE_MAX).to_bytes(MARK_BYTES - NAME_BYTES)
+        if new == old or (not old and self.count >= self.count_max):
             return
-        self._groups[name] = group + mark if is_expired else group[:at] + group[at + MARK_BYTES :]
+        self._groups[name] = group[:at] + new + group[at + MARK_BYTES :] if old else group + new
         self._changed.add(name)
-        change = 1 if is_expired else -1
-        self.count += change
+        self._count(prefix, old, -1)
+        self._count(prefix, new, 1)
+
+    def _count(self, prefix: bytes, marks: bytes, sign: int) -> None:
         if prefix not in self._by_slot:
-            self._by_slot[prefix] = Counter()
-        self._by_slot[prefix][slot] += change
+            self._by_slot[prefix], self._bytes_by_slot[prefix] = Counter(), Counter()
+        for slot, size in iter_unpack(">H6xI", marks):
+            self._by_slot[prefix][slot % ALL_SLOTS] += sign
+            self._bytes_by_slot[prefix][slot % ALL_SLOTS] += sign * size
+        self.count += (change := sign * (len(marks) // MARK_BYTES))
+        self._by_bucket[prefix] += change
 
     def clear(self, is_void: Callable[[bytes], bool]) -> None:
         """Takes away all marks of some buckets."""
         void = set(filter(is_void, self._by_slot))
         for prefix in void:
-            self.count -= self._by_slot.pop(prefix).total()
+            self.count -= self._by_bucket.pop(prefix)
+            del self._by_slot[prefix], self._bytes_by_slot[prefix]
         for name in self._groups if void else ():
             if name[:BUCKET_BYTES] in void:
                 self._groups[name] = b""
@@ -70,14 +94,19 @@ class ExpiredKeys:
         """Takes a row of the engine."""
         name, group = key[len(KEYS) :], group[: len(group) // MARK_BYTES * MARK_BYTES]
         self._groups[name] = group
-        self._by_slot.setdefault(name[:BUCKET_BYTES], Counter()).update(
-            slot % ALL_SLOTS for (slot,) in iter_unpack(">H6x", group)
-        )
-        self.count += len(group) // MARK_BYTES
+        self._count(name[:BUCKET_BYTES], group, 1)
+
+    def load_unsized(self, key: bytes, group: bytes) -> None:
+        """Takes a row of an earlier release. Its marks get their sizes when their records are due again."""
+        names = (group[at : at + NAME_BYTES] for at in range(0, len(group), NAME_BYTES))
+        self.load(key, b"".join(each.ljust(MARK_BYTES, b"\0") for each in names))
+        self._unsized.append(key)
+        self._changed.add(key[len(KEYS) :])
 
     def freeze(self) -> Callable[[], Iterator[Pairs]]:
         """What a flush writes: the changed rows in ascending order, in short runs."""
-        rows = [(KEYS + name, self._groups[name]) for name in sorted(self._changed)]
+        rows, self._unsized = [(key, b"") for key in self._unsized], []
+        rows += [(KEYS + name, self._groups[name]) for name in sorted(self._changed)]
         for name in self._changed:
             if not self._groups[name]:
                 del self._groups[name]

@@ -1,9 +1,10 @@
 """The summaries on the disk. A flush writes them behind its records, in the same atomic step (S9).
 
     fe 'd' 000000 | second u40 | xxh3(value)     msgpack: the row keys that are due in this second (deaths.py)
+    fe 'p' 000000 | second u40 | xxh3(value)     the same for the parked ones
     fe 's' 000000 | bucket 6 | slot u16          root u64 | packed counts, signed | the leaves, the first one last
     fe 't' 000000                                msgpack `Head`
-    fe 'x' 000000 | bucket 6 | group u16         the marks of expired keys (expired.py)
+    fe 'y' 000000 | bucket 6 | group u16         the marks of expired keys (expired.py)
 
 A flush writes the rows that have changed. These keys sort behind all storage keys, so release 0.3.0 does not see them. If it has
 flushed since, the position in the head is not that of the engine, and all summaries are made anew.
@@ -41,6 +42,8 @@ class Head(msgspec.Struct, array_like=True):
     scrubbed_ms: int = 0  # by the wall clock, when it last ended
     has_void: bool = False  # the engine may have rows of flushed buckets, which are in no summary any more
     counts_row_keys: bool = False  # in the sizes. Releases up to 0.5.0 did not
+    # All marked keys had expired by then. Releases up to 0.6.0 leave it out, and count the sizes of tombstones.
+    marked_ms: int | None = None
 
 
 class FrozenSummaries:
@@ -48,7 +51,7 @@ class FrozenSummaries:
 
     def __init__(self, summaries: Summaries, head: Head) -> None:
         """It completes the head."""
-        self._deaths = summaries.deaths.freeze()
+        self._deaths, self._parked = summaries.deaths.freeze(), summaries.parked.freeze()
         self._expired = summaries.expired.freeze()
         self._changed = {prefix: each.freeze() for prefix, each in summaries.buckets.items() if each.changed}
         self._head = msgspec.structs.replace(
@@ -57,6 +60,7 @@ class FrozenSummaries:
             unknown=bytes(summaries.unknown.rstrip(b"\0")),
             has_void=1 in summaries.void.slots,
             counts_row_keys=True,
+            marked_ms=summaries.expired.latest_ms,
         )
         for prefix in [prefix for prefix, each in summaries.buckets.items() if not each.counts]:
             summaries.tree.include(prefix, None)
@@ -65,6 +69,7 @@ class FrozenSummaries:
     def runs(self) -> Iterator[Pairs]:
         """The rows in ascending order, in short runs. Empty runs only divide the work into steps."""
         yield from self._deaths.runs()
+        yield from filter(None, self._parked.runs())
         for prefix, bucket in sorted(self._changed.items()):
             slots = sorted(bucket.changed)
             for at in range(0, len(slots), RUN_ROWS):
@@ -93,6 +98,12 @@ def load(engine: Engine, summaries: Summaries) -> Head:
             summaries.expired.load(*row)
         heads = engine.summaries(_HEAD_KEY, _HEAD_KEY + b"\0", 1)
         head = msgspec.msgpack.decode(heads[0][1], type=Head) if heads else Head()
+        if head.marked_ms is None:  # An earlier release has flushed last, and has not kept these marks up to date.
+            summaries.expired.clear(lambda _: True)
+        for row in _rows(engine, expired.UNSIZED_KEYS):
+            summaries.expired.load_unsized(*row)
+        summaries.expired.latest_ms = head.marked_ms or 0
+        summaries.parked.find_first()
         is_right = (head.position, head.check) == (engine.position, _check(summaries)) and (heads or engine.empty())
     except (ReadFailed, *UNDECODABLE):  # the scrub reads the records, and reports the damage that matters
         head, is_right = Head(), False
@@ -101,7 +112,7 @@ def load(engine: Engine, summaries: Summaries) -> Head:
         summaries.expired.clear(lambda _: True)
     if head.has_void:
         summaries.void.add_unknown()
-    if not head.counts_row_keys:  # a whole pass of the scrub is due, which corrects the sizes
+    if not head.counts_row_keys or head.marked_ms is None:  # a whole pass of the scrub is due, which corrects the sizes
         head.scrub_slot = head.scrubbed_ms = 0
     return head
 

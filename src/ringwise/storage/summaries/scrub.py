@@ -132,13 +132,14 @@ class Scrub:
         summaries = self._summaries
         first, last = summaries.scrubbed_upto >> POSITION_BITS, upto >> POSITION_BITS
         is_unknown, found = summaries.unknown[first], {first: summaries.scrubbed}
+        overdue_ms = 0 if summaries.is_parking else self._wall_ms
         for entry in entries:
             prefix, of_slot = entry.rkey[:BUCKET_BYTES], found.setdefault(entry.slot, {})
             row = SlotSummary.of(entry.rkey, term(entry.rkey, entry.digest), entry.counts)
             of_slot[prefix] = of_slot[prefix].plus(row) if prefix in of_slot else row
             if summaries.unknown[entry.slot] or counts.unpack(entry.counts).size_bytes > heads.INLINE_BYTES_MAX:
                 self.pages_due.add((entry.slot, prefix))
-            if entry.due_ms < (NEVER if summaries.unknown[entry.slot] else self._wall_ms):  # it may have lost its entry
+            if entry.due_ms < (NEVER if summaries.unknown[entry.slot] else overdue_ms):  # it may have lost its entry
                 summaries.deaths.add(entry.rkey, entry.due_ms)
         self.damaged += [(entry.slot, entry.rkey) for entry in entries if entry.is_damaged]
         self._damaged_slots.update(entry.slot for entry in entries if entry.is_damaged)

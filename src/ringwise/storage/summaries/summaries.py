@@ -23,7 +23,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Collection, Iterable
 from itertools import chain, compress, islice
 from math import ceil
-from operator import not_
+from operator import itemgetter, not_
 from sys import maxsize
 from typing import Any, TypeAlias
 
@@ -31,7 +31,16 @@ from xxhash import xxh3_64_intdigest
 
 from ringwise.core.cluster.ring import ALL_SLOTS
 from ringwise.core.data.collections.head import has_pages
-from ringwise.core.data.keys import BUCKET_BYTES, HINTS, KEY_AT, POSITION_BITS, is_memory_row, key_of, position_of
+from ringwise.core.data.keys import (
+    BUCKET_BYTES,
+    HINTS,
+    KEY_AT,
+    POSITION_BITS,
+    is_memory_row,
+    key_of,
+    position_of,
+    slots_of_range,
+)
 from ringwise.core.data.merging.lifetime import FOR_EVER, NEVER, Lifetime, lifetime, quick_lifetime
 from ringwise.core.data.record import CHECKSUM, FORM_AT, PLAIN, size_of
 from ringwise.core.repair.merkle_tree import HASH_SHIFT, MerkleTree
@@ -63,10 +72,13 @@ Tables: TypeAlias = list[dict[bytes, bytes]]
 class Summaries:
     """The summaries of all buckets of one store."""
 
-    def __init__(self, deaths: DeathIndex, layers: Callable[[], list[Tables]], clock_ms: Callable[[], float]) -> None:
+    def __init__(
+        self, deaths: DeathIndex, parked: DeathIndex, layers: Callable[[], list[Tables]], clock_ms: Callable[[], float]
+    ) -> None:
         self.tree = MerkleTree()
         self.buckets: dict[bytes, BucketSummary] = {}  # by prefix
-        self.deaths = deaths
+        self.deaths, self.parked = deaths, parked
+        self.is_parking = False  # A member is away, so it is normal that dead records are overdue.
         self.note_expiry: Callable[[bytes, int, Lifetime], None] | None = None  # while key events are on (expiries.py)
         self.expired = ExpiredKeys()
         self.remains = KnownRemains()
@@ -169,6 +181,25 @@ class Summaries:
             slots[slot] = 1
         return bytes(slots)
 
+    def with_keys(self, prefix: bytes, start: int, end: int, limit: int) -> tuple[bytes, int]:
+        """Returns the same for a walk that needs no dead rows, and the position up to which that holds. If most records of the
+        bucket are dead, it leaves out the slots that have no others."""
+        bucket, expired = self.buckets.get(prefix), self.expired.by_slot(prefix)
+        total = counts.unpack(bucket.total if bucket else 0)
+        dead = total.records - total.keys + self.expired.count_in(prefix)
+        is_set_back = self.deaths.now_ms < self.expired.latest_ms  # Marked keys may be alive again by this clock.
+        if bucket is None or dead <= max(limit, total.records // 2) or is_set_back:
+            return self.occupied(prefix), end
+        slots, (first, last) = self.tree.ready.translate(b"\1" + bytes(255)), slots_of_range(start, end)
+        for slot in chain(self.written_slots, map(itemgetter(0), self._unsettled.values())):
+            slots[slot] = 1
+        slot = first
+        for slot in range(first, min(last, first + SPARSE_SLOTS)):
+            slots[slot] |= counts.keys_in(bucket.counts.get(slot, 0)) != expired.get(slot, 0)
+            if (limit := limit - slots[slot]) <= 0:
+                break
+        return bytes(slots), min(end, slot + 1 << POSITION_BITS)
+
     # -- changes of records
 
     @property
@@ -256,7 +287,7 @@ class Summaries:
                     self.shrunk_bytes += remains.counted >> SIZE_AT
                     gone.append(rkey)
                     if self.expired.count:
-                        self.expired.mark(slot, rkey, False)
+                        self.expired.mark(slot, rkey, None)
                 else:
                     life = lifetime(before) if type(before) is bytes else self._lifetime_or_guess(slot, before)
                     unsettled[rkey] = (
@@ -312,12 +343,12 @@ class Summaries:
         if size > 2 * (left := max(0, (counted + change >> SIZE_AT) - len(rkey))) or rkey in self.paged:
             self.shrunk_bytes += max(0, size - left)
         bucket.count(slot, change)
-        if life.due_ms < due_ms or life.lingers:
+        if self.deaths.needs_entry(life, due_ms):
             self.deaths.add(rkey, life.look_ms)
         if self.note_expiry is not None:
             self.note_expiry(rkey, due_ms, life)
         if self.expired.count:
-            self.expired.mark(slot, rkey, False)
+            self.expired.mark(slot, rkey, None)
         if slot == self.scrubbed_upto >> POSITION_BITS:
             self._add_scrubbed(slot, rkey, SlotSummary(0, 0, change))
         return len(record)

@@ -90,6 +90,11 @@ class DotSource:
             self.retired.extend(bytes((epoch >> 3) + 1 - len(self.retired)))
         self.retired[epoch >> 3] |= 1 << (epoch & 7)
 
+    @property
+    def next_actor(self) -> bytes:
+        """Returns a bound: in this incarnation, all actors so far are smaller, and no later one is."""
+        return self.prefix + self.next_epoch.to_bytes(6)
+
     def single_use_actor(self) -> bytes:
         """One whose dots the caller numbers, without a record. No write goes on with it."""
         self._retire(self.next_epoch)

@@ -276,6 +276,7 @@ class WriteCoordinator(NodeProtocol):
         if owned and (self._store.failed or not self._topology.formed):
             sink.failed(index, WritesStopped(self._store.failure or "the cluster is forming; try again"))
             return
+        self._clock.follow(versions.max_stamp(record), self._now.wall_ms)  # V12: no version leaves ahead of the clock.
         in_pages = need > 1 and names is None and owned and isinstance(record, IndexedCollection)
         batch = self.batches.open_internal(
             slot, rkey, need, False, in_pages=in_pages, scope=scope, is_stored=owned, sloppy=sloppy, synced=synced

@@ -35,6 +35,7 @@ from ringwise.server.execute.view import DONE
 from ringwise.server.monitoring.hot_keys import NAMED_MAX
 from ringwise.server.node_interface import default_level, members_up
 from ringwise.wire.replies import OK, Simple, Value, Verbatim
+from ringwise.core.tombstones.backlog import Waiting
 
 
 @planned
@@ -506,6 +507,11 @@ def _sections(call: Call) -> dict[str, dict[str, object]]:
             "fill_received_bytes": node.bootstrap.received_bytes,
             "fill_unreadable": node.bootstrap.unreadable,
             "reap_waiting": node.tombstones.waiting,
+            "reap_waiting_per_minute": node.tombstones.backlog.per_minute.records,
+            "reap_value_bytes": (node.tombstones.backlog.present or Waiting()).value_bytes,
+            "reap_value_bytes_per_minute": node.tombstones.backlog.per_minute.value_bytes,
+            "reclaimed_bytes": node.reclaimer.reclaimed_bytes,
+            "reclaim_rounds_failed": node.reclaimer.failed,
             "reap_waits_for": ",".join(topology.name_of(each) for each in node.tombstones.waits_for),
             "reap_behind_s": node.tombstones.behind_ms // 1000,
             **_backlog(node.store.backlog, topology.slots, node.now.wall_ms),

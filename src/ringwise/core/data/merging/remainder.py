@@ -1,0 +1,76 @@
+"""The *remainder* of an expired record is that record without the bytes of its values and members (V12).
+
+    SET k <12 KB> EX 2             a tombstone with the same expiry, just above the stamp of the value
+    HSET k f <12 KB>, EXPIRE k 2   the expiry, and a mark as the removal of all fields leaves it
+
+It is the result of an ordinary write, so it replaces the whole record wherever the two meet.
+
+Invariant: beside any concurrent write, a remainder shows what the whole record would show. So no older value comes back, and no
+later one is hidden. Only a later EXPIRE or PERSIST tells them apart, which tombstones/reclaimer.py rules out.
+"""
+
+from __future__ import annotations
+
+from msgspec import Struct, structs
+
+from ringwise.core.data import record as records
+from ringwise.core.data.causal_context import Context
+from ringwise.core.data.collections.indexed_collection import as_indexed
+from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.dots import DotSource
+from ringwise.core.data.record import Record, Sibling, is_row
+from ringwise.core.data.types.counter import CONTRIBUTION, EXPIRY, expiry_of, is_value, newest_of
+from ringwise.core.data.types.or_set import MARK, expired_stamp
+
+
+class DeadState(Struct, frozen=True):
+    """Keeps what the remainder of a record is made of, in little memory."""
+
+    state: Record  # It has no members, and its values are empty.
+    first_stamp: int  # No version of the record has a smaller one.
+    last_stamp: int
+    has_members: bool
+
+    @classmethod
+    def of(cls, record: bytes) -> DeadState:
+        """Reads no page of a large collection."""
+        large = as_indexed(record)
+        state = large.with_siblings(list(large.others)) if large else records.unpack(records.head_of(record))
+        stamps = [each.stamp for each in state.siblings] + ([large.totals.oldest_stamp] if large else [])
+        kept = [
+            structs.replace(each, value=b"") if _is_content(each) else each
+            for each in state.siblings
+            if not is_row(each)
+        ]
+        has_members = bool(large) or len(kept) < len(state.siblings)
+        return cls(
+            structs.replace(state, siblings=kept), min(stamps, default=0), versions.max_stamp(record), has_members
+        )
+
+    def has_remainder(self, wall_ms: int) -> bool:
+        """Returns whether a record that is dead at this time has anything to lose. Members can go only if the expiry of
+        their key has ended them all, because only that also ends the older ones that they hide."""
+        content = list(filter(_is_content, self.state.siblings))
+        if self.has_members or any(not is_value(each) and each.content_type != CONTRIBUTION for each in content):
+            return self.last_stamp < expired_stamp(self.state.siblings, wall_ms)
+        return bool(content)
+
+    def remainder(self, dots: DotSource) -> bytes:
+        """Returns the record that takes the place of the expired one. The caller has to store it (V2)."""
+        siblings = self.state.siblings
+        content = list(filter(_is_content, siblings))
+        values = list(filter(is_value, content))
+        record = records.encode(
+            structs.replace(self.state, siblings=[each for each in siblings if not _is_content(each)])
+        )
+        if (newest := newest_of(values)) is not None:
+            context, expiry_ms = Context([], [each.dot for each in values], newest.stamp), expiry_of(newest, siblings)
+            record = dots.write_each(record, [("", b"")], context, 0, 0, expiry_ms, tombstone=True, derived=True)
+        if self.has_members or len(values) < len(content):
+            context = Context([], [each.dot for each in content], self.last_stamp)
+            record = dots.write_each(record, [(MARK, b"")], context, 0, derived=True)
+        return record
+
+
+def _is_content(version: Sibling) -> bool:
+    return not version.tombstone and version.content_type not in (EXPIRY, MARK)

@@ -1,0 +1,74 @@
+"""Counts the dead records that wait for an absent member, and says how fast they grow (V8).
+
+Each member counts the slots of which it is the first live owner, from the store's summaries (S9).
+So the sum over the members that
+are up has each record once.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Mapping
+from itertools import compress
+from math import inf
+from typing import NamedTuple
+
+from ringwise.core.store import counts
+from ringwise.core.store.shared_state import NodeProtocol, SharedState
+from ringwise.core.timers import SOON
+
+COUNT_MS = 2_000.0  # A bucket takes up to two milliseconds to count.
+RATE_COUNTS = 30  # The growth is that of about the last minute.
+
+
+class Waiting(NamedTuple):
+    records: int = 0
+    value_bytes: int = 0  # One copy of the expired records that still have their values takes so many.
+
+
+class DeadBacklog(NodeProtocol):
+    def __init__(self, shared: SharedState, own_slots: Callable[[], bytes]) -> None:
+        super().__init__(shared)
+        self._own_slots = own_slots
+        self._counts: deque[tuple[float, Waiting]] = deque(maxlen=RATE_COUNTS)
+        self._uncounted: list[bytes] = []
+        self._sum = Waiting()
+        self._timers.add(self._count)
+
+    @property
+    def present(self) -> Waiting | None:
+        """Returns None unless a member is away."""
+        return self._counts[-1][1] if self._counts else None
+
+    @property
+    def per_minute(self) -> Waiting:
+        if len(self._counts) < 2:
+            return Waiting()
+        (first_ms, first), (last_ms, last) = self._counts[0], self._counts[-1]
+        return Waiting(*(round((b - a) * 60_000 / (last_ms - first_ms)) for a, b in zip(first, last, strict=True)))
+
+    def _count(self) -> float:
+        """Counts one bucket in each run."""
+        now_ms, store = self._now.now_ms, self._store
+        if not self._topology.formed or all(map(self._peers.is_up, self._topology.members)):
+            self._counts.clear()
+            self._uncounted = []
+            return inf
+        if not self._uncounted:
+            if self._counts and now_ms < (due_ms := self._counts[-1][0] + COUNT_MS):
+                return due_ms
+            self._uncounted, self._sum = [each for each in self._live if store.counts_by_slot(each)[0]], Waiting()
+        if self._uncounted:
+            prefix, own = self._uncounted.pop(), self._own_slots()
+
+            def total(by_slot: Mapping[int, int]) -> int:
+                return sum(compress(by_slot.values(), map(own.__getitem__, by_slot)))
+
+            packed, expired = map(total, store.counts_by_slot(prefix))
+            stored = counts.unpack(packed)
+            records, value_bytes = stored.records - stored.keys + expired, total(store.expired_bytes(prefix))
+            self._sum = Waiting(self._sum.records + records, self._sum.value_bytes + value_bytes)
+        if self._uncounted:
+            return SOON
+        self._counts.append((now_ms, self._sum))
+        return now_ms + COUNT_MS

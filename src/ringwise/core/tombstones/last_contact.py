@@ -1,0 +1,65 @@
+"""Proves that the members which are away have never heard of a key (V12).
+
+Each node notes its clock and its next actor (V2) when it has sent a frame to a peer. A node's clock is past all versions that it
+has. So if a version is later than the last contacts of all members that are up, and one of these wrote it, none has sent it on.
+If all actors of a record are later, too, even the first write of its key came after the outage began.
+
+Nothing of this is stored. A node that starts assumes that it has just been in contact with everybody.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+from typing import NamedTuple
+
+from ringwise.core.data.merging.linearizable import MARK_ACTOR
+from ringwise.core.data.merging.remainder import DeadState
+from ringwise.core.hybrid_clock import stamp_at
+from ringwise.core.peers.messages import NodeId
+from ringwise.core.store.shared_state import NodeProtocol, SharedState
+
+_RUN = slice(10)  # An actor begins with the id and the incarnation of its node.
+
+
+class Contact(NamedTuple):
+    stamp: int
+    next_actor: bytes
+
+
+class LastContacts(NodeProtocol):
+    """Knows when this node has last sent anything to each peer."""
+
+    def __init__(self, shared: SharedState, started_ms: int) -> None:
+        super().__init__(shared)
+        self._at_start = Contact(max(self._clock.last, stamp_at(started_ms)), self._dots.next_actor)
+        self._by_peer: dict[NodeId, Contact] = {}
+
+    def note(self) -> None:
+        """Dates the frames since the last call to the present. A later date is safe, and only keeps more values."""
+        if sent_to := self._peers.sent_to:
+            self._by_peer.update(dict.fromkeys(sent_to, Contact(self._clock.last, self._dots.next_actor)))
+            sent_to.clear()
+
+    def with_any(self, peers: Iterable[NodeId]) -> Contact:
+        self.note()
+        run, contacts = self._dots.prefix, [self._by_peer.get(peer, self._at_start) for peer in peers]
+        actors = [each.next_actor for each in contacts if each.next_actor[_RUN] == run]
+        return Contact(max(each.stamp for each in contacts), max(actors, default=run))
+
+
+class Outage:
+    """Combines the last contacts of all members that are up with those that are away."""
+
+    def __init__(self, contacts: Collection[Contact]) -> None:
+        self._stamp = max(each.stamp for each in contacts)
+        self._first_actors = {each.next_actor[_RUN]: each.next_actor for each in contacts}
+
+    def hides(self, run: bytes, stamp: int) -> bool:
+        """Returns whether the absent members cannot know what this run of a node has made with this stamp."""
+        return stamp > self._stamp and run in self._first_actors
+
+    def hides_key(self, dead: DeadState) -> bool:
+        actors = {actor for actor, _ in (*dead.state.vector, *dead.state.cloud)} - {MARK_ACTOR}
+        return all(
+            self.hides(each[_RUN], dead.first_stamp) and each >= self._first_actors[each[_RUN]] for each in actors
+        )

@@ -1,0 +1,298 @@
+"""Gets the space of expired values back while a member is away, and collection has to wait (V12).
+
+An expired value is kept because an owner may have extended its life (V7). Nobody can have done that if the absent members have
+never heard of the key, and no other member has more of it than the first live owner. So this owner runs rounds:
+
+    quiesce   the members that are up end what is under way, and tell their last contacts    no EXPIRE is still on its way
+    compare   none of them has a write of the key that this node lacks                       none was acknowledged
+    quiesce   again                                                                          none has left for an absent member
+    replace   all that have a copy get its remainder (data/merging/remainder.py)
+
+A linearizable key gets its tombstone by consensus instead. A receipt or a decision needs no remainder, because its name was never
+used before, so it is dropped.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
+from math import inf
+from typing import NamedTuple
+
+from ringwise.core.cluster.formats import Format
+from ringwise.core.cluster.ring import slot_of_row
+from ringwise.core.consensus.linearizable_keys import LinearizableKeys
+from ringwise.core.data.causal_context import Progress
+from ringwise.core.data.collections.collection_sync import is_stub, progress_of
+from ringwise.core.data.keys import BUCKET_BYTES, extra_room_of, is_memory_row, key_of
+from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.lifetime import lifetime
+from ringwise.core.data.merging.linearizable import MARK_DOT
+from ringwise.core.data.merging.register import is_register
+from ringwise.core.data.merging.remainder import DeadState
+from ringwise.core.data.record import CHECKSUM, size_of
+from ringwise.core.fibers import wait
+from ringwise.core.operations.internal_keys import origin_of
+from ringwise.core.peers.chunks import Row, encode_rows
+from ringwise.core.peers.link import Link
+from ringwise.core.peers.messages import (
+    DropReply,
+    DropTombstones,
+    LastContact,
+    NodeId,
+    QuiesceWithout,
+    Write,
+    WriteReply,
+    encode,
+)
+from ringwise.core.repair.job import Job
+from ringwise.core.repair.remote import Remote, SyncFailed
+from ringwise.core.repair.report import Reason
+from ringwise.core.sink import Then
+from ringwise.core.store.shared_state import NodeProtocol, SharedState
+from ringwise.core.tombstones.last_contact import Contact, LastContacts, Outage
+from ringwise.core.tombstones.local_tombstones import LocalTombstones
+from ringwise.core.tombstones.quiescence import QuiescenceBarrier
+
+ROUND_KEYS_MAX = 20_000  # Each takes a kilobyte of memory. Collection looks for no more until the next round begins.
+FRAME_KEYS, FRAME_BYTES = 48, 1 << 20  # To load and replace so much takes a turn about two milliseconds.
+PAUSE_SHARE = (
+    0.1  # A round begins this share of `collect_after_ms` after the last one, because it syncs all disks twice.
+)
+QUIESCE_TIMEOUTS = 10  # A request to a hung member takes two request timeouts to end, in each of three generations.
+
+
+class Candidate(NamedTuple):
+    slot: int
+    rkey: bytes
+    digest: bytes
+    size: int
+    dead_ms: int
+    dead: DeadState
+
+    @classmethod
+    def of(cls, rkey: bytes, record: bytes, wall_ms: int) -> Candidate | None:
+        """Returns None if this dead record has to stay as it is. A worker may call it."""
+        if is_memory_row(rkey) or is_register(record) or versions.is_partial(record):
+            return None
+        dead = DeadState.of(record)
+        if not (dead.has_remainder(wall_ms) or origin_of(key_of(rkey))):
+            return None
+        life = lifetime(record)
+        return cls(slot_of_row(rkey), rkey, record[CHECKSUM], size_of(record), max(life.ends_ms, life.due_ms), dead)
+
+    def is_hidden_by(self, outage: Outage) -> bool:
+        origin = origin_of(key_of(self.rkey))
+        return outage.hides(*origin) if origin else outage.hides_key(self.dead)
+
+    def covers(self, copy: bytes) -> bool:
+        theirs = progress_of(copy) if is_stub(copy) else Progress.of(versions.seen_dots(copy))
+        return Progress.of(self.dead.state).includes(theirs)
+
+
+Copies = list[tuple[Candidate, list[NodeId]]]  # Each candidate comes with the peers that have a copy.
+
+
+class Reclaimer(NodeProtocol):
+    """Replaces the expired records of the slots of which this node is the first live owner."""
+
+    def __init__(
+        self,
+        shared: SharedState,
+        contacts: LastContacts,
+        barrier: QuiescenceBarrier,
+        local: LocalTombstones,
+        linearizable: LinearizableKeys,
+    ) -> None:
+        super().__init__(shared)
+        self._contacts, self._barrier, self._local, self._linearizable = contacts, barrier, local, linearizable
+        self.reclaimed_bytes = 0
+        self.failed = 0  # These rounds have ended early. Their records are due again later.
+        self._waiting: dict[bytes, Candidate] = {}
+        self._room = ROUND_KEYS_MAX
+        self._remotes: dict[NodeId, Remote] = {}
+        self._is_running = False
+        self._job = Job(shared, self._plan)
+
+    @property
+    def absent(self) -> list[NodeId]:
+        return sorted(node for node in self._topology.members if not self._peers.is_up(node))
+
+    @property
+    def is_full(self) -> bool:
+        return self._room <= 0
+
+    def add(self, candidates: Sequence[Candidate]) -> None:
+        if candidates and (absent := self.absent) and self._topology.allows(Format.REMAINDERS):
+            stamp = self._contacts.with_any(absent).stamp
+            for each in candidates:
+                if not 0 < each.dead.first_stamp <= stamp:  # An older key is not worth a question.
+                    self._waiting[each.rkey] = each
+                    self._room -= 1 + extra_room_of(each.rkey)
+                    self._job.timer.wake()
+
+    def _plan(self) -> float:
+        if (self._waiting or self._is_running) and (absent := self.absent):
+            if not self._is_running:
+                self._job.cancel()
+            self._job.run((self._topology.epoch, absent), partial(self._run, absent))
+        else:
+            self._job.cancel()
+            self._take_waiting()
+        return inf
+
+    def _take_waiting(self) -> list[Candidate]:
+        waiting, self._waiting, self._room = self._waiting, {}, ROUND_KEYS_MAX
+        return list(waiting.values())
+
+    # -- a round
+
+    def _run(self, absent: list[NodeId]) -> None:
+        self._is_running = True
+        try:
+            self._job.sleep(PAUSE_SHARE * self._config.collect_after_ms)
+            candidates = self._take_waiting()
+            peers = sorted(self._topology.members.keys() - {self._peers.me, *absent})
+            self._remotes = {peer: Remote(self._job, peer, timeouts=QUIESCE_TIMEOUTS) for peer in peers}
+            self._reclaim(candidates, absent)
+        except SyncFailed:
+            self.failed += 1
+        finally:
+            self._is_running = False
+            while self._remotes:
+                self._remotes.popitem()[1].close()
+
+    def _reclaim(self, candidates: list[Candidate], absent: list[NodeId]) -> None:
+        outage, wall_ms = self._quiesce(absent)
+        compared = [
+            self._compare([each for each in frame if each.dead_ms <= wall_ms and each.is_hidden_by(outage)], absent)
+            for frame in _frames(candidates)
+        ]
+        if any(compared):
+            outage, _ = self._quiesce(absent)
+            for copies in filter(None, compared):
+                self._replace([(each, peers) for each, peers in copies if each.is_hidden_by(outage)], absent)
+
+    def _quiesce(self, absent: list[NodeId]) -> tuple[Outage, int]:
+        """Returns the outage, and a time up to which all later commands will find values expired."""
+        answers = [remote.ask(QuiesceWithout, LastContact, absent) for remote in self._remotes.values()]
+        own: list[LastContact] = []
+
+        def quiescent(reply: LastContact) -> None:
+            own.append(reply)
+            self._job.timer.wake()
+
+        self._when_quiescent(self._peers.me, 0, absent, quiescent)
+        deadline_ms = self._now.now_ms + QUIESCE_TIMEOUTS * self._config.request_timeout_ms
+        replies = [answer() for answer in answers]
+        while not own:
+            if self._now.now_ms >= deadline_ms:
+                raise SyncFailed(Reason.NO_ANSWER)
+            self._job.pause(deadline_ms)
+        replies += own
+        return Outage([Contact(each.stamp, each.next_actor) for each in replies]), min(each.wall_ms for each in replies)
+
+    def _compare(self, frame: list[Candidate], absent: list[NodeId]) -> Copies:
+        """Returns the candidates of which no peer has more. If an owner is absent, any peer may be its fallback node."""
+        asked = defaultdict[NodeId, list[bytes]](list)
+        copies = {each.rkey: (each, list[NodeId]()) for each in frame}
+        for each in frame:
+            for peer in self._remotes if self._absent_owner(each.slot, absent) else self._writers(each.slot):
+                if peer != self._peers.me:
+                    asked[peer].append(each.rkey)
+                    copies[each.rkey][1].append(peer)
+        answers = {
+            peer: self._remotes[peer].read(rkeys, [copies[rkey][0].digest for rkey in rkeys])
+            for peer, rkeys in asked.items()
+        }
+        objected: set[bytes] = set()
+        for peer, parts in answers.items():
+            for at, copy in (pair for part in parts for pair in part.items()):
+                candidate, peers = copies[asked[peer][at]]
+                if copy == b"":
+                    peers.remove(peer)
+                elif copy is None or not candidate.covers(copy):
+                    objected.add(candidate.rkey)
+            self._remotes[peer].close()
+        if not answers:
+            self._job.pause()
+        return [each for rkey, each in copies.items() if rkey not in objected]
+
+    def _replace(self, copies: Copies, absent: list[NodeId]) -> None:
+        """A peer that misses its frame keeps the whole record, until repair or a handover meets it."""
+        remainders = defaultdict[tuple[NodeId, NodeId], list[Row]](list)
+        dropped = defaultdict[NodeId, list[Candidate]](list)
+
+        def replace(pair: tuple[Candidate, list[NodeId]]) -> None:
+            each, peers = pair
+            if origin_of(key_of(each.rkey)):
+                for peer in peers:
+                    dropped[peer].append(each)
+            elif row := self._replace_own(each):
+                for peer in peers:
+                    is_owner = peer in self._writers(each.slot)
+                    remainders[peer, b"" if is_owner else self._absent_owner(each.slot, absent)].append(row)
+
+        self._job.for_each(replace, copies, FRAME_KEYS)
+        for (peer, owner), rows in remainders.items():
+            self._remotes[peer].ask(Write, WriteReply, self._clock.last, encode_rows(rows), owner)()
+        for peer, some in dropped.items():
+            digests = b"".join(each.digest for each in some)
+            self._remotes[peer].ask(DropTombstones, DropReply, 0, [each.rkey for each in some], digests)()
+        own = [(each.rkey, each.digest, None) for each, _ in copies if origin_of(key_of(each.rkey))]
+        self._local.drop(own, 0, lambda: None)
+        if not (remainders or dropped):
+            self._job.pause()
+
+    def _replace_own(self, each: Candidate) -> Row | None:
+        """Returns the row for the other copies, if this node's record is still the one that was compared."""
+        slot, rkey, store = each.slot, each.rkey, self._store
+        self._loader.wait_for_all([(slot, rkey)])
+        may_write = not (store.failed or store.overloaded or rkey in self._shared.proposals)
+        if not may_write or rkey[:BUCKET_BYTES] not in self._live:
+            return None
+        if (store.find(slot, rkey) or b"")[CHECKSUM] != each.digest:
+            return None
+        self.reclaimed_bytes += each.size
+        if MARK_DOT in each.dead.state.vector:
+            wait(lambda then: self._linearizable.settle(rkey, Then(then, lambda _failure: then())))
+            return None
+        self._journal.store(slot, rkey, each.digest, remainder := each.dead.remainder(self._dots))
+        return slot, rkey, each.digest, remainder
+
+    def _writers(self, slot: int) -> Sequence[NodeId]:
+        writers = self._topology.sets[self._topology.owner_set[slot]].writers
+        return [node for node in writers if node in self._topology.members]
+
+    def _absent_owner(self, slot: int, absent: list[NodeId]) -> NodeId:
+        return next((node for node in self._writers(slot) if node in absent), b"")
+
+    # -- for the rounds of any member
+
+    def answer(self, link: Link, message: QuiesceWithout) -> None:
+        """Answers when this node is quiescent. Without an answer, the asker gives up."""
+        if message.absent and not self._refuse_epoch(message.epoch):
+            self._when_quiescent(
+                link.peer, message.id, message.absent, lambda reply: self._peers.post(link, encode(reply))
+            )
+
+    def _when_quiescent(
+        self, asker: NodeId, request_id: int, absent: list[NodeId], then: Callable[[LastContact], None]
+    ) -> None:
+        wall_ms = self._now.wall_ms - self._now.lag_ms(0)  # A member with a slow clock may come back at any moment.
+        self._barrier.ask(
+            lambda: then(LastContact(request_id, *self._contacts.with_any(absent), wall_ms)), asker, absent
+        )
+
+
+def _frames(candidates: list[Candidate]) -> Iterator[list[Candidate]]:
+    """Yields the candidates in small groups, each of one incarnation of a bucket (T5)."""
+    frames, sizes = defaultdict[bytes, list[Candidate]](list), defaultdict[bytes, int](int)
+    for each in candidates:
+        frames[prefix := each.rkey[:BUCKET_BYTES]].append(each)
+        sizes[prefix] += each.size + len(each.rkey)
+        if len(frames[prefix]) >= FRAME_KEYS or sizes[prefix] >= FRAME_BYTES:
+            del sizes[prefix]
+            yield frames.pop(prefix)
+    yield from frames.values()

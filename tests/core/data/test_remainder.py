@@ -1,0 +1,86 @@
+"""V12: a remainder shows what its expired record would show, beside all that other nodes write meanwhile."""
+
+import random
+from contextlib import suppress
+
+import pytest
+from tests.core.changes import BUCKET, Stopped
+from tests.core.data.random_changes import KINDS, LIMIT, draw
+
+from ringwise.core.data import record as records
+from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.dots import DotSource
+from ringwise.core.data.merging.lifetime import lifetime
+from ringwise.core.data.merging.remainder import DeadState
+from ringwise.core.errors import Failure
+from ringwise.core.hybrid_clock import stamp_at
+from ringwise.core.operations import counters, expiry, hashes, strings
+from ringwise.core.operations.draft import Draft
+from ringwise.sim.small_trees import small_trees
+
+DEAD_MS, END_MS = 50_000, 100_000
+
+
+def source(number):
+    return DotSource(b"node-%d" % number, b"inc1")
+
+
+def after(state, dots, wall_ms, operation, *arguments):
+    draft = Draft(state, wall_ms, wall_ms, dots, Stopped(0, stamp_at(wall_ms)), BUCKET)
+    with suppress(Failure):
+        operation(draft, *arguments)
+    return draft.record
+
+
+def change(rng, kind, wall_ms):
+    """Draws any change but an EXPIRE."""
+    if rng.random() < 0.1:
+        return (strings.delete,)
+    if kind == "string" or rng.random() < 0.1:
+        return strings.set_, b"%d" % wall_ms, rng.choice((0, wall_ms + 500))
+    if kind == "counter":
+        return counters.increment, wall_ms
+    drawn = draw(rng, kind, wall_ms)
+    return change(rng, kind, wall_ms) if drawn[0] is expiry.expire else drawn
+
+
+def shown(state):
+    visible = versions.visible_version(state, END_MS)
+    return visible and visible.content_type, [(each.value, each.expiry_ms) for each in versions.siblings(state, END_MS)]
+
+
+@pytest.mark.parametrize("indexed_bytes", [20, 4096])
+@pytest.mark.parametrize("kind", ["string", "counter", *KINDS])
+def test_a_remainder_shows_the_same_beside_concurrent_writes(kind, indexed_bytes):
+    compared = 0
+    with small_trees(indexed_bytes):
+        for seed in range(60):
+            rng, (first, second, absent) = random.Random(seed), map(source, range(3))
+            whole = hidden = b""
+            for wall_ms in range(1_000, 2_200, 100):  # Both sides create the key.
+                if rng.random() < 0.4:
+                    hidden = after(hidden, absent, wall_ms, *change(rng, kind, wall_ms))
+                else:
+                    step = (expiry.expire, wall_ms + 450) if rng.random() < 0.3 else change(rng, kind, wall_ms)
+                    whole = after(whole, rng.choice((first, second)), wall_ms, *step)
+            if not (versions.is_dead(whole, DEAD_MS) and (dead := DeadState.of(whole)).has_remainder(DEAD_MS)):
+                continue
+            remainder = dead.remainder(first)
+            records.decode(remainder)
+            assert versions.merge(whole, remainder) == remainder == versions.merge(remainder, whole), seed
+            assert not lifetime(remainder).ends_ms and versions.is_dead(remainder, DEAD_MS), seed
+            assert not DeadState.of(remainder).has_remainder(DEAD_MS)
+            assert versions.max_stamp(remainder) >= versions.max_stamp(whole)
+            racing = after(whole, second, DEAD_MS, *change(rng, kind, DEAD_MS))
+            later = after(hidden, absent, DEAD_MS + 1, *change(rng, kind, DEAD_MS))
+            for other in hidden, racing, later:
+                assert shown(versions.merge(remainder, other)) == shown(versions.merge(whole, other)), seed
+            compared += 1
+    assert compared > 10
+
+
+@pytest.mark.parametrize("creation", [(strings.set_, bytes(300_000)), (hashes.hash_set, LIMIT, b"f", bytes(12_000))])
+def test_a_remainder_is_small(creation):
+    dots = source(1)
+    whole = after(after(b"", dots, 1_000, *creation), dots, 1_100, expiry.expire, 2_000)
+    assert len(DeadState.of(whole).remainder(dots)) < 120
