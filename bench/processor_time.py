@@ -104,12 +104,17 @@ STRINGS: dict[str, Callable[[str, int], Words]] = {
 }
 
 
-def start(trial: Trial, title: str, source: Path, python: str, grouped: bool, nodes: int = servers.NODES) -> System:
+def program_of(trial: Trial, title: str, source: Path, python: str) -> Path:
+    """Returns a `ringwise` command that runs this source."""
     program = trial.directory / f"{title}.sh"
     paths = shlex.quote(os.pathsep.join([str(source.resolve()), sysconfig.get_path("purelib")]))
     program.write_text(f'#!/bin/sh\nPYTHONPATH={paths} exec {shlex.quote(python)} -m ringwise.cli "$@"\n')
     program.chmod(0o755)
-    cluster = DevCluster.of(trial, name=title, program=program, nodes=nodes)
+    return program
+
+
+def start(trial: Trial, title: str, source: Path, python: str, grouped: bool, nodes: int = servers.NODES) -> System:
+    cluster = DevCluster.of(trial, name=title, program=program_of(trial, title, source, python), nodes=nodes)
     if grouped:
         cluster.command("bucket", "set", GROUPED, "--grouped", "--port", cluster.port)
     system = replace(cluster.system, title=title)

@@ -49,6 +49,7 @@ from ringwise.core.sink import Sink
 from ringwise.core.slices import Slices
 from ringwise.core.status_conditions import Conditions
 from ringwise.core.store.interface import Backlog
+from ringwise.core.tombstones.backlog import Waiting
 from ringwise.core.topology_requests import LostMember
 from ringwise.core.transactions.batches import StepBatches
 from ringwise.core.transactions.contended import ContendedGroups
@@ -113,6 +114,7 @@ class NoFilling:
 
 
 class NoReaping:
+    backlog = SimpleNamespace(present=None, per_minute=Waiting())
     waiting = collected = expired = rounds = failed = behind_ms = 0
     waits_for: list[NodeId] = []  # noqa: RUF012
 
@@ -219,6 +221,7 @@ class FakeNode:
         self.restore: Any = None
         self.store = SimpleNamespace(backlog=Backlog(), find=lambda _slot, _rkey: None)
         self.tombstones: Any = NoReaping()
+        self.reclaimer = SimpleNamespace(reclaimed_bytes=0, failed=0)
         self.delay = delay
         self.waiting: list[Callable[[], None]] = []
         self._calls_later: list[tuple[float, Callable[[], None]]] = []

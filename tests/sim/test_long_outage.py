@@ -229,7 +229,9 @@ def test_an_extension_keeps_its_value_through_a_backup():
 def test_no_extension_is_lost_in_a_history(seed):
     day = Weekend(3 + seed % 3, seed, hints_max=(3, 1_000)[seed % 2], repairs=seed % 4 < 2)
     rng, now_ms, extensions = day.rng, day.scheduler.now_ms, {}
-    Nemesis(day.cluster, rng, False, ("partition", "one way", "pause", "crash", "break")).plan(now_ms, now_ms + 18_000, 6)
+    Nemesis(day.cluster, rng, False, ("partition", "one way", "pause", "crash", "break")).plan(
+        now_ms, now_ms + 18_000, 6
+    )
 
     def send(*words):
         machine = rng.choice(day.machines)

@@ -45,6 +45,9 @@ class MemberStatus:
     fill_percent: int = 100
     reap_waiting: int = 0  # tombstones and expired records that are not collected yet
     reap_waits_for: str = ""  # the members that hold this up
+    reap_waiting_per_minute: int = 0  # The growth of `reap_waiting` is known while a member is down.
+    reap_value_bytes: int = 0  # The waiting records still have values of this size.
+    reap_value_bytes_per_minute: int = 0
     lost: bool = False  # given up by `ringwise replace`
     datacenter: str = ""
     weight: float = 1.0
@@ -216,7 +219,8 @@ def _member_status(node: NodeClient, known: dict[str, str], line: str) -> tuple[
     member.cut_off = info.get("cut_off") == "1"
     member.filling = info.get("filling") == "1"
     member.fill_percent = int(info.get("fill_percent", "100"))
-    member.reap_waiting = int(info.get("reap_waiting", "0"))
+    for name in ("reap_waiting", "reap_waiting_per_minute", "reap_value_bytes", "reap_value_bytes_per_minute"):
+        setattr(member, name, int(info.get(name, "0")))
     member.reap_waits_for = info.get("reap_waits_for", "")
     for name in ("reap_behind_s", "compaction_bytes", "scrubbed_s_ago", "scrub_percent", "slots_without_summary"):
         if info.get(name):

@@ -29,6 +29,8 @@ from ringwise.cli.options import as_json
 from ringwise.cli.output import counted, print_json, print_table
 from ringwise.wire.refusals import NOT_SERVED, REASONS
 
+DEAD_RECORD_BYTES = 200  # A tombstone or a remainder with a usual name takes about so much of a disk.
+
 ATTENTION = 3
 WATCH_S = 1.0
 REFUSED_MAX = 10  # commands that are named
@@ -120,12 +122,7 @@ def _print(cluster: ClusterStatus) -> None:
         for version in versions:
             names = ", ".join(member.name for member in cluster.members if member.version == version)
             click.echo(f"version {version}: {names}")
-    waiting = sum(member.reap_waiting for member in cluster.members)
-    if waiting:
-        blockers = sorted({name for member in cluster.members for name in member.reap_waits_for.split(",") if name})
-        held_up = f", waiting for {', '.join(blockers)}" if blockers else ""
-        click.echo(f"deleted or expired, and not gone yet: {counted(waiting, 'record')}{held_up}")
-    for line in (*_background(cluster), *_refusals(cluster)):
+    for line in (*_dead_records(cluster.members), *_background(cluster), *_refusals(cluster)):
         click.echo(line)
     if cluster.worth_regrouping:
         click.echo(
@@ -136,6 +133,22 @@ def _print(cluster: ClusterStatus) -> None:
         click.echo(f"change under way: {cluster.change}")
     for line in cluster.attention:
         click.echo(f"attention: {line}")
+
+
+def _dead_records(members: list[MemberStatus]) -> Iterator[str]:
+    if not (waiting := sum(each.reap_waiting for each in members)):
+        return
+    blockers = sorted({name for each in members for name in each.reap_waits_for.split(",") if name})
+    held_up = f", waiting for {', '.join(blockers)}" if blockers else ""
+    yield f"deleted or expired, and not gone yet: {counted(waiting, 'record')}{held_up}"
+    if (more := sum(each.reap_waiting_per_minute for each in members)) > 0:
+        daily = size_text(more * 24 * 60 * DEAD_RECORD_BYTES)
+        yield f"  they grow by {more:,} a minute, or about {daily} a day for each copy"
+    if values := sum(each.reap_value_bytes for each in members):
+        growth = sum(each.reap_value_bytes_per_minute for each in members)
+        yield f"  expired values still take {size_text(values)} for each copy" + (
+            f", and grow by {size_text(growth)} a minute" if growth > 0 else ""
+        )
 
 
 def _background(cluster: ClusterStatus) -> Iterator[str]:

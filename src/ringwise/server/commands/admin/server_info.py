@@ -20,6 +20,7 @@ from ringwise.core.events.setting import normalized, with_key_events
 from ringwise.core.fibers import wait
 from ringwise.core.pubsub.subscriptions import CHANNEL, PATTERN, SHARD_CHANNEL
 from ringwise.core.store.interface import Backlog
+from ringwise.core.tombstones.backlog import Waiting
 from ringwise.server.access.categories import CATEGORIES
 from ringwise.server.commands.admin import statistics
 from ringwise.server.commands.admin.members import moves_made
@@ -35,7 +36,6 @@ from ringwise.server.execute.view import DONE
 from ringwise.server.monitoring.hot_keys import NAMED_MAX
 from ringwise.server.node_interface import default_level, members_up
 from ringwise.wire.replies import OK, Simple, Value, Verbatim
-from ringwise.core.tombstones.backlog import Waiting
 
 
 @planned
