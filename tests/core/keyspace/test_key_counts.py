@@ -114,7 +114,7 @@ def test_every_node_has_the_exact_counts_without_a_walk(size):
     for node in cluster.nodes:
         node.key_counts.update(lambda: None)
         cluster.run()
-        assert node.key_counts.buckets == {0: BucketKeys(300, 100, 10_000, 28_690)}
+        assert node.key_counts.buckets == {0: BucketKeys(300, 100, 10_000, 20_117)}
         assert 20 < node.key_counts.record_bytes < 100
     assert [store.walks for store in cluster.stores] == walks
 

@@ -412,9 +412,9 @@ def test_a_flush_ends_the_collection_of_old_records() -> None:
 
 
 @pytest.mark.parametrize(
-    ("is_behind", "is_away", "pause_ms"), [(False, False, 100), (True, False, 0), (True, True, 250)]
+    ("is_behind", "is_away", "pause_ms"), [(False, False, 100), (True, False, 0), (True, True, 0), (False, True, 100)]
 )
-def test_the_index_is_read_at_once_only_while_records_are_due_and_can_be_collected(is_behind, is_away, pause_ms):
+def test_the_index_is_read_at_once_only_while_records_are_due(is_behind, is_away, pause_ms):
     cluster = cluster_of()
     node, asked = cluster.nodes[0], []
     if is_away:

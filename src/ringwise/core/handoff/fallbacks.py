@@ -18,7 +18,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping
 
-from ringwise.core.cluster.machines import Machine, machine_of
+from ringwise.core.cluster.machines import Machine, failure_domain, machine_of
 from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.cluster.ring import slot_of, successors
 from ringwise.core.handoff.hints import HintedHandoff
@@ -51,18 +51,10 @@ class Fallbacks(NodeProtocol):
             self._machines = {node: machine_of(member) for node, member in self._topology.members.items()}
 
     def failure_domain(self, replicas: Replicas) -> Callable[[NodeId], Hashable]:
-        """Returns a function that is equal for the nodes that count once together: those of one machine. In a data centre
-        where even the owners share a machine, as on a single host, each node counts by itself."""
+        """Returns a function that is equal for the nodes that count once together."""
         self._follow_epoch()
         if replicas not in self._domains:
-            machines = self._machines
-            of_owners = [machines[owner] for owner in replicas.owners if owner in machines]
-            crowded = {machine.dc for machine in of_owners if of_owners.count(machine) > 1}
-
-            def domain(node: NodeId) -> Hashable:
-                return machines[node] if node in machines and machines[node].dc not in crowded else node
-
-            self._domains[replicas] = domain
+            self._domains[replicas] = failure_domain(self._machines, replicas.owners)
         return self._domains[replicas]
 
     def order(self, replicas: Replicas) -> list[NodeId]:
