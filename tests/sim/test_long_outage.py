@@ -112,15 +112,52 @@ def test_receipts_and_decisions_leave_nothing():
 
 
 def test_dead_records_are_not_read_again_and_again(monkeypatch):
-    day = Weekend(collect_interval_ms=100)
+    day, looks = Weekend(collect_interval_ms=100), []
     old = day.create(day.machines[0], "old")
     day.lose(day.machines[2])
     day.create(day.machines[0])
-    day.wait(8_000)
-    monkeypatch.setattr(DueRecords, "_judge", None)
-    day.wait(6_000)
-    assert not day.cluster.violations
+    day.wait(10_000)
+    monkeypatch.setattr(
+        DueRecords, "_judge", lambda *given, judge=DueRecords._judge: looks.append(given[3]) or judge(*given)
+    )
+    day.wait(10_000)
+    assert len(looks) <= 2 * 2 * len(old) and all(rkey.endswith(b"old") for rkey in looks)
     assert sum(node.tombstones.backlog.present.value_bytes for node in day.cluster.nodes) > len(old) * len(VALUE)
+
+
+def test_values_go_while_a_member_hangs():
+    day = Weekend()
+    *survivors, hung = day.machines
+    hung.pause()
+    day.until(lambda: not any(hung.node.id in each.node.peers.links for each in survivors))
+    keys = day.create(survivors[0], life_ms=100)
+    day.until(lambda: max(day.sizes(keys)) <= SMALL_BYTES, 250)
+    day.reunite()
+
+
+@pytest.mark.long
+def test_values_go_after_a_second_member_was_away_for_long():
+    day = Weekend(5, collect_interval_ms=100)
+    day.lose(day.machines[4])
+    keys = day.create(day.machines[0])
+    day.cut_off(day.machines[3])
+    day.wait(10_000)
+    assert max(day.sizes(keys)) > SMALL_BYTES
+    day.cluster.network.heal()
+    day.until(lambda: max(day.sizes(keys)) <= SMALL_BYTES, 250)
+
+
+def test_a_parked_record_that_is_written_again_is_found_again():
+    day = Weekend(collect_interval_ms=100)
+    first = day.machines[0]
+    day.call(first, "HSET", "h", "f", 1)
+    day.lose(day.machines[2])
+    for _ in range(2):
+        for words in ("HINCRBY", "h", "n", 1), ("HSET", "h", "f", VALUE), ("HDEL", "h", "n"), ("PEXPIRE", "h", 300):
+            day.call(first, *words)
+        day.wait(3_000)
+        assert first.node.store.expired_keys == 1
+        day.wait(14_000)
 
 
 def test_neither_old_nor_new_expired_values_count_towards_a_quota():

@@ -33,6 +33,9 @@ class MemoryLink:
             self.wire += frames
         return self.up
 
+    def abort(self) -> None:
+        self.up = False
+
     def connected(self) -> bool:
         return self.up
 

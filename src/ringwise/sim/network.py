@@ -97,6 +97,9 @@ class LinkEnd(MemoryLink):
     def close(self) -> None:
         self._network.break_connection(self)
 
+    def abort(self) -> None:
+        self._network.abort(self)
+
 
 class Network:
     def __init__(
@@ -142,6 +145,10 @@ class Network:
         end.outbox = []
         end.wire = []
         self._scheduler.at(max(end._last_ms, self._scheduler.now_ms + self._delay()), self._close_other, end)
+
+    def abort(self, end: LinkEnd) -> None:
+        """Closes an end at the wish of its node, which hears of that in a later turn."""
+        self._scheduler.after(0.0, self._close, end)
 
     def _close_other(self, end: LinkEnd) -> None:
         if end.other.up and self._is_cut(end.host, end.other.host):

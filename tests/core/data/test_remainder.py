@@ -84,3 +84,17 @@ def test_a_remainder_is_small(creation):
     dots = source(1)
     whole = after(after(b"", dots, 1_000, *creation), dots, 1_100, expiry.expire, 2_000)
     assert len(DeadState.of(whole).remainder(dots)) < 120
+
+
+@pytest.mark.parametrize("expiry_ms", [0, 2 * END_MS])
+@pytest.mark.parametrize("creation", [(strings.set_, b"5"), (counters.increment, b"5")])
+@pytest.mark.parametrize("rival", [(strings.set_, b"100"), (counters.increment, b"100")])
+def test_an_extension_keeps_its_own_value_if_both_sides_have_created_the_key(creation, rival, expiry_ms):
+    survivor, absent = source(1), source(2)
+    hidden = after(after(b"", absent, 1_000, *creation), absent, 1_100, expiry.expire, 9_000)
+    whole = after(after(b"", survivor, 1_200, *rival), survivor, 1_300, expiry.expire, 2_000)
+    remainder = DeadState.of(whole).remainder(survivor)
+    assert versions.value_of(versions.merge(remainder, hidden), 3_000) is None
+    merged = versions.merge(remainder, after(hidden, absent, 1_400, expiry.expire, expiry_ms))
+    assert shown(merged) == ("", [(b"5", expiry_ms)]) and lifetime(merged).ends_ms > END_MS
+    assert shown(after(merged, survivor, DEAD_MS, counters.increment, b"1")) == ("", [(b"6", expiry_ms)])

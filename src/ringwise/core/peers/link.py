@@ -23,6 +23,10 @@ class Link(Protocol):
         """Whether the connection stands, even if its buffer is full."""
         ...
 
+    def abort(self) -> None:
+        """Breaks the connection. Its node hears of that in a later turn."""
+        ...
+
     def ready(self) -> bool:
         """Whether the connection stands, and its buffer has room."""
         ...

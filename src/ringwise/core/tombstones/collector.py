@@ -272,7 +272,7 @@ class TombstoneCollector(NodeProtocol):
 
     def _find(self) -> None:
         """Asks for the next page, if it is time: of the index, or of the members of collections that it has named."""
-        is_full = self._next.room <= 0 or not self._account.may_work or self._fields.is_full or self._reclaimer.is_full
+        is_full = self._next.room <= 0 or not self._account.may_work or self._fields.is_full
         is_early = self._now.now_ms < self._next_find_ms or self._looks_left <= 0
         if self.suspended or self._is_finding or is_full or is_early:
             return

@@ -4,20 +4,25 @@ Each node notes its clock and its next actor (V2) when it has sent a frame to a 
 has. So if a version is later than the last contacts of all members that are up, and one of these wrote it, none has sent it on.
 If all actors of a record are later, too, even the first write of its key came after the outage began.
 
+A process that hangs keeps its links, and would go on getting frames. So a node breaks the links of a member that stays dead.
+
 Nothing of this is stored. A node that starts assumes that it has just been in contact with everybody.
 """
 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
+from math import inf
 from typing import NamedTuple
 
 from ringwise.core.data.merging.linearizable import MARK_ACTOR
 from ringwise.core.data.merging.remainder import DeadState
 from ringwise.core.hybrid_clock import stamp_at
+from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import NodeId
 from ringwise.core.store.shared_state import NodeProtocol, SharedState
 
+HUNG_TIMEOUTS = 10  # After so many request timeouts, no command waits for a late member any more (R19).
 _RUN = slice(10)  # An actor begins with the id and the incarnation of its node.
 
 
@@ -33,6 +38,24 @@ class LastContacts(NodeProtocol):
         super().__init__(shared)
         self._at_start = Contact(max(self._clock.last, stamp_at(started_ms)), self._dots.next_actor)
         self._by_peer: dict[NodeId, Contact] = {}
+        self._dead_ms: dict[NodeId, float] = {}  # Gossip has called each of these dead since then.
+        self._timers.add(self._break_hung_links)
+
+    def _break_hung_links(self) -> float:
+        peers, now_ms, due_ms = self._peers, self._now.now_ms, inf
+        self._dead_ms = {peer: self._dead_ms.get(peer, now_ms) for peer in sorted(peers.dead) if self._links_to(peer)}
+        for peer, dead_ms in self._dead_ms.items():
+            hung_ms = max(dead_ms, peers.heard_ms.get(peer, dead_ms)) + HUNG_TIMEOUTS * self._timeout_ms
+            if now_ms < hung_ms:
+                due_ms = min(due_ms, hung_ms)
+                continue
+            for link in self._links_to(peer):
+                link.abort()
+        return due_ms
+
+    def _links_to(self, peer: NodeId) -> list[Link]:
+        links = self._peers.links.get(peer), self._peers.incoming.get(peer)
+        return [link for link in links if link is not None and link.connected()]
 
     def note(self) -> None:
         """Dates the frames since the last call to the present. A later date is safe, and only keeps more values."""

@@ -55,8 +55,9 @@ from ringwise.core.tombstones.last_contact import Contact, LastContacts, Outage
 from ringwise.core.tombstones.local_tombstones import LocalTombstones
 from ringwise.core.tombstones.quiescence import QuiescenceBarrier
 
-ROUND_KEYS_MAX = 20_000  # Each takes a kilobyte of memory. Collection looks for no more until the next round begins.
+ROUND_KEYS_MAX = 20_000  # Each takes a kilobyte of memory. Further records are due again later.
 FRAME_KEYS, FRAME_BYTES = 48, 1 << 20  # To load and replace so much takes a turn about two milliseconds.
+DISTANT_FRAMES = 8  # So many are sent as one if the cluster has other data centres, since each takes two round trips.
 PAUSE_SHARE = (
     0.1  # A round begins this share of `collect_after_ms` after the last one, because it syncs all disks twice.
 )
@@ -119,15 +120,12 @@ class Reclaimer(NodeProtocol):
     def absent(self) -> list[NodeId]:
         return sorted(node for node in self._topology.members if not self._peers.is_up(node))
 
-    @property
-    def is_full(self) -> bool:
-        return self._room <= 0
-
     def add(self, candidates: Sequence[Candidate]) -> None:
         if candidates and (absent := self.absent) and self._topology.allows(Format.REMAINDERS):
             stamp = self._contacts.with_any(absent).stamp
             for each in candidates:
-                if not 0 < each.dead.first_stamp <= stamp:  # An older key is not worth a question.
+                is_old = 0 < each.dead.first_stamp <= stamp  # That is not worth a question.
+                if self._room > 0 and not is_old:
                     self._waiting[each.rkey] = each
                     self._room -= 1 + extra_room_of(each.rkey)
                     self._job.timer.wake()
@@ -167,7 +165,7 @@ class Reclaimer(NodeProtocol):
         outage, wall_ms = self._quiesce(absent)
         compared = [
             self._compare([each for each in frame if each.dead_ms <= wall_ms and each.is_hidden_by(outage)], absent)
-            for frame in _frames(candidates)
+            for frame in _frames(candidates, DISTANT_FRAMES if self._topology.distant else 1)
         ]
         if any(compared):
             outage, _ = self._quiesce(absent)
@@ -234,12 +232,24 @@ class Reclaimer(NodeProtocol):
                     is_owner = peer in self._writers(each.slot)
                     remainders[peer, b"" if is_owner else self._absent_owner(each.slot, absent)].append(row)
 
-        self._job.for_each(replace, copies, FRAME_KEYS)
+        for at in range(0, len(copies), FRAME_KEYS):
+            if at:
+                self._job.pause()
+            self._job.for_each(replace, copies[at : at + FRAME_KEYS], FRAME_KEYS)
+        answers: dict[NodeId, Callable[[], object]] = {}
+
+        def free(peer: NodeId) -> Remote:
+            if peer in answers:
+                answers.pop(peer)()
+            return self._remotes[peer]
+
         for (peer, owner), rows in remainders.items():
-            self._remotes[peer].ask(Write, WriteReply, self._clock.last, encode_rows(rows), owner)()
+            answers[peer] = free(peer).ask(Write, WriteReply, self._clock.last, encode_rows(rows), owner)
         for peer, some in dropped.items():
             digests = b"".join(each.digest for each in some)
-            self._remotes[peer].ask(DropTombstones, DropReply, 0, [each.rkey for each in some], digests)()
+            answers[peer] = free(peer).ask(DropTombstones, DropReply, 0, [each.rkey for each in some], digests)
+        for answer in answers.values():
+            answer()
         own = [(each.rkey, each.digest, None) for each, _ in copies if origin_of(key_of(each.rkey))]
         self._local.drop(own, 0, lambda: None)
         if not (remainders or dropped):
@@ -286,13 +296,13 @@ class Reclaimer(NodeProtocol):
         )
 
 
-def _frames(candidates: list[Candidate]) -> Iterator[list[Candidate]]:
+def _frames(candidates: list[Candidate], factor: int) -> Iterator[list[Candidate]]:
     """Yields the candidates in small groups, each of one incarnation of a bucket (T5)."""
     frames, sizes = defaultdict[bytes, list[Candidate]](list), defaultdict[bytes, int](int)
     for each in candidates:
         frames[prefix := each.rkey[:BUCKET_BYTES]].append(each)
         sizes[prefix] += each.size + len(each.rkey)
-        if len(frames[prefix]) >= FRAME_KEYS or sizes[prefix] >= FRAME_BYTES:
+        if len(frames[prefix]) >= factor * FRAME_KEYS or sizes[prefix] >= factor * FRAME_BYTES:
             del sizes[prefix]
             yield frames.pop(prefix)
     yield from frames.values()

@@ -80,6 +80,7 @@ class DeathIndex:
         self._kind = kind
         self.now_ms = 0  # by the wall clock, about
         self.unflushed = 0  # entries that were added, and rows that were taken
+        self.is_parking = False  # A member is away, so a record that is overdue may have no entry in this index.
         self.kept_from = NO_SECOND  # entries from this second on are not taken: expiries.py has yet to read them
         self._engine = engine
         self._worker = worker
@@ -104,11 +105,16 @@ class DeathIndex:
 
     def needs_entry(self, life: Lifetime, before_ms: int) -> bool:
         """Returns whether a write has to add an entry, if the record before it was due at `before_ms`."""
-        return life.due_ms < before_ms or life.lingers or (0 < before_ms <= self.now_ms < life.due_ms < NEVER)
+        return (
+            life.due_ms < before_ms
+            or life.lingers
+            or (self.is_parking and before_ms <= self.now_ms and life.due_ms < NEVER)
+        )
 
-    def find_first(self) -> None:
-        """Reads the engine at a start, so that `first_ms` is known. Raises ReadFailed."""
+    def find_first(self) -> bool:
+        """Reads the engine at a start, so that `first_ms` is known. Returns whether it has entries. Raises ReadFailed."""
         self._next_key = self.read(self._kind, -1, 0)[2]
+        return self._next_key is not None
 
     @property
     def first_ms(self) -> int:

@@ -5,7 +5,8 @@
 
 The index keeps a dead record until it is gone, because a round of the collection may fail, and this node may be the first owner
 later. The longer a record has been dead, the less often it is looked at. An expired one that stays gets a mark (expired.py).
-While a member is away, a dead record is parked (deaths.py), unless it may still be reclaimed (V12).
+While a member is away, a dead record is parked (deaths.py). One that may still be reclaimed (V12) is also tried again,
+with pauses that have no limit.
 """
 
 from __future__ import annotations
@@ -51,6 +52,7 @@ class Verdict(Struct, gc=False):
     marked_size: int | None = None  # It is None if the record needs no mark.
     remains: Remains | None = None
     is_parked: bool = False
+    may_be_reclaimed: bool = False
 
 
 class DueRecords:
@@ -69,7 +71,7 @@ class DueRecords:
     def find(self, question: DueQuestion, then: DueCallback) -> None:
         """One question at a time. After an outage, the parked records and the others take turns."""
         deaths, parked = self._summaries.deaths, self._summaries.parked
-        self._summaries.is_parking = question.on_dead is not None
+        deaths.is_parking = question.on_dead is not None or parked.first_ms <= question.until_ms
         self._index = parked if self._index is deaths and self._parked_ms(question) <= question.until_ms else deaths
         self._index.take(question.until_ms, question.limit, partial(self._look_up, question, then))
 
@@ -149,7 +151,8 @@ class DueRecords:
             if is_due and _is_dead(record, until_ms):
                 question.on_dead(rkey, record)
             is_recent = dead_ms > until_ms - PAUSES_MAX * question.pause_ms
-            verdict.is_parked = not (is_recent and (has_expired or is_internal_key(key_of(rkey))))
+            verdict.may_be_reclaimed = has_expired or bool(is_internal_key(key_of(rkey)))
+            verdict.is_parked = not (is_recent and verdict.may_be_reclaimed)
             verdict.due_ms = dead_ms or wall_of(max_stamp(record))
             return verdict
         verdict.remains = remains_of(slot, rkey, record, life, until_ms) if due_ms <= until_ms else None
@@ -189,6 +192,8 @@ class DueRecords:
         for each in verdicts:
             if each.is_parked:
                 self._summaries.parked.add(each.rkey, each.due_ms, now_ms)
+                if each.may_be_reclaimed:
+                    again.append((each.rkey, 2 * now_ms - each.due_ms))
             elif each.due_ms < NEVER:
                 again.append((each.rkey, each.due_ms))
         self._index.drop_taken()

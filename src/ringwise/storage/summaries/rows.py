@@ -103,7 +103,7 @@ def load(engine: Engine, summaries: Summaries) -> Head:
         for row in _rows(engine, expired.UNSIZED_KEYS):
             summaries.expired.load_unsized(*row)
         summaries.expired.latest_ms = head.marked_ms or 0
-        summaries.parked.find_first()
+        summaries.deaths.is_parking = summaries.parked.find_first()
         is_right = (head.position, head.check) == (engine.position, _check(summaries)) and (heads or engine.empty())
     except (ReadFailed, *UNDECODABLE):  # the scrub reads the records, and reports the damage that matters
         head, is_right = Head(), False

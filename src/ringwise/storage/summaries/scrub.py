@@ -132,7 +132,7 @@ class Scrub:
         summaries = self._summaries
         first, last = summaries.scrubbed_upto >> POSITION_BITS, upto >> POSITION_BITS
         is_unknown, found = summaries.unknown[first], {first: summaries.scrubbed}
-        overdue_ms = 0 if summaries.is_parking else self._wall_ms
+        overdue_ms = 0 if summaries.deaths.is_parking else self._wall_ms
         for entry in entries:
             prefix, of_slot = entry.rkey[:BUCKET_BYTES], found.setdefault(entry.slot, {})
             row = SlotSummary.of(entry.rkey, term(entry.rkey, entry.digest), entry.counts)

@@ -78,7 +78,6 @@ class Summaries:
         self.tree = MerkleTree()
         self.buckets: dict[bytes, BucketSummary] = {}  # by prefix
         self.deaths, self.parked = deaths, parked
-        self.is_parking = False  # A member is away, so it is normal that dead records are overdue.
         self.note_expiry: Callable[[bytes, int, Lifetime], None] | None = None  # while key events are on (expiries.py)
         self.expired = ExpiredKeys()
         self.remains = KnownRemains()

@@ -6,7 +6,8 @@
 It is the result of an ordinary write, so it replaces the whole record wherever the two meet.
 
 Invariant: beside any concurrent write, a remainder shows what the whole record would show. So no older value comes back, and no
-later one is hidden. Only a later EXPIRE or PERSIST tells them apart, which tombstones/reclaimer.py rules out.
+later one is hidden. Only a later EXPIRE or PERSIST tells them apart. tombstones/reclaimer.py rules out one that has seen the
+record. One that was meant for a concurrent value keeps that value.
 """
 
 from __future__ import annotations

@@ -524,7 +524,7 @@ def latest(record: bytes, wall_ms: int) -> list[Sibling]:
 
 
 def _visible_siblings(siblings: list[Sibling], wall_ms: int) -> list[Sibling]:
-    base = newest_of(siblings)
+    base = newest_of(counters.without_extended_remainders(siblings))
     older = [
         structs.replace(sibling, expiry_ms=expiry_of(sibling, siblings))
         for sibling in sorted(filter(is_value, siblings), key=age_key, reverse=True)

@@ -103,6 +103,16 @@ def register_of(siblings: Sequence[Sibling]) -> Sibling | None:
     return _newest([each for each in siblings if each.content_type == EXPIRY])
 
 
+def without_extended_remainders(siblings: Sequence[Sibling]) -> Sequence[Sibling]:
+    """A tombstone with an expiry is the remainder of a value (V12). A later EXPIRE or PERSIST cannot have known that value, so
+    it was meant for an older one, which the remainder then no longer hides."""
+    return [
+        each
+        for each in siblings
+        if not (each.tombstone and each.expiry_ms and expiry_of(each, siblings) != each.expiry_ms)
+    ]
+
+
 def expiry_of(version: Sibling, siblings: Sequence[Sibling]) -> int:
     """When a version expires, in wall milliseconds, or 0: its own expiry, unless a register is newer."""
     register = register_of(siblings)
@@ -205,6 +215,8 @@ class VisibleValue:
                 base = each if base is None else max(base, each, key=age_key)
             else:
                 self.is_alone = False
+        if register is not None and base is not None and base.tombstone and base.expiry_ms:
+            base = newest_of(siblings := without_extended_remainders(siblings))
         expiry_ms = register_ms = 0 if register is None else register.expiry_ms
         if base is not None and (register is None or register.stamp <= base.stamp):
             expiry_ms = base.expiry_ms
