@@ -32,6 +32,7 @@ def fill(cluster: DevCluster, keys: int, sessions: int) -> None:
     lines += [("HSETEX", f"hash:{at}", "PX", LIFE_MS, "FIELDS", FIELDS, *fields) for at in range(keys // FIELDS)]
     lines += [("SET", key, "v") for key in LIVE]
     with cluster.client(1) as client, client.pipeline(transaction=False) as pipeline:
+        client.flushdb()  # The start of the cluster has left a key.
         for at in range(0, len(lines), PIPELINED):
             for line in lines[at : at + PIPELINED]:
                 pipeline.execute_command(*line)
