@@ -21,6 +21,7 @@ CREATIONS = {
     "linearizable": ["SET", VALUE, "NX"],
     "counter": ["INCRBY", 7],
     "hash": ["HSET", "f", VALUE],
+    "fields": ["HSETEX", "PX", LIFE_MS, "FIELDS", 1, "f", VALUE * 4],
     "{tagged}set": ["SADD", VALUE],
     "board": ["ZINCRBY", 1, VALUE],
     "paged list": ["RPUSH", *[VALUE] * 15],
@@ -44,7 +45,7 @@ class Weekend(Day):
         for kind in kinds:
             name, *arguments = CREATIONS[kind]
             assert not isinstance(reply := self.call(machine, name, kind + suffix, *arguments), Exception), reply
-            assert self.call(machine, "PEXPIRE", kind + suffix, life_ms) == 1
+            assert kind == "fields" or self.call(machine, "PEXPIRE", kind + suffix, life_ms) == 1
         return [kind + suffix for kind in kinds]
 
     def sizes(self, keys):

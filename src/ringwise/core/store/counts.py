@@ -16,7 +16,7 @@ _KEYS_AT, _EXPIRING_AT, _ENDS_AT = range(_BITS, 4 * _BITS, _BITS)
 _ENDS_BITS = 64 + _BITS
 SIZE_AT = _ENDS_AT + _ENDS_BITS
 PACKED_BYTES = (SIZE_AT + 64) // 8
-TOMBSTONE_BYTES = 1_024  # Up to this size, what is left of a deleted key does not count towards a quota (S11).
+TOMBSTONE_BYTES = 32_768  # Up to this size, what is left of a deleted key does not count towards a quota (S11).
 PLAIN_KEY = 1 | 1 << _KEYS_AT  # the counts of a plain record, without its size
 
 

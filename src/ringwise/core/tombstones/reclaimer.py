@@ -57,10 +57,10 @@ from ringwise.core.tombstones.quiescence import QuiescenceBarrier
 
 ROUND_KEYS_MAX = 20_000  # Each takes a kilobyte of memory. Further records are due again later.
 FRAME_KEYS, FRAME_BYTES = 48, 1 << 20  # To load and replace so much takes a turn about two milliseconds.
+VERSIONS_OF_KEY = 8
 DISTANT_FRAMES = 8  # So many are sent as one if the cluster has other data centres, since each takes two round trips.
-PAUSE_SHARE = (
-    0.1  # A round begins this share of `collect_after_ms` after the last one, because it syncs all disks twice.
-)
+# A round begins this share of `collect_after_ms` after the last one, because it syncs all disks twice.
+PAUSE_SHARE = 0.1
 QUIESCE_TIMEOUTS = 10  # A request to a hung member takes two request timeouts to end, in each of three generations.
 
 
@@ -77,11 +77,16 @@ class Candidate(NamedTuple):
         """Returns None if this dead record has to stay as it is. A worker may call it."""
         if is_memory_row(rkey) or is_register(record) or versions.is_partial(record):
             return None
-        dead = DeadState.of(record)
+        dead = DeadState.of(record, wall_ms)
         if not (dead.has_remainder(wall_ms) or origin_of(key_of(rkey))):
             return None
         life = lifetime(record)
         return cls(slot_of_row(rkey), rkey, record[CHECKSUM], size_of(record), max(life.ends_ms, life.due_ms), dead)
+
+    @property
+    def weight(self) -> int:
+        """Returns for how many plain keys it counts, in memory and in time."""
+        return 1 + len(self.dead.state.siblings) // VERSIONS_OF_KEY
 
     def is_hidden_by(self, outage: Outage) -> bool:
         origin = origin_of(key_of(self.rkey))
@@ -127,7 +132,7 @@ class Reclaimer(NodeProtocol):
                 is_old = 0 < each.dead.first_stamp <= stamp  # That is not worth a question.
                 if self._room > 0 and not is_old:
                     self._waiting[each.rkey] = each
-                    self._room -= 1 + extra_room_of(each.rkey)
+                    self._room -= each.weight + extra_room_of(each.rkey)
                     self._job.timer.wake()
 
     def _plan(self) -> float:
@@ -298,11 +303,11 @@ class Reclaimer(NodeProtocol):
 
 def _frames(candidates: list[Candidate], factor: int) -> Iterator[list[Candidate]]:
     """Yields the candidates in small groups, each of one incarnation of a bucket (T5)."""
-    frames, sizes = defaultdict[bytes, list[Candidate]](list), defaultdict[bytes, int](int)
+    frames, shares = defaultdict[bytes, list[Candidate]](list), defaultdict[bytes, float](float)
     for each in candidates:
         frames[prefix := each.rkey[:BUCKET_BYTES]].append(each)
-        sizes[prefix] += each.size + len(each.rkey)
-        if len(frames[prefix]) >= factor * FRAME_KEYS or sizes[prefix] >= factor * FRAME_BYTES:
-            del sizes[prefix]
+        shares[prefix] += max(each.weight / FRAME_KEYS, (each.size + len(each.rkey)) / FRAME_BYTES)
+        if shares[prefix] >= factor:
+            del shares[prefix]
             yield frames.pop(prefix)
     yield from frames.values()

@@ -2,6 +2,7 @@
 
     SET k <12 KB> EX 2             a tombstone with the same expiry, just above the stamp of the value
     HSET k f <12 KB>, EXPIRE k 2   the expiry, and a mark as the removal of all fields leaves it
+    HSETEX k EX 2 … f <12 KB>      the name and the expiry of the field, and such a mark
 
 It is the result of an ordinary write, so it replaces the whole record wherever the two meet.
 
@@ -16,45 +17,51 @@ from msgspec import Struct, structs
 
 from ringwise.core.data import record as records
 from ringwise.core.data.causal_context import Context
+from ringwise.core.data.collections.head import has_pages
 from ringwise.core.data.collections.indexed_collection import as_indexed
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.data.record import Record, Sibling, is_row
 from ringwise.core.data.types.counter import CONTRIBUTION, EXPIRY, expiry_of, is_value, newest_of
+from ringwise.core.data.types.or_map import HASH, Fields
 from ringwise.core.data.types.or_set import MARK, expired_stamp
 
 
 class DeadState(Struct, frozen=True):
     """Keeps what the remainder of a record is made of, in little memory."""
 
-    state: Record  # It has no members, and its values are empty.
+    state: Record  # Its values are empty, and it has only the versions of members that stay.
     first_stamp: int  # No version of the record has a smaller one.
     last_stamp: int
-    has_members: bool
+    loses_members: bool
 
     @classmethod
-    def of(cls, record: bytes) -> DeadState:
-        """Reads no page of a large collection."""
+    def of(cls, record: bytes, wall_ms: int) -> DeadState:
+        """The record has to be dead at this time. No page of a large collection is read."""
         large = as_indexed(record)
         state = large.with_siblings(list(large.others)) if large else records.unpack(records.head_of(record))
         stamps = [each.stamp for each in state.siblings] + ([large.totals.oldest_stamp] if large else [])
+        last_stamp = versions.max_stamp(record)
         kept = [
             structs.replace(each, value=b"") if _is_content(each) else each
             for each in state.siblings
             if not is_row(each)
         ]
-        has_members = bool(large) or len(kept) < len(state.siblings)
-        return cls(
-            structs.replace(state, siblings=kept), min(stamps, default=0), versions.max_stamp(record), has_members
-        )
+        loses_members = bool(large) or len(kept) < len(state.siblings)
+        if loses_members and last_stamp >= expired_stamp(kept, wall_ms):
+            rows = [] if has_pages(record) else list(filter(is_row, records.unpack(records.head_of(record)).siblings))
+            staying = rows if any(map(_is_content, kept)) else _without_expired_entries(rows, wall_ms)
+            loses_members = len(staying) < len(rows)
+            kept = kept + staying if loses_members else []
+        return cls(structs.replace(state, siblings=kept), min(stamps, default=0), last_stamp, loses_members)
 
     def has_remainder(self, wall_ms: int) -> bool:
-        """Returns whether a record that is dead at this time has anything to lose. Members can go only if the expiry of
-        their key has ended them all, because only that also ends the older ones that they hide."""
+        """Returns whether the record has anything to lose. A member can go only if an expiry has ended it, because only that
+        also ends the older ones that it hides."""
         content = list(filter(_is_content, self.state.siblings))
-        if self.has_members or any(not is_value(each) and each.content_type != CONTRIBUTION for each in content):
+        if any(not is_value(each) and each.content_type != CONTRIBUTION for each in content):
             return self.last_stamp < expired_stamp(self.state.siblings, wall_ms)
-        return bool(content)
+        return self.loses_members or bool(content)
 
     def remainder(self, dots: DotSource) -> bytes:
         """Returns the record that takes the place of the expired one. The caller has to store it (V2)."""
@@ -67,11 +74,19 @@ class DeadState(Struct, frozen=True):
         if (newest := newest_of(values)) is not None:
             context, expiry_ms = Context([], [each.dot for each in values], newest.stamp), expiry_of(newest, siblings)
             record = dots.write_each(record, [("", b"")], context, 0, 0, expiry_ms, tombstone=True, derived=True)
-        if self.has_members or len(values) < len(content):
+        if self.loses_members or len(values) < len(content):
             context = Context([], [each.dot for each in content], self.last_stamp)
             record = dots.write_each(record, [(MARK, b"")], context, 0, derived=True)
         return record
 
 
 def _is_content(version: Sibling) -> bool:
-    return not version.tombstone and version.content_type not in (EXPIRY, MARK)
+    return not (version.tombstone or is_row(version)) and version.content_type not in (EXPIRY, MARK)
+
+
+def _without_expired_entries(rows: list[Sibling], wall_ms: int) -> list[Sibling]:
+    """Drops the values of the fields of a hash that their own expiry has ended. Counters are small, and stay."""
+    fields = Fields(HASH, rows, wall_ms)
+    ended = (each for each in map(fields.of, fields.by_name) if not (each.exists or each.was_added_to))
+    gone = {each.dot for field in ended for each in field.versions if each.content_type == HASH.entry}
+    return [each for each in rows if each.dot not in gone]
