@@ -19,6 +19,7 @@ RUNS = {
     "bench.hot_keys --nodes 3 --requests 100 --rounds 1": "| Ringwise, 3 nodes | `SADD` | # | # |",
     "bench.lists --handovers 20": "| Ringwise | # | # |",
     "bench.members --sizes 200 --requests 100 --pairs 1 --only HSET,XACK": "| 200 | ringwise | # | # | # | 1.00 |",
+    "bench.contention --only transfers,sets --seconds 1": "| sets | this | # | 0 | # | # | # | # |",
     "bench.outage --keys 200 --sessions 10 --wait-s 2": "| this | # | # | # |",
     "bench.overheads --only pipelines --pairs 1": "| XADD | # µs = # (#) | # µs",
     "bench.pages --sizes 200 --members 200 --requests 20 --only ringwise": "| XADD | # (#) = # SET |",

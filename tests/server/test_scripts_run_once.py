@@ -10,8 +10,9 @@ from tests.server.differential import redis as redis
 from tests.server.racing import Racing, encoded, parsed, says
 
 from ringwise.core.peers import scripts
-from ringwise.core.transactions.participant import MustYield
+from ringwise.core.transactions.participant import Locked, MustYield
 from ringwise.server.execute import copies, used_groups
+from ringwise.server.execute.across import MISSES_MAX
 from ringwise.server.execute.used_groups import UsedGroups
 from ringwise.server.scripting.calls import ScriptCalls
 
@@ -161,7 +162,7 @@ def test_a_crowd_shares_few_lua_states_and_none_starves(monkeypatch):
     assert sorted(each.reply for each in history) == [*range(1, 61)] and len(states) <= 2 * 5
 
 
-def test_a_reader_of_many_busy_groups_runs_only_twice(monkeypatch):
+def test_a_reader_whose_copies_stay_stale_runs_at_the_holders(monkeypatch):
     cluster, runs, check = Racing(5), [], UsedGroups.lock_and_check
     keys = [f"account{number}" for number in range(40)]
     cluster.client()("SET other 1")
@@ -175,7 +176,7 @@ def test_a_reader_of_many_busy_groups_runs_only_twice(monkeypatch):
 
     monkeypatch.setattr(UsedGroups, "lock_and_check", find_one_stale)
     assert cluster.client()(f"EVAL return#redis.call('MGET',unpack(KEYS)) 40 {' '.join(keys)}") == 40
-    assert len(runs) == 2
+    assert len(runs) == 2 + MISSES_MAX
 
 
 def test_the_scripts_of_a_queue_wait_for_each_other_without_a_deadlock(monkeypatch):
@@ -185,6 +186,6 @@ def test_the_scripts_of_a_queue_wait_for_each_other_without_a_deadlock(monkeypat
     lines = [f"EVAL {quote(text.format(*each))} 8 a b c d e f g h" for each in ((8, 1, 4), (1, 4, 8))]
     for node in cluster.nodes:
         cluster.race([says(*lines)], [node])
-    monkeypatch.setattr(MustYield, "__init__", lambda failure: yields.append(failure))
+    monkeypatch.setattr(MustYield, "__init__", lambda failure: yields.append(type(failure)))
     cluster.race(says(*[lines[number % 2]] * 6) for number in range(3))
-    assert cluster.client()("GET d") == "24" and not yields
+    assert cluster.client()("GET d") == "24" and {*yields} <= {Locked}

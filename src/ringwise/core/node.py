@@ -98,6 +98,8 @@ from ringwise.core.tracking.tracked_keys import TrackedKeys
 from ringwise.core.transactions.bulk_locks import BulkLocks
 from ringwise.core.transactions.bulk_part import BulkParts
 from ringwise.core.transactions.coordinator import Transactions
+from ringwise.core.transactions.lock_manager import LockManager
+from ringwise.core.transactions.locking import Locking
 from ringwise.core.transactions.participant import Participant
 from ringwise.core.transactions.recovery import resolve
 from ringwise.core.transfer.catch_up import CatchUp
@@ -236,7 +238,11 @@ class Node:
         self.participant = Participant(shared, self.routes, self.updates, step_acceptor, partial(part_commands, self))
         bulk_locks = BulkLocks(shared, step_acceptor)
         bulk_parts = BulkParts(shared, held, self.updates, bulk_locks)
-        self.transactions = Transactions(shared, self.routes, self.participant, bulk_parts, step_acceptor.after_log)
+        self.lock_manager = LockManager(shared, self.updates, reservations)
+        locking = Locking(shared, self.lock_manager)
+        self.transactions = Transactions(
+            shared, self.routes, self.participant, bulk_parts, locking, step_acceptor.after_log
+        )
         self.kept_replies = KeptReplies(peers, config.request_timeout_ms, started_ms)
         self.merging = MergeFunctions(shared, self.reads, self.writes, merger or NoMerger())
         self.key_counts = KeyCounter(shared)
@@ -252,7 +258,7 @@ class Node:
         self.given_up = GivenUpSlots(shared, self.hints, linearizable.settle)
         background: list[Background] = [self.writes.quorum, self.repair, self.merging, self.catch_up]
         background += [self.surplus_copies, held, settling, self.reads.quorum.repair]
-        background += [self.participant, self.transactions]
+        background += [self.participant, self.transactions, self.lock_manager]
         self._barrier = QuiescenceBarrier(shared, self.hints, background, forwarding.receipts.has_pending)
         self.rebalancing = Rebalancing(shared, paxos, self.bootstrap, self.given_up, self._barrier.ask)
         self._tombstones = LocalTombstones(shared, self._barrier, linearizable)
@@ -317,6 +323,9 @@ class Node:
             messages.StepQuestions: step_acceptor.receive_questions,
             messages.LockGroups: bulk_locks.receive,
             messages.UnlockGroups: bulk_locks.receive_unlock,
+            messages.TakeLock: self.lock_manager.receive,
+            messages.EndLock: self.lock_manager.receive_end,
+            messages.LockStands: locking.receive,
             messages.Settled: step_acceptor.receive_settled,
             messages.PartRequest: self.participant.receive,
             messages.Granted: self.reserving.receive,
@@ -490,6 +499,7 @@ class Node:
         if link.peer not in self.peers.links:
             self.reserving.link_down(link.peer)
             self.reservations.link_down(link.peer)
+            self.lock_manager.link_down(link.peer)
             self._roll_calls.link_down(link.peer)
             self.events.note_away(link.peer)
             self.linked_since.pop(link.peer, None)
@@ -571,6 +581,7 @@ class Node:
             self.reserving,
             self.quotas,
             self.tracking,
+            self.lock_manager,
         ):
             protocol.apply_topology(change)
         users, self._users = self._users, topology.document and topology.document.users

@@ -38,8 +38,9 @@ QUIESCENCE = 1 << 20
 TOMBSTONES = 1 << 21
 KEY_EVENTS = 1 << 22
 MESSAGES = 1 << 23
+LOCKS = 1 << 24  # The steps for which a lock waits have ended before.
 
-ALL = 2 * MESSAGES - 1
+ALL = 2 * LOCKS - 1
 WITHIN_A_TURN = WAITERS - 1  # a long turn runs these from time to time
 
 

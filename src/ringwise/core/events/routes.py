@@ -93,7 +93,8 @@ class EventRoutes(NodeProtocol):
             if not is_busy(key, bucket):
                 return False
         topology, slot, last = self._topology, bucket.slot_of(key), self._audience.last_load
-        if self._loader.has_pending(last) and bucket.row_key(key) in self._loader.rows(last):
+        is_loading = self._loader.has_pending(last) and bucket.row_key(key) in self._loader.rows(last)
+        if is_loading or (self._locked.may_delay_sets and self._locked.has_waiting_set(bucket.row_key(key))):
             return False  # B1: it must not overtake a change from before the events
         owners = topology.local[slot] if topology.spans_datacenters else topology.serving[slot]
         return next(filter(self._peers.is_up, owners), None) not in (None, self._peers.me)

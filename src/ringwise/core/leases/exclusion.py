@@ -37,9 +37,6 @@ class Exclusions:
             queue = self.queues[name] = _Queue(self, bucket.slot_of(key), name, (level, start))
             queue.begin()
 
-    def is_entered(self, key: bytes, bucket: Bucket) -> bool:
-        return bucket.row_key(b"", key) in self.queues
-
     def renew(self, key: bytes, bucket: Bucket) -> None:
         """For the command that holds the exclusion. Without this, it ends after a request timeout."""
         self.reserving.renew(self.queues[bucket.row_key(b"", key)])

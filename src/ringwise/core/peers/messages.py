@@ -750,6 +750,34 @@ class PartReply(Answer, frozen=True, tag=123):
     data: bytes
 
 
+class GroupLock(msgspec.Struct, array_like=True):
+    """The groups that a transaction locks at one owner, by their hashes (core/store/locked_groups.py)."""
+
+    names: set[int]
+    exclusive: set[int]  # The other names are shared with transactions that only read them.
+    delays_sets: bool
+
+
+class TakeLock(_Message, frozen=True, tag=150):
+    """Asks an owner for a lock (R20). Without one, it renews that of this transaction."""
+
+    id: int
+    decision: bytes
+    lock: GroupLock | None
+
+
+class LockStands(_Message, frozen=True, tag=151):
+    """Answers a TakeLock. If the lock is queued, another message with the id 0 follows when it is held."""
+
+    id: int
+    decision: bytes
+    is_queued: bool
+
+
+class EndLock(_Message, frozen=True, tag=152):
+    decision: bytes
+
+
 class BucketFull(_Message, frozen=True, tag=124):
     """What a member has counted (core/keyspace/quotas.py)."""
 

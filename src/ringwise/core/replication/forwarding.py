@@ -224,6 +224,7 @@ class Forwarding(NodeProtocol):
             return
         arguments, stamp = list(step.arguments()), self._clock.issue()
         update = ForwardedUpdate(key, level.name.encode(), step.name, arguments, stamp, False, bucket.number, step.kind)
+        ordered = ordered and not step.is_check  # R20: the earlier operations may wait for its transaction.
         if ordered and (self._waiting or bucket.has_events) and isinstance(step, WideStep):
             name = bucket.group_of(key)
             others = [

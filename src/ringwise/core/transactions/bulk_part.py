@@ -309,6 +309,9 @@ class BulkPart:
         """V2: another step of this node may have the same dots. HOT"""
         if group.changes and self._updates.runs_unreserved(group.sent.name):
             return False
+        locked = self._shared.locked
+        if group.changes and locked.locks and locked.is_locked_by_other(self._decision_key, group.sent.name):
+            return False
         for each in group.changes:
             if each.rkey in self._shared.proposals or self.keys.inquiries != self._inquiries:
                 return False

@@ -1,7 +1,6 @@
 """The groups on which steps across groups have lately had conflicts (R17).
 
-A step that writes such a group first takes its *token*, which is an exclusion (R11). That only saves runs and deadlocks. No
-promise rests on a token, so a step may also go on without it.
+A step that names such a group locks it before its first run (R20), which would probably be in vain otherwise.
 """
 
 from __future__ import annotations
@@ -9,17 +8,10 @@ from __future__ import annotations
 from collections.abc import Iterable
 from math import inf
 
-from xxhash import xxh3_64_hexdigest
-
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.turn_clock import TurnClock
 
 REMEMBERED_MS, REMEMBERED_MAX = 5_000, 10_000
-
-
-def token_name(group: bytes) -> bytes:
-    """Returns the name of its exclusion. All tokens lie in one slot, so a step can ask for several in one frame."""
-    return b"{token}" + xxh3_64_hexdigest(group).encode()
 
 
 class ContendedGroups:

@@ -59,6 +59,7 @@ from ringwise.core.store.shared_state import NodeProtocol, SharedState
 from ringwise.core.transactions.batches import StepBatches
 from ringwise.core.transactions.bulk_part import BulkPart, BulkParts
 from ringwise.core.transactions.contended import ContendedGroups
+from ringwise.core.transactions.locking import Locking, LockSet
 from ringwise.core.transactions.participant import OLD_SHARE, MustYield, Participant, Reply
 from ringwise.core.transactions.recovery import decide, resolve
 
@@ -83,11 +84,12 @@ class Transactions(NodeProtocol):
         routes: Routes,
         participant: Participant,
         bulk_parts: BulkParts,
+        locking: Locking,
         after_turn: Callable[[Work], None],
     ) -> None:
         super().__init__(shared)
         self.routes, self.participant, self.batches = routes, participant, StepBatches(after_turn)
-        self.bulk_parts, self.contended = bulk_parts, ContendedGroups(self._now)
+        self.bulk_parts, self.locking, self.contended = bulk_parts, locking, ContendedGroups(self._now)
         self.attempts: dict[Attempt, Attempt] = {}  # the oldest come first
         alive_ms = ALIVE_SHARE * self._config.request_timeout_ms
         self.deadlines = self._timers.watch(self.attempts, alive_ms, Attempt.keep_alive, self._long_steps.announced)
@@ -143,7 +145,7 @@ class Attempt(NodeProtocol):
         self.parts: dict[bytes, tuple[bytes, NodeId]] = {}  # by the name of the group: a key of it, and its holder
         self.bulk: BulkPart | None = None
         self.may_wait = True  # for other steps. Otherwise it has only a bulk part
-        self.has_tokens = False  # of its contended groups (contended.py), so it need not lock them in order
+        self.has_lock = False  # Then its groups are free (R20), and their parts need not begin in order.
         self._last_word: int | None = ABORT  # for the parts that are left at its end; None: they ask for the decision
         self._is_silent = False  # so that its parts let go by themselves
         self._holders: set[NodeId] = set()
@@ -161,6 +163,12 @@ class Attempt(NodeProtocol):
 
     # -- the phases
 
+    def lock(self, wanted: LockSet) -> bool:
+        """Returns whether it had to wait for another step."""
+        assert not (self.parts or self.has_lock), "it waits only while it holds nothing"
+        self.has_lock = True
+        return self._transactions.locking.lock(self.decision, self._bucket, wanted)
+
     def run(self, changes: Changes) -> dict[bytes, bytes]:
         """Returns the news of the parts. New groups are locked by their sets of owners, which all steps take in one order. The
         groups of a set enter the queues of its first owner together. So steps seldom wait for each other."""
@@ -174,7 +182,7 @@ class Attempt(NodeProtocol):
             else:
                 new.setdefault(tuple(sorted(self._topology.serving[self._bucket.slot_of(key)])), []).append(name)
         news, self._began = self._ask_parts(requests), self._began or self._clock.issue()
-        for names in [[*chain(*new.values())]] if self.has_tokens else map(new.__getitem__, sorted(new)):
+        for names in [[*chain(*new.values())]] if self.has_lock else map(new.__getitem__, sorted(new)):
             for name in paced_if_many(names):
                 self.parts[name] = changes[name][0], self._holder_of(changes[name][0])
             news |= self._ask_parts({name: (BEGIN, changes[name][1]) for name in names})
@@ -279,6 +287,8 @@ class Attempt(NodeProtocol):
         self._end_bulk(is_settled=self._last_word == ABORT or not (self.bulk and self.bulk.changes))
         if self._last_word is not None:
             self._tell_all(self._last_word)
+        if self.has_lock:
+            self._transactions.locking.unlock(self.decision)
 
     @property
     def has_locked_in_bulk(self) -> bool:

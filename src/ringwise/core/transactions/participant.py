@@ -1,7 +1,7 @@
 """The parts that this node holds for coordinators (R17).
 
-Two steps may each hold a group for which the other one waits. So a step that holds groups waits for another step only for about
-as long as it is old. Then it lets go, and begins again. The younger of two lets go first, unless both are old.
+Two steps without locks (R20) may each hold a group for which the other one waits. So a step that holds groups waits for another
+step only for about as long as it is old. Then it lets go, and begins again under a lock.
 """
 
 from __future__ import annotations
@@ -66,6 +66,12 @@ class WatchRound(NamedTuple):
 class MustYield(Busy):
     code = "YIELD"  # no client gets it
     text = "another step holds this group"
+
+
+class Locked(MustYield):
+    """A part never waits for a lock. Its transaction lets go, and queues for one of its own (R20)."""
+
+    text = "another transaction has locked this group"
 
 
 @dataclass(eq=False, slots=True)
@@ -135,7 +141,9 @@ class Participant(NodeProtocol):
             return
         name = bucket.row_key(bucket.group_of(request.key))
         part = step.parts.get(name) if step else None
-        if request.kind == BEGIN and part is None:
+        if request.kind == BEGIN and part is None and self._locked.is_locked_by_other(request.decision, name):
+            reply(Locked())
+        elif request.kind == BEGIN and part is None:
             self._begin(request, bucket, name, reply)
         elif part is None or part.stage is not (PREPARED if request.kind == COMMIT else RAN):
             reply(Busy(ABORTED))

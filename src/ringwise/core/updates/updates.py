@@ -16,7 +16,9 @@ Invariant: a step uses only a read that began after it arrived, because a plain 
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from functools import partial
+from itertools import chain
 from math import inf
 
 from ringwise.core.cluster.bucket_catalog import Bucket
@@ -66,17 +68,18 @@ from ringwise.core.leases.holder import Prepare, Reserving
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.group import Drafts, WideStep
 from ringwise.core.operations.receipt import StepWithReceipt
-from ringwise.core.operations.table import BUNDLE, COMMANDS, DECIDE, READ_LATEST, Step
+from ringwise.core.operations.table import BUNDLE, COMMANDS, DECIDE, HAS_PLACED, MARK, READ_LATEST, Step
 from ringwise.core.replication.forwarding import Forwarding
 from ringwise.core.replication.shown import Shown
 from ringwise.core.replication.writes.batch import WriteBatch
 from ringwise.core.sink import NullSink, Sink
 from ringwise.core.store.shared_state import NodeProtocol, SharedState
 from ringwise.core.updates.bundling import Bundling
-from ringwise.core.updates.hold_timers import HoldTimers
+from ringwise.core.updates.hold_timers import KEY_IS_BUSY, HoldTimers
 
 WAITING_MAX = 10_000  # steps on one key or group
 KEPT_MS = 20  # without a step. If its node hangs meanwhile, others have to wait for a request timeout
+_PASS_LOCKS = frozenset({DECIDE, HAS_PLACED, MARK, READ_LATEST})
 _NO_RECORD = frozenset({None, IN_REGISTER, IN_GROUP})  # in the place of a checksum
 
 
@@ -125,8 +128,20 @@ class Updates(NodeProtocol):
         self._lingering: dict[Hold, None] = {}  # those that are KEPT, or FENCING without a question
         self._timer = self._timers.add(self._end_lingering)
 
-    def run(self, key: bytes, step: Step, level: Level, sink: Sink, index: int, bucket: Bucket | None = None) -> None:
-        """In the default bucket if none is given. The sink gets `updated`, or `replied` for a step of commands. HOT"""
+    def run(
+        self,
+        key: bytes,
+        step: Step,
+        level: Level,
+        sink: Sink,
+        index: int,
+        bucket: Bucket | None = None,
+        arrived_ms: float = 0.0,
+    ) -> None:
+        """In the default bucket if none is given. The sink gets `updated`, or `replied` for a step of commands. HOT
+
+        `arrived_ms` is given for a step that has waited for a lock.
+        """
         bucket = bucket or self._buckets.home
         if self._forming.holds_writes:
             self._forming.wait(partial(self.run, key, step, level, sink, index, bucket), sink, index)
@@ -136,6 +151,11 @@ class Updates(NodeProtocol):
         if HASHTAG in key or bucket.grouped:
             name, is_wide = bucket.group_of(key), True
             reserved = bucket.row_key(name)
+        arrived_ms = arrived_ms or self._now.now_ms
+        if self._locked.may_delay_steps and self._waits_for_lock(
+            Waiting(key, step, level, sink, index, arrived_ms, None, False, level), reserved, bucket
+        ):
+            return
         hold, is_owner = self._holds.get(reserved), self._me in self._topology.serving[slot]
         may_be_marked = is_owner and (hold is None or name != key or hold.level.synced)
         record = self._store.find(slot, rkey) if may_be_marked else b""
@@ -146,11 +166,11 @@ class Updates(NodeProtocol):
         elif hold is not None and len(hold.waiting) >= WAITING_MAX:
             sink.failed(index, Overloaded("key", WAITING_MAX))
         elif record is None and is_synced and self._topology.spans_datacenters:  # its level depends on the mark
-            again = partial(self.run, key, step, level, sink, index, bucket)
+            again = partial(self.run, key, step, level, sink, index, bucket, arrived_ms)
             self._loader.load(slot, rkey, again, partial(sink.failed, index))
         else:
             call = self.roll_calls.join(slot, level, bucket) if self.roll_calls.is_on and not is_synced else None
-            waiting = Waiting(key, step, level, sink, index, self._now.now_ms, call, is_synced or step.decides, level)
+            waiting = Waiting(key, step, level, sink, index, arrived_ms, call, is_synced or step.decides, level)
             if is_synced:
                 self.make_linearizable(waiting, bucket)
             elif (
@@ -171,6 +191,23 @@ class Updates(NodeProtocol):
                     self.reserving.reserve(hold, level)
             else:
                 self._join(hold, waiting, is_wide)
+
+    def _waits_for_lock(self, waiting: Waiting, group: bytes, bucket: Bucket) -> bool:
+        """R20: the steps that the holder of a lock may need do not."""
+        step, slot = waiting.step, bucket.slot_of(waiting.key)
+        if step.is_part or step.is_check or step.name in _PASS_LOCKS:
+            return False
+        if self._locked.waiting_steps(group) >= WAITING_MAX:
+            waiting.refuse(Overloaded("key", WAITING_MAX))
+            return True
+
+        def again() -> None:
+            if self.is_late(slot, waiting):
+                waiting.refuse(Busy(KEY_IS_BUSY))
+            else:
+                self.run(waiting.key, step, waiting.level, waiting.sink, waiting.index, bucket, waiting.arrived_ms)
+
+        return self._locked.delays_step(slot, group, step.only_reads, again)
 
     def _shown(self, step: Step, sink: Sink) -> Sink:
         return sink if step.name == COMMANDS or isinstance(sink, Shown) else Shown(sink, self._now)
@@ -211,7 +248,16 @@ class Updates(NodeProtocol):
     def has_step_from(self, until_ms: float) -> bool:
         """Whether one that had arrived by then is unanswered."""
         firsts = (each for hold in self._holds.values() for each in (hold.running or hold.waiting)[:1])
-        return any(each.arrived_ms <= until_ms for each in firsts)
+        return self._locked.has_waiting or any(each.arrived_ms <= until_ms for each in firsts)
+
+    @property
+    def groups(self) -> Iterable[bytes]:
+        """Returns the row keys of those on which this node has steps."""
+        return self._holds
+
+    def has_step_on(self, group: bytes, until_ms: float) -> bool:
+        hold = self._holds.get(group)
+        return hold is not None and any(each.arrived_ms <= until_ms for each in chain(hold.running, hold.waiting))
 
     def _join(self, hold: Hold, waiting: Waiting, is_wide: bool) -> None:
         if type(step := waiting.step) is StepWithReceipt and step.step.name == BUNDLE:

@@ -1,10 +1,10 @@
 """Runs a script or a transaction on keys of any groups, at the node of its client (R17).
 
-    its tokens, or else early locks ─▶ the lines run (across_view.py) ─▶ lock and check (used_groups.py) ─▶ commit
-                                          ▲                                  │ a copy was stale
-                                          └──── that group is locked, too ◀──┘
+    the lines run (across_view.py) ─▶ reserve and check (used_groups.py) ─▶ commit
+       ▲                                 │ a group is in use, or a copy was stale
+       └── lock all that it has used ◀───┘
 
-An attempt that has waited too long for another step, or loses a part, changes nothing. Then another one begins.
+An attempt that meets a conflict, or loses a part, changes nothing and lets go of everything. Then another one begins (R20).
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from heapq import nsmallest
 from itertools import chain, islice, repeat
 from math import inf
 
-from ringwise.core.consensus.part import ABORTED
+from ringwise.core.consensus.part import ABORTED, CHANGED
 from ringwise.core.consistency import QUORUM, STRONG, covering, without_fallbacks
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.errors import WHOLE_OR_NOT, Busy, Failure, OverLimit, UnknownOutcome
@@ -26,9 +26,9 @@ from ringwise.core.operations.group import Aborted, NoStep, OutOfReach
 from ringwise.core.slices import paced, paced_if_many
 from ringwise.core.transactions.batches import StepBatch
 from ringwise.core.transactions.bulk_part import Conflict
-from ringwise.core.transactions.contended import token_name
 from ringwise.core.transactions.coordinator import Attempt
 from ringwise.core.transactions.listings import Listing
+from ringwise.core.transactions.locking import LockSet
 from ringwise.core.transactions.participant import MustYield
 from ringwise.server.errors import is_refusal
 from ringwise.server.execute.across_view import AcrossView
@@ -44,8 +44,7 @@ from ringwise.server.execute.walk import matching_keys
 from ringwise.wire.resp import Request
 
 PATIENCE_TIMEOUTS = 10  # request timeouts for new attempts after a failure
-OPTIMISTIC_RUNS = 3  # afterwards, it locks what it only reads, too
-WIDE_GROUPS = 32  # with more, it does so after one run, since the next one would find another copy stale
+MISSES_MAX = 3  # After so many stale copies under locks, this node is behind, and each group gets a part.
 EARLY_KEYS_MAX = 4  # of other nodes, that a script locks before its first run
 RUNS_MAX = 20  # of one attempt
 ATTEMPTS_AT_ONCE, PAUSE_MS = 3, 20  # afterwards, it pauses between them
@@ -129,13 +128,11 @@ class _Transaction:
         self._members: list[_Member] = batch.members
         first = self._members[0]
         self._view, self._node = first.view, first.view.node
-        self._written = first.written  # keys, as far as that is known
-        self._tokens = StepExclusions(first.view, (), token_name)
-        self._take_tokens()
         batch.close()
         named = chain.from_iterable(each.named for each in self._members if each.may_publish)
         self._exclusions = StepExclusions(first.view, map(first.view.bucket.group_of, islice(named, AT_ONCE)))
         self._written = {key: None for each in self._members for key in each.written}
+        self._locks = LockSet({} if batch.is_loose else self._contended_groups())
         self._to_lock: dict[bytes, None] = {}  # before the next run, even if they could be in the bulk part
         self._in_bulk = not first.step.copies
         self._listings: dict[bytes, Listing | None] = {}  # by pattern; None: this attempt has still to scan
@@ -161,17 +158,18 @@ class _Transaction:
     def _end(self, outcomes: Iterable[Result | Failure | None], published: list[Request]) -> None:
         self._node.transactions.batches.leave(self._batch)
         self._exclusions.leave(published)
-        self._tokens.leave()
         for member, outcome in zip(self._members, outcomes, strict=False):
             member.result.set(outcome)
 
     def _written_groups(self) -> list[bytes]:
         return sorted({*map(self._view.bucket.group_of, nsmallest(AT_ONCE, self._written))})
 
-    def _take_tokens(self) -> None:
-        """While it holds nothing."""
-        if contended := self._node.transactions.contended.among(self._view.bucket, self._written_groups()):
-            self._tokens.take_together(contended)
+    def _contended_groups(self) -> dict[bytes, bool]:
+        """Returns those among the named groups, each with whether it will be written."""
+        bucket, named = self._view.bucket, (islice(each.named, LINES_SEEN_MAX) for each in self._members)
+        groups = self._node.transactions.contended.among(bucket, map(bucket.group_of, chain.from_iterable(named)))
+        written = self._written_groups() if groups else ()
+        return {group: group in written for group in groups}
 
     def _try_until_committed(self) -> list[Result]:
         node, attempt, failed, until_ms = self._node, None, 0, inf
@@ -191,10 +189,7 @@ class _Transaction:
                     self._in_bulk = False
                 elif isinstance(failure, Conflict) or failure.code == MustYield.code:
                     node.transactions.contended.note(node.bucket, self._written_groups())
-                    if not (self._tokens.are_held or self._exclusions.are_held):
-                        self._take_tokens()
                 elif not self._exclusions.are_wanted:
-                    self._tokens.leave()
                     node.transactions.batches.leave(self._batch)  # the others may not need the group that fails
                     until_ms = min(until_ms, node.now.now_ms + PATIENCE_TIMEOUTS * node.config.request_timeout_ms)
                     is_passing = failure.code == Busy.code and str(failure) != TOO_SLOW
@@ -211,7 +206,7 @@ class _Transaction:
             publishes = any((each.step.messages and result.replies) or any(result.later) for each, result in pairs)
             if publishes and not self._exclusions.take_rest(view.used.groups):
                 raise Busy(ABORTED)
-            attempt.commit([*filter(attempt.parts.__contains__, view.used.groups)], view.placement)
+            self._commit(view)
         except Exception:
             attempt.end()
             raise
@@ -223,10 +218,21 @@ class _Transaction:
                 self._node.view(view.bucket).recent.forget(key)
         return results
 
+    def _commit(self, view: AcrossView) -> None:
+        parts = [*filter(view.attempt.parts.__contains__, view.used.groups)]
+        try:
+            view.attempt.commit(parts, view.placement)
+        except Failure as failure:
+            if str(failure) == CHANGED and not isinstance(failure, Conflict):  # A plain SET has come to a part.
+                self._locks.widen(view.used.lock_modes(), parts)
+            raise
+
     def _run_until_current(self, attempt: Attempt) -> tuple[AcrossView, list[Result]]:
         self._listings = dict.fromkeys(self._listings)
         for pattern in self._listings:
             self._listing_of(attempt, pattern)
+        if self._locks.groups and attempt.lock(self._locks):
+            self._node.transactions.contended.note(self._view.bucket, self._written_groups())
         locked: set[bytes] = set()
         for _ in range(RUNS_MAX):
             if self._members[0].scripts and not attempt.parts:
@@ -238,20 +244,25 @@ class _Transaction:
             try:
                 return view, self._run_and_check(view, locked)
             except Failure as failure:
-                self._learn_from(view)
+                stale = self._learn_from(view, failure)
                 if not isinstance(failure, Stale):
                     raise
-                if attempt.has_locked_in_bulk:
+                if attempt.has_locked_in_bulk or (stale and not self._listings and self._trusts_copies):
                     raise Conflict([*view.used.groups]) from None
         raise Stale
 
     def _lock_early(self, attempt: Attempt, locked: set[bytes]) -> None:
         """Adds the keys to the `locked` ones."""
         bucket, bulk = self._view.bucket, attempt.bulk if self._in_bulk else None
-        attempt.has_tokens = self._tokens.are_held and self._in_bulk
-        written = () if attempt.has_tokens or self._is_better_on_copies() else paced_if_many(self._written)
+        is_on_copies = (attempt.has_lock and self._in_bulk) or self._is_better_on_copies()
+        written = () if is_on_copies else paced_if_many(self._written)
         apart = (key for key in written if not (bulk and bulk.partner_for(bucket.slot_of(key))))
-        lock(attempt, bucket, keys := {key: None for key in chain(self._to_lock, apart) if key not in locked})
+        keys = {key: None for key in chain(self._to_lock, apart) if key not in locked}
+        try:
+            lock(attempt, bucket, keys)
+        except Failure:
+            self._locks.widen(dict.fromkeys(map(bucket.group_of, paced_if_many([*keys, *self._written])), True), ())
+            raise
         locked.update(keys)
         attempt.bulk = bulk
         if bulk is not None:
@@ -264,13 +275,21 @@ class _Transaction:
         serving, slots = self._node.topology.serving, map(self._view.bucket.slot_of, paced_if_many(self._written))
         return sum(self._node.id not in serving[slot] for slot in slots) > EARLY_KEYS_MAX
 
-    def _learn_from(self, view: AcrossView) -> None:
-        """Of a run that does not count."""
-        is_optimistic = self._runs < OPTIMISTIC_RUNS and len(view.used.groups) <= WIDE_GROUPS
+    @property
+    def _trusts_copies(self) -> bool:
+        return self._locks.misses < MISSES_MAX and self._runs < RUNS_MAX
+
+    def _learn_from(self, view: AcrossView, failure: Failure) -> list[bytes]:
+        """Plans the next run after one that does not count. Returns the groups that were stale or in use."""
+        stale = [name for name, group in view.used.groups.items() if group.is_stale]
+        if stale or failure.code == MustYield.code:
+            self._locks.widen(view.used.lock_modes(), stale)
+        is_optimistic = self._trusts_copies and not (self._listings and stale)
         self._written, self._to_lock = view.written, view.used.keys_to_lock(only_contended=is_optimistic)
-        self._in_bulk &= self._runs < (TIMES_MAX - 1 if view.has_told_time else OPTIMISTIC_RUNS)
-        if any(each.is_stale for each in view.used.groups.values()):
-            self._node.transactions.contended.note(view.bucket, self._written_groups())
+        self._in_bulk &= self._trusts_copies and not (view.has_told_time and self._runs >= TIMES_MAX - 1)
+        if stale and is_optimistic and not self._locks.misses:  # The lock will probably do, without any parts.
+            self._to_lock = {}
+        return stale
 
     def _run_and_check(self, view: AcrossView, locked: set[bytes]) -> list[Result]:
         """A run on copies may have seen a state that never existed. So a limit that it has met counts only after the check."""
@@ -315,7 +334,7 @@ class _Transaction:
     def _listing_of(self, attempt: Attempt, pattern: bytes) -> Listing:
         """A scan takes long, and may have to wait for a step on any key. So it comes before the attempt holds any group."""
         if (listing := self._listings.setdefault(pattern)) is None:
-            if attempt.parts:
+            if attempt.parts or attempt.has_lock:
                 raise Busy(ABORTED)
             self._in_bulk, attempt.bulk = False, None  # a phantom has to be read within the same attempt
             listing = self._listings[pattern] = Listing(self._node.topology, self._node.bucket, attempt, pattern)

@@ -68,6 +68,7 @@ class Task(Struct, array_like=True, gc=False):
     is_pipeline: bool = False  # the lines only share the step, and run one by one if it is refused (shared_step.py)
     user: bytes = b""  # whose rights its scripts have, unless they may do everything (P5)
     is_full: bool = False  # the bucket had reached its quota when the step began (S11)
+    is_check: bool = False  # as in `Step`
 
     def of_client(self, client: Client) -> Task:
         """Adds what its scripts have to know of a client that `is_screened`. Returns itself."""
@@ -234,6 +235,10 @@ class GroupStep(WideStep):
     @property
     def only_reads(self) -> bool:  # type: ignore[override]
         return self.task.only_reads
+
+    @property
+    def is_check(self) -> bool:  # type: ignore[override]
+        return self.task.is_check
 
     @property
     def decides(self) -> bool:

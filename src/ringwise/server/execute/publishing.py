@@ -45,11 +45,9 @@ def channels_of(published: Sequence[Request]) -> set[Channel]:
 class StepExclusions:
     """Of one step. Groups are given by their names."""
 
-    def __init__(
-        self, view: PlanView, groups: Iterable[bytes], name_of: Callable[[bytes], bytes] = exclusion_name
-    ) -> None:
+    def __init__(self, view: PlanView, groups: Iterable[bytes]) -> None:
         """`groups`: some that it is likely to publish on."""
-        self._node, self._bucket, self._name_of = view.node, view.bucket, name_of
+        self._node, self._bucket = view.node, view.bucket
         self._wanted = set(groups)  # before it takes any group
         self._held: dict[bytes, Callable[[], None]] = {}  # with the call that ends each
         self._patience_ms: float = view.node.config.hedge_ms  # while it holds groups. It doubles, for distant owners
@@ -59,22 +57,10 @@ class StepExclusions:
     def are_wanted(self) -> bool:
         return bool(self._wanted) and not self._held
 
-    @property
-    def are_held(self) -> bool:
-        return bool(self._held)
-
     def take_wanted(self) -> None:
         """While the step holds no group."""
         for group in sorted(self._wanted):
             wait(partial(self._enter, [group], None))
-
-    def take_together(self, groups: list[bytes]) -> None:
-        """In the place of those that it has. It waits for a request timeout at most. If another step of this node has
-        entered one, they could not queue together at the owners, and might deadlock. Then it takes only that one."""
-        self.leave()
-        entered = [each for each in groups if self._node.exclusions.is_entered(self._name_of(each), self._bucket)]
-        groups = entered[:1] or groups
-        wait(partial(self._enter, groups, self._node.config.request_timeout_ms))
 
     def take_rest(self, used: Collection[bytes]) -> bool:
         """While the step holds these groups. Returns whether it has all their exclusions; otherwise it has to begin again."""
@@ -126,13 +112,13 @@ class StepExclusions:
         if patience_ms is not None:
             self._node.after(patience_ms, go_on)
         for group in groups:
-            self._node.exclusions.enter(self._name_of(group), QUORUM, self._bucket, partial(entered, group))
+            self._node.exclusions.enter(exclusion_name(group), QUORUM, self._bucket, partial(entered, group))
 
     def _keep(self, groups: list[bytes], term: int, renewals: int) -> None:
         def renew() -> None:
             if term == self._term and renewals:
                 for group in groups:
-                    self._node.exclusions.renew(self._name_of(group), self._bucket)
+                    self._node.exclusions.renew(exclusion_name(group), self._bucket)
                 self._keep(groups, term, renewals - 1)
 
         self._node.after(RENEWAL_SHARE * self._node.config.request_timeout_ms, renew)

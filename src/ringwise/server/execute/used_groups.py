@@ -239,6 +239,10 @@ class UsedGroups:
         chosen = (each for each in groups if each.is_stale or each.name in parts or not only_contended)
         return {key: None for group in chosen for key in group.keys}
 
+    def lock_modes(self) -> dict[bytes, bool]:
+        """Returns for each group whether its lock has to be exclusive (R20). A part always has its group to itself."""
+        return {name: group.writes or name in self._attempt.parts for name, group in self.groups.items()}
+
     def are_writes_early(self, locked: set[bytes]) -> bool:
         """R11: whether TIME was later than that of all earlier steps on the written groups. This node's clock had seen the steps
         on the keys that were `locked` before the run, and those whose writes it had stored."""
@@ -299,9 +303,8 @@ class UsedGroups:
         def begin(then: Callable[[Gather | Failure], None]) -> None:
             gather = Gather(call, len(groups), then, then)
             for index, group in enumerate(groups):
-                task = Task(
-                    next(iter(group.keys)), True, 2, 0, [], dict.fromkeys(group.keys, b""), False, only_reads=True
-                )
+                keys = dict.fromkeys(group.keys, b"")
+                task = Task(next(iter(keys)), True, 2, 0, [], keys, False, only_reads=True, is_check=True)
                 node.run(task.key, GroupStep.of(node, call.table, task), attempt.level, gather, index)
             if attempt.parts or attempt.has_locked_in_bulk:
                 node.after(patience_ms, partial(yield_if_blocked, gather, then))

@@ -89,6 +89,10 @@ class ReadCoordinator(NodeProtocol):
         """
         bucket = bucket or self._home
         slot, rkey = bucket.slot_of(key), bucket.heads[len(key)] + key
+        if self._locked.may_delay_sets and ordered:
+            again = partial(self.get, key, level, sink, index, bucket, about, ordered, raw)
+            if self._locked.delays_read(rkey, again):
+                return
         batch = self.open.get(bucket.code | self.groups[self._owner_set[slot]] | level.code)
         if batch is None:
             if level.linearizable:

@@ -112,13 +112,19 @@ class WriteCoordinator(NodeProtocol):
         expiry_ms: int = 0,
         bucket: Bucket | None = None,
         stamp: int = 0,
+        has_waited: bool = False,
     ) -> None:
         """A plain SET, in the default bucket if none is given. It replaces all that this node has of the key (V5). HOT
 
-        `stamp`: that of the node which has forwarded it. This node's clock has passed it.
+        `stamp`: that of the node which has forwarded it. This node's clock has passed it. A write that `has_waited` for
+        anything does not wait for a lock, because later operations on its key could pass it there (B1).
         """
         bucket = bucket or self._home
         slot, rkey = bucket.slot_of(key), bucket.heads[len(key)] + key
+        if self._locked.may_delay_sets and not has_waited:
+            again = self._put_later(key, value, level, sink, index, expiry_ms, bucket, stamp)
+            if self._locked.delays_set(slot, rkey, again):
+                return
         if rkey in self._open_reads:
             self.seal()
         batch = self.open.get(bucket.code | self._groups[self._owner_set[slot]] | level.code)
@@ -126,18 +132,14 @@ class WriteCoordinator(NodeProtocol):
             if level.linearizable:
                 self._linearizable.write(key, Write(value, "", 0, expiry_ms), level, sink, index, bucket)
                 return
-            again = partial(
-                resume_write, sink, index, self.put, key, value, level, sink, index, expiry_ms, bucket, stamp
-            )
+            again = self._put_later(key, value, level, sink, index, expiry_ms, bucket, stamp)
             batch = self._open_batch(slot, level, True, again, sink, index, bucket)
             if batch is None:
                 return
         if not batch.local:
             self._forward(key, slot, Write(value, "", 0, expiry_ms), level, True, sink, index, bucket)
         elif (old := self._store.find(slot, rkey)) is None:
-            again = partial(
-                resume_write, sink, index, self.put, key, value, level, sink, index, expiry_ms, bucket, stamp
-            )
+            again = self._put_later(key, value, level, sink, index, expiry_ms, bucket, stamp)
             self._loader.load(slot, rkey, again, partial(sink.failed, index))
         elif rkey in self._guarded or (old and (old[FORM_AT] != PLAIN or old[COUNT_AT] > 1) and is_linearizable(old)):
             self._linearizable.write(key, Write(value, "", 0, expiry_ms), level, sink, index, bucket)
@@ -158,6 +160,11 @@ class WriteCoordinator(NodeProtocol):
             if self._reserved and batch.need > 1:  # R11: at once, because the holder's write may come in this turn
                 self._note_sets((rkey,), (record,))
 
+    def _put_later(
+        self, key: bytes, value: bytes, level: Level, sink: Sink, index: int, *rest: object
+    ) -> Callable[[], None]:
+        return partial(resume_write, sink, index, self.put, key, value, level, sink, index, *rest, has_waited=True)
+
     def write(
         self,
         key: bytes,
@@ -169,6 +176,7 @@ class WriteCoordinator(NodeProtocol):
         *,
         stamp: int = 0,
         blind: bool = False,
+        has_waited: bool = False,
     ) -> None:
         """A write with a context or a content type. `stamp`: that of the node which has forwarded it.
 
@@ -181,9 +189,14 @@ class WriteCoordinator(NodeProtocol):
         slot = bucket.slot_of(key)
         rkey = bucket.row_key(key)
         blind = blind or (write.context is None and not write.tombstone)
-        again = partial(
-            resume_write, sink, index, self.write, key, write, level, sink, index, bucket, stamp=stamp, blind=blind
-        )
+        given = key, write, level, sink, index, bucket
+        again = partial(resume_write, sink, index, self.write, *given, stamp=stamp, blind=blind, has_waited=True)
+        if (
+            self._locked.may_delay_sets
+            and not (has_waited or write.derived)
+            and self._locked.delays_set(slot, rkey, again)
+        ):
+            return
         batch = self.batch_for(slot, rkey, level, blind, again, sink, index, bucket)
         if batch is None:
             return

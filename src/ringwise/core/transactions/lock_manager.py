@@ -1,0 +1,160 @@
+"""An owner's side of the locks of transactions (R20). The coordinator's side is in locking.py.
+
+    QUEUED ─ no earlier lock conflicts ─▶ DRAINING: new steps wait ─ the steps under way have ended ─▶ HELD
+
+A lock has all groups of one transaction at this owner, with one lease. It ends when its coordinator says so, when the link
+breaks, or when it was not renewed for a request timeout.
+
+Invariant: a lock waits only for earlier locks and steps of this owner.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from enum import Enum
+from functools import partial
+from math import inf
+
+from msgspec import structs
+
+from ringwise.core import turn_end
+from ringwise.core.leases.granter import Reservations
+from ringwise.core.peers.link import Link
+from ringwise.core.peers.messages import EndLock, GroupLock, LockStands, NodeId, TakeLock, encode
+from ringwise.core.store.locked_groups import lock_name
+from ringwise.core.store.shared_state import NodeProtocol, SharedState, TopologyChange
+from ringwise.core.timers import SOON
+from ringwise.core.updates.updates import Updates
+
+# These are shares of a request timeout. A SET waits so briefly that the node which has forwarded it does not repeat it (R1).
+CHECK_SHARE, SETS_SHARE = 0.125, 0.5
+
+Stage = Enum("Stage", "QUEUED DRAINING HELD")
+QUEUED, DRAINING, HELD = Stage
+
+
+@dataclass(eq=False, slots=True)
+class _Entry:
+    decision: bytes
+    coordinator: NodeId
+    lock: GroupLock
+    tell: Callable[[LockStands], None]
+    heard_ms: float
+    ahead: set[bytes]  # These are the decisions of the earlier locks that conflict with it.
+    stage: Stage = QUEUED
+    enforced_ms: float = inf
+    unanswered: list[int] = field(default_factory=list)  # These are ids of requests.
+    with_steps: list[bytes] = field(default_factory=list)  # This node had begun steps on these groups.
+    reserved: set[bytes] = field(default_factory=set)  # These groups still have the holder from that time.
+
+
+def conflicts(one: GroupLock, other: GroupLock) -> bool:
+    return not (one.exclusive.isdisjoint(other.names) and other.exclusive.isdisjoint(one.names))
+
+
+class LockManager(NodeProtocol):
+    """Grants the locks that conflict in the order of their arrival."""
+
+    def __init__(self, shared: SharedState, updates: Updates, reservations: Reservations) -> None:
+        super().__init__(shared)
+        self._updates, self._reservations = updates, reservations
+        self.entries: dict[bytes, _Entry] = {}
+        self._check_ms = CHECK_SHARE * self._config.request_timeout_ms
+        self._deadlines = self._timers.watch(self.entries, self._check_ms, self._check)
+        self._turn.on(turn_end.LOCKS, self._advance)
+
+    @property
+    def is_quiescent(self) -> bool:
+        """V8: a SET that waits may have the stamp of the node that has forwarded it."""
+        return not self._locked.may_delay_sets
+
+    def receive(self, link: Link, request: TakeLock) -> None:
+        self.take(link.peer, request, lambda reply: self._peers.post(link, encode(reply)))
+
+    def receive_end(self, _link: Link, message: EndLock) -> None:
+        self.end(message.decision)
+
+    def take(self, coordinator: NodeId, request: TakeLock, tell: Callable[[LockStands], None]) -> None:
+        """Each request is answered in this turn. A lock that has to wait is told again when it is held."""
+        decision, lock, now_ms = request.decision, request.lock, self._now.now_ms
+        if (entry := self.entries.get(decision)) is None:
+            if lock is None:  # It has lapsed, so its coordinator need not wait.
+                tell(LockStands(request.id, decision, is_queued=False))
+                return
+            ahead = {each.decision for each in self.entries.values() if conflicts(lock, each.lock)}
+            entry = self.entries[decision] = _Entry(decision, coordinator, lock, tell, now_ms, ahead)
+            self._deadlines.note_new()
+        entry.heard_ms = now_ms
+        entry.unanswered.append(request.id)
+        self._turn.asked |= turn_end.LOCKS
+
+    def end(self, decision: bytes) -> None:
+        if (entry := self.entries.pop(decision, None)) is not None:
+            self._locked.locks.pop(decision, None)
+            for each in self.entries.values():
+                each.ahead.discard(decision)
+            self._turn.asked |= turn_end.LOCKS
+            self._answer(entry, is_queued=False)
+
+    def link_down(self, peer: NodeId) -> None:
+        for entry in [each for each in self.entries.values() if each.coordinator == peer]:
+            self.end(entry.decision)
+
+    def apply_topology(self, change: TopologyChange) -> None:
+        """B1: later operations may take another way, or have other row keys. So those that wait have to begin now."""
+        if (change.moved or change.ended) and self._locked.may_delay_steps:
+            self._locked.locks.clear()
+            self._locked.resume(inf)
+            self._turn.asked |= turn_end.LOCKS
+
+    def _advance(self) -> None:
+        """The operations that have waited begin before the next lock, so neither kind starves."""
+        if not self._locked.resume():
+            self._turn.next |= turn_end.LOCKS
+            self._timers.due_ms = SOON
+        for entry in [each for each in self.entries.values() if each.unanswered or not each.ahead]:
+            if entry.decision not in self.entries:  # An earlier answer has ended its transaction.
+                continue
+            if entry.stage is QUEUED and not entry.ahead and not self._locked.is_awaited(entry.lock):
+                self._enforce(entry)
+            if entry.stage is DRAINING and self._is_drained(entry):
+                entry.stage, entry.unanswered = HELD, entry.unanswered or [0]
+            elif entry.stage is DRAINING:
+                self._turn.next |= turn_end.LOCKS
+            self._answer(entry, entry.stage is not HELD)
+
+    def _answer(self, entry: _Entry, is_queued: bool) -> None:
+        while entry.unanswered:
+            entry.tell(LockStands(entry.unanswered.pop(), entry.decision, is_queued))
+
+    def _enforce(self, entry: _Entry) -> None:
+        entry.stage, entry.enforced_ms, names = DRAINING, self._now.now_ms, entry.lock.names
+        self._locked.enforce(entry.decision, entry.lock)
+        entry.with_steps = [group for group in self._updates.groups if lock_name(group) in names]
+        for group in [each for each in self._reservations.names if lock_name(each) in names]:
+            entry.reserved.add(group)
+            self._reservations.after_holder(group, partial(self._note_released, entry, group))
+
+    def _note_released(self, entry: _Entry, group: bytes) -> None:
+        entry.reserved.discard(group)
+        self._turn.asked |= turn_end.LOCKS
+
+    def _is_drained(self, entry: _Entry) -> bool:
+        """A step that takes a request timeout is not awaited, because the lock would keep its deadline from running."""
+        while entry.with_steps and not self._updates.has_step_on(entry.with_steps[-1], entry.enforced_ms):
+            entry.with_steps.pop()
+        return not (entry.with_steps or entry.reserved) or self._now.now_ms >= entry.enforced_ms + self._timeout_ms
+
+    def _check(self, entry: _Entry) -> float:
+        now_ms, lock = self._now.now_ms, self._locked.locks.get(entry.decision)
+        if now_ms >= (lapses_ms := entry.heard_ms + self._timeout_ms):
+            self.end(entry.decision)
+            return inf
+        sets_ms = entry.enforced_ms + SETS_SHARE * self._config.request_timeout_ms
+        if lock is not None and lock.delays_sets and now_ms >= sets_ms:
+            self._locked.enforce(entry.decision, structs.replace(lock, delays_sets=False))
+            self._turn.asked |= turn_end.LOCKS
+        if lock is not None and now_ms >= entry.enforced_ms + self._check_ms:
+            self._locked.keep_busy(lock)
+        return min(now_ms + self._check_ms, lapses_ms, sets_ms if sets_ms > now_ms else inf)

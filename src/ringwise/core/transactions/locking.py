@@ -1,0 +1,146 @@
+"""After a conflict, a transaction locks its groups before it runs again (R20). The owners' side is in lock_manager.py.
+
+It asks one owner after another, in the order of their ids, for all its groups there. So no wait closes a circle.
+The commit checks everything as without locks. So no promise rests on them, and an owner that is silent can be left out.
+
+Invariant (tests/core/transactions/test_lock_model.py): while it waits for an owner, it has only locks of earlier owners.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass, field
+from math import inf
+
+from ringwise.core.cluster.bucket_catalog import Bucket
+from ringwise.core.cluster.formats import Format
+from ringwise.core.fibers import Future
+from ringwise.core.peers.link import Link, Request
+from ringwise.core.peers.messages import Answer, EndLock, GroupLock, LockStands, NodeId, TakeLock, encode
+from ringwise.core.slices import paced_if_many
+from ringwise.core.store.locked_groups import lock_name
+from ringwise.core.store.shared_state import NodeProtocol, SharedState
+from ringwise.core.transactions.lock_manager import LockManager
+
+RENEWAL_SHARE = 0.25  # A lock is renewed after this share of a request timeout.
+GROUPS_MAX = 20_000  # A script whose keys change with each run forgets the earlier ones beyond this number.
+
+
+@dataclass(eq=False, slots=True)
+class LockSet:
+    """What the next attempt of a transaction will lock."""
+
+    groups: dict[bytes, bool] = field(default_factory=dict)  # The value says whether the lock is exclusive.
+    misses: int = 0  # So many runs have found a group changed, although it was locked.
+    slow_owners: int = 0  # So many times an owner was left out. Each one doubles the wait for an answer.
+    is_whole: bool = True  # No owner was left out of the last lock only for being slow.
+
+    def widen(self, used: Mapping[bytes, bool], changed: Collection[bytes]) -> None:
+        """Adds the groups of a run that does not count. `used` says of each whether it needs an exclusive lock."""
+        self.misses += self.is_whole and any(self.groups.get(each, -1) >= used[each] for each in changed)
+        if len(self.groups) > GROUPS_MAX:
+            self.groups.clear()
+        self.groups = {**self.groups, **used, **{name: True for name, was in self.groups.items() if was}}
+
+
+@dataclass(eq=False, slots=True)
+class _Asked(Request):
+    """Makes an owner that does not answer count as quiet, and then as late."""
+
+    id: int
+    started_ms: float
+
+    def answer(self, link: Link, message: Answer) -> None:
+        """Answers go to `Locking.receive`, because they also come after the request has ended."""
+
+
+@dataclass(eq=False, slots=True)
+class _Lease:
+    decision: bytes
+    renewed_ms: float
+    owners: list[NodeId] = field(default_factory=list)  # These were asked.
+    granted: Future | None = None  # It is set while the last of them is awaited.
+    answer_ms: float = inf  # That one is left out if it has said nothing by then.
+    has_queued: bool = False
+
+
+class Locking(NodeProtocol):
+    """Takes and renews the locks of the transactions that this node coordinates."""
+
+    def __init__(self, shared: SharedState, manager: LockManager) -> None:
+        super().__init__(shared)
+        self._manager = manager
+        self.leases: dict[bytes, _Lease] = {}  # The key is that of the decision.
+        self._deadlines = self._timers.watch(self.leases, self._config.hedge_ms, self._check)
+
+    def lock(self, decision: bytes, bucket: Bucket, wanted: LockSet) -> bool:
+        """Waits on a fiber, and returns whether it had to queue. The caller must hold no group, and has to `unlock`."""
+        locks, wanted.is_whole = self._by_owner(bucket, wanted), True
+        lease = self.leases[decision] = _Lease(decision, self._now.now_ms)
+        self._deadlines.note_new()
+        for owner in filter(self._may_wait_for, self._in_order(locks)):
+            patience_ms = self._hedge_ms([owner]) * 2**wanted.slow_owners
+            lease.owners.append(owner)
+            lease.granted, lease.answer_ms = Future(), self._now.now_ms + patience_ms
+            self._ask(owner, decision, locks[owner])
+            if not lease.granted.get() and patience_ms < self._timeout_ms:
+                wanted.is_whole, wanted.slow_owners = False, wanted.slow_owners + 1
+        lease.granted = None
+        return lease.has_queued
+
+    def unlock(self, decision: bytes) -> None:
+        lease = self.leases.pop(decision, None)
+        for owner in lease.owners if lease else ():
+            if owner == self._peers.me:
+                self._manager.end(decision)
+            elif (link := self._peers.links.get(owner)) is not None:
+                self._peers.post(link, encode(EndLock(decision)))
+
+    def _in_order(self, owners: Collection[NodeId]) -> list[NodeId]:
+        return sorted(owners)
+
+    def _may_wait_for(self, owner: NodeId) -> bool:
+        peers, knows_locks = self._peers, self._topology.allows(Format.GROUP_LOCKS)
+        return owner == peers.me or (knows_locks and peers.is_up(owner) and owner not in peers.quiet)
+
+    def _by_owner(self, bucket: Bucket, wanted: LockSet) -> dict[NodeId, GroupLock]:
+        """After a miss, plain SETs wait, too. Such a lock is exclusive, so that they run before the next one."""
+        delays_sets = bool(wanted.misses) and not bucket.has_events
+        locks = defaultdict[NodeId, GroupLock](lambda: GroupLock(set(), set(), delays_sets))
+        for group, is_exclusive in paced_if_many(wanted.groups.items()):
+            name = lock_name(bucket.row_key(group))
+            for lock in map(locks.__getitem__, self._topology.serving[bucket.slot_of(group)]):
+                lock.names.add(name)
+                if is_exclusive or wanted.misses:
+                    lock.exclusive.add(name)
+        return locks
+
+    def _ask(self, owner: NodeId, decision: bytes, lock: GroupLock | None) -> None:
+        request = TakeLock(self._peers.next_id(), decision, lock)
+        if owner == self._peers.me:
+            self._manager.take(owner, request, lambda reply: self._hear(owner, reply))
+        else:
+            self._peers.ask(owner, _Asked(request.id, self._now.now_ms), encode(request))
+
+    def receive(self, link: Link, reply: LockStands) -> None:
+        self._peers.answered(link.peer, reply.id)
+        self._hear(link.peer, reply)
+
+    def _hear(self, owner: NodeId, reply: LockStands) -> None:
+        lease = self.leases.get(reply.decision)
+        if lease is not None and lease.granted is not None and owner == lease.owners[-1]:
+            if reply.is_queued:
+                lease.answer_ms, lease.has_queued = inf, True
+            else:
+                lease.granted.set(True)
+
+    def _check(self, lease: _Lease) -> float:
+        now_ms = self._now.now_ms
+        if now_ms >= lease.renewed_ms + RENEWAL_SHARE * self._config.request_timeout_ms:
+            lease.renewed_ms = now_ms
+            for owner in [*filter(self._peers.is_up, lease.owners)]:
+                self._ask(owner, lease.decision, None)
+        if lease.granted is not None and (now_ms >= lease.answer_ms or not self._may_wait_for(lease.owners[-1])):
+            lease.granted.set(False)
+        return now_ms + self._config.hedge_ms

@@ -1,0 +1,181 @@
+"""R20: after a conflict, a transaction locks its groups, and other changes of them wait."""
+
+import pytest
+from tests.core.replacing import FAST
+from tests.core.transactions.test_bulk_part import script
+from tests.core.transcript import Scene
+from tests.server.racing import Racing, says
+
+from ringwise.core.cluster.formats import Format
+from ringwise.core.cluster.topology import Topology
+from ringwise.core.transactions.locking import Locking, LockSet
+from ringwise.server.execute.used_groups import UsedGroups
+
+ACCOUNTS = [f"account{at}" for at in range(8)]
+MOVE = "redis.call('INCR', KEYS[1]) return redis.call('INCRBY', KEYS[2], -1)"
+SUM = "local sum = 0 for _, key in ipairs(KEYS) do sum = sum + (redis.call('GET', key) or 0) end return sum"
+TIMEOUT_MS = FAST.request_timeout_ms
+
+
+class Lock:
+    """Locks the key k for a transaction that never runs."""
+
+    def __init__(self, scene, name, is_exclusive=True, misses=0):
+        self.scene, self.node, self.is_held = scene, scene.by_id[scene.ids[name]], False
+        self.decision = b"%d" % id(self)
+        self._in_turn(self.node.fibers.start, self._take, LockSet({b"k": is_exclusive}, misses))
+
+    def _take(self, wanted):
+        self.node.transactions.locking.lock(self.decision, self.node.bucket, wanted)
+        self.is_held = True
+
+    def end(self):
+        return self._in_turn(self.node.transactions.locking.unlock, self.decision)
+
+    def _in_turn(self, work, *arguments):
+        self.scene.begin(self.node)
+        work(*arguments)
+        self.scene.step(self.node)
+        return self.scene.command("trace")
+
+
+@pytest.fixture
+def scene():
+    scene = Scene(5, FAST)
+    scene.command("a>", "SET k 5")
+    return scene
+
+
+def is_idle(cluster):
+    return not any(node.lock_manager.entries or node.transactions.locking.leases for node in cluster.nodes)
+
+
+@pytest.mark.parametrize("name", "abd")
+@pytest.mark.parametrize(("line", "reply"), [("INCR k", 6), ("DEL k", 1), ("GETDEL k", 5), ("RPUSH {k}list x", 1)])
+def test_an_update_waits_without_a_deadline(scene, name, line, reply):
+    lock = Lock(scene, "b", is_exclusive=False)
+    assert scene.command(f"{name}>", line) + scene.command("tick", 3 * TIMEOUT_MS) == []
+    assert scene.command("c>", "GET k") == ["c< 5"]
+    assert lock.end() == [f"{name}< {reply}"] and is_idle(scene)
+
+
+def test_readers_share_a_lock_but_pass_no_writer(scene):
+    first, second = Lock(scene, "a", is_exclusive=False), Lock(scene, "d", is_exclusive=False)
+    assert first.is_held and second.is_held and scene.command("c>", "INCR k") == []
+    third = Lock(scene, "b", is_exclusive=False)
+    assert first.end() == [] and not third.is_held
+    assert second.end() == ["c< 6"] and third.is_held
+
+
+def test_a_lock_waits_for_the_update_that_is_under_way(scene):
+    scene.command("hold", "a>c")
+    scene.command("c>", "INCR k")
+    assert not (lock := Lock(scene, "b")).is_held
+    assert scene.command("deliver") == ["c< 6"] and lock.is_held
+
+
+@pytest.mark.parametrize("name", "ad")
+@pytest.mark.parametrize(("fault", "within_ms"), [("crash", 100), ("pause", 2.5 * TIMEOUT_MS)])
+def test_a_lock_ends_with_its_coordinator(scene, name, fault, within_ms):
+    assert Lock(scene, "e").is_held
+    scene.command(f"{name}>", "INCR k")
+    assert scene.command("tick", 400) == []
+    assert scene.command(fault, "e") + scene.command("tick", int(within_ms)) == [f"{name}< 6"]
+
+
+def test_a_silent_owner_is_left_out(scene):
+    scene.command("pause", "a")
+    lock = Lock(scene, "b")
+    scene.command("tick", 3 * FAST.hedge_ms)
+    assert lock.is_held
+    lock.end()
+    scene.command("resume", "a")
+    assert is_idle(scene)
+
+
+def test_a_plain_set_waits_only_after_a_miss(scene):
+    assert Lock(scene, "b").is_held and scene.command("a>", "SET k 7") == ["a< OK"]
+
+
+@pytest.mark.parametrize("name", "ad")
+@pytest.mark.parametrize("is_cold", [False, True])
+@pytest.mark.parametrize(
+    ("rest", "reply"), [("GET k", 7), ("SET k 8; GET k", 8), ("INCR k", 8), ("STRLEN k; GETDEL k", 7)]
+)
+def test_nothing_passes_a_set_that_waits(scene, name, is_cold, rest, reply):
+    lock = Lock(scene, "b", misses=1)
+    assert scene.command(f"{name}>", f"SET k 7; {rest}") == [] and scene.command("show") == ["a: 5", "b: 5", "c: 5"]
+    if is_cold:
+        scene.command("unload", "a")
+    assert lock.end() + (scene.command("load", "a") if is_cold else []) == [f"{name}< {reply}"]
+
+
+@pytest.mark.parametrize("name", "ad")
+def test_a_set_waits_for_half_a_timeout_at_most(scene, name):
+    Lock(scene, "b", misses=1)
+    assert scene.command(f"{name}>", "SET k 7") + scene.command("tick", TIMEOUT_MS // 4) == []
+    assert scene.command("tick", TIMEOUT_MS // 3) == [f"{name}< OK"]
+
+
+def test_a_flush_ends_the_wait(scene):
+    Lock(scene, "b", misses=1)
+    scene.command("a>", "SET k 7; INCR k")
+    assert sorted(scene.command("c>", "FLUSHALL") + scene.command("tick", 100)) == ["a< 8", "c< OK"]
+
+
+def transfers(cluster):
+    """Returns the longest wait."""
+
+    def client():
+        for _ in range(5):
+            assert isinstance((yield script(MOVE, *cluster.rng.sample(ACCOUNTS, 2))), int)
+            assert (yield script(SUM, *cluster.rng.sample(ACCOUNTS, 8))) == 0
+
+    history = cluster.race(client() for _ in range(12))
+    cluster.until(lambda: is_idle(cluster))
+    return max(each.ended - each.began for each in history)
+
+
+@pytest.mark.parametrize("nodes", [3, 5])
+@pytest.mark.parametrize("seed", [0, *(pytest.param(each, marks=pytest.mark.long) for each in range(1, 6))])
+def test_transactions_on_few_keys_do_not_jam(nodes, seed):
+    assert transfers(Racing(nodes, seed)) < TIMEOUT_MS / 2
+
+
+def test_they_do_if_each_node_asks_itself_first(monkeypatch):
+    monkeypatch.setattr("tests.server.racing.PATIENCE_MS", 2 * TIMEOUT_MS)
+    monkeypatch.setattr(Locking, "_in_order", lambda own, owners: sorted(owners, key=own._peers.me.__ne__))
+    with pytest.raises(AssertionError, match="it does not happen"):
+        transfers(Racing(3))
+
+
+def test_a_node_of_the_release_before_is_asked_for_no_lock(monkeypatch):
+    cluster, asked, ask = Racing(3), set(), Locking._ask
+    monkeypatch.setattr(Topology, "allows", lambda _topology, feature: feature < Format.GROUP_LOCKS)
+    monkeypatch.setattr(
+        Locking, "_ask", lambda own, owner, *rest: asked.add(owner == own._peers.me) or ask(own, owner, *rest)
+    )
+    transfers(cluster)
+    assert asked == {True}
+
+
+@pytest.mark.parametrize("nodes", [3, 5])
+@pytest.mark.parametrize(("write", "runs_max"), [("INCRBY {} 0", 3), ("SET {} 1", 4)])
+def test_a_reader_of_many_busy_groups_needs_few_runs_and_parts(nodes, write, runs_max, monkeypatch):
+    cluster, parts, check, keys = Racing(nodes), [], UsedGroups.lock_and_check, [f"key{at}" for at in range(60)]
+    cluster.client()("MSET " + " 1 ".join(keys) + " 1")
+
+    def note_run(used, *given, **named):
+        parts.append(sum(map(used.is_locked, used.groups)))
+        check(used, *given, **named)
+
+    def writer():
+        while not history:
+            assert (yield write.format(cluster.rng.choice(keys))) in (1, "OK")
+
+    monkeypatch.setattr(UsedGroups, "lock_and_check", note_run)
+    history = []
+    writers = cluster.start(writer() for _ in range(nodes))
+    history += cluster.race([says(script(SUM, *keys))])
+    cluster.finish(writers)
+    assert history[0].reply == len(keys) and 2 <= len(parts) <= runs_max and max(parts) < len(keys) / 2, parts
