@@ -19,11 +19,11 @@ class FakePeer(Peer):
     """A node without its cluster."""
 
     def __init__(self) -> None:
-        node = FakeNode()
-        node.now.wall_ms = time.time_ns() // 1_000_000
-        self._connection = Connection(node)
+        self._node = FakeNode()
+        self._connection = Connection(self._node)
 
     def send(self, commands: list[list[bytes]]) -> list[bytes]:
+        self._node.now.wall_ms = time.time_ns() // 1_000_000
         return list(split_replies(self._connection.send(b"".join(request(*command) for command in commands))))
 
     def close(self) -> None: ...

@@ -169,8 +169,8 @@ def test_the_changes_of_a_step_are_one_frame(monkeypatch):
         sizes.append(len(decode_chunk(data).rkeys))
         return decode_chunk(data)
 
-    for receiver in ("replica", "step_acceptor"):
-        monkeypatch.setattr(f"ringwise.core.replica.{receiver}.decode_chunk", decode)
+    for receiver in ("replication.replica", "consensus.acceptor"):
+        monkeypatch.setattr(f"ringwise.core.{receiver}.decode_chunk", decode)
     assert cluster.ask("MSET " + " ".join(f"{{k}}{n} {'x' * 100_000}" for n in range(6))) == "OK"
     assert set(sizes) == {6}
 

@@ -62,8 +62,8 @@ def test_a_deletion_that_finds_nothing_does_what_del_does(line):
     ("lines", "broken"),
     [
         (["GET k"], "connection.reply_batch.value_of"),
-        (["TYPE k"], "commands.key_info.type_of"),
-        (["KEYS *"], "commands.keyspace.bulk"),
+        (["TYPE k"], "commands.keys.key_info.type_of"),
+        (["KEYS *"], "commands.keys.keyspace.bulk"),
         (["MULTI", "GET k", "EXEC"], "execute.shapes.encode"),
         (["MULTI", "SET k 2", "KEYS *", "EXEC"], "execute.walk.matcher_of"),
     ],

@@ -185,7 +185,9 @@ MERGING = [kind for kind in CREATIONS if kind != "linearizable"]
 
 
 def persists(day, machine, keys):
-    assert [day.call(machine, "RW.AT", "one", "PERSIST", key) for key in keys] == [1] * len(keys)
+    for key in keys:
+        line, reply = (["HPERSIST", key, "FIELDS", 1, "f"], [1]) if key == "fields" else (["PERSIST", key], 1)
+        assert day.call(machine, "RW.AT", "one", *line) == reply, key
     return keys
 
 
