@@ -10,7 +10,7 @@ import math
 import random
 from dataclasses import dataclass
 from functools import partial
-from urllib.parse import unquote_to_bytes
+from urllib.parse import quote, unquote_to_bytes
 
 import hiredis
 from msgspec import structs
@@ -34,6 +34,10 @@ def parsed(data):
     reader = hiredis.Reader(encoding="latin-1", replyError=lambda text: f"-{text}", notEnoughData=...)
     reader.feed(data)
     return list(iter(reader.gets, ...))
+
+
+def script(source, *keys):
+    return " ".join(["EVAL", quote(source), str(len(keys)), *keys])
 
 
 def says(*lines):

@@ -1,12 +1,11 @@
 """R17: the groups that a coordinator owns are locked, checked and committed together."""
 
 from itertools import count
-from urllib.parse import quote
 
 import pytest
 from tests.core.replacing import FAST
 from tests.core.transcript import Scene
-from tests.server.racing import Racing, says
+from tests.server.racing import Racing, says, script
 
 from ringwise.core.transactions.bulk_locks import BulkLocks
 from ringwise.core.transactions.bulk_part import BulkPart
@@ -16,10 +15,6 @@ COUNT_ALL = "for _, key in ipairs(KEYS) do redis.call('INCR', key) end return #K
 ADD = "return redis.call('INCRBY', KEYS[1], redis.call('GET', KEYS[2]))"
 ONE_MORE = "local seen = redis.call('GET', KEYS[2]) or 0 redis.call('SET', KEYS[1], seen + 1) return seen + 0"
 TWO_ROUND_TRIPS = ["b>a LockGroups", "b>a AcceptStep", "b>a UnlockGroups", "b>c Write"]
-
-
-def script(source, *keys):
-    return " ".join(["EVAL", quote(source), str(len(keys)), *keys])
 
 
 def messages(output):

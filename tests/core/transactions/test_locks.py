@@ -2,9 +2,8 @@
 
 import pytest
 from tests.core.replacing import FAST
-from tests.core.transactions.test_bulk_part import script
 from tests.core.transcript import Scene
-from tests.server.racing import Racing, says
+from tests.server.racing import Racing, says, script
 
 from ringwise.core.cluster.formats import Format
 from ringwise.core.cluster.topology import Topology

@@ -33,12 +33,16 @@ class LockSet:
 
     groups: dict[bytes, bool] = field(default_factory=dict)  # The value says whether the lock is exclusive.
     misses: int = 0  # So many runs have found a group changed, although it was locked.
+    # No run has failed yet. So it only queues behind other transactions, for which one owner of each group is enough.
+    is_precaution: bool = False
     slow_owners: int = 0  # So many times an owner was left out. Each one doubles the wait for an answer.
     is_whole: bool = True  # No owner was left out of the last lock only for being slow.
 
     def widen(self, used: Mapping[bytes, bool], changed: Collection[bytes]) -> None:
         """Adds the groups of a run that does not count. `used` says of each whether it needs an exclusive lock."""
-        self.misses += self.is_whole and any(self.groups.get(each, -1) >= used[each] for each in changed)
+        if self.is_whole and not self.is_precaution:
+            self.misses += any(each in self.groups and self.groups[each] >= used[each] for each in changed)
+        self.is_precaution = False
         if len(self.groups) > GROUPS_MAX:
             self.groups.clear()
         self.groups = {**self.groups, **used, **{name: True for name, was in self.groups.items() if was}}
@@ -109,8 +113,9 @@ class Locking(NodeProtocol):
         delays_sets = bool(wanted.misses) and not bucket.has_events
         locks = defaultdict[NodeId, GroupLock](lambda: GroupLock(set(), set(), delays_sets))
         for group, is_exclusive in paced_if_many(wanted.groups.items()):
-            name = lock_name(bucket.row_key(group))
-            for lock in map(locks.__getitem__, self._topology.serving[bucket.slot_of(group)]):
+            name, owners = lock_name(bucket.row_key(group)), self._topology.serving[bucket.slot_of(group)]
+            asked = sorted(filter(self._may_wait_for, owners))[:1] if wanted.is_precaution else owners
+            for lock in map(locks.__getitem__, asked):
                 lock.names.add(name)
                 if is_exclusive or wanted.misses:
                     lock.exclusive.add(name)

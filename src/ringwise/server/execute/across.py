@@ -128,16 +128,29 @@ class _Transaction:
         self._members: list[_Member] = batch.members
         first = self._members[0]
         self._view, self._node = first.view, first.view.node
-        batch.close()
-        named = chain.from_iterable(each.named for each in self._members if each.may_publish)
-        self._exclusions = StepExclusions(first.view, map(first.view.bucket.group_of, islice(named, AT_ONCE)))
-        self._written = {key: None for each in self._members for key in each.written}
-        self._locks = LockSet({} if batch.is_loose else self._contended_groups())
+        self._plan_members()
+        self._locks = LockSet({} if batch.is_loose else self._contended_groups(), is_precaution=True)
         self._to_lock: dict[bytes, None] = {}  # before the next run, even if they could be in the bulk part
         self._in_bulk = not first.step.copies
         self._listings: dict[bytes, Listing | None] = {}  # by pattern; None: this attempt has still to scan
         self._runs = 0
         self._admission = ExitStack()  # to the Lua states
+
+    def _plan_members(self) -> None:
+        named = chain.from_iterable(each.named for each in self._members if each.may_publish)
+        self._exclusions = StepExclusions(self._view, map(self._view.bucket.group_of, islice(named, AT_ONCE)))
+        self._written = {key: None for each in self._members for key in each.written}  # as far as that is known
+
+    def _lock(self, attempt: Attempt) -> None:
+        """Further steps may join the batch while it waits for its first lock, unless it has exclusions."""
+        members = len(self._members)
+        if self._locks.groups and attempt.lock(self._locks):
+            self._node.transactions.contended.note(self._view.bucket, self._written_groups())
+        self._batch.close()
+        if len(self._members) > members:
+            self._plan_members()
+            if self._exclusions.are_wanted:
+                raise Busy(ABORTED)
 
     def run(self) -> None:
         """Sets the result of each member, or None if it has to run alone."""
@@ -177,6 +190,7 @@ class _Transaction:
         level = covering((self._members[0].step.level, STRONG), len(owners), node.topology.spans_datacenters)
         while True:
             if self._exclusions.are_wanted:
+                self._batch.close()
                 self._exclusions.take_wanted()
             attempt = node.transactions.attempt(node.bucket, level, attempt, self._in_bulk)
             attempt.may_wait = not self._batch.is_loose
@@ -231,8 +245,7 @@ class _Transaction:
         self._listings = dict.fromkeys(self._listings)
         for pattern in self._listings:
             self._listing_of(attempt, pattern)
-        if self._locks.groups and attempt.lock(self._locks):
-            self._node.transactions.contended.note(self._view.bucket, self._written_groups())
+        self._lock(attempt)
         locked: set[bytes] = set()
         for _ in range(RUNS_MAX):
             if self._members[0].scripts and not attempt.parts:
