@@ -84,8 +84,12 @@ class ThreeMachines:
     def wait_for_members(self) -> float:
         """Waits until each member that runs has its data, and reaches exactly the others that run. Returns the seconds."""
         count = len(self._supervisors) * self.processes
-        return self.until_all(
+        took_s = self.until_all(
             lambda info: info["members_up"] == count and not info["filling_members"], f"{count} members serve"
+        )
+        hosts = [*map(address_of, self._supervisors)]
+        return took_s + self.until(
+            lambda: all(call(PORT, "PING", host=each) for each in hosts), "the shared ports are open"
         )
 
     def until_all(self, holds: Callable[[dict[str, Any]], object], what: str) -> float:
