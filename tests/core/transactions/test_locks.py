@@ -7,6 +7,7 @@ from tests.server.racing import Racing, says, script
 
 from ringwise.core.cluster.formats import Format
 from ringwise.core.cluster.topology import Topology
+from ringwise.core.fibers import Future
 from ringwise.core.transactions.locking import Locking, LockSet
 from ringwise.server.execute.used_groups import UsedGroups
 
@@ -16,26 +17,33 @@ SUM = "local sum = 0 for _, key in ipairs(KEYS) do sum = sum + (redis.call('GET'
 TIMEOUT_MS = FAST.request_timeout_ms
 
 
-class Lock:
-    """Locks the key k for a transaction that never runs."""
+def in_turn(scene, node, work, *arguments):
+    scene.begin(node)
+    work(*arguments)
+    scene.step(node)
+    return scene.command("trace")
 
-    def __init__(self, scene, name, is_exclusive=True, misses=0):
-        self.scene, self.node, self.is_held = scene, scene.by_id[scene.ids[name]], False
+
+class Lock:
+    """Locks keys of one letter for a transaction that never runs."""
+
+    def __init__(self, scene, name, is_exclusive=True, misses=0, keys="k"):
+        self.scene, self.node, self.is_held = scene, scene.node(name), False
         self.decision = b"%d" % id(self)
-        self._in_turn(self.node.fibers.start, self._take, LockSet({b"k": is_exclusive}, misses))
+        in_turn(
+            self.scene,
+            self.node,
+            self.node.fibers.start,
+            self._take,
+            LockSet({key.encode(): is_exclusive for key in keys}, misses),
+        )
 
     def _take(self, wanted):
         self.node.transactions.locking.lock(self.decision, self.node.bucket, wanted)
         self.is_held = True
 
     def end(self):
-        return self._in_turn(self.node.transactions.locking.unlock, self.decision)
-
-    def _in_turn(self, work, *arguments):
-        self.scene.begin(self.node)
-        work(*arguments)
-        self.scene.step(self.node)
-        return self.scene.command("trace")
+        return in_turn(self.scene, self.node, self.node.transactions.locking.unlock, self.decision)
 
 
 @pytest.fixture
@@ -64,6 +72,21 @@ def test_readers_share_a_lock_but_pass_no_writer(scene):
     third = Lock(scene, "b", is_exclusive=False)
     assert first.end() == [] and not third.is_held
     assert second.end() == ["c< 6"] and third.is_held
+
+
+def test_readers_of_single_keys_do_not_starve_a_reader_of_several():
+    scene = Scene(3, FAST)
+    first = Lock(scene, "a", is_exclusive=False, keys="x")
+    scene.command("a>", "INCR x")
+    wide = Lock(scene, "b", is_exclusive=False, keys="xy")
+    Lock(scene, "c", is_exclusive=False, keys="y")
+    assert scene.command("a>", "INCR y") == first.end() == ["a< 1"] and wide.is_held
+
+
+def test_a_lock_that_is_never_ended_lapses(scene, monkeypatch):
+    monkeypatch.setattr("ringwise.core.transactions.lock_manager.LIFE_TIMEOUTS", 2)
+    Lock(scene, "b")
+    assert scene.command("d>", "INCR k") == [] and scene.command("tick", 3 * TIMEOUT_MS) == ["d< 6"]
 
 
 def test_a_lock_waits_for_the_update_that_is_under_way(scene):
@@ -120,6 +143,25 @@ def test_a_flush_ends_the_wait(scene):
     Lock(scene, "b", misses=1)
     scene.command("a>", "SET k 7; INCR k")
     assert sorted(scene.command("c>", "FLUSHALL") + scene.command("tick", 100)) == ["a< 8", "c< OK"]
+
+
+def test_with_key_events_a_check_passes_the_updates_that_wait_for_its_lock(monkeypatch):
+    """b takes the place of the first owner, and so holds its steps back behind the INCR that it has forwarded."""
+    scene, pauses, check = Scene(3, FAST), [], UsedGroups.lock_and_check
+
+    def pause_and_check(used, *given, **named):
+        if len(pauses) < 2:
+            pauses.append(Future())
+            pauses[-1].get()
+        check(used, *given, **named)
+
+    monkeypatch.setattr(UsedGroups, "lock_and_check", pause_and_check)
+    for line in ("a> CONFIG SET notify-keyspace-events KEA", "c> PSUBSCRIBE __key*nothing*", "tick 1500", "a> SET k 5"):
+        scene.command(*line.split())
+    assert scene.command("b>", script(SUM, "k", "z")) + scene.command("a>", "INCR k") == ["a< 6"]
+    in_turn(scene, scene.node("b"), pauses[0].set)
+    assert scene.command("b>", "INCR k") + scene.command("crash", "a") + scene.command("tick", 100) == []
+    assert in_turn(scene, scene.node("b"), pauses[1].set) + scene.command("tick", 100) == ["b< 6", "b< 7"]
 
 
 def transfers(cluster):

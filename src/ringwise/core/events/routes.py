@@ -131,7 +131,7 @@ class EventRoutes(NodeProtocol):
         return not self._events.is_heard(bucket, key, events)
 
     def _run(self, key: bytes, step: Step, level: Level, sink: Sink, index: int, bucket: Bucket) -> None:
-        if not bucket.has_events:
+        if not bucket.has_events or step.is_check:
             self._updates.run(key, step, level, sink, index, bucket)
             return
         again = partial(self._run, key, step, level, sink, index, bucket)

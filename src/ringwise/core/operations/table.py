@@ -148,12 +148,16 @@ class Step(Struct, eq=False):
     is_several: ClassVar[bool] = False  # it names several keys (group.py)
     is_brief: ClassVar[bool] = False  # on a record without pages, it never has to pause, so it needs no fiber
     is_part: ClassVar[bool] = False  # of a step across groups, so it shares its hold with no other one (R17)
-    is_check: ClassVar[bool] = False  # A transaction compares its copies by it, so it waits for no lock (R20).
     # It changes nothing, and does not ask for TIME. So on a group, it may do without a reservation (R12).
     only_reads: ClassVar[bool] = False
     kind: ClassVar[str] = (
         ""  # of its change, if the operation alone does not tell its key events (core/events/kinds.py)
     )
+
+    @property
+    def is_check(self) -> bool:
+        """A transaction looks at its own groups by such a step. So it waits for nothing that may wait for a lock (R20)."""
+        return self.name == HAS_PLACED
 
     @property
     def decides(self) -> bool:

@@ -5,7 +5,7 @@
 A lock has all groups of one transaction at this owner, with one lease. It ends when its coordinator says so, when the link
 breaks, or when it was not renewed for a request timeout.
 
-Invariant: a lock waits only for earlier locks and steps of this owner.
+Invariant: a lock waits only for locks and steps of this owner.
 """
 
 from __future__ import annotations
@@ -29,6 +29,7 @@ from ringwise.core.updates.updates import Updates
 
 # These are shares of a request timeout. A SET waits so briefly that the node which has forwarded it does not repeat it (R1).
 CHECK_SHARE, SETS_SHARE = 0.125, 0.5
+LIFE_TIMEOUTS = 60  # No lock lasts longer, because it stops the deadlines of all that waits for it.
 
 Stage = Enum("Stage", "QUEUED DRAINING HELD")
 QUEUED, DRAINING, HELD = Stage
@@ -113,11 +114,16 @@ class LockManager(NodeProtocol):
         if not self._locked.resume():
             self._turn.next |= turn_end.LOCKS
             self._timers.due_ms = SOON
+        behind_steps: list[GroupLock] = []  # No later lock may make further steps wait on their groups.
         for entry in [each for each in self.entries.values() if each.unanswered or not each.ahead]:
             if entry.decision not in self.entries:  # An earlier answer has ended its transaction.
                 continue
-            if entry.stage is QUEUED and not entry.ahead and not self._locked.is_awaited(entry.lock):
-                self._enforce(entry)
+            if entry.stage is QUEUED and not entry.ahead:
+                lock = entry.lock
+                if self._locked.is_awaited(lock) or not all(lock.names.isdisjoint(each.names) for each in behind_steps):
+                    behind_steps.append(lock)
+                else:
+                    self._enforce(entry)
             if entry.stage is DRAINING and self._is_drained(entry):
                 entry.stage, entry.unanswered = HELD, entry.unanswered or [0]
             elif entry.stage is DRAINING:
@@ -148,7 +154,8 @@ class LockManager(NodeProtocol):
 
     def _check(self, entry: _Entry) -> float:
         now_ms, lock = self._now.now_ms, self._locked.locks.get(entry.decision)
-        if now_ms >= (lapses_ms := entry.heard_ms + self._timeout_ms):
+        lapses_ms = min(entry.heard_ms + self._timeout_ms, entry.enforced_ms + LIFE_TIMEOUTS * self._timeout_ms)
+        if now_ms >= lapses_ms:
             self.end(entry.decision)
             return inf
         sets_ms = entry.enforced_ms + SETS_SHARE * self._config.request_timeout_ms

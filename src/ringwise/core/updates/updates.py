@@ -68,7 +68,7 @@ from ringwise.core.leases.holder import Prepare, Reserving
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.group import Drafts, WideStep
 from ringwise.core.operations.receipt import StepWithReceipt
-from ringwise.core.operations.table import BUNDLE, COMMANDS, DECIDE, HAS_PLACED, MARK, READ_LATEST, Step
+from ringwise.core.operations.table import BUNDLE, COMMANDS, DECIDE, MARK, READ_LATEST, Step
 from ringwise.core.replication.forwarding import Forwarding
 from ringwise.core.replication.shown import Shown
 from ringwise.core.replication.writes.batch import WriteBatch
@@ -79,7 +79,7 @@ from ringwise.core.updates.hold_timers import KEY_IS_BUSY, HoldTimers
 
 WAITING_MAX = 10_000  # steps on one key or group
 KEPT_MS = 20  # without a step. If its node hangs meanwhile, others have to wait for a request timeout
-_PASS_LOCKS = frozenset({DECIDE, HAS_PLACED, MARK, READ_LATEST})
+_PASS_LOCKS = frozenset({DECIDE, MARK, READ_LATEST})
 _NO_RECORD = frozenset({None, IN_REGISTER, IN_GROUP})  # in the place of a checksum
 
 

@@ -133,7 +133,7 @@ class _Transaction:
         self._to_lock: dict[bytes, None] = {}  # before the next run, even if they could be in the bulk part
         self._in_bulk = not first.step.copies
         self._listings: dict[bytes, Listing | None] = {}  # by pattern; None: this attempt has still to scan
-        self._runs = 0
+        self._runs = self._timed_runs = 0  # The latter have asked for the time.
         self._admission = ExitStack()  # to the Lua states
 
     def _plan_members(self) -> None:
@@ -299,7 +299,7 @@ class _Transaction:
             self._locks.widen(view.used.lock_modes(), stale)
         is_optimistic = self._trusts_copies and not (self._listings and stale)
         self._written, self._to_lock = view.written, view.used.keys_to_lock(only_contended=is_optimistic)
-        self._in_bulk &= self._trusts_copies and not (view.has_told_time and self._runs >= TIMES_MAX - 1)
+        self._in_bulk &= self._trusts_copies and self._timed_runs < TIMES_MAX - 1
         if stale and is_optimistic and not self._locks.misses:  # The lock will probably do, without any parts.
             self._to_lock = {}
         return stale
@@ -319,7 +319,8 @@ class _Transaction:
         except Failure as failure:
             refusal = failure
         else:
-            if view.has_told_time and self._runs < TIMES_MAX and not view.used.are_writes_early(locked):
+            self._timed_runs += view.has_told_time
+            if view.has_told_time and self._timed_runs < TIMES_MAX and not view.used.are_writes_early(locked):
                 self._in_bulk = False
                 raise Stale
             if not (view.attempt.parts or view.written):  # it will hold nothing, so it can wait for another admission

@@ -237,7 +237,7 @@ class GroupStep(WideStep):
         return self.task.only_reads
 
     @property
-    def is_check(self) -> bool:  # type: ignore[override]
+    def is_check(self) -> bool:
         return self.task.is_check
 
     @property
