@@ -1,9 +1,11 @@
 """Sessions, locks and a queue while one of three machines is dead: no survivor fills up, and nothing deleted comes back.
 
-    python -m checks.long_outage [--seconds 1200] [--rate 10] [--processes 1] [--hints-max 50]
+    python -m checks.long_outage [--seconds 1200] [--rate 10] [--processes 1] [--hints-max 50] [--lasting 60000]
 
 Each second, `--rate` strings and as many hashes get 4 KB of random bytes, and live for some seconds. There are also locks with
-new names, one contended lock, and a queue. Keys from before the outage are deleted during it. The check fails if
+new names, one contended lock, and a queue. Keys from before the outage are deleted during it. `--lasting` further
+ones stay. Without them, memory would grow until each slot has a key, because a node keeps a summary for each such slot.
+The check fails if
 
 - a client gets an error or a wrong answer, or the hints do not overflow;
 - the peak memory of a survivor in the last quarter is more than 2% above that in the quarter before. A run of less than ten
@@ -199,7 +201,7 @@ def judge_return(trial: Trial, cluster: ThreeMachines, lives: ShortLives) -> Non
     trial.note(f"Compacted disks at the end: {[compacted_bytes(cluster, machine) for machine in MACHINES]} bytes.")
 
 
-def check(trial: Trial, seconds: float, rate: float, processes: int, hints_max: int) -> None:
+def check(trial: Trial, seconds: float, rate: float, processes: int, hints_max: int, lasting: int) -> None:
     small = f"--memtable-mb={4 * processes}", f"--cache-mb={8 * processes}"  # so that they are full after some minutes
     cluster = ThreeMachines(trial, processes, f"--hints-max={hints_max}", *small)
     clients = [cluster.client(machine) for machine in SURVIVORS]
@@ -208,6 +210,7 @@ def check(trial: Trial, seconds: float, rate: float, processes: int, hints_max: 
         return random.choice(clients)
 
     lives, lock, queue = ShortLives(connect, int(SLOW_RATE * seconds)), Lock("lock", connect), Queue("queue", connect)
+    for_each_key(connect(), ["RW.AT", "all", "SET"], [f"lasting:{number}" for number in range(lasting)], "v")
     before = {machine: compacted_bytes(cluster, machine) for machine in SURVIVORS}
     cluster.kill(VICTIM)
     with ExitStack() as loads:
@@ -232,4 +235,5 @@ if __name__ == "__main__":
     parser.add_argument("--rate", type=float, default=10.0, help="new strings a second, and as many hashes")
     parser.add_argument("--processes", type=int, default=1, help="on each machine")
     parser.add_argument("--hints-max", type=int, default=50, help="of each machine")
+    parser.add_argument("--lasting", type=int, default=60_000, help="keys that are there before the outage, and stay")
     parser.run(check)
