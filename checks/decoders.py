@@ -179,7 +179,7 @@ def _example(kind: inspect.Type) -> Any:
             return kind.cls(*(_example(each.type) for each in kind.fields))
         case inspect.ListType(item_type=inspect.UnionType() as union):
             return [_example(each) for each in union.types]
-        case inspect.ListType() | inspect.VarTupleType():
+        case inspect.ListType() | inspect.SetType() | inspect.VarTupleType():
             return [_example(kind.item_type)]
         case inspect.DictType():
             return {_example(kind.key_type): _example(kind.value_type)}
