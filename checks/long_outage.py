@@ -1,11 +1,11 @@
 """Sessions, locks and a queue while one of three machines is dead: no survivor fills up, and nothing deleted comes back.
 
-    python -m checks.long_outage [--seconds 1200] [--rate 10] [--processes 1] [--hints-max 50] [--lasting 60000]
+    python -m checks.long_outage [--seconds 1200] [--rate 40] [--processes 1] [--hints-max 50] [--lasting 60000]
 
 Each second, `--rate` strings and as many hashes get 4 KB of random bytes, and live for some seconds. There are also locks with
 new names, one contended lock, and a queue. Keys from before the outage are deleted during it. `--lasting` further
 ones stay. Without them, memory would grow until each slot has a key, because a node keeps a summary for each such slot.
-The check fails if
+At a lower rate, the caches may still be filling at the end. The check fails if
 
 - a client gets an error or a wrong answer, or the hints do not overflow;
 - the peak memory of a survivor in the last quarter is more than 2% above that in the quarter before. A run of less than ten
@@ -232,7 +232,7 @@ def check(trial: Trial, seconds: float, rate: float, processes: int, hints_max: 
 if __name__ == "__main__":
     parser = Parser(__doc__)
     parser.add_argument("--seconds", type=float, default=1200.0, help="for which the machine is dead under load")
-    parser.add_argument("--rate", type=float, default=10.0, help="new strings a second, and as many hashes")
+    parser.add_argument("--rate", type=float, default=40.0, help="new strings a second, and as many hashes")
     parser.add_argument("--processes", type=int, default=1, help="on each machine")
     parser.add_argument("--hints-max", type=int, default=50, help="of each machine")
     parser.add_argument("--lasting", type=int, default=60_000, help="keys that are there before the outage, and stay")
