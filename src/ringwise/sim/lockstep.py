@@ -5,7 +5,7 @@ time, and the clocks stand still until `pass_time`. A history has the same nodes
 """
 
 from abc import ABC, abstractmethod
-from typing import Generic, TypeVar
+from typing import TYPE_CHECKING, Generic, TypeVar
 
 import msgspec
 
@@ -16,11 +16,13 @@ from ringwise.core.config import NodeConfig
 from ringwise.core.node import Node
 from ringwise.core.peers.messages import NodeId
 from ringwise.core.slices import Slices
-from ringwise.core.store.interface import Store
 from ringwise.sim.link import MemoryLink
 from ringwise.sim.nodes import EPOCH_MS, build_node
 
-S = TypeVar("S", bound=Store)
+if TYPE_CHECKING:  # `make cost` also runs this file in the last release, whose modules have other names.
+    from ringwise.core.store.interface import Store
+
+S = TypeVar("S", bound="Store")
 
 
 class LockstepCluster(ABC, Generic[S]):

@@ -1,9 +1,11 @@
 """Builds the nodes of every cluster that runs in one process: those of tests, of benchmarks and of simulated histories."""
 
+from __future__ import annotations
+
 import random
 from collections.abc import Callable
 from functools import cache
-from typing import TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
 from ringwise.core.cluster.document import BucketRules, Document, Member
 from ringwise.core.cluster.document_changes import first_document, form, join
@@ -12,10 +14,12 @@ from ringwise.core.config import NodeConfig
 from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.hybrid_clock import HybridClock
 from ringwise.core.node import Node
-from ringwise.core.replication.merge_functions import Merger
 from ringwise.core.slices import Slices
-from ringwise.core.store.interface import Store
 from ringwise.server.commands.table import forwarded_commands, part_commands
+
+if TYPE_CHECKING:  # `make cost` also runs this file in the last release, whose modules have other names.
+    from ringwise.core.replication.merge_functions import Merger
+    from ringwise.core.store.interface import Store
 
 N = TypeVar("N", bound=Node)
 
