@@ -526,7 +526,7 @@ class Node:
             self.replica.read(link, message)
 
     def _receive_gossip(self, link: Link, message: messages.Gossip) -> None:
-        self.peers.incoming[link.peer] = link
+        self._contacts.note_incoming(link)
         if link.peer in self.topology.former:
             self.paxos.tell_former(link.peer, self.now.now_ms)
         self.liveness.receive(message.packet, self.now.now_ms)
@@ -540,7 +540,7 @@ class Node:
 
     def _receive_vote(self, link: Link, message: PaxosMessage) -> None:
         """A message of Paxos, or a topology document."""
-        self.peers.incoming[link.peer] = link
+        self._contacts.note_incoming(link)
         self.paxos.receive(link.peer, message, self.now.now_ms)
         self._apply_topology()
 

@@ -39,7 +39,13 @@ class LastContacts(NodeProtocol):
         self._at_start = Contact(max(self._clock.last, stamp_at(started_ms)), self._dots.next_actor)
         self._by_peer: dict[NodeId, Contact] = {}
         self._dead_ms: dict[NodeId, float] = {}  # Gossip has called each of these dead since then.
-        self._timers.add(self._break_hung_links)
+        self._timer = self._timers.add(self._break_hung_links)
+
+    def note_incoming(self, link: Link) -> None:
+        """A member that gossip calls dead may dial again, and then hang."""
+        self._peers.incoming[link.peer] = link
+        if link.peer in self._peers.dead and not self._timer.is_set:
+            self._timer.after(self._timeout_ms)
 
     def _break_hung_links(self) -> float:
         peers, now_ms, due_ms = self._peers, self._now.now_ms, inf
