@@ -4,6 +4,7 @@ import pytest
 from tests.sim.planted import Patch
 
 from ringwise.sim.crash_points import CHANGES, CrashPoint, crash_points, run_point
+from ringwise.sim.small_ring import small_ring
 from ringwise.storage.store import Store
 
 EVERY = 61  # `python -m ringwise.sim --crash-points` runs all
@@ -24,9 +25,10 @@ def test_a_change_ends_and_loses_nothing(change: str) -> None:
 def test_a_new_owner_that_does_not_flush_its_copies_is_found(monkeypatch: Patch) -> None:
     """Copies go past the log, so only a flush brings them to the disk. This owner does not wait for one."""
     monkeypatch.setattr(Store, "flush_taken", lambda _: True)
-    last = crash_points("join")[-1]
-    assert last.machine == "n4"
-    assert "moved" in {violation.partition(":")[0] for violation in run_point(last).violations}
+    with small_ring():
+        last = crash_points("join")[-6:]  # After some of these, the final reads repair all lost copies.
+        assert {point.machine for point in last} == {"n4"}
+        assert any(each.startswith("moved:") for point in last for each in run_point(point).violations)
 
 
 def test_a_crash_point_has_a_name() -> None:
