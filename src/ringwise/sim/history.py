@@ -66,6 +66,7 @@ class Operation:
     ] = ()  # on a linearizable key, or in a mixed history: the command without the key, and its reply
     reply: Any = None
     dot: Dot | None = None  # of a delete, which has no value to identify it
+    sloppy_w: int = 0  # So many machines have to store a SET for which a fallback node has counted.
     datacenter: str = ""  # at a local level: the one whose owners count
 
     def end(self, now_ms: float, reply: object) -> None:
@@ -245,6 +246,8 @@ class History:
                 majority = 0 if operation.level.startswith("r=") else N // 2 + 1
                 operation.r, operation.w = min(operation.r, majority), min(operation.w, majority)
         for operation in self.with_fallbacks():
+            if operation.kind == "set":
+                operation.sloppy_w = operation.sloppy_w or operation.w
             operation.r = operation.w = 0  # its quorum need not meet others (R2)
 
     def in_order(self, from_ms: float, to_ms: float) -> bool:

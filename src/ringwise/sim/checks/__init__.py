@@ -65,8 +65,8 @@ What the checks let pass, but for those of mixed histories (`last_write`):
   Reason: R + W ≤ N, a fallback node counted, or they were in different data centres (R2, R10).
 * If members change, only majorities meet. If N changes, `all` counts as a majority, and numbers count for nothing. Reason:
   earlier and later owners share no more (T4).
-* `copies`, `placed`, `votes`, `moved` and `filled` skip writes for which a fallback node counted; the last three also those
-  with W = 1. Reason: they are about quorums of owners. `lost` checks these writes.
+* `placed`, `votes`, `moved` and `filled` skip writes for which a fallback node counted; the last three also those
+  with W = 1. Reason: they are about quorums of owners. `lost` checks these writes, and `copies` the `SET`s among them.
 * `moved` and `filled` skip flushed buckets and damaged keys; `votes` skips writes during which the move took a step. Reason:
   the owners that must have the write are not certain. `lost` checks these writes.
 * If the tombstone of a `DEL` cannot be told from others, any tombstone from its time on counts. Reason: unlike a value, it

@@ -201,7 +201,7 @@ def _check_order(key: KeyHistory) -> Iterator[Violation]:
     strong: list[tuple[Operation, Vector]] = []
     for write, versions in writes:
         copies = max(key.versions.count_copies(version.dot, write.ended_ms) for version in versions)
-        if copies < write.w:
+        if copies < (write.w or write.sloppy_w):
             yield key.violation("copies", f"{copies} machines had stored {write} when it was acknowledged", write)
     for operation in acknowledged:
         earlier = [
