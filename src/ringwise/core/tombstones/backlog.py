@@ -1,8 +1,7 @@
 """Counts the dead records that wait for an absent member, and says how fast they grow (V8).
 
 Each member counts the slots of which it is the first live owner, from the store's summaries (S9).
-So the sum over the members that
-are up has each record once.
+So the sum over the members that are up has each record once.
 """
 
 from __future__ import annotations
@@ -23,7 +22,7 @@ RATE_COUNTS = 30  # The growth is that of about the last minute.
 
 class Waiting(NamedTuple):
     records: int = 0
-    value_bytes: int = 0  # One copy of the expired records that still have their values takes so many.
+    value_bytes: int = 0  # This is the size of the expired records that still have their values, in one copy.
 
 
 class DeadBacklog(NodeProtocol):

@@ -1,6 +1,6 @@
 """After a conflict, a transaction locks its groups before it runs again (R20). The owners' side is in lock_manager.py.
 
-It asks one owner after another, in the order of their ids, for all its groups there. So no wait closes a circle.
+It asks one owner after another, in the order of their ids, for all its groups there. So locks cannot deadlock.
 The commit checks everything as without locks. So no promise rests on them, and an owner that is silent can be left out.
 
 Invariant (tests/core/transactions/test_lock_model.py): while it waits for an owner, it has only locks of earlier owners.
