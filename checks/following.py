@@ -31,7 +31,7 @@ DOWNTIME_S_MAX = 10.0
 BEHIND_S_MAX = 3.0  # at which a user would stop the writers
 COPY_S_MAX = 4 * 3600.0
 BRIEF_MS = 2000  # the longest of the times to live that end during the check
-RIGHTS = "~* +@read +info +time +select +multi +exec +function|list +hello +ping +client|tracking"  # as in the manual
+RIGHTS = "~* +@read +info +time +select +function|list +hello +client|tracking"  # as in the manual
 
 
 class Import:

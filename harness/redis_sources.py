@@ -35,6 +35,9 @@ class Server(redis.Redis):
         self._process.popen.kill()
         self._process.popen.wait()
 
+    def send_signal(self, number):
+        self._process.popen.send_signal(number)
+
     def do(self, *words):
         return self.execute_command(*words)
 

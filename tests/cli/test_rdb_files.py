@@ -126,11 +126,43 @@ def test_expired_keys_and_fields_are_skipped(site):
     assert site.ask("KEYS *") == ["some"] and site.ask("HKEYS some") == ["g"]
 
 
+@pytest.mark.parametrize("version", [15, 81])
+def test_a_file_of_a_later_version_is_read(site, version):
+    assert site.load(file_of(KEY, version))["written"] == 1 and site.ask("GET k") == "v"
+
+
+@pytest.mark.parametrize("name", ["redis-7", "valkey-9.1"])
+def test_no_part_of_an_append_only_file_passes_for_the_whole(site, tmp_path_factory, name):
+    with server_of(name, tmp_path_factory, "--appendonly", "yes", "--appendfsync", "always") as source:
+        source.do("SET", "k", "v")
+        folder, snapshot = source.file.with_name("appendonlydir"), source.save()
+    base, increment, manifest = sorted(folder.iterdir())
+    assert "only the base" in site.load(base.read_bytes(), code=3)["warnings"][0]
+    base.write_bytes(snapshot)
+    assert "only the base" in site.command("import", str(base), code=3).stdout
+    for path in increment, manifest, folder, folder.parent:
+        with pytest.raises(TransferError, match=r"append-only file.*--appendonly yes"):
+            site.command("import", str(path))
+
+
+def test_a_directory_and_the_url_of_a_file_get_advice(site, tmp_path):
+    (tmp_path / "shop.rdb").touch()
+    for origin, advice in (
+        (tmp_path, "shop.rdb"),
+        ("s3://127.0.0.1/a.rdb", "aws s3 cp"),
+        ("https://127.0.0.1/a", "curl"),
+    ):
+        with pytest.raises(TransferError, match=f"{advice}.*ringwise restore"):
+            site.command("import", str(origin))
+
+
 BAD = {
     "cut off": file_of(KEY)[:-3],
     "checksum is wrong": file_of(KEY).replace(b"v", b"w"),
-    "RDB version 15": file_of(KEY, 15),
-    "RDB version 81": b"VALKEY081",
+    "RDB version 5": file_of(KEY, 5),
+    "unknown server": b"REDIS0081",
+    "opcode 242 .a template of hashes.*start a server": file_of(KEY + b"\xf2\x3f", 15),
+    "type 23 .a path hash. is unknown.*81; start a server": file_of(KEY + b"\x17\x01l", 81),
     "append-only": file_of(KEY) + b"*1\r\n$4\r\nPING\r\n",
     "each file by itself": file_of(KEY) * 2,
     "gzip, and damaged": gzip.compress(file_of(KEY))[:-5],
@@ -139,7 +171,7 @@ BAD = {
     "items are announced": file_of(KEY + b"\x01\x01l" + HUGE),
     "is announced": file_of(KEY + b"\0\x01l" + encode_number(2**30)),
     "impossible length": file_of(KEY + b"\0\x01l\xc3\x01" + HUGE + b"a"),
-    "after the migration": file_of(KEY + b"\xf3", 80),
+    "after the migration": file_of(KEY + b"\xf3", 81),
 }
 
 

@@ -1,7 +1,9 @@
 """`ringwise import --follow`, from real servers."""
 
 import json
+import shutil
 import signal
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import click
@@ -13,6 +15,7 @@ from click.testing import CliRunner
 from harness.redis_sources import RedisCluster, Server
 from harness.trials import Trial
 
+from ringwise.admin.transfer import redis_server, redis_source
 from ringwise.admin.transfer.cluster import BucketClient
 from ringwise.admin.transfer.entry import TransferError
 from ringwise.admin.transfer.following import follower as follower_module
@@ -20,6 +23,7 @@ from ringwise.admin.transfer.following.change_feed import ChangeFeed
 from ringwise.admin.transfer.redis_router import RedisRouter
 from ringwise.admin.transfer.redis_server import Login
 from ringwise.cli import cli, export_import
+from ringwise.cli.import_follow import _describe
 
 from .conftest import until
 
@@ -261,3 +265,77 @@ def test_what_cannot_be_followed_is_named(follow, source):
     send(source, "ACL SETUSER default -client")
     with pytest.raises(TransferError, match=r"the rights .*\+client\|tracking"):
         follow(source, None)
+
+
+@pytest.mark.parametrize("command", ["CLIENT", "HELLO"])
+def test_a_service_without_tracking_gets_the_ways_that_remain(follow, trial, command):
+    with pytest.raises(TransferError, match=r"hosted services.*without --follow.*RDB file") as error:
+        follow(Server(trial, trial.directory, f'rename-command {command} ""'), None)
+    assert "rights" not in str(error.value)
+
+
+def test_a_redis_without_memory_and_disk_is_read(follow, trial, source):
+    send(source, DATA)
+    shutil.rmtree(trial.directory / str(source.port))
+    source.config_set("save", "9000 1", "maxmemory", 1)
+    source.bgsave()
+    until(lambda: source.info()["rdb_last_bgsave_status"] == "err", "the snapshot fails")
+    assert follow(source, lambda _: None)["equal"] == 8
+
+
+@pytest.mark.parametrize("is_long", [False, True])
+def test_it_waits_for_a_busy_redis(follow, source, target, monkeypatch, is_long):
+    is_busy, refusals = redis_server._is_busy, []
+    monkeypatch.setattr(follower_module, "PATIENCE_S", 0.0)
+    monkeypatch.setattr(
+        redis_server, "_is_busy", lambda reply: is_busy(reply) and not (refusals.append(reply) or is_long)
+    )
+
+    monkeypatch.setattr(follower_module, "STALE_S", 0.0)
+
+    def end_script(follower):
+        try:
+            until(lambda: len(refusals) > 3, "it tries again")
+            return _describe(follower.status())[0]
+        finally:
+            source.script_kill()
+
+    def rounds(follower):
+        send(source, "CONFIG SET lua-time-limit 1; SET k second")
+        with ThreadPoolExecutor() as pool:
+            pool.submit(source.eval, "while true do end", 0)
+            phase = pool.submit(end_script, follower)
+            until(lambda: refusals, "the feed is refused")
+            follower.catch_up()
+        assert phase.result() == ("waiting" if is_long else "following")
+        assert target.get("k") == b"second" and not follower.status().refusal
+
+    follow(source, rounds)
+
+
+@pytest.mark.parametrize("loss", ["closed", "silent"])
+def test_a_replica_that_has_lost_its_primary_is_behind(follow, trial, source, target, monkeypatch, loss):
+    source.config_set("repl-ping-replica-period", 1)
+    replica = Server(trial, trial.directory, f"replicaof 127.0.0.1 {source.port}")
+    until(lambda: replica.info()["master_link_status"] == "up", "the replica's copy")
+
+    def phase(follower):
+        follower.catch_up()
+        return _describe(follower.status())[0]
+
+    def closed(follower):
+        send(source, "ACL SETUSER default -psync -sync; CLIENT KILL TYPE replica; SET k second")
+        until(lambda: phase(follower) == "the source is behind", "it notices the loss")
+        send(source, "ACL SETUSER default +@all")
+        until(lambda: phase(follower) == "nothing is left", "the link is back")
+        assert target.get("k") == b"second"
+
+    def silent(follower):
+        assert phase(follower) == "following"
+        monkeypatch.setattr(redis_source, "SILENCE_S_MAX", 1)
+
+    if loss == "closed":
+        follow(replica, closed)
+    else:
+        source.send_signal(signal.SIGSTOP)
+        assert "primary is silent" in follow(replica, silent, code=3)["warnings"][0]

@@ -14,6 +14,7 @@ from click.testing import CliRunner
 from harness.redis_sources import RedisCluster, Server
 
 from ringwise.admin.transfer.entry import Entry, TransferError, Version
+from ringwise.admin.transfer.redis_server import RedisServer
 from ringwise.cli import cli
 from ringwise.client.backends.blocking import Connection
 
@@ -217,7 +218,7 @@ def test_a_journal_of_single_primaries_serves_the_whole_cluster(target, shards):
 
 def test_a_user_with_few_rights_reads_a_half_moved_slot(target, shards, monkeypatch):
     first, _, third = shards.nodes
-    rights = "~* +@read +info +time +select +multi +exec +cluster|nodes +cluster|slots +asking"  # as in the docs
+    rights = "~* +@read +info +time +select +cluster|nodes +cluster|slots +asking"  # as in the docs
     for node in shards.nodes:
         node.do("ACL", "SETUSER", "mover", "on", ">secret", *rights.split())
         monkeypatch.setattr(node, "url", node.url.replace("//", "//mover:secret@"))
@@ -343,3 +344,48 @@ def test_fields_keep_their_expiries_through_a_catch_up(target, server, monkeypat
     source.hexpire("h", 9000, 8, 14)
     assert (target.run(source)["written"], target.run(source)["written"]) == (2, 0)
     assert target.hpexpiretime("h", *names) == source.hpexpiretime("h", *names) and not target.differences(source)
+
+
+@pytest.mark.parametrize("command", ["SCAN", "GETRANGE"])
+def test_a_single_redis_refuses_reads_for_a_while(target, pair, before, command):
+    primary, source = pair
+    primary.kill()
+    source.config_set("replica-serve-stale-data", "no")
+
+    def refuse():
+        source.replicaof("127.0.0.1", primary.port)
+        before("DBSIZE" if command == "SCAN" else command, 2, lambda: source.replicaof("NO", "ONE"))
+
+    before(command, 1, refuse)
+    assert target.run(source)["equal"] == 2
+
+
+def test_databases_that_are_still_loading_are_not_missed(target, server):
+    source = server("key-load-delay 20000", "loading-process-events-interval-bytes 1024", "rdbcompression no")
+    source.mset(dict.fromkeys(range(30), "v" * 1024))
+    source.move(0, 1)
+    source.save()
+    source.kill()
+    source.start()
+    assert target.run(source)["equal"] == 30
+
+
+@pytest.mark.parametrize("write", ["DEL k", "SET k new", "SET k new EX 5000", "SUNIONSTORE k s"])
+def test_a_write_between_the_commands_of_a_read_mixes_no_states(target, server, monkeypatch, write):
+    source, exchange, gaps = server(), RedisServer.exchange, []
+    source.sadd("s", "m")
+
+    def interrupted(connection, requests, bucket=""):
+        if not (gaps and (b"PTTL", b"k") in requests):
+            return exchange(connection, requests, bucket)
+        at = requests.index((b"PTTL", b"k")) + gaps.pop()
+        replies = exchange(connection, requests[:at], bucket)
+        source.do(*write.split())
+        return replies + exchange(connection, requests[at:], bucket)
+
+    monkeypatch.setattr(RedisServer, "exchange", interrupted)
+    for gap in range(5):
+        source.set("k", "old", ex=9000)
+        gaps.append(gap)
+        target.run(source)
+        assert not gaps and not target.differences(source)

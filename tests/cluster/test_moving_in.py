@@ -303,7 +303,7 @@ def test_a_key_changes_its_type_while_it_is_read(move: Move, monkeypatch: pytest
 def test_password_and_tls(move: Move, monkeypatch: pytest.MonkeyPatch) -> None:
     files = certificates.directory("ours")
     move.source.set("k", "v")
-    rights = "~* +@read +info +time +select +multi +exec"  # as docs/operate/moving-in.md names them
+    rights = "~* +@read +info +time +select"  # as docs/operate/moving-in.md names them
     move.source.execute_command("ACL", "SETUSER", "mover", "on", ">p@ss", *rights.split())
     move.source.config_set("tls-cert-file", str(files / "node.pem"), "tls-key-file", str(files / "node-key.pem"))
     move.source.config_set("tls-auth-clients", "no", "tls-port", move.port + 1, "requirepass", "secret")

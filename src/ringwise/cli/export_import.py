@@ -189,13 +189,14 @@ def import_(
     source: RedisSource | files.LoadedFile
     expired = Findings(listed_max)
     try:
+        files.check_origin(origin)
         with ExitStack() as stack:
             warnings = _clock_warnings("the node", lambda: milliseconds_of(node.call("TIME")))
             if is_redis:
                 password, sentinel_password = os.environ.get("REDISCLI_AUTH"), os.environ.get(SENTINEL_PASSWORD)
                 redis = RedisSource(origin, password, source_tls_ca, cluster.limits, source_master, sentinel_password)
                 source = stack.enter_context(closing(redis))
-                warnings += redis.greet()
+                warnings += (at_start := redis.greet())
                 warnings += chain.from_iterable(redis.router.on_primaries(_redis_clock_warnings))
                 layout = redis.router.layout
                 route = f"{layout.name} to {node.info('ringwise')['cluster_id']}"
@@ -204,7 +205,7 @@ def import_(
                 buckets = _redis_buckets(redis, journal, may_be_empty=replace or compare_only)
             else:
                 stream = stack.enter_context(click.open_file(origin, "rb"))
-                source = file = stack.enter_context(files.loaded(stream, cluster.limits, listed_max))
+                source = file = stack.enter_context(files.loaded(stream, cluster.limits, listed_max, origin))
                 expired = file.expired
                 warnings += file.warnings()
                 journal = stack.enter_context(closing(Journal()))
@@ -225,6 +226,7 @@ def import_(
                 )
                 follow_until_stopped(stack.enter_context(closing(follower)), warnings)
                 of_libraries = follower.of_libraries
+                warnings = [each for each in warnings if each not in at_start]  # a replica may have caught up since
             else:
                 warnings += _run(importer, cluster, buckets, compare_only)
             if is_redis:

@@ -10,7 +10,7 @@ from contextlib import ExitStack
 
 from ringwise.admin.transfer.following.follower import Follower, Status
 from ringwise.cli.jobs import LINE_EVERY_S, status_line
-from ringwise.cli.output import counted, warn
+from ringwise.cli.output import counted, printable, warn
 
 PAUSE_S = 0.2  # between two rounds, and between two looks at the status
 
@@ -60,8 +60,12 @@ def _describe(status: Status) -> tuple[str, str]:
     has_findings = status.different or status.left_out
     findings = f"{status.different:,} different, {status.left_out:,} left out"
     ending = f"; {findings}" if has_findings else ""
+    if status.refusal:
+        return "waiting", f": {printable(status.refusal)}"
     if status.behind_s is None:
         return "copying", f": {status.compared:,} of about {status.total:,} keys{ending}"
+    if status.source_problem:
+        return "the source is behind", f": {status.source_problem}{ending}"
     if not status.is_caught_up:
         return "following", f": {status.behind_s:.1f} s behind, {counted(status.waiting, 'key')} waiting{ending}"
     if has_findings:

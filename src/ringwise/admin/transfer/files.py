@@ -1,23 +1,41 @@
-"""Tells the two kinds of file that an import reads apart, by their first bytes."""
+"""Tells the two kinds of file that an import reads apart, by their first bytes, and has advice for what is neither."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager
 from errno import EDQUOT, ENOSPC
+from pathlib import Path
 from typing import IO, TypeAlias
 
 from ringwise.admin.transfer.entry import Limits, TransferError
 from ringwise.admin.transfer.json_lines import FileSource
-from ringwise.admin.transfer.rdb_file import is_rdb
+from ringwise.admin.transfer.rdb_file import AOF_ADVICE, is_rdb
 from ringwise.admin.transfer.rdb_source import RdbSource
 from ringwise.runtime.text_files import NoText, lines_of, unpacked
 
 LoadedFile: TypeAlias = FileSource | RdbSource
 
+_DOWNLOADS = {"s3": "aws s3 cp URL -", "gs": "gcloud storage cat URL", "http": "curl -fL URL", "https": "curl -fL URL"}
+_BACKUP_ADVICE = "for a backup of Ringwise, use 'ringwise restore'"
+
+
+def check_origin(origin: str) -> None:
+    """Raises TransferError for a directory or the URL of a file, and OSError. It quotes no URL, which may hold a secret."""
+    scheme, is_url, _ = origin.lower().partition("://")
+    if is_url and scheme in _DOWNLOADS:
+        advice = f"download the file, or pipe it: {_DOWNLOADS[scheme]} | ringwise import -"
+        raise TransferError(f"the import does not read {scheme}://; {advice}; {_BACKUP_ADVICE}")
+    if is_url or origin == "-" or not (folder := Path(origin)).is_dir():
+        return
+    if any(folder.glob("*.manifest")) or any(folder.glob("appendonlydir/*.manifest")):
+        raise TransferError(f"{origin} is a directory with an append-only file; {AOF_ADVICE}")
+    example = min(folder.glob("*.rdb"), default=folder / "dump.rdb")
+    raise TransferError(f"{origin} is a directory; name one file, such as {example}; {_BACKUP_ADVICE}")
+
 
 @contextmanager
-def loaded(stream: IO[bytes], limits: Limits, listed_max: int | None) -> Iterator[LoadedFile]:
+def loaded(stream: IO[bytes], limits: Limits, listed_max: int | None, name: str = "") -> Iterator[LoadedFile]:
     """Raises TransferError, OSError and sqlite3.Error."""
     source: LoadedFile
     try:
@@ -25,7 +43,7 @@ def loaded(stream: IO[bytes], limits: Limits, listed_max: int | None) -> Iterato
             with unpacked(stream) as (head, content):
                 if is_rdb(head):
                     source = rdb = stack.enter_context(closing(RdbSource(limits.value_bytes, listed_max)))
-                    rdb.load(content)
+                    rdb.load(content, name)
                 else:
                     source = lines = stack.enter_context(closing(FileSource(listed_max)))
                     lines.load(lines_of(content))

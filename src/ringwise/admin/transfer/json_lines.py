@@ -31,6 +31,7 @@ from ringwise.admin.transfer.entry import (
 from ringwise.admin.transfer.fingerprint import wall_ms
 from ringwise.admin.transfer.importer import Findings
 from ringwise.admin.transfer.members import Pair, fits_one_record, in_order, in_pages
+from ringwise.admin.transfer.rdb_file import AOF_ADVICE
 from ringwise.client.commands import FLAGS_MAX
 from ringwise.core.cluster.bucket_rules import is_name
 from ringwise.core.cluster.document import NUMBERED_BUCKETS
@@ -277,8 +278,10 @@ def _other_kind(head: list[bytes]) -> str | None:
         return "is a JSON array, and not an object on each line; convert it: jq -c '.[]'"
     if head[0] == b"{":
         return "has objects of several lines, and not one on each line; convert it: jq -c ."
-    if re.fullmatch(rb"\*\d+", head[0]):
-        return "has commands in the Redis protocol; send them with redis-cli --pipe"
+    if any(re.match(rb"file\s.+\sseq\s+\d+\s+type\s", line) for line in head):
+        return f"is the manifest of an append-only file; {AOF_ADVICE}"
+    if re.fullmatch(rb"\*\d+|#TS:\d+", head[0]):
+        return f"has commands in the Redis protocol; send them with redis-cli --pipe. For an append-only file, {AOF_ADVICE}"
     if any(re.match(rb'\{\s*"', line) for line in head):
         return None
     wanted = 'each line must be a JSON object such as {"key":"k","value":"v"}'

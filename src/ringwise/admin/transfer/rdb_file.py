@@ -14,7 +14,10 @@ from typing import IO
 
 from ringwise.core.data.rdb.primitives import CHECKSUM_BYTES, VALKEY_9, RdbError, check_version, crc64, require
 
+AOF_ADVICE = "import from the running server, or start one with --appendonly yes on a copy of all its files, and import from that"
+SERVER_ADVICE = "start a server on the file, and import from that"
 HEADER_BYTES = 9
+OPCODES_FROM = 128  # new types count up from 0, and new opcodes down from 255
 _BLOCK_BYTES = 1024 * 1024
 _MARK_BYTES = 40  # `redis-cli --rdb -` leaves the mark with which a server ends its transfer
 
@@ -39,7 +42,7 @@ def is_rdb(head: bytes) -> bool:
 
 
 def header_of(version: int) -> bytes:
-    return b"VALKEY%03d" % version if version == VALKEY_9 else b"REDIS%04d" % version
+    return b"VALKEY%03d" % version if version >= VALKEY_9 else b"REDIS%04d" % version
 
 
 def version_in(header: bytes) -> int:
@@ -49,7 +52,8 @@ def version_in(header: bytes) -> int:
     try:
         check_version(version := int(found[1] or found[2]))
     except RdbError as error:
-        raise RdbError(f"{error}; start a server on the file, and import from that") from error
+        raise RdbError(f"{error}; {SERVER_ADVICE}") from error
+    require(header == header_of(version), "its header is damaged, or of an unknown server")
     return version
 
 
@@ -64,7 +68,7 @@ def verified_end(file: IO[bytes]) -> int:
     file.seek(end - 1)
     last, stored = file.read(1), file.read(CHECKSUM_BYTES)
     if last[0] != Opcode.END:
-        advice = "; if it is an append-only file, let Redis load it and SAVE" if stored.endswith(b"\r\n") else ""
+        advice = f"; if it is an append-only file, {AOF_ADVICE}" if stored.endswith(b"\r\n") else ""
         raise RdbError(f"it is cut off, or other data follow its end{advice}")
     if any(stored):
         file.seek(0)

@@ -18,10 +18,18 @@ from ringwise.admin.transfer.entry import PAGE_KEYS, Collector, Entry, Rules, Tr
 from ringwise.admin.transfer.fingerprint import wall_ms
 from ringwise.admin.transfer.importer import Findings
 from ringwise.admin.transfer.members import PAGE_BYTES, PAGE_MEMBERS, MemberTable
-from ringwise.admin.transfer.rdb_file import HEADER_BYTES, Opcode, verified_end, version_in
+from ringwise.admin.transfer.rdb_file import (
+    AOF_ADVICE,
+    HEADER_BYTES,
+    OPCODES_FROM,
+    SERVER_ADVICE,
+    Opcode,
+    verified_end,
+    version_in,
+)
 from ringwise.core.cluster.document import NUMBERED_BUCKETS
 from ringwise.core.data.rdb import foreign
-from ringwise.core.data.rdb.primitives import VALKEY_9, RdbError, Reader, require
+from ringwise.core.data.rdb.primitives import VALKEY_9, RdbError, Reader, UnknownCode, require
 from ringwise.core.data.rdb.values import KINDS, Member, read_value
 from ringwise.core.data.types.hyperloglog import as_redis_dense
 from ringwise.core.data.types.stream_rows import GROUPS
@@ -29,6 +37,7 @@ from ringwise.core.data.types.stream_rows import GROUPS
 LIBRARIES_BYTES_MAX = 64 * 1024 * 1024  # they stay in memory. A cluster takes far less
 _NEVER = 2**63
 _UNREADABLE = "nothing was imported: cannot read the RDB file"
+_AOF_BASE = f"this is only the base of an append-only file, and lacks all writes since its last rewrite; {AOF_ADVICE}"
 
 
 class RdbSource:
@@ -44,13 +53,15 @@ class RdbSource:
         self._buckets: dict[str, Rules] = {}
         self._libraries: list[tuple[bytes, bytes]] = []
         self._dropped: set[str] = set()
+        self._is_aof_base = False
 
     def close(self) -> None:
         self._index.close()
         self._file.close()
 
-    def load(self, stream: IO[bytes]) -> None:
+    def load(self, stream: IO[bytes], name: str = "") -> None:
         """Reads and checks all of it. Raises TransferError, and what the stream raises."""
+        self._is_aof_base = name.endswith(".base.rdb")  # a snapshot that was made the base has no property that says so
         try:
             self._version = version_in(header := stream.read(HEADER_BYTES))
             self._file.write(header)
@@ -61,10 +72,11 @@ class RdbSource:
         try:
             self._read_records(self._reader_at(HEADER_BYTES))
         except RdbError as error:
-            raise TransferError(f"{_UNREADABLE} at byte {self._file.tell():,}: {error}") from error
+            advice = f"; {SERVER_ADVICE}" if isinstance(error, UnknownCode) else ""
+            raise TransferError(f"{_UNREADABLE} at byte {self._file.tell():,}: {error}{advice}") from error
 
     def warnings(self) -> list[str]:
-        return [f"{each} are not imported" for each in sorted(self._dropped)]
+        return [_AOF_BASE] * self._is_aof_base + [f"{each} are not imported" for each in sorted(self._dropped)]
 
     def libraries(self) -> list[tuple[bytes, bytes]]:
         """Names and codes."""
@@ -111,7 +123,10 @@ class RdbSource:
                     expiry_ms = max(1, 1000 * reader.integer(4))
                 case Opcode.LIBRARY:
                     self._add_library(reader.string())
-                case _ if code >= foreign.KEY_METADATA:
+                case Opcode.PROPERTY:
+                    name, value = reader.string(), reader.string()
+                    self._is_aof_base |= name in (b"aof-base", b"aof-preamble") and value == b"1"
+                case _ if code >= OPCODES_FROM:
                     _skip_record(reader, code)
                 case _:
                     self._add_key(reader, bucket, code, expiry_ms)
@@ -160,9 +175,6 @@ class RdbSource:
 
 def _skip_record(reader: Reader, opcode: int) -> None:
     match opcode:
-        case Opcode.PROPERTY:
-            reader.string()
-            reader.string()
         case Opcode.FREQUENCY:
             reader.byte()
         case Opcode.IDLE_TIME:
@@ -173,12 +185,12 @@ def _skip_record(reader: Reader, opcode: int) -> None:
             reader.skip_numbers(3)
         case Opcode.MODULE_DATA:
             reader.dropped.add(f"the global data of the module type {foreign.skip_module_value(reader)}")
-        case Opcode.SLOT_IMPORT if reader.version == VALKEY_9:
+        case Opcode.SLOT_IMPORT if reader.version >= VALKEY_9:
             raise RdbError("it has parts of slots that were moving to its server; save it again after the migration")
         case foreign.KEY_METADATA:
             foreign.skip_key_metadata(reader)
         case _:
-            raise RdbError(f"opcode {opcode} is unknown")
+            raise UnknownCode("opcode", opcode, reader.version)
 
 
 def _collected(kind: str, members: Iterable[Member]) -> Collector:

@@ -18,21 +18,22 @@ import hiredis
 
 from ringwise.admin.transfer.entry import PAGE_KEYS, TransferError, Words
 from ringwise.admin.transfer.redis_layout import Layout, Primary, cluster_layout, master_name, sentinel_layout
-from ringwise.admin.transfer.redis_server import Login, RedisServer, Unavailable, is_sentinel
+from ringwise.admin.transfer.redis_server import PAUSE_S, Login, NotReady, RedisServer, Unavailable, is_sentinel
 from ringwise.client.routing import Address
 from ringwise.core.cluster.ring import slot_of
 
 PATIENCE_S = 60.0  # for a failover: by default, it begins after 15 s in a Redis Cluster, and after 30 s with Sentinels
-PAUSE_S = 0.2
 REDIRECTS_MAX = 5
 SCANS_MAX = 5
+_ASKING = (b"ASKING",)  # it holds for one command
+_KEY_HAS_CHANGED = ("WRONGTYPE", "NOGROUP", "ERR no such key")
 
 T = TypeVar("T")
 
 
 class Answer(NamedTuple):
     server: RedisServer
-    reply: Any
+    replies: list[Any]
 
 
 class RedisRouter:
@@ -67,7 +68,10 @@ class RedisRouter:
         return self._patiently(lambda: [ask(primary) for primary in self.layout.primaries])
 
     def ask(self, bucket: str, requests: list[tuple[bytes, list[Words]]]) -> list[Answer]:
-        """Each request is a key, with one command or one transaction. Returns the last reply of each."""
+        """Each request is a key, with commands that one server answers.
+
+        A reply is an error only if the key has another type, or if a stream or its group has gone.
+        """
         answers: dict[int, Answer] = {}
         self._patiently(lambda: self._collect(bucket, requests, answers))
         return [answers[at] for at in range(len(requests))]
@@ -88,9 +92,10 @@ class RedisRouter:
                     while cursor != b"0":
                         cursor, keys = server.call(b"SCAN", cursor or b"0", b"COUNT", b"%d" % PAGE_KEYS, bucket=bucket)
                         yield keys
-            except Unavailable:
-                if not self._can_fail_over():
+            except Unavailable as error:
+                if not self._may_pass(error):
                     raise
+                self.on_primaries(lambda primary: primary.server.probe())
             else:
                 if layout.is_scannable() and self._patiently(self.refresh).primaries == layout.primaries:
                     return
@@ -104,21 +109,22 @@ class RedisRouter:
             batches: dict[RedisServer, dict[int, list[Words]]] = defaultdict(dict)
             for at, (key, commands) in enumerate(requests):
                 if at in receivers:
-                    batches[receivers.pop(at)][at] = [(b"ASKING",), *commands]
+                    batches[receivers.pop(at)][at] = [each for words in commands for each in (_ASKING, words)]
                 elif at not in answers:
                     batches[self._owners.get(slot_of(key), self.layout.primaries[0].server)][at] = commands
             for server, batch in batches.items():
                 replies = iter(server.exchange([words for commands in batch.values() for words in commands], bucket))
                 for at, commands in batch.items():
                     pairs = [(words, next(replies)) for words in commands]
-                    words, reply = next((pair for pair in pairs if isinstance(pair[1], hiredis.ReplyError)), pairs[-1])
-                    match str(reply).split() if isinstance(reply, hiredis.ReplyError) and self._is_cluster else ():
+                    refused, refusal = next((pair for pair in pairs if _is_refusal(pair[1])), ((), None))
+                    match str(refusal).split() if self._is_cluster else ():
                         case ["MOVED", slot, endpoint]:
                             self._owners[int(slot)] = self._follow(server, endpoint)
                         case ["ASK", _, endpoint]:
                             receivers[at] = self._follow(server, endpoint)
                         case _:
-                            answers[at] = Answer(server, server.checked(words, reply))
+                            server.checked(refused, refusal)
+                            answers[at] = Answer(server, [reply for words, reply in pairs if words != _ASKING])
             if len(answers) == len(requests):
                 return
         raise Unavailable("the nodes of Redis disagree about the owner of a slot; see `redis-cli --cluster check`")
@@ -132,8 +138,8 @@ class RedisRouter:
             self._servers[address] = RedisServer(address, self.login)
         return self._servers[address]
 
-    def _can_fail_over(self) -> bool:
-        return self._is_cluster or self._master is not None
+    def _may_pass(self, error: Unavailable) -> bool:
+        return isinstance(error, NotReady) or self._is_cluster or self._master is not None
 
     def _patiently(self, attempt: Callable[[], T]) -> T:
         deadline = None
@@ -142,9 +148,9 @@ class RedisRouter:
                 if deadline is not None:
                     self.refresh()
                 return attempt()
-            except Unavailable:
+            except Unavailable as error:
                 deadline = deadline or time.monotonic() + PATIENCE_S
-                if not self._can_fail_over() or time.monotonic() > deadline:
+                if not self._may_pass(error) or time.monotonic() > deadline:
                     raise
                 time.sleep(PAUSE_S)
 
@@ -168,3 +174,7 @@ class RedisRouter:
         if self._master is not None:
             return sentinel_layout(seed, self._connect, self._master)
         return cluster_layout(seed, self._connect) if self._is_cluster else Layout(seed.name, [Primary(seed)])
+
+
+def _is_refusal(reply: Any) -> bool:
+    return isinstance(reply, hiredis.ReplyError) and not str(reply).startswith(_KEY_HAS_CHANGED)

@@ -16,13 +16,18 @@ from ringwise.client.routing import Address
 
 CONNECT_TIMEOUT_S = 10.0
 TIMEOUT_S = 60.0
+PAUSE_S = 0.2  # before a request is repeated
 SENTINEL_PASSWORD = "RINGWISE_SENTINEL_PASSWORD"  # the name of the variable
 _PASSWORD_ADVICE = f"; put the password into the URL or into REDISCLI_AUTH, and a Sentinel's into {SENTINEL_PASSWORD}"
-_TRANSIENT = ("CLUSTERDOWN", "LOADING", "MASTERDOWN", "TRYAGAIN")
+_TRANSIENT = ("BUSY ", "CLUSTERDOWN", "LOADING", "MASTERDOWN", "TRYAGAIN", "ERR max number of clients")
 
 
 class Unavailable(TransferError):
     """A server cannot answer now. After a failover, another one may."""
+
+
+class NotReady(Unavailable):
+    """A server runs, but refuses requests for a reason that passes."""
 
 
 class CommandRefused(TransferError):
@@ -62,14 +67,24 @@ class RedisServer:
     def info(self, *sections: bytes) -> dict[str, str]:
         return _fields(self.call(b"INFO", *sections))
 
+    def probe(self) -> None:
+        """Raises NotReady unless the server serves reads. PING would also fail while Redis cannot write to its disk."""
+        self.call(b"DBSIZE")
+
     def call(self, *words: bytes, bucket: str = "") -> Any:
         return self.checked(words, *self.exchange([words], bucket))
 
     def exchange(self, requests: list[Words], bucket: str = "") -> list[Any]:
-        """The replies, with errors among them."""
+        """The replies, with errors among them. While a script keeps the server busy, all requests are repeated, for TIMEOUT_S."""
         if bucket and bucket != self._bucket:
             self.call(b"SELECT", bucket.removeprefix("db").encode())
             self._bucket = bucket
+        deadline_s = time.monotonic() + TIMEOUT_S
+        while any(map(_is_busy, replies := self._exchange_once(requests))) and time.monotonic() < deadline_s:
+            time.sleep(PAUSE_S)
+        return replies
+
+    def _exchange_once(self, requests: list[Words]) -> list[Any]:
         sent_s = time.monotonic()
         try:
             replies = self.connection.exchange(b"".join(map(pack, requests)), len(requests), sent_s + TIMEOUT_S)
@@ -93,13 +108,15 @@ class RedisServer:
             return reply
         text = str(reply).rstrip(".")
         advice = _PASSWORD_ADVICE if text.startswith(("NOAUTH", "WRONGPASS")) else ""
-        kind = Unavailable if text.startswith(_TRANSIENT) else CommandRefused
+        kind = NotReady if text.startswith(_TRANSIENT) else CommandRefused
         raise kind(f"Redis at {self.name} refuses {words[0].decode()}: {text}{advice}")
 
     def _log_in(self, login: Login) -> dict[str, str]:
         """Returns the fields of INFO. A Sentinel may have the password of its master, another one, or none."""
         auth = (b"AUTH", *(word.encode() for word in (login.username, login.password) if word))
         verdict = self.exchange([auth])[0] if login.password else None
+        if str(verdict).startswith(_TRANSIENT):  # a server with too many clients says so only once
+            self.checked(auth, verdict)
         (info,) = self.exchange([(b"INFO",)])
         if isinstance(info, hiredis.ReplyError) and login.sentinel_password:
             _, info = self.exchange([(b"AUTH", login.sentinel_password.encode()), (b"INFO",)])
@@ -115,6 +132,10 @@ class RedisServer:
 
 def is_sentinel(info: dict[str, str]) -> bool:
     return "sentinel_masters" in info
+
+
+def _is_busy(reply: Any) -> bool:
+    return isinstance(reply, hiredis.ReplyError) and str(reply).startswith("BUSY ")
 
 
 def _fields(info: bytes) -> dict[str, str]:

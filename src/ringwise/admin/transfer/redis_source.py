@@ -1,4 +1,7 @@
-"""A running Redis as the source of an import. It gets only reads, and none that takes long."""
+"""A running Redis as the source of an import. It gets only reads, and none that takes long.
+
+It gets no MULTI, in which Redis up to 7.0 refuses even reads while it is above its `maxmemory`.
+"""
 
 from __future__ import annotations
 
@@ -6,7 +9,7 @@ import re
 from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 from urllib.parse import urlsplit
 
 from ringwise.admin.transfer import libraries, streams
@@ -23,16 +26,32 @@ from ringwise.admin.transfer.entry import (
 from ringwise.admin.transfer.members import next_count, sizes_of
 from ringwise.admin.transfer.redis_layout import Primary
 from ringwise.admin.transfer.redis_router import Answer, RedisRouter
-from ringwise.admin.transfer.redis_server import CommandRefused, Login
+from ringwise.admin.transfer.redis_server import CommandRefused, Login, NotReady, RedisServer
 from ringwise.client.access import Access
 from ringwise.core.cluster.document import NUMBERED_BUCKETS
 from ringwise.core.data.types.hyperloglog import as_redis_dense
 
 REDIS_PORT = 6379
 FIRST_MEMBERS = 64  # of each collection in a page of keys. Their size decides how many are read next
-READS_MAX = 20  # of a key that has another type each time
+READS_MAX = 20  # of a key that has another type or expiry each time
+EXPIRY_JITTER_MS = 100  # between two readings of the same expiry
+SILENCE_S_MAX = 15  # by default, a primary pings its replicas every 10 s, and they call a silent link up for 60 s
 _NO_FIELD = -2  # in the reply of HPEXPIRETIME
 _FIELD_EXPIRIES = re.compile(r"(subexpiry|keys_with_volatile_items)=[1-9]")  # in INFO of Redis, and of Valkey
+
+
+class Replication(NamedTuple):
+    """How recent the data of a source are. A primary has the defaults."""
+
+    silence_s: int = 0  # the replica has heard from its primary within this time, unless there is a problem
+    problem: str = ""
+
+
+class _Reading(NamedTuple):
+    server: RedisServer
+    kind: str  # of the key after the read; empty if the read has met another type
+    expiry_ms: int | None  # 0: never. None if it has changed during the read, or the key has come or gone
+    reply: Any
 
 
 class RedisSource:
@@ -75,13 +94,24 @@ class RedisSource:
         """About data that the import misses."""
         warnings = []
         infos = self._infos()
-        if any(info.get("master_link_status") == "down" for info in infos):
-            warnings.append("this Redis is a replica that has lost its primary, so its data may be old")
+        if problem := self.replication().problem:
+            warnings.append(f"{problem}, so its data may be old; import from the primary")
         if self.router.may_have_missed_keys:
             warnings.append("slots of Redis kept moving or had no primary, so keys may be missing; import again")
         if self._libraries_refusal and any(int(info.get("number_of_libraries", 0)) for info in infos):
             warnings.append(f"the libraries of functions are not imported: {self._libraries_refusal}")
         return warnings
+
+    def replication(self) -> Replication:
+        """Only a single server can be a replica, because the router finds the primaries of other sources."""
+        for info in self.router.on_primaries(lambda primary: primary.server.info(b"replication")):
+            if info.get("master_link_status") == "down":
+                return Replication(problem="this Redis is a replica that has lost its primary")
+            if (silence_s := int(info.get("master_last_io_seconds_ago", -1))) > SILENCE_S_MAX:
+                return Replication(problem="this Redis is a replica whose primary is silent")
+            if silence_s >= 0:
+                return Replication(silence_s + 1)  # Redis counts whole seconds
+        return Replication()
 
     def libraries(self) -> list[tuple[bytes, bytes]] | None:
         """The names and codes on all primaries. None if Redis is too old for functions, or the user may not list them."""
@@ -102,7 +132,7 @@ class RedisSource:
         return self._sizes().total()
 
     def empty_primaries(self) -> list[Primary]:
-        infos = self.router.on_primaries(lambda primary: (primary, primary.server.info()))
+        infos = self.router.on_primaries(lambda primary: (primary, _loaded_info(primary)))
         return [primary for primary, info in infos if primary.slots and not self._keyspace(info)]
 
     def pages(self, bucket: str) -> Iterator[list[bytes]]:
@@ -122,7 +152,7 @@ class RedisSource:
         reads = {key: next(reader) for key, reader in readers.items()}
         digests = {}
         while reads:
-            answers = self.router.ask(bucket, [(key, [(b"MULTI",), read, (b"EXEC",)]) for key, read in reads.items()])
+            answers = self.router.ask(bucket, [(key, [read]) for key, read in reads.items()])
             asked, reads = reads, {}
             for key, (_, (reply,)) in zip(asked, answers, strict=True):
                 if not isinstance(reply, Exception):
@@ -148,19 +178,18 @@ class RedisSource:
                     yield entry
             if not keys:
                 return
-        yield from (Entry(key, refusal="its type changes all the time; stop the writes") for key in keys)
+        yield from (Entry(key, refusal="its type or expiry changes all the time; stop the writes") for key in keys)
 
     def _first_read(self, key: bytes, kind: str) -> Words:
         if kind == "string":  # one byte over the limit is enough to refuse it
             return (b"GETRANGE", key, b"0", b"%d" % self._limits.value_bytes)
         return _scan(key, kind, b"0", FIRST_MEMBERS) if kind in COLLECTIONS and kind != "stream" else (b"EXISTS", key)
 
-    def _entry(self, bucket: str, key: bytes, kind: str, first: Answer) -> Entry | None:
-        """The entry that begins with the answer to `_first_read`; None if the key has changed its type or its server."""
-        kind_now, ttl_ms, clock, reply = first.reply
-        if kind_now.decode() != kind:
+    def _entry(self, bucket: str, key: bytes, kind: str, first: _Reading) -> Entry | None:
+        """The entry that begins with the answer to `_first_read`; None if the key has changed its type, expiry or server."""
+        _, kind_now, expiry_ms, reply = first
+        if kind_now != kind or expiry_ms is None:
             return None
-        expiry_ms = min(milliseconds_of(clock) + ttl_ms, 2**63 - 1) if ttl_ms >= 0 else 0
         if kind == "none":
             return Entry(key)
         if kind == "string":
@@ -174,9 +203,9 @@ class RedisSource:
         )
         return Entry(key, [version]) if is_read and (version := found.version(expiry_ms)) else None
 
-    def _read_pages(self, bucket: str, key: bytes, first: Answer, found: Collector) -> bool:
+    def _read_pages(self, bucket: str, key: bytes, first: _Reading, found: Collector) -> bool:
         """False if the key has changed its type or its server."""
-        kind, reply, cursor, count = found.kind, first.reply[-1], b"0", FIRST_MEMBERS
+        kind, reply, cursor, count = found.kind, first.reply, b"0", FIRST_MEMBERS
         while True:
             cursor, page = (
                 reply if kind != "list" else (b"%d" % (int(cursor) + count if len(reply) == count else 0), reply)
@@ -188,15 +217,15 @@ class RedisSource:
             if cursor == b"0" or self._is_too_large(found):
                 return True
             count = next_count(count, sum(map(len, page)))
-            ((server, (kind_now, _, _, reply)),) = self._ask([_scan(key, kind, cursor, count)], bucket)
-            if kind_now.decode() != kind or server is not first.server:  # a cursor means nothing to another server
+            ((server, kind_now, _, reply),) = self._ask([_scan(key, kind, cursor, count)], bucket)
+            if kind_now != kind or server is not first.server:  # a cursor means nothing to another server
                 return False
 
     def _add_expiring(self, bucket: str, key: bytes, page: list[bytes], found: Collector) -> bool:
         """A field that has gone since the page was read is left out, or it would stay for ever."""
         read = b"HPEXPIRETIME", key, b"FIELDS", b"%d" % (len(page) // 2), *page[::2]
-        ((_, (kind, _, _, times)),) = self._ask([read], bucket)
-        if kind != b"hash":
+        ((_, kind, _, times),) = self._ask([read], bucket)
+        if kind != "hash":
             return False
         left = [at for at, expiry_ms in enumerate(times) if expiry_ms != _NO_FIELD]
         found.add([part for at in left for part in page[2 * at : 2 * at + 2]], [max(0, times[at]) for at in left])
@@ -210,8 +239,8 @@ class RedisSource:
                 read = reads.send(reply)
             except StopIteration:
                 break
-            (answer,) = self.router.ask(bucket, [(key, [(b"MULTI",), read, (b"EXEC",)])])
-            if isinstance(reply := answer.reply[0], Exception):
+            (answer,) = self.router.ask(bucket, [(key, [read])])
+            if isinstance(reply := answer.replies[0], Exception):
                 return False
         return True
 
@@ -221,7 +250,7 @@ class RedisSource:
         return found.members.added_bytes > limit and sizes_of(found.members)[0] > limit
 
     def _infos(self) -> list[dict[str, str]]:
-        return self.router.on_primaries(lambda primary: primary.server.info())
+        return self.router.on_primaries(_loaded_info)
 
     def _keyspace(self, info: dict[str, str]) -> dict[str, str]:
         """By bucket: the line of each database that is to be imported, such as `keys=3,expires=0`."""
@@ -237,15 +266,33 @@ class RedisSource:
 
     def _types(self, bucket: str, keys: list[bytes]) -> list[tuple[bytes, str]]:
         answers = self.router.ask(bucket, [(key, [(b"TYPE", key)]) for key in keys])
-        return [(key, answer.reply.decode()) for key, answer in zip(keys, answers, strict=True)]
+        return [(key, answer.replies[0].decode()) for key, answer in zip(keys, answers, strict=True)]
 
-    def _ask(self, reads: list[Words], bucket: str) -> list[Answer]:
-        """For each read: the key's type, its time to live, the clock and the reply, all from one transaction."""
-        requests: list[tuple[bytes, list[Words]]] = [
-            (read[1], [(b"MULTI",), (b"TYPE", read[1]), (b"PTTL", read[1]), (b"TIME",), read, (b"EXEC",)])
-            for read in reads
-        ]
-        return self.router.ask(bucket, requests)
+    def _ask(self, reads: list[Words], bucket: str) -> list[_Reading]:
+        """Other clients may come between the commands, so it asks for the expiry both before and after each read."""
+        requests: list[tuple[bytes, list[Words]]] = []
+        for read in reads:
+            expiry = (b"TIME",), (b"PTTL", key := read[1])
+            requests.append((key, [*expiry, read, (b"TYPE", key), *expiry]))
+        return list(map(_reading_of, self.router.ask(bucket, requests)))
+
+
+def _reading_of(answer: Answer) -> _Reading:
+    clock, ttl_ms, reply, kind, later_clock, later_ttl_ms = answer.replies
+    if min(ttl_ms, later_ttl_ms) < 0:
+        expiry_ms, is_steady = 0, ttl_ms == later_ttl_ms
+    else:
+        expiry_ms = milliseconds_of(clock) + ttl_ms
+        is_steady = abs(milliseconds_of(later_clock) + later_ttl_ms - expiry_ms) <= EXPIRY_JITTER_MS
+    kind = "" if isinstance(reply, Exception) else kind.decode()
+    return _Reading(answer.server, kind, min(expiry_ms, 2**63 - 1) if is_steady else None, reply)
+
+
+def _loaded_info(primary: Primary) -> dict[str, str]:
+    """Raises NotReady while the server loads its data, since INFO then lacks keys and whole databases."""
+    if (info := primary.server.info()).get("loading") == "1":
+        raise NotReady(f"Redis at {primary.server.name} is loading its data")
+    return info
 
 
 def milliseconds_of(clock: Any) -> int:

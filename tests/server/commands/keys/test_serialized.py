@@ -101,9 +101,17 @@ def test_options_have_the_replies_and_effects_of_redis(newest):  # noqa: F811
             assert ours == pytest.approx(theirs, abs=600 if theirs > 0 else 0), (ttl, option)
 
 
+@pytest.mark.parametrize(("code", "expiry", "version"), [(4, b"", 15), (4, b"", 81), (22, b"\xff" * 8, 81)])
+def test_a_payload_of_a_later_version_is_taken(code, expiry, version):
+    payload = quote(payload_of(code, b"\x01\x01f\x01v" + expiry, version))
+    assert client_of()(f"RESTORE k 0 {payload}; HGET k f") == "v"
+
+
 REFUSED = {
     "checksum are wrong": PAYLOADS[0][:-1],
-    "RDB version 15": payload_of(0, b"\x01v", 15),
+    "RDB version 5": payload_of(0, b"\x01v", 5),
+    "type 29 (a hash with a template) is unknown": payload_of(29, b"", 15),
+    "type 24 is unknown": payload_of(24, b"", 81),
     "type 99 is unknown": payload_of(99, b""),
     "the type array is not supported": payload_of(28, b"\0\0"),
     "items are announced": payload_of(1, HUGE),

@@ -25,7 +25,12 @@ DRAIN_EVERY_S = 0.2
 _changes_streams = re.compile(r"x(?!add|len|range|revrange|read$|info|pending)").match
 _changes_libraries = re.compile(r"function\|(load|delete|flush|restore)").match
 _CHANGE_ANY_KEY = {"swapdb", "sflush", "cluster|flushslot", "replicaof", "slaveof", "failover"}
-_NEEDS = "--follow needs Redis 6 or later, and the rights +hello +ping +client|tracking"
+_RIGHTS = "--follow needs the rights +hello +client|tracking"
+_NO_TRACKING = "--follow needs CLIENT TRACKING, which some hosted services and Redis before 6 do not offer"
+_OTHER_WAYS = (
+    "Two ways remain: import without --follow, stop the writes, and import again to catch up; "
+    "or stop the writes, and import an RDB file of the server"
+)
 
 
 class ChangesLost(TransferError):
@@ -103,7 +108,7 @@ class ChangeFeed:
 
     def _drain(self) -> None:
         for server in self._servers:
-            server.call(b"PING")
+            server.probe()
             connection = server.connection
             assert isinstance(connection, _TrackingConnection)
             if connection.was_flushed:
@@ -138,11 +143,13 @@ def _start_tracking(server: RedisServer) -> dict[str, int]:
     try:
         server.call(b"HELLO", b"3")
         server.call(b"CLIENT", b"TRACKING", b"ON", b"BCAST")
-        server.call(b"PING")
     except CommandRefused as error:
-        raise CommandRefused(f"{error}; {_NEEDS}") from error
+        raise CommandRefused(
+            f"{error}; {_RIGHTS if 'NOPERM' in str(error) else _NO_TRACKING}. {_OTHER_WAYS}"
+        ) from error
+    server.probe()
     if not (calls := _calls_at(server)):
-        raise TransferError(f"Redis at {server.name} has no INFO commandstats, which --follow needs")
+        raise TransferError(f"Redis at {server.name} has no INFO commandstats, which --follow needs. {_OTHER_WAYS}")
     return calls
 
 

@@ -6,6 +6,7 @@
 Invariants:
 * A key leaves the queue before it is read. So if it changes during that read, it is read again.
 * When a round ends, the importer has seen each write that Redis has acknowledged before the round began.
+* A replica counts as quiet only if it has heard from its primary since the last change, because a broken link is quiet, too.
 """
 
 from __future__ import annotations
@@ -21,8 +22,8 @@ from ringwise.admin.transfer.following.change_feed import ChangeFeed, ChangesLos
 from ringwise.admin.transfer.following.key_table import KeyTable
 from ringwise.admin.transfer.importer import Importer, Outcome, Verdict
 from ringwise.admin.transfer.journal import Journal
-from ringwise.admin.transfer.redis_router import PATIENCE_S, PAUSE_S
-from ringwise.admin.transfer.redis_server import Unavailable
+from ringwise.admin.transfer.redis_router import PATIENCE_S
+from ringwise.admin.transfer.redis_server import PAUSE_S, NotReady, Unavailable
 from ringwise.admin.transfer.redis_source import RedisSource
 
 QUIET_S = 1.0  # without a change, until nothing is left: a gap between two writes should not count
@@ -38,6 +39,8 @@ class Status(NamedTuple):
     waiting: int
     different: int  # keys and libraries
     left_out: int
+    source_problem: str = ""  # why the source may lack writes of its primary
+    refusal: str = ""  # of Redis, whose end the follower waits for
 
 
 class Follower:
@@ -72,6 +75,8 @@ class Follower:
         self._total = 0
         self._complete_s: float | None = None  # the writes before this moment are copied
         self._changed_s = 0.0  # when something last had to be copied
+        self._heard_s = 0.0  # a replica has heard from its primary since this moment
+        self._source_problem = self._refusal = ""
         self._is_last_round = False
 
     def close(self) -> None:
@@ -82,23 +87,27 @@ class Follower:
 
     def status(self) -> Status:
         complete_s, counts, now_s = self._complete_s, self._keys.counts, time.monotonic()
+        is_quiet = complete_s is not None and complete_s >= max(self._changed_s + QUIET_S, now_s - STALE_S)
         return Status(
             behind_s=None if complete_s is None else now_s - complete_s,
-            is_caught_up=complete_s is not None and complete_s >= max(self._changed_s + QUIET_S, now_s - STALE_S),
+            is_caught_up=is_quiet and self._heard_s >= self._changed_s,
             compared=counts[Verdict.EQUAL] + counts[Verdict.DIFFERENT] + counts[Verdict.LEFT_OUT],
             total=self._total,
             waiting=self._keys.waiting,
             different=counts[Verdict.DIFFERENT] + self.of_libraries.differing.count,
             left_out=counts[Verdict.LEFT_OUT] + self.of_libraries.left_out.count,
+            source_problem=self._source_problem,
+            refusal=self._refusal,
         )
 
     def catch_up(self) -> None:
-        """Copies all that was written before this call."""
+        """Copies all that was written before this call. It waits for a Redis that is not ready, however long that takes."""
         deadline_s = time.monotonic() + PATIENCE_S
         while True:
             try:
                 if self._feed is None:
                     self._feed = ChangeFeed(self._source.router)
+                    self._refusal = ""
                     self._copy_all(self._feed)
                 self._round(self._feed)
                 return
@@ -107,6 +116,8 @@ class Follower:
                     self._close_feed()
                     self._warn(f"{str(error).partition(';')[0]}; comparing all keys again")
                     deadline_s = time.monotonic() + PATIENCE_S
+                elif isinstance(error, NotReady):
+                    self._refusal, deadline_s = str(error), time.monotonic() + PATIENCE_S
                 elif time.monotonic() > deadline_s:
                     raise
                 time.sleep(PAUSE_S)
@@ -115,8 +126,11 @@ class Follower:
         """Catches up, and gives the importer its findings. A key that changes even after that counts as different."""
         self.catch_up()
         time.sleep(max(0.0, self._changed_s + QUIET_S - time.monotonic()))
-        self._is_last_round = True
+        self._is_last_round, changed_s = True, self._changed_s
         self.catch_up()
+        while self._heard_s < changed_s and not self._source_problem:
+            time.sleep(PAUSE_S)
+            self.catch_up()
         self._importer.equal = self._keys.counts[Verdict.EQUAL]
         for bucket, outcome in self._keys.findings():
             self._importer.note(bucket, outcome)
@@ -146,6 +160,12 @@ class Follower:
     def _round(self, feed: ChangeFeed) -> None:
         began_s = time.monotonic()
         untracked = feed.synchronize()
+        silence_s, problem = self._source.replication()
+        if problem or self._source_problem:  # after the return of a link, the missed writes are still on their way
+            self._changed_s = time.monotonic()
+        else:
+            self._heard_s = max(self._heard_s, began_s - silence_s)
+        self._source_problem = problem
         self._keys.enqueue(feed.take_keys())
         if untracked.libraries:
             self._copy_libraries()

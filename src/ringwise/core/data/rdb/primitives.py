@@ -15,7 +15,7 @@ from typing import IO, NamedTuple
 import anycrc  # type: ignore[import-untyped]
 import lzf  # type: ignore[import-not-found]
 
-# Versions of the format, by the first release that has each. Valkey shares those up to 11.
+# Versions of the format, by the first release that has each. Valkey shares those up to 11, and has all from 80 on.
 REDIS_2_6, REDIS_5, REDIS_7, REDIS_7_2, REDIS_7_4, REDIS_8_8, VALKEY_9 = 6, 9, 10, 11, 12, 14, 80
 CHECKSUM_BYTES = 8
 PACKING_BYTES = 1024 * 1024  # that a listpack may have beside its longest value
@@ -26,6 +26,15 @@ _NUMBER_WIDTHS = {0x80: 4, 0x81: 8}
 _INTEGER_WIDTHS = {0xC0: 1, 0xC1: 2, 0xC2: 4}
 _COMPRESSED = 0xC3
 _LZF_RATIO_MAX = 88  # three bytes repeat at most 264
+_UNREAD_OF_VALKEY = {23: "a path hash"}
+_UNREAD_OF_REDIS = {
+    6: "a module's value of a release candidate of Redis 4",
+    9: "a hash as a zipmap",
+    **dict.fromkeys((22, 23), "a hash of a release candidate of Redis 7.4"),
+    **dict.fromkeys((29, 30, 31, 32), "a hash with a template"),
+    242: "a template of hashes",
+    246: "a function of a release candidate of Redis 7",
+}
 
 crc64: Callable[[bytes | memoryview, int], int] = anycrc.Model("CRC64-REDIS").calc  # goes on from a checksum, or 0
 
@@ -41,17 +50,25 @@ class RdbError(ValueError):
     """The input is damaged, or cannot be converted. The message quotes nothing of it but numbers."""
 
 
+class UnknownCode(RdbError):
+    """Nothing behind such a type or opcode can be read, because records do not tell their lengths."""
+
+    def __init__(self, noun: str, code: int, version: int) -> None:
+        names = _UNREAD_OF_REDIS if version < VALKEY_9 else _UNREAD_OF_VALKEY
+        name = f" ({names[code]})" if code in names else ""
+        super().__init__(f"{noun} {code}{name} is unknown to Ringwise, in RDB version {version}")
+
+
 def require(condition: object, problem: str) -> None:
     if not condition:
         raise RdbError(problem)
 
 
 def check_version(version: int) -> None:
-    if not (REDIS_2_6 <= version <= REDIS_8_8 or version == VALKEY_9):
-        raise RdbError(
-            f"it has RDB version {version}, and Ringwise reads {REDIS_2_6} to {REDIS_8_8} (Redis 8.8) "
-            f"and {VALKEY_9} (Valkey 9.1)"
-        )
+    """Any later version passes, because servers give each new encoding a new code."""
+    require(
+        version >= REDIS_2_6, f"it has RDB version {version}, and Ringwise reads those from {REDIS_2_6} (Redis 2.6) on"
+    )
 
 
 class Reader:

@@ -23,8 +23,8 @@ from ringwise.core.data.rdb.primitives import (
     REDIS_7_4,
     VALKEY_9,
     Dialect,
-    RdbError,
     Reader,
+    UnknownCode,
     encode_number,
     encode_string,
     encode_time,
@@ -50,9 +50,9 @@ _double = Struct("<d")
 
 def read_value(reader: Reader, code: int, new_table: Callable[[], Table]) -> tuple[str, Iterator[Member]]:
     """Its type, and its members, which are read as they are taken. A type outside of KINDS has none. Raises RdbError."""
-    if reader.version == VALKEY_9 and code == VALKEY_EXPIRING_HASH:
+    if reader.version >= VALKEY_9 and code == VALKEY_EXPIRING_HASH:
         return "hash", _valkey_fields(reader)
-    if reader.version != VALKEY_9 or code < VALKEY_EXPIRING_HASH:
+    if reader.version < VALKEY_9 or code < VALKEY_EXPIRING_HASH:
         if code in _READERS:
             kind, read = _READERS[code]
             return kind, map(_with_score, read(reader)) if kind == "zset" else read(reader)
@@ -60,7 +60,7 @@ def read_value(reader: Reader, code: int, new_table: Callable[[], Table]) -> tup
             return "stream", (((row,), 0) for row in read_stream(reader, STREAMS.index(code) + 1, new_table))
         if code in _FOREIGN:
             return _FOREIGN[code](reader), iter(())
-    raise RdbError(f"type {code} is unknown in RDB version {reader.version}")
+    raise UnknownCode("type", code, reader.version)
 
 
 def encode_value(
