@@ -10,6 +10,7 @@ from tests.server.like_redis import FORMS, KINDS, beside_redis, in_form
 from tests.server.terminals import SharedCluster
 
 from ringwise.core.data.collections import collection_sync
+from ringwise.server.commands.collections import geo_nearest
 from ringwise.server.commands.collections.geohash import LATITUDE_MAX, Area, Place
 from ringwise.server.execute import large_copies, plan
 
@@ -82,6 +83,30 @@ def test_a_search_of_a_large_index_looks_only_at_members_nearby(monkeypatch):
     assert ask("GEOADD k CH " + " ".join(f"{x} {y} {x},{y}" for x in range(30) for y in range(30))) == 900
     monkeypatch.setattr(Place, "of", lambda score: looked_at.append(score) or of(score))
     assert len(ask("GEOSEARCH k FROMMEMBER 20,20 BYRADIUS 120 km")) == 5 and len(looked_at) < 40
+    for shape in "BYRADIUS 2000", "BYRADIUS 20000", "BYBOX 9000 9000":
+        looked_at.clear()
+        assert set(ask(f"GEOSEARCH k FROMMEMBER 20,20 {shape} km COUNT 3")) == {"19,20", "20,20", "21,20"}
+        assert len(looked_at) < 200
+
+
+def test_the_nearest_are_those_that_a_look_at_all_places_finds(monkeypatch):
+    monkeypatch.setattr(geo_nearest, "CROWDED_FROM", 3)
+    rng = random.Random(1)
+
+    def near(middle, spread):
+        longitude, latitude = (each + rng.choice([0, rng.gauss(0, spread)]) for each in middle)
+        longitude = longitude if longitude == 180 else (longitude + 180) % 360 - 180
+        return Place(longitude, max(-LATITUDE_MAX, min(latitude, LATITUDE_MAX)))
+
+    for _ in range(150):
+        middle, spread = (rng.choice([0, 13, 180]), rng.choice([-85, 0, 52, 86])), 10 ** rng.uniform(-6, 3)
+        members = sorted((float(near(middle, spread).score()), b"%d" % number) for number in range(40))
+        centre, count = near(middle, rng.choice([spread, 100])), rng.choice([1, 5, 20, 99])
+        reach_m = spread * 10 ** rng.uniform(4, 9)
+        area = rng.choice([Area(reach_m, reach_m, False), Area(reach_m, reach_m / 3, True)])
+        measured = [(area.distance_within(centre, Place.of(score)), score, name) for score, name in members]
+        wanted = sorted(each for each in measured if each[0] is not None)
+        assert sorted(geo_nearest.nearest(members, centre, area, count))[:count] == wanted[:count]
 
 
 def test_any_words_get_a_reply():

@@ -111,7 +111,7 @@ class Range(msgspec.Struct, frozen=True):
             return count, found
         first, end = span
         if end - first > _LISTED_MAX:
-            return end - first, _each(all_, first, end, self.reverse)
+            return end - first, members_between(all_, first, end, self.reverse)
         return len(few := _slice(all_, first, end, reverse=self.reverse)), few
 
     def candidates(self, all_: Ranked) -> tuple[int, Iterator[tuple[bytes, float | None]]]:
@@ -119,7 +119,7 @@ class Range(msgspec.Struct, frozen=True):
         span = self._ranks(len(all_)) if self.by == RANK else self._span(all_)
         if span is None:
             return len(all_), self._between_bytes(all_)
-        return len(range(*span)), ((member, score) for score, member in _each(all_, *span))
+        return len(range(*span)), ((member, score) for score, member in members_between(all_, *span))
 
     def ranks_in(self, all_: Ranked) -> range:
         """Those among which its members are."""
@@ -165,14 +165,15 @@ class Range(msgspec.Struct, frozen=True):
     def _between_bytes(self, all_: Ranked) -> Iterator[tuple[bytes, float | None]]:
         """For different scores, Redis promises nothing. Here the result is these members, in the order of their scores."""
         lower, upper, found = _bytes_limit(self.start), _bytes_limit(self.stop), 0
-        for score, member in _each(all_, 0, len(all_), self.reverse):
+        for score, member in members_between(all_, 0, len(all_), self.reverse):
             if self.offset < 0 or 0 <= self.count <= found - self.offset:
                 return
             found += (is_between := _is_between(member, lower, upper))
             yield member, score if is_between and found > self.offset else None
 
 
-def _each(all_: Ranked, first: int, end: int, reverse: bool = False) -> Iterator[ScoredMember]:
+def members_between(all_: Ranked, first: int, end: int, reverse: bool = False) -> Iterator[ScoredMember]:
+    """Yields the members from the rank `first` up to `end`, and reads only a few at a time."""
     for at in range(first, end, _READ_AT_ONCE)[:: -1 if reverse else 1]:
         yield from _slice(all_, at, min(end, at + _READ_AT_ONCE), reverse=reverse)
 

@@ -10,11 +10,12 @@ from typing import Annotated, NamedTuple, TypeAlias
 from ringwise.core.data.collections.rows import sorted_in_runs
 from ringwise.core.data.types.combinations import Combination
 from ringwise.core.data.types.or_map import SORTED, score_bytes
-from ringwise.core.data.types.sorted_set import SCORE, Range, ranked
+from ringwise.core.data.types.sorted_set import SCORE, Range, Ranked, ranked
 from ringwise.core.operations import sorted_sets
 from ringwise.core.operations.draft import NX, XX
 from ringwise.core.slices import paced
 from ringwise.server.commands.collections import combined
+from ringwise.server.commands.collections.geo_nearest import nearest
 from ringwise.server.commands.collections.geohash import LATITUDE_MAX, LONGITUDE_MAX, Area, Place
 from ringwise.server.commands.collections.optional_store import LastOf, OptionalStore, Room
 from ringwise.server.commands.collections.sorted_sets import Scores, score_in
@@ -226,11 +227,20 @@ def _within(scores: Scores, search: _Search) -> Iterator[_Match]:
         centre = Place.of(score)
     direction = options.direction or int(options.count is not None and not options.any)  # COUNT means the nearest
     all_, room = ranked(scores), Room("search a smaller area, or use COUNT with ANY")
+    if direction > 0 and options.count and not options.any:
+        found = nearest(all_, centre, area, options.count)
+    else:
+        found = _all_within(all_, centre, area)
+    for distance_m, score, member in found:
+        room.take(member)
+        yield _Match(direction * distance_m, score, member, distance_m / search.unit_m)
+
+
+def _all_within(all_: Ranked, centre: Place, area: Area) -> Iterator[tuple[float, float, bytes]]:
     ranges = [Range(SCORE, b"%d" % each.start, b"(%d" % each.stop) for each in area.score_ranges(centre)]
     for score, member in paced(chain.from_iterable(each.counted(all_)[1] for each in ranges)):
         if (distance_m := area.distance_within(centre, Place.of(score))) is not None:
-            room.take(member)
-            yield _Match(direction * distance_m, score, member, distance_m / search.unit_m)
+            yield distance_m, score, member
 
 
 def _reply(view: View, key: bytes, search: _Search) -> Value:

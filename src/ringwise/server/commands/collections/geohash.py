@@ -13,6 +13,7 @@ LONGITUDE_MAX = 180.0
 LATITUDE_MAX = 85.05112878  # where the map of Web Mercator ends
 EARTH_RADIUS_M = 6372797.560856
 _CELLS = 2**26
+_ROUNDING_M = 1.0  # more than the diagonal of a cell
 _SQUARES_ACROSS = 4  # at most, about: smaller squares have fewer members outside the area, but each costs two look-ups
 _BASE_32 = b"0123456789bcdefghjkmnpqrstuvwxyz"
 
@@ -40,6 +41,16 @@ class Place(NamedTuple):
         own, theirs = radians(self.latitude), radians(other.latitude)
         north, east = sin((theirs - own) / 2), sin((radians(other.longitude) - radians(self.longitude)) / 2)
         return 2 * EARTH_RADIUS_M * asin(min(1.0, sqrt(north * north + cos(own) * cos(theirs) * east * east)))
+
+    def least_distance_m(self, square: range) -> float:
+        """Returns a lower bound of the distance to the places in an aligned square, which is given by its scores."""
+        (west, south), (east, north) = Place.of(square[0]), Place.of(square[-1])
+        longitude, latitude = self
+        across = 0.0 if west <= longitude <= east else min((west - longitude) % 360, (longitude - east) % 360)
+        along = max(south - latitude, latitude - north, 0.0)
+        narrowing = cos(radians(latitude)) * cos(radians(max(-south, north)))
+        haversine = sin(radians(along) / 2) ** 2 + narrowing * sin(radians(across) / 2) ** 2
+        return 2 * EARTH_RADIUS_M * asin(min(1.0, sqrt(haversine))) - _ROUNDING_M
 
 
 class Area(NamedTuple):
