@@ -17,12 +17,16 @@
 | `Pieces`       | joined             | joined                                    |
 """
 
-from collections.abc import Iterable, Iterator, Sequence
+import re
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from math import copysign, inf
 from typing import TypeAlias
 
 import hiredis
+
+INTEGER_SET_MAX = 512  # members: Redis's set-max-intset-entries
+_is_integer = re.compile(rb"-?[1-9][0-9]{0,18}|0").fullmatch
 
 CRLF = b"\r\n"
 OK = b"+OK\r\n"
@@ -208,11 +212,22 @@ def _append(parts: list[bytes], value: Value, protocol: int) -> None:
     else:
         kind = b"~" if protocol == 3 and isinstance(value, set) else b"*"
         parts.append(b"%b%d\r\n" % (kind, len(value)))
-        for element in sorted(value, key=_bytes_of) if isinstance(value, set) else value:
+        for element in in_set_order(map(_bytes_of, value)) if isinstance(value, set) else value:
             if type(element) is bytes:  # the common case in long replies
                 parts.append(bulk(element))
             else:
                 _append(parts, element, protocol)
+
+
+def is_integer_set(members: Collection[bytes]) -> bool:
+    """Returns whether Redis would keep these members as an array of numbers."""
+    return len(members) <= INTEGER_SET_MAX and all(map(_is_integer, members))
+
+
+def in_set_order(members: Iterable[bytes]) -> list[bytes]:
+    """Sorts a small set of integers by value, as Redis does, and any other set by bytes."""
+    ordered = sorted(members)
+    return sorted(ordered, key=int) if is_integer_set(ordered) else ordered
 
 
 def _bytes_of(element: str | bytes) -> bytes:

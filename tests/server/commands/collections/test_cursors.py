@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import pytest
+from tests.server.differential import redis as redis
 from tests.server.http_client import Http, told
+from tests.server.like_redis import FORMS, beside_redis, in_form
 from tests.server.racing import Racing
 from tests.server.redis_client import Client
 
-MEMBERS = [b"member:%d" % n for n in range(300)]
+MEMBERS = [b"member:%d" % n for n in range(520)]
 SAFE_MAX = 2**53 - 1  # Number.MAX_SAFE_INTEGER
 
 
@@ -76,3 +78,21 @@ def test_hscan_can_leave_the_values_out():
     client = Racing().client()
     assert client("HSET k f v; HSCAN k 0 NOVALUES") == ["0", ["f"]]
     assert client("SADD s m; SSCAN s 0 NOVALUES") == "-ERR syntax error"
+
+
+def test_small_collections_come_in_one_page_and_in_the_order_of_redis(redis):
+    with beside_redis(redis, "tagged") as expect_same:
+        expect_same("ZADD $two 1 i1 2 i2; ZADD $z " + " ".join(f"{n % 7} m{n}" for n in range(128)))
+        expect_same("SADD $few 10 9 -3; SADD $s " + " ".join(map(str, range(-12, 500))))
+        expect_same("HSET $h " + " ".join(f"f{n:03} v" for n in range(200)))
+        for form in FORMS:
+            expect_same(in_form(form, "ZSCAN $two 0", "ZSCAN $z 0 COUNT 1 MATCH *1", "SSCAN $few 0"))
+        expect_same("ZSCAN $z 0; SSCAN $s 0; HSCAN $h 0; SMEMBERS $s; SINTER $s $few; SUNION $s $few; SDIFF $s $few")
+
+
+def test_a_scan_goes_on_when_its_collection_has_become_small():
+    client = Client(protocol=2)
+    client("SADD", "k", *MEMBERS[:129])
+    cursor, first = client("SSCAN", "k", "0")
+    client("SREM", "k", first[0])
+    assert sorted(first + client("SSCAN", "k", cursor, "COUNT", "200")[1]) == sorted(MEMBERS[:129])

@@ -26,7 +26,7 @@ def read(connection: Connection, *words: bytes | str) -> Any:
 @pytest.mark.parametrize(("write", "scan"), [("HSET", "HSCAN"), ("ZADD", "ZSCAN")])
 def test_pages_have_everything_whatever_comes_and_goes(write: str, scan: str) -> None:
     connection, rng = Connection(FakeNode()), random.Random(1)
-    names = [f"n{number}" for number in range(200)]
+    names = [f"n{number}" for number in range(520)]
     for at, name in enumerate(names):
         connection.run(write, "k", *((name, str(at)) if write == "HSET" else (str(at), name)))
     found: dict[str, str] = {}
@@ -38,7 +38,7 @@ def test_pages_have_everything_whatever_comes_and_goes(write: str, scan: str) ->
         pages += 1
         other = f"other{rng.randrange(100)}"
         connection.run(write, "k", *((other, "x") if write == "HSET" else ("0", other)))
-    assert pages >= 29
+    assert pages >= 75
     assert {name: found[name] for name in names} == {name: str(at) for at, name in enumerate(names)}
 
 

@@ -11,7 +11,7 @@ from ringwise.core.data.types.or_map import LazyMapping
 from ringwise.core.operations import hashes
 from ringwise.core.operations.conditional import hash_set_new
 from ringwise.core.slices import paced_if_many
-from ringwise.server.commands.collections.pages import Cursor, FieldOptions, page_reply
+from ringwise.server.commands.collections.pages import COMPACT_FIELDS_MAX, Cursor, FieldOptions, page_reply
 from ringwise.server.commands.collections.random_members import by_chance
 from ringwise.server.errors import CommandError, wrong_arity
 from ringwise.server.execute.arguments import decimal, limit_for
@@ -123,8 +123,11 @@ def hscan(view: View, key: Key, cursor: Cursor, options: Late[FieldOptions]) -> 
     def parts(name: bytes) -> list[bytes]:
         return [name] if options.get().novalues else [name, fields[name]]
 
+    def if_compact() -> list[bytes] | None:
+        return sorted(fields) if len(fields) <= COMPACT_FIELDS_MAX else None
+
     fields = view.fields(key)
-    return page_reply(view.read(key), fields, cursor, options, parts)
+    return page_reply(view.read(key), fields, cursor, options, parts, if_compact)
 
 
 @read

@@ -3,6 +3,9 @@
 They go by the hashes of names, so a cursor means the same on every node and after any change. A scan returns everything that is
 there throughout.
 
+A collection that Redis would keep in a compact encoding comes in one page and in order, whatever COUNT says.
+Libraries rely on that.
+
 A cursor is below 2^53, as those of SCAN are (core/data/keys.py).
 """
 
@@ -20,9 +23,10 @@ from ringwise.server.errors import SYNTAX, CommandError
 from ringwise.server.execute.arguments import integer_of
 from ringwise.server.execute.long_replies import most_members
 from ringwise.server.execute.parser import Late, Options
-from ringwise.wire.replies import Value
+from ringwise.wire.replies import PIECE_BYTES, Value
 
 SCAN_COUNT = 10
+COMPACT_MEMBERS_MAX, COMPACT_FIELDS_MAX = 128, 512  # the defaults of Redis, for sets and sorted sets, and for hashes
 PAUSED_FROM = 2_000  # members of a page (B6)
 PAGE_SHARE = 32  # if a collection does not fit into one reply, a page has at most this part of that limit
 ABSENT_MAX = 200  # names that a page passes over; then it ends, even if it is empty
@@ -73,11 +77,16 @@ def page_reply(
     cursor: int,
     options: Late[PageOptions] | Late[FieldOptions],
     parts: Callable[[bytes], Sequence[Value]],
+    if_compact: Callable[[], list[bytes] | None],
 ) -> Value:
-    """The next cursor, and for each name of the page its parts."""
+    """Returns the next cursor, and the parts of each name in the page.
+    `if_compact` returns all names in order, if they are few."""
     if not names:
         return [b"0", []]
     count, most = options.get().count, most_members(size_of(record), len(names))
+    if not cursor and most is None and size_of(record) <= PIECE_BYTES and (whole := if_compact()):
+        matches = options.get().match
+        return [b"0", [part for name in whole if matches is None or matches(name) for part in parts(name)]]
     count = count if most is None else min(count, most // PAGE_SHARE + 1)
     following, page = page_of(names, cursor, count, options.get().match)
     return [following, [part for name in (paced(page) if count > PAUSED_FROM else page) for part in parts(name)]]

@@ -15,7 +15,7 @@ from ringwise.core.data.types.or_set import MEMBER
 from ringwise.core.operations import sets
 from ringwise.server.commands.collections import combined
 from ringwise.server.commands.collections.operands import operands_of
-from ringwise.server.commands.collections.pages import Cursor, PageOptions, page_reply
+from ringwise.server.commands.collections.pages import COMPACT_MEMBERS_MAX, Cursor, PageOptions, page_reply
 from ringwise.server.commands.collections.random_members import by_chance
 from ringwise.server.execute.function import always
 from ringwise.server.execute.long_replies import array_reply
@@ -23,7 +23,7 @@ from ringwise.server.execute.parser import Counted, Key, Late, Member, NewMember
 from ringwise.server.execute.queries import query, run_query
 from ringwise.server.execute.shapes import Members, plan, read, step
 from ringwise.server.execute.view import View
-from ringwise.wire.replies import PIECE_BYTES, Encoded, Value, bulk
+from ringwise.wire.replies import PIECE_BYTES, Encoded, Value, bulk, in_set_order, is_integer_set
 
 PopCount: TypeAlias = Annotated[int | None, integer("ERR value is out of range, must be positive", 0)]
 KEY_COUNT = integer("ERR numkeys should be greater than 0", 1)
@@ -76,7 +76,11 @@ def srandmember(view: View, key: bytes, count: int | None = None) -> Value:
 
 @read
 def sscan(view: View, key: bytes, cursor: Cursor, options: Late[PageOptions]) -> Value:
-    return page_reply(view.read(key), view.members(key), cursor, options, lambda member: [member])
+    def if_compact() -> list[bytes] | None:
+        return in_set_order(members) if len(members) <= COMPACT_MEMBERS_MAX or is_integer_set(members) else None
+
+    members = view.members(key)
+    return page_reply(view.read(key), members, cursor, options, lambda member: [member], if_compact)
 
 
 # -- several sets

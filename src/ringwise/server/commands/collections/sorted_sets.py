@@ -11,10 +11,10 @@ from typing import Annotated
 
 from ringwise.core.data.merging import versions
 from ringwise.core.data.types.or_map import score_bytes
-from ringwise.core.data.types.sorted_set import Ranked, score_of
+from ringwise.core.data.types.sorted_set import Ranked, ranked, score_of
 from ringwise.core.operations import sorted_sets
 from ringwise.core.operations.draft import GT, LT, NX, XX
-from ringwise.server.commands.collections.pages import Cursor, PageOptions, page_reply
+from ringwise.server.commands.collections.pages import COMPACT_MEMBERS_MAX, Cursor, PageOptions, page_reply
 from ringwise.server.commands.collections.random_members import by_chance, pairs
 from ringwise.server.commands.collections.sets import PopCount
 from ringwise.server.errors import SYNTAX, CommandError
@@ -129,8 +129,13 @@ def zcard(view: View, key: Key) -> Value:
 
 @read
 def zscan(view: View, key: Key, cursor: Cursor, options: Late[PageOptions]) -> Value:
+    def if_compact() -> list[bytes] | None:
+        return [member for _, member in ranked(scores)] if len(scores) <= COMPACT_MEMBERS_MAX else None
+
     scores = view.scores(key)
-    return page_reply(view.read(key), scores, cursor, options, lambda member: [member, Double(scores[member]).text])
+    return page_reply(
+        view.read(key), scores, cursor, options, lambda member: [member, Double(scores[member]).text], if_compact
+    )
 
 
 @read
