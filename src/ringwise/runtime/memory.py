@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import ctypes
 import gc
 import os
@@ -10,6 +11,7 @@ import sys
 from pathlib import Path
 
 from ringwise.server.connection.clients import Usage
+from ringwise.server.scripting.lua.interpreter import SHRINK_EVERY_S, shrink_pool
 
 PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
 _MACHINE_BYTES = PAGE_BYTES * os.sysconf("SC_PHYS_PAGES")
@@ -50,3 +52,9 @@ def tune_garbage_collector() -> None:
     gc.collect()
     gc.freeze()
     gc.set_threshold(50_000, 50, 1_000)
+
+
+def keep_shrinking_pools() -> None:
+    """Gives back what a burst of scripts has taken, for as long as the event loop runs."""
+    shrink_pool()
+    asyncio.get_running_loop().call_later(SHRINK_EVERY_S, keep_shrinking_pools)

@@ -56,7 +56,7 @@ from ringwise.runtime.hugepages import HugePages
 from ringwise.runtime.jobs import NodeJobs
 from ringwise.runtime.kernel_sync import KernelSync
 from ringwise.runtime.large_values import LARGE_BYTES, HeapReserve, Pace
-from ringwise.runtime.memory import share_one_heap, tune_garbage_collector, usage
+from ringwise.runtime.memory import keep_shrinking_pools, share_one_heap, tune_garbage_collector, usage
 from ringwise.runtime.merging import Merger
 from ringwise.runtime.metrics import NodeMetrics
 from ringwise.runtime.overview import Gather, Overview
@@ -136,6 +136,7 @@ async def _main(settings: Settings, file_limits: FileLimits, gather: Gather | No
     try:
         await process.start()
         tune_garbage_collector()
+        keep_shrinking_pools()
         await process.check_versions()
         await stop.wait()
     finally:

@@ -1,15 +1,23 @@
 """A script is untrusted input: what it can reach, what it leaves, and its limits."""
 
 import random
+import threading
 import time
+import weakref
 
 import pytest
 from msgspec import json
 
-from ringwise.core.fibers import Cancelled
+from ringwise.core.fibers import Cancelled, Fibers, wait
 from ringwise.server.errors import CommandError
 from ringwise.server.scripting.lua import interpreter as module
-from ringwise.server.scripting.lua.interpreter import Interpreter, ScriptLimit, interpreter
+from ringwise.server.scripting.lua.interpreter import (
+    IDLE_CHECKS_MAX,
+    Interpreter,
+    ScriptLimit,
+    interpreter,
+    shrink_pool,
+)
 from ringwise.server.scripting.lua.readers import JsonReader
 
 
@@ -279,3 +287,19 @@ def test_what_is_decoded_counts_towards_the_memory(monkeypatch, text):
     with pytest.raises(ScriptLimit, match="memory"):
         lua.run(f"pcall(function() {text} end)".encode(), (), 0, lambda *_: b"", 2, 0, time_ms_max=5000)
     assert lua.run(b"return cjson.decode('[7]')", (), 0, lambda *_: b"", 2, 0) == b"*1\r\n:7\r\n"
+
+
+def test_scripts_that_wait_share_a_thread_and_their_interpreters_go_afterwards(monkeypatch):
+    monkeypatch.setattr("ringwise.server.scripting.lua.interpreter._INTERPRETERS", pool := [])
+    fibers, waiting, replies = Fibers(), [], []
+    for _ in range(8):
+        fibers.start(lambda: replies.append(run("return redis.call('ping')", call=lambda *_: wait(waiting.append))))
+    made = list(map(weakref.ref, pool))
+    assert len(made) == 8 and [each.name for each in threading.enumerate()].count("lua-ticker") == 1
+    for resumed, left in (waiting[:-1], 2), (waiting[-1:], 1):
+        for resume in resumed:
+            resume(b":1\r\n")
+        for _ in range(IDLE_CHECKS_MAX + 8):
+            shrink_pool()
+        assert sum(each() is not None for each in made) == left
+    assert replies == [b":1\r\n"] * 8

@@ -40,6 +40,10 @@ COPIES = 6
 REPLY_DEPTH_MAX = 128  # clients decode replies by recursion
 _KEPT_BYTES_MAX = 8 * 1024 * 1024  # between scripts: compiled ones, and garbage
 _HASHED_ONCE_BYTES_MAX = 128 * 1024  # of a text whose digest is remembered; the scripts of job queues have up to 50 KB
+SHRINK_EVERY_S = 0.5  # one interpreter at a time, since it may take milliseconds to free it
+IDLE_CHECKS_MAX = (
+    20  # then a spare interpreter goes. A new one takes milliseconds, and has to compile each script again
+)
 _SLICE = 64  # of arguments: Python must not push more strings than that without a look at the clock
 
 STOPPED = "the script was stopped at a limit and has changed nothing"
@@ -66,6 +70,7 @@ class Interpreter:
     def __init__(self) -> None:
         self.ticker = Ticker()
         self.is_in_use = False
+        self.idle_checks = 0  # calls of `shrink_pool` since its last script
         self._text, self._digest = b"", digest_of(b"")  # of the last script
         self._arguments: Sequence[bytes] = ()
         self._call: RunCommand | None = None
@@ -118,7 +123,8 @@ class Interpreter:
             if self._lua.get_memory_used() > _KEPT_BYTES_MAX:
                 self._collect()
         finally:
-            self.ticker.running = self.is_in_use = False
+            self.ticker.stop()
+            self.is_in_use, self.idle_checks = False, 0
             fiber.watchers = watchers
             self._arguments, self._call, self._check, self._line = (), None, None, []
         if reply is not None:
@@ -131,7 +137,8 @@ class Interpreter:
 
     def _stop_clock(self) -> Work:
         """While the script waits, the processor works for others."""
-        used_s, self.ticker.running = thread_time() - self._began_s, False
+        used_s = thread_time() - self._began_s
+        self.ticker.stop()
         self.ticker.turn_hook_on()  # a script that always waits before the next tick has a limit, too
 
         def go_on() -> None:
@@ -169,6 +176,11 @@ class Interpreter:
     @property
     def memory_bytes(self) -> int:
         return self._lua.get_memory_used(total=True) or 0
+
+    def close(self) -> None:
+        """Frees Lua's memory now. The garbage collector of a node would hardly ever find the circle through Lua."""
+        self.ticker.close()
+        del self._lua, self._enter
 
     def _open(self) -> None:
         lua: Any = LuaRuntime(
@@ -284,6 +296,16 @@ def interpreter() -> Interpreter:
             return each
     _INTERPRETERS.append(Interpreter())
     return _INTERPRETERS[-1]
+
+
+def shrink_pool() -> None:
+    """Frees an interpreter that has long been idle, but never the first. A node calls it every SHRINK_EVERY_S."""
+    spare = [each for each in _INTERPRETERS[1:] if not each.is_in_use]
+    for each in spare:
+        each.idle_checks += 1
+    if spare and spare[-1].idle_checks > IDLE_CHECKS_MAX:
+        _INTERPRETERS.remove(spare[-1])
+        spare[-1].close()
 
 
 os.register_at_fork(after_in_child=_INTERPRETERS.clear)  # a child has no ticker

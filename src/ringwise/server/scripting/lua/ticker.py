@@ -8,8 +8,10 @@ all scripts many times slower. So the hook is off, and another thread turns it o
 from __future__ import annotations
 
 import ctypes
+import os
 import threading
 import time
+from functools import cache
 
 from lupa import lua51  # type: ignore[import-untyped]
 
@@ -21,16 +23,35 @@ _library.lua_gethook.argtypes, _library.lua_gethook.restype = [ctypes.c_void_p],
 _library.lua_sethook.argtypes = [ctypes.c_void_p, ctypes.c_void_p, ctypes.c_int, ctypes.c_int]
 
 
-class Ticker:
-    """Its thread sleeps while no script runs."""
+class _Clock:
+    """One thread ticks for all interpreters of a process. It sleeps while no script runs."""
 
     def __init__(self) -> None:
-        self.running = False
+        self.running: set[Ticker] = set()
+        self.wanted = threading.Event()
+        threading.Thread(target=self._tick, name="lua-ticker", daemon=True).start()
+
+    def _tick(self) -> None:
+        while self.wanted.wait():
+            time.sleep(TICK_S)
+            self.wanted.clear()  # before `running` is read, or a script that starts now would be missed
+            for ticker in self.running.copy():
+                self.wanted.set()
+                ticker.turn_hook_on()
+
+
+_clock = cache(_Clock)
+os.register_at_fork(after_in_child=_clock.cache_clear)  # a child has no thread
+
+
+class Ticker:
+    """Turns the hook of one interpreter on and off."""
+
+    def __init__(self) -> None:
+        self._running, self._wanted = _clock().running, _clock().wanted
         self._threads: dict[int, int] = {}  # addresses, by depth (coroutines.lua)
         self._hook = 0  # its address
         self._lock = threading.Lock()  # held while they are used, since Lua may be about to free them
-        self._wanted = threading.Event()
-        threading.Thread(target=self._tick, name="lua-ticker", daemon=True).start()
 
     def watch(self, thread: int) -> None:
         """Takes the address of a Lua thread with a hook. The thread before may be freed afterwards."""
@@ -48,10 +69,19 @@ class Ticker:
             self._threads = {0: self._threads[0]}
 
     def start(self) -> None:
-        """Until `running` is reset. HOT"""
-        self.running = True
+        """HOT"""
+        self._running.add(self)
         if not self._wanted.is_set():
             self._wanted.set()
+
+    def stop(self) -> None:
+        """HOT"""
+        self._running.discard(self)
+
+    def close(self) -> None:
+        """All Lua threads may be freed afterwards."""
+        with self._lock:
+            self._threads = {}
 
     def turn_hook_on(self) -> None:
         with self._lock:
@@ -61,11 +91,3 @@ class Ticker:
     def turn_hook_off(self) -> None:
         for thread in self._threads.values():
             _library.lua_sethook(thread, None, 0, 0)
-
-    def _tick(self) -> None:
-        while self._wanted.wait():
-            time.sleep(TICK_S)
-            self._wanted.clear()  # before `running` is read, or a script that starts now would be missed
-            if self.running:
-                self._wanted.set()
-                self.turn_hook_on()
