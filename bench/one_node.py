@@ -52,7 +52,7 @@ class OneNode:
             raise BenchmarkError(str(answer))
 
     def info(self) -> dict[str, str]:
-        return dict(line.split(":", 1) for line in str(ask(self.port, "INFO")).splitlines() if ":" in line)
+        return dict(line.split(":", 1) for line in str(ask(self.port, "INFO", "default")).splitlines() if ":" in line)
 
     def flush(self) -> None:
         if (answer := ask(self.port, "SAVE", timeout_seconds=600)) != "OK":

@@ -101,7 +101,7 @@ class NodeClient:
 
     def info(self, *sections: str) -> dict[str, str]:
         """The fields of INFO; raises as `call`."""
-        text = self.call("INFO", *sections)
+        text = self.call("INFO", *(sections or ["default"]))  # a bare INFO may get a cached reply
         assert isinstance(text, bytes)
         return dict(line.split(":", 1) for line in text.decode().splitlines() if ":" in line)
 

@@ -22,6 +22,7 @@ from ringwise.server.connection.tracker import Tracker
 from ringwise.server.errors import printable
 from ringwise.server.execute.reply_cache import ReplyCache
 from ringwise.server.monitoring.hot_keys import HotKeys
+from ringwise.server.monitoring.info_cache import InfoCache
 from ringwise.server.monitoring.slow_log import SlowLog
 from ringwise.server.monitoring.statistics import Durations, Errors
 from ringwise.server.node_interface import Node, default_level
@@ -132,6 +133,7 @@ class Client:
     """
 
     on_cluster_port = came_for_replica = False
+    has_had_info = False
 
     def __init__(
         self,
@@ -526,6 +528,7 @@ class Clients:
     transactions_in_parts: int = 0  # on one group, and yet no step
     errors: Errors = field(default_factory=Errors)
     durations: Durations = field(default_factory=Durations)
+    info_cache: InfoCache = field(default_factory=InfoCache)
     slow_log: SlowLog = field(default_factory=SlowLog)
     # CLUSTER SLOTS and similar replies, encoded, while the epoch and the states of the members stay the same: with 30 nodes one
     # takes 20 ms and more, and after a failure every cluster client asks at once.

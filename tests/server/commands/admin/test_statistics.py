@@ -4,9 +4,11 @@ import hiredis
 import pytest
 from tests.core.tombstones.deletions import cluster_of, until
 from tests.server.fake import Connection, request
+from tests.server.terminals import SharedCluster
 
 from ringwise.server.commands.table import TABLE
 from ringwise.server.connection.clients import Clients
+from ringwise.server.monitoring.info_cache import BURST, REFILL_MS
 from ringwise.server.monitoring.slow_log import ENTRIES_A_TURN, SlowLog
 from ringwise.server.monitoring.statistics import CODES_MAX, NAMES_MAX, Errors
 
@@ -166,3 +168,22 @@ def test_the_histogram_of_a_command_is_cumulative(ask):
     for duration_s, count in ((0.001, 16), (0.000_1, 4)):
         ask.clients.durations.add("get", duration_s, count)
     assert ask("LATENCY HISTOGRAM GET set") == ["get", ["calls", 20, "histogram_usec", [128, 4, 1024, 20]]]
+
+
+def test_many_new_connections_share_a_recent_info():
+    site = SharedCluster()
+    site.add_user("shop", "~* +@all db=1")
+    site.admin("SET k v")
+    replies = [site.open()("INFO") for _ in range(2 * BURST)]
+    assert len(set(replies)) == BURST and "db0:keys=1" in replies[-1]
+    assert site.open()("INFO; INFO") not in replies and site.open()("INFO default") not in replies
+    assert "db0:" not in site.open(user="shop")("INFO")
+    assert "cluster_enabled:0" in site.open()("SELECT 2; INFO")
+    site.wait(REFILL_MS)
+    assert site.open()("INFO") not in replies
+
+
+def test_info_computes_only_the_sections_that_are_named():
+    site = SharedCluster(1)
+    site.clients_of(site.nodes[0]).usage = pytest.fail
+    assert "redis_version" in site.admin("INFO server replication")

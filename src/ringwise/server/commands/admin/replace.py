@@ -84,8 +84,7 @@ def under_replicated(node: Node) -> int:
     if document is None:
         return 0
     up = members_up(node)
-    copies = [len(up.intersection(replicas.serving)) for replicas in topology.sets]
-    shared, own = topology.owner_set[:SLOTS], topology.owner_set[SLOTS : topology.slots]
     wanted = document.copies(document.replicas)
-    short = sum(copies[number] < wanted for number in shared)
-    return short + sum(copies[number] < len(topology.sets[number].owners) for number in own)
+    shared = topology.slots_where(lambda replicas: len(up.intersection(replicas.serving)) < wanted)
+    own = topology.slots_where(lambda replicas: len(up.intersection(replicas.serving)) < len(replicas.owners))
+    return shared.count(1, 0, SLOTS) + own.count(1, SLOTS, topology.slots)

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import platform
 from collections import deque
+from collections.abc import Callable, Hashable
 from fnmatch import fnmatchcase
-from functools import partial
+from functools import cache, partial
 from itertools import islice
 from struct import calcsize
 from typing import Annotated
@@ -296,10 +297,14 @@ KEYSPACE_MS = 100.0  # that INFO waits for an estimate of keys
 
 def info(call: Call) -> None:
     """Sections as in Redis, with the fields that apply here and those that clients rely on."""
+    is_greeting, call.client.has_had_info = len(call.arguments) == 1 and not call.client.has_had_info, True
+    if is_greeting and (text := call.client.clients.info_cache.get(_variant(call), call.node.now.now_ms)):
+        call.answer(Verbatim(text))
+        return
     names = {name.decode("utf-8", "replace").lower() for name in call.arguments[1:]}
     names = names or {"default"}
     if not names & {"all", "default", "everything", "keyspace"}:
-        _answer_info(call, names)
+        _answer_info(call, is_greeting, names)
         return
     answered = False
 
@@ -307,25 +312,40 @@ def info(call: Call) -> None:
         nonlocal answered
         if not answered:
             answered = True
-            call.client.guarded(partial(_answer_info, call))(names)
+            call.client.guarded(partial(_answer_info, call, is_greeting))(names)
 
     call.node.key_counts.update(answer)
     if not answered:  # with a silent owner, INFO answers with the previous count
         call.node.after(KEYSPACE_MS, answer)
 
 
-def _answer_info(call: Call, names: set[str]) -> None:
+def _variant(call: Call) -> Hashable:
+    client = call.client
+    buckets = None if client.rights.buckets is None else tuple(client.rights.buckets)
+    return (
+        call.node.topology.epoch,
+        buckets,
+        client.mode,
+        client.on_cluster_port,
+        _offers_cluster_mode(call),
+    )
+
+
+def _answer_info(call: Call, is_greeting: bool, names: set[str]) -> None:
     sections = _sections(call)
     if names & {"all", "everything"}:
         names = set(sections)
     elif "default" in names:
         names = names | sections.keys() - {"commandstats"}
     parts = [
-        f"# {name.capitalize()}\r\n" + "".join(f"{field}:{value}\r\n" for field, value in fields.items())
+        f"# {name.capitalize()}\r\n" + "".join(f"{field}:{value}\r\n" for field, value in fields().items())
         for name, fields in sections.items()
         if name in names
     ]
-    call.answer(Verbatim("\r\n".join(parts)))
+    text = "\r\n".join(parts)
+    if is_greeting:
+        call.client.clients.info_cache.put(_variant(call), text, call.node.now.now_ms)
+    call.answer(Verbatim(text))
 
 
 def _bytes(name: str, size: int) -> dict[str, object]:
@@ -387,14 +407,15 @@ def _offers_cluster_mode(call: Call) -> bool:
     return call.client.on_cluster_port or call.node.bucket.label == call.client.rights.first_bucket
 
 
-def _sections(call: Call) -> dict[str, dict[str, object]]:
+def _sections(call: Call) -> dict[str, Callable[[], dict[str, object]]]:
+    """Returns a function for each section, so that a client pays only for those that it names."""
     node, clients = call.node, call.client.clients
     topology = node.topology
     up_s = max(0, node.now.wall_ms - clients.started_ms) // 1000
     members = topology.members.values()
-    usage, counted = clients.usage(), statistics.sections(call)
+    usage, counted = cache(clients.usage), cache(partial(statistics.sections, call))
     return {
-        "server": {
+        "server": lambda: {
             "redis_version": REDIS_VERSION,
             "redis_mode": call.client.mode,
             "ringwise_version": __version__,
@@ -408,36 +429,36 @@ def _sections(call: Call) -> dict[str, dict[str, object]]:
             "uptime_in_seconds": up_s,
             "uptime_in_days": up_s // 86400,
         },
-        "clients": {
+        "clients": lambda: {
             "connected_clients": len(clients.sessions),
             "maxclients": clients.connections_max,
             "blocked_clients": sum(each.is_blocked for each in clients.sessions.values()),
             "tracking_clients": len(node.tracking.trackers),
             **_blocking_keys(call),
         },
-        "memory": {
-            **_bytes("used_memory", usage.memory_bytes),
-            **_bytes("used_memory_rss", usage.memory_bytes),  # Python's allocations are not counted separately
-            **_bytes("used_memory_peak", usage.memory_peak_bytes),
-            **_bytes("total_system_memory", usage.machine_bytes),
+        "memory": lambda: {
+            **_bytes("used_memory", usage().memory_bytes),
+            **_bytes("used_memory_rss", usage().memory_bytes),  # Python's allocations are not counted separately
+            **_bytes("used_memory_peak", usage().memory_peak_bytes),
+            **_bytes("total_system_memory", usage().machine_bytes),
             "number_of_cached_scripts": len(node.scripts),
             **_bytes("maxmemory", 0),
             "maxmemory_policy": "noeviction",
             **{
                 f"bucket_{rules.label}": f"keys={keys},bytes={size},max_bytes={rules.max_mb << 20}"
-                for rules, keys, size in usage.memory_buckets
+                for rules, keys, size in usage().memory_buckets
                 if call.client.rights.uses_bucket(rules.label)
             },
         },
-        "persistence": {
+        "persistence": lambda: {
             "loading": 0,
             "rdb_bgsave_in_progress": 0,
             "aof_enabled": 1,
             "aof_rewrite_in_progress": 0,
-            "disk_bytes": usage.disk_bytes,
+            "disk_bytes": usage().disk_bytes,
         },
-        "stats": {
-            "evicted_keys": usage.evicted_keys,
+        "stats": lambda: {
+            "evicted_keys": usage().evicted_keys,
             "pubsub_channels": count_in_use(call, CHANNEL),
             "pubsub_patterns": count_in_use(call, PATTERN),
             "pubsubshard_channels": count_in_use(call, SHARD_CHANNEL),
@@ -447,15 +468,15 @@ def _sections(call: Call) -> dict[str, dict[str, object]]:
             "tracking_total_items": node.tracking.items,
             "tracking_total_prefixes": len(node.tracking.prefixes),
             "tracking_restarts": node.tracking.restarts,
-            **counted["stats"],
+            **counted()["stats"],
         },
-        "replication": {"role": "master", "connected_slaves": 0},
-        "cpu": {"used_cpu_sys": f"{usage.system_s:.6f}", "used_cpu_user": f"{usage.user_s:.6f}"},
-        "commandstats": counted["commandstats"],
-        "errorstats": counted["errorstats"],
-        "cluster": {"cluster_enabled": int(_offers_cluster_mode(call))},
-        "keyspace": _keyspace(call),
-        "ringwise": {
+        "replication": lambda: {"role": "master", "connected_slaves": 0},
+        "cpu": lambda: {"used_cpu_sys": f"{usage().system_s:.6f}", "used_cpu_user": f"{usage().user_s:.6f}"},
+        "commandstats": lambda: counted()["commandstats"],
+        "errorstats": lambda: counted()["errorstats"],
+        "cluster": lambda: {"cluster_enabled": int(_offers_cluster_mode(call))},
+        "keyspace": lambda: _keyspace(call),
+        "ringwise": lambda: {
             "node": node.name,
             "node_id": node.id.hex(),
             "cluster_id": topology.document.cluster.hex() if topology.document is not None else "",
@@ -470,7 +491,7 @@ def _sections(call: Call) -> dict[str, dict[str, object]]:
             **_hot_keys(call),
             **{
                 f"durations_{kind}": ",".join(f"{bound}={count:.0f}" for bound, count in buckets)
-                for kind, buckets in usage.durations.items()
+                for kind, buckets in usage().durations.items()
             },
             "stored_keys": node.key_counts.stored,
             "hints_waiting": node.hints.waiting,

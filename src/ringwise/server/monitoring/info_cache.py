@@ -1,0 +1,31 @@
+"""Recent replies to INFO, for programs that send it on each new connection, as WordPress's object cache does.
+
+A reply costs more than a connection, and its count of keys asks all members. A token bucket tells such programs from
+people and monitors, who get a new reply each time.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Hashable
+
+BURST = 10  # new replies in a row
+REFILL_MS = 2_000.0  # for one more. No reply is used for longer
+
+
+class InfoCache:
+    """A `variant` has all that a reply depends on and that must not be old, such as the rights of its client."""
+
+    def __init__(self) -> None:
+        self._replies: dict[Hashable, tuple[float, str]] = {}  # with the time when each was made
+        self._full_at_ms = 0.0  # when the bucket has all its tokens again
+
+    def get(self, variant: Hashable, now_ms: float) -> str | None:
+        """Returns None if the caller is to make a new reply."""
+        made_ms, text = self._replies.get(variant, (0.0, None))
+        has_token = self._full_at_ms - now_ms <= (BURST - 1) * REFILL_MS
+        return None if has_token or now_ms >= made_ms + REFILL_MS else text
+
+    def put(self, variant: Hashable, text: str, now_ms: float) -> None:
+        self._full_at_ms = min(max(self._full_at_ms, now_ms) + REFILL_MS, now_ms + BURST * REFILL_MS)
+        self._replies = {key: reply for key, reply in self._replies.items() if now_ms < reply[0] + REFILL_MS}
+        self._replies[variant] = now_ms, text
