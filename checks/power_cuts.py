@@ -5,11 +5,13 @@
 A machine starts, writes, loses power, and starts again on the same disk. A cut comes between two turns, inside an append, or
 right before or after a sync, also during a start. It leaves any prefix of the unsynced bytes of each file. Every second cut
 also loses blocks in the middle of them, as a disk does that reorders writes. Sometimes only the process dies, so that the next
-cut meets what it left unsynced. Each start checks:
+cut meets what it left unsynced. On Linux, three processes in four give the syncs that clients wait for to runtime/kernel_sync.py,
+whose system calls reach the simulated disk. Each start checks:
 
 * The node starts, and every key has a value that was written to it, or none.
 * A value that an earlier start has found is never lost.
 * `batch`, or only the process died: no acknowledged write is lost.
+* No acknowledged write is lost that has asked for a sync, as the vote on a linearizable key does.
 * `periodic`: the lost writes were acknowledged in the last two seconds. If syncs take longer than a second, they were
   acknowledged in two stretches of one second, because acknowledgements wait in between.
 """
@@ -24,12 +26,14 @@ from dataclasses import dataclass
 from functools import reduce
 from operator import xor
 
+from harness.simulated_kernel import DiskWithDescriptors, SimulatedKernel
+
 from ringwise.core.cluster.ring import ALL_SLOTS, slot_of
 from ringwise.core.data.keys import BUCKET_BYTES, BucketIncarnation, storage_key
 from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.peers.chunks import encode_chunk
 from ringwise.core.repair.merkle_tree import term
-from ringwise.sim.disk import Crash, PowerFailure, TornDisk
+from ringwise.sim.disk import Crash, PowerFailure
 from ringwise.sim.engine import Medium, ModelEngine
 from ringwise.sim.scheduler import Scheduler
 from ringwise.sim.worker import VirtualWorker
@@ -54,6 +58,7 @@ class Violation(Exception):
 @dataclass(slots=True)
 class Write:
     record: bytes
+    is_awaited: bool = False  # it asks for a sync in any mode
     position: int = 0  # of the log, behind the write
     acknowledged_ms: float | None = None
 
@@ -66,7 +71,8 @@ class Machine:
         self._counts = counts
         self._config = StoreConfig(mode, rng.choice((8_000, 1 << 20)), segment_bytes=rng.choice((600, 5_000, 1 << 20)))
         self._work_ms = rng.choice((2.0, 50.0, 300.0, SLOW_MS))
-        self._disk = TornDisk(rng, self._at_step)
+        self._awaited_share = rng.choice((0.0, 0.2))
+        self._disk = DiskWithDescriptors(rng, self._at_step)
         self._medium = Medium()
         self._writes = {row: [Write(b"")] for row in ROWS}  # the first one is what the last start has found
         self._steps_left = 0
@@ -88,6 +94,9 @@ class Machine:
                 place = "between turns"
             except Crash:
                 pass  # the planned end of this process
+            finally:
+                self._kernel.close()
+            self._counts["syncs by the kernel"] += self._kernel.submitted
             if rng.random() < 0.15:
                 disk.process_died()
                 continue
@@ -96,6 +105,7 @@ class Machine:
             disk.power_lost()
             self._lost_power = True
             self._counts.update(["cuts", f"cuts {place}"])
+            self._counts["cuts during a sync by the kernel"] += self._kernel.under_way
             cuts -= 1
         self._steps_left = 0
         self._start()
@@ -109,11 +119,22 @@ class Machine:
     def _start(self) -> None:
         rng, work_ms = self._rng, self._work_ms
         self._scheduler = scheduler = Scheduler()
-        worker = VirtualWorker(scheduler.after, rng, lambda: rng.uniform(0, work_ms), lambda: None)
+        worker, of_kernel = (
+            VirtualWorker(scheduler.after, rng, lambda: rng.uniform(0, work_ms), lambda: None) for _ in range(2)
+        )
+        self._kernel = SimulatedKernel(self._disk, of_kernel)
+        start_sync = self._kernel.start_sync if rng.random() < 0.75 else None
         try:
             identity = open_identity(self._disk, "n1", rng.randbytes)
             identity.check_log()
-            self._store = Store(self._disk, ModelEngine(self._medium), worker, self._config, lambda: scheduler.now_ms)
+            self._store = Store(
+                self._disk,
+                ModelEngine(self._medium),
+                worker,
+                self._config,
+                lambda: scheduler.now_ms,
+                start_sync=start_sync,
+            )
             identity.begin(self._store.position, rng.randbytes)
         except StorageError as error:
             raise Violation(f"the node does not start: {error}") from error
@@ -134,7 +155,7 @@ class Machine:
         for slot, rkey in rng.sample(ROWS, rng.randint(0, 2)):
             self._stamp += 1
             old = self._writes[slot, rkey][-1].record
-            write = Write(self._dots.put(old, self._value(), self._stamp))
+            write = Write(self._dots.put(old, self._value(), self._stamp), rng.random() < self._awaited_share)
             self._writes[slot, rkey].append(write)
             writes.append(write)
             store.put(slot, rkey, old[:8], write.record)
@@ -142,7 +163,9 @@ class Machine:
         position = store.append(chunks)
         # The rule of core/turn_end.py, which the simulator tests with whole nodes.
         for write in writes:
-            write.position = position if store.waits_for_sync else 0
+            write.position = position if store.waits_for_sync or write.is_awaited else 0
+            if write.is_awaited:
+                store.sync_soon()
         self._waiting += writes
         for write in self._waiting:
             if write.position <= store.synced:
@@ -168,6 +191,8 @@ class Machine:
             if record not in records:
                 raise Violation(f"{row[1]!r} has a wrong value, or an older one than at the last start")
             later = writes[records.index(record) + 1 :]
+            if any(write.is_awaited and write.acknowledged_ms is not None for write in later):
+                raise Violation(f"a write of {row[1]!r} is lost that was acknowledged after its sync")
             lost_ms += [write.acknowledged_ms for write in later if write.acknowledged_ms is not None]
             writes[:] = [Write(record)]
         self._counts["acknowledged writes lost"] += len(lost_ms)

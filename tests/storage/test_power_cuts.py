@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 from checks import power_cuts
 
+from ringwise.runtime.kernel_sync import KernelSync, _Context
 from ringwise.storage.log import commitlog, entries
 from ringwise.storage.log.commitlog import CommitLog, SyncMode
 from ringwise.storage.store import Store
@@ -25,12 +26,38 @@ FAULTS: dict[str, tuple[SyncMode, Any, str, str, str]] = {
     "syncs are rare": ("periodic", Store, "_sync_if_due", "SYNC_EVERY_MS", "3_000"),
     "nobody waits for a slow sync": ("periodic", Store, "_sync_if_due", "= now_ms >= self._sync_due_ms", "= False"),
 }
+if sys.platform == "linux":
+    FAULTS |= {
+        "the kernel gets no sync": ("periodic", _Context, "submit", "_IOCB_CMD_FDSYNC", "1"),
+        "the kernel syncs another file": (
+            "batch",
+            KernelSync,
+            "start",
+            "submit(file.descriptor)",
+            "submit(max(file._table))",
+        ),
+        "nobody waits for the kernel": (
+            "batch",
+            KernelSync,
+            "start",
+            "= file, done",
+            "= file, done; done.func.__self__.synced = done.args[0]",
+        ),
+        "a process leaves one sync out": (
+            "batch",
+            KernelSync,
+            "start",
+            "self._context)",
+            "self._context); done(None); return True",
+        ),
+    }
 
 
 @pytest.mark.parametrize("mode", power_cuts.MODES)
 def test_s3_power_cuts_lose_no_more_than_the_sync_mode_allows(mode: SyncMode) -> None:
     counts = power_cuts.run(mode, 50)
     assert counts["cuts"] == 50 and counts["torn ends"] and counts["flushes"]
+    assert counts["cuts during a sync by the kernel"] or sys.platform != "linux"
     assert bool(counts["acknowledged writes lost"]) == (mode == "periodic")
 
 

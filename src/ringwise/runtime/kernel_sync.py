@@ -42,12 +42,13 @@ _ONE = ctypes.c_long(1)
 class _Context:
     """The kernel's queue, for one sync at a time. It lasts as long as the process. All methods raise OSError."""
 
-    def __init__(self) -> None:
+    def __init__(self, syscall: Callable[..., int] | None) -> None:
         calls = _CALLS.get(os.uname().machine)
         if calls is None or sys.platform != "linux" or sys.maxsize < 2**32:
             raise OSError(errno.ENOSYS, os.strerror(errno.ENOSYS))
         self._calls = calls
-        self._syscall = ctypes.PyDLL(None, use_errno=True).syscall  # keeps the interpreter lock, since no call waits
+        # PyDLL keeps the interpreter lock, since no call waits.
+        self._syscall = syscall or ctypes.PyDLL(None, use_errno=True).syscall
         self._id = ctypes.c_ulong()
         self._request, self._event = map(ctypes.create_string_buffer, (_IOCB.size, _IO_EVENT.size))
         self._requests = (ctypes.c_void_p * 1)(ctypes.addressof(self._request))
@@ -77,8 +78,14 @@ class KernelSync:
     """Runs the syncs of one commit log. The end of a sync is an input of a turn."""
 
     def __init__(
-        self, loop: asyncio.AbstractEventLoop, enter_turn: Callable[[], None], fail: Callable[[BaseException], None]
+        self,
+        loop: asyncio.AbstractEventLoop,
+        enter_turn: Callable[[], None],
+        fail: Callable[[BaseException], None],
+        syscall: Callable[..., int] | None = None,
     ) -> None:
+        """`syscall` replaces that of the C library, for a simulated kernel."""
+        self._syscall = syscall
         self._loop, self._enter_turn, self._fail = loop, enter_turn, fail
         self._context: _Context | None = None
         self._is_off = False
@@ -92,7 +99,7 @@ class KernelSync:
             return False
         try:
             if self._context is None:
-                self._context = _Context()
+                self._context = _Context(self._syscall)
                 self._loop.add_reader(self._context.eventfd, self._finish, self._context)
             self._context.submit(file.descriptor)
         except OSError as error:
