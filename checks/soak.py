@@ -1,8 +1,10 @@
-"""Sessions that expire after a minute, for half an hour at half of capacity: memory, disk and p99 must stay flat.
+"""An hour of mixed load: memory, disk, p99, threads and open files must level off.
 
-    python -m checks.soak [--minutes 30] [--rate 5000] [--expiry 60] [--share 0.12] [-- OPTIONS OF THE NODES]
+    python -m checks.soak [--minutes 60] [--rate 5000] [--mixed-rate 10] [--expiry 60] [--share 0.12] [-- OPTIONS OF THE NODES]
 
-A third of the requests make a new session, and the others read one that is at most half as old as the expiry. The load is an open
+Scripts, locks, queues and short connections use a bounded set of keys (workloads/mixed.py). Sessions take half of the capacity.
+
+A third of their requests make a new session, and the others read one that is at most half as old as the expiry. That is an open
 loop (bench/openloop.py). Flat means that the last quarter of the run stays within `GROWTH_MAX` of the quarter before; steady
 growth from nothing would show as 1.33. Exits with 1 if it does not, or if a request fails.
 
@@ -15,9 +17,11 @@ result holds on a machine that has other work, or fewer cores than nodes. It nee
 
 import random
 import sys
+import time
 from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import partial
+from pathlib import Path
 from statistics import median
 
 from bench.openloop import LANES_PER_NODE, Load, best_rate, watch
@@ -25,11 +29,14 @@ from harness import servers
 from harness.clients import total
 from harness.dev_cluster import DevCluster
 from harness.latency import Histogram
+from harness.load import Load as Roles
 from harness.servers import System
 from harness.shares import cap_each
 from harness.trials import Parser, Trial
 
-GROWTH_MAX = {"memory": 1.1, "disk": 1.15, "p99": 1.5}  # peaks of the first two; the median of p99, which is noisy
+from checks.workloads.mixed import Mixed
+
+GROWTH_MAX = {"memory": 1.1, "disk": 1.15, "p99": 1.5, "threads": 1.1, "files": 1.1}
 CAPACITY_SECONDS = 90  # of which the second half counts
 LANES = LANES_PER_NODE * servers.NODES
 VALUE_BYTES = 100
@@ -60,11 +67,14 @@ class Sessions:
 
 @dataclass(frozen=True)
 class Line:
-    """A minute of the run: the peaks of memory and disk, in MB of all nodes, and p99 in ms."""
+    """A minute of the run: the peaks of memory and disk, in MB of all nodes, p99 in ms, and the medians of threads and
+    open files."""
 
     memory: float
     disk: float
     p99: float
+    threads: float
+    files: float
 
 
 def growth(lines: Sequence[Line]) -> dict[str, float]:
@@ -75,7 +85,14 @@ def growth(lines: Sequence[Line]) -> dict[str, float]:
         "memory": max(line.memory for line in last) / max(line.memory for line in before),
         "disk": max(line.disk for line in last) / max(line.disk for line in before),
         "p99": median(line.p99 for line in last) / median(line.p99 for line in before),
+        "threads": max(line.threads for line in last) / max(line.threads for line in before),
+        "files": max(line.files for line in last) / max(line.files for line in before),
     }
+
+
+def entries(system: System, folder: str) -> int:
+    """Counts the entries of this folder in /proc, for all nodes."""
+    return sum(1 for pid in system.pids for _ in Path(f"/proc/{pid}/{folder}").iterdir())
 
 
 def cluster(trial: Trial, share: float, options: Sequence[str]) -> System:
@@ -97,32 +114,55 @@ def capacity(trial: Trial, share: float, options: Sequence[str]) -> float:
     return lasting
 
 
-def soak(trial: Trial, minutes: float, rate: float | None, expiry: int, share: float, options: Sequence[str]) -> None:
+def soak(
+    trial: Trial,
+    minutes: float,
+    rate: float | None,
+    expiry: int,
+    share: float,
+    options: Sequence[str],
+    mixed_rate: float,
+) -> None:
     seconds = max(4, round(minutes * 60))
     line_seconds = min(60, seconds // 4)
     lines: list[Line] = []
-    sizes: list[tuple[float, float]] = []
+    sizes: list[tuple[float, ...]] = []
     rate = rate or round(capacity(trial, share, options) / 2)
     system = cluster(trial, share, options)
     load = Load(Sessions(expiry, rate), rate, seconds)
     load.behind_max = rate * expiry / 2  # later reads would find their sessions expired
 
+    clock_offset_s = time.time() - time.monotonic()
+
     def look(second: int) -> None:
-        sizes.append((system.rss_bytes() / 1e6, servers.disk_bytes(trial.directory) / 1e6))
+        nonlocal clock_offset_s
+        earlier_s, clock_offset_s = clock_offset_s, time.time() - time.monotonic()
+        if (jump_s := clock_offset_s - earlier_s) > 1:
+            print(f"The clock of this machine has jumped by {jump_s:.1f} s, so sessions expire early.", flush=True)
+        sizes.append(
+            (
+                system.rss_bytes() / 1e6,
+                servers.disk_bytes(trial.directory) / 1e6,
+                entries(system, "task"),
+                entries(system, "fd"),
+            )
+        )
         if second % line_seconds:
             return
         latencies, load.latencies = load.latencies, Histogram()
-        line = Line(max(memory for memory, _ in sizes), max(disk for _, disk in sizes), latencies.percentile_ms(99))
+        memory, disk, threads, files = zip(*sizes, strict=True)
+        line = Line(max(memory), max(disk), latencies.percentile_ms(99), median(threads), median(files))
         lines.append(line)
         sizes.clear()
         served = f"{latencies.total() / line_seconds:9,.0f} {latencies.percentile_ms(50):7.1f} {line.p99:7.1f}"
         waiting = max(0, (second - expiry) * rate / 3 - total(system.ports, "reaped"))
-        held = f"{line.memory:9,.0f} {line.disk:7,.0f} {waiting:11,.0f}"
+        held = f"{line.memory:9,.0f} {line.disk:7,.0f} {line.threads:7.0f} {line.files:5.0f} {waiting:11,.0f}"
         print(f"{second / 60:6.1f} {served} {held} {load.failures:6}", flush=True)
 
     print(f"{rate:,.0f} requests a second" + (f"; each node has {share:.0%} of a core" if share else ""))
-    print("minute  served/s  p50 ms  p99 ms memory MB disk MB uncollected failed", flush=True)
-    watch(load, system.ports, look)
+    print("minute  served/s  p50 ms  p99 ms memory MB disk MB threads files uncollected failed", flush=True)
+    with Roles(Mixed(trial, system.ports).roles if mixed_rate else (), rate=mixed_rate):
+        watch(load, system.ports, look)
     found = growth(lines)
     rows = [[name, f"{found[name]:.2f}", f"{most:.2f}"] for name, most in GROWTH_MAX.items()]
     trial.table("Growth", ("", "last quarter ÷ the one before", "at most"), rows)
@@ -132,7 +172,8 @@ def soak(trial: Trial, minutes: float, rate: float | None, expiry: int, share: f
 
 if __name__ == "__main__":
     parser = Parser(__doc__)
-    parser.add_argument("--minutes", type=float, default=30.0)
+    parser.add_argument("--minutes", type=float, default=60.0)
+    parser.add_argument("--mixed-rate", type=float, default=10.0, help="rounds a second of each mixed client; 0: none")
     parser.add_argument("--rate", type=float, help="requests a second (default: half of the capacity, measured first)")
     parser.add_argument("--expiry", type=int, default=60, help="of a session, in seconds")
     parser.add_argument("--share", type=float, default=0.0, help="of a core for each node (default: no cap)")

@@ -5,11 +5,15 @@ from checks.soak import GROWTH_MAX, LANES, Line, Sessions, growth
 
 
 def test_steady_growth_is_not_flat_but_a_sawtooth_is():
-    leaking = growth([Line(300 + 20 * minute, 10 * minute, 5) for minute in range(1, 31)])
-    assert leaking["memory"] > GROWTH_MAX["memory"] and leaking["disk"] > GROWTH_MAX["disk"]
-    assert set(growth([Line(300 + 50 * (minute % 3), 10 + 90 * (minute % 5), 5) for minute in range(30)]).values()) == {
-        1
-    }
+    leaking = growth(
+        [Line(300 + 20 * minute, 10 * minute, 5, 30 + minute, 100 + 3 * minute) for minute in range(1, 31)]
+    )
+    assert all(leaking[name] > GROWTH_MAX[name] for name in ("memory", "disk", "threads", "files"))
+    assert set(
+        growth(
+            [Line(300 + 50 * (minute % 3), 10 + 90 * (minute % 5), 5, 30, 100 + minute % 4) for minute in range(30)]
+        ).values()
+    ) == {1}
 
 
 def test_a_session_is_read_over_its_connection_before_half_of_its_time():
