@@ -1,7 +1,8 @@
-# One command each. Everything lives in .venv; only make and Python 3.11+ with venv are needed.
+# One command each. Everything lives in .venv; only make and Python 3.11 to 3.14 with venv are needed.
 # A command that is repeated costs nothing: set-up is redone only when its inputs change.
 
-PYTHON ?= python3
+# Without PYTHON, scripts/make-venv looks for a supported one.
+PYTHON ?=
 VENV   := .venv
 BIN    := $(VENV)/bin
 SEEDS  ?= 200
@@ -9,7 +10,7 @@ SEEDS  ?= 200
 ROTATION ?= $(shell git rev-parse --short=7 HEAD 2>/dev/null || echo 0)
 INSTALL := $(BIN)/python scripts/install.py
 # One worker runs a whole file, so that the file starts its cluster once. Tests of real nodes often wait, hence the extra worker.
-WORKERS ?= $(shell $(PYTHON) -c 'import os; print(min(os.cpu_count() + 1, 12))')
+WORKERS ?= $(shell $(BIN)/python -c 'import os; print(min(os.cpu_count() + 1, 12))')
 # Simulator histories depend on Python's hash seed. `python -m ringwise.sim` uses 0, too.
 PYTEST  = PYTHONHASHSEED=0 $(BIN)/pytest -n $(WORKERS) --dist loadfile --no-loadscope-reorder --max-worker-restart=0
 
@@ -39,7 +40,7 @@ help:
 	@echo "make hostile  what clients see while others do their worst (about fifteen minutes)"
 	@echo "make overload  three times the capacity, for a minute; needs root, or ARGS='--share 0'"
 	@echo "make script-checks  how long other clients wait during large and slow scripts; needs a quiet machine"
-	@echo "make soak     whether memory, disk and p99 stay flat while sessions expire (over half an hour)"
+	@echo "make soak     whether memory, threads, files, disk and p99 level off under a mixed load (over an hour)"
 	@echo "make libraries  whether libraries of five languages give the same results as on Redis; ARGS='--only rq' chooses"
 	@echo "make task-queues  Celery, dramatiq, RQ and BullMQ while nodes fail; ARGS='--only rq' chooses"
 	@echo "make redis-suite REDIS_SOURCE=FOLDER   Redis's own tests, from the source of Redis 7.2.6"
@@ -53,13 +54,7 @@ help:
 setup: $(VENV)/.setup
 
 $(BIN)/python:
-	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null || { \
-	  echo "Ringwise needs Python 3.11 or newer, and '$(PYTHON)' is $$($(PYTHON) --version 2>&1 || echo missing);" \
-	       "name another one: make PYTHON=python3.12" >&2; exit 1; }
-	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info >= (3, 15))' || \
-	  echo "rocksdict and lmdb may have no wheels for this Python yet. Then pip needs Rust and clang; or use: make PYTHON=python3.14" >&2
-	@$(PYTHON) -m venv $(VENV) || { rm -rf $(VENV); \
-	  echo "'$(PYTHON)' cannot make a virtual environment; on Debian and Ubuntu: apt-get install python3-venv" >&2; exit 1; }
+	@scripts/make-venv $(VENV) $(PYTHON)
 
 $(VENV)/.setup: pyproject.toml constraints.txt | $(BIN)/python
 	@echo "Installing Ringwise into $(VENV)"
@@ -101,7 +96,7 @@ slow-programs: test-programs
 	  default-jdk-headless maven nodejs npm golang-go gcc libc6-dev
 
 # Most of these tests wait for real nodes, so more of them run side by side.
-test-slow: WORKERS = $(shell $(PYTHON) -c 'import os; print(min(2 * os.cpu_count() + 1, 12))')
+test-slow: WORKERS = $(shell $(BIN)/python -c 'import os; print(min(2 * os.cpu_count() + 1, 12))')
 test-slow: test-bytecode slow-programs
 	$(PYTEST) --left-out --rotation $(ROTATION) -m 'not alone'
 	$(BIN)/pytest --left-out -m alone
