@@ -230,7 +230,8 @@ def import_(
             else:
                 warnings += _run(importer, cluster, buckets, compare_only)
             if is_redis:
-                warnings += [warning for warning in redis.warnings() if warning not in warnings]
+                at_end = redis.warnings(follower.status().source_problem if follow else "")
+                warnings += [warning for warning in at_end if warning not in warnings]
     except OSError as error:
         raise TransferError(f"{journal_path if is_redis else origin}: {error.strerror}") from error
     except sqlite3.Error as error:

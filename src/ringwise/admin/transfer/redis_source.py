@@ -90,11 +90,11 @@ class RedisSource:
         self.router.open()
         return self.warnings()
 
-    def warnings(self) -> list[str]:
-        """About data that the import misses."""
+    def warnings(self, problem: str = "") -> list[str]:
+        """Names data that the import misses. A `problem` of the replication during the last reads counts even if it is over."""
         warnings = []
         infos = self._infos()
-        if problem := self.replication().problem:
+        if problem := problem or self.replication().problem:
             warnings.append(f"{problem}, so its data may be old; import from the primary")
         if self.router.may_have_missed_keys:
             warnings.append("slots of Redis kept moving or had no primary, so keys may be missing; import again")
