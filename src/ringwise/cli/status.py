@@ -126,8 +126,8 @@ def _print(cluster: ClusterStatus) -> None:
         click.echo(line)
     if cluster.worth_regrouping:
         click.echo(
-            f"{cluster.owner_sets:,} sets of owners: with fewer, three failed nodes would lose keys less often; "
-            "see 'ringwise plan --regroup'"
+            f"{cluster.owner_sets:,} sets of owners: with fewer, requests would cost less, and three failed nodes "
+            "would lose keys less often; see 'ringwise plan --regroup'"
         )
     if cluster.change is not None:
         click.echo(f"change under way: {cluster.change}")

@@ -53,7 +53,7 @@ def test_any_grown_cluster_gets_few_sets_and_stays_even_and_apart(seed):
     check_balance(members, after, copies)
     usual = count * 12 / (copies * (copies - 1))
     assert count_sets(members, after) <= (usual + count) / (0.75 if after == before else 1)
-    assert moved(before, after) <= 0.45 * copies * SLOTS
+    assert moved(before, after) <= (0.55 if hosts == copies else 0.45) * copies * SLOTS  # Aligned sets are fewer.
     if is_worth_regrouping(members, copies, before):
         assert count_sets(members, after) <= count_sets(members, before) / 2
     assert not is_worth_regrouping(members, copies, after)

@@ -12,6 +12,7 @@ from typing import NamedTuple
 from ringwise.core.cluster.document import Document, Member, NodeId
 from ringwise.core.cluster.document_changes import ChangeRefused, join, plan_owners
 from ringwise.core.cluster.loss_chance import loss_chance
+from ringwise.core.cluster.machines import machine_of
 from ringwise.core.cluster.placement import Owners, by_datacenter, fair_shares
 from ringwise.core.cluster.regrouping import count_sets, regrouped_owners
 from ringwise.core.cluster.ring import SLOTS
@@ -89,11 +90,13 @@ def _compare(document: Document, changed: Document, after: Owners) -> Preview:
     present, members = ([member for member in each.members if member.weight] for each in (document, changed))
     before = document.owners()
     names = {member.id: member.name for member in changed.members}
+    machines = {member.id: machine_of(member) for member in (*document.members, *changed.members)}
     moves: Counter[tuple[str, str]] = Counter()
     slots: Counter[str] = Counter()
     for (earlier, later), count in Counter(zip(before, after, strict=True)).items():
-        givers = [names[owner] for owner in earlier if owner not in later]
-        receivers = [names[owner] for owner in later if owner not in earlier]
+        # As in the moves themselves, a copy stays on its machine if all machines keep theirs.
+        givers = [names[owner] for owner in sorted(earlier, key=machines.__getitem__) if owner not in later]
+        receivers = [names[owner] for owner in sorted(later, key=machines.__getitem__) if owner not in earlier]
         for giver, receiver in zip([""] * (len(receivers) - len(givers)) + givers, receivers, strict=False):
             moves[giver, receiver] += count
         for owner in later:

@@ -13,6 +13,8 @@ A cluster that begins with many members plans a few *sets* of owners in this way
 "Copysets", 2013). So a node shares its slots with about a dozen others: its frames are fuller, and three nodes that fail are
 rarely the owners of a slot. One that has grown gets there by regrouping.py.
 
+If machines run several members, the first plan and a regrouping are made for the machines, and alignment.py divides their slots.
+
 Invariants
 - The owners of a slot are distinct. Its copies are spread over racks, and in a rack over hosts, as evenly as possible
   (`copies_per_rack_and_host`).
@@ -33,6 +35,7 @@ from math import ceil, floor
 
 from msgspec import structs
 
+from ringwise.core.cluster.alignment import Alignment
 from ringwise.core.cluster.copies import Copies, copies_in
 from ringwise.core.cluster.document import Member, NodeId
 from ringwise.core.cluster.machines import machine_of
@@ -86,10 +89,7 @@ def _plan_datacenter(
     if previous is None:  # the simulator forms the same few clusters again and again
         planned = _first_plan(tuple(structs.replace(each, id=b"", port=0) for each in members), copies, slots)
     else:
-        planner = _Planner(members, copies, slots)
-        planner.keep(previous)
-        planner.walk(_bounds(planner.shares, 0)[1])
-        planned = planner.result()
+        planned = _from_previous(members, copies, previous, slots)
     return _with_ids(members, planned)
 
 
@@ -100,29 +100,68 @@ def _with_ids(members: Sequence[Member], planned: Sequence[tuple[int, ...]]) -> 
 
 @lru_cache(maxsize=32)
 def _first_plan(members: Sequence[Member], copies: int, slots: int) -> list[tuple[int, ...]]:
+    wants_sets = len(members) >= SETS_FROM_MEMBERS
+    if not can_align(members, copies):
+        return _from_scratch(members, copies, slots, wants_sets)
+    alignment = Alignment(members)
+    return _evened(members, copies, alignment.divide(_from_scratch(alignment.machines, copies, slots, wants_sets)))
+
+
+def _from_scratch(members: Sequence[Member], copies: int, slots: int, wants_sets: bool) -> list[tuple[int, ...]]:
     planner = _Planner(members, copies, slots)
     most = _rounded(members, planner.shares)
-    if len(members) >= SETS_FROM_MEMBERS and _has_room_for_sets(members, copies, slots):
-        planner.fill_from(_first_plan(members, copies, count_of_sets(members, copies)), most)
+    if wants_sets and _has_room_for_sets(members, copies, slots):
+        planner.fill_from(_from_scratch(members, copies, count_of_sets(members, copies), False), most)
     planner.walk(most)
+    return planner.result()
+
+
+def _from_previous(
+    members: Sequence[Member], copies: int, previous: Sequence[tuple[NodeId, ...]], slots: int
+) -> list[tuple[int, ...]]:
+    planner = _Planner(members, copies, slots)
+    planner.keep(previous)
+    planner.walk(_bounds(planner.shares, 0)[1])
+    return planner.result()
+
+
+def _evened(members: Sequence[Member], copies: int, lists: Sequence[Sequence[int]]) -> list[tuple[int, ...]]:
+    """Corrects shares that were rounded twice: for a machine, and for its processes."""
+    planner = _Planner(members, copies, len(lists))
+    for empty, nodes in zip(planner.lists, lists, strict=True):
+        for position, node in enumerate(nodes):
+            planner.place(empty, position, node)
     return planner.result()
 
 
 def plan_in_sets(members: Sequence[Member], copies: int, present: Owners) -> Owners | None:
     """A table of few sets for one data centre, which are mostly those that have the most slots now. The order of its lists has
     nothing to do with `present`. None if these members cannot have few sets."""
+    if can_align(members, copies):
+        alignment = Alignment(members)
+        machines, held = alignment.machines, alignment.of_machines(present)
+        table = _from_largest_sets(machines, copies, held) or _from_previous(machines, copies, held, len(held))
+        return _with_ids(members, _evened(members, copies, alignment.divide(table)))
+    planned = _from_largest_sets(members, copies, present)
+    return _with_ids(members, planned) if planned else None
+
+
+def _from_largest_sets(members: Sequence[Member], copies: int, present: Owners) -> list[tuple[int, ...]] | None:
     if not _has_room_for_sets(members, copies, len(present)):
         return None
     count = count_of_sets(members, copies)
     largest = [nodes for nodes, _ in Counter(tuple(sorted(nodes)) for nodes in present).most_common(count)]
-    sets = _Planner(members, copies, count)
-    sets.keep(largest + [()] * (count - len(largest)))
-    sets.walk(_bounds(sets.shares, 0)[1])
     planner = _Planner(members, copies, len(present))
     most = _rounded(members, planner.shares)
-    planner.fill_from(sets.result(), most)
+    planner.fill_from(_from_previous(members, copies, largest + [()] * (count - len(largest)), count), most)
     planner.walk(most)
-    return _with_ids(members, planner.result())
+    return planner.result()
+
+
+def can_align(members: Sequence[Member], copies: int) -> bool:
+    """Returns whether some machine has several members, and none needs two copies of a slot."""
+    has_processes = len(set(_hosts(members))) < len(members)
+    return copies > 1 and has_processes and copies_per_rack_and_host(members, copies)[1] == 1
 
 
 def count_of_sets(members: Sequence[Member], copies: int) -> int:

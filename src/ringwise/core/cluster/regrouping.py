@@ -18,6 +18,7 @@ from itertools import combinations
 
 from msgspec import structs
 
+from ringwise.core.cluster.alignment import Alignment
 from ringwise.core.cluster.copies import Copies, copies_in
 from ringwise.core.cluster.document import Document, Member, PreferenceList
 from ringwise.core.cluster.document_changes import ChangeRefused, plan_owners
@@ -25,6 +26,7 @@ from ringwise.core.cluster.placement import (
     SETS_FROM_MEMBERS,
     Owners,
     by_datacenter,
+    can_align,
     can_have_sets,
     count_of_sets,
     owners_among,
@@ -67,10 +69,8 @@ def regrouped_owners(document: Document) -> Owners:
         return planned
     for local in by_datacenter(document.members).values():
         copies = copies_in(document.replicas, local[0].dc)
-        if 1 < copies < len(local) and not can_have_sets(local, copies):
-            raise ChangeRefused(
-                f"few sets of owners need {copies} racks; or no racks, and 1 or {copies} hosts, or one for each member"
-            )
+        if 1 < copies < len(local) and not (can_have_sets(local, copies) or can_align(local, copies)):
+            raise ChangeRefused(f"few sets of owners need {copies} racks; or no racks, and 1 host or at least {copies}")
     raise ChangeRefused("the cluster has few sets of owners already")
 
 
@@ -96,15 +96,30 @@ def count_sets(members: Sequence[Member], owners: Iterable[PreferenceList]) -> i
 
 
 def is_worth_regrouping(members: Sequence[Member], replicas: Copies, owners: Iterable[PreferenceList]) -> bool:
-    """Whether a data centre is large, and would lose at least half of its sets. This plans nothing, so it is quick."""
+    """Returns whether a data centre is large or has machines with several members, and would lose at least half of its sets.
+    This plans nothing, so it is quick."""
     lists = list(set(owners))
     for datacenter, local in by_datacenter(members).items():
-        copies = copies_in(replicas, datacenter)
-        if len(local) >= SETS_FROM_MEMBERS and can_have_sets(local, copies):
-            most = count_of_sets(local, copies) + len(local)
-            if count_sets(local, lists) > 2 * most:
-                return True
+        most = _sets_after_regrouping(local, min(copies_in(replicas, datacenter), len(local)), lists)
+        if most and count_sets(local, lists) > 2 * most:
+            return True
     return False
+
+
+def _sets_after_regrouping(members: Sequence[Member], copies: int, lists: Owners) -> int | None:
+    """Returns an estimate for one data centre, or None if fewer sets are of no use there."""
+    if can_align(members, copies) and all(member.weight for member in members):
+        alignment = Alignment(members)
+        machines = alignment.machines
+        if len(machines) == copies:
+            return alignment.parts
+        sets = len(_sets(alignment.of_machines(owners_among(lists, members))))
+        if can_have_sets(machines, copies):
+            sets = min(sets, count_of_sets(machines, copies) + len(machines))
+        return sets * alignment.parts + len(members) // 2  # Rounding leaves some sets of a few slots.
+    if len(members) >= SETS_FROM_MEMBERS and can_have_sets(members, copies):
+        return count_of_sets(members, copies) + len(members)
+    return None
 
 
 def _check_size(present: Owners, planned: Owners) -> None:
