@@ -165,14 +165,15 @@ def _connected(port: int, bucket: int) -> socket.socket:
 
 
 async def _drive(
-    requests: Sequence[tuple[int, Iterator[bytes]]], total: int, kind: Kind, connections: int
+    requests: Sequence[tuple[int | socket.socket, Iterator[bytes]]], total: int, kind: Kind, connections: int
 ) -> tuple[_Run, float, list[int]]:
     loop = asyncio.get_running_loop()
     run = _Run(total, kind)
     lanes = []
     for number in range(connections):
-        port, own = requests[number % len(requests)]
-        _, lane = await loop.create_connection(partial(_Lane, run, own), sock=_connected(port, kind.bucket))
+        target, own = requests[number % len(requests)]
+        sock = _connected(target, kind.bucket) if isinstance(target, int) else target.dup()
+        _, lane = await loop.create_connection(partial(_Lane, run, own), sock=sock)
         lanes.append(lane)
     gc.collect()
     gc.disable()  # a collection over hundreds of thousands of request objects would be charged to the server as latency
@@ -206,8 +207,13 @@ def measure(
     )
 
 
-def measure_all(ports: Sequence[int], kind: Kind, commands: Sequence[bytes], connections: int = 50) -> Measured:
-    """These commands, each with what the kind has behind it, as fast as the connections get their answers."""
+def measure_all(
+    ports: Sequence[int | socket.socket], kind: Kind, commands: Sequence[bytes], connections: int = 50
+) -> Measured:
+    """These commands, each with what the kind has behind it, as fast as the connections get their answers.
+
+    A connected socket may stand in the place of a port. It stays open.
+    """
     prepared = iter([each + kind.suffix for each in commands])
     return _measured(*uvloop.run(_drive([(port, prepared) for port in ports], len(commands), kind, connections)))
 

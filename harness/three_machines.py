@@ -26,10 +26,19 @@ POLL_S = 0.5  # the questions are a load of their own
 class ThreeMachines:
     """A formed cluster. Make it before any thread (harness/network.py). Its methods raise BenchmarkError."""
 
-    def __init__(self, trial: Trial, processes: int, *options: str, program: Path = RINGWISE) -> None:
-        self.network = Network(trial, len(MACHINES))
+    def __init__(
+        self,
+        trial: Trial,
+        processes: int,
+        *options: str,
+        program: Path = RINGWISE,
+        network: Network | None = None,
+        hosts_before: int = 0,
+    ) -> None:
+        """Several clusters share a `network`, in which each has the three hosts that follow `hosts_before`."""
+        self.network, self._hosts_before = network or Network(trial, len(MACHINES)), hosts_before
         self.processes = processes
-        self._trial, self._options, self._program = trial, options, program
+        self._trial, self._options, self.program = trial, options, program
         self._supervisors: dict[int, Process] = {}
         for machine in MACHINES:
             self.start(machine)
@@ -38,14 +47,18 @@ class ThreeMachines:
             until(lambda: _holds(lambda: client.set("formed", 1)), "the cluster takes writes")
         self.until_all(lambda info: info["formed"], "the cluster is formed")
 
+    def address(self, machine: int) -> str:
+        return address_of(self._hosts_before + machine)
+
     def directory(self, machine: int) -> Path:
-        return self._trial.directory / f"machine{machine}"
+        return self._trial.directory / f"machine{self._hosts_before + machine}"
 
     def start(self, machine: int) -> None:
-        words = [*self.network.inside(machine), self._program, "serve", "--insecure", "--host", address_of(machine)]
+        words = [*self.network.inside(self._hosts_before + machine), self.program, "serve"]
+        words += ["--insecure", "--host", self.address(machine)]
         words += ["--data-dir", self.directory(machine), "--processes", self.processes]
         words += ["--expect", len(MACHINES) * self.processes, *self._options]
-        words += [word for seed in MACHINES for word in ("--join", f"{address_of(seed)}:{PEER_PORT}")]
+        words += [word for seed in MACHINES for word in ("--join", f"{self.address(seed)}:{PEER_PORT}")]
         self._supervisors[machine] = Process(words, self.directory(machine).with_suffix(".log"))
         self._trial.callback(self._supervisors[machine].stop)
 
@@ -59,23 +72,23 @@ class ThreeMachines:
 
     def client(self, machine: int) -> redis.Redis:
         """Returns a client of the shared port. The system gives each connection to any of the processes."""
-        return client_of(PORT, host=address_of(machine))
+        return client_of(PORT, host=self.address(machine))
 
     def process_clients(self, machine: int) -> list[redis.Redis]:
         """Returns a client for each process of the machine."""
-        return [client_of(CLUSTER_PORT + each, host=address_of(machine)) for each in range(self.processes)]
+        return [client_of(CLUSTER_PORT + each, host=self.address(machine)) for each in range(self.processes)]
 
     def infos(self, *machines: int) -> list[dict[str, Any]]:
         """Returns the INFO of each process of these machines, or of all that run. Raises RedisError."""
         return [
-            call(CLUSTER_PORT + each, "INFO", "server", "memory", "ringwise", host=address_of(machine))
+            call(CLUSTER_PORT + each, "INFO", "server", "memory", "ringwise", host=self.address(machine))
             for machine in machines or self._supervisors
             for each in range(self.processes)
         ]
 
     def ringwise(self, *words: str, code: int = 0) -> str:
         """Runs a command against the first machine, and returns its output. It must end with `code`."""
-        line = [self._program, *words, "--host", address_of(1)]
+        line = [self.program, *words, "--host", self.address(1)]
         done = subprocess.run(line, capture_output=True, text=True, timeout=PATIENCE_S, check=False)
         if done.returncode != code:
             raise BenchmarkError(f"ringwise {words[0]} has ended with {done.returncode}: {done.stdout}{done.stderr}")
@@ -87,7 +100,7 @@ class ThreeMachines:
         took_s = self.until_all(
             lambda info: info["members_up"] == count and not info["filling_members"], f"{count} members serve"
         )
-        hosts = [*map(address_of, self._supervisors)]
+        hosts = [*map(self.address, self._supervisors)]
         return took_s + self.until(
             lambda: all(call(PORT, "PING", host=each) for each in hosts), "the shared ports are open"
         )
