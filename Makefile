@@ -19,7 +19,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
-.PHONY: help docs setup up check test test-slow long lint test-programs slow-programs ci-setup test-bytecode bench big cost chaos long-outage sync-cost grow hostile overload script-checks soak libraries task-queues redis-suite install-checks release-fixture deploy-checks sim spread mutants clean
+.PHONY: help docs setup up check test test-slow long lint test-programs slow-programs ci-setup test-bytecode bench big cost chaos machine-checks long-outage sync-cost grow hostile overload script-checks soak libraries task-queues redis-suite install-checks release-fixture deploy-checks sim spread mutants clean
 
 help:
 	@echo "make up       set-up, then a three-node cluster on this machine"
@@ -34,6 +34,7 @@ help:
 	@echo "make big      three nodes with 1 and 10 million keys, far more than their memory; needs root (hours)"
 	@echo "make cost     instructions of each operation, beside the last release (two minutes); ROWS='SET GET' chooses"
 	@echo "make chaos    what clients see while a node fails, eight ways (about ten minutes)"
+	@echo "make machine-checks  three machines get more processes and regroup; then ten kills of a machine (about four minutes)"
 	@echo "make long-outage  sessions, locks and a queue while a machine is dead for twenty minutes"
 	@echo "make sync-cost  the processor time of a refill and of a return after an outage, beside 0.6.0 (about an hour)"
 	@echo "make grow     what clients notice while members join, leave and lose a disk (about four minutes)"
@@ -122,6 +123,11 @@ big: $(VENV)/.test
 
 chaos: $(VENV)/.test
 	$(BIN)/python -m checks.chaos
+
+machine-checks: $(VENV)/.test
+	@scripts/debian-packages iproute2
+	$(BIN)/python -m checks.aligning
+	$(BIN)/python -m checks.machine_kills
 
 long-outage: $(VENV)/.test
 	@scripts/debian-packages iproute2

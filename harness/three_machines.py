@@ -40,6 +40,7 @@ class ThreeMachines:
         self.processes = processes
         self._trial, self._options, self.program = trial, options, program
         self._supervisors: dict[int, Process] = {}
+        self._counts: dict[int, int] = {}  # the processes with which each machine has started
         for machine in MACHINES:
             self.start(machine)
         self.wait_for_members()
@@ -54,6 +55,8 @@ class ThreeMachines:
         return self._trial.directory / f"machine{self._hosts_before + machine}"
 
     def start(self, machine: int) -> None:
+        """Starts it with the present `program` and `processes`."""
+        self._counts[machine] = self.processes
         words = [*self.network.inside(self._hosts_before + machine), self.program, "serve"]
         words += ["--insecure", "--host", self.address(machine)]
         words += ["--data-dir", self.directory(machine), "--processes", self.processes]
@@ -61,6 +64,9 @@ class ThreeMachines:
         words += [word for seed in MACHINES for word in ("--join", f"{self.address(seed)}:{PEER_PORT}")]
         self._supervisors[machine] = Process(words, self.directory(machine).with_suffix(".log"))
         self._trial.callback(self._supervisors[machine].stop)
+
+    def stop(self, machine: int) -> None:
+        self._supervisors.pop(machine).end(signal.SIGTERM)
 
     def kill(self, machine: int) -> None:
         """Kills the supervisor and its nodes. The supervisor is stopped first, so that it restarts none."""
@@ -76,14 +82,14 @@ class ThreeMachines:
 
     def process_clients(self, machine: int) -> list[redis.Redis]:
         """Returns a client for each process of the machine."""
-        return [client_of(CLUSTER_PORT + each, host=self.address(machine)) for each in range(self.processes)]
+        return [client_of(CLUSTER_PORT + each, host=self.address(machine)) for each in range(self._counts[machine])]
 
     def infos(self, *machines: int) -> list[dict[str, Any]]:
         """Returns the INFO of each process of these machines, or of all that run. Raises RedisError."""
         return [
             call(CLUSTER_PORT + each, "INFO", "server", "memory", "ringwise", host=self.address(machine))
             for machine in machines or self._supervisors
-            for each in range(self.processes)
+            for each in range(self._counts[machine])
         ]
 
     def ringwise(self, *words: str, code: int = 0) -> str:
@@ -96,7 +102,7 @@ class ThreeMachines:
 
     def wait_for_members(self) -> float:
         """Waits until each member that runs has its data, and reaches exactly the others that run. Returns the seconds."""
-        count = len(self._supervisors) * self.processes
+        count = sum(self._counts[machine] for machine in self._supervisors)
         took_s = self.until_all(
             lambda info: info["members_up"] == count and not info["filling_members"], f"{count} members serve"
         )
