@@ -5,13 +5,16 @@ from __future__ import annotations
 import socket
 import threading
 from dataclasses import replace
+from itertools import pairwise
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from click.testing import CliRunner
 from harness.ports import free_ports
 
 from ringwise.admin.node_client import Credentials, NodeClient, NodeError, UnreachableError
+from ringwise.admin.supervision import processes
 from ringwise.admin.supervision.dev_layout import Layout
 from ringwise.admin.supervision.processes import ProcessSupervisor, usable_cores
 from ringwise.admin.supervision.supervisor import DevSupervisor
@@ -116,9 +119,34 @@ def test_processes_get_ports_and_directories_of_their_own(monkeypatch: pytest.Mo
     assert "--advertise [fd00::1]:19380 --advertise-clients db:17379 --join [::1]:9379" in second
 
     serve("--processes", "auto", "--data-dir", str(tmp_path), code=3)
-    assert len(started[1]._nodes) == usable_cores()
+    assert 0 < len(started[1]._nodes) <= usable_cores()
     assert "neither a number" in serve("--processes", "0", code=2)
     assert "--name is for one node" in serve("--processes", "2", "--name", "n1", code=2)
+
+
+@pytest.mark.parametrize(
+    ("cores", "memory_mb", "members", "fronts"),
+    [(2.5, 8192, 0, [0, 0]), (0.5, 100, 0, [None]), (64, 1300, 0, [0] * 4 + [None]), (1, 512, 6, [0] * 4 + [4] * 2)],
+)
+def test_auto_follows_the_limits_of_a_container_but_starts_all_members(
+    monkeypatch, tmp_path, cores, memory_mb, members, fronts
+):
+    async def run(supervisor):
+        supervisor._add_processes()
+        ports = [dict(pairwise(each.arguments)).get("--front-port") for each in supervisor._nodes.values()]
+        assert [port and int(port) - 9379 for port in ports] == fronts
+        return 3
+
+    def summary_of(directory):
+        return SimpleNamespace(is_former=False, is_member=int(directory.name[1:]) <= members)
+
+    monkeypatch.setattr("os.sched_getaffinity", lambda _: range(64), raising=False)
+    monkeypatch.setattr(processes, "core_limits", lambda: [cores])
+    monkeypatch.setattr(processes, "machine_memory_mb", lambda: memory_mb)
+    monkeypatch.setattr(processes, "summary_of", summary_of)
+    monkeypatch.setattr(ProcessSupervisor, "run", run)
+    (tmp_path / "node.toml").write_text('processes = "auto"')
+    serve("--config", str(tmp_path / "node.toml"), "--data-dir", str(tmp_path), code=3)
 
 
 def test_addresses_may_be_ipv6(served: list[Settings]) -> None:

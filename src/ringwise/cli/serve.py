@@ -15,7 +15,7 @@ from typing import Any
 
 import click
 
-from ringwise.admin.supervision.processes import PROCESSES_MAX, ProcessSupervisor, check_single, usable_cores
+from ringwise.admin.supervision.processes import AUTO, PROCESSES_MAX, ProcessSupervisor, check_single
 from ringwise.cli.options import FILE, FOLDER, PortOption, command_line, protecting
 from ringwise.core.cluster.document_changes import WEIGHT_MAX
 from ringwise.runtime.settings import (
@@ -93,7 +93,7 @@ def _member_name(text: str) -> str:
 
 def _process_count(text: str | int) -> int:
     if text == "auto":
-        return min(PROCESSES_MAX, usable_cores())
+        return AUTO
     if not str(text).isdigit() or not 0 < int(text) <= PROCESSES_MAX:
         raise click.BadParameter(f"{text!r} is neither a number from 1 to {PROCESSES_MAX} nor 'auto'")
     return int(text)
@@ -212,7 +212,8 @@ PORT = click.IntRange(1, 65535)
     "--processes",
     type=_process_count,
     metavar="K",
-    help="Run K nodes that share --port and --http-port, to use several cores. 'auto': one for each core.",
+    help="Run K nodes that share --port and --http-port, to use several cores. 'auto': one for each core, "
+    "within the limits of a container.",
 )
 @protecting
 @click.option(

@@ -26,12 +26,14 @@ from typing import Any
 from ringwise.admin.supervision.supervisor import ChildProcess, Supervisor
 from ringwise.runtime import log
 from ringwise.runtime.control_groups import core_limits
-from ringwise.runtime.settings import StartError
+from ringwise.runtime.settings import StartError, machine_memory_mb
 from ringwise.runtime.sockets import address_text, check_ports
 from ringwise.storage.identity import summary_of
 
 PROCESSES_MAX = 128
 PROCESSES_PER_FRONT = 4  # One of so many gathers their connections (runtime/gathering.py).
+AUTO = 0  # in the place of a number of processes
+PROCESS_MB_MIN = 256  # An idle process takes about 90 MB, and the memtables and caches need their share.
 PAUSE_S = 0.5  # before a process starts again; twice as long each time, up to `PAUSE_MAX_S`
 PAUSE_MAX_S = 30.0
 STABLE_S = 60.0  # after a run of this length, the pause is short again
@@ -114,6 +116,10 @@ class ProcessSupervisor(Supervisor[MemberProcess]):
             if summary.is_former:
                 directory.rename(self._directory / f"{summary.name}-left-{time.time_ns()}")
             (members if summary.is_member else free).append(number)
+        if self._count == AUTO:  # A lower limit must not keep members from starting.
+            self._count = max(
+                1, len(members), min(PROCESSES_MAX, usable_cores(), machine_memory_mb() // PROCESS_MB_MIN)
+            )
         surplus = [summary_of(self._directory / f"p{number}").name for number in members[self._count :]]
         if surplus:
             raise StartError(
