@@ -516,6 +516,7 @@ def _node_config(settings: Settings) -> NodeConfig:
         default_level=level.name if settings.level else "",
         request_timeout_ms=PRESETS[settings.membership].request_timeout_ms,
         members_expected=settings.expect,
+        shares_ports=settings.shares_ports,
         membership=settings.membership,
         hints_max=settings.hints_max,
         repair_interval_ms=settings.repair_interval_s * 1000,

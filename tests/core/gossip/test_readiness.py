@@ -78,6 +78,21 @@ def test_the_survivors_stay_ready_and_say_that_slots_lack_a_majority(world, lost
         assert named[0].name in {each.name for each in survivors}
 
 
+@pytest.mark.parametrize("world", [{"nodes": 6, "processes": 2}], indirect=True)
+def test_a_rollout_waits_for_all_processes_of_a_machine(world):
+    first, second = world.machines[:2]
+    for each in (first, second):
+        each.crash(False)
+    start(first)
+    readiness = first.node.readiness
+    readiness._config = NodeConfig(shares_ports=True)
+    world.until(lambda: readiness.why_no_quorum() is None)
+    world.run(1_000)
+    assert f"{second.name} on the same machine is not up" in readiness.why_not(SETTLED)
+    start(second)
+    world.until(lambda: all(ready(world.machines, SETTLED)))
+
+
 def test_a_node_that_reaches_fewer_members_than_another_is_not_ready(world):
     split(world, world.machines[:1], world.machines[3:])
     world.run(1_000)

@@ -13,6 +13,7 @@ from collections.abc import Callable
 
 from msgspec import structs
 
+from ringwise.core.cluster.machines import machine_of
 from ringwise.core.cluster.ring import SLOTS
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.config import NodeConfig
@@ -23,7 +24,7 @@ from ringwise.core.status_conditions import Conditions
 # How far a node has come since its start. It never goes back.
 STARTING = 0
 LINKED = 1  # it has had links in both directions with every member that it or a peer reached
-SETTLED = 2  # it has also had a majority for every slot, without a severe condition
+SETTLED = 2  # it has also had a majority for every slot, without a severe condition, and all processes of its machine
 
 PROBES_MISSED_MAX = 4  # counted and not timed, so that a pause of this node is not held against others
 
@@ -67,7 +68,7 @@ class Readiness:
         if self.stage < stage and awaited:
             return f"this node has just started, and {name_of(awaited[0])} has not answered it yet"
         if self.stage < stage and any(ready and each.stage >= stage for ready, each in reports.values()):
-            return f"this node has just started, and {self._missing_link() or self._shortfall()}"
+            return f"this node has just started, and {self._missing_link() or self._shortfall() or self._missing_process()}"
         return None
 
     def why_no_quorum(self) -> str | None:
@@ -105,7 +106,7 @@ class Readiness:
             return
         if self.stage == STARTING and (up or len(topology.members) == 1) and not self._missing_link():
             self.stage = LINKED
-        if self.stage == LINKED and self.is_whole:
+        if self.stage == LINKED and self.is_whole and not self._missing_process():
             self.stage = SETTLED
 
     def absence(self) -> str | None:
@@ -138,6 +139,13 @@ class Readiness:
                 return f"{name_of(peer)} does not reach it yet"
         unreached = self._reached_only_by_peers() - {self._me}
         return f"it does not reach {name_of(min(unreached))} yet, which others do" if unreached else None
+
+    def _missing_process(self) -> str | None:
+        members = self._topology.members
+        for node in sorted(members.keys() - {self._me, *self.up}) if self._config.shares_ports else ():
+            if machine_of(members[node]) == machine_of(members[self._me]):
+                return f"{members[node].name} on the same machine is not up yet"
+        return None
 
     def _reached_only_by_peers(self) -> set[NodeId]:
         return self._topology.members.keys() & set().union(*(each.reaches for _, each in self.reports.values()))
