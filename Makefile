@@ -177,7 +177,7 @@ deploy-checks: $(VENV)/.test
 	@scripts/deploy-tools
 	$(BIN)/python -m checks.deployment
 	$(BIN)/python -m checks.compose --installed
-	$(BIN)/python -m checks.chart --installed --tls --ipv6
+	$(BIN)/python -m checks.chart --installed --tls --ipv6 --zones
 
 sim: setup
 	$(BIN)/python -m ringwise.sim --seeds $(SEEDS) $(if $(RESUME),--resume $(RESUME))

@@ -1,6 +1,6 @@
 """The Helm chart on a real kube-apiserver: its pods form a cluster, and its autoscaler scales it with the chart's rights.
 
-    python -m checks.chart [--steps STEP,…] [--tls] [--ipv6] [--logs DIRECTORY]
+    python -m checks.chart [--steps STEP,…] [--tls] [--ipv6] [--zones] [--logs DIRECTORY]
 
 It needs root, and scripts/deploy-tools. harness/kube.py says what is real, and what stands in for the kubelet. The namespace
 admits only pods that meet the standard "restricted". A client writes all the time (deployed_writer.py), and no write may be lost.
@@ -20,7 +20,7 @@ from typing import Any
 
 import boto3
 from harness import machines
-from harness.kube import ControlPlane, Kubelet
+from harness.kube import ZONES, ControlPlane, Kubelet
 from harness.machines import Site, check, run
 from harness.servers import BenchmarkError, run_to_the_end, until
 from moto.server import ThreadedMotoServer
@@ -28,7 +28,7 @@ from moto.server import ThreadedMotoServer
 from checks.deployed_writer import PATIENCE_S, DeployedWriter
 
 CHART = machines.ROOT / "deploy" / "helm" / "ringwise"
-STEPS = ("evict", "grow", "roll_back", "shrink", "roll", "back_up")
+STEPS = ("evict", "grow", "roll_back", "shrink", "roll", "processes", "back_up")
 NAMESPACE = "shop"
 POLL_S = 0.5
 CORE, APPS = f"/api/v1/namespaces/{NAMESPACE}", f"/apis/apps/v1/namespaces/{NAMESPACE}"
@@ -38,12 +38,13 @@ HASTE = {"interval-s": 1, "grow-after-s": 2, "shrink-after-s": 2, "cool-down-s":
 class Release:
     """Each method of STEPS does something to the release `ringwise`."""
 
-    def __init__(self, site: Site, *, tls: bool) -> None:
+    def __init__(self, site: Site, *, tls: bool, zones: bool) -> None:
         self._site = site
         self._plane = plane = ControlPlane(site)
         labels = {"pod-security.kubernetes.io/enforce": "restricted"}
         plane.call("POST", "/api/v1/namespaces", {"metadata": {"name": NAMESPACE, "labels": labels}})
         self._values: dict[str, Any] = {"listen": "::" if site.ipv6 else "0.0.0.0", "options": {"hints-max": 2_000_000}}
+        self._values["zones"] = {"enabled": zones, "podsHaveLabel": True}
         login = self._make_certificate() if tls else {}
         plane.helm("lint", "--strict", CHART)
         self._apply()
@@ -107,8 +108,17 @@ class Release:
 
     def roll(self) -> None:
         """A new option restarts one pod after another."""
-        before = self._nodes()
         self._values["options"]["sync"] = "batch"
+        self._roll_out()
+
+    def processes(self) -> str:
+        """Each pod gets a second process, and keeps its first member."""
+        self._values |= {"processes": 2, "autoscaler": {"enabled": False}, "replicas": self._replicas()}
+        self._roll_out()
+        return "each pod has two members"
+
+    def _roll_out(self) -> None:
+        before = self._nodes()
         self._apply()
         self._until(lambda: len({*self._nodes()} - {*before}) == len(before), "all pods are new")
 
@@ -150,7 +160,13 @@ class Release:
             return False
         status = json.loads(self._nodes()[0].run("ringwise", "status", "--json", codes=(0, 3)))
         names = [f"ringwise-{number}" for number in range(self._replicas())]
-        return [each["name"] for each in status["members"]] == names and not (status["attention"] or status["change"])
+        names += [f"n{number + 1}" for number in range(len(names) * (self._values.get("processes", 1) - 1))]
+        ring = json.loads(self._nodes()[0].run("ringwise", "ring", "--json"))
+        racks = {each["rack"] for each in ring["members"] if each["rack"]}
+        check(racks == set(ZONES if self._values["zones"]["enabled"] else ()), f"the racks are the zones: {racks}")
+        return {each["name"] for each in status["members"]} == set(names) and not (
+            status["attention"] or status["change"]
+        )
 
     def _nodes(self) -> list[machines.Machine]:
         return [machine for name, machine in self._kubelet.ready().items() if "autoscaler" not in name]
@@ -188,7 +204,7 @@ def work(options: argparse.Namespace) -> None:
     if not options.installed:
         machines.install()
     with ExitStack() as stack:
-        release = Release(Site(stack, options.logs, ipv6=options.ipv6), tls=options.tls)
+        release = Release(Site(stack, options.logs, ipv6=options.ipv6), tls=options.tls, zones=options.zones)
         try:
             print(f"{'install':<8} {release.verify()}", flush=True)
             for step in options.steps:
@@ -203,6 +219,7 @@ def main() -> int:
     parser.add_argument("--steps", type=lambda text: text.split(","), default=STEPS, help=",".join(STEPS))
     parser.add_argument("--tls", action="store_true")
     parser.add_argument("--ipv6", action="store_true", help="the names of pods have only IPv6 addresses")
+    parser.add_argument("--zones", action="store_true", help="the zone of each pod is its rack")
     parser.add_argument("--logs", type=Path)
     parser.add_argument("--installed", action="store_true", help="use the installation of the last run")
     options = parser.parse_args()

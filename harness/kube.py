@@ -33,6 +33,7 @@ PORT = 6443
 START_S = 240.0
 TICK_S = 1.0
 RESTART_S = 10.0  # the kubelet's first back-off
+ZONES = ("a", "b", "c")  # Each has one Node, and the pods of a StatefulSet go to them in turn.
 CONTROLLERS = (
     "statefulset,deployment,replicaset,cronjob,job,disruption,serviceaccount,root-ca-cert-publisher,pvc-protection"
 )
@@ -81,10 +82,15 @@ class ControlPlane:
             service_account_key_file=directory / "key",
             service_account_signing_key_file=directory / "key",
             service_cluster_ip_range="10.96.0.0/24",
+            feature_gates="PodTopologyLabelsAdmission=true",
         )
         wait_until_ready(lambda: self.ask("GET", "/readyz")[0] == 200, server, "kube-apiserver", START_S)
         options = {"kubeconfig": self._config, "root_ca_file": self.authority, "controllers": CONTROLLERS}
         self._start("kube-controller-manager", **options, secure_port=0, leader_elect="false")
+        for zone in ZONES:
+            self.call(
+                "POST", "/api/v1/nodes", {"metadata": {"name": zone, "labels": {"topology.kubernetes.io/zone": zone}}}
+            )
 
     def ask(self, method: str, path: str, body: object = None, token: str = "") -> tuple[int, bytes]:
         kind = "application/merge-patch+json" if method == "PATCH" else "application/json"
@@ -178,10 +184,10 @@ class Kubelet:
                 pod.is_stopping = True
                 pod.machine.process.popen.send_signal(signal.SIGTERM)
         elif pod is None:
-            self._plane.call(
-                "POST", f"{path}/binding", {"metadata": {"name": metadata["name"]}, "target": {"name": "site"}}
-            )
-            self._pods[metadata["uid"]] = self._prepare(described)
+            index = int(metadata["labels"].get("apps.kubernetes.io/pod-index", 0))
+            target = {"kind": "Node", "name": ZONES[index % len(ZONES)]}
+            self._plane.call("POST", f"{path}/binding", {"metadata": {"name": metadata["name"]}, "target": target})
+            self._pods[metadata["uid"]] = self._prepare(self._plane.call("GET", path))
         elif pod.machine.process is not None and described["spec"]["restartPolicy"] == "Never":
             if (code := pod.machine.process.popen.poll()) not in (None, 0):
                 raise BenchmarkError(f"{pod.machine.name} has ended with {code}:\n{pod.machine.process.tail()}")
@@ -214,14 +220,18 @@ class Kubelet:
 
         for each in container.get("envFrom", ()):
             variables |= {key: value.decode() for key, value in self._secret(each["secretRef"]["name"]).items()}
+        labels = described["metadata"]["labels"]
+        fields = described["metadata"] | {f"labels['{label}']": value for label, value in labels.items()}
         for each in container.get("env", ()):
             is_field = "valueFrom" in each
             field = each["valueFrom"]["fieldRef"]["fieldPath"].removeprefix("metadata.") if is_field else ""
-            variables[each["name"]] = described["metadata"][field] if is_field else expand(each["value"])
+            variables[each["name"]] = fields[field] if is_field else expand(each["value"])
         volumes = {volume["name"]: self._volume(volume, spec) for volume in spec["volumes"]}
         machine = Machine(self._site, name, next(self._numbers))
         machine.variables = variables
         machine.mounts = {mount["mountPath"]: volumes[mount["name"]] for mount in container["volumeMounts"]}
+        for each in spec.get("initContainers", ()):
+            machine.run(*each["command"])
         return Pod(machine, ["ringwise", *map(expand, container["args"])])
 
     def _volume(self, volume: Any, spec: Any) -> Path:

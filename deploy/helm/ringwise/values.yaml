@@ -9,6 +9,15 @@ imagePullSecrets: []
 replicas: 3
 # So many pods found the cluster, and are its seeds. Do not change it later.
 expect: 3
+# Nodes in each pod, such as 4. Give `resources` a core and memory for each. Default: one node, with the name of its pod.
+processes: null
+
+# Pods always prefer different zones. If this is enabled, they must spread evenly, and the zone of a pod is its rack. So the copies
+# of a key are in different zones. Choose it at the first installation, because a member keeps its rack.
+zones:
+  enabled: false
+  # Kubernetes 1.35 gives pods the label topology.kubernetes.io/zone. Set this if a feature gate or a webhook does so in an older one.
+  podsHaveLabel: false
 
 # Applications get `password`. Only `admin-password` may change members and buckets, or back up.
 passwords:

@@ -12,6 +12,22 @@
 {{- if not (has .Values.antiAffinity (list "required" "preferred")) }}
 {{- fail "antiAffinity is required or preferred" }}
 {{- end }}
+{{- $processes := int .Values.processes }}
+{{- if and (not (kindIs "invalid" .Values.processes)) (or (lt $processes 1) (gt $processes 128)) }}
+{{- fail "processes is a number from 1 to 128" }}
+{{- end }}
+{{- if and $processes .Values.autoscaler.enabled }}
+{{- fail "the autoscaler needs one node in each pod: leave processes out" }}
+{{- end }}
+{{- $zones := .Values.zones | default dict }}
+{{- if and $zones.enabled (not $zones.podsHaveLabel) (semverCompare "<1.35.0-0" .Capabilities.KubeVersion.Version) }}
+{{- fail "before Kubernetes 1.35, a pod does not know its zone: see zones.podsHaveLabel in values.yaml" }}
+{{- end }}
+{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
+{{- if eq (has "--rack=$(ZONE)" (first .spec.template.spec.containers).args) (not $zones.enabled) }}
+{{- fail "zones.enabled cannot change, because members keep their racks: restore a backup into a new release" }}
+{{- end }}
+{{- end }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -41,18 +57,46 @@ spec:
           {{- else }}
           preferredDuringSchedulingIgnoredDuringExecution: [{weight: 100, podAffinityTerm: {{ toJson $term }}}]
           {{- end }}
+      topologySpreadConstraints:
+        - topologyKey: topology.kubernetes.io/zone
+          maxSkew: 1
+          whenUnsatisfiable: {{ ternary "ScheduleAnyway" "DoNotSchedule" (not $zones.enabled) }}
+          labelSelector: {{ toJson $term.labelSelector }}
+      {{- if $processes }}
+      initContainers:
+        # The directory of a single node becomes that of the first process. After a crash, the next start goes on.
+        - name: first-process
+          {{- include "ringwise.container" . | nindent 10 }}
+          command:
+            - sh
+            - -ec
+            - |
+              cd /var/lib/ringwise
+              if [ -e node/identity ]; then mv node p1; fi
+              if [ -d p1 ]; then mkdir -p node; mv p1 node/p1; fi
+          resources: {{ toJson .Values.resources }}
+          volumeMounts:
+            - {name: data, mountPath: /var/lib/ringwise}
+      {{- end }}
       containers:
         - name: ringwise
           {{- include "ringwise.container" . | nindent 10 }}
           args:
             - serve
+            {{- if $processes }}
+            - --processes={{ $processes }}
+            {{- else }}
             - --name=$(POD_NAME)
+            {{- end }}
+            {{- if $zones.enabled }}
+            - --rack=$(ZONE)
+            {{- end }}
             - "--host={{ .Values.listen }}"
             - --advertise=$(POD_NAME).{{ $domain }}
             {{- range until (int .Values.expect) }}
             - --join={{ $name }}-{{ . }}.{{ $domain }}:9379
             {{- end }}
-            - --expect={{ int .Values.expect }}
+            - --expect={{ mul (int .Values.expect) (max 1 $processes) }}
             - --data-dir=/var/lib/ringwise/node
             - --password-file=/run/secrets/ringwise/password
             - --admin-password-file=/run/secrets/ringwise/admin-password
@@ -64,6 +108,10 @@ spec:
           env:
             - name: POD_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
+            {{- if $zones.enabled }}
+            - name: ZONE
+              valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
+            {{- end }}
             - {name: RINGWISE_HOST, value: "$(POD_NAME).{{ $domain }}"}
             {{- include "ringwise.clientVariables" . | nindent 12 }}
             {{- range $option, $value := .Values.options }}
@@ -76,6 +124,9 @@ spec:
             - {name: peers, containerPort: 9379}
             - {name: gossip, containerPort: 9379, protocol: UDP}
             - {name: cluster, containerPort: 10379}
+            {{- range until $processes }}
+            - {name: metrics-{{ add1 . }}, containerPort: {{ add 8380 . }}}
+            {{- end }}
           # The ports open when the log is replayed. /health does not depend on other nodes, so no outage restarts all pods.
           startupProbe:
             httpGet: {path: /health, port: http, scheme: {{ $scheme }}}
