@@ -33,6 +33,7 @@ AHEAD_MS = 86_400_000
 AHEAD_IN_CACHES_MS = 600_000  # most keys of a `memory` bucket are evicted before they expire
 ROW_KEYS = 128  # in a row of the engine
 ROWS_AT_ONCE = 32
+PARKED_SECONDS = 128  # A flush encodes the entries of a second in one step.
 AGAIN_MS = 60_000  # for rows that could not be read
 
 DUE, PARKED = SUMMARY_KEYS + b"d\0\0\0", SUMMARY_KEYS + b"p\0\0\0"  # The rows of the two indexes begin so.
@@ -102,6 +103,10 @@ class DeathIndex:
             heappush(self._seconds, second)
         self.unflushed += rkey not in entries
         entries[rkey] = None
+
+    def park(self, rkey: bytes, dead_ms: int) -> None:
+        """Adds an entry at a past second that follows from the name. So a key that dies often has one for each flush."""
+        self.add(rkey, min(dead_ms, 1000 * (xxh3_64_digest(rkey)[0] % PARKED_SECONDS)))
 
     def needs_entry(self, life: Lifetime, before_ms: int) -> bool:
         """Returns whether a write has to add an entry, if the record before it was due at `before_ms`."""

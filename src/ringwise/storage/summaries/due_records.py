@@ -191,7 +191,7 @@ class DueRecords:
             self._summaries.expired.latest_ms = max(self._summaries.expired.latest_ms, now_ms)
         for each in verdicts:
             if each.is_parked:
-                self._summaries.parked.add(each.rkey, each.due_ms, now_ms)
+                self._summaries.parked.park(each.rkey, each.due_ms)
                 if each.may_be_reclaimed:
                     again.append((each.rkey, 2 * now_ms - each.due_ms))
             elif each.due_ms < NEVER:
