@@ -342,7 +342,7 @@ class TopologyRequests(NodeProtocol):
     def _lacking(self, slots: range, epoch: int) -> tuple[int, int]:
         """The number of owners that need this epoch, and that have it, for the slots that lack most. (0, 0): none lacks any."""
         worst = 0, 0
-        for number in sorted(set(self._topology.owner_set[slots.start : slots.stop])):
+        for number in sorted(self._topology.set_sizes(slots)):
             for part in self._topology.in_scope(number, EACH).groups:
                 needed = part.needed(MAJORITY)
                 present = sum(self._paxos.has_document(owner, epoch) for owner in part.serving)

@@ -18,7 +18,7 @@ import struct
 from bisect import bisect_right
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
-from functools import cached_property
+from functools import cached_property, lru_cache
 from itertools import accumulate, chain, pairwise, repeat
 from typing import Any, NamedTuple
 
@@ -322,12 +322,12 @@ class Document(msgspec.Struct, array_like=True, frozen=True, dict=True):
     @cached_property
     def numbers(self) -> tuple[int, ...]:
         """By slot: the index of its route in `routes`."""
-        return indexes(self.table.slots)
+        return _route_numbers(self.table.slots)[0]
 
     @cached_property
     def used_numbers(self) -> set[int]:
         """The indexes of the routes that slots have."""
-        return set(self.numbers)
+        return _route_numbers(self.table.slots)[1]
 
     @cached_property
     def route_sizes(self) -> Counter[int]:
@@ -382,6 +382,12 @@ def names_of(members: Iterable[Member]) -> str:
 def indexes(raw: bytes) -> tuple[int, ...]:
     """Decodes u16 numbers."""
     return struct.unpack(f">{len(raw) // 2}H", raw)
+
+
+@lru_cache(maxsize=2)  # Most documents have the table of the one before.
+def _route_numbers(raw: bytes) -> tuple[tuple[int, ...], set[int]]:
+    numbers = indexes(raw)
+    return numbers, set(numbers)
 
 
 def pack_numbers(numbers: Sequence[int]) -> bytes:

@@ -7,6 +7,7 @@ Gossip knows which members are up (core/gossip). This module knows what the memb
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Sequence
 from operator import itemgetter
 from typing import Generic, TypeVar
@@ -99,6 +100,17 @@ class Topology:
         self.local = BySlot[PreferenceList](())  # by slot: the serving owners that local levels count
         self._scopes: dict[tuple[int, int], Replicas] = {}  # by index into `sets`, and scope
         self._kinds: dict[Route, tuple[PreferenceList, Replicas]] = {}  # the next document mostly has the same
+        self._layout: tuple[bytes, list[int]] = (
+            b"",
+            [],
+        )  # `owner_set` was made of this table, and of the sets of its routes.
+        self._set_sizes: dict[range, Counter[int]] = {}
+
+    def set_sizes(self, slots: range) -> Counter[int]:
+        """Returns how many of a bucket's slots each of the `sets` has, by its index. The caller must not change it."""
+        if slots not in self._set_sizes:
+            self._set_sizes[slots] = Counter(self.owner_set[slots.start : slots.stop])
+        return self._set_sizes[slots]
 
     def in_scope(self, number: int, scope: int) -> Replicas:
         """The nodes of `sets[number]`, with votes for those that count in this scope (R10)."""
@@ -246,7 +258,9 @@ class Topology:
         serving = [self._serving(owners) for owners, _ in kinds]
         self.serving.replace(serving, numbers)
         self.local.replace(list(map(self._local, serving)) if self.spans_datacenters else serving, numbers)
-        self.owner_set[:] = itemgetter(*numbers)(sets)  # faster than a loop
+        if self._layout != (layout := (document.table.slots, sets)):  # A FLUSHDB, for one, moves no slot.
+            self._layout, self._set_sizes = layout, {}
+            self.owner_set[:] = itemgetter(*numbers)(sets)  # faster than a loop
         return True
 
     def _serving(self, owners: PreferenceList) -> PreferenceList:

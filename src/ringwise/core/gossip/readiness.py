@@ -153,7 +153,7 @@ class Readiness:
     def _slots_with_majority(self, up: set[NodeId]) -> int:
         topology, total = self._topology, 0
         # Only those of the default N: a bucket with fewer copies may lack some, and the others work.
-        for number, slots in Counter(topology.owner_set[:SLOTS]).items():
+        for number, slots in topology.set_sizes(range(SLOTS)).items():
             replicas = topology.reachable(number, LOCAL, up.__contains__)
             if len(up.intersection(replicas.serving)) > len(replicas.owners) // 2:
                 total += slots
