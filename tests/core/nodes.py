@@ -185,7 +185,13 @@ class DictStore:
 
         return self.names(b"", start, end, limit, named)
 
-    def judge(self, bucket, start, end, limit, verdict, then):
+    def put_absent(self, slots, rkeys, records):
+        return self.replace_many(slots, rkeys, [b""] * len(rkeys), records)
+
+    def with_keys(self, _bucket, _start, end, _limit):
+        return bytearray(), end, {}
+
+    def judge(self, bucket, start, end, limit, verdict, then, _wanted, _matches):
         def named(names, upto):
             rkeys = [bucket + len(key).to_bytes(2) + key for _, key in names or ()]
             judged = [(rkey, verdict(None if rkey in self.damaged else self.records[rkey])) for rkey in rkeys]

@@ -27,6 +27,7 @@ from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.data.merging.versions import Write
 from ringwise.core.errors import Failure, Interrupted, QuorumNotReached, Refused
 from ringwise.core.fibers import Fibers
+from ringwise.core.glob import matcher
 from ringwise.core.gossip.packets import State
 from ringwise.core.gossip.readiness import Readiness
 from ringwise.core.hybrid_clock import HybridClock
@@ -311,7 +312,7 @@ class FakeNode:
 
         self._answer(second)
 
-    def scan(self, cursor: int, count: int, level: Level, done: Done, names_only=False) -> None:
+    def scan(self, cursor: int, count: int, level: Level, done: Done, names_only=False, pattern=b"*") -> None:
         self.log.append(("scan", b"%d" % cursor, level.name))
         if b"" in self.fail:
             self._answer(partial(done, self.fail[b""]))
@@ -321,7 +322,7 @@ class FakeNode:
         found = [
             (key, self.records[key])
             for _, key in names[:count]
-            if versions.visible_version(self.records[key], self.now.wall_ms) is not None
+            if matcher(pattern)(key) and versions.visible_version(self.records[key], self.now.wall_ms) is not None
         ]
         self._answer(partial(done, Page(names[count][0] if len(names) > count else 0, found)))
 

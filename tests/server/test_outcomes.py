@@ -65,7 +65,7 @@ def test_a_deletion_that_finds_nothing_does_what_del_does(line):
         (["TYPE k"], "commands.keys.key_info.type_of"),
         (["KEYS *"], "commands.keys.keyspace.bulk"),
         (["MULTI", "GET k", "EXEC"], "execute.shapes.encode"),
-        (["MULTI", "SET k 2", "KEYS *", "EXEC"], "execute.walk.matcher_of"),
+        (["MULTI", "SET k 2", "KEYS *", "EXEC"], "execute.walk.checked_pattern"),
     ],
 )
 def test_a_mistake_in_a_later_step_ends_only_that_connection(lines, broken, monkeypatch):

@@ -329,10 +329,10 @@ def cursor_one_too_far(patch: Patch) -> None:
         level: Level,
         done: Any,
         bucket: Bucket | None = None,
-        names_only: bool = False,
+        **options: Any,
     ) -> None:
         at = self._next_name(cursor) if cursor else 0  # type: ignore[attr-defined]
-        scan(self, at, count, level, done, bucket, names_only)
+        scan(self, at, count, level, done, bucket, **options)
 
     def next_name(self: ScanCoordinator, cursor: int) -> int:
         found: list[int] = []

@@ -157,8 +157,18 @@ def test_a_parked_record_that_is_written_again_is_found_again():
         for words in ("HINCRBY", "h", "n", 1), ("HSET", "h", "f", VALUE), ("HDEL", "h", "n"), ("PEXPIRE", "h", 300):
             day.call(first, *words)
         day.wait(3_000)
-        assert first.node.store.expired_keys == 1
+        assert sum(first.node.store.counts_by_slot(first.node.bucket.prefix)[1].values()) == 1
         day.wait(14_000)
+
+
+def test_a_name_that_is_deleted_again_and_again_is_parked_once():
+    day = Weekend(collect_interval_ms=100)
+    first = day.machines[0]
+    day.lose(day.machines[2])
+    for _ in range(3):
+        assert day.call(first, "SET", "lock", 1) == b"OK" and day.call(first, "DEL", "lock") == 1
+        day.wait(2_000)
+    assert first.node.store._summaries.parked.unflushed == 1
 
 
 def test_neither_old_nor_new_expired_values_count_towards_a_quota():

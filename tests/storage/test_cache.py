@@ -10,7 +10,7 @@ def test_a_pinned_record_outlasts_its_eviction_but_not_its_removal():
     cache.insert(0, first, b"old")
     cache.insert(0, second, b"other")
     assert cache.get(0, first) == b"old"
-    cache.insert_flushed(0, [(first, b"")])
+    cache.insert_flushed(0, {first: b""})
     assert cache.get(0, first) is None
 
 
@@ -19,7 +19,7 @@ def test_a_flush_into_a_full_cache_renews_what_was_read_and_pushes_nothing_out()
     read, written = b"\0\0\0\0\0\1\0\1a", b"\0\0\0\0\0\1\0\1b"
     cache = RecordCache(ENTRY_BYTES + 100, evicted.append)
     cache.insert(0, read, b"old")
-    cache.insert_flushed(0, [(read, b"new"), (written, b"unread")])
+    cache.insert_flushed(0, {read: b"new", written: b"unread"})
     assert (cache.get(0, read), cache.get(0, written), evicted) == (b"new", None, [written])
 
 

@@ -42,7 +42,7 @@ def test_a_key_is_marked_once_and_until_it_is_written_also_over_restarts() -> No
     machine.flush(0)
     machine.flush_memtable()
     machine.open()
-    assert not machine.store.expired_keys
+    assert not machine.store._summaries.expired.count
 
 
 def test_a_key_that_is_written_while_a_worker_reads_it_gets_no_mark() -> None:

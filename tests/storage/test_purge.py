@@ -296,3 +296,14 @@ def test_a_purge_reclaims_what_the_one_before_it_has_dropped(machine, monkeypatc
     machine.store.set_live_buckets([LIVE.prefix], [], VOID)
     machine.work()
     assert reclaimed
+
+
+def test_only_a_bucket_with_rows_is_purged(machine: Machine) -> None:
+    machine.store.set_live_buckets({OLD.prefix}, {OLD.prefix}, [])
+    for incarnation, count in enumerate((3, 0, 1), 1):
+        machine.write(BucketIncarnation(0, incarnation), count)
+        following = BucketIncarnation(0, incarnation + 1).prefix
+        machine.store.set_live_buckets({following}, {following}, [(bytes(6), following)])
+        assert machine.purging == bool(count)
+        machine.work()
+        assert not machine.stored()

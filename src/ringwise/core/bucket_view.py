@@ -16,6 +16,7 @@ from ringwise.core.data.merging.versions import Write
 from ringwise.core.errors import Failure
 from ringwise.core.events.publisher import KeyEvents
 from ringwise.core.fibers import Fibers
+from ringwise.core.glob import EVERY_KEY
 from ringwise.core.keyspace.quotas import Quotas
 from ringwise.core.keyspace.scan import Done
 from ringwise.core.operations.table import Arguments, Step, step_of
@@ -61,7 +62,7 @@ class NodeParts(Protocol):
     quotas: Quotas
 
     @property
-    def scan(self) -> Callable[[int, int, Level, Done, Bucket, bool], None]: ...
+    def scan(self) -> Callable[[int, int, Level, Done, Bucket, bool, bytes], None]: ...
     @property
     def flush(self) -> Callable[[Callable[[Failure | None], None], Bucket], None]: ...
     @property
@@ -127,8 +128,10 @@ class BucketView:
     def update(self, key: bytes, operation: str, arguments: Arguments, level: Level, sink: Sink, index: int) -> None:
         self.run(key, Step(operation, arguments), level, sink, index)
 
-    def scan(self, cursor: int, count: int, level: Level, done: Done, names_only: bool = False) -> None:
-        self._node.scan(cursor, count, level, done, self.bucket, names_only)
+    def scan(
+        self, cursor: int, count: int, level: Level, done: Done, names_only: bool = False, pattern: bytes = EVERY_KEY
+    ) -> None:
+        self._node.scan(cursor, count, level, done, self.bucket, names_only, pattern)
 
     def flush(self, done: Callable[[Failure | None], None]) -> None:
         self._node.flush(done, self.bucket)

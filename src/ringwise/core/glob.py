@@ -17,6 +17,7 @@ from itertools import accumulate
 from operator import xor
 from typing import TypeAlias
 
+EVERY_KEY = b"*"
 PATTERN_BYTES_MAX = 4096  # the work for a key grows with it
 EXPRESSION_BYTES_MAX, RUN_MAX = 256, 32  # of a pattern for a regular expression, and of the runs that it looks for
 

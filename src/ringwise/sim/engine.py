@@ -219,7 +219,7 @@ class _Iterator:
         return self._at < self._end
 
     def key(self) -> bytes:
-        return self._keys[self._at]
+        return self._keys[self._at] if self.valid() else b""
 
     def value(self) -> bytes:
         return self._records[self.key()]

@@ -203,8 +203,11 @@ class Store(Records, StoreLog):
     ) -> None:
         """From now on, rows of other incarnations are void. The `fresh` ones have none yet."""
         self._has_timed_flushes = any(is_btree_row(prefix) or is_memory_row(prefix) for prefix in live)
+        # An empty bucket needs no purge. But the summaries may lack rows after a start, and a failed purge begins anew.
+        is_due = self._live is None or 0 in self.tree.ready or (self._purge is not None and self._purge.is_paused)
+        ended = self._summaries.ended
         self._set_live(live, fresh, void_test(void) if void else None)
-        if void:
+        if void and (is_due or self._summaries.ended > ended):
             self._purge = Purge(
                 self.layers,
                 self._cache,
@@ -275,13 +278,19 @@ class Store(Records, StoreLog):
             self._log.append([_NO_ROWS])  # the position names a flush (S6), so the next one needs another
         if self.failed or is_memory_row(rkeys[0]):
             return list(range(len(rkeys)))
-        others = self._put_absent(slots, rkeys, records)
+        others = self.put_absent(slots, rkeys, records)
         if count := len(rkeys) - len(others):
             size = sum(map(len, rkeys)) + sum(map(len, records)) - sum(len(rkeys[at] + records[at]) for at in others)
             self._memtable_records += count
             self._memtable_bytes += size + ENTRY_BYTES * count
-            self._taken_slots.update(slots)
             self.is_in_haste = in_haste
+        return others
+
+    def put_absent(self, slots: Sequence[int], rkeys: Sequence[bytes], records: Sequence[bytes]) -> list[int]:
+        """Does the same for a caller that appends the records. Their flush leaves them out of the cache."""
+        others = self._put_absent(slots, rkeys, records)
+        if len(others) < len(rkeys):
+            self._taken_slots.update(slots)
         return others
 
     def stage(
@@ -472,7 +481,7 @@ class Store(Records, StoreLog):
         )
 
     def _count_memtable(self) -> None:
-        count = sum(map(len, self.tables))
+        count = sum(map(len, filter(None, self.tables)))
         self._memtable_bytes = self._memtable_bytes * count // max(1, self._memtable_records)
         self._memtable_records = count
 

@@ -10,7 +10,7 @@ from ringwise.core.data.keys import (
     hash48,
     key_of,
     position_of,
-    row_in,
+    rows_in,
     split_storage_key,
     storage_key,
 )
@@ -33,7 +33,7 @@ def test_keys_come_back(bucket: BucketIncarnation, key: bytes, row: bytes, slot:
     rkey = bucket.row_key(key, row)
     assert key_of(rkey) == key
     assert split_storage_key(storage_key(slot, rkey)) == (slot, rkey)
-    assert row_in(storage_key(slot, rkey)) == (position_of(slot, key), rkey)
+    assert rows_in([storage_key(slot, rkey)] * 2) == [(position_of(slot, key), rkey)] * 2
 
 
 @given(st.lists(st.tuples(slots, buckets, keys), max_size=20))
@@ -49,7 +49,7 @@ def test_a_damaged_key_is_noticed(slot: int, key: bytes, data: st.DataObject) ->
     stored = bytearray(storage_key(slot, BucketIncarnation(0, 0).row_key(key)))
     at = data.draw(st.integers(8, len(stored) - 1))  # the hash, the length or the key
     stored[at] ^= data.draw(st.integers(1, 255))
-    for split in (split_storage_key, row_in):
+    for split in (split_storage_key, lambda key: rows_in([key])):
         with pytest.raises(RecordDamaged):
             split(bytes(stored))
 

@@ -126,7 +126,7 @@ def test_a_node_is_not_quiescent_while_a_page_is_under_way():
 
 
 def test_a_copy_keeps_the_limit_of_keys_a_second():
-    outage = Outage(replace(CONFIG, repair_keys_per_s=300))
+    outage = Outage(replace(CONFIG, repair_keys_per_s=300, bootstrap_keys_per_s=300))
     outage.write(TAGGED)
     outage.repair.begin()
     assert not outage.until(outage.is_equal, 800) and outage.until(outage.is_equal, 400)

@@ -15,7 +15,7 @@ JSON keep no larger integer.
 a walk jumps over them. No key is taken for a page, because the hash of the empty key is not 0.
 """
 
-from struct import Struct
+from struct import Struct, pack, unpack
 
 import msgspec
 from xxhash import xxh3_64_digest, xxh3_64_intdigest
@@ -41,7 +41,7 @@ _HASH_AT = 2 + BUCKET_BYTES
 _REST_AT = _HASH_AT + HASH_BYTES
 _NAME_AT = _REST_AT + 2
 _REST, _NAME = slice(_REST_AT, None), slice(_NAME_AT, None)
-_unpack_head = Struct(f">H{BUCKET_BYTES}sQ").unpack_from
+_HEAD, _BUCKET = slice(_NAME_AT), slice(2, _HASH_AT)
 _PAGE = bytes(HASH_BYTES + 2)
 _pack_head = Struct(f">H{BUCKET_BYTES}s{HASH_BYTES}s").pack  # it cuts longer bytes
 
@@ -120,14 +120,26 @@ def position_in(stored: bytes) -> int:
     return int.from_bytes(stored[:2] + stored[_HASH_AT:_REST_AT]) >> _CUT_BITS
 
 
-def row_in(stored: bytes) -> tuple[int, bytes]:
-    """Returns `position_in`, and the row key of `split_storage_key`. HOT: most keys are intact, and have no `row`."""
-    if len(stored) >= _NAME_AT:
-        slot, bucket, hash_and_length = _unpack_head(stored)
-        hashed = hash_and_length >> 16
-        if hashed == xxh3_64_intdigest(stored[_NAME]) >> 16 and hash_and_length & 0xFFFF == len(stored) - _NAME_AT:
-            return slot << POSITION_BITS | hashed >> _CUT_BITS, bucket + stored[_REST]
-    return position_in(stored), split_storage_key(stored)[1]
+def rows_in(stored: list[bytes]) -> list[tuple[int, bytes]]:
+    """Returns `position_in`, and the row key of `split_storage_key`, for each storage key.
+
+    HOT: most keys are intact, and have no `row`. So it checks their hashes and lengths in columns.
+    """
+    names, heads = keys_in(stored), b"".join([key[_HEAD] for key in stored])
+    hashes, lengths = b"".join(map(xxh3_64_digest, names)), pack(f">{len(names)}I", *map(len, names))
+    columns = [heads[at::_NAME_AT] for at in range(_NAME_AT)]
+    if columns[_HASH_AT:] != [*(hashes[at::8] for at in range(HASH_BYTES)), lengths[2::4], lengths[3::4]]:
+        return [(position_in(key), split_storage_key(key)[1]) for key in stored]
+    fronts = bytearray(len(hashes))
+    for at, column in enumerate(columns[:2] + columns[_HASH_AT:_REST_AT]):
+        fronts[at::8] = column
+    numbers = unpack(f">{len(names)}Q", fronts)
+    return [(number >> _CUT_BITS, key[_BUCKET] + key[_REST]) for number, key in zip(numbers, stored, strict=True)]
+
+
+def keys_in(stored: list[bytes]) -> list[bytes]:
+    """Returns the clients' keys in storage keys that have no `row`."""
+    return [key[_NAME] for key in stored]
 
 
 def slots_of_range(start: int, end: int) -> tuple[int, int]:

@@ -34,7 +34,8 @@ from ringwise.core.data.merging.outline import outline
 from ringwise.core.data.merging.register import decode
 from ringwise.core.data.record import head_of, size_of
 from ringwise.core.errors import Failure, Overloaded, ReadNotAnswered
-from ringwise.core.keyspace.verdicts import ByOwner, Names, agreed, verdict_on
+from ringwise.core.glob import EVERY_KEY, matcher
+from ringwise.core.keyspace.verdicts import ByOwner, DeadCopies, Names, agreed, verdict_on
 from ringwise.core.peers import messages
 from ringwise.core.peers.link import Link, Request
 from ringwise.core.peers.messages import Answer, NodeId, ScanReply, encode
@@ -73,6 +74,8 @@ class _PageInProgress:
     deadline_ms: float
     bucket: Bucket
     is_judged: bool
+    pattern: bytes
+    unskipped: list[int] = field(default_factory=list)  # Owners have to name the dead keys of these slots.
     alive: set[bytes] = field(default_factory=set)  # keys that need no read
     unread: Names = field(default_factory=list)
     end: int = 0  # the position at which `unread` ends
@@ -93,7 +96,9 @@ class _NameRequest(Request):
     epoch: int
     started_ms: float
     prefix: bytes  # the incarnation of the bucket
+    question: messages.Scan
     frame: bytes
+    dead: DeadCopies = field(default_factory=DeadCopies)
     names: dict[bytes, int] = field(default_factory=dict)  # their positions
     verdicts: ByOwner = field(default_factory=dict)
     asked: set[NodeId] = field(default_factory=set)
@@ -131,8 +136,10 @@ class ScanCoordinator(NodeProtocol):
         done: Done,
         bucket: Bucket | None = None,
         names_only: bool = False,
+        pattern: bytes = EVERY_KEY,
     ) -> None:
-        """Makes the page at a cursor, from about `count` keys, deleted ones included. Calls `done` once, now or later."""
+        """Makes the page at a cursor, from about `count` keys, which may be deleted or not match the pattern.
+        Calls `done` once, now or later."""
         bucket = bucket or self._buckets.home
         if cursor >= len(bucket.slots) << POSITION_BITS:
             done(Page(0, []))
@@ -141,7 +148,7 @@ class ScanCoordinator(NodeProtocol):
         deadline_ms = self._now.now_ms + self._timeout_ms
         count = max(1, min(count, self.count_max))
         is_judged = names_only and not (level.repair or level.linearizable)  # R3: these reads wait for the disks
-        self._begin(_PageInProgress(start, count, level, done, deadline_ms, bucket, is_judged))
+        self._begin(_PageInProgress(start, count, level, done, deadline_ms, bucket, is_judged, pattern))
 
     # -- names
 
@@ -164,18 +171,21 @@ class ScanCoordinator(NodeProtocol):
             page.done(error)
             return
         number, epoch, prefix, end = self._peers.next_id(), topology.epoch, page.bucket.prefix, last << POSITION_BITS
-        frame = encode(messages.Scan(number, epoch, prefix, page.start, end, page.count, page.is_judged))
-        self._ask(_NameRequest(self, page, needs, end, number, epoch, self._now.now_ms, prefix, frame))
+        question = messages.Scan(
+            number, epoch, prefix, page.start, end, page.count, page.is_judged, page.pattern, page.unskipped
+        )
+        self._ask(
+            _NameRequest(self, page, needs, end, number, epoch, self._now.now_ms, prefix, question, encode(question))
+        )
 
     def _ask(self, request: _NameRequest) -> None:
-        page = request.page
         self._requests[request.id] = request
         self._deadlines.note_new()
         if any(self._me in owners for owners, _ in request.needs):
             request.asked.add(self._me)
             request.pending.add(self._me)
             then = partial(self._add_own, request)
-            if not self._list(request.prefix, page.start, request.end, page.count, page.is_judged, then):
+            if not self._list(request.question, then):
                 self._fail(request, Overloaded("scan", self._config.cold_queue_max))
         self.ask_more(request)
 
@@ -219,7 +229,7 @@ class ScanCoordinator(NodeProtocol):
     def _add_listed(self, request: _NameRequest, owner: NodeId, listed: ScanReply) -> None:
         if not listed.refused:
             slot_of, earlier = request.page.bucket.slot_of, request.names
-            names = {key: position_of(slot_of(key), key) for key in listed.keys if key not in earlier}
+            names = {key: position_of(slot_of(key), key) for key in request.dead.add(listed) if key not in earlier}
             request.verdicts[owner] = dict(zip(listed.keys, listed.verdicts, strict=False))
             self._add(request, owner, names, listed.end)
         self.ask_more(request)
@@ -257,11 +267,16 @@ class ScanCoordinator(NodeProtocol):
     def _read_names(self, request: _NameRequest) -> None:
         del self._requests[request.id]
         page = request.page
-        if self._is_old(request):
+        in_doubt = request.dead.slots_in_doubt(page.bucket.slot_of, request.end)
+        if in_doubt or self._is_old(request):
+            page.unskipped += in_doubt
             self._begin(page)
             return
         page.end = request.end
         page.unread = sorted([(position, key) for key, position in request.names.items() if position < page.end])
+        if page.pattern != EVERY_KEY:  # An owner of release 0.6.0 names the other keys, too.
+            matches = matcher(page.pattern)
+            page.unread = [name for name in page.unread if matches(name[1])]
         if page.is_judged:
             page.alive = agreed(page.unread, request.verdicts, self._topology)
         self._read(page, FIRST_READS)
@@ -314,10 +329,9 @@ class ScanCoordinator(NodeProtocol):
     # -- for other coordinators
 
     def name_keys(self, link: Link, message: messages.Scan) -> None:
-        """Answers with the keys that this node has. Without verdicts, that includes deleted ones."""
+        """Answers with the keys that this node has, deleted ones included."""
         topology = self._topology
         first, last = message.start >> POSITION_BITS, (message.end - 1) >> POSITION_BITS
-        count = min(message.limit, self.count_max)
         reply = partial(self._reply, link, message.id)
         refused = 0
         if message.epoch > topology.epoch:
@@ -327,7 +341,7 @@ class ScanCoordinator(NodeProtocol):
             and message.epoch < max(islice(topology.changed, first, last + 1), default=0)
         ):
             refused = messages.STALE
-        elif not self._list(message.bucket, message.start, message.end, count, message.judge, reply):
+        elif not self._list(message, reply):
             refused = messages.OVERLOADED
         if refused:
             self._peers.post(link, encode(ScanReply(message.id, 0, [], refused)))
@@ -335,22 +349,31 @@ class ScanCoordinator(NodeProtocol):
     def _reply(self, link: Link, request_id: int, listed: ScanReply) -> None:
         self._peers.post(link, encode(structs.replace(listed, id=request_id)))
 
-    def _list(
-        self, prefix: bytes, start: int, end: int, count: int, judge: bool, then: Callable[[ScanReply], None]
-    ) -> bool:
+    def _list(self, question: messages.Scan, then: Callable[[ScanReply], None]) -> bool:
         """Lists this node's keys, in a reply without an id. False if too many walks wait."""
-        damaged = ScanReply(0, 0, [], messages.DAMAGED)
+        prefix, start, end, count = question.bucket, question.start, question.end, min(question.limit, self.count_max)
+        matches = None if question.pattern == EVERY_KEY else matcher(question.pattern)
+        damaged, wanted, roots = ScanReply(0, 0, [], messages.DAMAGED), bytearray(), dict[int, int]()
 
         def named(names: Names | None, upto: int) -> None:
-            then(damaged if names is None else ScanReply(0, upto, [key for _, key in names], 0))
+            keys = [key for _, key in names or () if matches is None or matches(key)]
+            then(damaged if names is None else ScanReply(0, upto, keys, 0))
 
         def with_verdicts(rows: list[tuple[bytes, bytes]] | None, upto: int) -> None:
+            if rows and matches is not None:
+                rows = [row for row in rows if matches(row[0][KEY_AT:])]
             keys, verdicts = [rkey[KEY_AT:] for rkey, _ in rows or ()], [verdict for _, verdict in rows or ()]
-            then(damaged if rows is None else ScanReply(0, upto, keys, 0, verdicts))
+            then(damaged if rows is None else ScanReply(0, upto, keys, 0, verdicts, roots))
 
-        if judge:
-            return self._store.judge(prefix, start, end, count, partial(verdict_on, self._now.wall_ms), with_verdicts)
-        return self._store.names(prefix, start, end, count, named)
+        if not question.judge:
+            return self._store.names(prefix, start, end, count, named)
+        if question.unskipped is not None:
+            wanted, end, roots = self._store.with_keys(prefix, start, end, count)
+            for slot in question.unskipped:
+                if roots.pop(slot, 0):
+                    wanted[slot] = 1
+        verdict = partial(verdict_on, self._now.wall_ms)
+        return self._store.judge(prefix, start, end, count, verdict, with_verdicts, bytes(wanted), matches)
 
     # -- deadlines
 

@@ -3,14 +3,16 @@
 Each owner adds a verdict to each key that it names: whether the key exists, and the checksum of its record. If all owners that
 have answered for a slot agree, a read at the level of the scan would find just that record. Only the other keys are read.
 
-An owner does not name its deleted and expired keys. If another one has missed a deletion, it alone names the key, which is read.
+Two dead copies can merge into a live key, as when one has removed the expiry that has ended the other. So dead copies are
+compared, too. An owner may *skip* a slot that has only dead records, and give its Merkle root instead. If that does not settle
+the slot, the owners are asked again.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Sequence
-from itertools import compress, repeat
+from collections.abc import Callable, Sequence
+from itertools import chain, compress, repeat
 from operator import eq
 from typing import TypeAlias
 
@@ -21,9 +23,9 @@ from ringwise.core.data.keys import POSITION_BITS
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.linearizable import is_linearizable
 from ringwise.core.data.record import CHECKSUM_BYTES, FORM_AT, GENERAL, PLAIN, ROWS, head_of
-from ringwise.core.peers.messages import NodeId
+from ringwise.core.peers.messages import NodeId, ScanReply
 
-_UNJUDGED, _ALIVE = b"?", b"+"  # A verdict begins with one of them. A key with any other one is read, too.
+_UNJUDGED, _ALIVE, _DEAD = b"?", b"+", b"-"  # A verdict begins with one of them. A key with any other one is read, too.
 
 Names: TypeAlias = list[tuple[int, bytes]]  # positions and keys
 ByOwner: TypeAlias = dict[NodeId, dict[bytes, bytes]]  # verdicts, by owner and key
@@ -39,11 +41,39 @@ def verdict_on(wall_ms: int, record: bytes | None) -> bytes:
     if (form == ROWS and len(record) >= INDEX_FROM_BYTES_DEFAULT) or versions.is_partial(record):
         return _UNJUDGED
     if is_linearizable(record):  # Only a deletion needs no clock, such as the release of a lock.
-        return b"" if form == GENERAL and versions.visible_version(record, 0) is None else _UNJUDGED
+        is_deleted = form == GENERAL and versions.visible_version(record, 0) is None
+        return _DEAD + record[:CHECKSUM_BYTES] if is_deleted else _UNJUDGED
     try:
-        return b"" if versions.visible_version(head_of(record), wall_ms) is None else _ALIVE + record[:CHECKSUM_BYTES]
+        is_dead = versions.visible_version(head_of(record), wall_ms) is None
     except PageUnreadable:
         return _UNJUDGED
+    return (_DEAD if is_dead else _ALIVE) + record[:CHECKSUM_BYTES]
+
+
+class DeadCopies:
+    """Compares what the owners of a page say about their dead records."""
+
+    def __init__(self) -> None:
+        self._verdicts: dict[bytes, bytes] = {}  # by key
+        self._roots: dict[int, int] = {}  # by skipped slot
+        self._differing: set[int] = set()
+
+    def add(self, listed: ScanReply) -> list[bytes]:
+        """Takes an answer, and returns those of its keys that may exist."""
+        if listed.skipped != (roots := self._roots):
+            self._differing.update(
+                slot for slot, root in listed.skipped.items() if roots.setdefault(slot, root) != root
+            )
+        return [
+            key
+            for key, verdict in zip(listed.keys, chain(listed.verdicts, repeat(_UNJUDGED)), strict=False)
+            if verdict[:1] != _DEAD or self._verdicts.setdefault(key, verdict) != verdict
+        ]
+
+    def slots_in_doubt(self, slot_of: Callable[[bytes], int], end: int) -> list[int]:
+        """Returns the skipped slots before a position in which another owner may have other dead records."""
+        named = self._roots.keys() & map(slot_of, self._verdicts) if self._roots else ()
+        return sorted(slot for slot in self._differing.union(named) if slot << POSITION_BITS < end)
 
 
 def agreed(names: Names, verdicts: ByOwner, topology: Topology) -> set[bytes]:

@@ -229,6 +229,10 @@ class Scan(_Request, frozen=True, tag=8):
     end: int
     limit: int
     judge: bool = False  # with a verdict on each
+    pattern: bytes = b"*"  # Release 0.6.0 ignores this field and the next, and names all keys.
+    unskipped: list[int] | None = (
+        None  # The owner may skip any other slot that has only dead records; with None, no slot.
+    )
 
 
 class ScanReply(Answer, frozen=True, tag=9):
@@ -238,6 +242,7 @@ class ScanReply(Answer, frozen=True, tag=9):
     keys: list[bytes]
     refused: int  # 0, or why there is no answer
     verdicts: list[bytes] = []  # one for each key (core/keyspace/verdicts.py), or none
+    skipped: dict[int, int] = {}  # The Merkle root of each skipped slot stands for its dead records.
 
 
 class GetHashes(_Request, frozen=True, tag=10):

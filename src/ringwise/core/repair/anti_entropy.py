@@ -124,9 +124,8 @@ class PeerRepair(NodeProtocol):
         self._epoch, self._before = self._topology.epoch, (self._store.written, repair.tally.exchanged)
         self._remote = Remote(repair.job, peer, self._obstacle, repair.tally)
         intake = Intake(repair.job, repair.catch_up, peer, self._count, is_new_owner=False)
-        self.sync = RangeSync(
-            self._remote, repair.responder, intake, Pace(shared, lambda: shared.config.repair_keys_per_s)
-        )
+        self._pace = Pace(shared, self._keys_per_s)
+        self.sync = RangeSync(self._remote, repair.responder, intake, self._pace)
         self.exchange = KeyExchange(self.sync, repair.tally, partial(round_.leave_out, peer), repair.settle_register)
         self.reached = 0  # the slots are compared in ascending order, and this is the present one
 
@@ -168,7 +167,7 @@ class PeerRepair(NodeProtocol):
         for key in found.differing:
             self.exchange.add(key)
         account, (written, exchanged) = self._repair.account, self._before
-        account.spend(QUESTION_MS + cost_ms(found.listed))
+        account.spend(QUESTION_MS + cost_ms(found.listed - (0 if self._pace.has_clients else found.copied)))
         while True:
             self.exchange.run()
             # Under writes, trees always differ, and mostly for no lasting reason.
@@ -177,6 +176,9 @@ class PeerRepair(NodeProtocol):
             if account.may_work:
                 return
             self._remote.pause()
+
+    def _keys_per_s(self) -> int:
+        return self._config.repair_keys_per_s if self._pace.has_clients else self._config.bootstrap_keys_per_s
 
     def _obstacle(self) -> Reason | None:
         if self._epoch != self._topology.epoch:
@@ -285,7 +287,7 @@ class AntiEntropy(NodeProtocol):
     @property
     def ready(self) -> int:
         """The number of slots with a complete tree, which can be compared."""
-        return sum(self._store.tree.ready[: self._topology.slots])
+        return self._store.tree.ready.count(1, 0, self._topology.slots)
 
     @property
     def is_quiescent(self) -> bool:

@@ -70,8 +70,8 @@ class Intake(NodeProtocol):
             if is_memory_row(prefix) and not self.is_new_owner:
                 continue  # S7: owners evict different keys
             rkeys = [rkey for rkey in page if rkey.startswith(prefix)] if len(prefixes) > 1 else list(page)
-            records = list(map(page.__getitem__, rkeys))
-            if not (are_plain(records) and greatest_stamp(records) < min(old, self._clock.last)):
+            records = list(map(page.__getitem__, rkeys) if len(prefixes) > 1 else page.values())
+            if not (are_plain(records) and greatest_stamp(records) < min(old, self._clock.last + 1)):
                 stamps = list(map(versions.max_stamp, records))
                 for stamp in sorted(filter(self._clock.last.__lt__, stamps)):
                     self._clock.follow(stamp, self._now.wall_ms)
@@ -92,7 +92,8 @@ class Intake(NodeProtocol):
                 self._shared.synced_log.note()
             if self._store.find(rows.slots[0], rows.rkeys[0]):  # then it probably has most of these keys
                 self._note_bases(rows)
-            refused = self._journal.store_chunk(rows, encode_chunk(rows.slots, rows.rkeys, rows.bases, rows.records))
+            encoded = encode_chunk(rows.slots, rows.rkeys, rows.bases, rows.records)
+            refused = self._journal.store_chunk(rows, encoded, only_absent=not any(rows.bases))
         size_bytes = sum(map(len, rows.records)) - sum(len(rows.records[at]) for at in refused)
         self._note_gain(len(rows.rkeys) - len(refused), size_bytes)
         return [rows.rkeys[at] for at in refused]

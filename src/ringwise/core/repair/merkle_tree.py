@@ -101,9 +101,6 @@ class BucketTree:
     def set_leaves(self, slot: int, packed: int) -> None:
         self.leaves[slot] = _unpack_leaves(packed)
 
-    def clear(self) -> None:
-        self.leaves, self.roots = {}, _no_roots()
-
 
 class MerkleTree:
     """The trees of all slots of one node."""
@@ -130,7 +127,10 @@ class MerkleTree:
         if bucket is not None:
             self.buckets[prefix] = bucket
         for each in (before, bucket) if before is not bucket else ():
-            if each is not None and each.leaves:
+            if each is not None and len(each.leaves) <= GROUP_SLOTS:
+                for slot in each.leaves:
+                    self.roots[slot] ^= each.roots[slot]
+            elif each is not None:
                 changed = int.from_bytes(self.roots) ^ int.from_bytes(each.roots)
                 self.roots[:] = array("Q", changed.to_bytes(8 * len(self.roots)))
 

@@ -50,7 +50,7 @@ COPIED_FOR_ONE = 32  # records cost as much to copy as it costs to find one in t
 RECORD_BYTES = 512  # a larger record counts as several of these
 GAP_KEYS = 8  # between two leaves that differ: to list so many more is cheaper than another question
 NEARLY_ALL = 0.9  # of a page. If an owner lacks less, to read its own range is cheaper than to look up the equal keys
-LOOKUPS_MAX = 500  # of an owner, between two pauses: the store reads about so many keys in a turn
+LOOKUPS_MAX = 1000  # of an owner, between two pauses: a whole page, as for a new owner
 JOINS_MAX = 100  # the same for keys that it has: some milliseconds
 BATCH_KEYS_FIRST = 32  # the size of the records is not known yet
 BATCH_KEYS_MAX = 100  # a key on the disk takes the event loop some twenty microseconds, during which requests wait
@@ -152,16 +152,17 @@ class RangeSync(NodeProtocol):
         """Takes the records of one page whose stamps are below `old`. Returns the page, and the own records that it has read."""
         page, theirs = self._ask_for_records(keys, self._page_keys if self._has_paid else self._responder.page_keys)
         own = {} if self._lacks_most else self._own_records(keys._replace(end=page.end))
-        rows = [row for row in theirs.items() if row[1] != own.get(row[0])] if own else list(theirs.items())
+        rows = dict(row for row in theirs.items() if row[1] != own.get(row[0])) if own else theirs
         self.remote.check()
         while rows:
             count, joins = LOOKUPS_MAX if self._were_absent else JOINS_MAX, self._intake.joins
-            self._intake.store_page(dict(rows[:count]), old)
+            self._intake.store_page(dict(islice(rows.items(), count)) if len(rows) > count else rows, old)
             self._were_absent = (self._intake.joins - joins) * LOOKUPS_MAX < min(count, len(rows)) * JOINS_MAX
-            if rows := rows[count:]:
+            if rows := dict(islice(rows.items(), count, None)):
                 self.remote.pause()
-        unsent = filterfalse(theirs.__contains__, page.rkeys)
-        large = self._keys_of(page, [rkey for rkey in unsent if not (rkey in own or is_memory_row(rkey))])
+        large = self._keys_of(
+            page, [rkey for rkey in _unsent(page, theirs) if not (rkey in own or is_memory_row(rkey))]
+        )
         while batch := self.next_batch(large):
             asked_ms = self.wait_for_room()
             self.fetch(batch)
@@ -239,7 +240,7 @@ class RangeSync(NodeProtocol):
         gained = self._intake.gained
         page, theirs = self._ask_for_records(keys, self._responder.bulk_keys)
         left = self._intake.store_page(theirs, in_haste=not self._pace.has_clients)
-        left += filterfalse(theirs.__contains__, page.rkeys)
+        left += _unsent(page, theirs)
         return Finding(page.end, len(page.rkeys), self._keys_of(page, left), self._intake.gained - gained)
 
     # -- pages of records
@@ -303,8 +304,13 @@ class RangeSync(NodeProtocol):
                     elif not only_unchanged or record[CHECKSUM] == batch[at].remote:
                         records[batch[at].rkey] = record
                 merged += self._intake.merge(records)
-        self._batch_keys = max(1, min(BATCH_KEYS_MAX, BATCH_BYTES // (size // len(batch) + 1)))
+        bytes_max = BATCH_BYTES // (BULK_FRAMES if self._pace.has_clients else 1)
+        self._batch_keys = max(1, min(BATCH_KEYS_MAX, bytes_max // (size // len(batch) + 1)))
         return merged
+
+
+def _unsent(page: DigestsReply, intact: dict[bytes, bytes]) -> Iterable[bytes]:
+    return filterfalse(intact.__contains__, page.rkeys) if len(intact) < len(page.rkeys) else ()
 
 
 def _pays(needed: int, records: list[bytes]) -> bool:

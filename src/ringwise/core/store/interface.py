@@ -182,6 +182,9 @@ class Store(Protocol):
         """Stores the pages of a state that is not the key's record yet (S10). In a later turn, `then` gets equal trees that take
         next to no memory, or the disk's error. The pages go when no state has them any more. It needs `writes_pages`."""
 
+    def put_absent(self, slots: Sequence[int], rkeys: Sequence[bytes], records: Sequence[bytes]) -> list[int]:
+        """Works as `take`, but the caller appends the records in the same turn. They are of no `memory` bucket."""
+
     def flush_taken(self) -> bool:
         """Returns whether all taken records are on the disk. If not, they are flushed soon."""
 
@@ -246,6 +249,10 @@ class Store(Protocol):
         A worker may call `accepts`.
         """
 
+    def with_keys(self, bucket: bytes, start: int, end: int, limit: int) -> tuple[bytearray, int, dict[int, int]]:
+        """Returns a byte for each slot, which is 0 if the bucket has no live key there; the position up to which that holds;
+        and the Merkle roots of the slots that have only dead records. The bytes are empty unless most records are dead."""
+
     def judge(
         self,
         bucket: bytes,
@@ -254,9 +261,11 @@ class Store(Protocol):
         limit: int,
         verdict: Callable[[bytes | None], bytes],
         then: DigestsCallback,
+        wanted: bytes = b"",
+        matches: Callable[[bytes], object] | None = None,
     ) -> bool:
         """As `names`, with pairs (row key, verdict) in any order, and without those whose verdict is b"".
-        It may also leave out the rows of deleted and expired keys.
+        It may also leave out the slots that are not `wanted`, and the keys for which `matches` is false.
 
         A worker may call `verdict`. It gets None for a record that is damaged, and may for one too large to read along.
         """

@@ -89,9 +89,12 @@ class Journal:
             return ready_to_send(base, record)
         return encode_head(record, state.trees, generation)
 
-    def store_chunk(self, chunk: Chunk, encoded: bytes) -> list[int]:
+    def store_chunk(self, chunk: Chunk, encoded: bytes, only_absent: bool = False) -> list[int]:
         """The same for the records of a frame that were made from the present ones. Returns the positions of the others. HOT"""
-        others = self._store.replace_many(chunk.slots, chunk.rkeys, chunk.bases, chunk.records)
+        if only_absent:
+            others = self._store.put_absent(chunk.slots, chunk.rkeys, chunk.records)
+        else:
+            others = self._store.replace_many(chunk.slots, chunk.rkeys, chunk.bases, chunk.records)
         if self.watched:
             self.changed.update(dict.fromkeys(filter(self.watched.__contains__, chunk.rkeys)))
             self.turn.asked |= turn_end.WAITERS

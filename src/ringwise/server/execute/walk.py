@@ -8,12 +8,14 @@ from math import inf
 
 from ringwise.core.consistency import Level
 from ringwise.core.fibers import wait
+from ringwise.core.glob import EVERY_KEY
 from ringwise.core.keyspace.scan import Page
-from ringwise.server.commands.collections.pages import matcher_of
+from ringwise.server.commands.collections.pages import checked_pattern
 from ringwise.server.errors import CommandError
 from ringwise.server.execute.call import Call
 
 PAGE_NAMES = 256  # about two milliseconds of a turn
+SPARSE_PAGES = 4  # A key that does not match costs at most a quarter as much.
 # A reply is built in memory; clients that want more keys read them in pages.
 KEYS_MAX, KEYS_BYTES_MAX = 100_000, 32 * 1024 * 1024
 
@@ -27,6 +29,13 @@ class Walk:
     end: float = inf
     is_over: bool = False
     level: Level | None = None  # in the place of the call's
+    pattern: bytes = EVERY_KEY
+    is_sparse: bool = False  # Few keys of the last page have matched.
+
+    @property
+    def names_max(self) -> int:
+        """Returns how many keys the next page can look at within its turn."""
+        return PAGE_NAMES * (SPARSE_PAGES if self.is_sparse else 1)
 
     def page(self, names: int = 0, names_only: bool = True) -> Page | None:
         """The next one, or None after the last. Each but the first of a command is read in a turn of its own."""
@@ -37,19 +46,20 @@ class Walk:
             call.client.wait_for_next_turn(may_cancel=not call.command.is_script and call.command.name != "exec")
         else:
             call.hold_back_others()
-        request = partial(
-            call.node.scan, self.cursor, names or PAGE_NAMES, self.level or call.level, names_only=names_only
+        names, level = names or self.names_max, self.level or call.level
+        page: Page = wait(
+            partial(call.node.scan, self.cursor, names, level, names_only=names_only, pattern=self.pattern)
         )
-        page: Page = wait(request)
+        self.is_sparse = self.pattern != EVERY_KEY and SPARSE_PAGES * len(page.found) < names
         self.cursor, self.is_over = page.cursor, not 0 < page.cursor < self.end
         return page
 
 
 def matching_keys(call: Call, pattern: bytes, level: Level | None = None) -> list[bytes]:
-    matches, matching, walk = matcher_of(pattern), list[bytes](), Walk(call, level=level)
+    matching, walk = list[bytes](), Walk(call, level=level, pattern=checked_pattern(pattern))
     size = 0
     while page := walk.page():
-        matching += (found := [key for key, _ in page.found if matches is None or matches(key)])
+        matching += (found := [key for key, _ in page.found])
         if (size := size + sum(map(len, found))) > KEYS_BYTES_MAX:
             raise CommandError(
                 f"ERR keys of more than {KEYS_BYTES_MAX} bytes match; use SCAN, which returns them in pages"

@@ -116,8 +116,7 @@ def _keys(view: GroupView, line: Request) -> Value:
 def _scan(view: GroupView, line: Request) -> Value:
     """One page has all keys."""
     cursor, options = cursor_of(line[1]), ScanOptions.of(view, line[2:])
-    patterns = [pattern for name, pattern in zip(line[2::2], line[3::2], strict=True) if name.upper() == b"MATCH"]
-    keys = [] if cursor else [*filter(options.match, view.listed(patterns[-1] if patterns else b"*"))]
+    keys = [] if cursor else [*filter(matcher_of(options.match), view.listed(options.match))]
     if options.type:
         function, wanted = function_of(view.table, [b"TYPE"]), f"+{options.type}\r\n".encode()
         keys = [key for key in keys if view.run(function, [b"TYPE", key], 2) == wanted]

@@ -340,7 +340,9 @@ class _Entries:
         return b"" < self._key < self._end
 
     def key(self) -> bytes:
-        return self._key if len(self._key) <= _KEY_BYTES else decode_entry(self._key, self._cursor.value())[0]
+        if len(self._key) <= _KEY_BYTES or not self.valid():
+            return self._key
+        return decode_entry(self._key, self._cursor.value())[0]
 
     def content(self) -> bytes:
         return decode_entry(self._key, self._cursor.value())[1]

@@ -12,6 +12,7 @@ from bisect import bisect_left
 from collections.abc import Callable
 from contextlib import suppress
 from operator import attrgetter
+from time import monotonic
 from typing import Any, NamedTuple
 
 from rocksdict import Rdict, ReadOptions
@@ -22,6 +23,7 @@ from ringwise.storage.engines.sstable import read_blocks
 FIRST_BYTES = 16 * 1024  # of each level, after a jump
 GROWTH = 8  # of a stretch that follows upon another
 BYTES_MAX = 512 * 1024
+KEPT_S = 0.5  # The page cache keeps blocks for at least so long, so the next page of a walk does not read them again.
 CALLS = 8  # of the system, at most, for the blocks of one file
 
 
@@ -39,6 +41,8 @@ class ReadAhead:
         self._page_cache = page_cache
         # A version, and its lists of SSTables that do not overlap: each one of level 0, and each further level.
         self._listed: tuple[int, list[list[_Table]]] = -1, []
+        # Each file has the keys between which it was last read, and the time until which that counts.
+        self._last_read: dict[str, tuple[bytes, bytes | None, float]] = {}
 
     @property
     def version(self) -> int:
@@ -48,11 +52,16 @@ class ReadAhead:
     def read(self, start: bytes, end: bytes, size_bytes: int) -> bytes:
         """Reads about so many bytes of each level. Returns the key, at most `end`, below which an iterator needs no disk."""
         inside: list[bytes] = []
+        now_s = monotonic()
         for tables in self._levels():
             for at in range(bisect_left(tables, start, key=attrgetter("last")), len(tables)):
-                inside.append(max(start, tables[at].first) + b"\0")
-                with self._page_cache.in_worker(CALLS):  # else the records that follow would prove a slow disk fast
-                    upto = read_blocks(tables[at].path, start, size_bytes)
+                path = tables[at].path
+                first, upto, until_s = self._last_read.get(path, (b"", b"", 0.0))
+                if now_s >= until_s or start < first or (upto is not None and start >= upto):
+                    inside.append(max(start, tables[at].first) + b"\0")
+                    with self._page_cache.in_worker(CALLS):  # else the records that follow would prove a slow disk fast
+                        upto = read_blocks(path, start, size_bytes)
+                    self._last_read[path] = start, upto, now_s + KEPT_S
                 if upto is not None:
                     end = min(end, upto)
                     break
@@ -67,12 +76,13 @@ class ReadAhead:
                 table = _Table(file["start_key"] or b"", file["end_key"] or b"", self.db.path() + file["name"])
                 levels.setdefault(file["level"] or table.path, []).append(table)
             self._listed = version, [sorted(tables) for tables in levels.values()]
+            self._last_read = {}
         return self._listed[1]
 
 
 class LsmIterator:
-    """The keys below `end`, ascending. Call `seek` first, and `valid` before each of `key`, `value` and `next`, which are
-    rocksdict's own. `valid` raises if it meets damage."""
+    """The keys below `end`, ascending. Call `seek` first. `key`, `value` and `next` are rocksdict's own, and `key` returns None
+    at the end of a stretch. `valid` then begins the next one, and raises if it meets damage."""
 
     key: Callable[[], bytes]
     value: Callable[[], bytes]

@@ -233,7 +233,7 @@ class MemoryEngine:
             bucket.has_other_rows[slot] = True
         elif record and rkey[:BUCKET_BYTES] in self.buckets:
             bucket.put(slot, rkey, record)
-            self._cache.insert_flushed(slot, [(rkey, record)])
+            self._cache.insert_flushed(slot, {rkey: record})
         self._count_loaded(bucket, upto)
 
     def _count_loaded(self, bucket: MemoryBucket, upto: int) -> None:

@@ -83,12 +83,12 @@ class RecordCache:
         self.bytes_max = max(bytes_max, min(self.bytes_max, self.bytes - SHRINK_BYTES_MAX))
         self.is_shrinking = self.bytes_max > bytes_max
 
-    def insert_flushed(self, slot: int, records: Iterable[tuple[bytes, bytes]]) -> None:
+    def insert_flushed(self, slot: int, records: dict[bytes, bytes]) -> None:
         """Records of one slot, which the engine has now. Removed ones (b"") leave the cache, because the engine knows of them.
         So do the entries of `memory` buckets, which are in memory already. In a full cache, a small record that nobody has read
         counts as evicted at once: a stream of writes must not push out what clients read."""
         shard, told = self._shards[slot % self.shard_count], b""
-        for rkey, record in records:
+        for rkey, record in records.items():
             is_wanted = rkey in shard
             if is_wanted:
                 self._remove(shard, rkey)
@@ -108,20 +108,20 @@ class RecordCache:
             if self.bytes > self.bytes_max:
                 self._evict(shard)
 
-    def pass_by(self, slot: int, records: Iterable[tuple[bytes, bytes]]) -> None:
+    def pass_by(self, slot: int, records: dict[bytes, bytes]) -> None:
         """As `insert_flushed`, for records that no client has asked for: they only replace entries, and count as evicted."""
-        shard, by_bucket, replacing = self._shards[slot % self.shard_count], {}, []
-        for rkey, record in records:
-            by_bucket[rkey[:BUCKET_BYTES]] = rkey
-            if rkey in shard or rkey in self.pinned:
-                replacing.append((rkey, record))
-        self.insert_flushed(slot, replacing)
-        for rkey in by_bucket.values():
-            self._on_evicted(rkey)
+        shard, pinned = self._shards[slot % self.shard_count], self.pinned
+        if pinned or (shard and any(map(shard.__contains__, records))):
+            self.insert_flushed(slot, {rkey: each for rkey, each in records.items() if rkey in shard or rkey in pinned})
+        if max(records).startswith((first := min(records))[:BUCKET_BYTES]):
+            self._on_evicted(first)
+        else:
+            for rkey in {rkey[:BUCKET_BYTES]: rkey for rkey in records}.values():
+                self._on_evicted(rkey)
 
     def drop(self, is_void: Callable[[bytes], bool]) -> Iterator[None]:
         """Remove the entries with void row keys, one shard in each step. This is no eviction."""
-        for shard in self._shards:
+        for shard in filter(None, self._shards):
             for rkey in filter(is_void, list(shard)):
                 self._remove(shard, rkey)
             yield

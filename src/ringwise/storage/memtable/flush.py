@@ -15,16 +15,18 @@ not push out what clients read. A flush that fails leaves no trace, and can be t
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Generator, Iterable, Iterator
+from collections.abc import Callable, Collection, Generator, Iterator
 from functools import partial
 from heapq import merge
 from itertools import compress, islice
+from operator import itemgetter
 from typing import Any, TypeVar
 
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import storage_key
 from ringwise.core.data.merging.versions import max_stamp
-from ringwise.core.data.record import DOT_AT, FORM_AT, PLAIN, STAMP_AT, Indexed
+from ringwise.core.data.plain_records import are_plain, greatest_stamp
+from ringwise.core.data.record import Indexed
 from ringwise.storage.engine import Engine, FlushWriter, Pairs, Worker
 from ringwise.storage.errors import FlushFailed, ReadFailed
 from ringwise.storage.memtable.cache import RecordCache
@@ -37,7 +39,7 @@ RUN_BYTES = 256 * 1024  # of large records there are fewer
 SORTED_AT_ONCE = 1024  # records of a slot: under a millisecond
 ENCODED_ON_LOOP = 64 * 1024  # bytes: a millisecond or two; larger collections go to the worker
 
-_STAMP = slice(STAMP_AT, DOT_AT)
+_record_in = itemgetter(1)
 
 
 class Flush:
@@ -134,7 +136,12 @@ class Flush:
             self._stamp = max(self._stamp, _greatest_stamp(pairs))
             yield pairs
 
-    def _add(self, writer: FlushWriter, pairs: Iterable[tuple[bytes, bytes]]) -> Iterator[None]:
+    def _add(self, writer: FlushWriter, pairs: Pairs) -> Iterator[None]:
+        records = list(map(_record_in, pairs))
+        if set(map(type, records)) == {bytes} and sum(map(len, records)) < RUN_BYTES:
+            writer.add(pairs)
+            yield
+            return
         run: Pairs = []
         size = 0
         for key, record in pairs:
@@ -185,7 +192,7 @@ class Flush:
                 if moved >= RUN_RECORDS:
                     moved = 0
                     yield
-                move(slot, islice(records, RUN_RECORDS))
+                move(slot, table if len(table) <= RUN_RECORDS else dict(islice(records, RUN_RECORDS)))
                 moved += len(table)
             tables[slot] = {}
         yield
@@ -195,10 +202,8 @@ class Flush:
 
 def _greatest_stamp(pairs: Pairs) -> int:
     """HOT: those of plain records are compared as bytes."""
-    plain = [record[_STAMP] for _, record in pairs if record and record[FORM_AT] == PLAIN]
-    if len(plain) == len(pairs):
-        return int.from_bytes(max(plain, default=b""))
-    return max([max_stamp(record) for _, record in pairs])
+    records = list(map(_record_in, pairs))
+    return greatest_stamp(records) if are_plain(records) else max(map(max_stamp, records))
 
 
 def _used_slots(tables: list[dict[bytes, bytes]]) -> Iterator[int]:

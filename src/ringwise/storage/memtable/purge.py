@@ -18,6 +18,7 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import cache, partial
+from itertools import compress
 from math import inf
 from operator import itemgetter
 
@@ -27,7 +28,6 @@ from ringwise.storage.engine import Engine, Worker
 from ringwise.storage.memtable.cache import RecordCache
 
 RUN_ROWS = 4096  # a fraction of a millisecond
-EMPTY_SLOTS_AT_ONCE = 64
 SLOTS_OF_A_JOB = 128  # a few milliseconds for the worker; all slots take seconds
 REWRITE_FACTOR = 20  # all SSTables are rewritten if they are at most so many times as large as the void rows
 REWRITE_BYTES = 64 * 1024 * 1024  # or this small
@@ -97,6 +97,11 @@ class Purge:
         self._working = False
         self.ended = False
 
+    @property
+    def is_paused(self) -> bool:
+        """Returns whether it waits after a failure."""
+        return self._clock_ms() < self._due_ms
+
     def step(self) -> bool:
         """Purge a little of memory. False if nothing is left there."""
         if self._steps is not None:
@@ -108,7 +113,7 @@ class Purge:
 
     def submit(self) -> None:
         """Give the next job to the worker, unless it has one."""
-        if self._working or self.ended or self._steps is not None or self._clock_ms() < self._due_ms:
+        if self._working or self.ended or self._steps is not None or self.is_paused:
             return
         if self._next_slot < ALL_SLOTS:
             # The engines begin and end their work with the first and the last slot.
@@ -142,14 +147,11 @@ class Purge:
         yield from self._cache.drop(is_void)
 
     def _purge_tables(self, tables: Tables, is_void: Callable[[bytes], bool]) -> Iterator[None]:
-        for slot, table in enumerate(tables):
-            if table:
-                rkeys = list(table)
-                for at in range(0, len(rkeys), RUN_ROWS):
-                    for rkey in filter(is_void, rkeys[at : at + RUN_ROWS]):
-                        del table[rkey]
-                    yield
-                if not table:
-                    tables[slot] = {}  # an emptied dictionary keeps its memory
-            elif not slot % EMPTY_SLOTS_AT_ONCE:
+        for slot in compress(range(len(tables)), tables):
+            rkeys = list(table := tables[slot])
+            for at in range(0, len(rkeys), RUN_ROWS):
+                for rkey in filter(is_void, rkeys[at : at + RUN_ROWS]):
+                    del table[rkey]
                 yield
+            if not table:
+                tables[slot] = {}  # an emptied dictionary keeps its memory

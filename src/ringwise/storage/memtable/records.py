@@ -25,11 +25,13 @@ from ringwise.core.data.collections.collection_changes import after_own_delta
 from ringwise.core.data.collections.indexed_collection import IndexedCollection
 from ringwise.core.data.collections.page_faults import PageCold, PageUnreadable, without_waiting
 from ringwise.core.data.collections.pages import Snapshot
-from ringwise.core.data.keys import BUCKET_BYTES, key_of, may_have_pages, storage_key
+from ringwise.core.data.keys import BUCKET_BYTES, POSITION_BITS, key_of, may_have_pages, storage_key
 from ringwise.core.data.merging.register import is_register
 from ringwise.core.data.record import CHECKSUM, CHECKSUM_BYTES, Indexed, memory_size_of
+from ringwise.core.glob import Matches
 from ringwise.core.handoff.hints import BUCKET as HINTS
 from ringwise.core.repair.merkle_tree import MerkleTree
+from ringwise.core.store.counts import Counts
 from ringwise.core.store.interface import DigestsCallback, ExpiredCallback, NamesCallback, Remains
 from ringwise.core.store.lost_range import LostRange
 from ringwise.storage.engine import Engine, Worker
@@ -269,9 +271,8 @@ class Records:
     def expired_bytes(self, bucket: bytes) -> dict[int, int]:
         return self._summaries.expired.bytes_by_slot(bucket)
 
-    @property
-    def expired_keys(self) -> int:
-        return self._summaries.expired.count
+    def with_keys(self, bucket: bytes, start: int, end: int, limit: int) -> tuple[bytearray, int, dict[int, int]]:
+        return self._summaries.with_keys(bucket, start, end, limit)
 
     def watch_expiries(self, buckets: frozenset[bytes]) -> None:
         summaries = self._summaries
@@ -311,13 +312,28 @@ class Records:
         page = RecordPage(bytes_max)
         return self._walks.rows(self._summaries.live, start, end, limit, wanted, partial(page.end, then), page=page)
 
-    def judge(self, bucket: bytes, start: int, end: int, limit: int, verdict: Select, then: DigestsCallback) -> bool:
+    def judge(
+        self,
+        bucket: bytes,
+        start: int,
+        end: int,
+        limit: int,
+        verdict: Select,
+        then: DigestsCallback,
+        wanted: bytes = b"",
+        matches: Matches | None = None,
+    ) -> bool:
         """List (row key, verdict) of a bucket; False if too many walks wait."""
-        wanted, end = self._summaries.with_keys(bucket, start, end, limit)
+        wanted = wanted or self._summaries.occupied(bucket)
+        if (
+            self._has_older and not wanted
+        ):  # Otherwise the walk would list memory far beyond the end of the engine's page.
+            slots = ALL_SLOTS * limit // max(1, (self.counts(bucket, b"") or Counts()).records)
+            end = min(end, (start >> POSITION_BITS) + slots + 2 << POSITION_BITS)
         search_page = partial(search, self.peek_many, self._engine, self._worker, verdict, JUDGED_BYTES, then)
         if bucket in self._memory_buckets:  # the engine has only their snapshots
             return self._walks.rows({bucket}, start, end, limit, wanted, search_page, removed=False)
-        page = JudgedPage(verdict, JUDGED_BYTES, lambda: self._reads.flushes, search_page)
+        page = JudgedPage(verdict, JUDGED_BYTES, lambda: self._reads.flushes, search_page, matches)
         return self._walks.rows({bucket}, start, end, limit, wanted, partial(page.end, then), removed=False, page=page)
 
     def _search(
@@ -386,13 +402,13 @@ class Records:
                 others.append(at)
             else:
                 tables[slot][rkey] = records[at]
-        is_put = bytearray(b"\x01") * len(rkeys)
-        for at in others:
-            is_put[at] = 0
-        self._written_slots += compress(slots, is_put)
-        self._written_rkeys += compress(rkeys, is_put)
-        self._written_before += [b""] * (len(rkeys) - len(others))
-        self._written_records += compress(records, is_put)
+        if others:
+            is_put = bytearray(b"\x01") * len(rkeys)
+            for at in others:
+                is_put[at] = 0
+            slots, rkeys = list(compress(slots, is_put)), list(compress(rkeys, is_put))
+            records = list(compress(records, is_put))
+        self._note_written(slots, rkeys, [b""] * len(rkeys), records)
         return others
 
     def _convert(self, slot: int, rkey: bytes) -> None:

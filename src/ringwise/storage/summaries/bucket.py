@@ -8,6 +8,8 @@ from ringwise.core.cluster.ring import ALL_SLOTS
 from ringwise.core.data.keys import is_memory_row, key_of
 from ringwise.core.repair.merkle_tree import NO_LEAVES, BucketTree, leaf_of
 
+_NO_ROOTS = BucketTree().roots  # Void summaries share them, because a test suite may leave thousands before a flush.
+
 
 class SlotSummary(NamedTuple):
     """Of some rows of one bucket in one slot, or the difference between two such summaries."""
@@ -36,6 +38,7 @@ class BucketSummary(BucketTree):
         super().__init__()
         self.counts: dict[int, int] = {}  # by slot
         self.total = 0  # their sum
+        self.is_void = False
         self.changed: set[int] = set()  # slots, since the last flush began
         self.is_writable = bytearray(ALL_SLOTS)  # by slot: it is in `changed`, and nothing else has its leaves
 
@@ -61,11 +64,11 @@ class BucketSummary(BucketTree):
         self.counts[slot] = self.counts.get(slot, 0) + change
         self.total += change
 
-    def clear(self) -> None:
-        """The next flush removes its rows."""
+    def end(self) -> None:
+        """Empties the summary of a void incarnation, which never changes again. The next flush removes its rows."""
         self.changed.update(self.counts, self.leaves)
-        self.counts, self.total, self.is_writable = {}, 0, bytearray(ALL_SLOTS)
-        super().clear()
+        self.counts, self.total, self.is_void = {}, 0, True
+        self.leaves, self.roots, self.is_writable = {}, _NO_ROOTS, bytearray()
 
     def freeze(self) -> BucketSummary:
         """A copy for a flush, which takes over the changed slots."""

@@ -6,12 +6,15 @@ Nothing is checked here: the new owner compares each record with its checksum, a
 from __future__ import annotations
 
 from bisect import bisect_left
+from collections.abc import Iterable
 from itertools import accumulate, compress
 from operator import itemgetter
 
 from ringwise.core.data.collections.head import is_head
 from ringwise.core.data.collections.indexed_collection import INDEX_FROM_BYTES
+from ringwise.core.data.plain_records import are_plain
 from ringwise.core.data.record import CHECKSUM_BYTES, FORM_AT, REGISTER, ROWS, UNKNOWN, Indexed
+from ringwise.core.glob import Matches
 from ringwise.core.store.interface import DigestsCallback
 
 
@@ -19,18 +22,17 @@ class RecordPage:
     """Collects the records of one page, by row key."""
 
     reads_much = True  # of the slots that the walk comes to
+    matches: Matches | None = None  # The walk may leave out the keys for which this is false.
 
     def __init__(self, bytes_max: int) -> None:
         self.bytes_max = bytes_max
         self.in_memory: dict[bytes, bytes] = {}  # when the walk began; b"" hides a row of the engine
         self.on_disk: dict[bytes, bytes] = {}
 
-    def add(self, rkey: bytes, record: bytes) -> int:
-        """Takes a record of the engine, and returns its size."""
-        size = len(record)
-        is_small = FORM_AT < size < INDEX_FROM_BYTES and (record[FORM_AT] < REGISTER or not is_head(record))
-        self.on_disk[rkey] = record if is_small else self._to_send(record)
-        return size
+    def add(self, rkeys: Iterable[bytes], records: list[bytes]) -> None:
+        """Takes records of the engine."""
+        are_small = are_plain(records) and max(map(len, records), default=0) <= self.bytes_max
+        self.on_disk.update(zip(rkeys, records if are_small else map(self._to_send, records), strict=True))
 
     def end(self, then: DigestsCallback, rows: list[tuple[int, bytes]] | None, upto: int) -> None:
         """`then` gets (row key, record) of the first rows, which take about `bytes_max`."""
@@ -52,6 +54,8 @@ class RecordPage:
         size = len(record)
         if size <= FORM_AT:  # cut short
             return UNKNOWN
+        if record[FORM_AT] < ROWS and size <= self.bytes_max:
+            return record
         is_collection = (
             isinstance(record, Indexed)
             or is_head(record)

@@ -10,12 +10,13 @@ A scan mostly needs no such second pass: its walk judges each record as it comes
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import TypeAlias
 
 from ringwise.core.data.collections.head import is_head
 from ringwise.core.data.keys import POSITION_BITS, storage_key
 from ringwise.core.data.record import CHECKSUM_BYTES, is_intact
+from ringwise.core.glob import Matches
 from ringwise.core.store.interface import DigestsCallback, NamesCallback
 from ringwise.storage.engine import Engine, Worker, read_each
 from ringwise.storage.walks.record_page import RecordPage
@@ -34,15 +35,22 @@ class JudgedPage(RecordPage):
 
     reads_much = False  # a small bucket must not pay for the rows of the others
 
-    def __init__(self, select: Select, bytes_max: int, flushes: Callable[[], int], search_again: NamesCallback) -> None:
+    def __init__(
+        self,
+        select: Select,
+        bytes_max: int,
+        flushes: Callable[[], int],
+        search_again: NamesCallback,
+        matches: Matches | None,
+    ) -> None:
         super().__init__(bytes_max)
-        self._select = select
+        self._select, self.matches = select, matches
         self._flushes, self._flushes_before = flushes, flushes()
         self._search_again = search_again
 
-    def add(self, rkey: bytes, record: bytes) -> int:
-        self.on_disk[rkey] = self._select(record if record and is_intact(record) and not is_head(record) else None)
-        return len(record)
+    def add(self, rkeys: Iterable[bytes], records: list[bytes]) -> None:
+        for rkey, record in zip(rkeys, records, strict=True):
+            self.on_disk[rkey] = self._select(record if record and is_intact(record) and not is_head(record) else None)
 
     def end(self, then: DigestsCallback, rows: list[tuple[int, bytes]] | None, upto: int) -> None:
         # After a flush, memory no longer shows which rows of the engine were removed.

@@ -27,14 +27,16 @@ from typing import NamedTuple, Protocol
 from ringwise.core.cluster.ring import ALL_SLOTS
 from ringwise.core.data.keys import (
     BUCKET_BYTES,
+    KEY_AT,
     POSITION_BITS,
     behind_pages,
     first_storage_key,
     is_page,
     key_of,
+    keys_in,
     position_in,
     position_of,
-    row_in,
+    rows_in,
     slots_of_range,
 )
 from ringwise.core.store.interface import NamesCallback
@@ -52,6 +54,7 @@ PAGE_KEYS_BYTES = 512 * 1024  # a page of long keys ends before its limit: a mil
 RECORDS_IN_MEMORY = 256  # for a page of records: most are on the disk, so the page ends long before more are needed
 INDEXES_MAX = 8  # each takes nine bytes a row
 INDEX_BITS = 12  # a million rows in groups of 250
+SLOTS_AT_ONCE = 512  # Most pages end long before their range does.
 JUMPS_MAX = 1000  # over rows of other buckets, in one page; each takes as long as ten rows
 
 _POSITION_MASK = (1 << POSITION_BITS) - 1
@@ -60,7 +63,10 @@ _row_key_in = itemgetter(1)
 
 
 class KeyIterator(Protocol):
-    """Storage keys in ascending order, as RocksDB iterates over them."""
+    """Storage keys in ascending order, as RocksDB iterates over them.
+
+    Behind the last one, `key` returns a greater key or nothing. It may also return nothing until `valid` is called.
+    """
 
     def seek(self, key: bytes) -> object: ...
     def valid(self) -> bool: ...
@@ -151,6 +157,7 @@ class Walks:
         first = walk.start >> POSITION_BITS
         rows: Rows = []
         count = size = 0
+        matches = walk.page.matches if walk.page else None
         for slot in _occupied(layers, *slots_of_range(walk.start, end), walk.wanted):
             records = newest = layers[0][slot]
             frozen = layers[1][slot] if len(layers) > 1 else {}
@@ -161,7 +168,9 @@ class Walks:
                 break
             if frozen:
                 records = frozen | newest
-            rows += _select(records if walk.removed else compress(records, records.values()), walk, slot)
+            rkeys: Iterable[bytes] = records if walk.removed else compress(records, records.values())
+            if matches is None or (rkeys := [rkey for rkey in rkeys if matches(rkey[KEY_AT:])]):
+                rows += _select(rkeys, walk, slot)
             count += len(records)
             size += sum(map(len, records))
             if len(rows) >= walk.limit or count >= PAGE_ROWS_MAX or size >= 2 * PAGE_KEYS_BYTES:
@@ -303,12 +312,10 @@ def _select(rkeys: Iterable[bytes], walk: _Walk, slot: int) -> Rows:
 
 def _occupied(layers: Sequence[list[Table]], first: int, last: int, wanted: bytes) -> Iterator[int]:
     """The wanted slots that have a row in any layer. 16,384 empty ones take a third of a millisecond."""
-    slots = range(first, min(last, ALL_SLOTS))
-    if len(layers) == 1:
-        occupied = compress(slots, layers[0][first:last])
-    else:
-        occupied = compress(slots, map(any, zip(*(layer[first:last] for layer in layers), strict=True)))
-    return filter(wanted.__getitem__, occupied) if wanted else occupied
+    for start in range(first, min(last, ALL_SLOTS), SLOTS_AT_ONCE):
+        tables = [layer[start : min(last, start + SLOTS_AT_ONCE)] for layer in layers]
+        occupied = compress(range(start, last), map(any, zip(*tables, strict=True)) if tables[1:] else tables[0])
+        yield from filter(wanted.__getitem__, occupied) if wanted else occupied
 
 
 def cut(rows: Rows, upto: int, limit: int) -> tuple[Rows, int]:
@@ -344,12 +351,12 @@ def walk_engine(
     prefixes = sorted(live)
     if not prefixes:
         return [], end
-    rows: Rows = []
+    found: list[bytes] = []  # storage keys
+    records: list[bytes] = []
     slot = group = b""  # a group is the rows of one bucket in one slot
     jumps = room = count = 0
     read = read_max = 0  # bytes of keys and records: so far, and at the end of the group
     bytes_max = room_bytes = page.bytes_max if page else PAGE_KEYS_BYTES
-    last = -1
     upto = end
     keys.seek(first_storage_key(prefixes[0], start))
     while keys.valid():
@@ -357,7 +364,7 @@ def walk_engine(
         if not group or not stored.startswith(group):
             if not slot or not stored.startswith(slot):
                 number = int.from_bytes(stored[:2], "big")
-                if (slot or jumps) and (upto < end or len(rows) >= limit or read >= bytes_max or jumps > JUMPS_MAX):
+                if (slot or jumps) and (upto < end or len(found) >= limit or read >= bytes_max or jumps > JUMPS_MAX):
                     upto = min(upto, number << POSITION_BITS)
                     break
                 if wanted and not wanted[number]:
@@ -367,7 +374,7 @@ def walk_engine(
                     keys.seek(following.to_bytes(2, "big") + prefixes[0])
                     jumps += 1
                     continue
-                slot, room, room_bytes = stored[:2], limit - len(rows), bytes_max - read
+                slot, room, room_bytes = stored[:2], limit - len(found), bytes_max - read
             at = bisect_left(prefixes, stored[2 : 2 + BUCKET_BYTES])
             if at == len(prefixes) or not stored.startswith(prefixes[at], 2):
                 next_slot = (int.from_bytes(slot, "big") + 1).to_bytes(2, "big")
@@ -381,22 +388,29 @@ def walk_engine(
         position = position_in(stored)
         if position < start:
             keys.seek(first_storage_key(group[2:], start))
-        elif position >= upto or ((count >= room or read >= read_max) and position != last):
+        elif position >= upto or ((count >= room or read >= read_max) and position != position_in(found[-1])):
             if position < upto:
-                upto = last + 1
+                upto = position_in(found[-1]) + 1
             keys.seek((int.from_bytes(group, "big") + 1).to_bytes(len(group), "big"))
         else:
             is_whole = upto >> POSITION_BITS > position >> POSITION_BITS  # then only the limits end the group early
+            key, value, step = keys.key, keys.value if page else bytes, keys.next
             while True:  # HOT
-                last, rkey = row = row_in(stored)
-                rows.append(row)
-                read += len(rkey) if page is None else len(rkey) + page.add(rkey, keys.value())
+                found.append(stored)
+                records.append(record := value())
+                read += len(stored) + len(record)
                 count += 1
-                keys.next()
-                if not (is_whole and count < room and read < read_max and keys.valid()):
+                step()
+                if not (
+                    is_whole and count < room and read < read_max and (stored := key()) and stored[_GROUP] == group
+                ):
                     break
-                if (stored := keys.key())[_GROUP] != group:
-                    break
+    if page is not None and page.matches is not None:
+        are_matching = list(map(page.matches, keys_in(found)))
+        found, records = list(compress(found, are_matching)), list(compress(records, are_matching))
+    rows = rows_in(found)
+    if page is not None:
+        page.add(map(_row_key_in, rows), records)
     rows.sort()
     return cut(rows[: bisect_left(rows, (upto, b""))], upto, limit)
 

@@ -17,7 +17,7 @@ from typing import Annotated, TypeAlias
 from ringwise.core.data.collections.selection import by_hash, has_absent_names
 from ringwise.core.data.record import size_of
 from ringwise.core.errors import OverLimit
-from ringwise.core.glob import PATTERN_BYTES_MAX, Matches, matcher
+from ringwise.core.glob import EVERY_KEY, PATTERN_BYTES_MAX, Matches, matcher
 from ringwise.core.slices import paced
 from ringwise.server.errors import SYNTAX, CommandError
 from ringwise.server.execute.arguments import integer_of
@@ -41,11 +41,15 @@ def cursor_of(text: bytes) -> int:
     return int(text)
 
 
-def matcher_of(pattern: bytes) -> Matches | None:
-    """None if every name matches."""
+def checked_pattern(pattern: bytes) -> bytes:
     if len(pattern) > PATTERN_BYTES_MAX:
         raise OverLimit(f"the pattern has {len(pattern)} bytes, the limit is {PATTERN_BYTES_MAX}")
-    return None if pattern == b"*" else matcher(pattern)
+    return pattern
+
+
+def matcher_of(pattern: bytes) -> Matches | None:
+    """None if every name matches."""
+    return None if pattern == EVERY_KEY else matcher(checked_pattern(pattern))
 
 
 def _count(_view: object, text: bytes) -> int:
@@ -67,7 +71,9 @@ class FieldOptions(PageOptions):
     novalues: bool = False
 
 
-class ScanOptions(PageOptions):
+class ScanOptions(Options):
+    count: Annotated[int, _count] = SCAN_COUNT
+    match: Annotated[bytes, lambda _view, text: checked_pattern(text)] = EVERY_KEY
     type: Annotated[str, lambda _view, text: text.lower().decode("ascii", "replace")] = ""
 
 

@@ -6,8 +6,8 @@ A page of the node is a turn's work. A command asks for each further page in a t
 served in between, and ends when its connection is closed. As in Redis, earlier commands of the connection are done first, and
 later ones wait.
 
-SCAN reads further pages until it has half as many live keys as its COUNT says. After a mass deletion or expiry most names on the
-owners are of dead keys, and with a page for each ten of them the client would need thousands of requests.
+SCAN reads further pages until it has half as many keys as its COUNT says. Most names on the owners may be dead, or not match the
+pattern. With a page for each ten of them, the client would need thousands of requests.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from ringwise.server.errors import CommandError
 from ringwise.server.execute.arguments import integer_of
 from ringwise.server.execute.call import Call
 from ringwise.server.execute.planned import planned
-from ringwise.server.execute.walk import PAGE_NAMES, Walk, matching_keys
+from ringwise.server.execute.walk import Walk, matching_keys
 from ringwise.wire.replies import Encoded, Value, bulk
 
 PAGE_NAMES_MAX = 1000  # of SCAN; the node gives about as many (core/keyspace/scan.py)
@@ -39,23 +39,22 @@ READ_RECORDS_MAX = 20_000  # with those of deleted and expired keys
 
 
 def scan(call: Call, cursor: int, options: ScanOptions) -> Value:
-    now, walk = call.node.now, Walk(call, cursor)
+    now, walk = call.node.now, Walk(call, cursor, pattern=options.match)
     count = asked = min(options.count, PAGE_NAMES_MAX)
     found: list[Value] = []
-    alive = names = 0  # `alive` includes keys that do not match: as in Redis, the client asks again for more
+    alive = names = 0  # `alive` includes keys of other types: as in Redis, the client asks again for more
     end_ms = now.now_ms + SCAN_MS
     while page := walk.page(asked, not options.type):
         alive, names = alive + len(page.found), names + asked
         found += [
             key
             for key, record in page.found
-            if (options.match is None or options.match(key))
-            and (not options.type or type_of(versions.visible_version(head_of(record), now.wall_ms)) == options.type)
+            if not options.type or type_of(versions.visible_version(head_of(record), now.wall_ms)) == options.type
         ]
         if 2 * alive >= count or names >= SCAN_NAMES or now.now_ms >= end_ms:
             break
         # As many as contain the missing keys, if the same share of them is alive as so far.
-        asked = min(PAGE_NAMES, max(1, names * (count - alive) // max(1, alive)))
+        asked = min(walk.names_max, PAGE_NAMES_MAX - alive, max(1, names * (count - alive) // max(1, alive)))
     return [b"%d" % walk.cursor, found]
 
 
