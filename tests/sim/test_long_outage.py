@@ -257,6 +257,18 @@ def test_an_extension_is_lost_without_its_rule(story, monkeypatch):
     assert lost_extensions(story)
 
 
+def test_a_persist_wins_over_an_earlier_expire_that_has_passed_on_the_other_side():
+    def story(day, a, _b, c):
+        keys = day.create(a, life_ms=5_000, kinds=[kind for kind in MERGING if kind != "fields"])
+        day.wait(100)
+        day.cut_off(c)
+        assert all(day.call(a, "PEXPIRE", key, 100) == 1 for key in keys)
+        day.wait(2_000)
+        return persists(day, c, keys)
+
+    assert not lost_extensions(story)
+
+
 def test_an_extension_keeps_its_value_through_a_backup():
     day = Weekend()
     keys = of_keys_from_before_the_outage(day, *day.machines)

@@ -19,6 +19,7 @@ from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.data.merging.versions import Write
 from ringwise.core.data.record import FORM_AT, PLAIN, Sibling
 from ringwise.core.data.types.counter import CONTRIBUTION, DELETES_EARLIER, EXPIRY, has_expired
+from ringwise.core.data.types.or_set import is_overruled
 from ringwise.core.errors import CollectionTooLarge, WrongType
 from ringwise.core.hybrid_clock import HybridClock, stamp_above
 
@@ -152,9 +153,14 @@ class Draft(Struct, eq=False):
         """A new expiry in the place of the others (V7). 0: never."""
         record = self.whole()
         if replaced := versions.registers(record):
-            ahead = [each for each in replaced if not has_expired(each.expiry_ms, self.wall_ms)]
+            ahead = [
+                each
+                for each in replaced
+                if not has_expired(each.expiry_ms, self.wall_ms) or is_overruled(each, replaced)
+            ]
             if len(ahead) < len(replaced) and (shown := self.visible()) is not None and not versions.is_plain(shown):
                 replaced = ahead  # without a register that has passed, its members would be back
+        origin = 0 if not record or record[FORM_AT] == PLAIN else versions.collection_origin(record, self.wall_ms)
         self._record = self.dots.replace_one(
-            record, EXPIRY, b"", replaced, self.stamp or self.clock.issue(), 0, expiry_ms
+            record, EXPIRY, b"", replaced, self.stamp or self.clock.issue(), origin, expiry_ms
         )

@@ -17,7 +17,7 @@ from ringwise.core.data.merging import versions
 from ringwise.core.data.record import COUNT_AT, FORM_AT, GENERAL, PAGED, PLAIN, REGISTER, Sibling, is_row
 from ringwise.core.data.types import or_map as maps
 from ringwise.core.data.types.counter import CONTRIBUTION, EXPIRY, VisibleValue, cut_in, is_session
-from ringwise.core.data.types.or_set import MARK, Members, cut_of_mark, deleted_below, expired_stamp
+from ringwise.core.data.types.or_set import MARK, Members, cut_of_mark, deleted_below, expired_stamp, is_overruled
 from ringwise.core.hybrid_clock import wall_of
 
 NEVER = 1 << 64  # behind every expiry
@@ -168,7 +168,7 @@ def _of_collection(others: Sequence[Sibling], stamp: int) -> Lifetime | None:
     """For a collection that has members, and no stamp above this one. None if some of them outlive the first expiry."""
     first = None
     for each in others:
-        if each.expiry_ms and (first is None or each.expiry_ms < first.expiry_ms):
+        if each.expiry_ms and (first is None or each.expiry_ms < first.expiry_ms) and not is_overruled(each, others):
             first = each
     if first is None:
         return FOR_EVER

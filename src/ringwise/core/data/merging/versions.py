@@ -453,6 +453,17 @@ def registers(record: bytes) -> list[Sibling]:
     return [sibling for sibling in living_versions(record) if sibling.content_type == counters.EXPIRY]
 
 
+def collection_origin(record: bytes, wall_ms: int) -> int:
+    """Returns the origin for a new register (core/data/types/or_set.py), or 0 if the key has no collection."""
+    indexed = as_indexed(record)
+    living = records.unpack(head_of(record)).siblings if indexed is None else indexed.others
+    has_members = any(map(records.is_row, living)) if indexed is None else indexed.count_rows()
+    if not (has_members or any(each.content_type == hyperloglog.ESTIMATE for each in living)):
+        return 0
+    earlier = [each.flags or each.stamp for each in living if each.content_type == counters.EXPIRY]
+    return max(min(earlier), sets.expired_stamp(living, wall_ms)) if earlier else max_stamp(record)
+
+
 def values(record: bytes) -> list[Sibling]:
     """The living plain values and tombstones."""
     return [sibling for sibling in living_versions(record) if is_value(sibling)]

@@ -12,11 +12,14 @@ the cut, so that earlier members which arrive later stay deleted. In a lineariza
 time up to which its owners agree that fields have expired (R7).
 
 When a register has passed (core/data/types/counter.py), members with earlier stamps have expired. The next `SADD` covers them.
+The flags of a register are its *origin*: the stamp of the last write before the first EXPIRE of its collection. A newer register
+*overrules* one that ends after its origin. So a concurrent PERSIST keeps the members, but the expiry of a later collection with
+the same name brings none back.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Protocol, Self
 
 from ringwise.core.data.record import Sibling
@@ -63,7 +66,7 @@ class Members:
 
     __slots__ = ("by_name", "cut", "marks", "obsolete", "registers")
 
-    def __init__(self, siblings: Iterable[Sibling], wall_ms: int) -> None:
+    def __init__(self, siblings: Sequence[Sibling], wall_ms: int) -> None:
         by_name: dict[bytes, list[Sibling]] = {}
         self.by_name: Mapping[bytes, Sequence[Sibling]] = by_name  # the versions of each member
         self.marks: list[Sibling] = []
@@ -117,7 +120,7 @@ class Members:
                 registers.append(each)
                 if 0 < each.expiry_ms <= wall_ms:
                     members.obsolete.append(each)
-                    cut, ended = max(cut, stamp := expired_stamp([each], wall_ms)), max(ended, stamp)
+                    cut, ended = max(cut, stamp := expired_stamp(rows.others, wall_ms)), max(ended, stamp)
             else:
                 return None
         members.cut = 0 if cls is Members else cut
@@ -149,13 +152,30 @@ def obsolete_registers(registers: Sequence[Sibling], exists: bool, wall_ms: int)
     return [each for each in registers if not exists or has_expired(each.expiry_ms, wall_ms)]
 
 
-def expired_stamp(siblings: Iterable[Sibling], wall_ms: int) -> int:
+def expired_stamp(siblings: Sequence[Sibling], wall_ms: int) -> int:
     """Members and fields with a smaller stamp have expired."""
     stamp = 0
     for each in siblings:
-        if each.content_type == EXPIRY and has_expired(each.expiry_ms, wall_ms):
-            stamp = max(stamp, stamp_above(each.stamp, stamp_at(each.expiry_ms)))
+        if each.content_type == EXPIRY and has_expired(each.expiry_ms, wall_ms) and not is_overruled(each, siblings):
+            stamp = max(stamp, _end_of(each))
     return stamp
+
+
+def is_overruled(register: Sibling, siblings: Sequence[Sibling]) -> bool:
+    """Returns whether a newer register counts instead. Those of releases up to 0.6.0 have no origin, and overrule none."""
+    for each in siblings:
+        if (
+            each.content_type == EXPIRY
+            and each is not register
+            and 0 < each.flags < _end_of(register)
+            and age_key(each) > age_key(register)
+        ):
+            return True
+    return False
+
+
+def _end_of(register: Sibling) -> int:
+    return stamp_above(register.stamp, stamp_at(register.expiry_ms))
 
 
 def cut_of_mark(mark: Sibling) -> int:
