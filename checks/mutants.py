@@ -57,8 +57,8 @@ FILES = (
     # The proposer and the acceptor of R12.
     "core/consensus/agreement.py",
     "core/consensus/fast_path.py",
-    "core/transactions/bulk_part.py",
-    "core/transactions/bulk_locks.py",
+    "core/transactions/voting.py",
+    "core/transactions/voter.py",
     "core/consensus/proposer.py",
     "core/consensus/read_set.py",
     "core/consensus/write_set.py",

@@ -41,10 +41,11 @@ CORE = [
     "keyspace",
     "consensus",
     "updates",
-    "transactions",
     "tombstones",
     "pubsub",
     "events",
+    "transactions",
+    "previous_release",
     "tracking",
 ]
 REPLICATION = ["reads", "writes"]  # the same

@@ -33,7 +33,6 @@ NOT_FUZZED = {
     "core/operations/receipt.py": "has one typed decoder, for the reply that a step has packed",
     "core/transactions/recovery.py": "has one typed decoder, for the reply that a step has packed",
     "core/transactions/listings.py": "has one typed decoder, for a reply in a frame with a checksum",
-    "core/transactions/participant.py": "has one typed decoder, for a request in a frame with a checksum",
     "storage/pages/free_list.py": "has one typed decoder, for a row whose checksum RocksDB has checked",
     "runtime/merging.py": "reads the pipe from its own child process",
     "runtime/merge_subprocess.py": "reads the pipe from its parent process",

@@ -236,7 +236,6 @@ class FakeNode:
             attempt=_no_majority,
             batches=StepBatches(lambda work: work()),
             contended=ContendedGroups(self.now),
-            bulk_parts=SimpleNamespace(may_have_all=lambda *_: False),
         )
         peers.set_dead(member.id for member in (*MEMBERS, FOURTH) if member.id != self.id)  # so nothing waits for them
         self.fibers, self.slices = Fibers(), Slices()

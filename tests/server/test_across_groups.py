@@ -12,8 +12,8 @@ from tests.server.racing import Grouped, Racing, encoded, parsed, says
 from ringwise.core.errors import QuorumNotReached
 from ringwise.core.fibers import wait
 from ringwise.core.peers.scripts import digest_of
-from ringwise.core.transactions.bulk_part import BulkPart
 from ringwise.core.transactions.coordinator import Attempt
+from ringwise.core.transactions.voting import PartVoting
 from ringwise.server.execute import used_groups
 from ringwise.server.execute.plan import PlanView
 
@@ -56,7 +56,7 @@ def watched_transfers(rng, times):
 def is_clean(cluster):
     cluster.run()
     return not any(
-        node.transactions.attempts or node.participant.steps or node.step_acceptor.pending for node in cluster.nodes
+        node.part_requests.open or node.participant.leases or node.step_acceptor.pending for node in cluster.nodes
     )
 
 
@@ -149,7 +149,9 @@ def test_what_a_script_draws_is_what_it_stores():
 @pytest.mark.parametrize("is_checked", [True, False])
 def test_of_two_scripts_that_each_read_what_the_other_writes_only_one_goes_ahead(count, is_checked, monkeypatch):
     if not is_checked:
-        monkeypatch.setattr(used_groups.UsedGroups, "_check", lambda *_: None)
+        monkeypatch.setattr(
+            PartVoting, "prepare", lambda voting, locked, _, go=PartVoting.prepare: go(voting, locked, [])
+        )
     cluster, source = Racing(count), "return redis.call('EXISTS', KEYS[2]) == 0 and redis.call('INCR', KEYS[1]) or 0"
     races = (
         cluster.race([says(script(source, f"a{n}", f"b{n}")), says(script(source, f"b{n}", f"a{n}"))])
@@ -312,8 +314,7 @@ def test_a_script_lists_the_keys_of_all_groups_with_its_own_changes():
     assert ask(script("return redis.call('DEL', unpack(redis.call('KEYS', 'lock:*')))")) == 3
 
 
-def test_two_nodes_that_disagree_on_the_first_owner_do_not_wait_for_ever(monkeypatch):
-    monkeypatch.setattr(Attempt, "_holder_of", lambda self, _key: self._peers.me)
+def test_two_opposite_transfers_do_not_wait_for_ever():
     cluster = Racing(3)
     cluster.client()("MSET a 100 b 100")
     history = cluster.race([says(transfer("a", "b")), says(transfer("b", "a"))])
@@ -322,7 +323,6 @@ def test_two_nodes_that_disagree_on_the_first_owner_do_not_wait_for_ever(monkeyp
 
 def test_other_updates_wait_for_a_long_step_without_an_error(monkeypatch):
     cluster, due = Racing(5), []
-    monkeypatch.setattr(BulkPart, "is_usable", False)  # whose locks would lapse
     monkeypatch.setattr(Attempt, "commit", lambda *given, commit=Attempt.commit: wait(due.append) or commit(*given))
     (long,) = cluster.start([says("MSETNX a 1 b 1")])
     cluster.until(lambda: due)

@@ -11,17 +11,18 @@ from tests.server.racing import Grouped, says
 
 from ringwise.core.config import NodeConfig
 from ringwise.core.consensus.proposer import Proposer
-from ringwise.core.consensus.write_set import WriteSet
 from ringwise.core.data.collections import building, collection_sync, tree
 from ringwise.core.data.collections.head import collection_in
 from ringwise.core.data.collections.indexed_collection import index_state
 from ringwise.core.data.collections.pages import hash_of
 from ringwise.core.data.record import order
-from ringwise.core.errors import Busy, UnknownOutcome
+from ringwise.core.errors import UnknownOutcome
 from ringwise.core.fibers import Cancelled
 from ringwise.core.leases.exclusion import Exclusions
-from ringwise.core.peers.messages import PLACE
+from ringwise.core.transactions import orders
 from ringwise.core.transactions.coordinator import Attempt
+from ringwise.core.transactions.holders import Holders
+from ringwise.core.transactions.part import Part
 from ringwise.core.transactions.participant import Participant
 from ringwise.core.transfer import copying
 from ringwise.server.commands.collections import combined
@@ -242,11 +243,11 @@ def test_a_rename_whose_coordinator_dies_follows_its_placement(monkeypatch, cut,
     with monkeypatch.context() as patch:
         if cut == "before the placement":
             patch.setattr(
-                Attempt, "_prepare", lambda attempt, *given, go=Attempt._prepare: go(attempt, *given) and die(attempt)
+                Attempt, "prepare", lambda attempt, *given, go=Attempt.prepare: go(attempt, *given) and die(attempt)
             )
         patch.setattr(Attempt, "_decide", die)
         if cut == "amid the placement":
-            patch.setattr(WriteSet, "store_chosen", Mock(side_effect=UnknownOutcome(2, 1)))
+            patch.setattr(Part, "_store", Mock(side_effect=UnknownOutcome(2, 1)))
         cluster.client().start(says("RENAME a b"))
         cluster.until(lambda: ended)
     for node in cluster.nodes if are_bodies_lost else ():
@@ -255,15 +256,16 @@ def test_a_rename_whose_coordinator_dies_follows_its_placement(monkeypatch, cut,
 
 
 def test_a_rename_whose_last_request_is_lost_begins_again(monkeypatch):
-    cluster, serve, lost = Copies("plain"), Participant.serve, []
+    cluster, take, lost = Copies("plain"), Participant.take_order, []
 
-    def serve_but_one(participant, request, reply):
-        if request.kind != PLACE or lost:
-            serve(participant, request, reply)
+    def take_all_but_one(participant, link, request):
+        if orders.decode_order(request.commands).kind != orders.PLACE or lost:
+            take(participant, link, request)
         else:
-            lost.append(reply(Busy("lost")))
+            lost.append(request)
 
-    monkeypatch.setattr(Participant, "serve", serve_but_one)
+    monkeypatch.setattr(Participant, "take_order", take_all_but_one)
+    monkeypatch.setattr(Holders, "_choose", lambda own, slot: own._peers.up(own._topology.serving[slot])[0])
     assert cluster.ask(f"{BOARD};RENAME a b") == "OK" and lost
     assert (cluster.ask("ZCARD a"), cluster.ask("ZCARD b")) == (0, COUNT)
 

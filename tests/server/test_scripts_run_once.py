@@ -1,19 +1,18 @@
 """R17: a script waits for its replies. So it gives the results of Redis, and without a conflict it runs each command once."""
 
 import random
-from itertools import filterfalse
 from urllib.parse import quote
 
 import pytest
+from tests.core.replacing import FAST
+from tests.core.transcript import Scene
 from tests.server.differential import RealRedis
 from tests.server.differential import redis as redis
 from tests.server.racing import Racing, encoded, parsed, says
 
 from ringwise.core.peers import scripts
-from ringwise.core.transactions.participant import Locked, MustYield
-from ringwise.server.execute import copies, used_groups
-from ringwise.server.execute.across import MISSES_MAX
-from ringwise.server.execute.used_groups import UsedGroups
+from ringwise.core.transactions import part
+from ringwise.server.execute import used_groups
 from ringwise.server.scripting.calls import ScriptCalls
 
 # `x` depends on all replies so far, and chooses keys, values, branches and the lengths of loops.
@@ -109,12 +108,12 @@ def test_equal_sets_give_different_random_members():
 
 
 def test_large_values_stay_at_their_owners(monkeypatch):
-    monkeypatch.setattr(copies, "FETCHED_BYTES_MAX", 1_000)
-    ask, fetched, read, keys = Racing(7).client(), [], copies.Copies.read, [f"k{number}" for number in range(50)]
-    monkeypatch.setattr(copies.Copies, "read", lambda *given: fetched.extend(given[1]) or read(*given))
+    monkeypatch.setattr(part, "FETCHED_BYTES_MAX", 1_000)
+    ask, fetched, keys = Racing(7).client(), [], [f"k{number}" for number in range(50)]
+    monkeypatch.setattr(used_groups, "indexed_if_large", lambda record: fetched.append(record) or record)
     ask(";".join(f"SET {key} {'v' * 500}" for key in keys))
     text = quote("local sum = 0 for _, key in ipairs(KEYS) do sum = sum + redis.call('STRLEN', key) end return sum")
-    assert ask(f"EVAL {text} 50 {' '.join(keys)}") == 25_000 and len(fetched) == copies.FIRST_AT_ONCE
+    assert ask(f"EVAL {text} 50 {' '.join(keys)}") == 25_000 and 0 < len(fetched) < 7
 
 
 def test_a_closed_connection_only_discards_the_reply(commands):
@@ -162,30 +161,22 @@ def test_a_crowd_shares_few_lua_states_and_none_starves(monkeypatch):
     assert sorted(each.reply for each in history) == [*range(1, 61)] and len(states) <= 2 * 5
 
 
-def test_a_reader_whose_copies_stay_stale_runs_at_the_holders(monkeypatch):
-    cluster, runs, check = Racing(5), [], UsedGroups.lock_and_check
-    keys = [f"account{number}" for number in range(40)]
-    cluster.client()("SET other 1")
-    old = cluster.record("other")
-
-    def find_one_stale(used, *given, **named):
-        runs.append(used)
-        for key in [*filterfalse(used.is_locked, map(str.encode, keys))][:1]:
-            used.copies.records[key] = old
-        check(used, *given, **named)
-
-    monkeypatch.setattr(UsedGroups, "lock_and_check", find_one_stale)
-    assert cluster.client()(f"EVAL return#redis.call('MGET',unpack(KEYS)) 40 {' '.join(keys)}") == 40
-    assert len(runs) == 2 + MISSES_MAX
+@pytest.mark.parametrize("behind", "ab")
+def test_a_chain_of_stale_copies_takes_three_runs(behind, commands):
+    scene, text = Scene(3, FAST), "local at = 0 for _ = 1, 30 do at = redis.call('GET', 'k' .. at) or 1 end return at"
+    scene.command("b>", script(text))
+    scene.command("drop", f"c>{behind}", "Write")
+    scene.command("c>", "MSET", *[f"k{at} {at + 1}" for at in range(30)])
+    commands.clear()
+    assert scene.command("b>", script(text)) == ["b< 30"] and len(commands) == 3 * 30
 
 
-def test_the_scripts_of_a_queue_wait_for_each_other_without_a_deadlock(monkeypatch):
+def test_the_scripts_of_a_queue_wait_for_each_other_without_a_deadlock():
     """Each reads a key that the other one writes."""
-    cluster, yields = Racing(3), []
+    cluster = Racing(3)
     text = "redis.call('GET', KEYS[{}]) for at = {}, {} do redis.call('INCR', KEYS[at]) end"
     lines = [f"EVAL {quote(text.format(*each))} 8 a b c d e f g h" for each in ((8, 1, 4), (1, 4, 8))]
     for node in cluster.nodes:
         cluster.race([says(*lines)], [node])
-    monkeypatch.setattr(MustYield, "__init__", lambda failure: yields.append(type(failure)))
-    cluster.race(says(*[lines[number % 2]] * 6) for number in range(3))
-    assert cluster.client()("GET d") == "24" and {*yields} <= {Locked}
+    history = cluster.race(says(*[lines[number % 2]] * 6) for number in range(3))
+    assert cluster.client()("GET d") == "24" and max(each.ended - each.began for each in history) < 30

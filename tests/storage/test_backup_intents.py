@@ -7,12 +7,10 @@ from tests.core.replacing import FAST
 from tests.core.transcript import Scene
 from tests.storage.snapshots import snapshot_of
 
-from ringwise.core.consensus.intents import Placement
-from ringwise.core.consensus.part import Part
+from ringwise.core.consensus.intents import Intent, Placement
 from ringwise.core.data.keys import key_of
 from ringwise.core.data.merging.versions import context_of, value_of
 from ringwise.core.fibers import Future
-from ringwise.core.transactions.bulk_part import BulkPart
 from ringwise.core.transactions.coordinator import Attempt
 from ringwise.storage.backups.backup import Backup
 from ringwise.storage.backups.reader import records_in
@@ -41,10 +39,9 @@ def test_a_restore_finishes_an_undecided_intent_if_its_copy_was_placed(is_placed
     scene.command("tick", "5")
     node = scene.nodes[0]
     ((actor, _),) = context_of(node.store.find(node.bucket.slot_of(b"target"), node.bucket.row_key(b"target"))).vector
-    placement, prepare = Placement(actor if is_placed else actor[::-1], b"target"), Part.prepare
-    monkeypatch.setattr(BulkPart, "is_usable", False)  # as for a large copy
-    monkeypatch.setattr(Part, "prepare", lambda part, _placement, is_last: prepare(part, placement, is_last))
-    monkeypatch.setattr(Attempt, "_decide", lambda *_, **__: Future().get())
+    placement = Placement(actor if is_placed else actor[::-1], b"target")
+    monkeypatch.setattr(Intent, "as_row", lambda intent, row=Intent.as_row: row(intent._replace(placement=placement)))
+    monkeypatch.setattr(Attempt, "commit", lambda *_: Future().get())
     scene.send("c", "MSETNX x 1 y 2")
     scene.command("tick", "5")
     assert restored(scene, tmp_path) == [b"target", *[b"x", b"y"] * is_placed]

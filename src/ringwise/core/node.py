@@ -28,7 +28,6 @@ from ringwise.core.consensus.acceptor import StepAcceptor
 from ringwise.core.consensus.held_keys import HeldKeys
 from ringwise.core.consensus.late_handover import LateHandover
 from ringwise.core.consensus.linearizable_keys import LinearizableKeys
-from ringwise.core.consensus.part import Commands, no_commands
 from ringwise.core.consensus.recovery import Settling
 from ringwise.core.consistency import Level
 from ringwise.core.data.merging.dots import DotSource
@@ -50,6 +49,7 @@ from ringwise.core.keyspace.quotas import Quotas
 from ringwise.core.keyspace.scan import ScanCoordinator
 from ringwise.core.leases.exclusion import Exclusions
 from ringwise.core.leases.granter import Reservations
+from ringwise.core.operations.group import Drafts
 from ringwise.core.operations.table import COMMANDS, Arguments, Step
 from ringwise.core.peers import messages
 from ringwise.core.peers.backup_stages import BackupStages
@@ -63,6 +63,8 @@ from ringwise.core.peers.requests import Peers
 from ringwise.core.peers.scripts import Scripts
 from ringwise.core.peers.silence import SilentPeers
 from ringwise.core.peers.topology_votes import TopologyVotes
+from ringwise.core.previous_release.coordinator import GroupByGroup
+from ringwise.core.previous_release.participant import GroupParts
 from ringwise.core.pubsub.broker import Broker
 from ringwise.core.pubsub.publishing_order import PublishingOrder
 from ringwise.core.pubsub.sentinel import Sentinel
@@ -95,13 +97,16 @@ from ringwise.core.tombstones.quiescence import Background, QuiescenceBarrier
 from ringwise.core.tombstones.reclaimer import Reclaimer
 from ringwise.core.topology_requests import TopologyRequests
 from ringwise.core.tracking.tracked_keys import TrackedKeys
-from ringwise.core.transactions.bulk_locks import BulkLocks
-from ringwise.core.transactions.bulk_part import BulkParts
 from ringwise.core.transactions.coordinator import Transactions
+from ringwise.core.transactions.listings import Watcher
 from ringwise.core.transactions.lock_manager import LockManager
 from ringwise.core.transactions.locking import Locking
+from ringwise.core.transactions.orders import ItemRunner, no_commands
 from ringwise.core.transactions.participant import Participant
 from ringwise.core.transactions.recovery import resolve
+from ringwise.core.transactions.requests import PartRequests
+from ringwise.core.transactions.voter import Voter
+from ringwise.core.transactions.voting import Tools
 from ringwise.core.transfer.catch_up import CatchUp
 from ringwise.core.transfer.copying import Copying
 from ringwise.core.transfer.purges import Purges
@@ -136,7 +141,7 @@ class Node:
         merger: Merger | None = None,
         commands: Callable[[Any, Arguments], Step] = lambda _node, arguments: Step(COMMANDS, arguments),
         slices: Slices | None = None,
-        part_commands: Callable[[Any, Bucket], Commands] = no_commands,
+        part_commands: Callable[[Any, Drafts], ItemRunner] = no_commands,
     ) -> None:
         """`save_topology` writes its argument to the disk, or raises OSError. `saved_topology` is what it has last written,
         before a restart, and goes into `topology`, which is empty. `started_ms` is the time by the wall clock. `commands` makes
@@ -235,14 +240,17 @@ class Node:
         steps = partial(commands, self)
         self.forward_receiver = ForwardReceiver(shared, reads, self.writes, self.routes, forwarding.receipts, steps)
         forwarding.run_here = self.forward_receiver.coordinate
-        self.participant = Participant(shared, self.routes, self.updates, step_acceptor, partial(part_commands, self))
-        bulk_locks = BulkLocks(shared, step_acceptor)
-        bulk_parts = BulkParts(shared, held, self.updates, bulk_locks)
+        self.voter, runner_for = Voter(shared, step_acceptor), partial(part_commands, self)
+        self.participant = Participant(
+            Tools(shared, held, self.updates, self.voter), self.routes, self.events, runner_for
+        )
+        self.part_requests = parts = PartRequests(shared, self.participant)
+        Watcher(shared, step_acceptor, parts)
         self.lock_manager = LockManager(shared, self.updates, reservations)
         locking = Locking(shared, self.lock_manager)
-        self.transactions = Transactions(
-            shared, self.routes, self.participant, bulk_parts, locking, step_acceptor.after_log
-        )
+        self.transactions = Transactions(shared, self.routes, self.participant, parts, locking, step_acceptor.after_log)
+        self.group_parts = GroupParts(shared, self.routes, self.updates, parts, runner_for)
+        self.transactions.during_upgrade = GroupByGroup
         self.kept_replies = KeptReplies(peers, config.request_timeout_ms, started_ms)
         self.merging = MergeFunctions(shared, self.reads, self.writes, merger or NoMerger())
         self.key_counts = KeyCounter(shared)
@@ -258,7 +266,7 @@ class Node:
         self.given_up = GivenUpSlots(shared, self.hints, linearizable.settle)
         background: list[Background] = [self.writes.quorum, self.repair, self.merging, self.catch_up]
         background += [self.surplus_copies, held, settling, self.reads.quorum.repair]
-        background += [self.participant, self.transactions, self.lock_manager]
+        background += [self.participant, self.group_parts, parts, self.lock_manager]
         self._barrier = QuiescenceBarrier(shared, self.hints, background, forwarding.receipts.has_pending)
         self.rebalancing = Rebalancing(shared, paxos, self.bootstrap, self.given_up, self._barrier.ask)
         self._tombstones = LocalTombstones(shared, self._barrier, linearizable)
@@ -321,13 +329,14 @@ class Node:
             messages.AcceptStep: step_acceptor.receive,
             messages.AcceptSteps: step_acceptor.receive_several,
             messages.StepQuestions: step_acceptor.receive_questions,
-            messages.LockGroups: bulk_locks.receive,
-            messages.UnlockGroups: bulk_locks.receive_unlock,
+            messages.LockGroups: self.voter.receive,
+            messages.RenewGroups: self.voter.receive_renewal,
+            messages.UnlockGroups: self.voter.receive_unlock,
             messages.TakeLock: self.lock_manager.receive,
             messages.EndLock: self.lock_manager.receive_end,
             messages.LockStands: locking.receive,
             messages.Settled: step_acceptor.receive_settled,
-            messages.PartRequest: self.participant.receive,
+            messages.PartRequest: parts.receive,
             messages.Granted: self.reserving.receive,
             messages.Awaiting: self.waiters.receive,
             messages.Wake: self.waiters.woken,
@@ -500,6 +509,7 @@ class Node:
             self.reserving.link_down(link.peer)
             self.reservations.link_down(link.peer)
             self.lock_manager.link_down(link.peer)
+            self.participant.link_down(link.peer)
             self._roll_calls.link_down(link.peer)
             self.events.note_away(link.peer)
             self.linked_since.pop(link.peer, None)

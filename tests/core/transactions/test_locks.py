@@ -35,7 +35,7 @@ class Lock:
             self.node,
             self.node.fibers.start,
             self._take,
-            LockSet({key.encode(): is_exclusive for key in keys}, misses),
+            LockSet({key.encode(): is_exclusive for key in keys}, 1 + misses),
         )
 
     def _take(self, wanted):
@@ -133,10 +133,13 @@ def test_nothing_passes_a_set_that_waits(scene, name, is_cold, rest, reply):
 
 
 @pytest.mark.parametrize("name", "ad")
-def test_a_set_waits_for_half_a_timeout_at_most(scene, name):
-    Lock(scene, "b", misses=1)
-    assert scene.command(f"{name}>", "SET k 7") + scene.command("tick", TIMEOUT_MS // 4) == []
-    assert scene.command("tick", TIMEOUT_MS // 3) == [f"{name}< OK"]
+@pytest.mark.parametrize("has_events", [False, True])
+def test_a_set_waits_as_long_as_the_lock_lasts(scene, name, has_events):
+    for line in ("a> CONFIG SET notify-keyspace-events KEA", "c> PSUBSCRIBE __key*nothing*", "tick 1500") * has_events:
+        scene.command(*line.split())
+    lock = Lock(scene, "b", misses=1)
+    assert scene.command(f"{name}>", "SET k 7; GET k") + scene.command("tick", 4 * TIMEOUT_MS) == []
+    assert lock.end() == [f"{name}< 7"]
 
 
 def test_a_flush_ends_the_wait(scene):
@@ -147,7 +150,7 @@ def test_a_flush_ends_the_wait(scene):
 
 def test_with_key_events_a_check_passes_the_updates_that_wait_for_its_lock(monkeypatch):
     """b takes the place of the first owner, and so holds its steps back behind the INCR that it has forwarded."""
-    scene, pauses, check = Scene(3, FAST), [], UsedGroups.lock_and_check
+    scene, pauses, check = Scene(3, FAST), [], UsedGroups.prepare
 
     def pause_and_check(used, *given, **named):
         if len(pauses) < 2:
@@ -155,7 +158,7 @@ def test_with_key_events_a_check_passes_the_updates_that_wait_for_its_lock(monke
             pauses[-1].get()
         check(used, *given, **named)
 
-    monkeypatch.setattr(UsedGroups, "lock_and_check", pause_and_check)
+    monkeypatch.setattr(UsedGroups, "prepare", pause_and_check)
     for line in ("a> CONFIG SET notify-keyspace-events KEA", "c> PSUBSCRIBE __key*nothing*", "tick 1500", "a> SET k 5"):
         scene.command(*line.split())
     assert scene.command("b>", script(SUM, "k", "z")) + scene.command("a>", "INCR k") == ["a< 6"]
@@ -202,21 +205,21 @@ def test_a_node_of_the_release_before_is_asked_for_no_lock(monkeypatch):
 
 @pytest.mark.parametrize("nodes", [3, 5])
 @pytest.mark.parametrize(("write", "runs_max"), [("INCRBY {} 0", 3), ("SET {} 1", 4)])
-def test_a_reader_of_many_busy_groups_needs_few_runs_and_parts(nodes, write, runs_max, monkeypatch):
-    cluster, parts, check, keys = Racing(nodes), [], UsedGroups.lock_and_check, [f"key{at}" for at in range(60)]
+def test_a_reader_of_many_busy_groups_needs_few_runs(nodes, write, runs_max, monkeypatch):
+    cluster, runs, check, keys = Racing(nodes), [], UsedGroups.prepare, [f"key{at}" for at in range(60)]
     cluster.client()("MSET " + " 1 ".join(keys) + " 1")
 
     def note_run(used, *given, **named):
-        parts.append(sum(map(used.is_locked, used.groups)))
+        runs.append(used)
         check(used, *given, **named)
 
     def writer():
         while not history:
             assert (yield write.format(cluster.rng.choice(keys))) in (1, "OK")
 
-    monkeypatch.setattr(UsedGroups, "lock_and_check", note_run)
+    monkeypatch.setattr(UsedGroups, "prepare", note_run)
     history = []
     writers = cluster.start(writer() for _ in range(nodes))
     history += cluster.race([says(script(SUM, *keys))])
     cluster.finish(writers)
-    assert history[0].reply == len(keys) and 2 <= len(parts) <= runs_max and max(parts) < len(keys) / 2, parts
+    assert history[0].reply == len(keys) and 2 <= len(runs) <= runs_max

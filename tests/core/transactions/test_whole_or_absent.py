@@ -9,8 +9,9 @@ from tests.core.replacing import FAST
 from tests.core.transcript import Scene
 
 from ringwise.core import node as node_module
-from ringwise.core.consensus.part import Part
-from ringwise.core.transactions import coordinator, participant
+from ringwise.core.transactions import participant
+from ringwise.core.transactions.deciding import Decision
+from ringwise.core.transactions.part import Part
 
 MOVE = "redis.call('SET', KEYS[1], redis.call('GET', KEYS[1]) - ARGV[1]) return redis.call('INCRBY', KEYS[2], ARGV[1])"
 READ = "return {redis.call('GET', KEYS[1]), redis.call('GET', KEYS[2])}"
@@ -44,7 +45,8 @@ class Bank(Scene):
 
     def has_work(self):
         return any(
-            node.participant.steps or node.transactions.attempts or node.step_acceptor.pending for node in self.nodes
+            node.participant.leases or node.group_parts.steps or node.part_requests.open or node.step_acceptor.pending
+            for node in self.nodes
         )
 
     def line(self, source, *arguments):
@@ -60,20 +62,20 @@ class Bank(Scene):
         return next((each[3:] for each in output if each.startswith(name)), None)
 
 
-class PartlyInBulk(Bank):
-    """The coordinator owns k, and a is its partner."""
+class PartlyOwned(Bank):
+    """The coordinator owns k, and a is its voter."""
 
     def __init__(self, first):
         super().__init__(first)
-        self.roles |= {"the coordinator": "b", "the partner": "a"}
+        self.roles |= {"the coordinator": "b", "the voter": "a"}
 
 
-class InBulk(Bank):
+class Owned(Bank):
     """Three nodes own both keys."""
 
     def __init__(self, first):
         Scene.__init__(self, 3, replace(FAST, request_timeout_ms=TIMEOUT_MS))
-        self.other, self.roles = "j", {"the coordinator": "b", "the partner": "a"}
+        self.other, self.roles = "j", {"the coordinator": "b", "the voter": "a"}
         self.command("a>", f"{first} k 100; SET j 0")
 
 
@@ -86,7 +88,7 @@ def problems(victim, fault, first="SET", kind=Bank):
         for _ in range(hops):
             bank.hop()
         if bank.output:
-            assert hops > (3 if kind is InBulk else 10)
+            assert hops > (3 if kind is Owned else 10)
             return
         bank.step(bank.node(failing))
         if fault == "is paused":
@@ -117,10 +119,18 @@ def test_the_total_stays_and_the_keys_are_soon_free(victim, fault):
 
 
 @pytest.mark.parametrize("fault", FAULTS)
-@pytest.mark.parametrize("victim", ["the coordinator", "the partner"])
-@pytest.mark.parametrize("kind", [InBulk, pytest.param(PartlyInBulk, marks=pytest.mark.long)])
-def test_so_it_is_with_a_bulk_part(kind, victim, fault):
+@pytest.mark.parametrize("victim", ["the coordinator", "the voter"])
+@pytest.mark.parametrize("kind", [Owned, pytest.param(PartlyOwned, marks=pytest.mark.long)])
+def test_so_it_is_with_a_part_at_the_coordinator(kind, victim, fault):
     assert [*problems(victim, fault, kind=kind)] == []
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("fault", FAULTS)
+@pytest.mark.parametrize("victim", ["the coordinator", "a holder"])
+@pytest.mark.usefixtures("during_upgrade")
+def test_so_it_is_during_an_upgrade(victim, fault):
+    assert [*problems(victim, fault)] == []
 
 
 def test_so_it_is_with_a_linearizable_key():
@@ -141,7 +151,7 @@ PLANTED = {
         "resolve",
         decides(False),
     ),
-    "the coordinator decides alone": ("the coordinator", "is paused", coordinator, "decide", decides(True)),
+    "the coordinator decides alone": ("the coordinator", "is paused", Decision, "commit", lambda _: None),
     "a part waits for its coordinator for ever": ("the coordinator", "dies", Part, "end", lambda *_: None),
 }
 

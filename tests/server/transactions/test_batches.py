@@ -131,7 +131,7 @@ def test_where_it_cannot_the_commands_run_group_by_group(obstacle, monkeypatch):
     if obstacle == "a limit":
         monkeypatch.setattr(used_groups, "GROUPS_MAX", 1)
     elif obstacle == "no majority":
-        monkeypatch.setattr(Attempt, "run", Mock(side_effect=QuorumNotReached(2, 1)))
+        monkeypatch.setattr(Attempt, "prepare", Mock(side_effect=QuorumNotReached(2, 1)))
     else:
         ask(f"RW.CONSISTENCY {obstacle}")
     assert ask(next(hours(1))) == [1, 1] and ask("ZSCORE total ann") == "3"

@@ -21,6 +21,7 @@ class Format(IntEnum):
     JOINT_REFILLS = 15  # 0.7.0: members that share no slot are filled at the same time (T4)
     WHOLE_HEADS = 15  # 0.7.0: a node that lacks a collection gets it as a head with all its pages (T4)
     GROUP_LOCKS = 15  # 0.7.0: a transaction locks its groups at their owners after a conflict (R20)
+    PARTS_BY_HOLDER = 15  # 0.7.0: a part has all groups of a transaction that one node holds (R17)
     REMAINDERS = 15  # 0.7.0: the members that are up tell their last contacts with the others (V12)
 
 

@@ -152,6 +152,8 @@ class StepAcceptor(NodeProtocol):
         self._open: set[bytes] = set()  # the names of those with an open lane
         # The names of the groups at which this node looks. It forgets none of them meanwhile.
         self.looking: set[bytes] = set()
+        # Transactions check groups since these times, the oldest first. No group that was used since is forgotten.
+        self.checks: dict[object, float] = {}
         reservations.open_groups = _AllNames()  # until the rows are loaded
         reservations.votes = self
         self.to_check: deque[GroupVotes] = deque()  # each of them once, unless it is being checked (recovery.py)
@@ -458,8 +460,7 @@ class StepAcceptor(NodeProtocol):
         if waiting:
             self._turn.next |= turn_end.VOTES
 
-    # -- votes without a prepare of their own, for up to three owners in one data centre (fast_path.py,
-    # transactions/bulk_locks.py)
+    # -- votes without a prepare of their own (fast_path.py, transactions/voter.py)
 
     def is_calm(self, name: bytes, ballot: bytes, settled: bytes | None = None) -> bool:
         """Whether it could promise the ballot, and would have nothing to tell: no open step, and none that has ended since the
@@ -474,16 +475,40 @@ class StepAcceptor(NodeProtocol):
         """It counts only `after_log`. `rkey`: of the key that the steps will use. HOT"""
         if self._store.failed or self._store.waits_for_sync or not self.is_calm(name, ballot):
             return False
-        group = self.promise(name, slot, ballot, [rkey])
-        if is_synced:
-            self._guard(group, (rkey,))
-        if not group.is_row_open:
-            self._log(group)
+        self.log_open(self.promise(name, slot, ballot, [rkey], is_synced))
         return True
 
-    def promise(self, name: bytes, slot: int, ballot: bytes, rkeys: list[bytes]) -> GroupVotes:
-        """In memory, for a group that `is_calm`. HOT"""
-        self._open_step(group := self._group(name, slot, EVERYWHERE), ballot)
+    def log_open(self, group: GroupVotes) -> None:
+        if not group.is_row_open:
+            self._log(group)
+
+    def can_promise(self, name: bytes, ballot: bytes) -> bool:
+        """No step may be open in the group. HOT"""
+        if (local := self.groups.get(name + LOCAL_LANE)) is not None and ballot <= local.near:
+            return False
+        return ballot > (group.promised if (group := self.groups.get(name)) else self._floor)
+
+    def has_promised(self, name: bytes, ballot: bytes) -> bool:
+        """Returns whether that is the ballot of the open step. HOT"""
+        group = self.groups.get(name)
+        return group is not None and group.settled < ballot == group.asked == group.promised
+
+    def promise(
+        self,
+        name: bytes,
+        slot: int,
+        ballot: bytes,
+        rkeys: list[bytes],
+        is_synced: bool,
+        scope: int = EVERYWHERE,
+        is_near: bool = True,
+    ) -> GroupVotes:
+        """In memory, for a group without an open step. HOT"""
+        self._open_step(group := self._group(name, slot, scope), ballot, is_near)
+        if len(self._topology.owners[slot]) > 3:  # The reason is in `vote`.
+            group.must_tell = True
+        if is_synced:
+            self._guard(group, rkeys)
         group.used, group.may_change = (rkeys,), True
         if self.phantoms.watches:
             self.phantoms.note(rkeys)

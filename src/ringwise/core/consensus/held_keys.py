@@ -169,7 +169,7 @@ class HeldKeys(NodeProtocol):
     def draft_of(self, held: HeldKey, record: bytes, is_merged: bool, hold: Hold) -> Draft:
         """HOT"""
         wall_ms = self._now.wall_ms
-        if held.rkey in self._proposals:  # V2: of a bulk part whose lock has lapsed
+        if held.rkey in self._proposals:  # V2: of a transaction whose reservation has ended early
             self.writes.batches.avoid_proposed(held.rkey)
         if is_merged:
             self._clock.follow(versions.max_stamp(record), wall_ms)
@@ -186,6 +186,11 @@ class HeldKeys(NodeProtocol):
         held.record, held.floor = record, stamp  # type: ignore[misc]
         late = self._clock.last - self._half_lag if hold.is_doubted else 0
         return Draft(record, wall_ms, wall_ms, self._dots, self._clock, held.bucket, evicted_stamp, stamp, late)
+
+    def hide_evicted(self, draft: Draft, slot: int) -> None:
+        """S7: a majority lacks the key, so a tombstone below its changes hides the old copy that another owner may have."""
+        draft.evicted_stamp, draft.stamp = max(self._eviction.may_lack_upto(slot), draft.stamp), 0
+        self._clock.follow(draft.evicted_stamp + 2, self._now.wall_ms)
 
     def make_linearizable(self, draft: Draft, rkey: bytes) -> None:
         """R7: prepares a draft for linearizable steps. A register becomes a marked record, and what has expired ends. HOT"""

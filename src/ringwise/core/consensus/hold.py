@@ -19,7 +19,6 @@ from msgspec import Struct
 
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.consensus.intents import Intent
-from ringwise.core.consensus.part import Part, PartStep
 from ringwise.core.consensus.roll_call import Roll, RollCalls
 from ringwise.core.consistency import Level
 from ringwise.core.errors import Failure
@@ -211,11 +210,6 @@ class Hold(Claim, HeldKey):
         """The other steps wait for the next reservation."""
         if count < len(self.running):
             self.running, self.waiting[:0] = self.running[:count], self.running[count:]
-
-    def place_of(self, part: Part) -> int | None:
-        """Among the steps that wait."""
-        steps = (each.step for each in self.waiting)
-        return next((at for at, step in enumerate(steps) if isinstance(step, PartStep) and step.part is part), None)
 
     def _called(self, call: Roll) -> None:
         self.stamp = call.stamp

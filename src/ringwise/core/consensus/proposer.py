@@ -6,7 +6,6 @@
 
 So a step needs one comparison, however it finds its keys. If the owners have changes of an earlier holder pending, these take the
 place of the steps, which then begin again. Without an agreement (agreement.py), as in a minority at `quorum`, each key is read.
-The part of a step across groups (R17) waits for its coordinator twice: before its changes are proposed, and when they are chosen.
 
 `Proposer._propose` is the protocol. read_set.py runs the steps and reads their keys, and write_set.py stores their changes.
 """
@@ -20,17 +19,15 @@ from ringwise.core.consensus.agreement import Agreement, Promise
 from ringwise.core.consensus.held_keys import HeldKeys
 from ringwise.core.consensus.hold import GRANT, HELD, NOTHING, PROMISE, WRITING, Hold, Holds, Waiting
 from ringwise.core.consensus.intents import intent_in
-from ringwise.core.consensus.part import ABORTED, CONFIRMED, PREPARING, Part
 from ringwise.core.consensus.read_set import ReadSet, Survey
 from ringwise.core.consensus.step_records import first_expiry_ms
 from ringwise.core.consensus.used_key import UsedKey
 from ringwise.core.consensus.write_set import WriteSet
 from ringwise.core.consistency import LOCAL, LOCAL_STRONG, STRONG
 from ringwise.core.data.collections.page_faults import PageUnreadable
-from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.data.merging.lifetime import lifetime
 from ringwise.core.data.record import CHECKSUM_BYTES
-from ringwise.core.errors import Busy, Failure, Flushed, UnknownOutcome, as_unknown
+from ringwise.core.errors import Busy, Failure, UnknownOutcome, as_unknown
 from ringwise.core.fibers import Future, Work, current, wait
 from ringwise.core.leases.granter import IN_GROUP
 from ringwise.core.operations.large_copy import Unstaged
@@ -44,7 +41,6 @@ ROUNDS_SHARE = 0.75  # of a request timeout. Afterwards, no further keys are rea
 COMPARISONS_MAX = 8  # of all keys together
 NOT_FINISHED = "an earlier step on these keys could not be finished, nothing else was done; try again"
 NOT_DECIDED = "an earlier step on these keys waits for the owners of its decision, nothing was done; try again"
-PAUSED = "a backup is being made, nothing was done; try again"
 LONG_RUNS_MAX = 10  # no deadline ends a long step, and plain SETs could make it begin again for ever
 TOO_OFTEN = f"the transaction has had to begin again {LONG_RUNS_MAX} times, nothing was done; try again"
 TOO_SLOW = "the transaction has not found all its keys while they were reserved, nothing was done; try again"
@@ -98,18 +94,13 @@ class Proposer:
             survey = self._run_and_prepare()
             if self._agreement is not None and self._agreement.is_look:
                 return
-            if reads.part is not None and not self._is_part_complete(reads.part, survey.writes):
-                continue
             if self._may_go_on(survey) and (writes := self._write_set(survey)) is not None:
                 break
         self._writes, agreement = writes, self._agreement
         if agreement is None or not (writes.chunk or (agreement.has_doubt and agreement.may_accept)):
             writes.store(b"")
             return
-        stored_at = self._accept(agreement, writes)
-        if writes.proposed and reads.part is not None and not reads.part.is_last:
-            self._wait_for_commit(reads.part, agreement)
-        writes.store_chosen(stored_at)
+        writes.store_chosen(self._accept(agreement, writes))
 
     # -- run and prepare
 
@@ -176,12 +167,12 @@ class Proposer:
         """An update of the key that has the name of the group is only fenced (R11), unless it decides, or a step is open."""
         reads, hold, agreement, used = self.reads, self._hold, self._agreement, survey.used
         if agreement is None:
-            if hold.only_looks or reads.ends_other_lane or (reads.own_part is not None and used):
+            if hold.only_looks or reads.ends_other_lane:
                 return hold.is_exact
             is_group = any(hold.bucket.grouped or each.key != hold.key for each in used)
             is_open = IN_GROUP in hold.told or self._keys.acceptor.is_open(hold.rkey)
             return hold.is_exact and (is_group or is_open or (bool(used) and hold.must_agree()))
-        if survey.uncompared or survey.unread or (reads.part is not None and reads.part.stage is not PREPARING):
+        if survey.uncompared or survey.unread:
             return bool(survey.uncompared)
         return not (agreement.may_change if survey.writes else reads.is_confirmed)
 
@@ -216,8 +207,7 @@ class Proposer:
         ):
             agreement.prepare(rkeys, checksums, False, promised_by=asked.peer)
         else:
-            may_write_later = reads.part is not None and reads.part.stage is not PREPARING
-            agreement.prepare(rkeys, checksums, not (writes or may_write_later))
+            agreement.prepare(rkeys, checksums, not writes)
         promise: Promise = self._answer.get()
         reads.note_compared(compared, promise.unread)
         if promise.pending and promise.pending != self._found:
@@ -242,7 +232,7 @@ class Proposer:
         """Whether a look could be enough for steps that have changed nothing. Only a ballot keeps a late placement (R17)
         from taking effect."""
         reads = self.reads
-        if reads.own_part is not None or HAS_PLACED in map(_name_of_step, self._hold.running):
+        if HAS_PLACED in map(_name_of_step, self._hold.running):
             return False
         if reads.ends_other_lane or reads.unstaged or not self._keys.may_look(self._hold):
             return False
@@ -337,34 +327,6 @@ class Proposer:
 
     def not_agreed(self, failure: Failure | None) -> None:
         self._answer.set(failure or _LeaseLost())
-
-    # -- the part of a step across groups (R17)
-
-    def _is_part_complete(self, part: Part, writes: bool) -> bool:
-        """Tells its replies, and runs further commands. Returns False if the owners have to compare these first."""
-        reads = self.reads
-        if isinstance(outcome := reads.outcomes[0] if reads.outcomes else Busy(TOO_SLOW), Failure):
-            raise outcome
-        if part.stage is PREPARING:
-            part.check_replies(self)
-            if writes and self._keys.pause.is_on:  # S8: the backup may wait for the other parts
-                raise Busy(PAUSED)
-            return True
-        while True:
-            part.wait_for_request(self)
-            self._rounds = self._long_runs = 0
-            self._run(reads.run_on_drafts)
-            if not (part.defers and reads.outcomes == [CONFIRMED]):
-                reads.note_expiries()
-                return False
-
-    def _wait_for_commit(self, part: Part, agreement: Agreement) -> None:
-        if not part.wait_for_decision():
-            agreement.end(is_stored=True)  # so the owners forget its intent
-            self._agreement = None
-            raise Busy(ABORTED)
-        if self._hold.rkey[:BUCKET_BYTES] not in self._shared.buckets.live:
-            raise Flushed
 
     # -- the end
 

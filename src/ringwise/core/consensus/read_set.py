@@ -15,7 +15,6 @@ from msgspec import Struct
 from ringwise.core.consensus.agreement import merge_pending
 from ringwise.core.consensus.held_keys import HeldKeys
 from ringwise.core.consensus.hold import HELD, HeldKey, Hold, Holds, Waiting
-from ringwise.core.consensus.part import PREPARING, PartStep
 from ringwise.core.consensus.step_records import is_same_record, revives, size_of_change
 from ringwise.core.consensus.used_key import Sharing, UsedKey
 from ringwise.core.data.merging import versions
@@ -85,8 +84,6 @@ class ReadSet(Drafts):
         "lacking",
         "late",
         "outcomes",
-        "own_part",
-        "part",
         "passed",
         "pending",
         "unstaged",
@@ -104,8 +101,6 @@ class ReadSet(Drafts):
         self.is_reserved, self.is_linearizable, self._marks = bool(hold.owners), hold.level.synced, False
         self.pending = b""  # changes of an earlier holder, which run in the place of the steps
         self.late: dict[bytes, bytes] = {}  # those of them whose keys have become linearizable (V10)
-        self.own_part = step.part if isinstance(step := hold.running[0].step, PartStep) else None  # R17
-        self.part = self.own_part  # unless something else runs in its place
         self.ends_other_lane = False  # it runs no steps, and they begin again afterwards
         self.is_outdated, self._has_loaded = True, False
         self.awaited = 0  # reads, loads or writes
@@ -230,8 +225,6 @@ class ReadSet(Drafts):
         self.unstaged: Unstaged | None = None  # has ended the last step, whose outcome is None
         # `is_confirmed`: a majority has kept its promise since this run, so no later step has come before it.
         self.is_outdated = self.is_confirmed = False
-        if self.own_part is not None:
-            self.own_part.is_anew = True
 
     def run_on_drafts(self) -> None:
         """B6: the steps behind a long one wait for the next reservation."""
@@ -251,7 +244,7 @@ class ReadSet(Drafts):
                 break
         hold.keep(len(self.outcomes))
         self.is_confirmed = False
-        if fiber.waits != waits and self.part is None:
+        if fiber.waits != waits:
             self.note_expiries()
 
     def adopt(self, key: bytes, record: bytes, draft: Draft) -> None:
@@ -269,13 +262,13 @@ class ReadSet(Drafts):
             self._hold.keep(max(1, len(self._hold.running) // 2))
 
     def take_pending(self, changes: bytes) -> None:
-        self.pending, self.part, self.is_outdated = changes, None, True
+        self.pending, self.is_outdated = changes, True
         self.forget_reads()
 
     def turn_to_other_lane(self) -> None:
         """The hold has the level of that lane now."""
         self._forget_keys()
-        self.ends_other_lane, self.part, self.is_outdated = True, None, True
+        self.ends_other_lane = self.is_outdated = True
         self.is_linearizable = self.is_sloppy = self._marks = False
 
     def _outcome(self, waiting: Waiting, step: Step) -> Outcome | Failure | None:
@@ -309,8 +302,6 @@ class ReadSet(Drafts):
         return outcome
 
     def _run_wide(self, step: WideStep) -> Outcome:
-        if self.part is not None and self.part.stage is not PREPARING:  # its commands are not complete
-            return step.run_in(self)
         begin = 0 if step.is_part else self.mark()
         try:
             reply = step.run_in(self)
@@ -466,8 +457,6 @@ class ReadSet(Drafts):
         self._forget_keys()
         self.failure = None
         del self._before_scan
-        if self.own_part is not None:
-            self.own_part.is_waiting = True
 
     def _forget_keys(self) -> None:
         self._held.holding.discard(self)

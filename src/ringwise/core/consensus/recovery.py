@@ -104,14 +104,14 @@ class Settling(NodeProtocol):
         """Returns whether there may be more."""
         acceptor, notices, blocked = self._acceptor, dict[NodeId, _Notice](), 0
         idle_ms, over_ms = self._now.now_ms - self._timeout_ms, self._now.now_ms - self._timeout_ms * FORGET_SHARE
-        count = min(CHECKED_MAX, len(acceptor.to_check))
+        count, checked_ms = min(CHECKED_MAX, len(acceptor.to_check)), next(iter(acceptor.checks.values()), inf)
         for _ in range(count):
             group = acceptor.to_check.popleft()
             name = group.name
             is_void = name[:BUCKET_BYTES] not in self._live or not self._topology.stores(self._peers.me, group.slot)
             is_over = group.used_ms <= over_ms and name not in self._reservations.names
             is_idle = is_over and group.used_ms <= idle_ms
-            is_used = acceptor.is_open(name) or name in acceptor.looking
+            is_used = acceptor.is_open(name) or name in acceptor.looking or group.settled_ms >= checked_ms
             if is_void or (not is_used and (group.is_known or (is_over and not group.must_tell))):
                 assert is_void or group.standing is SETTLED, "an open step is never forgotten"
                 acceptor.forget(group)

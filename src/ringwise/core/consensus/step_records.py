@@ -12,6 +12,7 @@ from ringwise.core.data.merging.lifetime import NEVER, Lifetime
 from ringwise.core.data.record import CHECKSUM_BYTES, head_of, size_of
 from ringwise.core.data.strings.large_string import LargeString
 from ringwise.core.peers.chunks import OFFERED, Row
+from ringwise.core.replication.large_writes import LARGE_BYTES
 
 CHANGE_BYTES_MAX = 32 * 1024  # that shares a frame with others
 
@@ -39,6 +40,21 @@ def small_row(held: HeldKey, after: bytes) -> Row | None:
             return None
         base, sent = collection_sync.as_sent(base, after)
     return None if base == OFFERED or len(sent) > CHANGE_BYTES_MAX else (held.slot, held.rkey, base, sent)
+
+
+def sent_row(slot: int, rkey: bytes, record: bytes, after: bytes) -> Row:
+    """Returns a change of any size for owners that have `record`. It may pause, and raises PageUnreadable. HOT"""
+    if type(after) is bytes:
+        return slot, rkey, record[:CHECKSUM_BYTES], after
+    encode_if_whole(record, after)
+    bridge(record, after)
+    return slot, rkey, *collection_sync.as_sent(record[:CHECKSUM_BYTES], after)
+
+
+def encode_if_whole(record: bytes, after: bytes) -> None:
+    """A large collection keeps these bytes for its write, which cannot pause."""
+    if isinstance(after, IndexedCollection) and size_of_change(record, after) == size_of(after) >= LARGE_BYTES:
+        after.encoded(may_pause=True)
 
 
 def first_expiry_ms(life: Lifetime) -> int:

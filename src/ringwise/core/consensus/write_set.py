@@ -7,20 +7,18 @@ from collections.abc import Collection
 from ringwise.core.consensus.held_keys import HeldKeys
 from ringwise.core.consensus.hold import WRITING, Hold, Undecided
 from ringwise.core.consensus.read_set import ReadSet
-from ringwise.core.consensus.step_records import size_of_change, to_store
+from ringwise.core.consensus.step_records import encode_if_whole, to_store
 from ringwise.core.consensus.used_key import Afters, UsedKey
 from ringwise.core.consistency import SYNCED, without_fallbacks
 from ringwise.core.data.collections import collection_sync
 from ringwise.core.data.collections.differences import bridge
-from ringwise.core.data.collections.indexed_collection import IndexedCollection
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.data.merging.linearizable import has_mark, refuses
-from ringwise.core.data.record import CHECKSUM_BYTES, size_of
+from ringwise.core.data.record import CHECKSUM_BYTES
 from ringwise.core.errors import Busy, Flushed
 from ringwise.core.peers.chunks import OFFERED, Row, encode_chunk
 from ringwise.core.peers.messages import NodeId
-from ringwise.core.replication.large_writes import LARGE_BYTES
 from ringwise.core.replication.writes.batch import WriteBatch
 from ringwise.core.slices import PACED_AT_ONCE, paced_if_many
 from ringwise.core.store.proposals import Proposals
@@ -50,17 +48,10 @@ class WriteSet:
             if after is held.record:
                 continue
             self._changed.append((held, after))
-            if (
-                isinstance(after, IndexedCollection)
-                and size_of_change(held.record, after) == size_of(after) >= LARGE_BYTES
-            ):
-                after.encoded(may_pause=True)  # it keeps these bytes for the write, which cannot pause
+            encode_if_whole(held.record, after)
             if is_agreed and not reads.pending:
                 rows.append(self._row(held, after))
                 self.proposed[held.rkey] = held.record, after
-        if rows and (part := reads.part) is not None and not part.is_last:
-            part.is_synced, self.is_alike = reads.is_linearizable, False
-            rows.insert(0, part.intent.as_row())
         if rows:
             self.chunk = encode_chunk(*zip(*rows, strict=True))
         self.is_alike &= len(used) <= PACED_AT_ONCE
@@ -89,8 +80,8 @@ class WriteSet:
         return batch
 
     def undecided(self) -> Undecided | None:
-        """What an inquiry can ask for, if the accept or the write has failed. An intent has its decision instead."""
-        if not self.proposed or ((part := self._reads.own_part) is not None and not part.is_last):
+        """What an inquiry can ask for, if the accept or the write has failed."""
+        if not self.proposed:
             return None
         held, after = self._changed[0]
         is_traceable = self._hold.state is WRITING or held.rkey in self._keys.writes.batches.proposed

@@ -171,6 +171,7 @@ class EventRoutes(NodeProtocol):
         *,
         stamp: int = 0,
         blind: bool = False,
+        has_waited: bool = False,
     ) -> None:
         if not bucket.has_events:
             self._writes.write(key, write, level, sink, index, bucket, stamp=stamp, blind=blind)
@@ -179,21 +180,12 @@ class EventRoutes(NodeProtocol):
         is_owner = self._peers.me in self._topology.serving[slot]
         record = self._store.find(slot, rkey) if is_owner else b""
         announcement = Announcement(self._events, bucket, sink, is_write=True)
+        given = key, write, level, sink, index, bucket
+        again = partial(resume_write, sink, index, self._write_here, *given, stamp=stamp, blind=blind, has_waited=True)
+        may_wait = self._locked.may_delay_sets and not (has_waited or write.derived)
+        if may_wait and self._locked.delays_set(slot, rkey, again):  # R20: its events are those of when it runs.
+            return
         if record is None:
-            again = partial(
-                resume_write,
-                sink,
-                index,
-                self._write_here,
-                key,
-                write,
-                level,
-                sink,
-                index,
-                bucket,
-                stamp=stamp,
-                blind=blind,
-            )
             self._loader.load(slot, rkey, again, partial(sink.failed, index))
         elif level.linearizable or is_linearizable(record) or (rkey in self._shared.guarded and not write.derived):
             step = _announced(key, step_of(write), announcement)
@@ -206,7 +198,9 @@ class EventRoutes(NodeProtocol):
             after = None if write.tombstone else Look(None, write.expiry_ms)
             announcement.add(key, kind.events(before, after))
             announcement.leaves(key, after, wall_ms)
-            self._writes.write(key, write, level, announcement, index, bucket, stamp=stamp, blind=blind)
+            self._writes.write(
+                key, write, level, announcement, index, bucket, stamp=stamp, blind=blind, has_waited=True
+            )
         else:  # no owner is up
             self._writes.write(key, write, level, sink, index, bucket, stamp=stamp, blind=blind)
 

@@ -37,6 +37,11 @@ class Exclusions:
             queue = self.queues[name] = _Queue(self, bucket.slot_of(key), name, (level, start))
             queue.begin()
 
+    def is_queued(self, key: bytes, bucket: Bucket) -> bool:
+        """Returns whether the last command that has asked for it waits for another one."""
+        queue = self.queues.get(bucket.row_key(b"", key))
+        return queue is not None and (len(queue.waiting) > 1 or self.reserving.is_queued(queue))
+
     def renew(self, key: bytes, bucket: Bucket) -> None:
         """For the command that holds the exclusion. Without this, it ends after a request timeout."""
         self.reserving.renew(self.queues[bucket.row_key(b"", key)])

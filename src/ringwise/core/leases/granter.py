@@ -7,13 +7,13 @@ Reservations are in memory only. If one ends early, two updates may run at once,
 A grant may bring the promise of a ballot, which saves the holder its prepare (R12). Releases and grants carry the sender's
 stamp, so the clock of each holder is past that of the one before.
 
-Invariant: a queue has at most one entry for each node, because a node takes one turn at a time on a key. The lock of a
-bulk part (R17) is no such turn: it never queues, and the requests of its own node wait for it as all others do.
+Invariant: a queue has at most one entry for each node, because a node takes one turn at a time on a key. The part of a
+transaction (R17) is no such turn: it never queues, and the requests of its own node wait for it as all others do.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Sequence
+from collections.abc import Callable, Container, Iterable, Sequence
 from dataclasses import dataclass
 from functools import partial
 from itertools import takewhile
@@ -41,7 +41,7 @@ IN_GROUP = b"G"  # the same: a step on the group with the name of the key may be
 _NO_PROMISE = frozenset({EVICTED, IN_GROUP, UNKNOWN})
 # For so long after a slow sync, an empty answer precedes each one, so that the owner does not seem silent.
 SLOW_DISK_MS = 5_000
-BULK_ID = 2**63  # of the lock of a bulk part: above that of any request, so that no release ends it
+BULK_ID = 2**63  # of the part of a transaction: above that of any request, so that no release ends it
 
 
 class Votes(Protocol):
@@ -219,21 +219,27 @@ class Reservations(NodeProtocol):
         elif (waiting := self._queues.get(rkey, {}).get(peer)) is not None and waiting.id <= upto:
             del self._queues[rkey][peer]
 
-    def is_free(self, slot: int, name: bytes) -> bool:
-        """Whether nobody holds it, and no write of an earlier holder is still to come."""
-        if name in self._doubted and self._doubted[name][1] == (self._store.find(slot, name) or b"")[CHECKSUM]:
-            del self._doubted[name]
-        return name not in self._holders and name not in self._doubted
+    def is_free(self, name: bytes) -> bool:
+        """Whether nobody holds it, and no holder that has lost it may still write."""
+        return name not in self._holders and (name not in self._doubted or self._doubted[name][1] is not None)
+
+    def slots_awaiting(self, holders: Container[Asker]) -> list[int]:
+        """Returns the slots in which a request waits for one of these."""
+        awaited = [self._holders[name] for name in (*self._queues, *self._between) if name in self._holders]
+        return sorted({slot for asker, slot, _ in awaited if asker in holders})
+
+    def lapse(self, asker: Asker, names: Iterable[bytes]) -> None:
+        self._end_early([(name, held) for name in names if (held := self._holders.get(name)) and held[0] is asker])
 
     def is_locked_here(self, name: bytes) -> bool:
-        """By a bulk part of this node."""
+        """By the part of a transaction at this node."""
         return (holder := self._holders.get(name)) is not None and (holder[0].peer, holder[0].id) == (
             self._peers.me,
             BULK_ID,
         )
 
     def unlock(self, asker: Asker, name: bytes) -> None:
-        if name in self._holders and self._holders[name][0] == asker:
+        if name in self._holders and self._holders[name][0] is asker:
             self._end(name)
 
     def _end(self, rkey: bytes) -> None:
@@ -368,7 +374,9 @@ class Reservations(NodeProtocol):
         """Its three tables have one timeout. So while the timer is set, a new entry is never due before it."""
         late_ms = self._now.now_ms - self._timeout_ms
         if self._holders:
-            old = takewhile(lambda item: item[1][2] <= late_ms, self._holders.items())
+            old = [*takewhile(lambda item: item[1][2] <= late_ms, self._holders.items())]
+            for name in [name for name, holder in old if holder[0].id == BULK_ID]:  # These share a lease of their own.
+                self._holders[name] = *self._holders.pop(name)[:2], self._now.now_ms
             self._end_early([item for item in old if self._renewed_ms(item[0]) <= late_ms])
         for rkey, _ in list(takewhile(lambda item: item[1][0] <= late_ms, self._doubted.items())):
             del self._doubted[rkey]
@@ -396,7 +404,8 @@ class Reservations(NodeProtocol):
             if self._holders.get(rkey) is holder:
                 self.ended_early += 1
                 holder[0].lapse()
-                self._doubted[rkey] = self._doubted.get(rkey, (self._now.now_ms,))[0], None
+                if holder[0].id != BULK_ID:  # A transaction writes only what is chosen.
+                    self._doubted[rkey] = self._doubted.get(rkey, (self._now.now_ms,))[0], None
                 self._lapsing = rkey
                 self._end(rkey)
                 self._lapsing = b""

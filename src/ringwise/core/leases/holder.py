@@ -11,7 +11,7 @@ tests/core/leases/test_reservation_model.py checks these rules.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Container, Mapping, Sequence
 from functools import partial
 from math import inf
 from typing import TypeAlias
@@ -19,7 +19,9 @@ from typing import TypeAlias
 from msgspec import Struct
 
 from ringwise.core import turn_end
+from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.consistency import EACH, MAJORITY, Level
+from ringwise.core.errors import QuorumNotReached
 from ringwise.core.leases.granter import Reservations
 from ringwise.core.peers import messages
 from ringwise.core.peers.link import Link, Request
@@ -122,6 +124,20 @@ class _Request(Request):
         return
 
 
+def _fewest(me: NodeId, others: list[NodeId], are_enough: Callable[[Collection[NodeId]], bool]) -> list[NodeId]:
+    """Returns this node and the first others that are enough with it, or none."""
+    chosen = [me]
+    for owner in others:
+        if not are_enough(chosen):
+            chosen.append(owner)
+    if not are_enough(chosen):
+        return []
+    for owner in chosen[-2:0:-1]:  # half of a shared vote (T4), or one too many of a data centre (R10)
+        if are_enough(set(chosen) - {owner}):
+            chosen.remove(owner)
+    return chosen
+
+
 class Reserving(NodeProtocol):
     """Reserves keys for this node."""
 
@@ -162,13 +178,35 @@ class Reserving(NodeProtocol):
                 self._timer.after(self._config.request_timeout_ms / 2)
             self.go_on(claim)
 
-    def partner_for(self, slot: int, level: Level) -> NodeId:
-        """The owner with which this one alone could agree on a step, as for a prepare that travels with a claim; or b""."""
+    def voters(
+        self, number: int, level: Level, avoided: Mapping[NodeId, int], unable: Container[NodeId]
+    ) -> tuple[NodeId, ...]:
+        """Returns the other owners of a set with which this node reaches R and W, or raises QuorumNotReached (R17). HOT"""
         if self._checked_ms != self._now.now_ms or self._checked_epoch != self._topology.epoch:
             self._forget_old_choices()
-        number = self._topology.owner_set[slot]
-        owners, _, _, may_prepare = self._choices.get(number << 20 | level.code) or self._choose(number, level, False)
-        return owners[owners[0] == self._me] if may_prepare else b""
+        is_usual = not avoided and level.r == level.w == MAJORITY and level.read_scope == level.write_scope
+        if is_usual and (
+            chosen := (self._choices.get(number << 20 | level.code) or self._choose(number, level, False))[0]
+        ):
+            return tuple([each for each in chosen if each != self._me])
+        replicas = self._topology.in_scope(number, max(level.read_scope, level.write_scope))
+        need = max(map(replicas.needed, (level.r, level.w, MAJORITY)))
+        others = sorted(self._best_first(replicas), key=lambda each: avoided.get(each, 0))
+        others = [each for each in others if each not in unable]
+
+        def are_enough(nodes: Collection[NodeId]) -> bool:
+            return replicas.is_majority(nodes) and (need == replicas.needed(MAJORITY) or replicas.votes(nodes) >= need)
+
+        if not (chosen := _fewest(self._me, others, are_enough)):
+            raise QuorumNotReached(need, replicas.votes([self._me, *others]))
+        return tuple(sorted(chosen[1:]))
+
+    def note_slow(self, owner: NodeId) -> None:
+        self._slow_ms[owner], self._choices = self._now.now_ms, {}
+
+    def _best_first(self, replicas: Replicas) -> list[NodeId]:
+        others = self._nearest(sorted(filter(replicas.may_be_needed, self._peers.up(replicas.writers))))
+        return sorted(others, key=lambda each: self._slow_ms.get(each, 0.0))
 
     def _forget_old_choices(self) -> None:
         topology, now_ms = self._topology, self._now.now_ms
@@ -185,17 +223,9 @@ class Reserving(NodeProtocol):
             return self._choices.setdefault(number << 20 | level.code, ((), False, False, False))
         is_exact = level.write_scope in (level.read_scope, EACH)
         is_exact &= replicas.needed(level.w) >= replicas.needed(MAJORITY)
-        others = self._nearest(sorted(filter(replicas.may_be_needed, self._peers.up(replicas.writers))))
-        chosen = [self._me]
-        for owner in sorted(others, key=lambda each: self._slow_ms.get(each, 0.0)):
-            if not replicas.is_majority(chosen):
-                chosen.append(owner)
-        if not replicas.is_majority(chosen):
+        if not (chosen := _fewest(self._me, self._best_first(replicas), replicas.is_majority)):
             self.unreserved += is_claim
             return (), False, is_exact and not level.sloppy, False
-        for owner in chosen[-2:0:-1]:  # half of a shared vote (T4), or one too many of a data centre (R10)
-            if replicas.is_majority(set(chosen) - {owner}):
-                chosen.remove(owner)
         needs_disk = level.repair and self._store.sync_mode == "batch"  # R3
         is_read = len(chosen) >= need and replicas.extra is None and not needs_disk
         are_two_enough = len(chosen) == replicas.needed(level.w) == 2 and not (replicas.special or replicas.removed)

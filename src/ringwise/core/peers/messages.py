@@ -618,12 +618,12 @@ class StepQuestions(_Message, frozen=True, tag=98):
     questions: list[PrepareStep | AcceptStep]  # either all are synced, or none is
 
 
-class BulkGroup(NamedTuple):
+class BulkGroup(msgspec.Struct, array_like=True, gc=False):
     name: bytes
     slot: int
     rkeys: list[bytes]
     checksums: list[bytes]
-    intent: bytes | None  # None: the group is only checked. b"": it is that of the decision, and gets only a promise
+    intent: bytes | None  # None: the group is only checked. b"": it gets only a promise
 
 
 class LockGroups(_Request, frozen=True, tag=102):
@@ -633,6 +633,12 @@ class LockGroups(_Request, frozen=True, tag=102):
     stamp: int
     ballot: bytes  # which the sender has promised for them
     groups: list[BulkGroup]
+    scope: int = 0
+    is_synced: bool = False
+
+
+class RenewGroups(_Message, frozen=True, tag=153):
+    ballots: list[bytes]
 
 
 class UnlockGroups(_Message, frozen=True, tag=103):
@@ -729,9 +735,10 @@ class BackupStage(_Message, frozen=True, tag=76):
     stage: int | None = None
 
 
-# RELEASE: the step has committed, and needs no part any more. PLACE: prepares and stores its last part at once.
-# WATCH is about no part, but about the keys that match a pattern.
-BEGIN, RUN, PREPARE, COMMIT, ABORT, RELEASE, ALIVE, PLACE, WATCH = range(9)
+# An ORDER is for a part (core/transactions/orders.py), and a WATCH is about the keys that match a pattern. RELEASE says that
+# the transaction has committed. core/previous_release/ has the other numbers.
+ABORT, RELEASE, ALIVE, WATCH, ORDER = 4, 5, 6, 8, 9
+WORKING = "WORKING"  # A reply with this code only says that the real one is still to come.
 
 
 class PartRequest(_Message, frozen=True, tag=122):

@@ -86,8 +86,8 @@ class LockedGroups:
         return any(lock.delays_sets and name in lock.names for lock in self.locks.values())
 
     def keep_busy(self, lock: GroupLock) -> None:
-        """Stops the deadlines of the steps that wait for this lock (B6)."""
-        for name, queue in self._steps.items():
+        """Stops the deadlines of the operations that wait for this lock (B6)."""
+        for name, queue in (*self._steps.items(), *self._behind_sets.items()):
             if queue.end_busy is None and name in lock.names:
                 queue.end_busy = self._long_steps.keep_busy(queue.slot)
 

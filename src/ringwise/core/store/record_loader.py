@@ -12,9 +12,9 @@ incarnation (V2).
 from __future__ import annotations
 
 import random
-from collections.abc import Callable, Iterable, Iterator
-from itertools import takewhile
-from typing import TypeAlias
+from collections.abc import Callable, Iterator, Sequence
+from itertools import starmap, takewhile
+from typing import TypeAlias, cast
 
 from ringwise.core import turn_end
 from ringwise.core.config import NodeConfig
@@ -28,6 +28,8 @@ from ringwise.core.status_conditions import Conditions
 from ringwise.core.store.interface import READS_AT_ONCE, Store
 from ringwise.core.store.journal import Journal
 from ringwise.core.store.page_loads import Job, PageLoads, Then
+
+LOADED_AT_ONCE = 250  # So many loads of one fiber are under way.
 
 Operation: TypeAlias = tuple[Callable[[], None], Callable[[Failure], None]]  # begins it again, or refuses it
 
@@ -115,10 +117,34 @@ class RecordLoader:
         """`load` for a fiber."""
         wait(lambda then: self.load(slot, rkey, then, then))
 
-    def wait_for_all(self, rows: Iterable[tuple[int, bytes]]) -> None:
-        """The same for the cold ones of some slots and row keys. A record that cannot be loaded stays cold. HOT"""
-        if cold := [row for row in rows if self._store.find(*row) is None]:
-            wait_for_each(lambda row, then: self.load(*row, then, then), cold, len(cold))
+    def records_of(self, rows: Sequence[tuple[int, bytes]]) -> list[bytes]:
+        """Returns the present records of some slots and row keys, however small the cache is. A fiber may wait for them,
+        or get a Failure. HOT"""
+        records = [*starmap(self._store.find, rows)]
+        return self._load_all(rows, records) if None in records else cast("list[bytes]", records)
+
+    def _load_all(self, rows: Sequence[tuple[int, bytes]], records: list[bytes | None]) -> list[bytes]:
+        """A pin does not keep "absent", but it would keep a record that has come since."""
+        store = self._store
+
+        def load(at: int, then: Callable[[bytes | Failure | None], None]) -> None:
+            self.load(*rows[at], lambda: then(store.find(*rows[at])), then)
+
+        try:
+            while cold := [at for at, record in enumerate(records) if record is None]:
+                for _, rkey in rows:
+                    store.pin(rkey)
+                for at, outcome in wait_for_each(load, cold, LOADED_AT_ONCE, until_failure=True).items():
+                    if isinstance(outcome, Failure):
+                        raise outcome
+                    records[at] = outcome
+                for at, present in enumerate(starmap(store.find, rows)):
+                    if present is not None or records[at]:
+                        records[at] = present
+        finally:
+            for _, rkey in rows:
+                store.unpin(rkey)
+        return cast("list[bytes]", records)
 
     @property
     def has_room_for_pages(self) -> bool:

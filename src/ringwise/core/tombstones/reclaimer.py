@@ -263,7 +263,8 @@ class Reclaimer(NodeProtocol):
     def _replace_own(self, each: Candidate) -> Row | None:
         """Returns the row for the other copies, if this node's record is still the one that was compared."""
         slot, rkey, store = each.slot, each.rkey, self._store
-        self._loader.wait_for_all([(slot, rkey)])
+        if self._store.find(slot, rkey) is None:  # A record that cannot be loaded stays cold.
+            wait(lambda then: self._loader.load(slot, rkey, then, lambda _failure: then()))
         may_write = not (store.failed or store.overloaded or rkey in self._shared.proposals)
         if not may_write or rkey[:BUCKET_BYTES] not in self._live:
             return None

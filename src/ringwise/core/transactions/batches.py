@@ -1,7 +1,7 @@
 """The steps across groups that write the same group wait for each other at their own node, and commit together (R17, B5).
 
 So a node has one of them at a time in the queues of the owners, and a busy task queue takes one set of rounds for several jobs.
-The calls of one script in one turn commit together, too, as those of a rate limiter do.
+So do the MULTIs of one turn, and the calls of one script, as those of a rate limiter.
 Invariant: a batch is closed before it asks any owner for a key. A later step could otherwise miss a plain SET that has
 ended before it.
 """
@@ -13,7 +13,7 @@ from typing import Any
 
 from ringwise.core.fibers import Work, wait
 
-STEPS_MAX = 16  # in a batch
+STEPS_MAX = 32  # in a batch
 
 
 class StepBatch:
@@ -36,19 +36,19 @@ class StepBatches:
     def __init__(self, later: Callable[[Work], None]) -> None:
         self._later = later
         self.last: dict[bytes, StepBatch] = {}  # by name
-        self._of_turn: dict[Hashable, StepBatch] = {}  # by script
+        self._of_turn: dict[Hashable, StepBatch] = {}  # by likeness
 
     def enter(
-        self, member: object, kind: Hashable | None, names: list[bytes], script: Hashable | None = None
+        self, member: object, kind: Hashable | None, names: list[bytes], likeness: Hashable | None = None
     ) -> StepBatch:
         """Joins an open batch that writes one of these groups. Or it begins one, and waits until the earlier ones have left.
-        The caller has to close that one. With a `script`, it may also join other calls of that in this turn."""
+        The caller has to close that one. With a `likeness`, it may also join the steps of this turn that have the same."""
         ahead = dict.fromkeys(filter(None, map(self.last.get, names)))
         fitting = (each for each in ahead if kind is not None and each.kind == kind and len(each.members) < STEPS_MAX)
         batch = next(fitting, None)
         if (
             not ahead
-            and (beside := self._of_turn.get(script))
+            and (beside := self._of_turn.get(likeness))
             and beside.kind == kind
             and len(beside.members) < STEPS_MAX
         ):
@@ -62,11 +62,11 @@ class StepBatches:
         for each in ahead:
             if each.followers is not None:
                 wait(each.followers.append)
-        if (names or script) and kind is not None and not ahead:
-            if script:
-                self._of_turn[script] = batch
+        if (names or likeness) and kind is not None and not ahead:
+            if likeness:
+                self._of_turn[likeness] = batch
             wait(self._later)  # for the other steps of this turn
-            self._of_turn.pop(script, None)
+            self._of_turn.pop(likeness, None)
         return batch
 
     def leave(self, batch: StepBatch) -> None:

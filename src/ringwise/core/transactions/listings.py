@@ -10,23 +10,40 @@ step has a vote of one of them. So at that moment, the scan is right about every
 
 from __future__ import annotations
 
+from math import inf
+from typing import NamedTuple
+
 from msgspec import msgpack
 
 from ringwise.core.cluster.bucket_catalog import Bucket
-from ringwise.core.cluster.topology import Topology
-from ringwise.core.errors import Busy, QuorumNotReached
-from ringwise.core.peers.messages import WATCH
-from ringwise.core.transactions.coordinator import Attempt
-from ringwise.core.transactions.participant import NOT_WATCHED, WatchRound
+from ringwise.core.consensus.acceptor import StepAcceptor
+from ringwise.core.consensus.phantoms import NOTED_MAX
+from ringwise.core.errors import Busy, Flushed, QuorumNotReached
+from ringwise.core.fibers import wait_for_each
+from ringwise.core.peers.messages import ABORT, ALIVE, WATCH, PartRequest
+from ringwise.core.store.shared_state import NodeProtocol, SharedState
+from ringwise.core.transactions.requests import Contacts, PartRequests, Reply
 
+SHARED_ROUNDS = 2  # Each further round of a watch keeps other steps back.
+EXCLUSIVE_SHARE = 0.25  # It does so for this share of a request timeout at most.
+NOT_WATCHED = "the owners have lost track of the keys that the script lists, nothing was done; try again"
 _decode_keys = msgpack.Decoder(list[bytes]).decode
 
 
-class Listing:
-    """Of one pattern, in one attempt."""
+class WatchRound(NamedTuple):
+    """Asks for the keys that a watch has noted."""
 
-    def __init__(self, topology: Topology, bucket: Bucket, attempt: Attempt, pattern: bytes) -> None:
-        self._attempt, self._round = attempt, WatchRound(pattern, topology.epoch, 0)
+    pattern: bytes
+    epoch: int
+    number: int  # 0 begins the watch.
+
+
+class Listing:
+    """One pattern of a transaction. It outlasts an attempt, so that the next one need not scan. The caller has to `end` it."""
+
+    def __init__(self, shared: SharedState, bucket: Bucket, contacts: Contacts, pattern: bytes) -> None:
+        topology, self._peers, self._bucket = shared.topology, shared.peers, bucket
+        self._contacts, self._round = contacts, WatchRound(pattern, topology.epoch, 0)
         self._sets = [topology.sets[each] for each in {*map(topology.owner_set.__getitem__, bucket.slots)}]
         self._watchers = sorted(topology.members)
         self.scanned: set[bytes] = set()
@@ -34,8 +51,10 @@ class Listing:
 
     def ask(self) -> set[bytes]:
         """The first call begins the watch. Returns the keys that are new."""
-        answers = self._attempt.ask_members(self._watchers, WATCH, msgpack.encode(self._round))
-        reports = {node: answer for node, answer in answers.items() if isinstance(answer, bytes)}
+        request = PartRequest(0, 0, WATCH, b"", bucket=self._bucket.number, commands=msgpack.encode(self._round))
+        up = [*filter(self._peers.is_up, self._watchers)]
+        answers = wait_for_each(lambda member, then: self._contacts.ask(member, request, then), up, len(up))
+        reports = {node: answer.data for node, answer in answers.items() if answer is not None and not answer.code}
         self._watchers, self._round = sorted(reports), self._round._replace(number=self._round.number + 1)
         for replicas in self._sets:
             if not replicas.is_majority([each for each in replicas.writers if each in reports]):
@@ -45,3 +64,43 @@ class Listing:
         new = set[bytes]().union(*map(_decode_keys, reports.values())) - self.reported
         self.reported |= new
         return new
+
+    def end(self) -> None:
+        self._contacts.end(ABORT)
+
+
+class Watcher(NodeProtocol):
+    """Answers the listings of all nodes."""
+
+    def __init__(self, shared: SharedState, acceptor: StepAcceptor, requests: PartRequests) -> None:
+        super().__init__(shared)
+        self._acceptor, self._phantoms = acceptor, acceptor.phantoms
+        self._timer = self._timers.add(self._drop_silent)
+        requests.servers[WATCH] = self._serve
+        requests.hearers.append(self._hear)
+
+    def _serve(self, request: PartRequest, reply: Reply) -> None:
+        asked, now_ms = msgpack.decode(request.commands, type=WatchRound), self._now.now_ms
+        if (bucket := self._buckets.get(request.bucket)) is None:
+            reply(Flushed())
+            return
+        if not asked.number and (in_use := self._acceptor.keys_in_use()) is not None:
+            self._phantoms.begin(request.decision, asked.pattern, bucket.prefix, in_use, now_ms)
+            self._timer.after(self._timeout_ms)
+        watch = self._phantoms.watches.get((request.decision, asked.pattern))
+        if watch is None or asked.epoch != self._topology.epoch or len(watch.keys) > NOTED_MAX:
+            reply(Busy(NOT_WATCHED))
+            return
+        if asked.number >= SHARED_ROUNDS:
+            watch.exclusive_until_ms = now_ms + EXCLUSIVE_SHARE * self._config.request_timeout_ms
+        reply(msgpack.encode(sorted(watch.keys)))
+
+    def _hear(self, name: bytes, word: int) -> None:
+        if word == ALIVE:
+            self._phantoms.renew(name, self._now.now_ms)
+        elif self._phantoms.watches:
+            self._phantoms.end(name)
+
+    def _drop_silent(self) -> float:
+        self._phantoms.drop_silent(self._now.now_ms - self._timeout_ms)
+        return min((each.heard_ms for each in self._phantoms.watches.values()), default=inf) + self._timeout_ms

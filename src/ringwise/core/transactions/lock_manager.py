@@ -16,8 +16,6 @@ from enum import Enum
 from functools import partial
 from math import inf
 
-from msgspec import structs
-
 from ringwise.core import turn_end
 from ringwise.core.leases.granter import Reservations
 from ringwise.core.peers.link import Link
@@ -27,8 +25,7 @@ from ringwise.core.store.shared_state import NodeProtocol, SharedState, Topology
 from ringwise.core.timers import SOON
 from ringwise.core.updates.updates import Updates
 
-# These are shares of a request timeout. A SET waits so briefly that the node which has forwarded it does not repeat it (R1).
-CHECK_SHARE, SETS_SHARE = 0.125, 0.5
+CHECK_SHARE = 0.125  # After this share of a request timeout, a lock stops the deadlines of what waits for it.
 LIFE_TIMEOUTS = 60  # No lock lasts longer, because it stops the deadlines of all that waits for it.
 
 Stage = Enum("Stage", "QUEUED DRAINING HELD")
@@ -158,10 +155,6 @@ class LockManager(NodeProtocol):
         if now_ms >= lapses_ms:
             self.end(entry.decision)
             return inf
-        sets_ms = entry.enforced_ms + SETS_SHARE * self._config.request_timeout_ms
-        if lock is not None and lock.delays_sets and now_ms >= sets_ms:
-            self._locked.enforce(entry.decision, structs.replace(lock, delays_sets=False))
-            self._turn.asked |= turn_end.LOCKS
         if lock is not None and now_ms >= entry.enforced_ms + self._check_ms:
             self._locked.keep_busy(lock)
-        return min(now_ms + self._check_ms, lapses_ms, sets_ms if sets_ms > now_ms else inf)
+        return min(now_ms + self._check_ms, lapses_ms)

@@ -32,17 +32,17 @@ class LockSet:
     """What the next attempt of a transaction will lock."""
 
     groups: dict[bytes, bool] = field(default_factory=dict)  # The value says whether the lock is exclusive.
-    misses: int = 0  # So many runs have found a group changed, although it was locked.
-    # No run has failed yet. So it only queues behind other transactions, for which one owner of each group is enough.
-    is_precaution: bool = False
+    conflicts: int = 0
     slow_owners: int = 0  # So many times an owner was left out. Each one doubles the wait for an answer.
-    is_whole: bool = True  # No owner was left out of the last lock only for being slow.
 
-    def widen(self, used: Mapping[bytes, bool], changed: Collection[bytes]) -> None:
-        """Adds the groups of a run that does not count. `used` says of each whether it needs an exclusive lock."""
-        if self.is_whole and not self.is_precaution:
-            self.misses += any(each in self.groups and self.groups[each] >= used[each] for each in changed)
-        self.is_precaution = False
+    @property
+    def is_strict(self) -> bool:
+        """Says whether a run has failed in spite of a lock. Then plain SETs wait, too, and the copies are repaired."""
+        return self.conflicts > 1
+
+    def widen(self, used: Mapping[bytes, bool]) -> None:
+        """Adds the groups of a run that has had a conflict. `used` says of each whether it needs an exclusive lock."""
+        self.conflicts += 1
         if len(self.groups) > GROUPS_MAX:
             self.groups.clear()
         self.groups = {**self.groups, **used, **{name: True for name, was in self.groups.items() if was}}
@@ -80,7 +80,7 @@ class Locking(NodeProtocol):
 
     def lock(self, decision: bytes, bucket: Bucket, wanted: LockSet) -> bool:
         """Waits on a fiber, and returns whether it had to queue. The caller must hold no group, and has to `unlock`."""
-        locks, wanted.is_whole = self._by_owner(bucket, wanted), True
+        locks = self._by_owner(bucket, wanted)
         lease = self.leases[decision] = _Lease(decision, self._now.now_ms)
         self._deadlines.note_new()
         for owner in filter(self._may_wait_for, self._in_order(locks)):
@@ -89,7 +89,7 @@ class Locking(NodeProtocol):
             lease.granted, lease.answer_ms = Future(), self._now.now_ms + patience_ms
             self._ask(owner, decision, locks[owner])
             if not lease.granted.get() and patience_ms < self._timeout_ms:
-                wanted.is_whole, wanted.slow_owners = False, wanted.slow_owners + 1
+                wanted.slow_owners += 1
         lease.granted = None
         return lease.has_queued
 
@@ -109,15 +109,15 @@ class Locking(NodeProtocol):
         return owner == peers.me or (knows_locks and peers.is_up(owner) and owner not in peers.quiet)
 
     def _by_owner(self, bucket: Bucket, wanted: LockSet) -> dict[NodeId, GroupLock]:
-        """After a miss, plain SETs wait, too. Such a lock is exclusive, so that they run before the next one."""
-        delays_sets = bool(wanted.misses) and not bucket.has_events
-        locks = defaultdict[NodeId, GroupLock](lambda: GroupLock(set(), set(), delays_sets))
+        """A strict lock is exclusive, so that the SETs run before the next one. Before any conflict, a transaction only queues
+        behind other transactions, for which one owner of each group is enough."""
+        locks = defaultdict[NodeId, GroupLock](lambda: GroupLock(set(), set(), wanted.is_strict))
         for group, is_exclusive in paced_if_many(wanted.groups.items()):
             name, owners = lock_name(bucket.row_key(group)), self._topology.serving[bucket.slot_of(group)]
-            asked = sorted(filter(self._may_wait_for, owners))[:1] if wanted.is_precaution else owners
+            asked = owners if wanted.conflicts else sorted(filter(self._may_wait_for, owners))[:1]
             for lock in map(locks.__getitem__, asked):
                 lock.names.add(name)
-                if is_exclusive or wanted.misses:
+                if is_exclusive or wanted.is_strict:
                     lock.exclusive.add(name)
         return locks
 

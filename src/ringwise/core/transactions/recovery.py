@@ -6,17 +6,24 @@ proposes an abort, and then finishes or drops the intent as the decision says. A
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from msgspec import msgpack
 
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.consensus.intents import Intent
 from ringwise.core.consistency import LINEARIZABLE, STRONG, Level
 from ringwise.core.data.keys import key_of
-from ringwise.core.errors import Failure
-from ringwise.core.fibers import Future
-from ringwise.core.operations.table import DECIDE, HAS_PLACED, Step
+from ringwise.core.errors import WHOLE_OR_NOT, Failure, UnknownOutcome
+from ringwise.core.fibers import Future, wait_for_each
+from ringwise.core.operations.table import DECIDE, HAS_PLACED, READ_LATEST, Step
+from ringwise.core.replication.receipts import asks_later
 from ringwise.core.replication.routes import Run
-from ringwise.core.sink import Sink
+from ringwise.core.sink import Sink, Then
+from ringwise.core.store.shared_state import SharedState
+
+OLD_SHARE = 0.5  # After this share of a tombstone's least time, a transaction holds up the collection (V8).
+STEPS_AT_ONCE = 64  # So many take a few milliseconds of a turn.
 
 
 class _Verdict(Future, Sink):
@@ -46,3 +53,32 @@ def resolve(run: Run, bucket: Bucket, intent: Intent) -> bool:
         run, bucket, placement.key, Step(HAS_PLACED, (placement.actor,)), STRONG
     )
     return decide(run, bucket, key_of(intent.rkey), commits=commits, is_synced=intent.is_synced)
+
+
+def find_out(shared: SharedState, run: Run, bucket: Bucket, intent: Intent) -> bool:
+    """Resolves the intent for a client that waits. The second try is at once, because an owner may just have died."""
+    began_ms, has_failed = shared.now.now_ms, False
+    while True:
+        try:
+            return resolve(run, bucket, intent)
+        except Failure:
+            if has_failed:
+                _wait_for_majority(shared, intent.slot, began_ms)
+            has_failed = True
+
+
+def finish(shared: SharedState, run: Run, bucket: Bucket, keys: list[bytes]) -> None:
+    """Runs an empty step on the group of each key, which stores its committed intent."""
+
+    def read(key: bytes, then: Callable[[object], None]) -> None:
+        run(key, Step(READ_LATEST), STRONG, Then(then, then), 0, bucket)
+
+    began_ms = shared.now.now_ms
+    while keys := [key for key, each in wait_for_each(read, keys, STEPS_AT_ONCE).items() if isinstance(each, Failure)]:
+        _wait_for_majority(shared, bucket.slot_of(keys[0]), began_ms)
+
+
+def _wait_for_majority(shared: SharedState, slot: int, began_ms: float) -> None:
+    if not asks_later(shared, slot, STRONG, began_ms, (pause := Future()).set):
+        raise UnknownOutcome(2, 1, WHOLE_OR_NOT)
+    pause.get()

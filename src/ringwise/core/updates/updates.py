@@ -41,7 +41,6 @@ from ringwise.core.consensus.hold import (
 )
 from ringwise.core.consensus.inquiry import Inquiry
 from ringwise.core.consensus.linearizable_keys import LinearizableKeys
-from ringwise.core.consensus.part import ABORTED, Part
 from ringwise.core.consensus.proposer import Proposer
 from ringwise.core.consensus.short_cut import ShortCut, needs_fiber
 from ringwise.core.consistency import EVERYWHERE, LINEARIZABLE, SYNCED, SYNCED_IN_EACH, Level, with_sync
@@ -68,7 +67,7 @@ from ringwise.core.leases.holder import Prepare, Reserving
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.group import Drafts, WideStep
 from ringwise.core.operations.receipt import StepWithReceipt
-from ringwise.core.operations.table import BUNDLE, COMMANDS, DECIDE, MARK, READ_LATEST, Step
+from ringwise.core.operations.table import BUNDLE, COMMANDS, DECIDE, HAS_PLACED, MARK, READ_LATEST, Step
 from ringwise.core.replication.forwarding import Forwarding
 from ringwise.core.replication.shown import Shown
 from ringwise.core.replication.writes.batch import WriteBatch
@@ -79,7 +78,7 @@ from ringwise.core.updates.hold_timers import KEY_IS_BUSY, HoldTimers
 
 WAITING_MAX = 10_000  # steps on one key or group
 KEPT_MS = 20  # without a step. If its node hangs meanwhile, others have to wait for a request timeout
-_PASS_LOCKS = frozenset({DECIDE, MARK, READ_LATEST})
+_PASS_LOCKS = frozenset({DECIDE, HAS_PLACED, MARK, READ_LATEST})
 _NO_RECORD = frozenset({None, IN_REGISTER, IN_GROUP})  # in the place of a checksum
 
 
@@ -97,6 +96,8 @@ class _NoClient(NullSink):
 
 class Updates(NodeProtocol):
     """Runs steps on an owner of their key, or forwards them to one."""
+
+    part_proposer: type[Proposer]  # It is in core/previous_release/.
 
     def __init__(
         self,
@@ -195,7 +196,7 @@ class Updates(NodeProtocol):
     def _waits_for_lock(self, waiting: Waiting, group: bytes, bucket: Bucket) -> bool:
         """R20: the steps that the holder of a lock may need do not."""
         step, slot = waiting.step, bucket.slot_of(waiting.key)
-        if step.is_part or step.is_check or step.name in _PASS_LOCKS:
+        if step.is_part or step.name in _PASS_LOCKS:
             return False
         if self._locked.waiting_steps(group) >= WAITING_MAX:
             waiting.refuse(Overloaded("key", WAITING_MAX))
@@ -223,27 +224,11 @@ class Updates(NodeProtocol):
             if self._linearizable.is_first_in_each(bucket, record or b""):
                 waiting.level = SYNCED_IN_EACH
 
-    def is_queued(self, part: Part) -> bool:
-        """Whether the part of a step across groups waits for other steps, here or at another owner (R17)."""
-        if (hold := self._holds.get(part.name)) is None or (at := hold.place_of(part)) is None:
-            return False
-        return bool(at or hold.running) or self.reserving.is_queued(hold)
-
-    def is_blocked(self, name: bytes) -> bool:
-        """Whether the steps of this node on a group wait for such a part, or for another holder."""
-        hold = self._holds.get(name)
-        return hold is not None and (any(each.step.is_part for each in hold.running) or self.reserving.is_queued(hold))
+    def hold_of(self, name: bytes) -> Hold | None:
+        return self._holds.get(name)
 
     def runs_unreserved(self, name: bytes) -> bool:
         return name in self._holds and not self._holds[name].owners
-
-    def withdraw(self, part: Part) -> None:
-        """If it still waits for its reservation, it leaves the queues."""
-        if (hold := self._holds.get(part.name)) is not None and (at := hold.place_of(part)) is not None:
-            waiting = hold.waiting.pop(at)
-            if not hold.waiting:
-                self.reserving.withdraw(hold)
-            waiting.refuse(Busy(ABORTED))
 
     def has_step_from(self, until_ms: float) -> bool:
         """Whether one that had arrived by then is unanswered."""
@@ -310,7 +295,7 @@ class Updates(NodeProtocol):
         """R17: by a script that lists keys. That may need any part or decision to end, and must cost no step its deadline."""
         now_ms = self._now.now_ms
         has_time = now_ms - hold.waiting[0].arrived_ms < self._config.request_timeout_ms / 2
-        is_needed = any(each.step.is_part or each.step.name == DECIDE for each in hold.waiting)
+        is_needed = any(each.step.is_part or each.step.name in _PASS_LOCKS for each in hold.waiting)
         return has_time and not is_needed and self._keys.acceptor.phantoms.keeps_back(hold.rkey, now_ms)
 
     def _try_to_look(self, hold: Hold) -> None:
@@ -389,7 +374,8 @@ class Updates(NodeProtocol):
         """Runs the steps, from the first, on the whole group."""
         for each in hold.running:
             each.outcome = b""
-        self._fibers.start(Proposer(self, self._keys, self._shared, hold, is_read).run)
+        kind = self.part_proposer if hold.running[0].step.is_part else Proposer
+        self._fibers.start(kind(self, self._keys, self._shared, hold, is_read).run)
 
     def apply(self, hold: Hold, found: bytes, local: bytes | None = None) -> None:
         """Runs the steps on this node's record, merged with what the other owners have. `local`: that record, if the caller has

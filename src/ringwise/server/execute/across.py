@@ -1,6 +1,6 @@
 """Runs a script or a transaction on keys of any groups, at the node of its client (R17).
 
-    the lines run (across_view.py) ─▶ reserve and check (used_groups.py) ─▶ commit
+    the lines run (across_view.py) ─▶ prepare (core/transactions/coordinator.py) ─▶ commit
        ▲                                 │ a group is in use, or a copy was stale
        └── lock all that it has used ◀───┘
 
@@ -9,47 +9,41 @@ An attempt that meets a conflict, or loses a part, changes nothing and lets go o
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Iterable
-from contextlib import ExitStack
+from collections.abc import Hashable, Iterable, Iterator
+from contextlib import contextmanager, nullcontext
 from copy import copy
 from functools import partial
 from heapq import nsmallest
 from itertools import chain, islice, repeat
 from math import inf
 
-from ringwise.core.consensus.part import ABORTED, CHANGED
 from ringwise.core.consistency import QUORUM, STRONG, covering, without_fallbacks
 from ringwise.core.data.collections.page_faults import PageUnreadable
-from ringwise.core.errors import WHOLE_OR_NOT, Busy, Failure, OverLimit, UnknownOutcome
+from ringwise.core.errors import WHOLE_OR_NOT, Busy, Failure, OverLimit, TooLate, UnknownOutcome
 from ringwise.core.fibers import Future, wait
 from ringwise.core.operations.group import Aborted, NoStep, OutOfReach
 from ringwise.core.slices import paced, paced_if_many
 from ringwise.core.transactions.batches import StepBatch
-from ringwise.core.transactions.bulk_part import Conflict
-from ringwise.core.transactions.coordinator import Attempt
+from ringwise.core.transactions.coordinator import Attempt, Lessons
 from ringwise.core.transactions.listings import Listing
 from ringwise.core.transactions.locking import LockSet
-from ringwise.core.transactions.participant import MustYield
+from ringwise.core.transactions.orders import ABORTED, REPLIES_BYTES_MAX, Conflict, Expired
 from ringwise.server.errors import is_refusal
-from ringwise.server.execute.across_view import AcrossView
+from ringwise.server.execute.across_view import AcrossView, planned
 from ringwise.server.execute.arguments import can_be
-from ringwise.server.execute.copies import KEYS_AT_ONCE
-from ringwise.server.execute.group_step import Discarded, Result
+from ringwise.server.execute.group_step import Discarded, Result, TooLong
 from ringwise.server.execute.lines import Lines
 from ringwise.server.execute.part_commands import NO_TASK
 from ringwise.server.execute.plan import PlanView
 from ringwise.server.execute.publishing import AT_ONCE, StepExclusions
-from ringwise.server.execute.used_groups import TOO_SLOW, Stale, lock
+from ringwise.server.execute.used_groups import TOO_SLOW, Diverged, Rerun, UsedGroups, check_limits
 from ringwise.server.execute.walk import matching_keys
 from ringwise.wire.resp import Request
 
-PATIENCE_TIMEOUTS = 10  # request timeouts for new attempts after a failure
-MISSES_MAX = 3  # After so many stale copies under locks, this node is behind, and each group gets a part.
-EARLY_KEYS_MAX = 4  # of other nodes, that a script locks before its first run
-RUNS_MAX = 20  # of one attempt
-ATTEMPTS_AT_ONCE, PAUSE_MS = 3, 20  # afterwards, it pauses between them
-TIMES_MAX = 3  # runs for the sake of a later TIME, since the names of its keys may depend on the time
-LINES_SEEN_MAX = 64  # or keys, by which a step is planned. One with more shares no batch
+PATIENCE_TIMEOUTS = 10  # New attempts follow each other for so many request timeouts after the quick ones.
+ATTEMPTS_AT_ONCE, PAUSE_MS = 4, 20  # Afterwards, it pauses between them.
+TIMES_MAX = 2  # It runs again so many times for a later TIME, since the names of its keys may depend on the time.
+LINES_SEEN_MAX = 64  # A step is planned by so many lines or keys. One with more shares no batch.
 NOT_ONE_BUCKET = "a script or a watched transaction can use only one bucket"
 
 
@@ -57,45 +51,57 @@ class _Member:
     """A step, as one of a batch."""
 
     def __init__(self, view: PlanView, step: Lines) -> None:
-        """It may pause."""
+        """It may pause. HOT"""
         self.view, self.step, self.result, table = view, step, Future(), view.call.table
+        self.lines = [planned(view, table, line) for line in paced_if_many(step.lines)]
+        self.named, self.written = dict.fromkeys(step.watched), dict[bytes, None]()  # keys, as far as that is known
+        self.to_copy = [*step.watched]  # The run needs replies about these.
+        self.scripts: list[Request] = []
+        for line, _, keys, writes in paced_if_many(self.lines):
+            for key in keys:
+                self.named[key] = None
+                if writes:
+                    self.written[key] = None
+            if not keys:
+                self._add_wide(line)
         self.task = copy(NO_TASK).of_client(view.call.client)
         self.task.lines = step.lines if step.copies else []
-        self.named, self.written = dict.fromkeys(step.watched), dict[bytes, None]()  # keys, as far as that is known
-        self.scripts: list[Request] = []
-        for line in paced_if_many(step.lines):
-            self.named.update(dict.fromkeys(key for key in table.keys_of(line) if can_be(view, key)))
-            self.written.update(dict.fromkeys(filter(self.named.__contains__, self._written_by(line))))
-            self.scripts += [line] * table.is_script(line)
 
-    def _written_by(self, line: Request) -> list[bytes]:
-        """Nothing for a large copy, which lets other steps pass."""
+    def _add_wide(self, line: Request) -> None:
+        """Takes a script, or a command on several groups. A large copy names no written key, and lets other steps pass."""
         command, line = self.view.call.table.innermost(line)
-        if command is None or self.step.copies:
-            return []
+        if command is None:
+            return
         keys = command.keys_of(line)
+        self.to_copy += (possible := [key for key in paced_if_many(keys) if can_be(self.view, key)])
+        self.named.update(dict.fromkeys(possible))
         if command.is_script:
-            return [keys[at] for at in self.view.node.scripts.written_keys(line[1]) if at < len(keys)]
-        return [] if "write" not in command.flags else keys[:1] if getattr(command.handler, "stores", False) else keys
+            self.scripts.append(line)
+            keys = [keys[at] for at in self.view.node.scripts.written_keys(line[1]) if at < len(keys)]
+        elif self.step.copies or "write" not in command.flags:
+            keys = []
+        elif getattr(command.handler, "stores", False):
+            keys = keys[:1]
+        self.written.update(dict.fromkeys(filter(self.named.__contains__, keys)))
 
     @property
-    def shared_script(self) -> Hashable | None:
-        """Its script, if it is likely to wait for no other step."""
-        transactions, bucket, step = self.view.node.transactions, self.view.bucket, self.step
-        if not (len(self.scripts) == len(step.lines) == 1 and self.named) or self.may_publish:
+    def likeness(self) -> Hashable | None:
+        """Steps of one turn with the same value commit together. It has none if it is likely to wait for another step."""
+        bucket = self.view.bucket
+        if len(self.scripts) > 1 or not self.named or self.may_publish:
             return None
-        if transactions.contended.among(bucket, map(bucket.group_of, self.named)):
+        if self.view.node.transactions.contended.among(bucket, map(bucket.group_of, self.named)):
             return None
-        return (
-            (bucket.number, step.lines[0][1])
-            if transactions.bulk_parts.may_have_all(bucket, step.level, self.named)
-            else None
-        )
+        return bucket.number, self.scripts[0][1] if self.scripts else b""
 
     @property
     def may_publish(self) -> bool:
-        has_published = self.view.node.scripts.has_published
-        return bool(self.step.messages) or any(has_published(line[1]) for line in self.scripts[:LINES_SEEN_MAX])
+        if self.step.messages or not self.scripts:
+            return bool(self.step.messages)
+        return any(self.view.node.scripts.has_published(line[1]) for line in self.scripts[:LINES_SEEN_MAX])
+
+    def refusal(self, limit: OverLimit) -> Failure:
+        return Discarded(limit) if len(self.step.lines) > 1 or self.step.watched else limit
 
 
 def run_across(view: PlanView, step: Lines) -> Result:
@@ -104,16 +110,16 @@ def run_across(view: PlanView, step: Lines) -> Result:
     call.hold_back_others()
     wait(partial(call.client.after_earlier, call.batch, call.index))
     member = view.at_length(_Member, view, step)
-    is_short = len(step.lines) <= LINES_SEEN_MAX and len(member.named) <= KEYS_AT_ONCE and not step.copies
+    is_short = max(len(step.lines), len(member.named)) <= LINES_SEEN_MAX and not step.copies
     names = [bucket.row_key(bucket.group_of(key)) for key in islice(member.written, LINES_SEEN_MAX)]
-    kind, script = ((step.level.name, bool(member.scripts)), member.shared_script) if is_short else (None, None)
+    kind, likeness = ((step.level.name, bool(member.scripts)), member.likeness) if is_short else (None, None)
     while True:
-        batch = batches.enter(member, kind, names, script)
+        batch = batches.enter(member, kind, names, likeness)
         if batch.members[0] is member:
             _Transaction(batch).run()
         if member.result.get() is not None:
             break
-        member.result, script = Future(), None  # its batch was refused
+        member.result, likeness = Future(), None  # its batch was refused
         if not batch.is_loose:
             kind, names = None, []
     result: Result = member.result.get()
@@ -128,29 +134,21 @@ class _Transaction:
         self._members: list[_Member] = batch.members
         first = self._members[0]
         self._view, self._node = first.view, first.view.node
+        self._lessons = Lessons(LockSet(), self._node.clock.issue())
         self._plan_members()
-        self._locks = LockSet({} if batch.is_loose else self._contended_groups(), is_precaution=True)
-        self._to_lock: dict[bytes, None] = {}  # before the next run, even if they could be in the bulk part
-        self._in_bulk = not first.step.copies
-        self._listings: dict[bytes, Listing | None] = {}  # by pattern; None: this attempt has still to scan
-        self._runs = self._timed_runs = 0  # The latter have asked for the time.
-        self._admission = ExitStack()  # to the Lua states
+        self._lessons.locks.groups = {} if batch.is_loose else self._contended_groups()
+        self._listings: dict[bytes, Listing | None] = {}  # by pattern; None: it has still to scan
+        self._timed_runs, self._writes_on_copies = 0, True
 
     def _plan_members(self) -> None:
         named = chain.from_iterable(each.named for each in self._members if each.may_publish)
         self._exclusions = StepExclusions(self._view, map(self._view.bucket.group_of, islice(named, AT_ONCE)))
-        self._written = {key: None for each in self._members for key in each.written}  # as far as that is known
-
-    def _lock(self, attempt: Attempt) -> None:
-        """Further steps may join the batch while it waits for its first lock, unless it has exclusions."""
-        members = len(self._members)
-        if self._locks.groups and attempt.lock(self._locks):
-            self._node.transactions.contended.note(self._view.bucket, self._written_groups())
-        self._batch.close()
-        if len(self._members) > members:
-            self._plan_members()
-            if self._exclusions.are_wanted:
-                raise Busy(ABORTED)
+        self._written: dict[bytes, None] = {}  # as far as that is known
+        self._to_copy: list[bytes] = []
+        for each in self._members:
+            self._written |= each.written
+            self._to_copy += each.to_copy
+            self._lessons.keys |= each.named
 
     def run(self) -> None:
         """Sets the result of each member, or None if it has to run alone."""
@@ -171,6 +169,8 @@ class _Transaction:
     def _end(self, outcomes: Iterable[Result | Failure | None], published: list[Request]) -> None:
         self._node.transactions.batches.leave(self._batch)
         self._exclusions.leave(published)
+        for listing in filter(None, self._listings.values()):
+            listing.end()
         for member, outcome in zip(self._members, outcomes, strict=False):
             member.result.set(outcome)
 
@@ -181,134 +181,108 @@ class _Transaction:
         """Returns those among the named groups, each with whether it will be written."""
         bucket, named = self._view.bucket, (islice(each.named, LINES_SEEN_MAX) for each in self._members)
         groups = self._node.transactions.contended.among(bucket, map(bucket.group_of, chain.from_iterable(named)))
-        written = self._written_groups() if groups else ()
+        written = {*map(bucket.group_of, paced_if_many(self._written))} if groups else ()
         return {group: group in written for group in groups}
 
+    # -- attempts
+
     def _try_until_committed(self) -> list[Result]:
-        node, attempt, failed, until_ms = self._node, None, 0, inf
+        node, failed, until_ms = self._node, 0, inf
         owners = node.topology.owners[node.bucket.slots[0]]
         level = covering((self._members[0].step.level, STRONG), len(owners), node.topology.spans_datacenters)
         while True:
             if self._exclusions.are_wanted:
                 self._batch.close()
                 self._exclusions.take_wanted()
-            attempt = node.transactions.attempt(node.bucket, level, attempt, self._in_bulk)
-            attempt.may_wait = not self._batch.is_loose
             try:
-                return self._try(attempt)
+                return self._try(node.transactions.attempt(node.bucket, level, self._lessons))
             except Failure as failure:
-                if self._batch.is_loose:
+                if not self._may_pass(failure, failed) or node.now.now_ms > until_ms:
                     raise
-                if isinstance(failure, Conflict) and not failure.names:
-                    self._in_bulk = False
-                elif isinstance(failure, Conflict) or failure.code == MustYield.code:
-                    node.transactions.contended.note(node.bucket, self._written_groups())
-                elif not self._exclusions.are_wanted:
-                    node.transactions.batches.leave(self._batch)  # the others may not need the group that fails
-                    until_ms = min(until_ms, node.now.now_ms + PATIENCE_TIMEOUTS * node.config.request_timeout_ms)
-                    is_passing = failure.code == Busy.code and str(failure) != TOO_SLOW
-                    if not is_passing or len(self._members) > 1 or node.now.now_ms > until_ms:
-                        raise
             if (failed := failed + 1) >= ATTEMPTS_AT_ONCE:
-                wait(partial(node.after, PAUSE_MS * node.rng.random()))
+                node.transactions.batches.leave(self._batch)  # The others may not need the group that fails.
+                until_ms = min(until_ms, node.now.now_ms + PATIENCE_TIMEOUTS * node.config.request_timeout_ms)
+                wait(partial(node.after, PAUSE_MS * (1 + node.rng.random()) / 2))
+
+    def _may_pass(self, failure: Failure, failed_before: int) -> bool:
+        """No step of a batch waits long for the keys of another."""
+        if self._batch.is_loose and not isinstance(failure, Rerun):
+            return False
+        if len(self._members) > 1 and failed_before >= ATTEMPTS_AT_ONCE:
+            return False
+        return failure.code == Busy.code and str(failure) != TOO_SLOW
 
     def _try(self, attempt: Attempt) -> list[Result]:
         try:
-            with self._admission:
-                view, results = self._view.at_length(self._run_until_current, attempt)
-            pairs = zip(self._members, results, strict=True)
-            publishes = any((each.step.messages and result.replies) or any(result.later) for each, result in pairs)
-            if publishes and not self._exclusions.take_rest(view.used.groups):
-                raise Busy(ABORTED)
-            self._commit(view)
+            used, results = self._view.at_length(self._prepare, attempt)
+            attempt.commit(used.written)
         except Exception:
             attempt.end()
             raise
         attempt.end()
-        for key in view.written:
-            for member in self._members:
+        for member in self._members:
+            for key in used.written if member.to_copy or member.scripts else member.written:
                 member.view.call.client.note_write(self._node, key, attempt.level)
-            if view.bucket.rules.cache_ms:
-                self._node.view(view.bucket).recent.forget(key)
+        for key in used.written if self._node.bucket.rules.cache_ms else ():
+            self._node.view(self._node.bucket).recent.forget(key)
         return results
 
-    def _commit(self, view: AcrossView) -> None:
-        parts = [*filter(view.attempt.parts.__contains__, view.used.groups)]
-        try:
-            view.attempt.commit(parts, view.placement)
-        except Failure as failure:
-            if str(failure) == CHANGED and not isinstance(failure, Conflict):  # A plain SET has come to a part.
-                self._locks.widen(view.used.lock_modes(), parts)
-            raise
-
-    def _run_until_current(self, attempt: Attempt) -> tuple[AcrossView, list[Result]]:
-        self._listings = dict.fromkeys(self._listings)
+    def _prepare(self, attempt: Attempt) -> tuple[UsedGroups, list[Result]]:
         for pattern in self._listings:
             self._listing_of(attempt, pattern)
-        self._lock(attempt)
-        locked: set[bytes] = set()
-        for _ in range(RUNS_MAX):
-            if self._members[0].scripts and not attempt.parts:
-                self._admission.close()
-                self._admission.enter_context(self._node.scripts.across_groups)
-            self._lock_early(attempt, locked)
-            self._runs += 1
-            view = AcrossView.of(self._view, attempt, partial(self._listing_of, attempt))
-            try:
-                return view, self._run_and_check(view, locked)
-            except Failure as failure:
-                stale = self._learn_from(view, failure)
-                if not isinstance(failure, Stale):
-                    raise
-                if attempt.has_locked_in_bulk or (stale and not self._listings and self._trusts_copies):
-                    raise Conflict([*view.used.groups]) from None
-        raise Stale
-
-    def _lock_early(self, attempt: Attempt, locked: set[bytes]) -> None:
-        """Adds the keys to the `locked` ones."""
-        bucket, bulk = self._view.bucket, attempt.bulk if self._in_bulk else None
-        is_on_copies = (attempt.has_lock and self._in_bulk) or self._is_better_on_copies()
-        written = () if is_on_copies else paced_if_many(self._written)
-        apart = (key for key in written if not (bulk and bulk.partner_for(bucket.slot_of(key))))
-        keys = {key: None for key in chain(self._to_lock, apart) if key not in locked}
+        self._wait_for_turn(attempt)
+        used = UsedGroups(self._view, attempt, self._writes_on_copies)
+        view = AcrossView.of(self._view, attempt, used, partial(self._listing_of, attempt))
         try:
-            lock(attempt, bucket, keys)
-        except Failure:
-            self._locks.widen(dict.fromkeys(map(bucket.group_of, paced_if_many([*keys, *self._written])), True), ())
+            results = self._run(view)
+            self._check_run(view, results)
+            used.prepare(view.placement, keeps_changes=True)
+            self._check_replies(results)
+            self._check_listings(used)
+        except Failure as failure:
+            self._learn_from(used, failure)
+            if isinstance(failure, TooLate):  # V4: this node lacks a large collection.
+                raise attempt.avoid(self._node.id) from None
             raise
-        locked.update(keys)
-        attempt.bulk = bulk
-        if bulk is not None:
-            bulk.clear()
+        return used, results
 
-    def _is_better_on_copies(self) -> bool:
-        """Each command of a script on a group that another node holds is a round trip, while copies are read together."""
-        if self._runs or not self._members[0].scripts or len(self._written) <= EARLY_KEYS_MAX:
-            return False
-        serving, slots = self._node.topology.serving, map(self._view.bucket.slot_of, paced_if_many(self._written))
-        return sum(self._node.id not in serving[slot] for slot in slots) > EARLY_KEYS_MAX
+    def _wait_for_turn(self, attempt: Attempt) -> None:
+        """Further steps may join the batch meanwhile, unless it has exclusions. A script that lists keys may come first."""
+        node, members = self._node, len(self._members)
+        until_ms, phantoms = node.now.now_ms + node.config.request_timeout_ms / 2, node.step_acceptor.phantoms
+        while phantoms.watches and not self._listings and node.now.now_ms < until_ms:
+            if not phantoms.keeps_back(node.bucket.prefix, node.now.now_ms):
+                break
+            wait(partial(node.after, 1))
+        if self._lessons.locks.groups and attempt.lock():
+            node.transactions.contended.note(node.bucket, self._written_groups())
+        self._batch.close()
+        if len(self._members) > members:
+            self._plan_members()
+            if self._exclusions.are_wanted:
+                raise Rerun
 
-    @property
-    def _trusts_copies(self) -> bool:
-        return self._locks.misses < MISSES_MAX and self._runs < RUNS_MAX
+    def _learn_from(self, used: UsedGroups, failure: Failure) -> None:
+        """Plans the next run after one that does not count."""
+        lessons, keys, self._written = self._lessons, used.keys(), used.written or self._written
+        lessons.keys = {key: None for each in self._members for key in each.named} | keys
+        if self._to_copy or self._members[0].scripts:
+            self._to_copy = [*lessons.keys]
+        if isinstance(failure, Conflict) and not self._batch.is_loose:
+            lessons.locks.widen(used.groups)
+            self._node.transactions.contended.note(self._node.bucket, self._written_groups())
+        elif isinstance(failure, Expired):  # The next run takes place at a time by which its intents will stand.
+            lessons.lead_ms = 2 * max(1, self._node.now.wall_ms - used.copies.wall_ms + lessons.lead_ms)
+        self._writes_on_copies &= not isinstance(failure, Diverged)
 
-    def _learn_from(self, view: AcrossView, failure: Failure) -> list[bytes]:
-        """Plans the next run after one that does not count. Returns the groups that were stale or in use."""
-        stale = [name for name, group in view.used.groups.items() if group.is_stale]
-        if stale or failure.code == MustYield.code:
-            self._locks.widen(view.used.lock_modes(), stale)
-        is_optimistic = self._trusts_copies and not (self._listings and stale)
-        self._written, self._to_lock = view.written, view.used.keys_to_lock(only_contended=is_optimistic)
-        self._in_bulk &= self._trusts_copies and self._timed_runs < TIMES_MAX - 1
-        if stale and is_optimistic and not self._locks.misses:  # The lock will probably do, without any parts.
-            self._to_lock = {}
-        return stale
+    # -- a run
 
-    def _run_and_check(self, view: AcrossView, locked: set[bytes]) -> list[Result]:
-        """A run on copies may have seen a state that never existed. So a limit that it has met counts only after the check."""
-        view.used.prefetch([key for each in self._members for key in each.named])
+    def _run(self, view: AcrossView) -> list[Result]:
+        """It may have seen a state that never existed. So a limit that it has met counts only after the check."""
         try:
-            results = [self._run_member(view, each) for each in self._members]
+            with self._node.scripts.across_groups if self._members[0].scripts else nullcontext():
+                view.prefetch(self._to_copy, self._lessons.keys)
+                return [self._run_member(view, each) for each in self._members]
         except OutOfReach:
             refusal: Failure = NoStep(NOT_ONE_BUCKET)
         except Aborted as aborted:
@@ -318,48 +292,72 @@ class _Transaction:
             raise Busy(ABORTED) from None
         except Failure as failure:
             refusal = failure
-        else:
-            self._timed_runs += view.has_told_time
-            if view.has_told_time and self._timed_runs < TIMES_MAX and not view.used.are_writes_early(locked):
-                self._in_bulk = False
-                raise Stale
-            if not (view.attempt.parts or view.written):  # it will hold nothing, so it can wait for another admission
-                self._admission.close()
-            view.used.lock_and_check(locked, writes=True)
-            self._check_listings(view)
-            return results
-        view.used.lock_and_check(locked, writes=False)
+        view.used.prepare(None, keeps_changes=False)
         raise refusal
 
     def _run_member(self, view: AcrossView, member: _Member) -> Result:
         """Notes what its scripts write, for their next call."""
-        step, view.task = member.step, member.task
+        view.task, written = member.task, view.used.written
         try:
-            result = view.run_lines(step.lines, step.watched, member.view.protocol)
+            result = view.run_lines(member.lines, member.step.watched, member.view.protocol)
         except OverLimit as limit:
-            raise Discarded(limit) if len(step.lines) > 1 or step.watched else limit from None
+            raise member.refusal(limit) from None
         for line in member.scripts[:LINES_SEEN_MAX]:
             keys = () if self._listings else view.table.keys_of(line)  # a scan comes before any lock
-            if keys and not view.written and self._node.scripts.has_crossed(line[1]):
+            if keys and not written and self._node.scripts.has_crossed(line[1]):
                 continue  # a worker that has found its queue empty will write again
-            self._node.scripts.note_crossing(line[1], [at for at, key in enumerate(keys) if key in view.written])
+            self._node.scripts.note_crossing(line[1], [at for at, key in enumerate(keys) if key in written])
         return result
 
+    def _check_run(self, view: AcrossView, results: list[Result]) -> None:
+        if view.has_told_early_time and self._timed_runs < TIMES_MAX:
+            self._timed_runs += 1
+            raise Rerun
+        pairs = zip(self._members, results, strict=True)
+        publishes = any((each.step.messages and result.replies) or any(result.later) for each, result in pairs)
+        if publishes and not self._exclusions.take_rest(view.used.groups):
+            raise Rerun
+
+    def _check_replies(self, results: list[Result]) -> None:
+        """Those of other holders have just come."""
+        for member, result in zip(self._members, results, strict=True):
+            try:
+                check_limits(result.replies)
+            except OverLimit as limit:
+                raise member.refusal(limit) from None
+            if sum(map(len, result.replies)) > REPLIES_BYTES_MAX:
+                raise TooLong
+
+    # -- listings
+
     def _listing_of(self, attempt: Attempt, pattern: bytes) -> Listing:
-        """A scan takes long, and may have to wait for a step on any key. So it comes before the attempt holds any group."""
+        """A scan takes long, and may have to wait for a step on any key. So it comes before the attempt has a lock."""
         if (listing := self._listings.setdefault(pattern)) is None:
-            if attempt.parts or attempt.has_lock:
-                raise Busy(ABORTED)
-            self._in_bulk, attempt.bulk = False, None  # a phantom has to be read within the same attempt
-            listing = self._listings[pattern] = Listing(self._node.topology, self._node.bucket, attempt, pattern)
-            listing.ask()
-            listing.scanned = {*matching_keys(self._view.call, pattern, without_fallbacks(QUORUM))}
+            if attempt.blocks_others:
+                raise Rerun
+            listing = self._listings[pattern] = self._node.transactions.listing(self._node.bucket, pattern)
+            with self._dropped_on_failure(pattern, listing):
+                listing.ask()
+                listing.scanned = {*matching_keys(self._view.call, pattern, without_fallbacks(QUORUM))}
         return listing
 
-    def _check_listings(self, view: AcrossView) -> None:
-        """Agreed steps may have made or removed further keys. The owners also report those that this step has locked."""
-        used, has_phantoms = view.used, False
-        for listing in filter(None, self._listings.values()):
-            has_phantoms |= any(used.has_existed(key) is not (key in listing.scanned) for key in paced(listing.ask()))
+    def _check_listings(self, used: UsedGroups) -> None:
+        """Agreed steps may have made or removed further keys. The owners also report those that this step has written."""
+        has_phantoms = False
+        for pattern, listing in self._listings.items():
+            assert listing is not None, "each attempt scans first"
+            with self._dropped_on_failure(pattern, listing):
+                has_phantoms |= any(
+                    used.has_existed(key) is not (key in listing.scanned) for key in paced(listing.ask())
+                )
         if has_phantoms:
-            raise Stale
+            raise Rerun
+
+    @contextmanager
+    def _dropped_on_failure(self, pattern: bytes, listing: Listing) -> Iterator[None]:
+        try:
+            yield
+        except Failure:
+            listing.end()
+            self._listings[pattern] = None
+            raise

@@ -10,7 +10,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext, suppress
 from functools import partial
 from itertools import chain, compress
-from typing import Any, Concatenate, ParamSpec, TypeVar, TypeVarTuple, cast
+from typing import Any, Concatenate, ParamSpec, TypeAlias, TypeVar, TypeVarTuple, cast
 
 from msgspec import msgpack
 
@@ -26,19 +26,19 @@ from ringwise.core.operations.table import OPERATIONS, name_of
 from ringwise.core.slices import paced, paced_if_many
 from ringwise.core.transactions.coordinator import Attempt
 from ringwise.core.transactions.listings import Listing
-from ringwise.core.transactions.participant import MustYield
+from ringwise.core.transactions.orders import FINGERPRINT, LINE_2, LINE_3, OPERATION, REPLIES_BYTES_MAX, Item
 from ringwise.server.commands.key_events import kinds_of_changes
 from ringwise.server.errors import CommandError
 from ringwise.server.execute.arguments import can_be
-from ringwise.server.execute.copies import KEYS_AT_ONCE
-from ringwise.server.execute.function import Function, function_of
-from ringwise.server.execute.group_step import REPLIES_BYTES_MAX, GroupView, Result, TooLong
+from ringwise.server.execute.call import CommandTable
+from ringwise.server.execute.function import Function
+from ringwise.server.execute.group_step import GroupView, Result, TooLong
 from ringwise.server.execute.groups import is_one_group
 from ringwise.server.execute.key_step import ARGUMENTS_MAX, reply_to
-from ringwise.server.execute.part_commands import FINGERPRINT, LINE_2, LINE_3, NO_TASK, OPERATION, Item
+from ringwise.server.execute.part_commands import NO_TASK, ItemView
 from ringwise.server.execute.plan import PlanView
-from ringwise.server.execute.used_groups import UsedGroups, value_in
-from ringwise.server.execute.view import DONE, NO_RECORDS
+from ringwise.server.execute.used_groups import Rerun, Use, UsedGroups, value_in
+from ringwise.server.execute.view import DONE, NO_RECORDS, View
 from ringwise.wire.replies import Value
 from ringwise.wire.resp import Request
 
@@ -47,100 +47,107 @@ T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
 
 
+# A line comes with its function, its keys if it is a command on one group, and whether it writes.
+Planned: TypeAlias = tuple[Request, Function | None, Sequence[bytes], bool]
+
+
+def planned(view: View, table: CommandTable, line: Request) -> Planned:
+    """HOT"""
+    command = table.innermost(line)[0]
+    if command is None or not isinstance(function := command.handler, Function):
+        return line, None, (), False
+    keys = () if command.is_script or function.finds_keys(line) else command.keys_of(line)
+    if not (len(keys) == 1 and can_be(view, keys[0])):
+        keys = [key for key in keys if can_be(view, key)]
+        keys = keys if is_one_group(view.bucket, keys) else ()
+    return line, function, keys, "write" in command.flags
+
+
+def _as_item(line: Request, protocol: int) -> Item:
+    return LINE_2 if protocol == 2 else LINE_3, tuple(line)
+
+
 class AcrossView(GroupView, kw_only=True):
     """Of one run. What ends it is raised as Aborted."""
 
     attempt: Attempt
     used: UsedGroups
     listing_of: Callable[[bytes], Listing]  # a pattern
-    written: dict[bytes, None] = {}  # noqa: RUF012 - keys, or so their commands say
     placement: Placement | None = None
-    has_told_time: bool = False
     _records: dict[bytes, bytes] = {}  # noqa: RUF012 - that the present command has read
+    _found_before_time: set[bytes] | None = None
 
     @staticmethod
-    def of(view: PlanView, attempt: Attempt, listing_of: Callable[[bytes], Listing]) -> AcrossView:
-        used = UsedGroups(view, attempt)
-        head = (
-            view.node,
-            view.arguments,
-            2,
-            view.bucket,
-            used.copies.wall_ms,
-            used.copies.now_ms,
-            NO_RECORDS,
-            view.call.table,
-        )
-        return AcrossView(*head, used.copies, [], NO_TASK, attempt=attempt, used=used, listing_of=listing_of)
+    def of(view: PlanView, attempt: Attempt, used: UsedGroups, listing_of: Callable[[bytes], Listing]) -> AcrossView:
+        copies = used.copies
+        head = view.node, view.arguments, 2, view.bucket, copies.wall_ms, copies.now_ms, NO_RECORDS, view.call.table
+        return AcrossView(*head, copies, [], NO_TASK, attempt=attempt, used=used, listing_of=listing_of)
 
-    def run_lines(self, lines: list[Request], watched: dict[bytes, bytes], protocol: int) -> Result:
-        """Successive commands on single groups travel together."""
+    def prefetch(self, to_copy: Collection[bytes], likely: Collection[bytes]) -> None:
+        if to_copy:
+            _or_abort(self.used.prefetch, to_copy)
+        if len(to_copy) != len(likely):
+            _or_abort(self.used.prefetch, likely, False)
+
+    def run_lines(self, lines: Sequence[Planned], watched: dict[bytes, bytes], protocol: int) -> Result:
+        """The replies of other holders are complete only when the run is prepared. HOT"""
         result, room = Result(self._fingerprints(watched) if watched else {}, [], []), REPLIES_BYTES_MAX
-        items, lines = [], lines if result.fingerprints == watched else []
-        for number, line in enumerate(lines, 1):
-            self.node.slices.check()
-            if (item := self._as_item(line, protocol)) is not None:
-                items.append(item)
-                if number < len(lines) and len(items) < KEYS_AT_ONCE:
-                    continue
-            replies, self.later = self.run_items(items) if items else [], []
-            result.later.extend([] for _ in items)
-            items = []
-            if item is None:
-                replies.append(self.run(function_of(self.table, line), line, protocol))
-                result.later.append(self.later)
-            result.replies.extend(replies)
-            if (room := room - sum(map(len, chain(replies, *self.later)))) < 0:
+        replies, used, check = result.replies, self.used, self.node.slices.check
+        for line, function, keys, writes in lines if result.fingerprints == watched else ():
+            check()
+            self.later = []
+            if not keys:
+                replies.append(self.run(function, line, protocol))
+                room -= sum(map(len, chain.from_iterable(self.later)))
+            elif isinstance(place := used.place_of(keys, writes), ItemView):
+                replies.append(place.run(function, line, protocol))
+            else:
+                used.send_later(place, _as_item(line, protocol), replies)
+            result.later.append(self.later)
+            if (room := room - len(replies[-1])) < 0:
                 raise TooLong
-        self.has_told_time |= self.time is not None
         return result
 
     def begin_script(self) -> AbstractContextManager[None]:
-        """Its step was admitted before it took any group."""
-        self.has_told_time, self.time, self.pending_bytes = self.has_told_time or self.time is not None, None, 0
+        """Its transaction was admitted before the run."""
+        self.time, self.pending_bytes = None, 0
         return nullcontext()
 
+    def note_time(self) -> None:
+        if self._found_before_time is None:
+            self._found_before_time = self.used.found_keys()
+
+    @property
+    def has_told_early_time(self) -> bool:
+        """R11: says whether TIME may have been earlier than that of the last step on a written key."""
+        return self._found_before_time is not None and not self._found_before_time.issuperset(self.used.written)
+
     def run(self, function: Function | None, line: Request, protocol: int) -> bytes:
+        """HOT"""
         self.arguments, self.protocol = line, protocol
-        if (item := self._as_item(line, protocol)) is not None:
-            keys, _, writes = item
-            if function is None or len(keys) > 1 or len(line) > ARGUMENTS_MAX:
-                return self.run_items([item])[0]
-            if (reply := _or_abort(self.used.run_line, keys[0], function, line, protocol, writes)) is None:
-                return self.run_items([item])[0]
-            if writes:
-                self.written[keys[0]] = None
-                self.pending_bytes += sum(map(len, line))
-            return reply
-        self._records = {}
-        if function is not None and function.is_read:
-            self._fetch(self.table.keys_of(line), is_whole=not function.takes_outlines)
-        return reply_to(self, function)
+        _, _, keys, writes = planned(self, self.table, line)
+        if not keys:
+            self._records = {}
+            if function is not None and function.is_read:
+                self._fetch(self.table.keys_of(line), is_whole=not function.takes_outlines)
+            return reply_to(self, function)
+        if not isinstance(place := _or_abort(self.used.place_of, keys, writes), ItemView):
+            return self.run_items([(keys, _as_item(line, protocol), writes)])[0]
+        if writes:
+            self.pending_bytes += sum(map(len, line))
+        return place.run(function, line, protocol)
 
-    def _as_item(self, line: Request, protocol: int) -> tuple[Sequence[bytes], Item, bool] | None:
-        """None unless it is a command on one group."""
-        command = self.table.innermost(line)[0]
-        if command is None or command.is_script:
-            return None
-        if isinstance(command.handler, Function) and command.handler.finds_keys(line):
-            return None
-        keys = [key for key in command.keys_of(line) if can_be(self, key)]
-        if not (len(keys) == 1 or (keys and is_one_group(self.bucket, keys))):
-            return None
-        return keys, (LINE_2 if protocol == 2 else LINE_3, tuple(line)), "write" in command.flags
-
-    def run_items(self, items: Sequence[tuple[Sequence[bytes], Item, bool]], on_copies: bool = True) -> list[bytes]:
-        for keys, (_, words), writes in items:
+    def run_items(self, uses: Sequence[Use], on_copies: bool = True) -> list[bytes]:
+        for _, (_, words), writes in uses:
             if writes:
-                self.written.update(dict.fromkeys(keys))
                 self.pending_bytes += sum([len(each) for each in words if isinstance(each, bytes)])
                 on_copies &= len(words) <= ARGUMENTS_MAX  # a long one should not run twice
-        return _or_abort(self.used.run, items, on_copies)
+        return _or_abort(self.used.run, uses, on_copies)
 
     def listed(self, pattern: bytes) -> list[bytes]:
         """What a scan has found. The keys that this step or others have used since are read."""
         listing = _or_abort(self.listing_of, pattern)
-        asked = sorted(doubted := self.written.keys() | listing.reported)
+        asked = sorted(doubted := self.used.written.keys() | listing.reported)
         exist = self.run_items([([key], (LINE_2, (b"EXISTS", key)), False) for key in paced(asked)])
         return sorted((listing.scanned - doubted).union(compress(asked, map(b":1\r\n".__eq__, exist))))
 
@@ -191,17 +198,17 @@ class AcrossView(GroupView, kw_only=True):
         with suppress(CommandError):
             if is_placed := self._operate(operation, [(key, *given)])[0]:
                 return is_placed
-        self.attempt.avoid_holder_of(key)  # it lacks the copy
+        self.attempt.avoid(self.attempt.holder_of(key))  # it lacks the copy
         raise Aborted(Busy(NOT_STAGED))
 
     def stage(self, unstaged: Unstaged) -> None:
         """Other steps pass its first copy. If they change the source, that stays locked during the next one."""
         began_ms = self.node.now.now_ms
-        if lets_go := unstaged.is_first and bool(self.attempt.parts or self.attempt.has_lock):
+        if lets_go := unstaged.is_first and self.attempt.blocks_others:
             self.attempt.end()
         wait(partial(unstaged.stage, self.attempt.level))
         if lets_go:
-            raise Aborted(MustYield())
+            raise Aborted(Rerun())
         self.used.until_ms += self.node.now.now_ms - began_ms
 
     def delete(self, keys: Sequence[bytes]) -> int:

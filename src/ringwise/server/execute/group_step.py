@@ -22,6 +22,7 @@ from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.group import Drafts, NeedsSync, NoStep, OutOfReach, WideStep
 from ringwise.core.operations.table import COMMANDS, Arguments, Step
 from ringwise.core.slices import PACED_AT_ONCE, pause
+from ringwise.core.transactions.orders import REPLIES_BYTES_MAX
 from ringwise.server.commands.key_events import announce, announce_misses
 from ringwise.server.connection.clients import Client
 from ringwise.server.errors import FailedAfterWrite
@@ -39,7 +40,6 @@ from ringwise.wire.resp import Request
 P = ParamSpec("P")
 T = TypeVar("T")
 
-REPLIES_BYTES_MAX = 32 * 1024 * 1024  # they go to another node in one frame
 PIPELINE_BYTES_MAX = 2 * 1024 * 1024  # of replies that could also be made in several turns
 PARSED_LINES_MAX = 64  # before the step runs
 NO_USER = b" "  # stands for one that was removed
@@ -68,7 +68,6 @@ class Task(Struct, array_like=True, gc=False):
     is_pipeline: bool = False  # the lines only share the step, and run one by one if it is refused (shared_step.py)
     user: bytes = b""  # whose rights its scripts have, unless they may do everything (P5)
     is_full: bool = False  # the bucket had reached its quota when the step began (S11)
-    is_check: bool = False  # as in `Step`
 
     def of_client(self, client: Client) -> Task:
         """Adds what its scripts have to know of a client that `is_screened`. Returns itself."""
@@ -212,6 +211,9 @@ class GroupView(View):
             raise OutOfReach(self.bucket)
         return self.drafts.keys()
 
+    def note_time(self) -> None:
+        """A script asks for TIME. On one group, the reservation has made that later than the time of all earlier steps."""
+
     def begin_script(self) -> AbstractContextManager[None]:
         """Within the result, it may take a Lua state."""
         if self.time or self.pending_bytes:
@@ -235,10 +237,6 @@ class GroupStep(WideStep):
     @property
     def only_reads(self) -> bool:  # type: ignore[override]
         return self.task.only_reads
-
-    @property
-    def is_check(self) -> bool:
-        return self.task.is_check
 
     @property
     def decides(self) -> bool:

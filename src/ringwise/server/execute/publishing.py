@@ -1,7 +1,7 @@
 """Keeps the messages of a step in order with those of all other steps on its groups (R13, R17).
 
 It commits only while it has the exclusion of each group that it uses. A step on one group takes its exclusion before its group,
-so a step that holds groups may wait for an exclusion only for a while. Then it lets go of everything, waits for these
+so a step that has run never waits for an exclusion that another one has. It lets go of everything, waits for these
 exclusions in the order of their names, and begins again.
 """
 
@@ -20,7 +20,7 @@ from ringwise.server.execute.plan import PlanView
 from ringwise.wire.resp import Request
 
 AT_ONCE = 64  # exclusions that it asks for, renews or ends in one turn
-PATIENCE_GROUPS = 16  # with each so many, a step waits once more as long, because it has more to do again
+LOOK_MS = 5  # So often it looks whether a request has been queued.
 RENEWAL_SHARE = 0.25  # of a request timeout
 RENEWALS_MAX = 400  # then the command has crashed, because no attempt lasts so long
 
@@ -50,7 +50,6 @@ class StepExclusions:
         self._node, self._bucket = view.node, view.bucket
         self._wanted = set(groups)  # before it takes any group
         self._held: dict[bytes, Callable[[], None]] = {}  # with the call that ends each
-        self._patience_ms: float = view.node.config.hedge_ms  # while it holds groups. It doubles, for distant owners
         self._term = 0  # it grows when all are given up, so that a late grant is handed back
 
     @property
@@ -60,19 +59,16 @@ class StepExclusions:
     def take_wanted(self) -> None:
         """While the step holds no group."""
         for group in sorted(self._wanted):
-            wait(partial(self._enter, [group], None))
+            wait(partial(self._enter, [group], True))
 
     def take_rest(self, used: Collection[bytes]) -> bool:
-        """While the step holds these groups. Returns whether it has all their exclusions; otherwise it has to begin again."""
+        """Returns whether the step has the exclusions of all groups of its run; otherwise it has to begin again."""
         missing = sorted(group for group in used if group not in self._held)
-        patience_ms = self._patience_ms * (1 + len(used) / PATIENCE_GROUPS)
-        patience_ms = min(patience_ms, self._node.config.request_timeout_ms)
         for at in range(0, len(missing), AT_ONCE):
             some = missing[at : at + AT_ONCE]
-            wait(partial(self._enter, some, patience_ms))
+            wait(partial(self._enter, some, False))
             if late := {group for group in some if group not in self._held}:
                 self._wanted |= late
-                self._patience_ms = 2 * patience_ms
                 self.leave()
                 return False
         return True
@@ -91,8 +87,8 @@ class StepExclusions:
         if len(ends) > AT_ONCE:
             self._node.after(1, partial(self._end, ends[AT_ONCE:]))
 
-    def _enter(self, groups: list[bytes], patience_ms: float | None, then: Callable[[], None]) -> None:
-        """Calls `then` once: when it has them all, or its patience is over."""
+    def _enter(self, groups: list[bytes], may_queue: bool, then: Callable[[], None]) -> None:
+        """Calls `then` once: when it has them all, or one is queued that must not be."""
         term, awaited, calls = self._term, set(groups), [then]
 
         def go_on() -> None:
@@ -109,8 +105,14 @@ class StepExclusions:
                 self._keep(groups, term, RENEWALS_MAX)
                 go_on()
 
-        if patience_ms is not None:
-            self._node.after(patience_ms, go_on)
+        def look() -> None:
+            if any(self._node.exclusions.is_queued(exclusion_name(group), self._bucket) for group in awaited):
+                go_on()
+            elif calls:
+                self._node.after(LOOK_MS, look)
+
+        if not may_queue:
+            self._node.after(LOOK_MS, look)
         for group in groups:
             self._node.exclusions.enter(exclusion_name(group), QUORUM, self._bucket, partial(entered, group))
 

@@ -98,6 +98,7 @@ def _publish(view: GroupView, line: Request) -> Value:
 
 def _time(view: GroupView, _line: Request) -> Value:
     """It stands still during a script, as in Redis."""
+    view.note_time()
     view.time = view.time or clock.time_of(view.node)
     return view.time
 

@@ -15,9 +15,9 @@ from ringwise.core.data.types.combinations import Combine, Operand, any_set_in, 
 from ringwise.core.data.types.or_set import MEMBER
 from ringwise.core.sink import MEMBERS
 from ringwise.core.slices import paced
+from ringwise.core.transactions.orders import LINE_3
 from ringwise.server.errors import CommandError
 from ringwise.server.execute.across_view import AcrossView
-from ringwise.server.execute.part_commands import LINE_3
 from ringwise.server.execute.plan import PlanView
 from ringwise.server.execute.queries import query, run_query
 from ringwise.server.execute.reply_cache import Decoder

@@ -1,4 +1,4 @@
-"""R17: the groups that a coordinator owns are locked, checked and committed together."""
+"""R17: the groups that one node holds are locked, checked and committed together."""
 
 from itertools import count
 
@@ -7,8 +7,9 @@ from tests.core.replacing import FAST
 from tests.core.transcript import Scene
 from tests.server.racing import Racing, says, script
 
-from ringwise.core.transactions.bulk_locks import BulkLocks
-from ringwise.core.transactions.bulk_part import BulkPart
+from ringwise.core.transactions.coordinator import Attempt
+from ringwise.core.transactions.voter import Voter
+from ringwise.core.transactions.voting import PartVoting
 
 KINDS = "Reserve", "PrepareStep", "StepQuestions", "LockGroups", "AcceptStep", "Write", "UnlockGroups", "PartRequest"
 COUNT_ALL = "for _, key in ipairs(KEYS) do redis.call('INCR', key) end return #KEYS"
@@ -53,7 +54,7 @@ def test_the_messages_do_not_grow_with_the_groups(scene, groups):
 def test_very_many_groups_take_several_frames(scene):
     keys = [f"key{at}" for at in range(450)]
     output = scene.command("b>", script(COUNT_ALL, *keys)) + scene.command("tick", "100")
-    assert {*messages(output)} == {*TWO_ROUND_TRIPS, "b>a Write"} and output.count("b>a LockGroups") == 5
+    assert {*messages(output)} == {*TWO_ROUND_TRIPS, "b>a Write"} and output.count("b>a LockGroups") == 4
     assert scene.command("c>", "EXISTS", *keys) == ["c< 450"]
     assert not any(node.step_acceptor.pending or node.reservations.names for node in scene.nodes)
 
@@ -106,16 +107,16 @@ def test_a_stale_copy_is_found(scene):
 
 
 def test_it_is_not_without_the_comparison(scene, monkeypatch):
-    monkeypatch.setattr(BulkLocks, "has_same", lambda *_: True)
+    monkeypatch.setattr(Voter, "_is_filling", lambda *_: True)
     assert not sees_a_missed_write(scene)
 
 
 @pytest.mark.parametrize("checks_again", [True, False])
 def test_three_steps_cannot_each_miss_the_write_of_the_next(scene, checks_again, monkeypatch):
     partners = {scene.ids[one]: scene.ids[other] for one, other in ("ab", "bc", "ca")}
-    monkeypatch.setattr(BulkPart, "partner_for", lambda part, _slot: partners[part._lock.peer])
+    monkeypatch.setattr(PartVoting, "voters_of", lambda part, _slot: (partners[part._shared.peers.me],))
     if not checks_again:
-        monkeypatch.setattr(BulkPart, "_still_counts", lambda *_: True)
+        monkeypatch.setattr(PartVoting, "_compare_here", lambda *_: None)
     for name, keys in zip("abc", ("yx", "zy", "xz"), strict=True):
         scene.send(name, script(ONE_MORE, *keys))
     seen = [each[3:] for each in scene.command("trace") + scene.command("tick", "500")]
@@ -125,7 +126,7 @@ def test_three_steps_cannot_each_miss_the_write_of_the_next(scene, checks_again,
 @pytest.mark.parametrize("nodes", [3, 5])
 def test_nodes_take_turns_on_contended_groups(nodes, monkeypatch):
     cluster, runs, keys = Racing(nodes), [], [f"queue{at}" for at in range(8)]
-    monkeypatch.setattr(BulkPart, "clear", lambda part, clear=BulkPart.clear: runs.append(part) or clear(part))
+    monkeypatch.setattr(Attempt, "begin_run", lambda each, begin=Attempt.begin_run: runs.append(each) or begin(each))
     history = cluster.race([says(*[script(COUNT_ALL, *keys)] * 10) for _ in range(4 * nodes)])
     assert {each.reply for each in history} == {8} and cluster.client()("GET queue7") == str(len(history))
     assert len({*runs}) < len(history)

@@ -15,44 +15,21 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from enum import Enum
 from math import inf
-from typing import Any, ClassVar, Protocol
+from typing import Any, ClassVar
 
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.consensus.intents import Intent, Placement
 from ringwise.core.errors import Busy, Failure
 from ringwise.core.fibers import Future
 from ringwise.core.operations.group import Drafts, WideStep
+from ringwise.core.previous_release.commands import PartCommands
 from ringwise.core.sink import Sink
+from ringwise.core.transactions.orders import ABORTED, Conflict
 
 Stage = Enum("Stage", "QUEUED RUNNING RAN PREPARING PREPARED STORING ENDED")
 QUEUED, RUNNING, RAN, PREPARING, PREPARED, STORING, ENDED = Stage
 # The outcomes of its preparation.
 CONFIRMED, HAS_INTENT, HAS_SYNCED_INTENT = b"c", b"i", b"s"
-
-CHANGED = "a key has changed while the transaction ran on other groups, nothing was done; try again"
-ABORTED = "the transaction across groups was given up, nothing was done; try again"
-
-
-class Commands(Protocol):
-    """Of one part (server/execute/part_commands.py)."""
-
-    defers: bool  # the owners need not compare the keys of the last change before its replies are told
-
-    def change(self, packed: bytes) -> None:
-        """Takes what the coordinator has sent."""
-
-    def run(self, drafts: Drafts, announcement: Any, is_anew: bool) -> None:
-        """Those that have not run on these drafts; `is_anew`: all."""
-
-    def news(self) -> bytes:
-        """The replies that the coordinator lacks."""
-
-    @property
-    def are_as_told(self) -> bool: ...
-
-
-def no_commands(_node: object, _bucket: Bucket) -> Commands:
-    raise AssertionError("this node was made without the commands of clients")
 
 
 @dataclass(eq=False, slots=True)
@@ -63,7 +40,7 @@ class Part(Sink):
     name: bytes  # the row key of the name of its group
     bucket: Bucket
     slot: int
-    commands: Commands
+    commands: PartCommands
     forget: Callable[[Part], None]
     reply: Callable[[bytes | Failure], None] | None  # to the request that is under way
     stage: Stage = QUEUED
@@ -128,7 +105,7 @@ class Part(Sink):
         if self.is_given_up:
             raise Busy(ABORTED)
         if proposer is not self.proposer or not self.commands.are_as_told:
-            raise Busy(CHANGED)
+            raise Conflict
 
     def wait_for_decision(self) -> bool:
         """Its intent is chosen. Returns whether its step commits."""

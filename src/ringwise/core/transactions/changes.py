@@ -1,0 +1,157 @@
+"""The changes of a part (R17): first as the intents of their groups, and after the commit as ordinary records."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from msgspec import Struct
+
+from ringwise.core.cluster.bucket_catalog import Bucket
+from ringwise.core.consensus.held_keys import HeldKeys
+from ringwise.core.consensus.hold import HeldKey
+from ringwise.core.consensus.read_set import CHANGES_BYTES_MAX
+from ringwise.core.consensus.step_records import first_expiry_ms, revives, sent_row
+from ringwise.core.consistency import Level
+from ringwise.core.data.merging.lifetime import FOR_EVER, NEVER, lifetime
+from ringwise.core.data.merging.linearizable import is_linearizable
+from ringwise.core.data.record import CHECKSUM
+from ringwise.core.errors import WHOLE_OR_NOT, Failure, OverLimit, UnknownOutcome
+from ringwise.core.fibers import Future
+from ringwise.core.operations.long_change import TOO_MUCH
+from ringwise.core.operations.marking import mark
+from ringwise.core.peers.chunks import Row, encode_chunk
+from ringwise.core.peers.messages import BulkGroup, NodeId
+from ringwise.core.slices import paced, paced_if_many
+from ringwise.core.store.shared_state import SharedState
+from ringwise.core.transactions.copies import OwnCopies
+from ringwise.core.transactions.orders import Expired
+
+KEYS_AT_ONCE = 128  # So many take a few milliseconds in each phase.
+
+
+class Change(Struct, HeldKey, eq=False):
+    """The change of one key, and the sink of its write."""
+
+    _writer: Writer
+    slot: int
+    rkey: bytes
+    bucket: Bucket
+    level: Level
+    record: bytes
+    after: bytes
+    floor: int
+    row: Row
+    stored_at: NodeId = b""
+    is_stored: bool = False
+
+    def hides(self, record: bytes, written: bytes) -> None:
+        self._writer.keys.racing_sets.raise_set(self, record, written)
+
+    def stored(self, index: int, record: bytes) -> None:
+        self.is_stored = True
+        self._writer.count_ended()
+
+    def failed(self, index: int, error: Failure) -> None:
+        self._writer.count_ended()
+
+
+class Group(Struct, eq=False):
+    """The keys of one group that a run has used."""
+
+    sent: BulkGroup
+    changes: list[Change]
+
+
+class Writer:
+    """Stores chosen changes at W owners."""
+
+    def __init__(self, shared: SharedState, keys: HeldKeys) -> None:
+        self._shared, self.keys, self._since_ms = shared, keys, shared.now.now_ms
+        self._awaited, self._all_ended = 0, Future()
+
+    def store(self, changes: Sequence[Change]) -> None:
+        """Waits, and raises a Failure unless all are stored. HOT"""
+        find, loader = self._shared.store.find, self._shared.loader
+        self._awaited, self._all_ended = len(changes), Future()
+        for at, each in enumerate(changes):
+            if find(each.slot, each.rkey) is None:
+                loader.records_of([(later.slot, later.rkey) for later in changes[at:]])
+                while find(each.slot, each.rkey) is None:
+                    loader.wait_for(each.slot, each.rkey)
+                if not self._still_owns(each):
+                    raise UnknownOutcome(2, 1, WHOLE_OR_NOT)
+            self.keys.store_chosen(each, each.after, each.stored_at, self._since_ms)
+        self._all_ended.get()
+        if not all(each.is_stored for each in changes):
+            raise UnknownOutcome(2, 1, WHOLE_OR_NOT)
+
+    def _still_owns(self, change: Change) -> bool:
+        is_owner = self._shared.peers.me in self._shared.topology.serving[change.slot]
+        return is_owner and change.rkey.startswith(change.bucket.prefix)
+
+    def count_ended(self) -> None:
+        self._awaited -= 1
+        if not self._awaited:
+            self._all_ended.set()
+
+
+class UsedSet:
+    """The groups of a run, by whether they need a lock. Its methods may pause, and raise PageUnreadable."""
+
+    def __init__(self, copies: OwnCopies, level: Level, writer: Writer) -> None:
+        self._copies, self._level, self._writer = copies, level, writer
+        self.to_lock: dict[bytes, Group] = {}  # The key is the name of the group.
+        self.to_check: list[Group] = []
+        self.expiry_ms = NEVER  # This is the first expiry of what the run has found alive.
+        self._with_expired: set[bytes] = set()  # These are row keys.
+
+    def gather(self, intent_row: Row, keeps_changes: bool) -> None:
+        """A key that has expired needs a ballot even if it was only read, since a late holder may have extended it. HOT"""
+        copies, bucket, groups = self._copies, self._copies.bucket, dict[bytes, Group]()
+        for key, draft in paced(copies.drafts.items(), KEYS_AT_ONCE):
+            slot, rkey, record = copies.rows[key]
+            if (group := groups.get(name := bucket.group_of(key))) is None:
+                reserved = rkey if name == key else bucket.row_key(name)
+                group = groups[name] = Group(BulkGroup(reserved, slot, [], [], None), [])
+            group.sent.rkeys.append(rkey)
+            group.sent.checksums.append(record[CHECKSUM])
+            if record and self._has_expired(record):
+                self._with_expired.add(rkey)
+                self.to_lock[name] = group
+            if draft.marks and draft.whole() is not record:
+                mark(draft)
+            after = draft.whole() if draft.evicted_stamp is None else self._writer.keys.with_tombstone(draft)
+            if after is not record and keeps_changes:
+                row = sent_row(slot, rkey, record, after)
+                group.changes.append(
+                    Change(self._writer, slot, rkey, bucket, self._level, record, after, draft.stamp, row)
+                )
+                self.to_lock[name] = group
+        for name, group in paced_if_many(groups.items()):
+            if name in self.to_lock:
+                group.sent.intent = self._intent_of(group, intent_row)
+            else:
+                self.to_check.append(group)
+
+    def _intent_of(self, group: Group, intent_row: Row) -> bytes:
+        intent = encode_chunk(*zip(intent_row, *[each.row for each in group.changes], strict=True))
+        if len(intent) > CHANGES_BYTES_MAX:
+            raise OverLimit(f"{TOO_MUCH} {CHANGES_BYTES_MAX} bytes, and this one would change {len(intent)}")
+        return intent
+
+    def _has_expired(self, record: bytes) -> bool:
+        """Notes its next expiry. That of a linearizable key is a change like any other (R7). HOT"""
+        if (life := lifetime(record)) is FOR_EVER or is_linearizable(record):
+            return False
+        first_ms, wall_ms = first_expiry_ms(life), self._copies.wall_ms
+        if wall_ms < (next_ms := first_ms if first_ms > wall_ms else life.ends_ms) < self.expiry_ms:
+            self.expiry_ms = next_ms
+        return first_ms <= wall_ms
+
+    def check_fields(self, now_ms: int) -> None:
+        """A hash with an expired field does not tell its next expiry. No change may bring back what has expired since."""
+        then_ms = self._copies.wall_ms
+        for group in paced_if_many(self.to_lock.values()) if self._with_expired and now_ms > then_ms else ():
+            for each in group.changes:
+                if each.rkey in self._with_expired and revives(each.record, each.after, then_ms, now_ms):
+                    raise Expired

@@ -1,0 +1,112 @@
+"""The records on which a transaction runs, and its drafts of them (R17).
+
+Invariant: a run sees one record of each key, the one that it has found first. The commit compares just that one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from math import inf
+
+from ringwise.core.cluster.bucket_catalog import Bucket
+from ringwise.core.consensus.held_keys import HeldKeys
+from ringwise.core.data.merging.linearizable import is_linearizable
+from ringwise.core.data.merging.register import is_register
+from ringwise.core.data.record import memory_size_of
+from ringwise.core.errors import Failure
+from ringwise.core.hybrid_clock import stamp_at
+from ringwise.core.operations.draft import Draft
+from ringwise.core.operations.group import Aborted, Drafts
+from ringwise.core.store.shared_state import SharedState
+from ringwise.core.transactions.orders import Conflict, Terms
+
+KEYS_AT_ONCE = 250  # So many are loaded together.
+FIRST_AT_ONCE = 8  # So many are, before anything is known of their sizes.
+
+
+class OwnCopies(Drafts):
+    """These are the holder's records. `repair` makes those of some keys equal at a majority, and waits for that."""
+
+    def __init__(
+        self,
+        shared: SharedState,
+        keys: HeldKeys,
+        bucket: Bucket,
+        terms: Terms,
+        repair: Callable[[list[bytes]], None],
+    ) -> None:
+        super().__init__(bucket, terms.wall_ms, terms.wall_ms)
+        self._shared, self._keys, self._repair, self._repairs_all = shared, keys, repair, terms.repairs
+        self.rows: dict[bytes, tuple[int, bytes, bytes]] = {}  # Each key has its slot, its row key and its record.
+        self.drafts: dict[bytes, Draft] = {}
+        self.marks = False  # The changed keys become linearizable.
+        self.inquiries = keys.inquiries
+        self._lag = stamp_at(shared.config.update_lag_ms)
+
+    def fetch(self, keys: Iterable[bytes], bytes_max: float = inf) -> None:
+        """Waits for many keys together. It leaves the rest on the disk when it has loaded so many bytes. HOT"""
+        bucket, find, rows, left = self.bucket, self._shared.store.find, self.rows, []
+        for key in keys:
+            if key not in rows:
+                slot, rkey = bucket.slot_of(key), bucket.heads[len(key)] + key
+                if self._repairs_all or (record := find(slot, rkey)) is None or (record and is_register(record)):
+                    left.append(key)
+                else:
+                    rows[key] = slot, rkey, record
+        at_once = FIRST_AT_ONCE
+        while left and bytes_max > 0:
+            some, left, at_once = left[:at_once], left[at_once:], min(2 * at_once, KEYS_AT_ONCE)
+            bytes_max -= self._load(some)
+
+    def _load(self, keys: list[bytes]) -> int:
+        """Returns the size of their records. Only an agreed step may convert a register (R7)."""
+        rows, loader = [(self.bucket.slot_of(key), self.bucket.row_key(key)) for key in keys], self._shared.loader
+        if self._repairs_all or any(map(is_register, records := loader.records_of(rows))):
+            self._repair(keys)
+            records = loader.records_of(rows)
+        if any(map(is_register, records)):
+            raise Conflict
+        for key, row, record in zip(keys, rows, records, strict=True):
+            self.rows.setdefault(key, (*row, record))
+        return sum(map(memory_size_of, records))
+
+    def open(self, key: bytes, changes: bool) -> Draft:
+        """HOT"""
+        if (draft := self.drafts.get(key)) is None:
+            draft = self.drafts[key] = self._new_draft(key)
+        if changes and self.bucket.evicts and not self.rows[key][2] and draft.evicted_stamp is None:
+            self._keys.hide_evicted(draft, self.rows[key][0])
+        return draft
+
+    def _new_draft(self, key: bytes) -> Draft:
+        """R11: a plain SET that is under way counts as later, so the stamp lags behind the clock. HOT"""
+        if key not in self.rows:
+            try:
+                self.fetch((key,))
+            except Failure as failure:  # It must not become the reply to one command.
+                raise Aborted(failure) from None
+        shared, (_, rkey, record) = self._shared, self.rows[key]
+        draft = Draft(record, self.wall_ms, self.now_ms, shared.dots, shared.clock, self.bucket)
+        if self.marks or (record and is_linearizable(record)):
+            self.is_linearizable, draft.marks = True, self.marks
+            self._keys.make_linearizable(draft, rkey)
+        else:
+            draft.stamp = shared.clock.issue() - self._lag
+        return draft
+
+
+class FetchedCopies(Drafts):
+    """These spare the coordinator a round trip for each command. Their changes only give replies, and are never stored."""
+
+    def __init__(self, shared: SharedState, bucket: Bucket, wall_ms: int) -> None:
+        super().__init__(bucket, wall_ms, wall_ms)
+        self._shared = shared
+        self.records: dict[bytes, bytes | None] = {}  # None says that only its holder can use the key.
+        self._drafts: dict[bytes, Draft] = {}
+
+    def open(self, key: bytes, changes: bool) -> Draft:
+        if (draft := self._drafts.get(key)) is None:
+            record, shared = self.records[key], self._shared
+            assert record is not None, "only its holder can use the key"
+            draft = self._drafts[key] = Draft(record, self.wall_ms, self.now_ms, shared.dots, shared.clock, self.bucket)
+        return draft

@@ -1,0 +1,63 @@
+"""Chooses the owners that hold the parts of a transaction (R17): as few as possible, and the coordinator itself if it can."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable
+from itertools import islice
+
+from ringwise.core.cluster.bucket_catalog import Bucket
+from ringwise.core.consistency import EACH, MAJORITY, Level
+from ringwise.core.errors import QuorumNotReached
+from ringwise.core.peers.messages import NodeId
+from ringwise.core.store.shared_state import SharedState
+
+KEYS_SEEN_MAX = 64
+
+
+class Holders:
+    """Those of one attempt. `named` are keys that it is likely to use."""
+
+    def __init__(
+        self, shared: SharedState, bucket: Bucket, level: Level, avoided: dict[NodeId, int], named: Iterable[bytes]
+    ) -> None:
+        self._topology, self._peers, self._bucket = shared.topology, shared.peers, bucket
+        self._level, self._avoided, self._named = level, avoided, named
+        self._has_events = bucket.has_events
+        self._by_slot: dict[int, NodeId] = {}
+        self._by_owners: dict[tuple[NodeId, ...], NodeId] = {}
+        self._chosen = {shared.peers.me}
+
+    def of(self, key: bytes) -> NodeId:
+        """HOT"""
+        if (holder := self._by_slot.get(slot := self._bucket.slot_of(key))) is None:
+            owners = self._topology.serving[slot]
+            holder = self._by_slot[slot] = self._by_owners[owners] = self._by_owners.get(owners) or self._choose(slot)
+        return holder
+
+    def _choose(self, slot: int) -> NodeId:
+        """With key events it is the first owner (R13). Only a holder in this data centre has a majority of its voters here,
+        which the steps at local levels meet (R12)."""
+        topology, me, avoided = self._topology, self._peers.me, self._avoided
+        possible = topology.local[slot] if self._level.read_scope == EACH else topology.serving[slot]
+        if me in possible and not (self._has_events or me in avoided):
+            return me
+        if not (owners := [*filter(self._peers.is_up, possible)]):
+            raise QuorumNotReached(topology.sets[topology.owner_set[slot]].needed(MAJORITY), 0)
+        if topology.distant or avoided or self._peers.quiet:
+            best = min(map(self._handicap, owners))
+            owners = [each for each in owners if self._handicap(each) == best]
+        if self._has_events:
+            return owners[0]
+        holder = next(filter(self._chosen.__contains__, owners), None) or max(owners, key=self._shares().__getitem__)
+        self._chosen.add(holder)
+        return holder
+
+    def _handicap(self, owner: NodeId) -> tuple[bool, int, bool]:
+        is_quiet = owner in self._peers.quiet and not self._has_events
+        return owner in self._topology.distant, self._avoided.get(owner, 0), is_quiet
+
+    def _shares(self) -> Counter[NodeId]:
+        """Counts for each node the named keys that it owns, and that no holder owns so far."""
+        sets = (self._topology.serving[self._bucket.slot_of(key)] for key in islice(self._named, KEYS_SEEN_MAX))
+        return Counter(owner for owners in sets if self._chosen.isdisjoint(owners) for owner in owners)

@@ -1,0 +1,277 @@
+"""A *part* is all groups of a transaction that one owner holds for its coordinator (R17). That may be the coordinator itself.
+
+    FETCH, RUN   items run on the holder's records. Nothing is reserved, and no other node hears of it
+    LOCK         a majority of each written group compares the records, and accepts the changes as an intent
+    CHECK        so it does, unless that has happened. Then a majority compares the groups that were only read
+    DECIDE       one part writes the commit, and goes on with
+    COMMIT       the changes become ordinary records
+
+Invariant: once it has intents, it drops them only if the transaction will never commit.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+
+from ringwise.core.cluster.bucket_catalog import Bucket
+from ringwise.core.consensus.intents import Intent, Placement
+from ringwise.core.consistency import LINEARIZABLE, SYNCED_IN_EACH, Level, level_named, with_sync
+from ringwise.core.data.collections.collection_sync import SENT_WHOLE_MAX
+from ringwise.core.data.collections.page_faults import PageUnreadable
+from ringwise.core.data.merging.linearizable import is_linearizable
+from ringwise.core.data.record import encoded, size_of
+from ringwise.core.errors import Busy, Failure
+from ringwise.core.events.publisher import Announcement, KeyEvents
+from ringwise.core.operations.group import Aborted, Drafts
+from ringwise.core.peers.chunks import encode_chunk
+from ringwise.core.sink import NULL_SINK, Then
+from ringwise.core.slices import paced_if_many
+from ringwise.core.transactions.changes import KEYS_AT_ONCE, Change, UsedSet, Writer
+from ringwise.core.transactions.copies import OwnCopies
+from ringwise.core.transactions.deciding import Decision, can_decide
+from ringwise.core.transactions.orders import (
+    ABORTED,
+    CHECK,
+    COMMIT,
+    DECIDE,
+    FETCH,
+    LOCK,
+    OVER_LIMIT,
+    PAUSED,
+    PLACE,
+    PROMISE,
+    REPLIES_BYTES_MAX,
+    STEP_ASIDE,
+    TOO_LONG,
+    ItemRunner,
+    Order,
+    Report,
+    Terms,
+)
+from ringwise.core.transactions.repair import repair
+from ringwise.core.transactions.voting import PartVoting, Tools
+
+FETCHED_BYTES_MAX = 2 * 1024 * 1024  # The commands on further keys run at their holder.
+LOADED_BYTES_MAX = 32 * 1024 * 1024  # So much is loaded for keys that the run may never use.
+
+
+class Part:
+    """It serves one order at a time, on a fiber."""
+
+    intent: Intent | None = None  # It is set once the run has ended, as are the next three.
+    _used: UsedSet
+    _writer: Writer
+    _voting: PartVoting | None = None
+    _placing: PartVoting | None = None  # This is for the group that gets a large copy, which no intent can promise.
+    _decision: Decision | None = None
+    _announcement: Announcement | None = None
+    _is_locked = has_changes = has_ended = False
+
+    def __init__(
+        self,
+        tools: Tools,
+        events: KeyEvents,
+        runner_for: Callable[[Drafts], ItemRunner],
+        attempt: bytes,
+        bucket: Bucket,
+        terms: Terms,
+    ) -> None:
+        self._tools, self._shared, self._attempt, self.bucket, self.terms = tools, tools.shared, attempt, bucket, terms
+        self._events, self.since_ms, self._fetched_bytes = events, tools.shared.now.now_ms, 0
+        self.copies = OwnCopies(tools.shared, tools.keys, bucket, terms, partial(repair, tools, bucket, terms))
+        self.copies.marks = level_named(terms.level).linearizable
+        self.runner = runner_for(self.copies)
+        if bucket.has_events:
+            self.runner.announcement = self._announcement = Announcement(events, bucket, NULL_SINK)
+            self._announcement.begin()
+
+    def serve(self, order: Order) -> Report:
+        """Raises a Failure. HOT"""
+        report, at_length = Report(), self._shared.slices.run
+        try:
+            if order.kind == FETCH:
+                report.copies = at_length(self._fetch, order.keys)
+            elif order.keys or order.items:
+                report.replies = at_length(self._run, order)
+            if order.kind in (PROMISE, LOCK, CHECK):
+                self._prepare(self._voting or at_length(self._end_run, order), order, report)
+            elif order.kind == PLACE:
+                self._place()
+            elif order.kind == DECIDE:
+                self._decide()
+            elif order.kind == STEP_ASIDE:
+                self.step_aside()
+            elif order.kind == COMMIT:
+                self.commit()
+        except Aborted as aborted:
+            raise aborted.failure from None
+        except PageUnreadable as fault:
+            self._shared.loader.wait_for_repair(fault)
+            raise Busy(ABORTED) from None
+        report.has_ended = self.has_ended
+        return report
+
+    # -- the run
+
+    def _fetch(self, keys: list[bytes]) -> dict[bytes, bytes]:
+        """Only the holder can tell a miss (R13), or judge the expiry of a linearizable key (R7)."""
+        self.copies.fetch(paced_if_many(keys), LOADED_BYTES_MAX)
+        copies: dict[bytes, bytes] = {}
+        if self._announcement and self._events.tells_misses:
+            return copies
+        for key in filter(self.copies.rows.__contains__, paced_if_many(keys)):
+            size = size_of(record := self.copies.rows[key][2])
+            if size <= min(SENT_WHOLE_MAX, FETCHED_BYTES_MAX - self._fetched_bytes) and not is_linearizable(record):
+                copies[key], self._fetched_bytes = encoded(record), self._fetched_bytes + size
+        return copies
+
+    def _run(self, order: Order) -> list[bytes]:
+        """HOT"""
+        copies, runner, replies, room = self.copies, self.runner, [], REPLIES_BYTES_MAX
+        if self._voting is not None:
+            raise Busy(ABORTED)
+        copies.fetch(paced_if_many(order.keys))
+        for _, item, runner.seed in order.items:
+            reply = runner.reply_to(item)
+            replies.append(reply if len(reply) <= room else OVER_LIMIT + TOO_LONG.encode())
+            room -= len(replies[-1])
+        for key in paced_if_many(order.keys):
+            if key not in copies.drafts:
+                copies.open(key, False)
+        return replies
+
+    def _end_run(self, order: Order) -> PartVoting:
+        bucket, level, key = self.bucket, self._level(), order.decision or self._attempt
+        self.intent = Intent(bucket.slot_of(key), bucket.row_key(key), level.synced, order.placement)
+        self._writer = Writer(self._shared, self._tools.keys)
+        self._used = UsedSet(self.copies, level, self._writer)
+        self._used.gather(self.intent.as_row(), keeps_changes=bool(order.decision))
+        self._voting = self._new_voting(level)
+        return self._voting
+
+    def _new_voting(self, level: Level) -> PartVoting:
+        return PartVoting(self._tools, self._attempt, self.terms, level, self.copies.inquiries)
+
+    def _level(self) -> Level:
+        """V10: a key that becomes linearizable may have writes that only one data centre knows."""
+        level, topology = level_named(self.terms.level), self._shared.topology
+        if level.linearizable and topology.spans_datacenters and self.bucket.level is not LINEARIZABLE:
+            return SYNCED_IN_EACH
+        is_synced = level.synced or self.copies.is_linearizable
+        return with_sync(level, len(topology.owners[self.bucket.slots[0]])) if is_synced else level
+
+    # -- the first phase
+
+    def _prepare(self, voting: PartVoting, order: Order, report: Report) -> None:
+        """HOT"""
+        used, to_lock = self._used, []
+        if self.bucket.has_events and self._announcement is None:
+            raise Busy(ABORTED)
+        if order.kind == PROMISE and order.placement is not None:
+            self._promise_place(order.placement, voting.level)
+            return
+        if not self._is_locked:
+            self._is_locked, to_lock = True, [*used.to_lock.values()]
+            self.has_changes = self._admit([each.changes[0] for each in to_lock if each.changes])
+            if (
+                self.has_changes
+                and order.decides
+                and can_decide(self._tools, voting, self.bucket.slot_of(order.decision))
+            ):
+                self._decision = Decision(self._tools, voting, self._writer, self.bucket, order.decision)
+                to_lock.insert(0, self._decision.group)
+        voting.prepare(to_lock, used.to_check if order.kind == CHECK else [])
+        passed_ms = round(self._shared.now.now_ms - self.since_ms)
+        self._shared.slices.run(used.check_fields, self.terms.wall_ms - self.terms.lead_ms + passed_ms)
+        report.expiry_ms, report.is_checked = float(used.expiry_ms), order.kind == CHECK or not used.to_check
+        report.has_changes, report.is_synced = self.has_changes, voting.level.synced
+        report.can_decide = self._decision is not None
+        if report.is_checked and not (voting.frames or self._placing or self._announcement):
+            self.end(is_settled=True)
+
+    def _admit(self, changes: list[Change]) -> bool:
+        """Returns whether there are any. After the decision, it would be too late to refuse their writes."""
+        keys, refusals = self._tools.keys, list[Failure]()
+        if not changes:
+            return False
+        if keys.pause.is_on:
+            raise Busy(PAUSED)
+        first, sink = changes[0], Then(bool, refusals.append)
+        if not keys.writes.batch_for(first.slot, first.rkey, first.level, False, lambda: None, sink, 0, self.bucket):
+            raise refusals[0] if refusals else Busy(ABORTED)
+        keys.pause.enter(self)
+        return True
+
+    def _promise_place(self, placement: Placement, level: Level) -> None:
+        """Whoever finds an intent asks this group with a greater ballot. So the promise comes before all intents."""
+        group = self._used.to_lock.pop(self.bucket.group_of(placement.key))
+        group.sent.intent = encode_chunk(*zip(*[each.row for each in group.changes], strict=True))
+        self._admit(group.changes)
+        self._placing = self._new_voting(level)
+        self._placing.promise(group)
+
+    # -- the second phase
+
+    def _place(self) -> None:
+        placing, is_stored = self._placing, False
+        if placing is None:
+            raise Busy(ABORTED)
+        try:
+            placing.accept_promised()
+            self._store(placing)
+            is_stored = True
+        finally:
+            self._placing = None
+            placing.end(is_stored)
+
+    def _decide(self) -> None:
+        if self._decision is None:
+            raise Busy(ABORTED)
+        try:
+            self._decision.commit()
+        except Failure:
+            self.step_aside()
+            raise
+        self.commit()
+
+    def step_aside(self) -> None:
+        """Lets go of the groups that another node needs to find the decision."""
+        decision, placing, self._decision, self._placing = self._decision, self._placing, None, None
+        if decision is not None and self._voting is not None and self._voting.frames:
+            decision.hand_over()
+        if placing is not None:
+            placing.end(is_settled=True)
+
+    def commit(self) -> None:
+        """The transaction has committed. After a Failure, the intents stay for the next holders of their groups."""
+        try:
+            if self._voting is not None:
+                self._store(self._voting)
+        except Failure:
+            self.end(is_settled=False, has_committed=True)
+            raise
+        if self._decision is not None:
+            self._decision.tell_others()
+        self.end(is_settled=True, has_committed=True)
+
+    def _store(self, voting: PartVoting) -> None:
+        changes = [each for frame in voting.frames for group in frame.groups for each in group.changes]
+        for at in range(0, len(changes), KEYS_AT_ONCE):
+            voting.check_topology()
+            self._writer.store(changes[at : at + KEYS_AT_ONCE])
+
+    def renew(self) -> None:
+        for voting in filter(None, (self._voting, self._placing)):
+            voting.renew()
+
+    def end(self, is_settled: bool, has_committed: bool = False) -> None:
+        """`is_settled` says that its changes are stored, or will never commit."""
+        if self.has_ended:
+            return
+        self.has_ended = True
+        for voting in filter(None, (self._voting, self._placing)):
+            voting.end(is_settled)
+        self._tools.keys.pause.leave(self)
+        if self._announcement is not None:
+            (self._events.acknowledge if has_committed else self._events.drop)(self._announcement)

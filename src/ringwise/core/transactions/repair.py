@@ -1,0 +1,71 @@
+"""Makes groups fit for a transaction that has found them in use or different even under its lock (R20).
+
+An ordinary step (R12) does the work: it finishes or drops what is pending, reads the keys, and repairs their copies.
+The transaction has no promise at that time, so the step never waits for it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import ClassVar
+
+from ringwise.core.cluster.bucket_catalog import Bucket
+from ringwise.core.consistency import level_named
+from ringwise.core.data.keys import key_of
+from ringwise.core.data.merging.register import is_register
+from ringwise.core.data.record import CHECKSUM, UNKNOWN
+from ringwise.core.errors import Busy, Failure, UnknownOutcome
+from ringwise.core.fibers import wait_for_each
+from ringwise.core.operations.group import Drafts, WideStep
+from ringwise.core.operations.table import READ_LATEST
+from ringwise.core.peers.messages import BulkGroup
+from ringwise.core.sink import Then
+from ringwise.core.transactions.changes import Group
+from ringwise.core.transactions.orders import ABORTED, Terms
+from ringwise.core.transactions.recovery import STEPS_AT_ONCE
+from ringwise.core.transactions.voting import PartVoting, Tools
+
+
+class _Reading(WideStep, kw_only=True):
+    keys: list[bytes]
+
+    decides: ClassVar[bool] = True
+
+    def named_keys(self) -> list[bytes]:
+        return self.keys
+
+    def run_in(self, drafts: Drafts) -> bytes:
+        for key in self.keys:
+            drafts.open(key, False)
+        return b""
+
+
+class _Here(Then):
+    def is_forwarded(self) -> bool:
+        """An owner that lacks a large collection refuses the step, and the coordinator chooses another holder (V4)."""
+        return True
+
+    def replied(self, index: int, reply: bytes) -> None:
+        self.done(reply)
+
+
+def repair(tools: Tools, bucket: Bucket, terms: Terms, keys: list[bytes]) -> None:
+    """Waits on a fiber, and may raise a Failure."""
+    level, groups = level_named(terms.level), dict[bytes, Group]()
+    rows = [(bucket.slot_of(key), bucket.row_key(key)) for key in keys]
+    for key, (slot, rkey), record in zip(keys, rows, tools.shared.loader.records_of(rows), strict=True):
+        name = bucket.row_key(bucket.group_of(key))
+        sent = groups.setdefault(name, Group(BulkGroup(name, slot, [], [], None), [])).sent
+        sent.rkeys.append(rkey)
+        sent.checksums.append(UNKNOWN if is_register(record) else record[CHECKSUM])
+
+    def read(group: Group, then: Callable[[object], None]) -> None:
+        own = [*map(key_of, group.sent.rkeys)]
+        tools.updates.run(
+            own[0], _Reading(READ_LATEST, (), own[0], True, keys=own), level, _Here(then, then), 0, bucket
+        )
+
+    differing = PartVoting(tools, b"", terms, level, 0).differing([*groups.values()])
+    for outcome in wait_for_each(read, differing, STEPS_AT_ONCE, until_failure=True).values():
+        if isinstance(outcome, Failure):
+            raise Busy(ABORTED) if outcome.code == UnknownOutcome.code else outcome

@@ -1,0 +1,156 @@
+"""Carries the requests of a coordinator to the nodes that hold something for it, and renews their leases (R17)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from math import inf
+from typing import ClassVar, TypeAlias
+
+from msgspec import structs
+
+from ringwise.core.errors import Failure
+from ringwise.core.peers.link import Link, Request
+from ringwise.core.peers.messages import (
+    ABORT,
+    ALIVE,
+    ORDER,
+    RELEASE,
+    WORKING,
+    Answer,
+    NodeId,
+    PartReply,
+    PartRequest,
+    encode,
+)
+from ringwise.core.store.shared_state import NodeProtocol, SharedState
+from ringwise.core.transactions.participant import Participant
+from ringwise.core.transactions.recovery import OLD_SHARE
+from ringwise.core.transactions.voter import RENEWAL_SHARE
+
+Reply: TypeAlias = Callable[[bytes | Failure], None]
+Then: TypeAlias = Callable[[PartReply | None], None]  # None says that there will be no reply.
+_WORDS = frozenset((ALIVE, ABORT, RELEASE))  # These get no reply.
+
+
+class PartRequests(NodeProtocol):
+    """Both ends at one node. Other protocols add themselves to `servers`, by the kind of request, and to `hearers`."""
+
+    def __init__(self, shared: SharedState, participant: Participant) -> None:
+        super().__init__(shared)
+        self._participant = participant
+        self.servers: dict[int, Callable[[PartRequest, Reply], None]] = {}
+        self.hearers: list[Callable[[bytes, int], None]] = [participant.hear]
+        self.open: dict[Contacts, Contacts] = {}  # The oldest come first.
+        renewal_ms = RENEWAL_SHARE * self._config.request_timeout_ms
+        self.deadlines = self._timers.watch(self.open, renewal_ms, Contacts.keep_alive, self._long_steps.announced)
+
+    @property
+    def is_quiescent(self) -> bool:
+        """V8: if the decision to abort were collected, a late attempt could still commit."""
+        oldest = next(iter(self.open), None)
+        return oldest is None or self._now.now_ms - oldest.since_ms < self._config.kept_dead_ms * OLD_SHARE
+
+    def receive(self, link: Link, request: PartRequest) -> None:
+        self._shared.requests += 1
+        self._clock.follow(request.stamp, self._now.wall_ms)
+        if request.kind == ORDER:
+            self._participant.take_order(link, request)
+        else:
+            self.serve(request, lambda reply: self._peers.post(link, encode(reply)))
+
+    def serve(self, request: PartRequest, then: Callable[[PartReply], object]) -> None:
+        def reply(outcome: bytes | Failure) -> None:
+            code, data = ("", outcome) if isinstance(outcome, bytes) else (outcome.code, str(outcome).encode())
+            then(PartReply(request.id, self._clock.last, code, data))
+
+        if request.kind in _WORDS:
+            for hear in self.hearers:
+                hear(request.decision, request.kind)
+        else:
+            self.servers[request.kind](request, reply)
+
+
+@dataclass(eq=False, slots=True)
+class _Asked(Request):
+    id: int
+    started_ms: float
+    _contacts: Contacts
+    then: Then
+    node: NodeId
+    slot: int | None  # The request has no deadline while this slot is busy (B6).
+
+    nested: ClassVar[bool] = True
+
+    def answer(self, link: Link, message: Answer) -> None:
+        if isinstance(message, PartReply):
+            self._contacts.hear(self, message)
+
+    def lost(self, peer: NodeId) -> None:
+        self._contacts.hear(self, None)
+
+    forgotten = lost
+
+
+class Contacts:
+    """The nodes that hold something under one name. The caller has to `end` it."""
+
+    def __init__(self, shared: SharedState, requests: PartRequests, name: bytes) -> None:
+        self._shared, self._peers, self._requests, self._name = shared, shared.peers, requests, name
+        self.since_ms = self._alive_ms = shared.now.now_ms
+        self.nodes: set[NodeId] = set()
+        self.given_up: set[NodeId] = set()  # Their leases are not renewed, so they let go by themselves.
+        self._unanswered: dict[_Asked, None] = {}
+        requests.open[self] = self
+        requests.deadlines.note_new()
+
+    def ask(self, node: NodeId, request: PartRequest, then: Then, slot: int | None = None) -> None:
+        """Gives the request its id, its stamp and this name."""
+        peers = self._peers
+        request = structs.replace(request, id=peers.next_id(), stamp=self._shared.clock.last, decision=self._name)
+        self.nodes.add(node)
+        if node == peers.me:
+            self._requests.serve(request, then)
+            return
+        self._unanswered[asked := _Asked(request.id, peers.now.now_ms, self, then, node, slot)] = None
+        if not peers.ask(node, asked, encode(request)):
+            asked.lost(node)
+
+    def hear(self, asked: _Asked, reply: PartReply | None) -> None:
+        if reply is None:
+            self.given_up.add(asked.node)
+        elif reply.code == WORKING:
+            self._peers.renew(asked.node, asked)
+            return
+        else:
+            self._peers.answered(asked.node, reply.id)
+            self._shared.clock.follow(reply.stamp, self._shared.now.wall_ms)
+        if asked in self._unanswered:
+            del self._unanswered[asked]
+            asked.then(reply)
+
+    def keep_alive(self) -> float:
+        shared, renewal_ms = self._shared, RENEWAL_SHARE * self._shared.config.request_timeout_ms
+        if shared.now.now_ms >= self._alive_ms + renewal_ms:
+            self._alive_ms = shared.now.now_ms
+            for node in sorted(self.nodes - self.given_up):
+                self.tell(node, ALIVE)
+        for asked in [*self._unanswered]:
+            if not self._peers.is_up(asked.node):
+                asked.lost(asked.node)
+            elif asked.slot is not None and shared.long_steps.since_ms(asked.slot, -inf) > asked.started_ms:
+                self._peers.renew(asked.node, asked)
+        return self._alive_ms + renewal_ms
+
+    def tell(self, node: NodeId, word: int) -> None:
+        request = PartRequest(0, self._shared.clock.last, word, self._name)
+        if node == self._peers.me:
+            self._requests.serve(request, bool)
+        elif (link := self._peers.links.get(node)) is not None:
+            self._peers.post(link, encode(request))
+
+    def end(self, word: int | None) -> None:
+        """Without a last word, the nodes ask for the decision when their leases end."""
+        if self._requests.open.pop(self, None) is not None and word is not None:
+            for node in sorted(self.nodes):
+                self.tell(node, word)

@@ -1,0 +1,171 @@
+"""An owner's votes on the parts of transactions (R17), at their holder and at its voters. The protocol is in voting.py.
+
+A *grip* on some groups is their reservation (R11) together with a promise (R12). So other steps wait for it, and take the groups
+over if it lapses. It never queues, and all its groups share one lease.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from math import inf
+
+from ringwise.core.consensus.acceptor import GroupVotes, StepAcceptor
+from ringwise.core.data.record import CHECKSUM
+from ringwise.core.errors import Failure
+from ringwise.core.fibers import wait
+from ringwise.core.leases.granter import BULK_ID
+from ringwise.core.peers import messages
+from ringwise.core.peers.chunks import decode_chunk
+from ringwise.core.peers.link import Link
+from ringwise.core.peers.messages import BulkGroup, LockGroups, NodeId, RenewGroups, StepVote, UnlockGroups, encode
+from ringwise.core.store.shared_state import NodeProtocol, SharedState
+
+RENEWAL_SHARE = 0.25  # A lease is renewed after this share of a request timeout.
+
+
+@dataclass(eq=False, slots=True)
+class Grip:
+    peer: NodeId
+    ballot: bytes
+    epoch: int
+    scope: int
+    is_synced: bool
+    renewed_ms: float
+    names: dict[bytes, None] = field(default_factory=dict)
+    id: int = BULK_ID
+
+    def granted(self, slot: int, rkey: bytes) -> None:
+        raise AssertionError("it takes only free groups")
+
+    def lapse(self) -> None:
+        """Its promises stay, and they alone decide whether the transaction can commit."""
+
+
+class Voter(NodeProtocol):
+    def __init__(self, shared: SharedState, acceptor: StepAcceptor) -> None:
+        super().__init__(shared)
+        self._acceptor, self._reservations = acceptor, acceptor.reservations
+        self._loading: set[bytes] = set()  # These ballots have requests that wait for the disk, and are still wanted.
+        self.grips: dict[bytes, Grip] = {}  # Other nodes hold these. The key is the ballot.
+        self._deadlines = self._timers.watch(self.grips, self._config.request_timeout_ms, self._check)
+
+    def unfit(self, groups: Sequence[BulkGroup], ballot: bytes) -> list[int]:
+        """Returns the positions of those that are in use here, or have other records. It may wait, and raise a Failure. HOT
+
+        A new owner that still copies its slot has no records to compare. Its vote counts only with that of its partner (T4).
+        """
+        if not self._acceptor.is_loaded:
+            wait(self._acceptor.when_loaded)
+        records = self._loader.records_of([(group.slot, rkey) for group in groups for rkey in group.rkeys])
+        checksums, end, unfit = [record[CHECKSUM] for record in records], 0, []
+        for at, group in enumerate(groups):
+            start, end = end, end + len(group.rkeys)
+            is_same = checksums[start:end] == group.checksums or self._is_filling(group.slot)
+            if not (is_same and self._is_available(group, ballot)):
+                unfit.append(at)
+        return unfit
+
+    def _is_filling(self, slot: int) -> bool:
+        return self._topology.sets[self._topology.owner_set[slot]].filling == self._peers.me
+
+    def _is_available(self, group: BulkGroup, ballot: bytes) -> bool:
+        """HOT"""
+        if group.name in self._reservations.open_groups:
+            return group.intent is not None and self._acceptor.has_promised(group.name, ballot)
+        return group.intent is None or (
+            self._reservations.is_free(group.name) and self._acceptor.can_promise(group.name, ballot)
+        )
+
+    def take(self, grip: Grip, group: BulkGroup) -> GroupVotes:
+        """The group must be fit. A mere promise reserves nothing, so nobody waits for the key of a decision. HOT"""
+        grip.names[group.name] = None
+        if group.intent and group.name not in self._reservations.names:
+            self._reservations.reserve(grip, group.slot, group.name)
+        if group.name in self._reservations.open_groups:
+            return self._acceptor.groups[group.name]
+        is_near = grip.peer not in self._topology.distant
+        return self._acceptor.promise(
+            group.name, group.slot, grip.ballot, group.rkeys, grip.is_synced, grip.scope, is_near
+        )
+
+    def let_go(self, grip: Grip | None, message: UnlockGroups) -> None:
+        """A mere promise is withdrawn, since no majority may have seen that nothing earlier is pending. HOT"""
+        acceptor, ballot = self._acceptor, message.ballot
+        for name in message.names:
+            if message.is_settled and (votes := acceptor.groups.get(name)) is not None and votes.asked == ballot:
+                if votes.accepted == ballot:
+                    acceptor.settle(name, votes.slot, votes.scope, ballot)
+                else:
+                    acceptor.withdraw(name, ballot)
+            if grip is not None and name in grip.names:
+                del grip.names[name]
+                self._reservations.unlock(grip, name)
+
+    def keep_busy(self, grips: Sequence[Grip]) -> None:
+        """Stops the deadlines of the steps that wait for these groups, until the next renewal (B6)."""
+        for slot in self._reservations.slots_awaiting({*grips}):
+            self._timers.after(RENEWAL_SHARE * self._config.request_timeout_ms, self._long_steps.keep_busy(slot))
+
+    # -- for the holders at other nodes
+
+    def receive(self, link: Link, message: LockGroups) -> None:
+        self._shared.requests += 1
+        self._clock.follow(message.stamp, self._now.wall_ms)
+        self._shared.fibers.start(self._answer, link, message)
+
+    def _answer(self, link: Link, message: LockGroups) -> None:
+        only_reads = all(each.intent is None for each in message.groups)
+        self._loading.add(message.ballot)
+        try:
+            vote = self._vote(link.peer, message, only_reads)
+        except Failure:  # A record cannot be loaded, so another owner has to vote.
+            vote = StepVote(message.id, messages.OVERLOADED)
+        self._loading.discard(message.ballot)
+        self._acceptor.tell(vote, lambda told: self._peers.post(link, encode(told)), only_reads, message.is_synced)
+
+    def _vote(self, holder: NodeId, message: LockGroups, only_reads: bool) -> StepVote:
+        """HOT"""
+        acceptor, ballot, groups = self._acceptor, message.ballot, message.groups
+        unfit = self.unfit(groups, ballot)
+        if self._store.failed and not only_reads:
+            return StepVote(message.id, messages.NOT_WRITING)
+        if not (groups and ballot in self._loading) or (self._store.is_full and not only_reads):
+            return StepVote(message.id, messages.OVERLOADED)
+        latest = max([each.slot for each in groups], key=self._topology.changed.__getitem__)
+        if refusal := acceptor.refusal(holder, message.epoch, groups[0].name, latest):
+            return StepVote(message.id, refusal)
+        if unfit:
+            return StepVote(message.id, messages.OUTBID, acceptor.new_ballot(), differing=unfit)
+        if not only_reads:
+            self._take_all(holder, message)
+        return StepVote(message.id)
+
+    def _take_all(self, holder: NodeId, message: LockGroups) -> None:
+        new = Grip(holder, message.ballot, message.epoch, message.scope, message.is_synced, self._now.now_ms)
+        grip = self.grips.setdefault(message.ballot, new)
+        self._deadlines.note_new()
+        for group in message.groups:
+            if group.intent:
+                decode_chunk(group.intent)  # Bad bytes close the link now, and do not wait in the log.
+                self._acceptor.accept(self.take(grip, group), grip.ballot, message.epoch, group.intent)
+            elif group.intent is not None:
+                self._acceptor.log_open(self.take(grip, group))
+
+    def receive_renewal(self, _link: Link, message: RenewGroups) -> None:
+        for grip in (grips := [*filter(None, map(self.grips.get, message.ballots))]):
+            grip.renewed_ms = self._now.now_ms
+        self.keep_busy(grips)
+
+    def receive_unlock(self, _link: Link, message: UnlockGroups) -> None:
+        self._loading.discard(message.ballot)
+        self.let_go(grip := self.grips.get(message.ballot), message)
+        if grip is not None and not grip.names:
+            del self.grips[message.ballot]
+
+    def _check(self, grip: Grip) -> float:
+        if self._now.now_ms < (due_ms := grip.renewed_ms + self._timeout_ms):
+            return due_ms
+        del self.grips[grip.ballot]
+        self._reservations.lapse(grip, grip.names)
+        return inf

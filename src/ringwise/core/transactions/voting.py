@@ -1,0 +1,309 @@
+"""A holder and its *voters*, with which it is a majority of each set of owners, agree on the groups of a part (R17).
+
+    the holder promises a ballot ─▶ the voters compare their records, promise, and accept the intents
+        ─▶ the holder compares once more, and accepts them, too
+
+The groups with the same voters share a frame and a ballot. Ballots and pending changes are those of any agreed step (R12), so the
+next holder of a group finishes or drops what is left.
+
+Invariants (tests/core/transactions/test_bulk_model.py)
+* Nobody accepts before a majority has promised with no step open. So several voters are asked twice.
+* A group that was only read is checked after all promises. Only a lone voter can do that in the frame of its last promise.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from functools import partial
+
+from msgspec import Struct, structs
+
+from ringwise.core.consensus.agreement import Voting
+from ringwise.core.consensus.held_keys import HeldKeys
+from ringwise.core.consistency import EACH, EVERYWHERE, Level
+from ringwise.core.data.merging.register import NO_BALLOT
+from ringwise.core.errors import Busy, Flushed, WritesStopped
+from ringwise.core.fibers import Future, wait
+from ringwise.core.peers import messages
+from ringwise.core.peers.messages import BulkGroup, LockGroups, NodeId, RenewGroups, StepVote, UnlockGroups, encode
+from ringwise.core.store.proposals import withdraw
+from ringwise.core.store.shared_state import SharedState
+from ringwise.core.transactions.changes import KEYS_AT_ONCE, Group
+from ringwise.core.transactions.orders import ABORTED, LOST, UNABLE, Conflict, Terms
+from ringwise.core.transactions.voter import Grip, Voter
+from ringwise.core.updates.updates import Updates
+
+MS_A_KEY = 1.0  # A slow voter gets so much more time for each key, because another attempt would cost more.
+
+
+class Tools(Struct):
+    """The protocols of a node that its parts use."""
+
+    shared: SharedState
+    keys: HeldKeys
+    updates: Updates
+    voter: Voter
+
+
+class Frame(Struct, eq=False):
+    voters: tuple[NodeId, ...]
+    grip: Grip
+    groups: list[Group] = []
+    sent: list[BulkGroup] = []
+    size: int = 0
+
+
+class _Question(Voting):
+    """Waits for all voters of a frame. No other owner can take the place of one, since it has compared nothing."""
+
+    def put(self, voters: Sequence[NodeId], message: LockGroups, patience_ms: float) -> None:
+        self.frame, self._epoch, self._patience_ms = encode(message), message.epoch, patience_ms
+        self.ended, self.told = Future(), dict[NodeId, StepVote | None].fromkeys(voters)
+        self.ask(voters)
+        self.note(self._peers.me, True)
+
+    def count(self, owner: NodeId, vote: StepVote) -> None:
+        self.told[owner] = self.told[owner] or vote
+        super().count(owner, vote)
+
+    def _count(self, is_late: bool = False) -> None:
+        if self.is_open and (is_late or not self.awaited):
+            self.close()
+            self.ended.set()
+
+    def check(self, is_slow: bool, is_late: bool) -> None:
+        """T4: an owner that has a newer topology does not answer."""
+        is_overdue = is_slow and self._peers.now.now_ms >= self.started_ms + self._patience_ms
+        self._count(is_late or is_overdue or (is_slow and self._topology.epoch != self._epoch))
+
+
+class PartVoting:
+    """Its methods wait, and raise a Failure if the transaction cannot commit. The caller has to `end` it."""
+
+    def __init__(self, tools: Tools, attempt: bytes, terms: Terms, level: Level, inquiries: int) -> None:
+        self._tools, self._shared, self._acceptor, self._voter = tools, tools.shared, tools.keys.acceptor, tools.voter
+        self._attempt, self._terms, self.level, self._inquiries = attempt, terms, level, inquiries
+        self._epoch, self._keys = tools.shared.topology.epoch, 0
+        self._voters: dict[int, tuple[NodeId, ...]] = {}  # The key is the number of a set of owners.
+        self._slots: set[int] = set()
+        self.frames: list[Frame] = []  # These have promises.
+
+    def voters_of(self, slot: int) -> tuple[NodeId, ...]:
+        """HOT"""
+        topology = self._shared.topology
+        self._slots.add(slot)
+        if (voters := self._voters.get(number := topology.owner_set[slot])) is None:
+            if self._shared.peers.me not in topology.serving[slot]:
+                raise Busy(ABORTED)
+            avoided = self._terms.avoided
+            unable = [node for node, count in avoided.items() if count >= UNABLE]
+            voters = self._voters[number] = self._tools.updates.reserving.voters(number, self.level, avoided, unable)
+        return voters
+
+    def check_topology(self) -> None:
+        topology = self._shared.topology
+        if self._terms.prefix not in self._shared.buckets.live:
+            raise Flushed
+        if topology.epoch != self._epoch:
+            if any(topology.changed[slot] > self._epoch for slot in self._slots):
+                raise Busy(ABORTED)
+            self._epoch, self._voters = topology.epoch, {}
+
+    # -- the phases
+
+    def prepare(self, to_lock: list[Group], to_check: list[Group]) -> None:
+        """Afterwards the intents are chosen, and the other groups were unchanged when they all stood. HOT"""
+        groups = [*to_lock, *to_check]
+        self._keys += len(groups)
+        self.check_topology()
+        voters = {voter for each in groups for voter in self.voters_of(each.sent.slot)}
+        for some in (to_lock, to_check) if len(voters) > 1 else (groups,):
+            for frames in self._in_frames(some):
+                self._promise_here(frames)
+                if first := [each for each in frames if len(each.voters) > 1]:
+                    self._agree(first, with_intents=False)
+                self._agree(frames, with_intents=True)
+        self.wait_for_log(only_reads=not to_lock)
+
+    def promise(self, group: Group) -> None:
+        """Begins a change that names no decision. It takes effect once it is accepted, so it is compared in full before."""
+        for frames in self._in_frames([group]):
+            self._promise_here(frames)
+            self._agree(frames, with_intents=False)
+            self._agree(frames, with_intents=False)
+
+    def accept_promised(self) -> None:
+        """V2: this node logs its dots before another one gets them."""
+        self._compare_here(self.frames[0], {}, accepts=True)
+        self.wait_for_log(only_reads=False)
+        self._agree(self.frames, with_intents=True)
+
+    def differing(self, groups: list[Group]) -> list[Group]:
+        """Returns those that a check would refuse."""
+        found, self._keys = list[Group](), len(groups)
+        for frames in self._in_frames(groups):
+            for frame, unfit in zip(frames, self._ask(frames, with_intents=False), strict=True):
+                positions = {*self._voter.unfit(frame.sent, NO_BALLOT)}.union(*unfit.values())
+                found += map(frame.groups.__getitem__, sorted(positions))
+        return found
+
+    def _in_frames(self, groups: list[Group]) -> Iterator[list[Frame]]:
+        """Yields those that travel at the same time. An older ballot could be below the floor of a voter by then. HOT"""
+        shared, frames, keys, size = self._shared, dict[tuple[NodeId, ...], Frame](), 0, 0
+        if not self._acceptor.is_loaded:
+            wait(self._acceptor.when_loaded)
+        for group in groups:
+            if keys >= KEYS_AT_ONCE or size > shared.config.frame_bytes_max:
+                yield [*frames.values()]
+                if () in frames:  # Without voters, nothing else would let other clients in.
+                    wait(shared.slices.later)
+                frames, keys, size = {}, 0, 0
+            if not frames:
+                self.check_topology()
+            if (frame := frames.get(voters := self.voters_of(group.sent.slot))) is None:
+                frame = frames[voters] = Frame(voters, self._new_grip())
+            frame.groups.append(group)
+            frame.sent.append(group.sent)
+            frame.size += (length := len(group.sent.intent or group.sent.name))
+            keys, size = keys + len(group.sent.rkeys), size + length
+        if frames:
+            yield [*frames.values()]
+
+    def _new_grip(self) -> Grip:
+        shared, scope = self._shared, EACH if self.level.read_scope == EACH else EVERYWHERE
+        return Grip(
+            shared.peers.me, self._acceptor.new_ballot(), self._epoch, scope, self.level.synced, shared.now.now_ms
+        )
+
+    def _promise_here(self, frames: list[Frame]) -> None:
+        """HOT"""
+        proposals = self._shared.proposals
+        for frame in frames:
+            if self._voter.unfit(frame.sent, frame.grip.ballot) or any(map(self._is_in_use, frame.groups)):
+                raise Conflict
+            self.check_topology()
+            for group in frame.groups:
+                if group.sent.intent is not None:
+                    self._voter.take(frame.grip, group.sent)
+                    for each in group.changes:  # V2: a plain SET must not issue the same dots.
+                        proposals[each.rkey] = each.record, each.after
+            if frame.grip.names:
+                self.frames.append(frame)
+
+    def _is_in_use(self, group: Group) -> bool:
+        """Another transaction may have its lock (R20), or another step of this node the same dots (V2). HOT"""
+        for each in group.changes:
+            if each.rkey in self._shared.proposals or self._tools.keys.inquiries != self._inquiries:
+                return True
+        if not group.changes:
+            return False
+        locked, name = self._shared.locked, group.sent.name
+        if locked.locks and locked.is_locked_by_other(self._attempt, name):
+            return True
+        return self._tools.updates.runs_unreserved(name)
+
+    def _agree(self, frames: list[Frame], with_intents: bool) -> None:
+        """HOT"""
+        acceptor, avoided = self._acceptor, self._terms.avoided
+        read = [each.name for frame in frames for each in frame.sent if each.intent is None]
+        last = {name: acceptor.settled(name, EVERYWHERE) for name in read}
+        acceptor.checks[self] = self._shared.now.now_ms
+        try:
+            self.wait_for_log(only_reads=not self.frames)
+            if refusing := [voter for unfit in self._ask(frames, with_intents) for voter in unfit]:
+                if self._terms.repairs:  # A voter that still differs may be far behind.
+                    avoided.update({voter: avoided.get(voter, 0) + 1 for voter in refusing})
+                raise Conflict
+            for frame in frames:
+                self._compare_here(frame, last, with_intents)
+        finally:
+            del acceptor.checks[self]
+
+    def _compare_here(self, frame: Frame, last: dict[bytes, bytes], accepts: bool) -> None:
+        """A voter may have compared its records just before it got the write of a step that has ended since. HOT
+
+        `last` has the settled ballots of the groups that were only read, from before the voters were asked.
+        """
+        acceptor, grip = self._acceptor, frame.grip
+        if self._voter.unfit(frame.sent, grip.ballot):
+            raise Conflict
+        self.check_topology()
+        for each in frame.sent:
+            if each.intent is None and acceptor.settled(each.name, EVERYWHERE) > last[each.name]:
+                raise Conflict
+        for each in frame.sent if accepts else ():
+            if each.intent:
+                acceptor.accept(acceptor.groups[each.name], grip.ballot, grip.epoch, each.intent)
+
+    def _ask(self, frames: list[Frame], with_intents: bool) -> list[dict[NodeId, list[int]]]:
+        """Returns for each frame the voters that have found unfit groups, with the positions of these. HOT"""
+        questions, patience_ms = [], self._patience_ms()
+        for frame in frames:
+            sent, grip = frame.sent, frame.grip
+            if not with_intents:
+                sent = [structs.replace(each, intent=each.intent and b"") for each in sent]
+            questions.append(question := _Question(self._tools.keys.polls, sent[0].slot, self.level, self._acceptor))
+            head = question.id, self._epoch, self._shared.clock.last
+            question.put(frame.voters, LockGroups(*head, grip.ballot, sent, grip.scope, grip.is_synced), patience_ms)
+        for question in questions:
+            question.ended.get()
+        self.check_topology()
+        return [self._unfit_in(each.told) for each in questions]
+
+    def _patience_ms(self) -> float:
+        """The next attempt avoids a slow voter, and waits longer. That gains nothing if the votes wait for disks."""
+        shared = self._shared
+        if self.level.synced or shared.store.waits_for_sync:
+            return float(shared.config.request_timeout_ms)
+        return shared.config.hedge_ms * 4.0 ** min(sum(self._terms.avoided.values()), 4) + MS_A_KEY * self._keys
+
+    def _unfit_in(self, told: dict[NodeId, StepVote | None]) -> dict[NodeId, list[int]]:
+        avoided, unfit, is_lost = self._terms.avoided, {}, False
+        for voter, vote in told.items():
+            if vote is not None and vote.refused == messages.OUTBID:
+                unfit[voter] = vote.differing
+            elif vote is None or vote.refused:
+                is_unable, is_lost = vote is not None and vote.refused == messages.NOT_WRITING, True
+                avoided[voter] = avoided.get(voter, 0) + (UNABLE if is_unable else 1)
+                self._tools.updates.reserving.note_slow(voter)
+        if is_lost:
+            raise Busy(LOST)
+        return unfit
+
+    def wait_for_log(self, only_reads: bool) -> None:
+        wait(partial(self._acceptor.after_log, is_synced=self.level.synced))
+        if self._shared.store.failed and not only_reads:
+            raise WritesStopped(self._shared.store.failure)
+
+    # -- the lease
+
+    def renew(self) -> None:
+        self._voter.keep_busy([each.grip for each in self.frames])
+        for voter in sorted({voter for each in self.frames for voter in each.voters}):
+            self._tell(voter, RenewGroups([each.grip.ballot for each in self.frames if voter in each.voters]))
+
+    def end(self, is_settled: bool) -> None:
+        """`is_settled` says that the changes are stored, or will never commit. Otherwise they stay pending. HOT"""
+        shared, ended = self._shared, 0
+        while self.frames and ended < KEYS_AT_ONCE:
+            frame = self.frames.pop()
+            ended += len(frame.groups)
+            for group in frame.groups:
+                for each in group.changes:
+                    if not each.is_stored:
+                        withdraw(shared.proposals, each.rkey, each.after)
+                        if not is_settled:  # V2: another holder may still store these dots.
+                            shared.dots.retire(each.after)
+            self.let_go(frame, [*frame.grip.names], is_settled)
+        if self.frames:
+            shared.peers.timers.after(0, partial(self.end, is_settled))
+
+    def let_go(self, frame: Frame, names: list[bytes], is_settled: bool) -> None:
+        message = UnlockGroups(frame.grip.ballot, names, is_settled)
+        for voter in frame.voters:
+            self._tell(voter, message)
+        self._voter.let_go(frame.grip, message)
+
+    def _tell(self, voter: NodeId, message: RenewGroups | UnlockGroups) -> None:
+        if (link := self._shared.peers.links.get(voter)) is not None:
+            self._shared.peers.post(link, encode(message))
