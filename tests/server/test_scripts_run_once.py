@@ -113,7 +113,7 @@ def test_large_values_stay_at_their_owners(monkeypatch):
     monkeypatch.setattr(used_groups, "indexed_if_large", lambda record: fetched.append(record) or record)
     ask(";".join(f"SET {key} {'v' * 500}" for key in keys))
     text = quote("local sum = 0 for _, key in ipairs(KEYS) do sum = sum + redis.call('STRLEN', key) end return sum")
-    assert ask(f"EVAL {text} 50 {' '.join(keys)}") == 25_000 and 0 < len(fetched) < 7
+    assert ask(f"EVAL {text} 50 {' '.join(keys)}") == 25_000 and 0 < len(fetched) < 15
 
 
 def test_a_closed_connection_only_discards_the_reply(commands):

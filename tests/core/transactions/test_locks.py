@@ -138,6 +138,7 @@ def test_a_set_waits_as_long_as_the_lock_lasts(scene, name, has_events):
     for line in ("a> CONFIG SET notify-keyspace-events KEA", "c> PSUBSCRIBE __key*nothing*", "tick 1500") * has_events:
         scene.command(*line.split())
     lock = Lock(scene, "b", misses=1)
+    scene.command("tick", 10)
     assert scene.command(f"{name}>", "SET k 7; GET k") + scene.command("tick", 4 * TIMEOUT_MS) == []
     assert lock.end() == [f"{name}< 7"]
 
@@ -148,7 +149,7 @@ def test_a_flush_ends_the_wait(scene):
     assert sorted(scene.command("c>", "FLUSHALL") + scene.command("tick", 100)) == ["a< 8", "c< OK"]
 
 
-def test_with_key_events_a_check_passes_the_updates_that_wait_for_its_lock(monkeypatch):
+def test_with_key_events_a_locked_run_outlasts_the_first_owner(monkeypatch):
     """b takes the place of the first owner, and so holds its steps back behind the INCR that it has forwarded."""
     scene, pauses, check = Scene(3, FAST), [], UsedGroups.prepare
 
@@ -164,7 +165,7 @@ def test_with_key_events_a_check_passes_the_updates_that_wait_for_its_lock(monke
     assert scene.command("b>", script(SUM, "k", "z")) + scene.command("a>", "INCR k") == ["a< 6"]
     in_turn(scene, scene.node("b"), pauses[0].set)
     assert scene.command("b>", "INCR k") + scene.command("crash", "a") + scene.command("tick", 100) == []
-    assert in_turn(scene, scene.node("b"), pauses[1].set) + scene.command("tick", 100) == ["b< 6", "b< 7"]
+    assert in_turn(scene, scene.node("b"), pauses[1].set) + scene.command("tick", 100) == ["b< 7", "b< 7"]
 
 
 def transfers(cluster):

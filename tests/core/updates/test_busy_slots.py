@@ -3,6 +3,7 @@
 from dataclasses import replace
 from types import SimpleNamespace
 
+import pytest
 from tests.core.rebalancing.moves import SLOT
 from tests.core.replacing import FAST
 from tests.core.transcript import Scene

@@ -38,7 +38,7 @@ from ringwise.core.data.merging.register import NO_BALLOT, ballot_of, node_in, s
 from ringwise.core.hybrid_clock import stamp_at
 from ringwise.core.leases.granter import Reservations
 from ringwise.core.peers import messages
-from ringwise.core.peers.chunks import Chunk, Row, decode_chunk, encode_chunk, rkeys_in
+from ringwise.core.peers.chunks import Chunk, Row, decode_chunk, encode_chunk, has_several_rows, rkeys_in
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import (
     AcceptStep,
@@ -155,6 +155,7 @@ class StepAcceptor(NodeProtocol):
         # Transactions check groups since these times, the oldest first. No group that was used since is forgotten.
         self.checks: dict[object, float] = {}
         reservations.open_groups = _AllNames()  # until the rows are loaded
+        shared.pending_rows.begin_loading()
         reservations.votes = self
         self.to_check: deque[GroupVotes] = deque()  # each of them once, unless it is being checked (recovery.py)
         self.got_groups = Signal()  # after it had none
@@ -402,6 +403,8 @@ class StepAcceptor(NodeProtocol):
                 group.epoch, group.since_ms = epoch, self._now.now_ms
             group.accepted, group.changes = ballot, changes
             self.pending[group.lane] = group
+            if has_several_rows(changes):
+                self._pending_groups[group.lane] = changes
             if self.phantoms.watches:
                 self.phantoms.note(rkeys_in(changes))
         assert group.settled <= group.accepted <= group.promised, "it accepts only what it has promised"
@@ -564,6 +567,8 @@ class StepAcceptor(NodeProtocol):
         if ballot >= group.accepted:
             group.accepted, group.changes, group.is_row_old = ballot, b"", bool(group.row)
             self.pending.pop(group.lane, None)
+            if group.lane in self._pending_groups:
+                self._shared.pending_rows.settle(group.lane)
 
     def _end_step(self, group: GroupVotes) -> None:
         """No step is open in this lane any more. HOT"""
@@ -581,7 +586,7 @@ class StepAcceptor(NodeProtocol):
             self._log(group)
 
     def forget(self, group: GroupVotes) -> None:
-        for each in (self.groups, self.logged_ms, self.pending):
+        for each in (self.groups, self.logged_ms, self.pending, self._pending_groups):
             each.pop(group.lane, None)
         self._end_step(group)
         self._floor = max(self._floor, group.promised)
@@ -662,6 +667,7 @@ class StepAcceptor(NodeProtocol):
                 self._guard(group, marked)
         self._open.update(group.name for group in self.groups.values() if group.is_open)
         self.reservations.open_groups = self._open
+        self._shared.pending_rows.end_loading()
         early, self._early = self._early or [], None
         for then in early:
             then()
@@ -678,5 +684,6 @@ class StepAcceptor(NodeProtocol):
             group.settled = stored.ballot
             return
         self.pending[lane], self.logged_ms[lane] = group, -inf
+        self._pending_groups[lane] = stored.changes
         if node_in(stored.ballot) == self._peers.me:
             self._dots.renew(self._rng.randbytes(4))  # V2: after a clean stop, it would issue these dots again

@@ -78,6 +78,11 @@ def decode_chunk(chunk: bytes) -> Chunk:
     return columns
 
 
+def has_several_rows(chunk: bytes) -> bool:
+    """Looks only at the header of its first column, which is a msgpack array. HOT"""
+    return chunk[1] > 0x91
+
+
 def rkeys_in(chunk: bytes) -> list[bytes]:
     """Without a copy of its records."""
     return _names_decoder.decode(chunk).rkeys

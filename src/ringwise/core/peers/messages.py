@@ -108,6 +108,7 @@ class WriteReply(Answer, frozen=True, tag=3):
     contested: list[int] = []  # positions of `higher` whose key is reserved there, or whose write is replaced
     holders: list[NodeId] = []  # of their keys; b"": the write is replaced, or a step that has read it is proposed
     hidden: list[tuple[int, bytes]] = []  # (position, a SET that came while its key was reserved, and does not show)
+    pending: list[int] = []  # This is as in a ReadReply, and only for plain SETs.
 
 
 class RelayWrite(Write, frozen=True, tag=28):
@@ -147,6 +148,7 @@ class ReadReply(Answer, frozen=True, tag=5):
     differing: list[tuple[int, bytes]]
     refused: list[tuple[int, int]]
     hinted: list[NodeId] = []  # for a single key with an empty digest: the owners for which it has a hint (R4)
+    pending: list[int] = []  # A transaction may have changed the keys at these positions (R21).
 
 
 class ForwardedWrite(msgspec.Struct, array_like=True, frozen=True, tag=1):
@@ -645,6 +647,7 @@ class UnlockGroups(_Message, frozen=True, tag=103):
     ballot: bytes
     names: list[bytes]
     is_settled: bool  # a majority has stored their intents, or these will never commit
+    may_lack: bool = True  # They have committed, and the receiver may not have stored them yet (R21).
 
 
 class StepVotes(Answer, frozen=True, tag=99):

@@ -14,6 +14,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Sequence
 from functools import partial
+from itertools import compress, count
 from operator import itemgetter
 from typing import Any, Protocol
 
@@ -139,6 +140,8 @@ class Replica(NodeProtocol):
             others = self._journal.store_chunk(chunk, message.chunk)
             if not others:
                 reply = WriteReply(message.id, [], [], [], self._reservations.term if self._reserved else 0)
+                if self._pending_groups and type(message) is messages.Sets:
+                    reply.pending.extend(self._pending_among(rkeys))
                 (self._replies_to(message) if type(message) in _OF_LINEARIZABLE else self.replies).append((link, reply))
                 self._turn.asked |= turn_end.ACKNOWLEDGEMENTS
                 return
@@ -164,6 +167,8 @@ class Replica(NodeProtocol):
     def _write_each(self, link: Link, message: Write, chunk: Chunk, positions: list[int]) -> None:
         """Writes the records at these positions one by one. The others of the frame are in the memtable already."""
         reply = WriteReply(message.id, [], [], [], self._reservations.term if self._reserved else 0)
+        if self._pending_groups and type(message) is messages.Sets:
+            reply.pending.extend(self._pending_among(chunk.rkeys))
         unanswered = {at for at in positions if not self._write_one(link, message, chunk, at, reply)}
         reply.positions.extend(at for at in range(len(chunk.slots)) if unanswered and at not in unanswered)
         if reply.positions or reply.refused or not unanswered:
@@ -419,6 +424,8 @@ class Replica(NodeProtocol):
         """The old record is in memory now. Meanwhile, the log may have failed, or the slot or the bucket may have changed."""
         if self._write_one(link, message, chunk, position, self._late_write(link, message), fetches):
             self._written(link, message, position)
+            if self._pending_groups and type(message) is messages.Sets and self._pending_among([chunk.rkeys[position]]):
+                self._late_write(link, message).pending.append(position)
 
     def _refusal(self, message: Write) -> int:
         """The reason why nothing of this frame may be applied, or 0."""
@@ -471,9 +478,10 @@ class Replica(NodeProtocol):
             if message.epoch < self._topology.changed_max
             else []
         )
+        pending = self._pending_among(message.rkeys) if self._pending_groups else []
         if not cold and not stale and size <= self._config.frame_bytes_max:
             hinted = self._hints.hints_of(message.rkeys[0]) if message.digests == [b""] else []
-            self._reply(link, ReadReply(message.id, [], differing, [], hinted), message.synced)
+            self._reply(link, ReadReply(message.id, [], differing, [], hinted, pending), message.synced)
             return
         for position in cold:
             if position not in stale:
@@ -487,7 +495,10 @@ class Replica(NodeProtocol):
         unanswered = {*cold, *stale}
         positions = [position for position in range(len(message.slots)) if position not in unanswered]
         refused = [(position, messages.STALE) for position in stale]
-        self._reply_in_frames(link, ReadReply(message.id, positions, differing, refused), message.synced)
+        self._reply_in_frames(link, ReadReply(message.id, positions, differing, refused, [], pending), message.synced)
+
+    def _pending_among(self, rkeys: Sequence[bytes]) -> list[int]:
+        return [*compress(count(), map(self._shared.pending_rows.has, rkeys))]
 
     def _reply(self, link: Link, reply: ReadReply, synced: bool) -> None:
         """Only a reply with `synced` values has to wait for the disk."""
@@ -500,7 +511,7 @@ class Replica(NodeProtocol):
     def _reply_in_frames(self, link: Link, reply: ReadReply, synced: bool) -> None:
         """Sends a reply in as many frames as it takes (B3)."""
         records = dict(reply.differing)
-        part = ReadReply(reply.id, [], [], reply.refused)
+        part = ReadReply(reply.id, [], [], reply.refused, [], reply.pending)
         size = 0
         for position in reply.positions:
             part.positions.append(position)
@@ -509,7 +520,7 @@ class Replica(NodeProtocol):
                 size += size_of(records[position])
                 if size > self._config.frame_bytes_max:
                     self._reply(link, part, synced)
-                    part, size = ReadReply(reply.id, [], [], []), 0
+                    part, size = ReadReply(reply.id, [], [], [], [], reply.pending), 0
         if part.positions or part.refused:
             self._reply(link, part, synced)
 
@@ -523,6 +534,7 @@ class Replica(NodeProtocol):
         record = self._store.find(slot, rkey)
         assert record is not None
         differences: list[bytes | None] = []
+        pending = [position] if self._pending_groups and self._pending_among([rkey]) else []
 
         def compare() -> None:
             differences.append(_difference(record, digest))
@@ -531,6 +543,7 @@ class Replica(NodeProtocol):
             if fault is None:
                 late = self._late_read(link, request_id, synced)
                 late.positions.append(position)
+                late.pending.extend(pending)
                 late.differing.extend((position, each) for each in differences if each is not None)
             else:  # B1: the record that takes its place may have later writes
                 self._refuse_read(link, request_id, synced, position, fault.failure)

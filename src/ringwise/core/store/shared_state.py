@@ -27,6 +27,7 @@ from ringwise.core.store.journal import Journal
 from ringwise.core.store.late_writes import LateWrites
 from ringwise.core.store.locked_groups import LockedGroups
 from ringwise.core.store.long_steps import LongSteps
+from ringwise.core.store.pending_rows import PendingRows
 from ringwise.core.store.proposals import Proposals
 from ringwise.core.store.record_loader import RecordLoader
 from ringwise.core.store.synced_log import SyncedLog
@@ -63,6 +64,7 @@ class SharedState:
         self.expiry_search = ExpirySearch(self.store, self.topology, self.peers.timers)
         self.late_writes = LateWrites(self.store, self.journal, self.dots, self.synced_log)
         self.long_steps = LongSteps(self.slices, self.peers, self.topology, self.config)
+        self.pending_rows = PendingRows(self.store, self.peers.timers, self.config.request_timeout_ms)
         self.locked = LockedGroups(self.long_steps)
         self.fibers, self.slices.in_worker = Fibers(), self.loader.read_pages
         self.requests = 0  # grows while this node serves clients, or their coordinators
@@ -82,7 +84,7 @@ class NodeProtocol:
     # Python finds the attributes of an object more slowly if more than 30 of them are not in slots.
     __slots__ = (
         "_buckets", "_clock", "_conditions", "_config", "_dots", "_journal", "_live", "_loader", "_locked", "_long_steps",
-        "_now", "_peers", "_rng", "_shared", "_store", "_timers", "_topology", "_turn",
+        "_now", "_peers", "_pending_groups", "_rng", "_shared", "_store", "_timers", "_topology", "_turn",
     )  # fmt: skip
 
     def __init__(self, shared: SharedState) -> None:
@@ -102,6 +104,7 @@ class NodeProtocol:
         self._journal = shared.journal
         self._loader = shared.loader
         self._locked = shared.locked
+        self._pending_groups = shared.pending_rows.groups
         self._long_steps = shared.long_steps
 
     def _refuse_epoch(self, epoch: int) -> int:

@@ -95,6 +95,8 @@ class Voter(NodeProtocol):
         for name in message.names:
             if message.is_settled and (votes := acceptor.groups.get(name)) is not None and votes.asked == ballot:
                 if votes.accepted == ballot:
+                    if not message.may_lack:
+                        self._pending_groups.pop(name, None)
                     acceptor.settle(name, votes.slot, votes.scope, ballot)
                 else:
                     acceptor.withdraw(name, ballot)
@@ -102,8 +104,13 @@ class Voter(NodeProtocol):
                 del grip.names[name]
                 self._reservations.unlock(grip, name)
 
-    def keep_busy(self, grips: Sequence[Grip]) -> None:
-        """Stops the deadlines of the steps that wait for these groups, until the next renewal (B6)."""
+    def renew(self, grips: Sequence[Grip]) -> None:
+        """The steps that wait for these groups have no deadline until the next renewal (B6). The first group of each may have
+        only a promise, which must not count as abandoned."""
+        for grip in grips:
+            grip.renewed_ms = self._now.now_ms
+            if grip.names and self._acceptor.has_promised(first := next(iter(grip.names)), grip.ballot):
+                self._acceptor.groups[first].used_ms = self._now.now_ms
         for slot in self._reservations.slots_awaiting({*grips}):
             self._timers.after(RENEWAL_SHARE * self._config.request_timeout_ms, self._long_steps.keep_busy(slot))
 
@@ -153,9 +160,7 @@ class Voter(NodeProtocol):
                 self._acceptor.log_open(self.take(grip, group))
 
     def receive_renewal(self, _link: Link, message: RenewGroups) -> None:
-        for grip in (grips := [*filter(None, map(self.grips.get, message.ballots))]):
-            grip.renewed_ms = self._now.now_ms
-        self.keep_busy(grips)
+        self.renew([*filter(None, map(self.grips.get, message.ballots))])
 
     def receive_unlock(self, _link: Link, message: UnlockGroups) -> None:
         self._loading.discard(message.ballot)

@@ -278,7 +278,7 @@ class PartVoting:
     # -- the lease
 
     def renew(self) -> None:
-        self._voter.keep_busy([each.grip for each in self.frames])
+        self._voter.renew([each.grip for each in self.frames])
         for voter in sorted({voter for each in self.frames for voter in each.voters}):
             self._tell(voter, RenewGroups([each.grip.ballot for each in self.frames if voter in each.voters]))
 
@@ -287,22 +287,23 @@ class PartVoting:
         shared, ended = self._shared, 0
         while self.frames and ended < KEYS_AT_ONCE:
             frame = self.frames.pop()
-            ended += len(frame.groups)
+            ended, may_lack = ended + len(frame.groups), False
             for group in frame.groups:
                 for each in group.changes:
-                    if not each.is_stored:
+                    if each.is_stored:
+                        may_lack = may_lack or not each.stored_at
+                    else:
                         withdraw(shared.proposals, each.rkey, each.after)
                         if not is_settled:  # V2: another holder may still store these dots.
                             shared.dots.retire(each.after)
-            self.let_go(frame, [*frame.grip.names], is_settled)
+            self.let_go(frame, [*frame.grip.names], is_settled, may_lack)
         if self.frames:
             shared.peers.timers.after(0, partial(self.end, is_settled))
 
-    def let_go(self, frame: Frame, names: list[bytes], is_settled: bool) -> None:
-        message = UnlockGroups(frame.grip.ballot, names, is_settled)
+    def let_go(self, frame: Frame, names: list[bytes], is_settled: bool, may_lack: bool = False) -> None:
         for voter in frame.voters:
-            self._tell(voter, message)
-        self._voter.let_go(frame.grip, message)
+            self._tell(voter, UnlockGroups(frame.grip.ballot, names, is_settled, may_lack))
+        self._voter.let_go(frame.grip, UnlockGroups(frame.grip.ballot, names, is_settled, may_lack=False))
 
     def _tell(self, voter: NodeId, message: RenewGroups | UnlockGroups) -> None:
         if (link := self._shared.peers.links.get(voter)) is not None:

@@ -96,7 +96,7 @@ class ReadBatch(QuorumBatch[ReadRequest], kw_only=True):
             else:
                 self.about[position].append(about)
         readers = self.sinks[position]
-        if not isinstance(readers, FanOut):
+        if type(readers) is not FanOut:
             readers = self.sinks[position] = FanOut(readers, self.indexes[position])
         readers.add(sink, index)
         return True

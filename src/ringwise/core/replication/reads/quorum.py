@@ -36,6 +36,7 @@ from ringwise.core.peers.messages import NodeId, ReadReply, encode
 from ringwise.core.peers.topology_sync import sync_topology
 from ringwise.core.replication.reads.at_owner import ReadsAtOwner
 from ringwise.core.replication.reads.batch import ReadBatch, ReadRequest
+from ringwise.core.replication.reads.pending import PendingReads
 from ringwise.core.replication.reads.read_repair import ReadAgain, ReadRepair
 from ringwise.core.replication.routes import ByConsensus
 from ringwise.core.sink import MEMBERS
@@ -59,9 +60,10 @@ class ReadQuorum(NodeProtocol):
         catch_up: CatchUp,
         at_owner: ReadsAtOwner,
         read_again: ReadAgain,
+        pending: PendingReads,
     ) -> None:
         super().__init__(shared)
-        self._at_owner = at_owner
+        self._at_owner, self._pending = at_owner, pending
         self._fallbacks = fallbacks
         self._catch_up = catch_up
         self.repair = ReadRepair(shared, linearizable, catch_up, read_again)
@@ -247,6 +249,9 @@ class ReadQuorum(NodeProtocol):
     def receive(self, request: ReadRequest, link: Link, message: ReadReply) -> None:
         """A node has answered, for all reads of a request or for some. HOT"""
         batch, asked = request.batch, request.positions
+        if message.pending:
+            for at in message.pending:
+                self._pending.take_over(batch, asked[at])
         if len(asked) < batch.tally.count and (message.positions or message.differing or message.refused):
             message = ReadReply(  # with the positions in the batch
                 message.id,

@@ -29,6 +29,7 @@ from ringwise.core.replication.batch_groups import HEALTHY, BatchGroups
 from ringwise.core.replication.forwarding import Forwarding
 from ringwise.core.replication.reads.at_owner import ReadsAtOwner
 from ringwise.core.replication.reads.batch import About, ReadBatch
+from ringwise.core.replication.reads.pending import PendingReads
 from ringwise.core.replication.reads.quorum import ReadQuorum
 from ringwise.core.replication.routes import ByConsensus
 from ringwise.core.sink import OWN_COPY, Sink
@@ -61,7 +62,10 @@ class ReadCoordinator(NodeProtocol):
         self._writing = linearizable.writing
         self._fallbacks = fallbacks
         self.at_owner = ReadsAtOwner(shared, forwarding)
-        self.quorum = ReadQuorum(shared, linearizable, fallbacks, catch_up, self.at_owner, self._read_again)
+        self._pending = PendingReads(linearizable, self.get)
+        self.quorum = ReadQuorum(
+            shared, linearizable, fallbacks, catch_up, self.at_owner, self._read_again, self._pending
+        )
         self._remote_collections = self.quorum.repair.remote_collections
         self._home = self._buckets.home
         self._owner_set = self._topology.owner_set
@@ -128,6 +132,13 @@ class ReadCoordinator(NodeProtocol):
                 if not batch.owned:
                     sink.found_linearizable(index)
                 self._linearizable.read(key, sink, index, bucket, about, ordered=ordered)
+                return
+            if (
+                self._pending_groups
+                and not raw
+                and self._shared.pending_rows.has(rkey)
+                and self._pending.delays(batch, key, sink, index, about)
+            ):
                 return
             if not batch.owned:
                 record = b"" if is_partial(record) else record  # V3: changes alone are no copy

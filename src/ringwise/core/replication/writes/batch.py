@@ -101,6 +101,7 @@ class WriteBatch(QuorumBatch[WriteRequest]):
     contested: tuple[tuple[int, bool], ...] = ()
     # Acknowledgements with such stamps that do not count yet, each with the positions of these writes.
     objections: tuple[tuple[WriteRequest, WriteReply, list[int]], ...] = ()
+    behind_pending: frozenset[int] = frozenset()  # These SETs have met the changes of a transaction (R21).
     # Set when the batch is sent:
     counter: AnswerCounter = LATER
     chunk: bytes = LATER

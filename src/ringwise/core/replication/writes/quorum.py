@@ -11,19 +11,22 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Container, Sequence
+from itertools import compress, count
 
 from ringwise.core import turn_end
 from ringwise.core.cluster.quorum import LOST, Replicas
+from ringwise.core.consistency import STRONG
 from ringwise.core.data.collections.collection_sync import is_stub
 from ringwise.core.data.collections.indexed_collection import IndexedCollection
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import BUCKET_NUMBER_BYTES, key_of
 from ringwise.core.data.merging import versions
 from ringwise.core.data.strings.large_string import LargeString
-from ringwise.core.errors import UnknownOutcome
+from ringwise.core.errors import UnknownOutcome, as_unknown
 from ringwise.core.handoff.fallbacks import Fallbacks
 from ringwise.core.handoff.hints import HintedHandoff
 from ringwise.core.leases.granter import Reservations
+from ringwise.core.operations.table import READ_LATEST, Step
 from ringwise.core.peers import messages
 from ringwise.core.peers.batch import AWAITS_LOG, picker
 from ringwise.core.peers.chunks import encode_chunk, encode_offers, encode_rows
@@ -35,6 +38,7 @@ from ringwise.core.replication.routes import ByConsensus
 from ringwise.core.replication.writes.batch import WriteBatch, WriteBatches, WriteRequest
 from ringwise.core.replication.writes.relay import RelaySender
 from ringwise.core.replication.writes.shadowed import ShadowedWrites
+from ringwise.core.sink import Then
 from ringwise.core.store.proposals import has_found
 from ringwise.core.store.shared_state import NodeProtocol, SharedState
 from ringwise.wire.frame import Frame
@@ -97,6 +101,8 @@ class WriteQuorum(NodeProtocol):
                 self._journal.log_staged(batch.chunk)
             (self.unsynced if batch.is_synced else self.unlogged).append(batch)
             self._turn.asked |= turn_end.ACKNOWLEDGEMENTS
+        if self._pending_groups and batch.blind and not batch.sloppy:
+            batch.behind_pending = frozenset(compress(count(), map(self._shared.pending_rows.has, batch.rkeys)))
         batch.place = self._me
         by_owner = batch.by_owner()
         # A node that was an owner when it made the write is no fallback node at levels that count owners only. It has no vote.
@@ -269,6 +275,8 @@ class WriteQuorum(NodeProtocol):
         fresh = request.count_answer(self._peers, reply.positions and request.in_batch(reply.positions))
         for at, record in reply.hidden:
             batch.sinks[request.positions[at]].hides(record, batch.records[request.positions[at]])
+        if reply.pending and not batch.sloppy:
+            batch.behind_pending = batch.behind_pending.union(request.in_batch(reply.pending))
         if request.stands_for:
             batch.by_fallback = batch.by_fallback.union(fresh)
         elif reply.term and not (batch.blind or batch.is_repair):
@@ -412,8 +420,21 @@ class WriteQuorum(NodeProtocol):
             self._shadowed_writes.remember_local(batch, reached)
         if batch.below_majority or batch.greater_stamps:
             reached = self._shadowed_writes.complete(batch, reached)
+        if batch.behind_pending and not (batch.below_majority or batch.replicas.distant):
+            reached = [i for i in reached if not (i in batch.behind_pending and self._answers_later(batch, i))]
         for i in reached:
             sinks[i].stored(indexes[i], records[i])
+
+    def _answers_later(self, batch: WriteBatch, position: int) -> bool:
+        """R21: the SET counts as later than that transaction, so its client has to find all of it afterwards."""
+        rkey, sink, index = batch.rkeys[position], batch.sinks[position], batch.indexes[position]
+        if (bucket := self._buckets.get(int.from_bytes(rkey[:BUCKET_NUMBER_BYTES]))) is None:
+            return False
+        then = Then(
+            lambda _: sink.stored(index, batch.records[position]), lambda error: sink.failed(index, as_unknown(error))
+        )
+        self._linearizable.run(key_of(rkey), Step(READ_LATEST), STRONG, then, 0, bucket)
+        return True
 
     # -- writes that do not reach their level
 
