@@ -26,7 +26,7 @@ def forward_with_receipts(monkeypatch):
         repeated.update([self] if self._repeats else ())
 
     monkeypatch.setattr(Forwarding, "send_step", send_as_consumer)
-    monkeypatch.setattr(Call, "may_carry_job", lambda _: True)
+    monkeypatch.setattr(Call, "wants_receipt", lambda _: True)
     monkeypatch.setattr(races.Races, "_plan", plan_elsewhere)
     monkeypatch.setattr(receipts._Forwarded, "failed", note_failure)
     return repeated

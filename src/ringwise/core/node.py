@@ -248,7 +248,9 @@ class Node:
         Watcher(shared, step_acceptor, parts)
         self.lock_manager = LockManager(shared, self.updates, reservations)
         locking = Locking(shared, self.lock_manager)
-        self.transactions = Transactions(shared, self.routes, self.participant, parts, locking, step_acceptor.after_log)
+        self.transactions = Transactions(
+            shared, forming, self.routes, self.participant, parts, locking, step_acceptor.after_log
+        )
         self.group_parts = GroupParts(shared, self.routes, self.updates, parts, runner_for)
         self.transactions.during_upgrade = GroupByGroup
         self.kept_replies = KeptReplies(peers, config.request_timeout_ms, started_ms)

@@ -26,8 +26,8 @@ class Sink:
         """Whether it reports to another node, which chooses the next owner if this one cannot run the operation."""
         return False
 
-    def may_carry_job(self) -> bool:
-        """Whether task queues use such a command to move a job, which an unknown outcome would lose (R19)."""
+    def wants_receipt(self) -> bool:
+        """Whether its client has to learn the outcome of a forwarded step, even if that decides nothing (R19)."""
         return False
 
     def hold_back_others(self) -> None:

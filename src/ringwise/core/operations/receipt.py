@@ -19,7 +19,7 @@ from ringwise.core.operations.group import Drafts, OutOfReach, WideStep
 from ringwise.core.operations.table import BUNDLE, COMMANDS, Arguments, LabelledStep, Step, for_sender
 
 WITH_RECEIPT = "with_receipt"  # the name under which such a step is forwarded
-REPLY_BYTES_MAX = 1024 * 1024  # in a receipt
+REPLY_BYTES_MAX = 40 * 1024 * 1024  # A receipt has room for all replies of a transaction, with their framing.
 EMPTIED = "the bucket was emptied meanwhile, nothing was done; try again"
 
 

@@ -103,7 +103,7 @@ class Receipts(NodeProtocol):
 
     def _is_wanted(self, key: bytes, step: Step, level: Level, sink: Sink, bucket: Bucket) -> bool:
         """If an owner forwards for the sake of key events, that must not cost its clients an outcome (R13). HOT"""
-        if step.decides or level.linearizable or (bucket.number in self.queues and sink.may_carry_job()):
+        if step.decides or level.linearizable or sink.wants_receipt():
             return True
         return bucket.has_events and self._peers.me in self._topology.serving[bucket.slot_of(key)]
 

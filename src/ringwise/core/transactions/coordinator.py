@@ -21,8 +21,9 @@ from msgspec import msgpack
 
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.formats import Format
+from ringwise.core.cluster.forming import Forming
 from ringwise.core.consensus.intents import Intent, Placement
-from ringwise.core.consistency import EACH, MAJORITY, Level
+from ringwise.core.consistency import EACH, MAJORITY, STRONG, Level, covering
 from ringwise.core.errors import (
     WHOLE_OR_NOT,
     Busy,
@@ -39,6 +40,7 @@ from ringwise.core.operations.internal_keys import decision_key
 from ringwise.core.peers.messages import ABORT, ORDER, RELEASE, NodeId, PartReply, PartRequest
 from ringwise.core.replication.forwarding import OWNER_TROUBLE
 from ringwise.core.replication.routes import Routes
+from ringwise.core.sink import Then
 from ringwise.core.store.shared_state import NodeProtocol, SharedState
 from ringwise.core.transactions.batches import StepBatches
 from ringwise.core.transactions.contended import ContendedGroups
@@ -97,6 +99,7 @@ class Transactions(NodeProtocol):
     def __init__(
         self,
         shared: SharedState,
+        forming: Forming,
         routes: Routes,
         participant: Participant,
         requests: PartRequests,
@@ -105,9 +108,16 @@ class Transactions(NodeProtocol):
     ) -> None:
         super().__init__(shared)
         self.routes, self.participant, self.requests, self.locking = routes, participant, requests, locking
+        self._forming = forming
         self.batches, self.contended = StepBatches(after_turn), ContendedGroups(self._now)
 
     def attempt(self, bucket: Bucket, level: Level, lessons: Lessons) -> Attempt:
+        """Waits until the cluster has formed, or raises a Failure."""
+        if self._forming.holds_writes:
+            wait(lambda then: self._forming.wait(then, Then(then, then), 0))
+        self._topology.check_member(self._peers.me)
+        bucket.check()
+        level = covering((level, STRONG), len(self._topology.owners[bucket.slots[0]]), self._topology.spans_datacenters)
         kind = Attempt if self._topology.allows(Format.PARTS_BY_HOLDER) else self.during_upgrade
         return kind(self._shared, self, bucket, level, lessons)
 

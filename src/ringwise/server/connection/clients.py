@@ -525,7 +525,7 @@ class Clients:
     calls: defaultdict[str, int] = field(default_factory=lambda: defaultdict(int))  # that the table has run, by name
     hits: int = 0  # keys that other reading commands have found
     misses: int = 0
-    transactions_in_parts: int = 0  # on one group, and yet no step
+    transactions_in_parts: int = 0  # So many MULTIs have run in pieces.
     errors: Errors = field(default_factory=Errors)
     durations: Durations = field(default_factory=Durations)
     info_cache: InfoCache = field(default_factory=InfoCache)
@@ -548,10 +548,10 @@ class Clients:
         """Whether a new client is the default user at once."""
         return (self.passwords is None or self.admits_all) and default_rights(node.topology.document).is_open
 
-    def note_parts(self, address: str, linearizable_keys: int = 0) -> None:
-        """The commands of one group in a MULTI are not one step."""
+    def note_cut(self, address: str, reason: str) -> None:
+        """A MULTI runs in pieces."""
         self.transactions_in_parts += 1
-        self.warn_of_parts(client=address, linearizable_keys=linearizable_keys)
+        self.warn_of_parts(client=address, reason=reason)
 
     def map_of(self, node: Node) -> ClusterMap:
         """The present map for clients in cluster mode; raises NotReady."""

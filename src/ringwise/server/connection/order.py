@@ -5,6 +5,7 @@ A command waits only if it could overtake an earlier one:
 * B1: it writes a key with an unanswered read, which it could pass by way of a third node.
 * B2: one of its keys has an unfinished step or plan, or an earlier command holds back all others.
 * It is a *barrier*, such as WAIT or PUBLISH, and waits until everything before it is answered.
+* It hands work over, or deletes a key, and certain earlier writes are unanswered (waves.py).
 """
 
 from __future__ import annotations
@@ -34,8 +35,6 @@ class Row(Protocol):
 
 class Order:
     """The plain GET and SET of a session use `reading` directly."""
-
-    is_of_long_multi = False  # it goes without receipts, so that bulk loads keep their speed (R19)
 
     def __init__(self) -> None:
         self.reading: dict[bytes, Batch] = {}  # by key: the last batch that reads it
@@ -72,22 +71,3 @@ class Order:
     def forget_sent(self) -> None:
         for key in [key for key, batch in self.reading.items() if not batch.replies]:
             del self.reading[key]
-
-
-def runs_alone(command: Row | None) -> bool:
-    """In a MULTI, it waits for all earlier commands, those before the MULTI included, and all later ones wait for it."""
-    return command is not None and (command.barrier or command.is_script)
-
-
-class TransactionOrder(Order):
-    """Of the commands of a MULTI that is no step."""
-
-    _last_runs_alone = False
-
-    def admits(self, command: Row, line: Request, batch: Batch, is_first: bool) -> bool:
-        if is_first:
-            self.reading.clear()
-        elif self._last_runs_alone or runs_alone(command) or self.follows_update(command, line):
-            return False
-        self._last_runs_alone = runs_alone(command)
-        return super().admits(command, line, batch, is_first)

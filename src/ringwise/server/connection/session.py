@@ -25,8 +25,9 @@ from ringwise.server.commands.admin.audit import without_secrets
 from ringwise.server.commands.admin.monitor import show_to_monitors
 from ringwise.server.connection.clients import Client, Clients
 from ringwise.server.connection.command_queue import CommandQueue
-from ringwise.server.connection.order import ALL_KEYS, runs_alone
+from ringwise.server.connection.order import ALL_KEYS
 from ringwise.server.connection.reply_batch import Pushes, ReplyBatch, Unheard
+from ringwise.server.connection.waves import HANDS_OVER, Waves
 from ringwise.server.errors import printable
 from ringwise.server.execute.call import Command, CommandTable
 from ringwise.server.execute.group_read import read_as_step, reads_here
@@ -48,6 +49,7 @@ WINDOW_UNAUTHENTICATED = -1
 # Before AUTH a client may use no more of the node's memory. Its first bytes contain AUTH, and it is not read while that is
 # checked.
 UNAUTHENTICATED_BYTES_MAX = 64 * 1024
+CLOSED_LOOK_MS = 5  # So often a closed connection looks whether its next wave may begin.
 BLOCKED_BYTES_MAX = 64 * 1024  # are read behind a blocked command, so that the node notices if its client leaves
 ARGUMENT_SHOWN = 256  # bytes, of the first argument of the last command: longer ones would fill the memory
 NOAUTH = "NOAUTH Authentication required."
@@ -120,6 +122,7 @@ class Session(Client):
         "_unshared",
         "_updating",
         "_value_max",
+        "_waves",
         "_window",
         "_write",
         "blocked",
@@ -180,6 +183,7 @@ class Session(Client):
         self._batches: deque[ReplyBatch] = deque()
         self._open = 0  # slots in batches
         self._reading, self._updating = self.order.reading, self.order.updating
+        self._waves = Waves(table.role_in)
         self._backlog: deque[Request] = deque()
         self._client_is_slow = False  # it does not read its replies
         self._is_reading = True
@@ -349,6 +353,8 @@ class Session(Client):
             data = b"" if self._is_amid_reply else self._ready_prefix()
             if self._deferred or self._large:
                 self.in_next_turn(self._run_deferred)
+            if self._waves.waiting:
+                self._later(self._next_wave)
         if data:
             self._write(data)
         if self._backlog:
@@ -437,6 +443,8 @@ class Session(Client):
         self.is_dirty = True  # never again in node.dirty
         if self.blocked is not None:
             self.blocked.end()
+        if self._waves.waiting:
+            self._later(self._next_wave)
 
     # The path of a batch.
 
@@ -513,9 +521,8 @@ class Session(Client):
     def _look_up(self, requests: list[Request], batch: ReplyBatch, index: int) -> bool:
         """Runs a command by the table, unless it has to wait. Returns whether the next one may run. HOT"""
         line, table = requests[index], self._table
-        if (index or self._batches[0] is not batch or line[0] not in table.writes) and not self._admits(
-            requests, batch, index
-        ):
+        follows = index or self._batches[0] is not batch
+        if (follows or line[0] not in table.writes) and not self._admits(requests, batch, index):
             return self._put_back(requests, batch, index)
         has_next = index + 1 < len(requests)
         if self._unshared:
@@ -526,10 +533,14 @@ class Session(Client):
             and (step := shared_step(self, table, requests, index))
             and (not step.crosses or self._is_answered_before(requests, batch, index))
         ):
+            if follows and self._must_wait(step.role, batch, index):
+                return self._put_back(requests, batch, index)
             self._put_back(requests, batch, index)
             self._updating.add(ALL_KEYS)
             step.begin(partial(self._end_shared, step, batch.began_ms))
             return False
+        if follows and self._must_wait(role := table.role_in(line), batch, index):
+            return self._put_back(requests, batch, index + self._joins_wave(role, line, batch, index))
         table.run(self, line, self.level, batch, index, self.order)
         if has_next and (
             self._updating
@@ -540,6 +551,41 @@ class Session(Client):
         ):
             return self._put_back(requests, batch, index + 1)
         return True
+
+    def _must_wait(self, role: int, batch: ReplyBatch, index: int) -> bool:
+        """In a grouped bucket, all writes keep their order anyway."""
+        return (
+            role >= HANDS_OVER
+            and not self.node.bucket.grouped
+            and self._waves.must_wait(role, self._batches, batch, index)
+        )
+
+    def _joins_wave(self, role: int, line: Request, batch: ReplyBatch, index: int) -> bool:
+        """A command on several keys may become a transaction that holds back all others. So it stays in the backlog."""
+        command, inner = self._table.innermost(line)
+        if command is None or len(keys := command.keys_of(inner)) != 1:
+            return False
+
+        def start() -> None:
+            self._updating.discard(keys[0])
+            self._table.run(self, line, self.level, batch, index, self.order)
+
+        self._updating.add(keys[0])
+        self._waves.add(role, start)
+        return True
+
+    def _next_wave(self) -> None:
+        """Its commands have left the backlog, so they run even if the client has gone."""
+        self._waves.go_on()
+        if self.gone and self._waves.waiting:
+            self.node.after(CLOSED_LOOK_MS, self._next_wave)
+
+    def _follows_update(self, request: Request) -> bool:
+        """A command without keys may change the meaning of one that waits for its wave, and a script may use any key."""
+        command, line = self._table.innermost(request)
+        if self._waves.waiting and (command is None or command.is_script or not command.keys_of(line)):
+            return True
+        return self.order.follows_update(command, line)
 
     def _end_shared(self, step: SharedStep, began_ms: float, replies: list[bytes] | None) -> None:
         """Its commands have stayed at the head of the backlog."""
@@ -595,7 +641,7 @@ class Session(Client):
         table, follows_others = self._table, None in batch.replies[:start]
         follows_others |= len(self._batches) > 1 and not self._is_answered_before(requests, batch, 0)
         for index, arguments in enumerate(requests[start:], start):
-            if follows_others and runs_alone(table.innermost(arguments)[0]):
+            if follows_others and arguments[0].lower() == b"exec":
                 self._put_back(requests, batch, index)
                 break
             if not queue_up(self, table, queue, arguments, batch, index):
@@ -634,7 +680,7 @@ class Session(Client):
             if room <= 0:
                 return
             if self._updating or self.unanswered:
-                if self._updating and self.order.follows_update(*self._table.innermost(backlog[0])):
+                if self._updating and self._follows_update(backlog[0]):
                     return
                 room = 1
             before = len(backlog)

@@ -17,7 +17,7 @@ from heapq import nsmallest
 from itertools import chain, islice, repeat
 from math import inf
 
-from ringwise.core.consistency import QUORUM, STRONG, covering, without_fallbacks
+from ringwise.core.consistency import QUORUM, without_fallbacks
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.errors import WHOLE_OR_NOT, Busy, Failure, OverLimit, TooLate, UnknownOutcome
 from ringwise.core.fibers import Future, wait
@@ -188,8 +188,7 @@ class _Transaction:
 
     def _try_until_committed(self) -> list[Result]:
         node, failed, until_ms = self._node, 0, inf
-        owners = node.topology.owners[node.bucket.slots[0]]
-        level = covering((self._members[0].step.level, STRONG), len(owners), node.topology.spans_datacenters)
+        level = self._members[0].step.level
         while True:
             if self._exclusions.are_wanted:
                 self._batch.close()

@@ -70,8 +70,8 @@ class _Try(Call):
         """It has an order of its own only because its command holds back the connection."""
         return False
 
-    def may_carry_job(self) -> bool:
-        return self.batch.takes or super().may_carry_job()
+    def wants_receipt(self) -> bool:
+        return self.batch.takes or super().wants_receipt()
 
     def for_long_reply(self) -> Call:
         return self.batch.leave()

@@ -19,6 +19,7 @@ from ringwise.server.connection.admin_only import GUARDED, NOT_ADMIN, needs_admi
 from ringwise.server.connection.clients import Client
 from ringwise.server.connection.order import ALL_KEYS, Order
 from ringwise.server.connection.reply_batch import ReplyBatch
+from ringwise.server.connection.waves import role_of
 from ringwise.server.errors import CommandError, wrong_arity
 from ringwise.server.node_interface import Node
 from ringwise.wire.replies import OK, Simple, Value, encode, error
@@ -44,10 +45,11 @@ class Call(Struct, Sink, eq=False):
         """Whether it is part of a MULTI."""
         return self.order is not self.client.order
 
-    def may_carry_job(self) -> bool:
-        if self.is_queued:
-            return not self.order.is_of_long_multi
-        return self.command.name == "exec" or self.command.group == "list"
+    def wants_receipt(self) -> bool:
+        """Task queues put a job back or aside by a list command."""
+        if self.is_queued or self.command.name == "exec":
+            return True
+        return self.command.group == "list" and self.node.bucket.number in self.node.forwarding.receipts.queues
 
     def begin_update(self, keys: Sequence[bytes]) -> None:
         """B2: later commands on these keys wait until this one is answered."""
@@ -141,6 +143,7 @@ class Command:
         self.is_script = (
             self.group == "scripting"
         )  # or about scripts. One may publish, and use keys that it does not name
+        self.role = role_of(self.name, self.flags, self.group)
         self.is_on_keys = bool(self.keys[0]) and not self.subcommands
         self.least, self.most = abs(self.arity), self.arity if self.arity > 0 else 2**29  # arguments
         self.by_name = {each.name.encode(): each for each in self.subcommands}
@@ -211,6 +214,10 @@ class CommandTable:
         """The keys that a command line names; none if the command is unknown or the line makes no sense."""
         command = self.find(arguments[0])
         return command.keys_of(arguments) if command is not None else []
+
+    def role_in(self, line: Request) -> int:
+        command = self.innermost(line)[0]
+        return 0 if command is None else command.role
 
     def is_script(self, line: Request) -> bool:
         command = self.find(line[0])

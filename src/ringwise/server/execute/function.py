@@ -80,11 +80,6 @@ class Function:
     def takes_outlines(self) -> bool:
         return False
 
-    @property
-    def carries_values(self) -> bool:
-        """Whether what it writes under one key depends on what it reads under another."""
-        return False
-
     def is_long(self, line: Request) -> bool:
         """It has very many members, and needs nothing of its transaction. So it is not parsed before it runs."""
         return False

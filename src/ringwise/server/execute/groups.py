@@ -40,8 +40,11 @@ def may_cross(client: Client) -> bool:
     return not (client.node.bucket.grouped or client.on_cluster_port)
 
 
-def moves_across(call: Call, level: Level | None = None) -> bool:
-    """The same for a command that can also do without, as it has to if its client has chosen speed or availability."""
-    level = level or call.level
-    has_majority = level.read_scope != LOCAL and level.write_scope != LOCAL and 1 not in (level.r, level.w)
-    return has_majority and call.node.bucket.rules.conditions == "agreed" and may_cross(call.client)
+def has_majority(level: Level) -> bool:
+    """Returns False if the client has chosen speed or availability instead."""
+    return level.read_scope != LOCAL and level.write_scope != LOCAL and 1 not in (level.r, level.w)
+
+
+def moves_across(call: Call) -> bool:
+    """As `may_cross`, for a command that can also do without."""
+    return has_majority(call.level) and call.node.bucket.rules.conditions == "agreed" and may_cross(call.client)

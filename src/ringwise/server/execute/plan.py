@@ -150,8 +150,8 @@ class PlanView(View, Sink):
     def hold_back_others(self) -> None:
         self.call.hold_back_others()
 
-    def may_carry_job(self) -> bool:
-        return self.call.may_carry_job()
+    def wants_receipt(self) -> bool:
+        return self.call.wants_receipt()
 
     def may_hold_on(self) -> bool:
         return self.call.may_hold_on()

@@ -279,7 +279,9 @@ class PlanFunction(Function):
             is_brief = len(call.arguments) <= self.brief_arguments_max
             step = KeyStep(COMMANDS, call.arguments, view, self, values, self.decides(view, values), is_brief)
             call.begin_step(command.keys_of(call.arguments)[0], step, self.level_for(view, call.level, values), call)
-        elif (self.crosses or (view.bucket.rules.atomic and self.blind_if(*values))) and _is_across(call):
+        elif (
+            (self.crosses and may_cross(call.client)) or (view.bucket.rules.atomic and self.blind_if(*values))
+        ) and _is_across(call):
             view.start(_across)
         elif self.moves and not is_one_group(view.bucket, keys_of(call)) and moves_across(call):
             view.start(self._move_across, values)
@@ -330,10 +332,6 @@ class PlanFunction(Function):
     def reads_first(self, values: Sequence[Any]) -> bool:
         return (self.reads or self.stores) and not self.step_if(*values)
 
-    @property
-    def carries_values(self) -> bool:
-        return self.stores or self.moves or self.copies or self.crosses
-
     def is_blind(self, values: Sequence[Any]) -> bool:
         return self.blind_if(*values) and not self.step_if(*values)
 
@@ -342,7 +340,7 @@ class PlanFunction(Function):
 
 
 def _is_across(call: Call) -> bool:
-    return not is_one_group(call.node.bucket, keys_of(call)) and may_cross(call.client)
+    return not is_one_group(call.node.bucket, keys_of(call))
 
 
 def _across(view: PlanView, copies: bool = False) -> Value:
@@ -358,6 +356,9 @@ class Deletion(PlanFunction):
             call.begin_step(call.arguments[1], DELETE, call.level, call)
         else:
             super().__call__(call)
+
+    def as_shared(self, view: View) -> Request | None:
+        return view.arguments if len(view.arguments) == 2 else None
 
 
 class _Declaration:

@@ -86,6 +86,11 @@ class SharedStep(Sink):
         self._keys.update(dict.fromkeys(keys))
         return True
 
+    @property
+    def role(self) -> int:
+        """Returns that of the command which waits for most (connection/waves.py)."""
+        return max(each.role for each in self._commands)
+
     def _fits(self, key: bytes, first: bytes) -> bool:
         node = self._client.node
         is_beside = not self._client.level.linearizable and node.bucket.group_of(key) == node.bucket.group_of(first)

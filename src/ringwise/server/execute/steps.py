@@ -48,6 +48,7 @@ def run_step(view: PlanView, step: Lines) -> Result:
         except Failure as failure:
             if failure.code != NoStep.code or not step.may_cross:
                 raise
+    step.crosses = True
     return run_across(view, step)
 
 

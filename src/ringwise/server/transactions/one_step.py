@@ -2,17 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import compress, count, islice
 from typing import TypeAlias
 
-from ringwise.core.cluster.bucket_catalog import Bucket
+from ringwise.core.cluster.formats import Format
 from ringwise.core.consistency import Level, covering
 from ringwise.core.data.collections.page_faults import PageUnreadable
-from ringwise.core.errors import Busy, Failure, NotHere, OverLimit
-from ringwise.core.operations.group import no_step
+from ringwise.core.errors import Failure, NotHere, OverLimit, QuorumNotReached
+from ringwise.core.operations.group import NoStep, no_step
 from ringwise.core.sink import OWN_COPY
 from ringwise.core.slices import paced_if_many
 from ringwise.server.commands import pubsub
@@ -23,15 +23,17 @@ from ringwise.server.errors import CommandError, is_refusal
 from ringwise.server.execute.arguments import can_be
 from ringwise.server.execute.call import Call, Command, level_in, parts_of_at
 from ringwise.server.execute.function import Function, function_of
-from ringwise.server.execute.group_step import ABSENT, Discarded, Result
-from ringwise.server.execute.groups import is_one_group, may_cross, moves_across
+from ringwise.server.execute.group_step import ABSENT, Discarded, Result, TooLong
+from ringwise.server.execute.groups import has_majority, may_cross
 from ringwise.server.execute.key_step import reply_to
 from ringwise.server.execute.lines import Lines
 from ringwise.server.execute.plan import PlanView
 from ringwise.server.execute.publishing import channels_of, exclude_publishers, exclusion_for
 from ringwise.server.execute.steps import NOT_ONE, level_to_write, run_step
+from ringwise.server.execute.used_groups import GROUPS_MAX
 from ringwise.server.execute.view import View, view_of
-from ringwise.wire.replies import NULL_ARRAY, error, integer
+from ringwise.server.transactions.pieces import ends_stage
+from ringwise.wire.replies import error, integer
 from ringwise.wire.resp import Request
 
 NOT_ONE_STEP = (
@@ -39,23 +41,28 @@ NOT_ONE_STEP = (
     "and all keys with one {hashtag}"
 )
 UNTIMED_MAX = 8  # commands that it takes without a look at the clock
-CHANGE_THE_MEANING = frozenset(("select", "rw.consistency"))  # of later commands
+UPGRADE_KEYS_MAX = 100  # While members of the release before need messages for each group, more are too dear.
 _TIME = [b"EVAL_RO", b"return redis.call('time')", b"0"]  # as a line that every owner can run in a step
 
 Known: TypeAlias = Mapping[int, bytes | Callable[[], bytes]]  # the replies so far, by position
-Done: TypeAlias = Callable[[Known], None]
+
+
+class Cut(Exception):
+    """The commands have to run in pieces. Without a reason, there is nothing to hold together."""
+
+    def __init__(self, reason: str) -> None:
+        self.reason = reason
 
 
 class OneStep:
     """Collects the commands of a transaction that are on keys. Others, such as PING, run afterwards. TIME is part of the
     step, and messages leave as soon as it is stored."""
 
-    def __init__(self, call: Call, watch: Watch | None, commands: list[Request], may_span: bool) -> None:
-        """It may pause. `may_span`: a command that reads one group and writes another makes it a step across groups."""
-        self._call, self._watch = call, watch
-        self._may_cross = (watch is not None or call.node.bucket.rules.atomic) and may_cross(call.client)
-        self._may_span, self._commands = may_span and not self._may_cross, commands
-        self.spans = False  # it crosses groups only for that reason, so it can also do without
+    def __init__(self, call: Call, watch: Watch | None, commands: Sequence[Request], is_all: bool) -> None:
+        """It may pause. Unless it `is_all` of a MULTI, it stays within its group."""
+        self._call, self._watch, self._commands = call, watch, commands
+        self._must_be_one = watch is not None or call.node.bucket.rules.atomic  # It does so at any level and size.
+        self._may_cross = may_cross(call.client) if watch else is_all and not call.node.bucket.grouped
         self._keys = dict.fromkeys(watch.fingerprints if watch else ())
         self._on_keys: list[tuple[Function, Request]] = []  # all but scripts
         self._levels: dict[int, Level] = {}
@@ -66,15 +73,17 @@ class OneStep:
         self._replies: dict[int, bytes | Callable[[], bytes]] = {}
         self._limit: OverLimit | None = None  # that a script or a message meets before the step begins
         self._names: list[str] = []
-        self._linearizable: set[bytes] = set()  # the keys that are known to be so
-        self.apart: Collection[bytes] = ()  # those, if they have kept the commands from being one step
         self._writes = self._has_script = self._script_may_write = False
         self.is_whole = all(map(self._add, count(), commands))  # nothing keeps them from being one step so far
+        self._possible = [key for key in paced_if_many(self._keys) if can_be(call, key)]
+        self._groups = len({*map(call.node.bucket.group_of, paced_if_many(self._possible))})
         on_keys = self._on_keys if self.is_whole else []
-        if self._writes and len(on_keys) > 1 and not call.node.bucket.merge:  # then the others need not be parsed
-            on_keys = [each for each in on_keys if each[0].chooses_level or not each[0].is_ordinary]
+        if (self._writes or self._groups > 1) and len(on_keys) > 1 and not call.node.bucket.merge:
+            # The others need not be parsed. Across groups, a condition has its majority anyway.
+            on_keys = [
+                each for each in on_keys if not each[0].is_ordinary or (each[0].chooses_level and self._groups < 2)
+            ]
         self._needs = _Needs(call, on_keys, self._common_level())
-        self._possible = [key for key in self._keys if can_be(call, key)]
 
     def _add(self, position: int, line: Request) -> bool:
         """Takes the next command. Returns whether they can still be one step."""
@@ -105,21 +114,10 @@ class OneStep:
         self._names.append(command.name)
         self._keys.update(dict.fromkeys(keys))
         self._levels[level.code] = level
-        if level.linearizable:
-            self._linearizable.update(keys)
         self._writes |= "write" in command.flags
         self._has_script |= command.is_script or function.finds_keys(line)
         self._script_may_write |= command.is_script and not command.only_reads
-        if self._may_cross or is_one_group(self._call.node.bucket, {*keys, *islice(self._keys, 1)}):
-            return True
-        self._may_cross = self.spans = self._may_span and any(map(self._is_spanning, paced_if_many(self._commands)))
-        return self.spans
-
-    def _is_spanning(self, line: Request) -> bool:
-        command, line = self._call.table.innermost(line)
-        if command is None or not (isinstance(command.handler, Function) and command.handler.carries_values):
-            return False
-        return not is_one_group(self._call.node.bucket, command.keys_of(line))
+        return True
 
     def _common_level(self) -> Level:
         if len(self._levels) < 2:
@@ -127,13 +125,6 @@ class OneStep:
         node = self._call.node
         owners = node.topology.owners[node.bucket.slot_of(next(iter(self._keys), b""))]
         return covering((*self._levels.values(),), len(owners), node.topology.spans_datacenters)
-
-    def refusal(self, watched: Bucket) -> Failure:
-        """For watched commands that are no step. A grouped bucket helps only if their groups differ."""
-        is_across_groups = (
-            watched is self._call.node.bucket and not self._may_cross and not is_one_group(watched, self._keys)
-        )
-        return CommandError(f"EXECABORT {no_step(watched, NOT_ONE_STEP) if is_across_groups else NOT_ONE_STEP}")
 
     def _add_without_keys(self, command: Command, position: int, line: Request) -> bool:
         if command.name == "time":
@@ -151,88 +142,95 @@ class OneStep:
                 self._limit = limit
         elif (self._call.table.innermost(line)[0] or command).barrier:
             self._barrier_at = min(self._barrier_at, position)
-            return command.name == "wait" or command.group == "pubsub"
-        return command.name not in CHANGE_THE_MEANING
+        return not ends_stage(self._call.table.innermost(line)[0] or command)
 
-    def run(self, view: PlanView, done: Done) -> bool:
-        """Returns False if they are no step after all. Otherwise `done` gets the replies of those that have run, or EXEC is
-        answered here. Raises a Failure."""
-        call, node, watch, lines = self._call, self._call.node, self._watch, self._lines
-        keys, grouped = self._possible, node.bucket.grouped
-        if self.spans and (self._limit or self._linearizable or not moves_across(call, self._needs.level)):
-            return False
-        if self._limit is not None and self.is_whole and lines:
-            raise Discarded(self._limit)
-        is_plain = not lines or (len(lines) + len(self._messages) < 2 and not self.spans)
-        if not (self.is_whole and (keys or grouped)) or (watch.bucket is not node.bucket if watch else is_plain):
-            return False
-        needs, level = self._needs, self._needs.level
+    def run(self, view: PlanView) -> Known | None:
+        """Returns the replies of the commands that have run, or None if a watched key has changed. Raises a Failure or Cut."""
+        node, watch, lines, keys, needs = self._call.node, self._watch, self._lines, self._possible, self._needs
+        level, grouped = needs.level, node.bucket.grouped
+        self._may_cross &= self._must_be_one or has_majority(level)
+        self._check()
+        if watch is None and (not lines or (len(lines) + len(self._messages) < 2 and self._groups < 2)):
+            return {}
+        if not (keys or grouped or (self._may_cross and self._script_may_write)):
+            return {}
         if needs.is_conditional and not (watch and len(keys) > 1):  # beside other keys, a condition marks none
             is_like_a_script = len(keys) > 1 and len(lines) > 1
             level = level_to_write(node, keys[0], level) if is_like_a_script else node.bucket.conditional(level)
-        needs_merge = node.bucket.merge and needs.reads and not watch  # a merge function runs outside the event loop
-        was_absent = watch and any(each[:1] == ABSENT for each in watch.fingerprints.values())
         is_read = len(self._keys) == 1 and not (self._writes or self._has_script or self._messages or watch or grouped)
         if is_read and all(level.repair >= each.repair for each in self._levels.values()):
-            return self._read(view, keys[0], level, needs.names, done)
-        if needs.is_apart or needs_merge:
-            if not (watch or self.spans):
-                self._report_parts()
-            return False
+            return self._read(view, keys[0], level, needs.names)
+        if needs.is_apart or (
+            node.bucket.merge and needs.reads and not watch
+        ):  # That function runs outside the event loop.
+            raise self._obstacle("a command cannot be in a transaction")
+        was_absent = watch and any(each[:1] == ABSENT for each in watch.fingerprints.values())
         if watch and was_absent and node.now.now_ms - watch.since_ms > node.config.kept_dead_ms:
-            call.reply(NULL_ARRAY[call.client.protocol])  # it may have come and gone without a trace (V8)
-        elif (
-            len(lines) == 1
-            and (needs.is_blind if self._writes else needs.reads)
-            and not (watch or grouped or self.spans)
-        ):
-            self._run_alone(view, keys[0], done)
-        else:
-            return self._run_step(view, keys, level, done)
-        return True
+            return None  # it may have come and gone without a trace (V8)
+        is_lone = len(lines) == self._groups == 1 and not (watch or grouped)
+        if is_lone and (needs.is_blind if self._writes else needs.reads):
+            return self._run_alone(view, keys[0])
+        return self._run_step(view, keys, level)
 
-    def _read(self, view: PlanView, key: bytes, level: Level, names: set[bytes] | None, done: Done) -> bool:
+    def _check(self) -> None:
+        """Raises what keeps the commands from being one transaction, as far as that is known before they run."""
+        node, watch = self._call.node, self._watch
+        if not self.is_whole or (watch and watch.bucket is not node.bucket):
+            commands = (self._call.table.innermost(line) for line in self._commands)
+            on_keys = (each for each, line in commands if each and (each.keys_of(line) or each.role or each.all_keys))
+            raise self._obstacle("a command concerns a whole bucket" if any(islice(on_keys, 1, 2)) else "")
+        if self._groups > 1 and not self._may_cross:
+            raise CommandError(f"EXECABORT {no_step(node.bucket, NOT_ONE_STEP)}") if watch else Cut("its level")
+        if self._groups > 1 and not self._must_be_one:
+            if self._limit or self._groups > GROUPS_MAX:
+                raise Cut("a limit")
+            if self._groups > UPGRADE_KEYS_MAX and not node.topology.allows(Format.PARTS_BY_HOLDER):
+                raise Cut("an upgrade")
+        if self._limit is not None and self._lines:
+            raise Discarded(self._limit)
+
+    def _obstacle(self, reason: str) -> Exception:
+        return CommandError(f"EXECABORT {NOT_ONE_STEP}") if self._watch else Cut(reason)
+
+    def _read(self, view: PlanView, key: bytes, level: Level, names: set[bytes] | None) -> Known | None:
         view.needed = OWN_COPY
         try:
             records = {
                 key: view.outcome(partial(view.node.get, key, level, about=None if names is None else lambda: names))
             }
         except NotHere:
-            return self._run_step(view, [key], level, done)
+            return self._run_step(view, [key], level)
         for position, line in self._lines.items():
             at_read = view_of(view.node, line, view.protocol, records)
             self._replies[position] = partial(_reply_to_read, at_read, function_of(self._call.table, line))
         self._count_calls()
-        done(self._replies)
-        return True
+        return self._replies
 
-    def _run_step(self, view: PlanView, keys: list[bytes], level: Level, done: Done) -> bool:
+    def _run_step(self, view: PlanView, keys: list[bytes], level: Level) -> Known | None:
         watched = self._watch.fingerprints if self._watch else {}
 
         def publish(result: Result) -> None:
             if result.fingerprints == watched:
                 self._count_calls()
-                done(self._replies | self._finished(result))
+                self._replies |= self._finished(result)
 
         step = Lines([*self._lines.values()], keys, level, self._writes, self._watch is None, self._may_cross)
-        step.crosses, step.script_may_write = (
-            self._may_cross and not is_one_group(view.bucket, keys),
-            self._script_may_write,
-        )
+        step.crosses, step.script_may_write = self._may_cross and self._groups != 1, self._script_may_write
         step.watched, step.messages, step.publish = watched, [*self._messages.values()], publish
         try:
             result = run_step(view, step)
         except Failure as failure:
-            if self.spans and is_refusal(failure) and failure.code != Busy.code:  # a limit, or no majority
-                return False
+            if step.crosses and is_refusal(failure) and not self._must_be_one:
+                if failure.code == QuorumNotReached.code and level.sloppy:
+                    raise Cut("no majority") from None
+                if isinstance(failure, (OverLimit, Discarded, TooLong, NoStep)):
+                    raise Cut("a limit") from None
             raise
         if result is NOT_ONE:
-            self._report_parts()
-        elif result.fingerprints != watched:
-            self._call.reply(NULL_ARRAY[view.protocol])
-        return result is not NOT_ONE
+            raise self._obstacle("its level")
+        return self._replies if result.fingerprints == watched else None
 
-    def _run_alone(self, view: PlanView, key: bytes, done: Done) -> None:
+    def _run_alone(self, view: PlanView, key: bytes) -> Known:
         """One read or blind write with messages. Unlike a step, it may go on to another owner if the first one hangs."""
         call, (line,), (level,) = self._call, self._lines.values(), self._levels.values()
         leave = exclude_publishers(view, key, exclusion_for(call, level))
@@ -240,13 +238,9 @@ class OneStep:
             lambda _view, index: call.table.run(call.client, line, level, _OneReply(view), index, Order())
         )
         try:
-            done(self._finished(Result({}, [reply], [[]])))
+            return self._finished(Result({}, [reply], [[]]))
         finally:
             leave(channels_of([*self._messages.values()]))
-
-    def _report_parts(self) -> None:
-        client, self.apart = self._call.client, self._linearizable if len(self._keys) > 1 else ()
-        client.clients.note_parts(client.address, len(self.apart))
 
     def _count_calls(self) -> None:
         for name in self._names:

@@ -1,0 +1,92 @@
+"""Keeps the order between keys on which task queues rely, while a pipeline runs side by side (B1).
+
+    HSET job …    RPUSH queue job    DEL claim
+         ▲──────────── waits ▲────────── waits
+
+A write that can hand work over waits for the earlier writes of strings and hashes. A deletion may release a claim, and so waits
+for all earlier writes but deletions. Later commands on other keys pass them, so a bulk load runs in a few waves.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterator, Reversible
+from typing import TypeAlias
+
+from ringwise.server.connection.reply_batch import ReplyBatch
+from ringwise.wire.resp import Request
+
+STORES, CHANGES, HANDS_OVER, DELETES = 1, 2, 4, 8  # These are the roles of writes.
+_AWAITED = {HANDS_OVER: STORES, DELETES: STORES | CHANGES | HANDS_OVER}
+_DELETIONS = frozenset(("del", "unlink", "getdel", "delex", "delifeq", "rw.del"))
+_OF_QUEUES = frozenset(("list", "set", "sorted-set", "stream"))
+
+Start: TypeAlias = Callable[[], None]
+
+
+def role_of(name: str, flags: str, group: str) -> int:
+    """Returns 0 for a command that writes nothing."""
+    if "write" not in flags:
+        return 0
+    if group in _OF_QUEUES:
+        return HANDS_OVER if "denyoom" in flags else CHANGES
+    return DELETES if name in _DELETIONS else STORES
+
+
+class Waves:
+    """Those of one connection. It finds the earlier writes only when one has to wait, so a plain SET pays nothing."""
+
+    def __init__(self, role_in: Callable[[Request], int]) -> None:
+        self._role_in = role_in
+        self._seen: tuple[ReplyBatch | None, int] = None, 0  # The lines have all before this slot.
+        # Each role that waits has a line of the slots of unanswered writes, and of its own commands between them.
+        self._lines: dict[int, deque[tuple[ReplyBatch, int] | Start]] = {role: deque() for role in _AWAITED}
+        self.waiting = 0
+
+    def must_wait(self, role: int, batches: Reversible[ReplyBatch], batch: ReplyBatch, index: int) -> bool:
+        """Returns whether a command in this slot has to. `batches` are those of its connection. HOT"""
+        if batch is self._seen[0]:
+            self._note(batch, self._seen[1], index)
+        else:
+            for each in reversed([*self._unseen(batches)]):
+                self._note(
+                    each, self._seen[1] if each is self._seen[0] else 0, index if each is batch else len(each.replies)
+                )
+        self._seen = batch, index
+        _drop_answered(line := self._lines[role])
+        return bool(line)
+
+    def _unseen(self, batches: Reversible[ReplyBatch]) -> Iterator[ReplyBatch]:
+        for each in reversed(batches):
+            yield each
+            if each is self._seen[0]:
+                return
+
+    def _note(self, batch: ReplyBatch, start: int, end: int) -> None:
+        for at in range(start, min(end, len(batch.requests))):
+            if batch.replies[at] is None and (role := self._role_in(batch.requests[at])):
+                for waiter, line in self._lines.items():
+                    if role & _AWAITED[waiter]:
+                        _drop_answered(line)
+                        line.append((batch, at))
+
+    def add(self, role: int, start: Start) -> None:
+        """Takes a command that `must_wait`."""
+        self._lines[role].append(start)
+        self.waiting += 1
+
+    def go_on(self) -> None:
+        """Starts those that wait no longer."""
+        for line in self._lines.values():
+            _drop_answered(line)
+            while line and callable(start := line[0]):
+                line.popleft()
+                self.waiting -= 1
+                start()
+                _drop_answered(line)
+
+
+def _drop_answered(line: deque[tuple[ReplyBatch, int] | Start]) -> None:
+    """A batch whose replies are sent has no slots."""
+    while line and type(slot := line[0]) is tuple and not (slot[0].replies and slot[0].replies[slot[1]] is None):
+        line.popleft()
