@@ -114,7 +114,8 @@ def lines_run_by_timers(scene, ms):
 
 def hold_keys(scene, count):
     scene.command("drop", "a>*", "Write")
-    scene.command("a>", "MULTI;", *(f"INCR key{n};" for n in range(count)), "EXEC")
+    scene.send_in_one_turn("a", [f"INCR key{n}" for n in range(count)])
+    scene.run()
     assert len(scene.node("a").reservations.names) == count
 
 

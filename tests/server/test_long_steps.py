@@ -11,7 +11,7 @@ from tests.server.key_events import Listener, rest
 from tests.server.racing import Grouped, says
 
 from ringwise.core import slices
-from ringwise.core.consensus import proposer, read_set, short_cut, write_set
+from ringwise.core.consensus import proposer, read_set, short_cut, step_records, write_set
 from ringwise.core.consensus.held_keys import HeldKeys
 from ringwise.core.data import record
 from ringwise.core.operations import copy, hashes, lists, long_change, maps, sets, sorted_sets
@@ -338,7 +338,7 @@ def test_a_set_between_the_slices_of_a_wide_step_is_not_lost(monkeypatch):
 @pytest.mark.parametrize(("target", "is_one_step"), [("{k}copy", True), ("other", False)])
 def test_a_large_collection_is_copied_and_encoded_in_slices(target, is_one_step, monkeypatch):
     monkeypatch.setattr(copy, "COPIED_AT_ONCE", 100)
-    monkeypatch.setattr(write_set, "LARGE_BYTES", 10_000)
+    monkeypatch.setattr(step_records, "LARGE_BYTES", 10_000)
     cluster, paused = Sliced(count=3), Counter()
     assert cluster.ask("ZADD k " + " ".join(f"{number} m{number}" for number in range(400))) == 400
 

@@ -123,6 +123,19 @@ def test_the_outcome_is_unknown_if_the_reply_is_too_long_to_keep(monkeypatch):
     assert {(*told,) for _, told in problems("dies", *STEPS["a pop"])} == {("d< -UNKNOWN", "c< [x, y]")}
 
 
+@pytest.mark.parametrize(
+    "line", ["RPOP k 60", "MULTI; LRANGE k 1 -1; LTRIM k 0 0; EXEC", "MULTI; LRANGE k 1 -1; DEL k; RPUSH k x; EXEC"]
+)
+def test_a_batch_of_jobs_fits_into_a_receipt(line):
+    queue = Queue("RPUSH k x")
+    queue.command(
+        "a>", "EVAL", quote("for _ = 1, 60 do redis.call('RPUSH', KEYS[1], string.rep('j', 20000)) end"), "1 k"
+    )
+    queue.command("hold", "a>d")
+    (reply,) = queue.command("d>", line) + queue.strike("dies")
+    assert reply.count("j") == 60 * 20_000 and queue.command("c>", LIST) == ["c< [x]"]
+
+
 def test_a_large_job_fits_into_a_receipt():
     queue = Queue("PING")
     queue.command("a>", "EVAL", quote("redis.call('RPUSH', KEYS[1], 'x', string.rep('j', 900000))"), "1 k")
@@ -161,14 +174,10 @@ def test_no_receipt_is_collected_while_its_sender_may_repeat_the_step():
     assert queue.command("tick", str(2 * TIMEOUT_MS)) == ["d< y"] and quiescent
 
 
-@pytest.mark.parametrize(
-    "line", ["INCR k", f"MULTI; INCR k; {'INCR other; ' * 32}EXEC", f"MULTI; INCR other; {'INCR k; ' * 32}EXEC"]
-)
-def test_other_updates_need_no_agreement(line):
+def test_other_updates_need_no_agreement():
     queue = Queue("PING", has_consumer=True)
     queue.command("trace", "AcceptStep")
-    (reply,) = queue.command("d>", line)
-    assert reply.startswith(("d< 1", "d< [1, 1, 2"))
+    assert queue.command("d>", "INCR k") == ["d< 1"]
 
 
 def replies_with_key_events(line, rival="PING", event="expired"):

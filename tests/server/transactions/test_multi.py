@@ -37,9 +37,9 @@ def test_a_command_waits_for_the_one_before_it_on_the_same_key_and_for_no_other(
         ["GET", "k"],
     ]
     connection.send(b"".join(request(*command) for command in commands))
-    assert [entry[:2] for entry in node.log] == [("commands", b"k")]
+    assert [entry[:2] for entry in node.log] == [("commands", b"k"), ("get", b"other")]
     assert connection.finish().endswith(b"*4\r\n+OK\r\n:2\r\n*2\r\n$2\r\n12\r\n$-1\r\n$-1\r\n$2\r\n12\r\n")
-    assert [entry[:2] for entry in node.log[1:]] == [("get", key) for key in (b"k", b"k2", b"other", b"k")]
+    assert [entry[:2] for entry in node.log[2:]] == [("get", key) for key in (b"k", b"k2", b"k")]
 
 
 def test_an_update_sent_before_the_batch_is_done_before_it() -> None:
@@ -85,10 +85,10 @@ def test_what_waits_for_others_has_its_place_in_a_batch() -> None:
 def test_levels_hold_inside_a_batch() -> None:
     node = FakeNode()
     connection = Connection(node)
-    for command in (["MULTI"], ["RW.AT", "one", "SET", "k", "1"], ["RW.CONSISTENCY", "all"], ["GET", "j"], ["EXEC"]):
+    for command in (["MULTI"], ["RW.AT", "one", "SET", "k", "1"], ["RW.CONSISTENCY", "quorum"], ["GET", "j"], ["EXEC"]):
         reply = connection.run(*command)
     assert reply == b"*3\r\n+OK\r\n+OK\r\n$-1\r\n"
-    assert [entry[2] for entry in node.log] == ["one", "all"]
+    assert [entry[2] for entry in node.log] == ["one", "quorum"]
 
 
 @pytest.mark.parametrize(
@@ -130,14 +130,14 @@ def test_a_batch_of_25000_commands_is_run_in_parts(monkeypatch: pytest.MonkeyPat
     """As a `pipeline()` of redis-py sends it; others are served between its parts."""
     connection = Connection(FakeNode())
     count, parts = 25_000, []
-    soon = connection.session.in_next_turn
+    soon = connection.session._later
 
     def later(call: Callable[[], None]) -> None:
         parts.append(call)
         soon(call)
 
-    monkeypatch.setattr(connection.session, "in_next_turn", later)
     connection.send(request("MULTI") + request("PING") * count)
+    monkeypatch.setattr(connection.session, "_later", later)
     assert connection.run("EXEC") == b"*25000\r\n" + b"+PONG\r\n" * count
     assert len(parts) == count // UNDER_WAY_MAX
 

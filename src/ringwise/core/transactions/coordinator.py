@@ -17,7 +17,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import TypeAlias
 
-from msgspec import msgpack
+from msgspec import msgpack, structs
 
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.formats import Format
@@ -206,10 +206,7 @@ class Attempt:
             order.decision, order.placement = b"" if written is None else self._decision, placement
             is_last = holder not in first or (len(first) == 1 and not self.terms.lead_ms)
             order.kind = CHECK if is_last else LOCK if holder in (written or ()) else RUN
-        if placement is not None:
-            self._placement = placement
-            self.ask({self.holder_of(placement.key): Order([], [], PROMISE, self._decision, False, placement)})
-        reports = self.ask(first)
+        reports = self.ask(first) if placement is None else self._ask_after_promise(first, placement)
         locked_ms = self._shared.now.wall_ms
         if locked_ms < self.terms.wall_ms and self.terms.lead_ms:
             wait(partial(self._shared.peers.timers.after, min(self.terms.lead_ms, self.terms.wall_ms - locked_ms)))
@@ -222,6 +219,13 @@ class Attempt:
         for report in self._prepared.values():
             if report.expiry_ms <= locked_ms:  # Another step may have found that gone, and none of the intents.
                 raise Expired
+        return reports
+
+    def _ask_after_promise(self, orders: Orders, placement: Placement) -> Reports:
+        holder, self._placement = self.holder_of(placement.key), placement
+        promised = self.ask({holder: structs.replace(orders[holder], kind=PROMISE)})[holder]
+        reports = self.ask(orders | {holder: structs.replace(orders[holder], keys=[], items=[])})
+        reports[holder].replies = promised.replies
         return reports
 
     def _decision_beside(self, key: bytes) -> bytes:

@@ -247,7 +247,7 @@ class GroupStep(WideStep):
         is_long = len(lines) > PARSED_LINES_MAX
         for line in {line[0]: line for line in lines}.values() if is_long else lines:
             command = self._table.find(line[0])
-            if command is not None and command.is_script != command.only_reads:  # A client may act on what it has read.
+            if command is not None and command.is_script and not command.only_reads:
                 return True
             if command is None or not isinstance(function := command.handler, Function) or not function.may_decide:
                 continue
