@@ -234,6 +234,7 @@ class FakeNode:
         self.received_messages = 0
         self.transactions = SimpleNamespace(
             attempt=_no_majority,
+            repeated=0,
             batches=StepBatches(lambda work: work()),
             contended=ContendedGroups(self.now),
         )

@@ -25,8 +25,10 @@ from ringwise.core.slices import paced, paced_if_many
 from ringwise.core.store.shared_state import SharedState
 from ringwise.core.transactions.copies import OwnCopies
 from ringwise.core.transactions.orders import Expired
+from operator import attrgetter
 
 KEYS_AT_ONCE = 128  # So many take a few milliseconds in each phase.
+_row_of = attrgetter("row")
 
 
 class Change(Struct, HeldKey, eq=False):
@@ -134,7 +136,7 @@ class UsedSet:
                 self.to_check.append(group)
 
     def _intent_of(self, group: Group, intent_row: Row) -> bytes:
-        intent = encode_chunk(*zip(intent_row, *[each.row for each in group.changes], strict=True))
+        intent = encode_chunk(*zip(intent_row, *map(_row_of, group.changes)))  # noqa: B905 - the keyword takes time
         if len(intent) > CHANGES_BYTES_MAX:
             raise OverLimit(f"{TOO_MUCH} {CHANGES_BYTES_MAX} bytes, and this one would change {len(intent)}")
         return intent

@@ -109,6 +109,7 @@ class Transactions(NodeProtocol):
         super().__init__(shared)
         self.routes, self.participant, self.requests, self.locking = routes, participant, requests, locking
         self._forming = forming
+        self.repeated = 0  # So many attempts have failed, and were followed by another one.
         self.batches, self.contended = StepBatches(after_turn), ContendedGroups(self._now)
 
     def attempt(self, bucket: Bucket, level: Level, lessons: Lessons) -> Attempt:

@@ -78,6 +78,11 @@ class OwnCopies(Drafts):
             self._keys.hide_evicted(draft, self.rows[key][0])
         return draft
 
+    def draft(self, key: bytes, changes: bool = False) -> Draft:
+        """A run is never undone in part, so only a pending sum needs a look. HOT"""
+        draft = self.open(key, changes)
+        return draft if draft.sum is None else super().draft(key, changes)
+
     def _new_draft(self, key: bytes) -> Draft:
         """R11: a plain SET that is under way counts as later, so the stamp lags behind the clock. HOT"""
         if key not in self.rows:
@@ -87,6 +92,7 @@ class OwnCopies(Drafts):
                 raise Aborted(failure) from None
         shared, (_, rkey, record) = self._shared, self.rows[key]
         draft = Draft(record, self.wall_ms, self.now_ms, shared.dots, shared.clock, self.bucket)
+        draft.is_unbounded = True
         if self.marks or (record and is_linearizable(record)):
             self.is_linearizable, draft.marks = True, self.marks
             self._keys.make_linearizable(draft, rkey)

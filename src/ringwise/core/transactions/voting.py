@@ -72,8 +72,10 @@ class _Question(Voting):
             self.ended.set()
 
     def check(self, is_slow: bool, is_late: bool) -> None:
-        """T4: an owner that has a newer topology does not answer."""
-        is_overdue = is_slow and self._peers.now.now_ms >= self.started_ms + self._patience_ms
+        """A voter that answers other requests, or has many to answer, is only busy. One with a newer topology stays silent (T4)."""
+        heard_ms = max([self.started_ms, *(self._peers.heard_ms.get(each, 0.0) for each in self.awaited)])
+        patience_ms = self._patience_ms + MS_A_KEY * len(self._acceptor.reservations.names)
+        is_overdue = is_slow and self._peers.now.now_ms >= heard_ms + patience_ms
         self._count(is_late or is_overdue or (is_slow and self._topology.epoch != self._epoch))
 
 
@@ -255,7 +257,7 @@ class PartVoting:
         shared = self._shared
         if self.level.synced or shared.store.waits_for_sync:
             return float(shared.config.request_timeout_ms)
-        return shared.config.hedge_ms * 4.0 ** min(sum(self._terms.avoided.values()), 4) + MS_A_KEY * self._keys
+        return shared.config.hedge_ms * 3.0 ** min(1 + sum(self._terms.avoided.values()), 4) + MS_A_KEY * self._keys
 
     def _unfit_in(self, told: dict[NodeId, StepVote | None]) -> dict[NodeId, list[int]]:
         avoided, unfit, is_lost = self._terms.avoided, {}, False

@@ -120,6 +120,7 @@ def run_across(view: PlanView, step: Lines) -> Result:
         if member.result.get() is not None:
             break
         member.result, likeness = Future(), None  # its batch was refused
+        view.node.transactions.repeated += 1
         if not batch.is_loose:
             kind, names = None, []
     result: Result = member.result.get()
@@ -198,6 +199,7 @@ class _Transaction:
             except Failure as failure:
                 if not self._may_pass(failure, failed) or node.now.now_ms > until_ms:
                     raise
+            node.transactions.repeated += 1
             if (failed := failed + 1) >= ATTEMPTS_AT_ONCE:
                 node.transactions.batches.leave(self._batch)  # The others may not need the group that fails.
                 until_ms = min(until_ms, node.now.now_ms + PATIENCE_TIMEOUTS * node.config.request_timeout_ms)
