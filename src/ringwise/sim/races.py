@@ -32,6 +32,7 @@ class Game(NamedTuple):
     read: str  # shows all
     steps: tuple[str, ...]
     first: str = ""  # a step that prepares the keys
+    level: str = ""  # Its promise needs this one, in all data centres together.
 
     def with_steps(self, *more: str) -> "Game":
         return self._replace(steps=self.steps + more)
@@ -108,12 +109,19 @@ LOCK = Game(
     "GET @a", ("SET @a {n} NX PX 864000000",) * 2 + ("EVAL release 1 @a first", "DEL @a", "GET @a"), "SET @a first"
 )
 
-# Each key is a group of its own (R17). There, an MGET is no step, and neither is a MULTI whose WATCH has failed.
+# Each key is a group of its own (R17). There, an MGET is no step, and neither is a MULTI at a local level.
 _WATCHED = "WATCH {x} {y}; MGET {x} {y}; MULTI; EVAL transfer 2 {x} {y} {n}; EXEC"
+_MULTIS = (
+    "MULTI; INCRBY @a {n}; INCRBY @b {n}0; INCRBY @c {n}00; EXEC",
+    "MULTI; SET {x} {n}00; SET {y} {n}01; EXEC",
+    "MULTI; GET {x}; INCRBY {y} {n}; EXEC",
+)
 ACROSS = (
     Game("MGET @a @b @c", ("EVAL transfer 2 {x} {y} 1{n}",) * 2 + (_WATCHED,), "MSETNX @a 20 @b 30"),
     Game("MGET @a @b @c", ("EVAL transfer 2 {x} {y} 1{n}", "EVAL transfer 2 {y} {x} {n}", "INCRBY {x} {n}0")),
     Game("MGET @a @b @c", ("EVAL extend 2 {x} {y} {n},", "MSETNX {x} {n}, {y} {n},", "GETDEL {x}", "SETNX {x} {n},")),
+    Game("MGET @a @b @c", (*_MULTIS, "EVAL transfer 2 {x} {y} 1{n}", "GET {x}", "GET {y}", "GET @a"), level="strong"),
+    Game("MGET @a @b @c", (*_MULTIS, "SET {x} {n}05", "GET {x}", "GET {y}"), level="strong"),
 )
 
 
@@ -220,6 +228,7 @@ class Races:
         self, key: bytes, game: Game, level: str, datacenter: str, times_ms: list[float], victim: Machine | None = None
     ) -> None:
         rng = self._rng
+        level, datacenter = (game.level, "") if game.level else (level, datacenter)
         self._unchecked[key] = game, level, datacenter
         if game.first:
             self._send(key, game.first, level, datacenter)
@@ -235,7 +244,14 @@ class Races:
         if not (machines := self._staying(datacenter)):
             return None
         machine = through if through and through in machines else self._rng.choice(machines)
-        return Pipeline(self._cluster, machine, [(key, words, level)]).operations[0]
+        line = [(key, words, level)]
+        if self.crosses and words in (
+            "GET @a",
+            "GET @b",
+        ):  # Only a later read can miss the rest of what this one shows.
+            again = partial(self._scheduler.after, 0.1, self._send, key, "GET @c", level, datacenter)
+            return Pipeline(self._cluster, machine, line, again).operations[0]
+        return Pipeline(self._cluster, machine, line).operations[0]
 
     def _staying(self, datacenter: str = "") -> list[Machine]:
         """The members that run, there or anywhere. A node that leaves ends its connections."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from operator import attrgetter
 
 from msgspec import Struct
 
@@ -25,7 +26,6 @@ from ringwise.core.slices import paced, paced_if_many
 from ringwise.core.store.shared_state import SharedState
 from ringwise.core.transactions.copies import OwnCopies
 from ringwise.core.transactions.orders import Expired
-from operator import attrgetter
 
 KEYS_AT_ONCE = 128  # So many take a few milliseconds in each phase.
 _row_of = attrgetter("row")

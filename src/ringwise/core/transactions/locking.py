@@ -110,11 +110,12 @@ class Locking(NodeProtocol):
 
     def _by_owner(self, bucket: Bucket, wanted: LockSet) -> dict[NodeId, GroupLock]:
         """A strict lock is exclusive, so that the SETs run before the next one. Before any conflict, a transaction only queues
-        behind other transactions, for which one owner of each group is enough."""
+        behind other transactions, which all begin at the first member."""
+        first = next(filter(self._may_wait_for, sorted(self._topology.members)), self._peers.me)
         locks = defaultdict[NodeId, GroupLock](lambda: GroupLock(set(), set(), wanted.is_strict))
         for group, is_exclusive in paced_if_many(wanted.groups.items()):
             name, owners = lock_name(bucket.row_key(group)), self._topology.serving[bucket.slot_of(group)]
-            asked = owners if wanted.conflicts else sorted(filter(self._may_wait_for, owners))[:1]
+            asked = (first, *owners) if wanted.conflicts else (first,)
             for lock in map(locks.__getitem__, asked):
                 lock.names.add(name)
                 if is_exclusive or wanted.is_strict:

@@ -79,6 +79,10 @@ class _Question(Voting):
         self._count(is_late or is_overdue or (is_slow and self._topology.epoch != self._epoch))
 
 
+def _is_among(voters: tuple[NodeId, ...], owners: Sequence[NodeId]) -> bool:
+    return len(voters) == 1 and voters[0] in owners
+
+
 class PartVoting:
     """Its methods wait, and raise a Failure if the transaction cannot commit. The caller has to `end` it."""
 
@@ -99,7 +103,15 @@ class PartVoting:
                 raise Busy(ABORTED)
             avoided = self._terms.avoided
             unable = [node for node, count in avoided.items() if count >= UNABLE]
-            voters = self._voters[number] = self._tools.updates.reserving.voters(number, self.level, avoided, unable)
+            voters = self._tools.updates.reserving.voters(number, self.level, avoided, unable)
+            if len(voters) == 1 and not (
+                avoided or self._terms.repairs or topology.distant or topology.sets[number].special
+            ):
+                # Any other owner will do, and one that gets a frame anyway costs least.
+                voters = next(
+                    (each for each in self._voters.values() if _is_among(each, topology.serving[slot])), voters
+                )
+            self._voters[number] = voters
         return voters
 
     def check_topology(self) -> None:
