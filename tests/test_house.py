@@ -253,3 +253,15 @@ def test_each_package_names_the_file_to_read_first():
     for init in SOURCE.glob("*/**/__init__.py"):
         named = re.findall(r"[\w/]+\.py", ast.get_docstring(ast.parse(init.read_text())))
         assert any((init.parent / name).exists() for name in named), init
+
+
+def test_each_piece_of_a_hold_has_one_owner():
+    assigned = {
+        (node.attr, path.name)
+        for path in (SOURCE / "core").rglob("*.py")
+        if "hold." in (text := path.read_text())
+        for node in ast.walk(ast.parse(text))
+        if isinstance(node, ast.Attribute) and isinstance(node.ctx, ast.Store)
+        if ast.unparse(node.value) in ("hold", "self.hold", "self._hold")
+    }
+    assert assigned == {("agree", "updates.py"), ("progress", "hold_timers.py")}

@@ -345,7 +345,7 @@ class Agreement:
         if has_doubt or not self._is_read(poll, question, newest):
             self._proposer.not_agreed(None)
         elif differs:
-            self.hold.needs = PROMISE
+            self.hold.require(PROMISE)
             self._proposer.not_agreed(None)
         else:
             self._proposer.promised(Promise(b"", (), False))

@@ -21,7 +21,7 @@ from msgspec import Struct
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.consensus.agreement import Voting
 from ringwise.core.consensus.held_keys import HeldKeys
-from ringwise.core.consensus.hold import HELD, WRITING, HeldKey, Hold, Holds, Undecided
+from ringwise.core.consensus.hold import HELD, HeldKey, Hold, Holds, Undecided
 from ringwise.core.consensus.short_cut import ShortCut, needs_fiber
 from ringwise.core.consensus.step_records import small_row
 from ringwise.core.consistency import EVERYWHERE, MAJORITY, Level, without_fallbacks
@@ -90,7 +90,7 @@ class KeyAgreements(NodeProtocol):
         ):
             self._short_cut.give_way(hold, prepare.key, record, None if after is None else draft, is_read=False)
         elif row is None:
-            hold.prepare = None
+            hold.take_ballot()
             if level.synced:  # the replies rest on this node's record, too
                 self._acceptor.after_log(proposal.settle, is_synced=True)
             else:
@@ -116,7 +116,9 @@ class KeyAgreements(NodeProtocol):
         hold, topology = proposal.hold, self._topology
         assert hold.state is HELD and not hold.has_lapsed, "it has not waited since its grant"
         assert not self._acceptor.is_open(hold.rkey), "no step is open at this node when it accepts"
-        hold.prepare, hold.state, proposal.after, proposal.row = None, WRITING, after, row
+        hold.take_ballot()
+        hold.begin_writing()
+        proposal.after, proposal.row = after, row
         self.keys.pause.enter(proposal)
         self.keys.writes.batches.proposed[proposal.rkey] = proposal.record, after
         self._acceptor.accept_row(hold.rkey, proposal.ballot, topology.epoch, row, is_synced := hold.level.synced)
@@ -179,7 +181,7 @@ class _Proposal(Struct, HeldKey, eq=False):
         if keys.is_stale(hold):
             self.give_up()
         elif keys.store_chosen(self, self.after, stored_at, hold.began_ms) and not stored_at and self.rkey == hold.rkey:
-            hold.written = self.after[CHECKSUM]
+            hold.begin_writing(self.after[CHECKSUM])
 
     def hides(self, record: bytes, written: bytes) -> None:
         self._agreements.keys.racing_sets.raise_set(self, record, written)
@@ -208,8 +210,8 @@ class _Proposal(Struct, HeldKey, eq=False):
         proposed = agreements.keys.writes.batches.proposed.pop(self.rkey, None)
         agreements.dots.retire(self.after)  # V2: another holder may still store these dots
         agreements.keys.pause.leave(self)
-        hold.failure = UnknownOutcome(needed, acknowledged, WHOLE_OR_NOT)
-        hold.undecided = Undecided(self.key, self.rkey, self.record, self.after, self.is_chosen or proposed is not None)
+        undecided = Undecided(self.key, self.rkey, self.record, self.after, self.is_chosen or proposed is not None)
+        hold.note_outcome(UnknownOutcome(needed, acknowledged, WHOLE_OR_NOT), undecided)
         agreements.holds.end(hold)
 
 

@@ -101,7 +101,7 @@ class HeldKeys(NodeProtocol):
         if again:
             serving = self._topology.serving[held.slot]
             count = sum(self._peers.is_up(owner) and owner not in self._topology.distant for owner in serving)
-            held.all_answered = count == len(serving)  # type: ignore[misc]
+            held.note_second_read(count == len(serving))
             level = level_named(b"r=%d,w=1" % count)
             level = with_sync(level, len(serving)) if held.level.synced else level
         if held.bucket.evicts:
@@ -116,8 +116,7 @@ class HeldKeys(NodeProtocol):
 
         def note_remnant() -> None:
             if self._store.find(slot, rkey) == own:  # else the answer is late
-                held.is_remnant = True  # type: ignore[attr-defined]
-                held.all_answered = bool(held.all_answered)  # type: ignore[misc]  # no second read could help
+                held.note_evicted_write()
 
         owners = [each for each in peers.up(self._topology.serving[slot]) if each not in self._topology.distant]
         if own == b"" and self._eviction.has_evicted_missed_write(rkey):

@@ -6,6 +6,8 @@ RESERVING ─ granted ─▶ HELD: it reads, and the steps run ─▶ WRITING �
 
 The hold of a grouped bucket is KEPT instead of RELEASED, until another node wants it or no step comes. Steps that only read a
 group are HELD without a grant, if they can *look* (agreement.py).
+
+Invariant (tests/test_house.py): only its own methods change a hold, apart from a few notes, each of which one other file keeps.
 """
 
 from __future__ import annotations
@@ -13,6 +15,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from enum import Enum
 from functools import partial
+from itertools import filterfalse
 from typing import NamedTuple, Protocol, TypeAlias
 
 from msgspec import Struct
@@ -119,6 +122,7 @@ class HeldKey(Sink):
     level: Level
     differs: bool  # fewer than R owners have all of the record
     all_answered: bool | None  # in the second read, if there was one (S7)
+    is_remnant: bool  # after a second read, or in a group: a later write than its record may have been evicted (S7)
     record: bytes  # with which the last run of the steps began
     floor: int  # the least stamp of their writes; 0: they have that of the clock
 
@@ -132,13 +136,19 @@ class HeldKey(Sink):
     def owners_differ(self, index: int) -> None:
         self.differs = True  # type: ignore[misc]  # a subclass has the slot
 
+    def note_second_read(self, asks_all: bool) -> None:
+        self.all_answered = asks_all  # type: ignore[misc]
+
+    def note_evicted_write(self) -> None:
+        """S7: an owner has evicted a write that another one has missed. No second read could help."""
+        self.is_remnant, self.all_answered = True, bool(self.all_answered)  # type: ignore[misc]
+
 
 class Hold(Claim, HeldKey):
     """The steps of this node on one key or group, and the sink of their read and their write."""
 
     agree: bool  # the grants have told the checksum of this node's record
     is_doubted: bool  # a grant has told that the write of an earlier holder may still come
-    is_remnant: bool  # after a second read, or in a group: a later write than its record may have been evicted (S7)
     stored_ms: float  # since when it is FENCING or KEPT
     needs: int  # for steps that only read: NOTHING at first, a GRANT after a look has failed, and then a PROMISE
     undecided: Undecided | None  # with `failure`
@@ -168,6 +178,8 @@ class Hold(Claim, HeldKey):
         self.state, self.waiting, self.needs = RESERVING, [first], NOTHING
         self.running: list[Waiting] = []
         self.progress: tuple[bytes, float] | None = None  # while a step waits long: the checksum, and since when
+
+    # -- its steps
 
     def held(self) -> None:
         """Takes the steps that have the level of the reservation, as many as may share it. HOT"""
@@ -214,6 +226,85 @@ class Hold(Claim, HeldKey):
     def _called(self, call: Roll) -> None:
         self.stamp = call.stamp
         self._updates.read(self)
+
+    def add(self, waiting: Waiting, is_wide: bool) -> None:
+        self.is_wide |= is_wide
+        self.may_decide |= waiting.decides
+        self.waiting.append(waiting)
+
+    def drop(self, steps: list[Waiting]) -> None:
+        """The caller answers them."""
+        is_dropped = {*steps}.__contains__
+        self.running = [*filterfalse(is_dropped, self.running)]
+        self.waiting[:] = filterfalse(is_dropped, self.waiting)
+
+    def widen(self) -> None:
+        self.is_wide = True
+
+    def require(self, needs: int) -> None:
+        """Steps that only read need at least this in their next run. Later steps begin with nothing."""
+        self.needs = max(self.needs, needs) if self.running or self.state is RESERVING else NOTHING
+
+    # -- its states
+
+    def reserve_anew(self) -> None:
+        self.state, self.waiting[:0], self.running = RESERVING, self.running, []
+
+    def hold_unread(self, now_ms: float) -> None:
+        """It goes on with a kept reservation, whose grants are too old to be a read."""
+        self.began_ms, self.told = now_ms, (None,)
+        self.held()
+
+    def forgo_grants(self) -> bool:
+        """It has chosen its owners, and asks none of them. Returns whether a look at these would be a read."""
+        is_read, self.told, self.request = self.is_exact and not self.told, (None,), None
+        return is_read
+
+    def change_lane(self, level: Level) -> None:
+        self.level = level
+
+    def note_doubt(self) -> None:
+        self.is_doubted = True
+
+    def note_remnant(self, is_remnant: bool) -> None:
+        self.is_remnant = is_remnant
+
+    def begin_writing(self, checksum: bytes = b"", writes: int = 0) -> None:
+        """`checksum` is that of the key with its name, if it is written. It is the sink of so many further `writes`. HOT"""
+        self.state, self.written = WRITING, checksum or self.written
+        self.writes += writes
+
+    def forget_writing(self, failure: Failure | None) -> None:
+        """What it has written were the changes of an earlier holder, and its own steps have not run."""
+        self.state, self.written, self.failure = HELD, b"", failure
+
+    def note_outcome(self, failure: Failure | None, undecided: Undecided | None = None) -> None:
+        self.failure, self.undecided = failure, undecided
+
+    def begin_fencing(self, now_ms: float) -> None:
+        self.state, self.stored_ms = FENCING, now_ms
+
+    def give_up_granter(self) -> None:
+        self.vouched = False
+
+    def keep_reservation(self, keeps: bool) -> None:
+        self.keeps = keeps
+
+    def stay(self, now_ms: float) -> None:
+        self.state, self.stored_ms = KEPT, now_ms
+
+    def release(self) -> None:
+        """Nothing was written under this reservation, or the owners know of it."""
+        self.state = RELEASED
+        self.reserving.release(self)
+
+    def finish(self) -> list[Waiting]:
+        """Returns the steps that have run. HOT"""
+        running, self.running = self.running, []
+        self.state, self.tries, self.needs = RELEASED, 0, NOTHING
+        return running
+
+    # -- what the protocols ask and tell
 
     @property
     def only_looks(self) -> bool:

@@ -17,7 +17,7 @@ from operator import attrgetter
 
 from ringwise.core.consensus.agreement import Agreement, Promise
 from ringwise.core.consensus.held_keys import HeldKeys
-from ringwise.core.consensus.hold import GRANT, HELD, NOTHING, PROMISE, WRITING, Hold, Holds, Waiting
+from ringwise.core.consensus.hold import GRANT, PROMISE, WRITING, Hold, Holds, Waiting
 from ringwise.core.consensus.intents import intent_in
 from ringwise.core.consensus.read_set import ReadSet, Survey
 from ringwise.core.consensus.step_records import first_expiry_ms
@@ -64,7 +64,7 @@ class Proposer:
     def __init__(self, holds: Holds, keys: HeldKeys, shared: SharedState, hold: Hold, is_read: bool) -> None:
         self._holds, self._keys, self._shared, self._hold = holds, keys, shared, hold
         self.reads = ReadSet(holds, keys, shared, hold, is_read, self._promise_before_scan)
-        hold.is_remnant = hold.bucket.evicts and keys.has_lost_last_write(hold)  # before any read repair
+        hold.note_remnant(hold.bucket.evicts and keys.has_lost_last_write(hold))  # before any read repair
 
     def run(self) -> None:
         """Until its steps are answered, or wait for the next reservation."""
@@ -77,13 +77,12 @@ class Proposer:
                 raise _LeaseLost from None
         except _LeaseLost:
             self._let_go()
-            hold.needs = max(hold.needs, GRANT if hold.only_looks else PROMISE) if hold.running else NOTHING
+            hold.require(GRANT if hold.only_looks else PROMISE)
             self._holds.begin_again(hold)
             return
         except Failure as failure:
-            if isinstance(failure, UnknownOutcome) and self._writes is not None:
-                hold.undecided = self._writes.undecided()
-            hold.failure = (as_unknown(failure) if self._has_changes else failure).with_traceback(None)
+            undecided = self._writes.undecided() if self._writes and isinstance(failure, UnknownOutcome) else None
+            hold.note_outcome((as_unknown(failure) if self._has_changes else failure).with_traceback(None), undecided)
         self._end()
 
     def _propose(self) -> None:
@@ -182,7 +181,7 @@ class Proposer:
         if not (is_counted and self._rounds > 2 and self._keys.share_used(hold) > ROUNDS_SHARE):
             return True
         late = self.reads.unsure_steps or hold.running
-        hold.running = [each for each in hold.running if each not in late]
+        hold.drop(late)
         for each in late:
             each.sink.failed(each.index, Busy(TOO_SLOW))
         self.reads.outdate()
@@ -224,7 +223,7 @@ class Proposer:
         self._agreement = Agreement(self._shared, self._keys.polls, acceptor, hold, scope, self)
         self.reads.forget_reads()  # a read counts only after the promise
         if hold.bucket.grouped and hold.asked:
-            hold.keeps = True
+            hold.keep_reservation(True)
             self._holds.release_when_wanted(hold)
         return self._agreement
 
@@ -263,7 +262,8 @@ class Proposer:
         hold, level = self._hold, STRONG if agreement.scope == LOCAL else LOCAL_STRONG
         if agreement.is_majority_up(level.read_scope):
             agreement.end(is_stored=False)
-            hold.level, self._agreement, self._rounds = level, None, 0
+            hold.change_lane(level)
+            self._agreement, self._rounds = None, 0
             self.reads.turn_to_other_lane()
         elif not hold.level.sloppy:
             raise Busy(NOT_FINISHED)
@@ -350,14 +350,14 @@ class Proposer:
         self._let_go()
         if reads.pending or reads.ends_other_lane:  # the steps have not run
             has_time = hold.running and not self._holds.is_late(hold.slot, hold.running[0])
-            if has_time and hold.state is WRITING and isinstance(hold.failure, UnknownOutcome):
-                hold.failure = None  # the other owners may only have to fetch a collection first
-            hold.state, hold.written = HELD, b""
-            if hold.failure is None:
+            # The other owners may only have to fetch a collection first.
+            may_pass = has_time and hold.state is WRITING and isinstance(hold.failure, UnknownOutcome)
+            if hold.failure is None or may_pass:
+                hold.forget_writing(None)
                 self._holds.begin_again(hold)
-                return
-            hold.failure = Busy(NOT_FINISHED) if self._has_changes else hold.failure
-            self._holds.end(hold)
+            else:
+                hold.forget_writing(Busy(NOT_FINISHED) if self._has_changes else hold.failure)
+                self._holds.end(hold)
             return
         if hold.failure is None or self._has_changes:
             for waiting, outcome in zip(hold.running, reads.outcomes, strict=True):

@@ -61,7 +61,7 @@ class ShortCut(NodeProtocol):
         """Starts the proposer. `draft`: what the steps have made of this node's `record`; None if they have to run again."""
         proposer = Proposer(self._holds, self._keys, self._shared, hold, is_read)
         if draft is None:
-            hold.is_wide = True
+            hold.widen()
         else:
             proposer.reads.adopt(key, record, draft)
         for each in hold.running:

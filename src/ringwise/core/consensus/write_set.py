@@ -88,7 +88,8 @@ class WriteSet:
         return Undecided(held.key, held.rkey, held.record, after, is_traceable)
 
     def store_chosen(self, stored_at: NodeId) -> None:
-        self._hold.state, self.may_take_effect = WRITING, bool(self.proposed or self._reads.pending)
+        self._hold.begin_writing()
+        self.may_take_effect = bool(self.proposed or self._reads.pending)
         level = without_fallbacks(self._hold.level)
         if self._reads.pending and any(has_mark(after) for _, after in self._afters):
             level = SYNCED
@@ -129,13 +130,13 @@ class WriteSet:
             if (batch := self._batch_for(present)) is None:
                 return False
             self._write(batch, stored_at, present, states)
-        hold.state = WRITING
+        hold.begin_writing()
         for held, after in afters:
             if (held not in present or type(held.record) is not bytes) and held.record and keys.is_on_too_few(held):
                 reads.awaited += 1
                 keys.writes.confirm(held.key, after, held.level, held, 0, held.bucket)
             if held in present and held.key == hold.key:
-                hold.written = after[:CHECKSUM_BYTES]
+                hold.begin_writing(after[:CHECKSUM_BYTES])
         if keys.acceptor.reservations.with_sets or reads.pending:
             self._raise_sets(afters)
         return True
@@ -158,7 +159,8 @@ class WriteSet:
             batch = batches.open_apart(batch, stored_at)
         elif not batch.local and self._shared.topology.stores(hold.peer, hold.slot):
             batch = batches.open_apart(batch, b"")  # T4: it has begun to give up its place, and still has a vote
-        hold.state, self.may_take_effect, first = WRITING, True, len(batch.rows)
+        hold.begin_writing()
+        self.may_take_effect, first = True, len(batch.rows)
         self._reads.awaited += len(states)
         for held, state in states.items():
             batches.add(batch, held.slot, held.rkey, present[held], state, held, 0)

@@ -76,7 +76,7 @@ class PartProposer(Proposer):
         """An intent has its decision, so it needs no inquiry."""
         self._part.is_waiting = True
         if not self._part.is_last:
-            self._hold.undecided = None
+            self._hold.note_outcome(self._hold.failure)
         super()._let_go()
 
     def _is_part_complete(self, part: Part, writes: bool) -> bool:

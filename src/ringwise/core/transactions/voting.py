@@ -6,7 +6,7 @@
 The groups with the same voters share a frame and a ballot. Ballots and pending changes are those of any agreed step (R12), so the
 next holder of a group finishes or drops what is left.
 
-Invariants (tests/core/transactions/test_bulk_model.py)
+Invariants (tests/core/transactions/test_part_model.py)
 * Nobody accepts before a majority has promised with no step open. So several voters are asked twice.
 * A group that was only read is checked after all promises. Only a lone voter can do that in the frame of its last promise.
 """
@@ -72,7 +72,8 @@ class _Question(Voting):
             self.ended.set()
 
     def check(self, is_slow: bool, is_late: bool) -> None:
-        """A voter that answers other requests, or has many to answer, is only busy. One with a newer topology stays silent (T4)."""
+        """A voter that answers other requests, or has many to answer, is only busy.
+        One with a newer topology stays silent (T4)."""
         heard_ms = max([self.started_ms, *(self._peers.heard_ms.get(each, 0.0) for each in self.awaited)])
         patience_ms = self._patience_ms + MS_A_KEY * len(self._acceptor.reservations.names)
         is_overdue = is_slow and self._peers.now.now_ms >= heard_ms + patience_ms

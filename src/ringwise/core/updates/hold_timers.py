@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from functools import partial
-from itertools import filterfalse, takewhile
+from itertools import takewhile
 from math import inf
 
 from ringwise.core.consensus.acceptor import StepAcceptor
@@ -64,9 +63,8 @@ class HoldTimers(NodeProtocol):
                 self._timers.after(self._progress_ms, self._long_steps.keep_busy(hold.slot))
 
     def _refuse_late(self, hold: Hold) -> None:
-        is_late = partial(self.is_late, hold.slot)
-        late = list(filter(is_late, hold.waiting))
-        hold.waiting[:] = filterfalse(is_late, hold.waiting)
+        late = [each for each in hold.waiting if self.is_late(hold.slot, each)]
+        hold.drop(late)
         is_silent = hold.tries and not hold.running
         for each in late:
             too_few = NoMajority if each.level.synced else QuorumNotReached

@@ -34,7 +34,6 @@ from ringwise.core.consensus.hold import (
     NOTHING,
     RELEASED,
     RESERVING,
-    WRITING,
     Hold,
     Resolve,
     Waiting,
@@ -247,9 +246,7 @@ class Updates(NodeProtocol):
     def _join(self, hold: Hold, waiting: Waiting, is_wide: bool) -> None:
         if type(step := waiting.step) is StepWithReceipt and step.step.name == BUNDLE:
             self._bundling.note_contended(hold.rkey)
-        hold.is_wide |= is_wide
-        hold.may_decide |= waiting.decides
-        hold.waiting.append(waiting)
+        hold.add(waiting, is_wide)
         if not hold.running:
             hold.note_arrival()
             if hold.state is KEPT:
@@ -261,10 +258,9 @@ class Updates(NodeProtocol):
     def begin(self, hold: Hold) -> None:
         """Begins the next reservation of a key, or this one again."""
         assert hold.state in (RESERVING, RELEASED), "it holds nothing"
-        hold.waiting[:0], hold.running = hold.running, []
+        hold.reserve_anew()
         is_owner = self._me in self._topology.serving[hold.slot] and hold.rkey[:BUCKET_BYTES] in self._live
         if hold.waiting and is_owner:
-            hold.state = RESERVING
             if hold.is_wide and hold.needs == NOTHING and hold.waiting[0].step.only_reads:
                 self._try_to_look(hold)
             else:
@@ -306,11 +302,11 @@ class Updates(NodeProtocol):
             if is_calm and hold.waiting and all(each.step.only_reads for each in hold.waiting):
                 hold.held()
             else:
-                hold.needs = GRANT
+                hold.require(GRANT)
                 self.begin(hold)
 
         self.reserving.reserve(hold, hold.waiting[0].level, only_chooses=True)
-        is_read, hold.told, hold.request = hold.is_exact and not hold.told, (None,), None
+        is_read = hold.forgo_grants()
         if is_read:
             self._keys.acceptor.after_log(go_on)
         else:
@@ -319,14 +315,9 @@ class Updates(NodeProtocol):
     def run_anew(self, waiting: Waiting, bucket: Bucket) -> None:
         self.run(waiting.key, waiting.step, waiting.asked, waiting.sink, waiting.index, bucket)
 
-    def _release(self, hold: Hold) -> None:
-        """Before anything was written."""
-        assert hold.state is HELD
-        hold.state = RELEASED
-        self.reserving.release(hold)
-
     def begin_again(self, hold: Hold) -> None:
-        self._release(hold)
+        assert hold.state is HELD, "nothing was written"
+        hold.release()
         self.begin(hold)
 
     def _begin_linearizable(self, hold: Hold) -> None:
@@ -337,7 +328,7 @@ class Updates(NodeProtocol):
         if hold.running[0].level.synced:
             self.begin_again(hold)
         else:
-            hold.is_wide = True
+            hold.widen()
             self._widen(hold, is_read=False)
 
     def read(self, hold: Hold) -> None:
@@ -345,8 +336,8 @@ class Updates(NodeProtocol):
         local, told = self._store.find(hold.slot, hold.rkey), hold.told
         checksum = self._reservations.checksum(hold.rkey, local)
         hold.agree = agree = told.count(checksum) == len(told) and checksum != UNKNOWN
-        if not agree:
-            hold.is_doubted |= checksum == UNKNOWN or UNKNOWN in told
+        if not agree and (checksum == UNKNOWN or UNKNOWN in told):
+            hold.note_doubt()
         if not hold.running:  # they are past their deadline
             self.end(hold)
         elif agree and checksum not in _NO_RECORD and not (hold.is_wide or hold.may_decide):
@@ -429,11 +420,12 @@ class Updates(NodeProtocol):
                 after = self._keys.with_tombstone(draft)
             if after is not record:
                 self._writes.batches.add(batch, hold.slot, hold.rkey, local, after, hold, 0)
-                hold.written, hold.writes = after[CHECKSUM], 1
+                hold.begin_writing(after[CHECKSUM], 1)
+            else:
+                hold.begin_writing()
         except PageUnreadable as fault:
             self._recover(hold, fault)
             return
-        hold.state = WRITING
         if after is record or type(record) is not bytes:
             self._confirm(hold, record, after)
 
@@ -459,7 +451,7 @@ class Updates(NodeProtocol):
 
     def _ask_all(self, hold: Hold) -> None:
         """S7: the owners that were read may only have evicted the key, or its last change."""
-        hold.is_remnant = self._keys.has_lost_last_write(hold)
+        hold.note_remnant(self._keys.has_lost_last_write(hold))
         if hold.may_widen():
             self._widen(hold, is_read=True)
         else:
@@ -469,7 +461,7 @@ class Updates(NodeProtocol):
         """R2: W owners must have what the replies rest on. A write has all of a small record, but only the changes of a large
         one."""
         if record and self._keys.is_on_too_few(hold) and ((names := hold.names()) is not None or after is record):
-            hold.writes += 1
+            hold.begin_writing(writes=1)
             self._writes.confirm(hold.key, after, hold.level, hold, 0, hold.bucket, names)
         elif not hold.writes:
             self.end(hold)
@@ -480,20 +472,20 @@ class Updates(NodeProtocol):
         if is_safe or hold.failure is not None or not (hold.is_exact and hold.written):
             self.end(hold)
             return
-        hold.state, hold.stored_ms = FENCING, self._now.now_ms
+        hold.begin_fencing(self._now.now_ms)
         if hold.vouched is not None:
             Fence(self._keys.polls, hold, self._reservations, hold.written, partial(self._fenced, hold))
         else:
             self._linger(hold)
 
     def _fenced(self, hold: Hold, failure: Failure | None) -> None:
-        hold.failure = failure
+        hold.note_outcome(failure)
         self.end(hold)
 
     def end(self, hold: Hold) -> None:
         """Releases the key, and answers the steps. HOT"""
-        running, hold.running, failure = hold.running, [], hold.failure
-        hold.state, hold.tries, keeps = RELEASED, 0, hold.keeps and failure is None
+        running, failure = hold.finish(), hold.failure
+        keeps = hold.keeps and failure is None
         if not keeps:  # an owner that has acknowledged the write needs its checksum only to end a doubt
             self.reserving.release(hold, b"" if hold.vouched and hold.agree and failure is None else hold.written)
         if failure is None:
@@ -507,7 +499,6 @@ class Updates(NodeProtocol):
         if keeps:
             self._keep(hold)
         elif hold.waiting:
-            hold.needs = NOTHING
             self.begin(hold)
         else:
             del self._holds[hold.rkey]
@@ -515,7 +506,7 @@ class Updates(NodeProtocol):
     # -- the reservation of a grouped bucket is kept while no other node wants it (R12)
 
     def _keep(self, hold: Hold) -> None:
-        hold.state, hold.stored_ms, hold.needs = KEPT, self._now.now_ms, NOTHING
+        hold.stay(self._now.now_ms)
         if not hold.keeps:
             self.wanted(hold.rkey)
         elif hold.waiting:
@@ -528,13 +519,12 @@ class Updates(NodeProtocol):
 
         def go_on() -> None:
             if hold.keeps and not hold.has_lapsed and hold.waiting and hold.waiting[0].level.code == hold.level.code:
-                hold.began_ms, hold.told = self._now.now_ms, (None,)
-                hold.held()
+                hold.hold_unread(self._now.now_ms)
             else:
                 self.reserving.release(hold)
                 self.begin(hold)
 
-        hold.state = RESERVING
+        hold.reserve_anew()
         self._keys.acceptor.after_log(go_on)
 
     def release_when_wanted(self, hold: Hold) -> None:
@@ -542,10 +532,9 @@ class Updates(NodeProtocol):
 
     def wanted(self, name: bytes) -> None:
         if (hold := self._holds.get(name)) is not None:
-            hold.keeps = False
+            hold.keep_reservation(False)
             if hold.state is KEPT:
-                hold.state = RELEASED
-                self.reserving.release(hold)
+                hold.release()
                 self.begin(hold)
 
     def finish(self, key: bytes, level: Level, bucket: Bucket) -> None:
@@ -568,7 +557,7 @@ class Updates(NodeProtocol):
         else:
             for each in steps:
                 each.refuse(failure)
-        hold.undecided = None
+        hold.note_outcome(None)
 
     def _linger(self, hold: Hold) -> None:
         self._lingering[hold] = None
@@ -587,7 +576,7 @@ class Updates(NodeProtocol):
             elif hold.state is KEPT:
                 self.wanted(hold.rkey)
             else:
-                hold.vouched = False
+                hold.give_up_granter()
                 self.fence(hold)
         return due_ms if self._lingering else inf
 
