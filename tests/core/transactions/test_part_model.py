@@ -1,17 +1,20 @@
-"""An exhaustive model of bulk parts (R17) at three owners, beside the ordinary holder of a group (R12).
+"""An exhaustive model of parts (R17) at three and five owners, beside the ordinary holder of a group (R12) and a reader (R21).
 
 A record is the steps that have written it. Each action is that of one owner, so any frame may be late, and any holder may stop
 for ever. There are no reservations, since each one may lapse. That a decision is agreed is taken for granted.
 """
 
+from functools import cache
 from graphlib import CycleError, TopologicalSorter
+from itertools import permutations, product
 from typing import NamedTuple
 
 import pytest
 from tests.core.models import Violation, explore, put
 
 LOST, CIRCLE = "a step has missed an earlier write", "the steps have no order"
-A, B, C = range(3)
+TORN = "a reader has seen one part, and then missed another"
+A, B, C, D, E = range(5)
 ENDED = 99
 
 
@@ -24,10 +27,11 @@ class Copy(NamedTuple):
     accepted: int = 0
     settled: int = 0
     pending: tuple = ()  # a record
+    unstored: tuple = ()  # This record was settled before this owner had it.
 
 
 class World(NamedTuple):
-    copies: tuple = (Copy(),) * 9
+    copies: tuple = (Copy(),) * 15
     commits: frozenset = frozenset()
     aborts: frozenset = frozenset()
 
@@ -50,6 +54,8 @@ class World(NamedTuple):
 
 
 class Bulk(NamedTuple):
+    """A transaction with one part and one voter, which locks and checks in one frame."""
+
     ballot: int  # and its name
     holder: int
     partner: int
@@ -60,7 +66,7 @@ class Bulk(NamedTuple):
 
 
 class Ordinary(NamedTuple):
-    """It prepares and accepts at two owners. Its write may reach two others."""
+    """It prepares and accepts at a majority. Its write may reach another one."""
 
     ballot: int
     voters: tuple
@@ -70,6 +76,25 @@ class Ordinary(NamedTuple):
     found: tuple = ()
     votes: tuple = ()
     record: tuple = ()
+
+
+class Wide(NamedTuple):
+    """A transaction with a part for each group. A part is its holder and then its voters."""
+
+    ballot: int
+    parts: tuple
+    writes: tuple
+    storers: tuple
+    done: int = 0
+    found: tuple = ()
+
+
+class Reader(NamedTuple):
+    """It reads group 0 at one owner, and then group 1 at two. It stops where it would wait by an ordinary step."""
+
+    owners: tuple
+    seen: tuple = ()
+    ballot: int = 0
 
 
 def is_free(me, world, owner, passes_open):
@@ -109,7 +134,8 @@ def bulk_moves(me, world, fault):
         if own.asked != ballot:
             return world
         if own.accepted == ballot or fault == "the holder settles what it has only promised":
-            return world.settle(owner, group, ballot)
+            # A reader finds the holder's own write in its memory, however slow its log is.
+            return world.settle(owner, group, ballot).change(owner, group, unstored=own.pending)
         return world.change(owner, group, asked=own.settled)
 
     if me.done == 0 and is_free(me, world, me.holder, fault == "the holder passes an open step"):
@@ -136,27 +162,81 @@ def bulk_moves(me, world, fault):
 
 def ordinary_moves(me, world, bulks):
     (group,), ballot, on = me.writes, me.ballot, me._replace(done=me.done + 1)
-    owner = (me.storers if me.done in (5, 6) else me.voters)[(me.done - (me.done > 2)) % 2]
+    size = len(me.voters)
+    phase, at = divmod(me.done - (me.done > size), size)
+    owner = (me.storers if phase == 2 else me.voters)[at]
     own = world.at(owner, group)
-    if me.done < 2 and ballot > own.promised:
+    if phase == 0 and ballot > own.promised:
         yield on._replace(votes=(*me.votes, own)), world.change(owner, group, promised=ballot, asked=ballot)
-    elif me.done == 2:
+    elif me.done == size:
         record = max((world.at(each, group).record for each in me.voters), key=len)
         pending = max(me.votes, key=lambda vote: (vote.accepted, not vote.pending)).pending
         if pending and pending[-1] in bulks - world.commits:
             pending, world = (), world._replace(aborts=world.aborts | {pending[-1]})
         record = max(record, pending, key=len)
         yield on._replace(votes=(), found=((group, Copy(record)),), record=(*record, ballot)), world
-    elif me.done in (3, 4) and ballot >= own.promised:
+    elif phase == 1 and ballot >= own.promised:
         world = world.accept(owner, group, ballot, me.record)
-        yield on, world._replace(commits=world.commits | {ballot}) if me.done == 4 else world
-    elif me.done in (5, 6):
+        yield on, world._replace(commits=world.commits | {ballot}) if at == size - 1 else world
+    elif phase == 2:
         yield on, world.store(owner, group, me.record)
-    elif me.done in (7, 8):
+    elif phase == 3:
         yield on, world.settle(owner, group, ballot)
 
 
+@cache
+def actions_of(parts, writes, storers, fault):
+    locks, checks, ends = [], [], []
+    for group, (holder, *voters) in enumerate(parts):
+        if group in writes:
+            promising = [holder, *voters] if len(voters) > 1 and fault != "several voters are asked once" else [holder]
+            locks += [("promise", each, group) for each in promising]
+            locks += [("accept", each, group) for each in (*voters, holder)]
+            ends += [("store", each, group) for each in storers] + [
+                ("settle", each, group) for each in (holder, *voters)
+            ]
+        else:
+            checks += [("check", each, group) for each in (*voters, holder)]
+    runs = [("run", part[0], group) for group, part in enumerate(parts)]
+    return [*runs, *(checks + locks if fault == "a check passes a lock" else locks + checks), ("decide", A, 0), *ends]
+
+
+def wide_moves(me, world, fault):
+    ballot, on = me.ballot, me._replace(done=me.done + 1)
+    for action, owner, group in actions_of(me.parts, me.writes, me.storers, fault)[me.done : me.done + 1]:
+        own = world.at(owner, group)
+        before = dict(me.found).get(group, own).record
+        is_calm, is_same, after = own.asked <= own.settled, own.record == before, (*before, ballot)
+        is_fit = is_same and (own.promised == ballot or (is_calm and own.promised < ballot))
+        if action == "run":
+            yield on._replace(found=(*me.found, (group, Copy(before)))), world
+        elif action == "promise" and is_fit:
+            yield on, world.change(owner, group, promised=ballot, asked=ballot)
+        elif action == "accept" and is_fit:
+            yield on, world.accept(owner, group, ballot, after)
+        elif action == "check" and is_same and (is_calm or fault == "a check passes an intent"):
+            yield on, world
+        elif action == "decide" and ballot not in world.aborts:
+            yield on, world._replace(commits=world.commits | {ballot})
+        elif action == "store":
+            yield on, world.store(owner, group, after)
+        elif action == "settle":
+            yield on, world.settle(owner, group, ballot).change(owner, group, unstored=own.pending)
+
+
+def reader_moves(me, world, fault):
+    for owner in me.owners[len(me.seen) : len(me.seen) + 1]:
+        own = world.at(owner, 1 if me.seen else 0)
+        is_pending = own.pending and fault != "a read passes an intent"
+        is_behind = len(own.unstored) > len(own.record) and fault != "a voter forgets what it has not stored"
+        if not (me.seen and (is_pending or is_behind)):
+            yield me._replace(seen=(*me.seen, own.record)), world
+
+
 def check(steps, world):
+    for reader in steps:
+        if type(reader) is Reader and len(reader.seen) == 3 and {*reader.seen[0]}.difference(*reader.seen[1:]):
+            raise Violation(TORN)
     taken = [each for each in steps if each.ballot in world.commits]
     before = {each.ballot: set() for each in taken}
     for step in taken:
@@ -175,10 +255,12 @@ def check(steps, world):
 
 
 def explore_steps(steps, fault=""):
-    bulks = {each.ballot for each in steps if type(each) is Bulk}
+    bulks = {each.ballot for each in steps if type(each) in (Bulk, Wide)}
 
     def moves(_number, me, world, _steps):
-        return bulk_moves(me, world, fault) if type(me) is Bulk else ordinary_moves(me, world, bulks)
+        if type(me) is Ordinary:
+            return ordinary_moves(me, world, bulks)
+        return {Bulk: bulk_moves, Wide: wide_moves, Reader: reader_moves}[type(me)](me, world, fault)
 
     return explore((tuple(steps), World()), moves, check)
 
@@ -188,11 +270,30 @@ RING = [Bulk(1, A, B, (1,), (0,)), Bulk(2, B, C, (2,), (1,)), Bulk(3, C, A, (0,)
 AFTER_ORDINARY = [Ordinary(1, (B, C), (A, C)), Bulk(2, A, B, (0, 1)), Ordinary(3, (A, C), (B, C))]
 BEFORE_ORDINARY = [Bulk(1, A, B, (0, 1)), Ordinary(2, (A, C), (B, C)), Ordinary(3, (B, C), (A, C), (1,))]
 LATE_WRITE = [Bulk(1, A, B, (1,), (0,)), Bulk(2, C, B, (2,), (1,)), Bulk(3, A, C, (0,), (2,))]
+FIVE_OWNERS = [
+    Ordinary(1, (C, D, E), (C, D, E)),
+    Wide(2, ((A, B, C),), (0,), (A, B, D)),
+    Ordinary(3, (B, D, E), (A, B, E)),
+]
+TWO_HOLDERS = [
+    Wide(1, ((A, B), (C, A)), (0,), (A, C)),
+    Wide(2, ((C, B), (B, A)), (1,), (B, C)),
+    Ordinary(3, (A, C), (B, C)),
+]
+TRANSFER = Wide(1, ((A, B), (A, B)), (0, 1), (A, C))
 
 
-@pytest.mark.parametrize("steps", [TRANSFERS, RING, AFTER_ORDINARY, BEFORE_ORDINARY, LATE_WRITE])
-def test_bulk_parts_lose_nothing_and_have_an_order(steps):
+@pytest.mark.parametrize(
+    "steps", [TRANSFERS, RING, AFTER_ORDINARY, BEFORE_ORDINARY, LATE_WRITE, FIVE_OWNERS, TWO_HOLDERS]
+)
+def test_parts_lose_nothing_and_have_an_order(steps):
     assert explore_steps(steps) > 100
+
+
+@pytest.mark.parametrize("transaction", [TRANSFER, TRANSFERS[0]])
+def test_whoever_has_seen_one_part_finds_the_other(transaction):
+    for first, majority in product((A, B, C), permutations((A, B, C), 2)):
+        assert explore_steps([transaction, Reader((first, *majority))]) > 20
 
 
 @pytest.mark.parametrize(
@@ -207,6 +308,11 @@ def test_bulk_parts_lose_nothing_and_have_an_order(steps):
         ("the holder passes a step that has ended since", LATE_WRITE, CIRCLE),
         ("the partner alone has the intents", BEFORE_ORDINARY, LOST),
         ("the holder settles what it has only promised", AFTER_ORDINARY, LOST),
+        ("several voters are asked once", FIVE_OWNERS, LOST),
+        ("a check passes a lock", TWO_HOLDERS, CIRCLE),
+        ("a check passes an intent", TWO_HOLDERS, CIRCLE),
+        ("a read passes an intent", [TRANSFER, Reader((A, A, B))], TORN),
+        ("a voter forgets what it has not stored", [TRANSFER, Reader((A, C, B))], TORN),
     ],
 )
 def test_each_rule_is_needed(fault, steps, found):

@@ -185,3 +185,47 @@ def test_the_round_trips_for_keys_of_other_nodes_do_not_grow_when_a_script_is_kn
         assert scene.output.pop() == "b< 90"
         scene.command("tick", 30)
     assert hops[1] <= hops[0] < 60
+
+
+def sent_for(scene, groups, first=""):
+    """Returns the number of messages, apart from the writes, which follow the sets of owners as those of an MSET do."""
+    scene.command("trace", *{*KINDS} - {"Write"})
+    line = "; ".join(f"INCR key{groups}:{at}" for at in range(groups))
+    output = scene.command("b>", f"{first} MULTI; {line}; EXEC")
+    for _ in range(20):
+        for store in scene.stores:
+            store.sync()
+        output += scene.command("deliver")
+    assert f"b< {[1] * groups}" in output
+    return len(messages(output))
+
+
+@pytest.mark.parametrize("nodes", [3, 5])
+@pytest.mark.parametrize(
+    "kind",
+    [
+        "a> PING",
+        "disk a slow, disk b slow",
+        "a> CONFIG SET notify-keyspace-events KEA, c> PSUBSCRIBE __keyevent@1__:del",
+        "a> RW.BUCKET SET 1 CONSISTENCY linearizable",
+        "a> RW.BUCKET SET 1 ENGINE memory EVICT yes",
+        "a> RW.BUCKET SET 1 N 5",
+    ],
+)
+def test_no_kind_of_bucket_pays_for_each_group(nodes, kind):
+    scene = Scene(nodes, FAST)
+    for line in (*kind.split(", "), "tick 1000"):
+        assert not any("< -" in each for each in scene.command(*line.split()))
+    assert sent_for(scene, 100, "SELECT 1;") < 10 * nodes
+
+
+def test_nor_do_several_data_centres():
+    assert sent_for(Scene(6, FAST, ("east", "west")), 100) < 40
+
+
+def test_keys_that_expire_all_the_time_do_not_starve_a_slow_transaction():
+    cluster, keys = Racing(5, turn_ms=2), [f"lease{at}" for at in range(100)]
+    now_ms = cluster.wall_ms
+    cluster.client()("; ".join(f"SET {key} v PXAT {now_ms + 20 * at}" for at, key in enumerate(keys)))
+    assert cluster.client()(f"MULTI; INCR runs; EXISTS {' '.join(keys)}; EXEC")[1] > 20
+    assert 0 < sum(node.transactions.repeated for node in cluster.nodes) < 5
