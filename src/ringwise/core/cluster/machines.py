@@ -24,6 +24,11 @@ def machine_of(member: Member) -> Machine:
     return Machine(member.dc, member.rack, member.host)
 
 
+def distance(one: Machine, other: Machine) -> int:
+    """Returns 0 for the same machine, 1 for another one in the same rack, and 2 for any other."""
+    return (one != other) + ((one.dc, one.rack) != (other.dc, other.rack))
+
+
 def machine_names(members: Iterable[Member]) -> dict[Machine, str]:
     """Returns what operators call each machine: its host, or else its rack, if no other machine has that as a host or rack.
     Otherwise the name has all three parts, as in `east/a/10.0.0.1`."""

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Sequence
+from functools import cache
 from operator import itemgetter
 from typing import Generic, TypeVar
 
@@ -27,6 +28,7 @@ from ringwise.core.cluster.document import (
     Route,
 )
 from ringwise.core.cluster.formats import FORMAT_BEFORE, Format
+from ringwise.core.cluster.machines import distance, machine_of
 from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.cluster.ring import ALL_SLOTS, SLOTS
 from ringwise.core.consistency import EACH, EVERYWHERE, LOCAL
@@ -98,6 +100,8 @@ class Topology:
         self.distant: set[NodeId] = set()  # those of them in other data centres; changed in place
         self.spans_datacenters = False
         self.local = BySlot[PreferenceList](())  # by slot: the serving owners that local levels count
+        self.distances: dict[NodeId, int] = {}  # of the other members from this one; empty if all are equally far
+        self.nearest = BySlot[PreferenceList](())  # by slot: the serving owners, by `nearest_first`
         self._scopes: dict[tuple[int, int], Replicas] = {}  # by index into `sets`, and scope
         self._kinds: dict[Route, tuple[PreferenceList, Replicas]] = {}  # the next document mostly has the same
         self._layout: tuple[bytes, list[int]] = (
@@ -232,6 +236,7 @@ class Topology:
         self.distant.clear()
         self.distant.update(node for node, name in self.datacenter_of.items() if name != self.datacenter)
         self._scopes.clear()
+        self.distances = self._distances(document)
         self.changed = Changes([*document.table.changed, (ALL_SLOTS - len(document.numbers), 0)])
         self.changed_max = max([epoch for _, epoch in document.table.changed])
 
@@ -258,10 +263,24 @@ class Topology:
         serving = [self._serving(owners) for owners, _ in kinds]
         self.serving.replace(serving, numbers)
         self.local.replace(list(map(self._local, serving)) if self.spans_datacenters else serving, numbers)
+        self.nearest.replace(list(map(cache(self.nearest_first), serving)) if self.distances else serving, numbers)
         if self._layout != (layout := (document.table.slots, sets)):  # A FLUSHDB, for one, moves no slot.
             self._layout, self._set_sizes = layout, {}
             self.owner_set[:] = itemgetter(*numbers)(sets)  # faster than a loop
         return True
+
+    def _distances(self, document: Document) -> dict[NodeId, int]:
+        machines = {member.id: machine_of(member) for member in document.members}
+        own = machines.pop(self.me, None)
+        distances = {node: distance(own, machine) for node, machine in machines.items()} if own else {}
+        return distances if len({far for node, far in distances.items() if node not in self.distant}) > 1 else {}
+
+    def nearest_first(self, owners: PreferenceList) -> PreferenceList:
+        """Returns the owners with those on this machine first, and then those in its rack (R1). If this node is one of them,
+        their order stays, because an owner forwards only in order to reach the first one."""
+        if not self.distances or self.me in owners:
+            return owners
+        return tuple(sorted(owners, key=self.distances.__getitem__))
 
     def _serving(self, owners: PreferenceList) -> PreferenceList:
         if not (self.bootstrapping or self.former):

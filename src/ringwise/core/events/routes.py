@@ -75,6 +75,7 @@ class EventRoutes(NodeProtocol):
         self.choose()
 
     def choose(self) -> None:
+        self._forwarding.follow_key_events()
         routes = self.routes
         if self._events.letters:
             routes.write, routes.write_here = self._write, self._write_here

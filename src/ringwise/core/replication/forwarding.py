@@ -2,6 +2,8 @@
 
     this node ─ Forward(operations) ─▶ an owner coordinates them (forward_receiver.py) ─ ForwardReply(outcomes) ─▶ this node
 
+It chooses the nearest owner. One on its own machine costs no traffic, and does not die with another machine.
+
 If an owner refuses for a reason of its own, it has applied nothing, and another owner gets the operation. If an owner dies, or is
 silent past its deadline, another owner gets the plain SETs and deletes, with the same stamps. The outcome of others is unknown,
 unless they have a receipt (receipts.py).
@@ -198,6 +200,7 @@ class Forwarding(NodeProtocol):
         self.held_back: dict[bytes, deque[Callable[[], None]]] = {}  # by group: those that start after all its writes
         # While key events are on, by slot and whether W was 1: the owner that has coordinated the last change, and when.
         self._coordinators: dict[tuple[int, bool], tuple[NodeId, float]] = {}
+        self._with_events: set[int] = set()  # the numbers of these buckets
         self._deadlines = self._timers.watch(
             self._sent, self._config.request_timeout_ms, self._check, self._long_steps.announced
         )
@@ -348,6 +351,21 @@ class Forwarding(NodeProtocol):
 
     def owners_up(self, operation: Operation, slot: int, tried: Tried) -> list[NodeId]:
         """The owners that may coordinate the operation, the best first."""
+        owners = self._owners_in_scope(operation, slot, tried)
+        may_choose = self._topology.distances and operation.bucket not in self._with_events
+        if may_choose and self._peers.me not in self._topology.serving[slot]:
+            owners.sort(key=self._topology.distances.__getitem__)
+        return owners
+
+    def follow_key_events(self) -> None:
+        """A bucket with key events has one holder, so its operations go to the first owner (R13). When the way changes, later
+        operations on a key wait for those that have taken the other one (B1)."""
+        before, self._with_events = self._with_events, {each.number for each in self._buckets if each.has_events}
+        if before != self._with_events and self._topology.distances:
+            for key in self._unfinished:
+                self._waiting.setdefault(key, deque())
+
+    def _owners_in_scope(self, operation: Operation, slot: int, tried: Tried) -> list[NodeId]:
         topology = self._topology
         owners: Sequence[NodeId] = topology.serving[slot]
         if topology.spans_datacenters:
@@ -394,8 +412,8 @@ class Forwarding(NodeProtocol):
 
     def add(self, operation: Operation, slot: int, sink: Sink, index: int, tried: Tried) -> None:
         """To the batch of the best owner that has not had it, without regard to the order. HOT"""
-        owners = self._topology.serving[slot]
-        # The first owner is the best one. If it has a batch, it is up and has room.
+        owners = (self._topology.serving if operation.bucket in self._with_events else self._topology.nearest)[slot]
+        # The first of these is the best one. If it has a batch, it is up and has room.
         batch = None if tried or self._topology.spans_datacenters or not owners else self.open.get(owners[0])
         owner = self._choose(operation, slot, sink, index, tried) if batch is None else batch.owner
         if owner is None:
