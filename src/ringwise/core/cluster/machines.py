@@ -12,6 +12,8 @@ from typing import NamedTuple
 
 from ringwise.core.cluster.document import Member, NodeId
 
+FAR = 2  # the greatest `distance`
+
 
 class Machine(NamedTuple):
     dc: str

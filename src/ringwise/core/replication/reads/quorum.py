@@ -18,6 +18,7 @@ from operator import itemgetter
 from typing import Any
 
 from ringwise.core import turn_end
+from ringwise.core.cluster.machines import FAR
 from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.data.collections import collection_sync, deltas
 from ringwise.core.data.collections.collection_excerpts import is_excerpt, lacks_only_sums
@@ -108,7 +109,7 @@ class ReadQuorum(NodeProtocol):
         """Asks just the owners that a healthy batch needs. False if a request could not be sent. HOT"""
         self._rotation += 1
         if batch.is_mixed:
-            chosen = self._spread(batch)
+            chosen = self._by_distance(batch) if self._topology.distances and not batch.raw else self._spread(batch)
             return all(map(partial(self._ask, batch, request_id=batch.id), chosen, chosen.values()))
         for owner in self._other_owners(batch, 0)[: batch.need - batch.owned]:
             if not self._ask(batch, owner, batch.tally.positions, batch.id):
@@ -124,7 +125,25 @@ class ReadQuorum(NodeProtocol):
         if batch.raw or not others:
             return sorted(others)
         first = (self._rotation + position) % len(others)
-        return others[first:] + others[:first]
+        others = others[first:] + others[:first]
+        if self._topology.distances:
+            others.sort(key=self._topology.distances.__getitem__)
+        return others
+
+    def _by_distance(self, batch: ReadBatch) -> dict[NodeId, list[int]]:
+        """Returns the positions for each owner. Reads go to the nearest owners, and among these join other requests. HOT"""
+        distances, missing = self._topology.distances, batch.need - batch.owned
+        chosen: dict[NodeId, list[int]] = {}
+        by_set: dict[int, list[list[int]]] = {}
+        for position, identity in enumerate(map(id, batch.sets)):
+            if (requests := by_set.get(identity)) is None:
+                owners = self._other_owners(batch, position)
+                if not chosen.keys().isdisjoint(owners):
+                    owners.sort(key=lambda owner: (distances[owner], owner not in chosen))
+                requests = by_set[identity] = [chosen.setdefault(owner, []) for owner in owners[:missing]]
+            for positions in requests:
+                positions.append(position)
+        return chosen
 
     def _spread(self, batch: ReadBatch) -> dict[NodeId, list[int]]:
         """The positions for each owner. Any owner will do, so each read joins the requests that there are already. HOT"""
@@ -196,6 +215,8 @@ class ReadQuorum(NodeProtocol):
         candidates = [owner for owner in up if owner not in asked]
         shift = self._rotation % len(candidates) if candidates else 0
         candidates = candidates[shift:] + candidates[:shift]
+        if distances := self._topology.distances:  # An owner may have left since the batch was opened.
+            candidates.sort(key=lambda owner: distances.get(owner, FAR))
         if self._topology.spans_datacenters and replicas.datacenter is None:
             candidates = self._nearest(candidates)
         too_few = len(up) + batch.owned < batch.need  # R2: a slow owner is no reason to ask a fallback node
