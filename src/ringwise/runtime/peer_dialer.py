@@ -153,7 +153,7 @@ class Dialer:
     async def _connect(self, address: Address) -> PeerLink:
         if self._peers.partition:
             raise ConnectionError(errno.ENETUNREACH, "cut off by 'ringwise dev partition'")
-        loop, name = self._peers.loop, unix_socket_name(*address)
+        loop, name = self._peers.loop, unix_socket_name(*address, self._peers.node.member.host)
         sock = connect_unix_socket(name) if name is not None else None
         if sock is None:
             return (await loop.create_connection(self._make_link, *address))[1]

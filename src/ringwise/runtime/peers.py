@@ -108,10 +108,12 @@ class Peers:
         self._dialing_timer: asyncio.TimerHandle | None = None
         node.set_dialing(True)
 
-    async def listen(self, address: Address) -> None:
-        """Opens the peer port; raises OSError."""
+    async def listen(self, address: Address, shares_machine: bool = False) -> None:
+        """Opens the peer port; raises OSError. `shares_machine`: this is one of several `--processes`."""
         self._servers.append(await self.loop.create_server(self.make_link, *address, backlog=128))
-        name = unix_socket_name(*address)
+        name, member = unix_socket_name(*address), self.node.member
+        if name is None and shares_machine:
+            name = unix_socket_name(member.host, member.peer_port, member.host)
         if name is not None:
             self._servers.append(await self.loop.create_unix_server(self.make_link, name, backlog=128))
 

@@ -312,7 +312,7 @@ class Process:
         if settings.sentinel_port:
             shared = settings.shares_ports
             await self._server.listen(settings.host, settings.sentinel_port, kind=SentinelSession, shared=shared)
-        await self._peers.listen((settings.host, settings.peer_port))
+        await self._peers.listen((settings.host, settings.peer_port), settings.shares_ports)
         await self._gossip.listen((settings.host, settings.peer_port))
         await self._admission.run()
         if settings.shares_ports:

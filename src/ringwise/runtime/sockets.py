@@ -1,6 +1,7 @@
 """Options of TCP connections, and Unix sockets in their place between nodes on one machine.
 
-Nodes that reach each other over 127.0.0.0/8 use a Unix socket, which costs half the system time of TCP.
+The processes of `--processes`, and nodes that reach each other over 127.0.0.0/8, use a Unix socket, which costs half the
+system time of TCP.
 Its name contains the peer address. It is in Linux's abstract name space, which belongs to the network name space. So nodes in
 different network name spaces do not find each other there, and use TCP.
 """
@@ -12,6 +13,8 @@ import socket
 import sys
 from collections.abc import Iterable
 from contextlib import suppress
+
+from xxhash import xxh3_64_hexdigest
 
 from ringwise.runtime.settings import StartError
 
@@ -46,9 +49,14 @@ def address_text(address: tuple[str, int] | tuple[str, int, int, int]) -> str:
     return f"[{address[0]}]:{address[1]}" if ":" in address[0] else f"{address[0]}:{address[1]}"
 
 
-def unix_socket_name(host: str, port: int) -> str | None:
+def unix_socket_name(host: str, port: int, own_host: str = "") -> str | None:
     """The name of the Unix socket for a peer address, or None if the address needs TCP."""
-    return f"\0ringwise {host}:{port}" if sys.platform == "linux" and host.startswith("127.") else None
+    if sys.platform != "linux":
+        return None
+    if host.startswith("127."):
+        return f"\0ringwise {host}:{port}"
+    # The name of a host may be longer than that of a socket.
+    return f"\0ringwise {xxh3_64_hexdigest(host.encode())}:{port}" if host == own_host else None
 
 
 def connect_unix_socket(name: str) -> socket.socket | None:
