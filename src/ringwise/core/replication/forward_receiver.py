@@ -12,8 +12,9 @@ Invariant: nothing of a round is coordinated after its first refusal, so no oper
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass, field
 from math import inf
+
+from msgspec import Struct, field
 
 from ringwise.core import turn_end
 from ringwise.core.cluster.bucket_catalog import Bucket
@@ -43,8 +44,7 @@ IDS_MAX = (
 QUIET_MS = 100  # without a Forward, until a node that stops takes it that all senders know
 
 
-@dataclass(eq=False)
-class _Sender:
+class _Sender(Struct, eq=False):
     """What an owner remembers of the Forwards of one link."""
 
     link: Link
@@ -54,8 +54,7 @@ class _Sender:
     refused_ms: float = -inf  # all Forwards of later rounds were sent after this time
 
 
-@dataclass(eq=False, slots=True)
-class _Outcomes(Sink):
+class _Outcomes(Struct, Sink, eq=False):
     """The sink of the operations of one Forward. The outcomes are sent at the end of each turn."""
 
     _receiver: ForwardReceiver

@@ -16,11 +16,10 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field
 from functools import partial
 from typing import TypeAlias
 
-from msgspec import structs
+from msgspec import Struct, field, structs
 
 from ringwise.core import turn_end
 from ringwise.core.cluster.bucket_catalog import Bucket
@@ -62,8 +61,7 @@ WRITE, READ = 1, -1  # `Forwarding._unfinished` counts writes of a key upwards f
 _FIRST_GROUPED = OWN_NUMBERS + GROUPED  # number of a bucket
 
 
-@dataclass(eq=False)
-class ForwardBatch(Request):
+class ForwardBatch(Struct, Request, eq=False):
     """Operations of one turn for the same owner."""
 
     nested = True
@@ -118,8 +116,7 @@ def _size(operation: Operation) -> int:
     return len(operation.key) + sum([len(each) for each in operation.arguments if isinstance(each, bytes)])
 
 
-@dataclass(eq=False, slots=True)
-class _InOrder(Sink):
+class _InOrder(Struct, Sink, eq=False):
     """Passes an outcome on, and then starts the operations that wait for it (B1)."""
 
     _forwarding: Forwarding
@@ -163,7 +160,6 @@ class _InOrder(Sink):
         self._forwarding.finish(self._key, self._kind)
 
 
-@dataclass(eq=False, slots=True)
 class _RunHere(_InOrder):
     """The sink of an operation that this node runs itself after all, and must not forward again."""
 
