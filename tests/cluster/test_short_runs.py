@@ -21,7 +21,7 @@ RUNS = {
     "bench.members --sizes 200 --requests 100 --pairs 1 --only HSET,XACK": "| 200 | ringwise | # | # | # | 1.00 |",
     "bench.contention --only transfers,sets --seconds 1": "| sets | this | # | 0 | # | # | # | # |",
     "bench.cores --processes 1 --connections 3 --requests 50 --pairs 1 --warm-up 0": "| pop | 1 | # | # |",
-    "checks.machine_kills --kills 1 --processes 1": "| 1 | 1 | # | 0 | # |",
+    "checks.machine_kills --kills 1 --processes 2": "| 1 | 1 | # | 0 | # |",
     "bench.outage --keys 200 --sessions 10 --wait-s 2": "| this | # | # | # |",
     "bench.overheads --only pipelines --pairs 1": "| XADD | # µs = # (#) | # µs",
     "bench.pages --sizes 200 --members 200 --requests 20 --only ringwise": "| XADD | # (#) = # SET |",

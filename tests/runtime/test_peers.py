@@ -209,6 +209,21 @@ def test_a_dialer_that_is_stopped_while_it_connects_gives_the_node_no_link(monke
         with_pair(scenario)
 
 
+def test_the_processes_of_a_machine_link_by_unix_sockets_under_any_name():
+    async def scenario():
+        loop, (port,) = asyncio.get_running_loop(), free_ports(1)
+        node = FakeNode(1, port)
+        node.member = Member("n1", node.id, "pod." * 40 + "localhost", port, 0, 0)
+        peers = Peers(loop, node, None, random.Random(1))
+        await peers.listen(("localhost", port), shares_machine=True)
+        with socket.socket(socket.AF_UNIX) as sock:
+            assert sock.connect_ex(unix_socket_name(node.member.host, port, node.member.host)) == 0
+        assert unix_socket_name("elsewhere", port, node.member.host) is None
+        await peers.close()
+
+    uvloop.run(scenario())
+
+
 def test_a_change_of_the_topology_during_the_stop_dials_nobody() -> None:
     """The last turn of a node may bring one. A new link would be closed with the loop, while the node still writes to it."""
 
