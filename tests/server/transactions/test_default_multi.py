@@ -1,11 +1,14 @@
 """With default settings, a MULTI is one transaction, and a pipeline keeps the order on which task queues rely."""
 
+import re
+from hashlib import sha1
 from itertools import count
 
 import pytest
 from tests.core.replacing import FAST
 from tests.core.transcript import Scene
-from tests.server.racing import Racing, says
+from tests.server.fake import Connection, FakeNode
+from tests.server.racing import Racing, encoded, parsed, says
 
 from ringwise.server.connection.waves import Waves
 
@@ -16,28 +19,26 @@ FORMS = {
 }
 
 
-def early_reads(form, writes, seen, implied, seeds=range(3)):
-    """Counts how often a client finds the effect of the last write, and then misses that of the first."""
-    early = []
-
-    def worker(job):
-        while not (yield seen.replace("#", job)):
-            pass
-        early.append(not (yield implied.replace("#", job)))
-
-    for seed in seeds:
-        cluster = Racing(5, seed)
-        for job in map(str, range(12)):
-            cluster.client()(f"SET claim{job} 1")
-            nodes = cluster.rng.sample(cluster.nodes, 2)
-            cluster.race([says(FORMS[form].format(writes.replace("#", job))), worker(job)], nodes)
-    return sum(early)
+def early_reads(form, writes, seen, implied):
+    """Counts how often a client finds the effect of the last write, and then misses that of the first. One link is slow."""
+    scene, early = Scene(5, FAST), 0
+    for job in map(str, range(30)):
+        scene.command("a>", f"SET claim{job} 1")
+        scene.command("hold", "d>a")
+        scene.command("d>", FORMS[form].format(writes.replace("#", job)))
+        if scene.command("e>", seen.replace("#", job)) == ["e< 1"]:
+            early += scene.command("e>", implied.replace("#", job)) in (["e< 0"], ["e< nil"])
+        scene.command("deliver")
+        assert scene.command("e>", implied.replace("#", job)) in (["e< 1"], ["e< v"])
+    return early
 
 
 HANDOVERS = [
     ("HSET job# f v; RPUSH queue# job", "LLEN queue#", "HGET job# f"),
     ("SET job# v; ZADD queue# 1 job", "ZCARD queue#", "GET job#"),
     ("RPUSH queue# job; DEL claim#", "SETNX claim# 1", "LLEN queue#"),
+    ("SET claim# 2; RPUSH queue# job; DEL claim# other", "SETNX claim# 1", "LLEN queue#"),
+    ("HSET {j#}h f v; SADD {j#}s m; RPUSH queue# job; EXPIRE queue# 9", "LLEN queue#", "HGET {j#}h f"),
 ]
 
 
@@ -47,16 +48,19 @@ def test_a_worker_finds_what_it_was_handed(form, handover):
     assert not early_reads(form, *handover)
 
 
-def test_it_does_not_without_the_waves(monkeypatch):
+@pytest.mark.parametrize("handover", HANDOVERS, ids=lambda each: each[0])
+def test_it_does_not_without_the_waves(handover, monkeypatch):
     monkeypatch.setattr(Waves, "must_wait", lambda *_: False)
-    assert early_reads("a pipeline", *HANDOVERS[0])
+    assert early_reads("a pipeline", *handover)
 
 
-@pytest.mark.parametrize("pair", ["HSET job# f v; RPUSH queue job#", "DEL job#; HSET job# f v"])
+@pytest.mark.parametrize(
+    "pair", ["HSET job# f v; RPUSH queue job#", "DEL old# older#; HSET job# f v", "SET job# v; SADD s# m; EXPIRE s# 9"]
+)
 def test_a_bulk_load_runs_in_a_few_waves(pair):
     scene = Scene(3, FAST)
     scene.send("b", "; ".join(pair.replace("#", str(at)) for at in range(60)))
-    for _ in range(30):
+    for _ in range(60):
         scene.hop()
     assert scene.output in (["b< 60"], ["b< 1"])
 
@@ -100,3 +104,36 @@ def test_a_batch_of_jobs_survives_the_death_of_its_owner(size, line, victim):
     for scene, output in crashes(5, "; ".join([f"RPUSH k {'j' * size}"] * 70), "d", line, victim):
         assert "".join(output).count("j") == 60 * size
         assert scene.command("c>", "LLEN k") == ["c< 10"]
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_a_pipeline_has_the_replies_of_its_commands_one_by_one(seed):
+    cluster = Racing(5, seed)
+    forms = (
+        "INCR #, SET # 1, DEL #, DEL # #, RPUSH # 1, LPOP #, HINCRBY # f 1, TYPE #, PING, SELECT 1, SELECT 0, SADD # 1"
+    )
+    keys, rng = ["a", "b", "c", "{a}d"], cluster.rng
+    lines = [re.sub("#", lambda _: rng.choice(keys), each) for each in rng.choices(forms.split(", "), k=60)]
+    cluster.client()("SELECT 1; DEL a")
+    alone, piped = Connection(FakeNode()), Connection(node := cluster.nodes[0])
+    piped._later = cluster.due.setdefault(node.id, [])
+    piped._later.append(lambda: piped.session.receive(encoded(";".join(lines))))
+    cluster.until(lambda: len(parsed(piped.output)) == len(lines))
+    assert piped.output == b"".join(alone.send(encoded(line)) for line in lines)
+
+
+def test_a_linearizable_command_marks_no_other_key():
+    cluster = Racing()
+    assert cluster.client()("MULTI; RW.AT linearizable SET x 1; SET y 1; EXEC") == ["OK", "OK"]
+    assert [*map(cluster.is_linearizable, "xy")] == [True, False]
+
+
+def test_a_script_can_be_loaded_and_called():
+    name = sha1(b"return 7").hexdigest()
+    replies = Racing().client()(f"MULTI; INCR x; INCR y; SCRIPT LOAD return%207; EVALSHA {name} 1 z; EXEC")
+    assert replies == [1, 1, name, 7]
+
+
+def test_its_reads_count_as_hits_and_misses():
+    info = Racing().client()("SET x 1; MULTI; GET x; GET y; GET z; EXEC; INFO stats")
+    assert "keyspace_hits:1\r" in info and "keyspace_misses:2\r" in info

@@ -18,6 +18,7 @@ from collections import deque
 from collections.abc import Callable, Container
 from functools import partial
 
+from ringwise.core.cluster.ring import HASHTAG, tag_of
 from ringwise.core.errors import Failure
 from ringwise.core.peers.kept_replies import Source
 from ringwise.server.access.rights import Rights
@@ -25,6 +26,7 @@ from ringwise.server.commands.admin.audit import without_secrets
 from ringwise.server.commands.admin.monitor import show_to_monitors
 from ringwise.server.connection.clients import Client, Clients
 from ringwise.server.connection.command_queue import CommandQueue
+from ringwise.server.connection.key_queues import KeyQueues, QueuedWrite, keys_to_queue
 from ringwise.server.connection.order import ALL_KEYS
 from ringwise.server.connection.reply_batch import Pushes, ReplyBatch, Unheard
 from ringwise.server.connection.waves import HANDS_OVER, Waves
@@ -49,6 +51,7 @@ WINDOW_UNAUTHENTICATED = -1
 # Before AUTH a client may use no more of the node's memory. Its first bytes contain AUTH, and it is not read while that is
 # checked.
 UNAUTHENTICATED_BYTES_MAX = 64 * 1024
+CLOSED_WAIT_MS = 600_000  # A command that has met a mistake never ends, and must not keep a closed connection.
 CLOSED_LOOK_MS = 5  # So often a closed connection looks whether its next wave may begin.
 BLOCKED_BYTES_MAX = 64 * 1024  # are read behind a blocked command, so that the node notices if its client leaves
 ARGUMENT_SHOWN = 256  # bytes, of the first argument of the last command: longer ones would fill the memory
@@ -116,6 +119,7 @@ class Session(Client):
         "_large",
         "_open",
         "_parser",
+        "_queued",
         "_reading",
         "_set_key_max",
         "_table",
@@ -183,7 +187,7 @@ class Session(Client):
         self._batches: deque[ReplyBatch] = deque()
         self._open = 0  # slots in batches
         self._reading, self._updating = self.order.reading, self.order.updating
-        self._waves = Waves(table.role_in)
+        self._waves, self._queued = Waves(table.role_in), KeyQueues()
         self._backlog: deque[Request] = deque()
         self._client_is_slow = False  # it does not read its replies
         self._is_reading = True
@@ -314,7 +318,13 @@ class Session(Client):
         if self.closing:
             return
         requests = self._feed(data)
-        if self._backlog or self._updating or self._client_is_slow or len(requests) > self._window - self._open:
+        if (
+            self._backlog
+            or self._updating
+            or self._queued
+            or self._client_is_slow
+            or len(requests) > self._window - self._open
+        ):
             if not self._batches:
                 self._round_began_ms, self._round_commands = self.node.now.now_ms, 0
             self._backlog.extend(requests)
@@ -353,7 +363,7 @@ class Session(Client):
             data = b"" if self._is_amid_reply else self._ready_prefix()
             if self._deferred or self._large:
                 self.in_next_turn(self._run_deferred)
-            if self._waves.waiting:
+            if self._queued:
                 self._later(self._next_wave)
         if data:
             self._write(data)
@@ -431,10 +441,12 @@ class Session(Client):
         self.unsubscribe_all()
         self.stop_tracking()
         self.set_monitoring(False)
-        for batch in self._batches if self._deferred else ():
+        for batch in self._batches if self._deferred or self._large else ():
             for index in range(len(batch.replies)):
                 if answer := self._deferred.pop((batch, index), None):
                     answer()
+                elif (batch, index) in self._large:
+                    batch.replies[index] = b""  # Queued writes may wait for it.
         self.node.bucket.watchers.discard(self._apply_rules)
         self._batches.clear()
         self._backlog.clear()
@@ -443,7 +455,7 @@ class Session(Client):
         self.is_dirty = True  # never again in node.dirty
         if self.blocked is not None:
             self.blocked.end()
-        if self._waves.waiting:
+        if self._queued:
             self._later(self._next_wave)
 
     # The path of a batch.
@@ -529,18 +541,19 @@ class Session(Client):
             self._unshared -= 1
         elif (
             has_next
-            and not self._updating
+            and not (self._updating or self._queued)
             and (step := shared_step(self, table, requests, index))
             and (not step.crosses or self._is_answered_before(requests, batch, index))
+            and not (follows and self._must_wait(step.role, batch, index))
         ):
-            if follows and self._must_wait(step.role, batch, index):
-                return self._put_back(requests, batch, index)
             self._put_back(requests, batch, index)
             self._updating.add(ALL_KEYS)
             step.begin(partial(self._end_shared, step, batch.began_ms))
             return False
-        if follows and self._must_wait(role := table.role_in(line), batch, index):
-            return self._put_back(requests, batch, index + self._joins_wave(role, line, batch, index))
+        if follows and self._must_wait(table.role_in(line), batch, index):
+            if keys := keys_to_queue(self, table, line):
+                self._queue_write(QueuedWrite(line, keys, batch, index))
+            return self._put_back(requests, batch, index + bool(keys))
         table.run(self, line, self.level, batch, index, self.order)
         if has_next and (
             self._updating
@@ -560,31 +573,46 @@ class Session(Client):
             and self._waves.must_wait(role, self._batches, batch, index)
         )
 
-    def _joins_wave(self, role: int, line: Request, batch: ReplyBatch, index: int) -> bool:
-        """A command on several keys may become a transaction that holds back all others. So it stays in the backlog."""
-        command, inner = self._table.innermost(line)
-        if command is None or len(keys := command.keys_of(inner)) != 1:
+    def _queue_write(self, write: QueuedWrite) -> None:
+        self._queued.add(write)
+        if self._must_wait(role := self._table.role_in(write.line), write.batch, write.index):
+            self._waves.add(role, write.note_due)
+        else:
+            write.note_due()
+
+    def _queues_behind_update(self) -> bool:
+        """Takes the first command of the backlog, if it is a write that waits only for earlier ones of its own keys."""
+        line = self._backlog[0]
+        if ALL_KEYS in self._updating or self.unanswered or self.topics or self.queue is not None:
             return False
-
-        def start() -> None:
-            self._updating.discard(keys[0])
-            self._table.run(self, line, self.level, batch, index, self.order)
-
-        self._updating.add(keys[0])
-        self._waves.add(role, start)
+        keys = keys_to_queue(self, self._table, line)
+        if not keys or any(key in self._reading or (HASHTAG in key and tag_of(key) in self._updating) for key in keys):
+            return False
+        self._batches.append(batch := ReplyBatch(self, 1, [self._backlog.popleft()]))
+        self._count_taken(1)
+        self._queue_write(QueuedWrite(line, keys, batch, 0))
         return True
+
+    def _count_taken(self, commands: int) -> None:
+        self._open += commands
+        self._round_commands += commands
+        self.clients.commands_total += commands
+        self.node.bucket.requests += commands
 
     def _next_wave(self) -> None:
         """Its commands have left the backlog, so they run even if the client has gone."""
         self._waves.go_on()
-        if self.gone and self._waves.waiting:
+        self._queued.go_on(self, self._table)
+        if self.gone and self._queued and self.now.wall_ms < self.last_active_ms + CLOSED_WAIT_MS:
             self.node.after(CLOSED_LOOK_MS, self._next_wave)
 
     def _follows_update(self, request: Request) -> bool:
-        """A command without keys may change the meaning of one that waits for its wave, and a script may use any key."""
+        """A command without keys may change the meaning of a queued write, and a script may use any key."""
         command, line = self._table.innermost(request)
-        if self._waves.waiting and (command is None or command.is_script or not command.keys_of(line)):
-            return True
+        if self._queued:
+            keys = () if command is None or command.is_script else command.keys_of(line)
+            if not keys or not self._queued.keys().isdisjoint(keys):
+                return True
         return self.order.follows_update(command, line)
 
     def _end_shared(self, step: SharedStep, began_ms: float, replies: list[bytes] | None) -> None:
@@ -598,10 +626,7 @@ class Session(Client):
             batch = ReplyBatch(self, step.count, [self._backlog.popleft() for _ in replies])
             batch.began_ms = began_ms
             self._batches.append(batch)
-            self._open += step.count
-            self._round_commands += step.count
-            self.clients.commands_total += step.count
-            self.node.bucket.requests += step.count
+            self._count_taken(step.count)
             for index, reply in enumerate(replies):
                 batch.fill(index, reply)
         self._resume_later()
@@ -679,8 +704,10 @@ class Session(Client):
             room = self._window - self._open
             if room <= 0:
                 return
-            if self._updating or self.unanswered:
-                if self._updating and self._follows_update(backlog[0]):
+            if self._updating or self._queued or self.unanswered:
+                if self._follows_update(backlog[0]):
+                    if self._queues_behind_update():
+                        continue
                     return
                 room = 1
             before = len(backlog)

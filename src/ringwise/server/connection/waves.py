@@ -19,6 +19,7 @@ from ringwise.wire.resp import Request
 STORES, CHANGES, HANDS_OVER, DELETES = 1, 2, 4, 8  # These are the roles of writes.
 _AWAITED = {HANDS_OVER: STORES, DELETES: STORES | CHANGES | HANDS_OVER}
 _DELETIONS = frozenset(("del", "unlink", "getdel", "delex", "delifeq", "rw.del"))
+_OF_EXPIRY = frozenset(("expire", "pexpire", "expireat", "pexpireat", "persist"))
 _OF_QUEUES = frozenset(("list", "set", "sorted-set", "stream"))
 
 Start: TypeAlias = Callable[[], None]
@@ -28,7 +29,7 @@ def role_of(name: str, flags: str, group: str) -> int:
     """Returns 0 for a command that writes nothing."""
     if "write" not in flags:
         return 0
-    if group in _OF_QUEUES:
+    if group in _OF_QUEUES or name in _OF_EXPIRY:
         return HANDS_OVER if "denyoom" in flags else CHANGES
     return DELETES if name in _DELETIONS else STORES
 
@@ -41,7 +42,6 @@ class Waves:
         self._seen: tuple[ReplyBatch | None, int] = None, 0  # The lines have all before this slot.
         # Each role that waits has a line of the slots of unanswered writes, and of its own commands between them.
         self._lines: dict[int, deque[tuple[ReplyBatch, int] | Start]] = {role: deque() for role in _AWAITED}
-        self.waiting = 0
 
     def must_wait(self, role: int, batches: Reversible[ReplyBatch], batch: ReplyBatch, index: int) -> bool:
         """Returns whether a command in this slot has to. `batches` are those of its connection. HOT"""
@@ -73,7 +73,6 @@ class Waves:
     def add(self, role: int, start: Start) -> None:
         """Takes a command that `must_wait`."""
         self._lines[role].append(start)
-        self.waiting += 1
 
     def go_on(self) -> None:
         """Starts those that wait no longer."""
@@ -81,7 +80,6 @@ class Waves:
             _drop_answered(line)
             while line and callable(start := line[0]):
                 line.popleft()
-                self.waiting -= 1
                 start()
                 _drop_answered(line)
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from itertools import compress, count, islice
+from itertools import chain, compress, count, islice
 from typing import TypeAlias
 
 from ringwise.core.cluster.formats import Format
@@ -33,7 +33,7 @@ from ringwise.server.execute.steps import NOT_ONE, level_to_write, run_step
 from ringwise.server.execute.used_groups import GROUPS_MAX
 from ringwise.server.execute.view import View, view_of
 from ringwise.server.transactions.pieces import ends_stage
-from ringwise.wire.replies import error, integer
+from ringwise.wire.replies import NULL, error, integer
 from ringwise.wire.resp import Request
 
 NOT_ONE_STEP = (
@@ -74,6 +74,8 @@ class OneStep:
         self._limit: OverLimit | None = None  # that a script or a message meets before the step begins
         self._names: list[str] = []
         self._writes = self._has_script = self._script_may_write = False
+        self._loads = self._calls_what_it_loads = False
+        self._gets: list[int] = []
         self.is_whole = all(map(self._add, count(), commands))  # nothing keeps them from being one step so far
         self._possible = [key for key in paced_if_many(self._keys) if can_be(call, key)]
         self._groups = len({*map(call.node.bucket.group_of, paced_if_many(self._possible))})
@@ -111,6 +113,9 @@ class OneStep:
                 self._limit = failure
         else:
             self._on_keys += [] if command.is_script else [(function, line)]
+        if command.name == "get":
+            self._gets.append(position)
+        self._calls_what_it_loads |= self._loads and command.is_script
         self._names.append(command.name)
         self._keys.update(dict.fromkeys(keys))
         self._levels[level.code] = level
@@ -127,6 +132,7 @@ class OneStep:
         return covering((*self._levels.values(),), len(owners), node.topology.spans_datacenters)
 
     def _add_without_keys(self, command: Command, position: int, line: Request) -> bool:
+        self._loads |= command.is_script
         if command.name == "time":
             self._lines[position], self._has_script = _TIME, True
             self._names.append(command.name)
@@ -177,8 +183,10 @@ class OneStep:
         node, watch = self._call.node, self._watch
         if not self.is_whole or (watch and watch.bucket is not node.bucket):
             commands = (self._call.table.innermost(line) for line in self._commands)
-            on_keys = (each for each, line in commands if each and (each.keys_of(line) or each.role or each.all_keys))
-            raise self._obstacle("a command concerns a whole bucket" if any(islice(on_keys, 1, 2)) else "")
+            on_keys = chain.from_iterable(
+                each.keys_of(line) or [b""] * bool(each.role or each.all_keys) for each, line in commands if each
+            )
+            raise self._obstacle("a command concerns a whole bucket" if [*islice(on_keys, 1, 2)] else "")
         if self._groups > 1 and not self._may_cross:
             raise CommandError(f"EXECABORT {no_step(node.bucket, NOT_ONE_STEP)}") if watch else Cut("its level")
         if self._groups > 1 and not self._must_be_one:
@@ -186,6 +194,10 @@ class OneStep:
                 raise Cut("a limit")
             if self._groups > UPGRADE_KEYS_MAX and not node.topology.allows(Format.PARTS_BY_HOLDER):
                 raise Cut("an upgrade")
+            if len({each.linearizable for each in self._levels.values()}) > 1:  # V10: it would mark all its keys.
+                raise Cut("its level")
+            if self._calls_what_it_loads:
+                raise Cut("it loads a script")
         if self._limit is not None and self._lines:
             raise Discarded(self._limit)
 
@@ -213,6 +225,7 @@ class OneStep:
             if result.fingerprints == watched:
                 self._count_calls()
                 self._replies |= self._finished(result)
+                self._count_hits()
 
         step = Lines([*self._lines.values()], keys, level, self._writes, self._watch is None, self._may_cross)
         step.crosses, step.script_may_write = self._may_cross and self._groups != 1, self._script_may_write
@@ -221,7 +234,9 @@ class OneStep:
             result = run_step(view, step)
         except Failure as failure:
             if step.crosses and is_refusal(failure) and not self._must_be_one:
-                if failure.code == QuorumNotReached.code and level.sloppy:
+                if failure.code == QuorumNotReached.code and any(
+                    each.sloppy for each in self._levels.values() or [level]
+                ):
                     raise Cut("no majority") from None
                 if isinstance(failure, (OverLimit, Discarded, TooLong, NoStep)):
                     raise Cut("a limit") from None
@@ -245,6 +260,12 @@ class OneStep:
     def _count_calls(self) -> None:
         for name in self._names:
             self._call.client.clients.calls[name] += 1
+
+    def _count_hits(self) -> None:
+        if self._gets:
+            misses = sum(self._replies[at] == NULL[self._call.client.protocol] for at in self._gets)
+            self._call.client.clients.misses += misses
+            self._call.client.clients.hits += len(self._gets) - misses
 
     def _finished(self, result: Result) -> dict[int, bytes | Callable[[], bytes]]:
         """Sends the messages in their order, while other publishers are excluded. Returns the replies by position."""

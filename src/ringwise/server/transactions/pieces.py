@@ -3,18 +3,23 @@
     DEL h    SET x 1    RPUSH q h    HSET h f 1    DEL claim
     wave 1: DEL h with HSET h f 1, and beside them SET x 1      wave 2: RPUSH q h      wave 3: DEL claim
 
-The commands of a group are one piece, until a command also uses another group, or cannot be in a transaction. Pieces that hand
-work over come after those with strings and hashes, and pieces that end by a deletion come last. Commands without keys follow.
+The commands of a group are one piece, until a command also uses another group, or cannot be in a transaction. The pieces
+keep the order of a pipeline (connection/waves.py). Commands without keys follow.
 """
 
 from __future__ import annotations
 
-from collections import defaultdict
-from collections.abc import Sequence
+from collections import OrderedDict, defaultdict
+from collections.abc import Iterator, Sequence
+from heapq import heappop, heappush
+from itertools import chain, filterfalse, islice
+from math import inf
+from operator import attrgetter
 
 from msgspec import Struct
 
 from ringwise.core.errors import Failure
+from ringwise.core.slices import paced, paced_if_many
 from ringwise.server.connection.waves import DELETES, HANDS_OVER, STORES
 from ringwise.server.execute.call import Call, Command
 from ringwise.server.execute.function import Function
@@ -26,17 +31,59 @@ CHANGE_THE_MEANING = frozenset(("select", "rw.consistency"))  # They do so for l
 Wave = list[list[int]]  # Each piece is the positions of its commands.
 
 
-class _Piece(Struct, gc=False):
+class _Piece(Struct, eq=False, gc=False):
     round: int  # It is later than that of the pieces with which it shares a group.
     positions: list[int]
-    roles: int = 0
+    first_store: float = inf  # This and the following are positions.
+    first_write: float = inf
+    last_handover: int = -1
+    last_deletion: int = -1
+    stored: set[bytes] = set()
 
-    @property
-    def rank(self) -> int:
-        """One that both stores and waits comes between the two kinds."""
-        if not self.roles & (HANDS_OVER | DELETES):
-            return 0
-        return 1 if self.roles & STORES else 3 if self.roles & DELETES else 2
+    def note(self, role: int, at: int, keys: list[bytes]) -> None:
+        """A deletion that further writes follow releases nothing, and nobody needs a value that its piece deletes."""
+        if role == DELETES:
+            self.stored.difference_update(keys)
+            self.last_deletion, self.first_store = at, self.first_store if self.stored else inf
+            return
+        self.last_deletion, self.first_write = -1, min(self.first_write, at)
+        if role == STORES:
+            self.stored.update(keys)
+            self.first_store = min(self.first_store, at)
+        elif role == HANDS_OVER:
+            self.last_handover = at
+
+
+def _in_waves(pieces: list[_Piece]) -> Iterator[list[_Piece]]:
+    """Each piece comes as soon as it waits for no other. If some wait for each other, the first store goes ahead."""
+    stores = OrderedDict.fromkeys(paced_if_many(sorted(pieces, key=attrgetter("first_store"))))
+    writes = OrderedDict.fromkeys(paced_if_many(sorted(pieces, key=attrgetter("first_write"))))
+    behind_stores = sorted(pieces, key=attrgetter("last_handover"))[::-1]
+    behind_writes: list[tuple[int, int, _Piece]] = []
+
+    def waits(piece: _Piece) -> bool:
+        return any(each.first_store < piece.last_handover for each in islice(stores, 2) if each is not piece) or any(
+            each.first_write < piece.last_deletion for each in islice(writes, 2) if each is not piece
+        )
+
+    def due(store: _Piece, write: _Piece) -> Iterator[_Piece]:
+        yield from filterfalse(waits, (store, write))  # No other piece can be behind its own commands.
+        for _ in paced_if_many(range(len(behind_stores))):
+            if behind_stores[-1].last_handover > store.first_store:
+                break
+            piece = behind_stores.pop()
+            heappush(behind_writes, (piece.last_deletion, piece.positions[0], piece))
+        for _ in paced_if_many(range(len(behind_writes))):
+            if behind_writes[0][0] > write.first_write:
+                break
+            yield heappop(behind_writes)[2]
+
+    while stores:
+        first = next(iter(stores))
+        wave = [*dict.fromkeys(filter(stores.__contains__, due(first, next(iter(writes)))))] or [first]
+        for piece in paced_if_many(wave):
+            del stores[piece], writes[piece]
+        yield wave
 
 
 def ends_stage(command: Command) -> bool:
@@ -62,11 +109,11 @@ class Stage:
         self._place_keyless()
 
     def waves(self) -> list[Wave]:
-        waves = defaultdict[tuple[int, int], Wave](list)
-        for piece in self._pieces:
-            self._call.node.slices.check()
-            waves[piece.round, piece.rank].append(piece.positions)
-        return [waves[each] for each in sorted(waves)]
+        rounds = defaultdict[int, list[_Piece]](list)
+        for piece in paced_if_many(self._pieces):
+            rounds[piece.round].append(piece)
+        waves = chain.from_iterable(_in_waves(rounds[each]) for each in sorted(rounds))
+        return [sorted(piece.positions for piece in wave) for wave in paced(waves)]
 
     def _add(self, at: int, whole_line: Request) -> bool:
         """Returns whether the stage goes on."""
@@ -82,14 +129,15 @@ class Stage:
             self._without_keys.append(at)
             return not (command.is_script or ends_stage(command))
         may_share = function is not None and len(names) == 1 and not self._is_apart(function, line)
-        if may_share and (piece := self._open.get(next(iter(names)))) is not None:
+        piece, waits = self._open.get(next(iter(names))) if may_share else None, command.role >= HANDS_OVER
+        if piece is not None and not (waits and piece.round < self._first_round):
             piece.positions.append(at)
         else:
             piece = self._new_piece(at, names, command.is_script)
             (self._open if may_share else self._closed).update(dict.fromkeys(names, piece))
-        if command.role:  # A deletion that further writes follow releases nothing.
-            piece.roles = piece.roles & ~DELETES | command.role
-        if piece.rank and piece.round >= self._first_round:
+        if command.role:
+            piece.note(command.role, at, command.keys_of(line))
+        if waits:
             piece.round = self._last_round
         return True
 

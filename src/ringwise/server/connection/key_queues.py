@@ -1,0 +1,93 @@
+"""The writes of a pipeline that wait for their wave (waves.py), or behind such a write on their key (B1).
+
+They have their reply slots, so later commands on other keys pass them. Those that are due together share a step (B5).
+
+Invariant: a write waits only for earlier commands of its connection.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from functools import partial
+from itertools import islice, takewhile
+
+from msgspec import Struct
+
+from ringwise.server.connection.clients import Client
+from ringwise.server.connection.reply_batch import ReplyBatch
+from ringwise.server.connection.waves import DELETES
+from ringwise.server.execute.call import CommandTable
+from ringwise.server.execute.function import Function
+from ringwise.server.execute.shared_step import COMMANDS_MAX, shared_step
+from ringwise.wire.resp import Request
+
+
+class QueuedWrite(Struct, eq=False):
+    line: Request
+    keys: list[bytes]
+    batch: ReplyBatch
+    index: int
+    is_due: bool = False
+    may_share: bool = True
+
+    def note_due(self) -> None:
+        self.is_due = True
+
+
+def keys_to_queue(client: Client, table: CommandTable, line: Request) -> list[bytes]:
+    """Returns none for a command that may hold back all others, as a transaction or a blocking pop does."""
+    (command, line), bucket = table.innermost(line), client.node.bucket
+    if command is None or not command.role or command.barrier or "blocking" in command.flags or bucket.grouped:
+        return []
+    if not (isinstance(command.handler, Function) and command.accepts(len(line))) or command.handler.finds_keys(line):
+        return []
+    keys = command.keys_of(line)
+    most = COMMANDS_MAX if command.role == DELETES and not bucket.rules.atomic else 1
+    return [*dict.fromkeys(keys)] if len(keys) <= most and all(keys) else []
+
+
+class KeyQueues(dict[bytes, deque[QueuedWrite]]):
+    """Those of one connection."""
+
+    def add(self, write: QueuedWrite) -> None:
+        for key in write.keys:
+            self.setdefault(key, deque()).append(write)
+
+    def go_on(self, client: Client, table: CommandTable) -> None:
+        """Starts the writes that wait no longer."""
+        updating = client.order.updating
+        for queue in [*self.values()]:
+            while queue and self._may_start(queue[0], updating):
+                self._start(client, table, queue)
+
+    def _may_start(self, write: QueuedWrite, updating: set[bytes]) -> bool:
+        return write.is_due and updating.isdisjoint(write.keys) and all(self[key][0] is write for key in write.keys)
+
+    def _start(self, client: Client, table: CommandTable, queue: deque[QueuedWrite]) -> None:
+        first, due = queue[0], takewhile(lambda each: each.is_due and each.may_share and len(each.keys) == 1, queue)
+        lines = [each.line for each in islice(due, COMMANDS_MAX)]
+        if len(lines) > 1 and (step := shared_step(client, table, lines, 0)):
+            client.order.updating.update(first.keys)
+            step.begin(partial(self._end_shared, client, table, [*islice(queue, step.count)]))
+            return
+        self._remove(first)
+        table.run(client, first.line, client.level, first.batch, first.index, client.order)
+
+    def _remove(self, write: QueuedWrite) -> None:
+        for key in write.keys:
+            self[key].popleft()
+            if not self[key]:
+                del self[key]
+
+    def _end_shared(
+        self, client: Client, table: CommandTable, writes: list[QueuedWrite], replies: list[bytes] | None
+    ) -> None:
+        """Without replies, their step was refused, and they run one by one."""
+        client.order.updating.discard(writes[0].keys[0])
+        if replies is None:
+            for write in writes:
+                write.may_share = False
+            client.in_next_turn(partial(self.go_on, client, table))
+        for write, reply in zip(writes, replies or (), strict=False):
+            self._remove(write)
+            write.batch.fill(write.index, reply)
