@@ -305,7 +305,7 @@ class DictStore:
             job()
         return bool(jobs)
 
-    def pin(self, rkey: bytes) -> None:
+    def pin(self, rkey: bytes, user: object = None) -> None:
         """Nothing is evicted here."""
 
     unpin = pin

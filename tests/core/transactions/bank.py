@@ -30,9 +30,19 @@ class Bank(Scene):
             key for key in keys if {*serving[bucket.slot_of(key.encode())]}.isdisjoint(self.pairs_of("abc"))
         )
         owners = [self.names[each] for each in serving[bucket.slot_of(self.other.encode())]]
+        self.other_owners = "".join(owners)
         (spare,) = self.ids.keys() - {*"abc", *owners}
         self.roles = {"the coordinator": spare, "a holder": "a", "the other holder": owners[0], "an owner": "b"}
         self.command("a>", f"{first} k 100; SET {self.other} 0")
+
+    def lock_only_k(self, line):
+        """Returns the coordinator, whose order to lock the other key is still under way."""
+        self.send(coordinator := self.roles["the coordinator"], line)
+        while not any(self.node(name).participant.leases for name in self.other_owners):
+            self.hop()
+        self.command("hold", f"{coordinator}>{self.other_owners}")
+        assert any(self.node(name).step_acceptor.pending for name in "abc")
+        return coordinator
 
     def pairs_of(self, names):
         return [self.ids[name] for name in names]

@@ -4,8 +4,10 @@ from itertools import count
 
 import pytest
 from tests.core.replacing import FAST
+from tests.core.transactions.bank import Bank
 from tests.core.transcript import Scene
-from tests.server.racing import Racing, says, script
+from tests.server.fake import Connection
+from tests.server.racing import Racing, encoded, parsed, says, script
 
 from ringwise.core.transactions.coordinator import Attempt
 from ringwise.core.transactions.voter import Voter
@@ -207,8 +209,8 @@ def sent_for(scene, groups, first=""):
         "a> PING",
         "disk a slow, disk b slow",
         "a> CONFIG SET notify-keyspace-events KEA, c> PSUBSCRIBE __keyevent@1__:del",
-        "a> RW.BUCKET SET 1 CONSISTENCY linearizable",
-        "a> RW.BUCKET SET 1 ENGINE memory EVICT yes",
+        "a> RW.BUCKET SET 1 LEVEL linearizable",
+        "a> RW.BUCKET SET 1 ENGINE memory MAX_MB 8",
         "a> RW.BUCKET SET 1 N 5",
     ],
 )
@@ -229,3 +231,30 @@ def test_keys_that_expire_all_the_time_do_not_starve_a_slow_transaction():
     cluster.client()("; ".join(f"SET {key} v PXAT {now_ms + 20 * at}" for at, key in enumerate(keys)))
     assert cluster.client()(f"MULTI; INCR runs; EXISTS {' '.join(keys)}; EXEC")[1] > 20
     assert 0 < sum(node.transactions.repeated for node in cluster.nodes) < 5
+
+
+def test_a_lock_without_changes_that_ends_early_aborts_its_transaction():
+    bank, source = Bank(), "redis.call('INCR', KEYS[2]) return redis.call('PEXPIRE', KEYS[1], 9999)"
+    bank.command("a>", "PEXPIRE k 10")
+    bank.command("tick", 20)
+    coordinator = bank.lock_only_k(bank.line(source))
+    bank.command("cut", f"{coordinator}>" + next(name for name in "abc" if bank.node(name).participant.leases))
+    bank.command("tick", 10)
+    assert bank.command("a>", bank.line(ONE_MORE)) == ["a< 0"]
+    assert bank.command("deliver") + bank.command("tick", 200) == [f"{coordinator}< 1"]
+
+
+def test_its_events_follow_those_of_a_write_that_it_has_seen():
+    bank = Bank()
+    bank.command("a>", "CONFIG SET notify-keyspace-events KA")
+    subscriber = Connection(bank.node("a"))
+    bank.due[bank.ids["a"]].append(lambda: subscriber.session.receive(encoded("SUBSCRIBE __keyspace@0__:k")))
+    bank.command("tick", 200)
+    source = "redis.call('INCR', KEYS[2]) return redis.call('DEL', 'k')"
+    bank.send(bank.roles["the coordinator"], script(source, "{k}x", bank.other))
+    while not bank.node("a").participant.leases:
+        bank.hop()
+    bank.do_hold("bc>a")
+    for line in ("a> SET k 7", "deliver", "tick 50"):
+        bank.command(*line.split())
+    assert [each[-1] for each in parsed(subscriber.output)[1:]] == ["set", "del"]

@@ -33,7 +33,7 @@ def decides(commits):
 
 PLANTED = {
     "the next holder finishes every intent": ("a holder", "dies", node_module, "resolve", decides(True)),
-    "the next holder drops every intent": ("a holder", "dies", node_module, "resolve", decides(False)),
+    "the next holder drops every intent": ("the other holder", "dies", node_module, "resolve", decides(False)),
     "a part aborts when its coordinator is silent": (
         "the coordinator",
         "is paused",
@@ -42,7 +42,7 @@ PLANTED = {
         decides(False),
     ),
     "the coordinator decides alone": ("the coordinator", "is paused", Decision, "commit", lambda _: None),
-    "a part waits for its coordinator for ever": ("the coordinator", "dies", Part, "end", lambda *_: None),
+    "a part waits for its coordinator for ever": ("the coordinator", "dies", Part, "end", lambda *_, **__: None),
 }
 
 

@@ -37,6 +37,7 @@ from ringwise.core.operations.group import (
 from ringwise.core.operations.large_copy import Unstaged
 from ringwise.core.operations.long_change import TOO_MUCH
 from ringwise.core.operations.marking import mark
+from ringwise.core.operations.receipt import StepWithReceipt
 from ringwise.core.operations.table import COMMANDS, MISTAKES, Step, failure_of
 from ringwise.core.slices import PACED_AT_ONCE, is_in_slices, paced_if_many
 from ringwise.core.store.shared_state import SharedState
@@ -306,7 +307,9 @@ class ReadSet(Drafts):
         try:
             reply = step.run_in(self)
             used = self.used(begin)
-            if (size := sum([size_of_change(*each) for each in paced_if_many(used.values())])) > CHANGES_BYTES_MAX:
+            size = sum([size_of_change(*each) for each in paced_if_many(used.values())])
+            receipt = used[step.receipt_key][1] if size > CHANGES_BYTES_MAX and type(step) is StepWithReceipt else b""
+            if size - len(receipt) > CHANGES_BYTES_MAX:
                 raise Refused(f"{TOO_MUCH} {CHANGES_BYTES_MAX} bytes, and this one would change {size}")
         except (Failure, Interrupted, *MISTAKES):
             self.undo(begin)

@@ -21,6 +21,8 @@ from ringwise.core.transactions.orders import ABORTED, FETCH, FINGERPRINT, Confl
 from ringwise.core.transactions.recovery import STEPS_AT_ONCE
 from ringwise.core.transactions.requests import Reply
 
+ONE_BY_ONE_MAX = 4
+
 
 class GroupByGroup(Attempt):
     def begin_run(self) -> FetchedCopies:
@@ -54,10 +56,11 @@ class GroupByGroup(Attempt):
         }
 
     def _run(self, items: dict[bytes, list[Item]]) -> dict[bytes, list[bytes]]:
-        """All transactions take their groups in one order of the sets of owners, so they seldom wait for each other."""
+        """All transactions take their groups in one order, so they seldom deadlock. Many go together by their owners."""
         replies, serving = {}, self._shared.topology.serving
         owners = {name: sorted(serving[self._bucket.slot_of(self._keys[name])]) for name in paced_if_many(items)}
-        for _, names in groupby(sorted(items, key=owners.__getitem__), owners.__getitem__):
+        in_order = sorted(items, key=lambda name: (owners[name], name))
+        for _, names in groupby(in_order, owners.__getitem__ if len(items) > ONE_BY_ONE_MAX else None):
             changes = {name: Change(self.terms.wall_ms, self._sent.get(name, 0), items[name]) for name in names}
             requests = {name: (RUN if each.kept else BEGIN, msgpack.encode(each)) for name, each in changes.items()}
             for name, packed in self._ask_parts(requests).items():

@@ -197,10 +197,10 @@ class Store(Protocol):
     def load(self, slot: int, rkey: bytes, then: Callable[[], None]) -> bool:
         """Loads a record, and calls `then`. Calls for one key are answered in their order. False if too many wait (B4)."""
 
-    def pin(self, rkey: bytes) -> None:
-        """Once its record is loaded, it stays in memory, however small the cache is. For a step that needs several (R12)."""
+    def pin(self, rkey: bytes, user: object = None) -> None:
+        """Once its record is loaded, it stays in memory, however small the cache is. Each user has to unpin it (R12, R17)."""
 
-    def unpin(self, rkey: bytes) -> None: ...
+    def unpin(self, rkey: bytes, user: object = None) -> None: ...
 
     def names(self, bucket: bytes, start: int, end: int, limit: int, then: NamesCallback) -> bool:
         """Lists the bucket's keys with start <= position < end (core/data/keys.py): about `limit` of them, deleted ones included.

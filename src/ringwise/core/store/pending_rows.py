@@ -7,9 +7,11 @@ Invariant: a key counts from the accept until this owner has stored the change, 
 
 from __future__ import annotations
 
+from collections import deque
 from functools import partial
+from itertools import chain, filterfalse
 
-from ringwise.core.cluster.ring import group_row
+from ringwise.core.cluster.ring import group_row, slot_of_row
 from ringwise.core.data.keys import key_of
 from ringwise.core.data.record import CHECKSUM
 from ringwise.core.operations.internal_keys import is_internal_key
@@ -18,6 +20,7 @@ from ringwise.core.store.interface import Store
 from ringwise.core.timers import Timers
 
 DECODED_BYTES_MAX = 64 * 1024  # Larger changes count for all keys of their group.
+_LOADING, _UNSTORED = b"", b"s"  # These entries name no group, and only keep the table from being empty.
 
 
 class PendingRows:
@@ -25,29 +28,40 @@ class PendingRows:
 
     def __init__(self, store: Store, timers: Timers, timeout_ms: float) -> None:
         self._store, self._timers, self._timeout_ms = store, timers, timeout_ms
-        # Each group has its pending changes. With the suffix, it has settled ones that this node had not stored.
-        self.groups: dict[bytes, bytes] = {}
+        self.groups: dict[bytes, bytes] = {}  # Each has its pending changes.
+        self._unstored: dict[bytes, deque[bytes]] = {}  # These changes were settled before this node had stored them.
         self.is_complete = True
 
     def begin_loading(self) -> None:
         """After a start, any key may be pending until the votes are loaded."""
-        self.groups[b""], self.is_complete = b"", False
+        self.groups[_LOADING], self.is_complete = b"", False
 
     def end_loading(self) -> None:
-        self.groups.pop(b"", None)
+        self.groups.pop(_LOADING, None)
         self.is_complete = True
 
     def has(self, rkey: bytes) -> bool:
         name = group_row(rkey)
         if (changes := self.groups.get(name)) and _is_among_several(rkey, changes):
             return True
-        return not self.is_complete or ((late := self.groups.get(name + b"s")) is not None and self._lacks(late, rkey))
+        return not self.is_complete or any(self._lacks(each, rkey) for each in self._unstored.get(name, ()))
+
+    def keys_in(self, prefix: bytes, slots: range) -> set[bytes]:
+        """Returns the keys of a bucket that a scan has to read, whatever this owner has stored."""
+        late = ((name, each) for name, all_ in self._unstored.items() for each in all_)
+        found = (
+            rkeys_in(changes)
+            for name, changes in chain(self.groups.items(), late)
+            if name.startswith(prefix) and slot_of_row(name) in slots
+        )
+        return {*filterfalse(is_internal_key, map(key_of, chain.from_iterable(found)))}
 
     def settle(self, name: bytes) -> None:
         """A reader may have asked another owner just before that one stored the changes, and be about to ask this one."""
         if self._lacks(changes := self.groups.pop(name)):
-            self.groups[name + b"s"] = changes
-            self._timers.after(self._timeout_ms, partial(self._forget, name + b"s", changes))
+            self._unstored.setdefault(name, deque()).append(changes)
+            self.groups[_UNSTORED] = b""
+            self._timers.after(self._timeout_ms, partial(self._forget, name))
 
     def _lacks(self, changes: bytes, only: bytes = b"") -> bool:
         if len(changes) > DECODED_BYTES_MAX:
@@ -62,16 +76,18 @@ class PendingRows:
                 return True
         return False
 
-    def _forget(self, key: bytes, changes: bytes) -> None:
-        if self.groups.get(key) is changes:
-            del self.groups[key]
+    def _forget(self, name: bytes) -> None:
+        self._unstored[name].popleft()
+        if not self._unstored[name]:
+            del self._unstored[name]
+        if not self._unstored:
+            del self.groups[_UNSTORED]
 
 
 def _is_among_several(rkey: bytes, changes: bytes) -> bool:
-    """No client sees a receipt (R19), so a single change beside receipts is no reason to wait."""
-    if len(changes) > DECODED_BYTES_MAX:
+    """An intent, whose first row names a decision, also guards the keys of its group that were only read.
+    No client sees a receipt (R19), so a single change beside receipts is no reason to wait."""
+    if len(changes) > DECODED_BYTES_MAX or not all((chunk := decode_chunk(changes)).records[:1]):
         return True
-    if rkey not in changes or rkey not in (rkeys := rkeys_in(changes)):
-        return False
-    others = (key_of(each) for each in rkeys if each != rkey)
-    return any(not (key.startswith(b"{") and is_internal_key(key)) for key in others)
+    others = (key_of(each) for each in chunk.rkeys if each != rkey)
+    return rkey in chunk.rkeys and not all(map(is_internal_key, others))

@@ -133,7 +133,7 @@ class RecordLoader:
         try:
             while cold := [at for at, record in enumerate(records) if record is None]:
                 for _, rkey in rows:
-                    store.pin(rkey)
+                    store.pin(rkey, load)
                 for at, outcome in wait_for_each(load, cold, LOADED_AT_ONCE, until_failure=True).items():
                     if isinstance(outcome, Failure):
                         raise outcome
@@ -143,7 +143,7 @@ class RecordLoader:
                         records[at] = present
         finally:
             for _, rkey in rows:
-                store.unpin(rkey)
+                store.unpin(rkey, load)
         return cast("list[bytes]", records)
 
     @property

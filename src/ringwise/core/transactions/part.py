@@ -147,6 +147,8 @@ class Part:
         self._writer = Writer(self._shared, self._tools.keys)
         self._used = UsedSet(self.copies, level, self._writer)
         self._used.gather(self.intent.as_row(), keeps_changes=bool(order.decision))
+        if self._announcement is not None:  # R13: its events follow those of all writes that the run has seen.
+            self._events.enqueue(self._announcement)
         self._voting = self._new_voting(level)
         return self._voting
 
@@ -181,6 +183,8 @@ class Part:
             ):
                 self._decision = Decision(self._tools, voting, self._writer, self.bucket, order.decision)
                 to_lock.insert(0, self._decision.group)
+            # Other parts may still run. Only a decision proves that a lock without changes has outlasted them.
+            self.has_changes |= order.kind == LOCK and bool(to_lock)
         voting.prepare(to_lock, used.to_check if order.kind == CHECK else [])
         passed_ms = round(self._shared.now.now_ms - self.since_ms)
         self._shared.slices.run(used.check_fields, self.terms.wall_ms - self.terms.lead_ms + passed_ms)

@@ -80,8 +80,10 @@ class Voter(NodeProtocol):
     def take(self, grip: Grip, group: BulkGroup) -> GroupVotes:
         """The group must be fit. A mere promise reserves nothing, so nobody waits for the key of a decision. HOT"""
         grip.names[group.name] = None
-        if group.intent and group.name not in self._reservations.names:
-            self._reservations.reserve(grip, group.slot, group.name)
+        if group.intent:  # R21: a lone voter checks the reads before the holder accepts, so readers wait from now on.
+            self._pending_groups[group.name] = group.intent
+            if group.name not in self._reservations.names:
+                self._reservations.reserve(grip, group.slot, group.name)
         if group.name in self._reservations.open_groups:
             return self._acceptor.groups[group.name]
         is_near = grip.peer not in self._topology.distant
@@ -94,9 +96,9 @@ class Voter(NodeProtocol):
         acceptor, ballot = self._acceptor, message.ballot
         for name in message.names:
             if message.is_settled and (votes := acceptor.groups.get(name)) is not None and votes.asked == ballot:
+                if not message.may_lack:
+                    self._pending_groups.pop(name, None)
                 if votes.accepted == ballot:
-                    if not message.may_lack:
-                        self._pending_groups.pop(name, None)
                     acceptor.settle(name, votes.slot, votes.scope, ballot)
                 else:
                     acceptor.withdraw(name, ballot)

@@ -210,7 +210,7 @@ class PartVoting:
         for each in group.changes:
             if each.rkey in self._shared.proposals or self._tools.keys.inquiries != self._inquiries:
                 return True
-        if not group.changes:
+        if not group.sent.intent:
             return False
         locked, name = self._shared.locked, group.sent.name
         if locked.locks and locked.is_locked_by_other(self._attempt, name):

@@ -34,9 +34,9 @@ class RecordCache:
         self.bytes = 0
         self.needs_trim = False
         self.is_shrinking = False
-        self.pinned: dict[
-            bytes, bytes | None
-        ] = {}  # row keys that stay in memory, with their records once these are evicted
+        # These row keys stay in memory. Each has its record once that is evicted, and those who need it.
+        self.pinned: dict[bytes, bytes | None] = {}
+        self.pin_users: dict[bytes, set[object]] = {}
 
     def get(self, slot: int, rkey: bytes) -> bytes | None:
         shard = self._shards[slot % self.shard_count]

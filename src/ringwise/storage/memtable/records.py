@@ -239,11 +239,15 @@ class Records:
             return found, record
         return None
 
-    def pin(self, rkey: bytes) -> None:
+    def pin(self, rkey: bytes, user: object = None) -> None:
         self._cache.pinned.setdefault(rkey)
+        self._cache.pin_users.setdefault(rkey, set()).add(user)
 
-    def unpin(self, rkey: bytes) -> None:
-        self._cache.pinned.pop(rkey, None)
+    def unpin(self, rkey: bytes, user: object = None) -> None:
+        if users := self._cache.pin_users.get(rkey):
+            users.discard(user)
+            if not users:
+                del self._cache.pin_users[rkey], self._cache.pinned[rkey]
 
     def names(self, bucket: bytes, start: int, end: int, limit: int, then: NamesCallback) -> bool:
         """List (position, key) of a bucket; False if too many walks wait."""
