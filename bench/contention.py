@@ -6,22 +6,29 @@ transfers   twelve clients use eight keys. Each script increments two of them, o
 alone       one client's script reads a field of 4,000 hashes
 wide        the same, while 30 HINCRBYs a second change other fields
 sets        one client's script reads 100 keys that get 160 plain SETs a second
+snapshot    the same with an MGET in an atomic bucket
+1000        one client's script increments so many keys, as in the next
+10000
 
 With `--other`, the two versions take turns. Refusals are counted, and only those of this version are failures.
+With `--share 0.2`, the nodes are stopped for four fifths of every 100 ms, as by the limit of a container.
 """
 
 from __future__ import annotations
 
+import os
 import random
+import signal
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
 import redis
 from harness.repetitions import alternating
-from harness.servers import System
+from harness.servers import System, ask, pids_listening
 from harness.trials import Parser, Trial
 
 from bench.processor_time import PYTHON, Words, send, start
@@ -30,6 +37,7 @@ ACCOUNTS = [f"account:{at}" for at in range(8)]
 HASHES = [f"hash:{at}" for at in range(4_000)]
 STRINGS = [f"string:{at}" for at in range(100)]
 WRITERS = 6
+PERIOD_S = 0.1
 MOVE = "redis.call('INCR', KEYS[1]) return redis.call('INCRBY', KEYS[2], -1)"
 SUM = "local sum = 0 for _, key in ipairs(KEYS) do sum = sum + redis.call(%s) end return sum"
 
@@ -50,6 +58,7 @@ class Load(NamedTuple):
     script: Callable[[], Words]
     writes_a_second: int = 0
     write: Callable[[], Words] = tuple
+    is_atomic: bool = False
 
 
 ALONE = Load([("HSET", key, "read", 1) for key in HASHES], 1, lambda: total(HASHES, "'HGET', key, 'read'"))
@@ -61,6 +70,20 @@ LOADS = {
         [("SET", key, 1) for key in STRINGS], 1, lambda: total(STRINGS), 160, lambda: ("SET", random.choice(STRINGS), 1)
     ),
 }
+LOADS["snapshot"] = LOADS["sets"]._replace(script=lambda: ("MGET", *STRINGS), is_atomic=True)
+for size in (1_000, 10_000):
+    LOADS[str(size)] = Load(
+        [("SET", "counter:0", 0)], 1, partial(total, [f"counter:{at}" for at in range(size)], "'INCR', key")
+    )
+
+
+def throttle(system: System, share: float, goes_on: Callable[[], bool]) -> None:
+    pids = pids_listening(system.ports)
+    while share < 1 and goes_on():
+        for number, seconds in ((signal.SIGSTOP, (1 - share) * PERIOD_S), (signal.SIGCONT, share * PERIOD_S)):
+            for pid in pids:
+                os.kill(pid, number)
+            time.sleep(seconds)
 
 
 def repeat(
@@ -80,7 +103,8 @@ def repeat(
     return times_s
 
 
-def row_of(trial: Trial, system: System, load: Load, seconds: float) -> list[object]:
+def row_of(trial: Trial, system: System, load: Load, seconds: float, share: float) -> list[object]:
+    ask(system.ports[0], "RW.BUCKET", "SET", "0", "ATOMIC", "yes" if load.is_atomic else "no")
     send(system.ports, load.setup, 8, 0)
     ports, refused = [*system.ports] * (load.clients + WRITERS), list[str]()
     before_s, end_s = system.cpu_seconds(), time.monotonic() + seconds
@@ -95,6 +119,7 @@ def row_of(trial: Trial, system: System, load: Load, seconds: float) -> list[obj
             )
             for port in ports[: WRITERS if load.writes_a_second else 0]
         ]
+        throttle(system, share, lambda: not all(each.done() for each in scripts))
     used_s = system.cpu_seconds() - before_s
     scripts_s, writes_s = ([took for each in some for took in each.result()] for some in (scripts, writes))
     if system.title == "this":
@@ -105,11 +130,13 @@ def row_of(trial: Trial, system: System, load: Load, seconds: float) -> list[obj
     return [len(scripts_s), len(refused), *(f"{1000 * each:,.1f}" for each in times_s)]
 
 
-def compare(trial: Trial, other: Path | None, only: list[str], nodes: int, seconds: float, pairs: int) -> None:
+def compare(
+    trial: Trial, other: Path | None, only: list[str], nodes: int, seconds: float, pairs: int, share: float
+) -> None:
     sources = {"this": Path(__file__).parents[1] / "src", "other": other}
     systems = [start(trial, title, source, PYTHON, False, nodes) for title, source in sources.items() if source]
     rows = [
-        [name, system.title, *row_of(trial, system, LOADS[name], seconds)]
+        [name, system.title, *row_of(trial, system, LOADS[name], seconds, share)]
         for name in only
         for _, system in alternating(pairs, systems)
     ]
@@ -124,4 +151,5 @@ if __name__ == "__main__":
     parser.add_argument("--nodes", type=int, default=3)
     parser.add_argument("--seconds", type=float, default=25.0)
     parser.add_argument("--pairs", type=int, default=1)
+    parser.add_argument("--share", type=float, default=1.0, help="of the time in which the nodes may run")
     parser.run(compare)

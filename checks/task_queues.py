@@ -1,4 +1,4 @@
-"""Celery, dramatiq, RQ and BullMQ, unmodified, on five nodes: each task runs once, and none is lost when nodes fail.
+"""Celery, dramatiq, RQ, arq and BullMQ, unmodified, on five nodes: each task runs once, and none is lost when nodes fail.
 
     python -m checks.task_queues [--tasks N] [--only rq] [--victims others] [--kills 1] [--pause] [--redis] [--grouped]
 
@@ -10,7 +10,8 @@ so the count does not rest on the cluster. Each run has its victims, which get S
     own      the node of the first worker. No task may be lost here either. But Celery takes a task with BRPOP, and notes it
              with a second command. If the kill falls between them, this check fails
 
-With `--pause`, each also gets SIGSTOP and SIGCONT. The faults are spread over the first half of the tasks, so that abandoned ones
+With `--pause`, each also gets SIGSTOP and SIGCONT: ten times for less than a request timeout, and once for long.
+The faults are spread over the first half of the tasks, so that abandoned ones
 come back while the others run.
 `--redis` shows the same for Redis: it has the last run on a redis-server that syncs each write, with one worker.
 """
@@ -38,11 +39,12 @@ from checks import libraries
 
 APPS = Path(__file__).resolve().with_name("task_queue_apps")
 LIBRARIES = APPS.parents[1] / "build" / "task-queues"
-PACKAGES = "celery[redis]==5.5.3", "dramatiq==1.18.0", "rq==3.1.0"
+PACKAGES = "celery[redis]==5.5.3", "dramatiq==1.18.0", "rq==3.1.0", "arq==0.28.0"
 WORKERS = {
     "celery": "celery -A celery_app worker --concurrency 1 --without-gossip --without-mingle --hostname worker{number}",
     "dramatiq": "dramatiq dramatiq_app --processes 1 --threads 4",
     "rq": "rq_app",
+    "arq": "arq_app",
     "bullmq": "bullmq_app",
 }
 VICTIMS = {"none": "no node", "others": "a node without clients", "own": "a worker's server"}
@@ -75,11 +77,14 @@ class Server(NamedTuple):
         servers.until(partial(servers.answers, self.port), "the killed server answers")
 
     def pause(self) -> None:
-        os.kill(pid := servers.pids_listening([self.port])[0], signal.SIGSTOP)
-        try:
-            time.sleep(DOWN_S)
-        finally:
-            os.kill(pid, signal.SIGCONT)
+        pid = servers.pids_listening([self.port])[0]
+        for seconds in (*[0.3, 0.5] * 5, DOWN_S):
+            time.sleep(0.2)
+            os.kill(pid, signal.SIGSTOP)
+            try:
+                time.sleep(seconds)
+            finally:
+                os.kill(pid, signal.SIGCONT)
 
 
 def _ringwise(stack: ExitStack, directory: Path) -> list[Server]:
