@@ -355,15 +355,24 @@ class ScanCoordinator(NodeProtocol):
         matches = None if question.pattern == EVERY_KEY else matcher(question.pattern)
         damaged, wanted, roots = ScanReply(0, 0, [], messages.DAMAGED), bytearray(), dict[int, int]()
 
+        slots = range(start >> POSITION_BITS, ((end - 1) >> POSITION_BITS) + 1)
+        pending = self._shared.pending_rows.keys_in(prefix, slots)
+
+        def pending_before(upto: int) -> list[bytes]:
+            """R21: a key without a verdict is read, and that waits for its transaction."""
+            return [key for key, slot in pending.items() if start <= position_of(slot, key) < upto]
+
         def named(names: Names | None, upto: int) -> None:
             keys = [key for _, key in names or () if matches is None or matches(key)]
-            then(damaged if names is None else ScanReply(0, upto, keys, 0))
+            then(damaged if names is None else ScanReply(0, upto, [*keys, *pending_before(upto)], 0))
 
         def with_verdicts(rows: list[tuple[bytes, bytes]] | None, upto: int) -> None:
             if rows and matches is not None:
                 rows = [row for row in rows if matches(row[0][KEY_AT:])]
+            if rows and pending:
+                rows = [row for row in rows if row[0][KEY_AT:] not in pending]
             keys, verdicts = [rkey[KEY_AT:] for rkey, _ in rows or ()], [verdict for _, verdict in rows or ()]
-            then(damaged if rows is None else ScanReply(0, upto, keys, 0, verdicts, roots))
+            then(damaged if rows is None else ScanReply(0, upto, [*keys, *pending_before(upto)], 0, verdicts, roots))
 
         if not question.judge:
             return self._store.names(prefix, start, end, count, named)

@@ -46,15 +46,15 @@ class PendingRows:
             return True
         return not self.is_complete or any(self._lacks(each, rkey) for each in self._unstored.get(name, ()))
 
-    def keys_in(self, prefix: bytes, slots: range) -> set[bytes]:
-        """Returns the keys of a bucket that a scan has to read, whatever this owner has stored."""
+    def keys_in(self, prefix: bytes, slots: range) -> dict[bytes, int]:
+        """Returns the keys of a bucket that a scan has to read, whatever this owner has stored, with their slots."""
         late = ((name, each) for name, all_ in self._unstored.items() for each in all_)
-        found = (
-            rkeys_in(changes)
+        return {
+            key: slot
             for name, changes in chain(self.groups.items(), late)
-            if name.startswith(prefix) and slot_of_row(name) in slots
-        )
-        return {*filterfalse(is_internal_key, map(key_of, chain.from_iterable(found)))}
+            if name.startswith(prefix) and (slot := slot_of_row(name)) in slots
+            for key in filterfalse(is_internal_key, map(key_of, rkeys_in(changes)))
+        }
 
     def settle(self, name: bytes) -> None:
         """A reader may have asked another owner just before that one stored the changes, and be about to ask this one."""
