@@ -50,7 +50,7 @@ def _rules(command: F) -> F:
         click.option(
             "--atomic/--no-atomic",
             default=None,
-            help="A plain MULTI, MSET and DEL are atomic on any keys, and MGET is a snapshot. That needs majorities.",
+            help="MSET, DEL and MULTI are atomic at any level, and MGET is a snapshot. That needs majorities.",
         ),
         click.option(
             "--grouped/--no-grouped",

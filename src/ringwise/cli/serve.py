@@ -334,7 +334,7 @@ PORT = click.IntRange(1, 65535)
     "--multi/--no-multi",
     default=True,
     show_default=True,
-    help="Serve MULTI. A plain one may isolate only the keys of one group.",
+    help="Serve MULTI. One that cannot be a single transaction runs in pieces.",
 )
 @click.option(
     "--idle-at-end",

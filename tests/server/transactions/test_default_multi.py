@@ -3,6 +3,7 @@
 import re
 from hashlib import sha1
 from itertools import count
+from random import Random
 
 import pytest
 from tests.core.replacing import FAST
@@ -14,18 +15,19 @@ from ringwise.server.connection.waves import Waves
 
 FORMS = {
     "a MULTI": "MULTI; {}; EXEC",
-    "a pipeline": "{}",
+    "a pipeline": "PING; {}",
     "a MULTI in pieces": "MULTI; {}; SELECT 0; GET a; GET b; EXEC",
 }
 
 
 def early_reads(form, writes, seen, implied):
     """Counts how often a client finds the effect of the last write, and then misses that of the first. One link is slow."""
-    scene, early = Scene(5, FAST), 0
+    scene, rng, early = Scene(5, FAST), Random(0), 0
     for job in map(str, range(30)):
         scene.command("a>", f"SET claim{job} 1")
-        scene.command("hold", "d>a")
-        scene.command("d>", FORMS[form].format(writes.replace("#", job)))
+        name = "abcde"[int(job) % 5]
+        scene.command("hold", f"{name}>{rng.choice('abcde'.replace(name, ''))}")
+        scene.command(f"{name}>", FORMS[form].format(writes.replace("#", job)))
         if scene.command("e>", seen.replace("#", job)) == ["e< 1"]:
             early += scene.command("e>", implied.replace("#", job)) in (["e< 0"], ["e< nil"])
         scene.command("deliver")

@@ -39,8 +39,8 @@ from ringwise.core.store.shared_state import SharedState
 
 ROUNDS_SHARE = 0.75  # of a request timeout. Afterwards, no further keys are read
 COMPARISONS_MAX = 8  # of all keys together
-NOT_FINISHED = "an earlier step on these keys could not be finished, nothing else was done; try again"
-NOT_DECIDED = "an earlier step on these keys waits for the owners of its decision, nothing was done; try again"
+NOT_FINISHED = "an earlier transaction on these keys could not be finished, nothing else was done; try again"
+NOT_DECIDED = "an earlier transaction on these keys waits for the owners of its decision, nothing was done; try again"
 LONG_RUNS_MAX = 10  # no deadline ends a long step, and plain SETs could make it begin again for ever
 TOO_OFTEN = f"the transaction has had to begin again {LONG_RUNS_MAX} times, nothing was done; try again"
 TOO_SLOW = "the transaction has not found all its keys while they were reserved, nothing was done; try again"

@@ -40,7 +40,7 @@ ENDED_AT_ONCE = 64  # parts: a few milliseconds
 
 class MustYield(Busy):
     code = "YIELD"  # no client gets it
-    text = "another step holds this group"
+    text = "another transaction holds this group"
 
 
 class Locked(MustYield):

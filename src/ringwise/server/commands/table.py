@@ -325,7 +325,7 @@ TABLE = CommandTable((
     _row("evalsha_ro", -3, "readonly movablekeys noscript", NO_KEYS, scripts.evalsha.variant(read_only=True),
          "Does what EVALSHA does, and refuses writes", find_keys=_OF_SCRIPT),
     _row("exec", 1, ABOUT, NO_KEYS, exec.exec_,
-         "Runs the commands since MULTI: those of each group atomically"),
+         "Runs the commands since MULTI as one transaction"),
     _row("exists", -2, "readonly fast", ALL_KEYS, strings.exists, "Returns how many of the keys exist"),
     _row("expire", -3, "write fast", ONE_KEY, expiry.expire, "Sets the time to live in seconds: key seconds [NX | XX | GT | LT]"),
     _row("expireat", -3, "write fast", ONE_KEY, expiry.expire.variant(unit=EXAT), "Sets the expiry as a Unix time in seconds"),

@@ -112,5 +112,5 @@ def _operate(view: GroupView, key: bytes, name: str, kind: str, arguments: tuple
 
 def _bytes(word: bytes | int) -> bytes:
     if not isinstance(word, bytes):
-        raise Refused("an item of a step has a number in the place of a word")
+        raise Refused("an item of a transaction has a number in the place of a word")
     return word

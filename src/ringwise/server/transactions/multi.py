@@ -16,7 +16,7 @@ from ringwise.wire.replies import OK
 from ringwise.wire.resp import Request
 
 QUEUED = b"+QUEUED\r\n"
-SWITCHED_OFF = "ERR MULTI is switched off on this node (rw.multi no): a batch on several keys is not isolated"
+SWITCHED_OFF = "ERR MULTI is switched off on this node (rw.multi no); send a pipeline without it"
 # These run at once also between MULTI and EXEC.
 IMMEDIATE = frozenset(("exec", "discard", "multi", "watch", "quit", "reset"))
 
