@@ -194,14 +194,15 @@ def test_they_do_if_each_node_asks_itself_first(monkeypatch):
         transfers(Racing(3))
 
 
-def test_a_node_of_the_release_before_is_asked_for_no_lock(monkeypatch):
-    cluster, asked, ask = Racing(3), set(), Locking._ask
+@pytest.mark.parametrize(("nodes", "seed"), [(3, 0), (3, 1), (5, 2)])
+def test_a_node_of_the_release_before_is_asked_for_no_lock(nodes, seed, monkeypatch):
+    cluster, asked, ask = Racing(nodes, seed), set(), Locking._ask
     monkeypatch.setattr(Topology, "allows", lambda _topology, feature: feature < Format.GROUP_LOCKS)
     monkeypatch.setattr(
         Locking, "_ask", lambda own, owner, *rest: asked.add(owner == own._peers.me) or ask(own, owner, *rest)
     )
     transfers(cluster)
-    assert asked == {True}
+    assert asked == {True} or (nodes > 3 and not asked)  # Distinct sets of owners may spare it every conflict.
 
 
 @pytest.mark.parametrize("nodes", [3, 5])

@@ -21,7 +21,7 @@ from ringwise.core.transactions.orders import ABORTED, FETCH, FINGERPRINT, Confl
 from ringwise.core.transactions.recovery import STEPS_AT_ONCE
 from ringwise.core.transactions.requests import Reply
 
-ONE_BY_ONE_MAX = 4
+ONE_BY_ONE_MAX = 100  # After a conflict, so many groups are taken one after another.
 
 
 class GroupByGroup(Attempt):
@@ -56,11 +56,12 @@ class GroupByGroup(Attempt):
         }
 
     def _run(self, items: dict[bytes, list[Item]]) -> dict[bytes, list[bytes]]:
-        """All transactions take their groups in one order, so they seldom deadlock. Many go together by their owners."""
+        """All transactions take their groups in one order, so they seldom deadlock. At first, they go by sets of owners."""
         replies, serving = {}, self._shared.topology.serving
         owners = {name: sorted(serving[self._bucket.slot_of(self._keys[name])]) for name in paced_if_many(items)}
         in_order = sorted(items, key=lambda name: (owners[name], name))
-        for _, names in groupby(in_order, owners.__getitem__ if len(items) > ONE_BY_ONE_MAX else None):
+        one_by_one = self.has_lock and len(items) <= ONE_BY_ONE_MAX
+        for _, names in groupby(in_order, None if one_by_one else owners.__getitem__):
             changes = {name: Change(self.terms.wall_ms, self._sent.get(name, 0), items[name]) for name in names}
             requests = {name: (RUN if each.kept else BEGIN, msgpack.encode(each)) for name, each in changes.items()}
             for name, packed in self._ask_parts(requests).items():
