@@ -30,7 +30,7 @@ def node(monkeypatch: pytest.MonkeyPatch) -> FakeNode:
         reply: Reply = reader.gets()
         if isinstance(reply, hiredis.ReplyError):
             raise NodeError(str(reply))
-        if arguments == ("INFO",):  # it stands in for each member
+        if arguments[0] == "INFO":  # it stands in for each member
             ids = {member.cluster_port: member.id for member in (*MEMBERS, FOURTH)}
             return reply.replace(
                 f"node_id:{node.id.hex()}".encode(), f"node_id:{ids.get(asked.port, node.id).hex()}".encode()

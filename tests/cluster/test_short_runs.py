@@ -19,6 +19,7 @@ RUNS = {
     "bench.hot_keys --nodes 3 --requests 100 --rounds 1": "| Ringwise, 3 nodes | `SADD` | # | # |",
     "bench.lists --handovers 20": "| Ringwise | # | # |",
     "bench.members --sizes 200 --requests 100 --pairs 1 --only HSET,XACK": "| 200 | ringwise | # | # | # | 1.00 |",
+    "bench.multi --only incrs,jobs --clients 6 --pairs 1 --size 0.2": "| jobs | # | # | # |",
     "bench.contention --only transfers,sets --seconds 1": "| sets | this | # | 0 | # | # | # | # |",
     "bench.cores --processes 1 --connections 3 --requests 50 --pairs 1 --warm-up 0": "| pop | 1 | # | # |",
     "checks.machine_kills --kills 1 --processes 2": "| 1 | 1 | # | 0 | # |",

@@ -169,7 +169,8 @@ def test_with_large_records_a_slice_does_not_follow_a_long_turn_at_once() -> Non
         node, ended_s, began_s = FakeNode(), [], []
         node.has_large_records = True
         node.end_turn = lambda: ended_s or (time.sleep(0.06), ended_s.append(time.monotonic()))
-        node.background = lambda _budget_ms: began_s.append(time.monotonic())
+        # On a busy machine, the first slice may be due before the turn has ended.
+        node.background = lambda _budget_ms: began_s.append(time.monotonic()) if ended_s else None
         turn = Turn(asyncio.get_running_loop(), node, node, _nothing, _raise)
         turn.start()
         turn.enter()

@@ -666,7 +666,7 @@ def flushed_rows_stay_in_the_merkle_trees(patch: Patch) -> None:
     """R5: a flushed bucket stays in the trees."""
     include = MerkleTree.include
     patch.setattr(MerkleTree, "include", lambda tree, prefix, bucket: bucket and include(tree, prefix, bucket))
-    patch.setattr(BucketSummary, "clear", lambda _: None)
+    patch.setattr(BucketSummary, "end", lambda _: None)
 
 
 def replayed_records_are_not_in_the_summaries(patch: Patch) -> None:
