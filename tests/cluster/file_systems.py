@@ -50,7 +50,7 @@ class FileSystem:
                 with pytest.raises(OSError, check=lambda error: error.errno == errno.ENOSPC):
                     while True:
                         os.posix_fallocate(file.fileno(), filler.stat().st_size, step)
-            file.truncate(filler.stat().st_size - leave_bytes)
+            file.truncate(max(0, filler.stat().st_size - leave_bytes))
         return filler
 
     def make_read_only(self) -> None:

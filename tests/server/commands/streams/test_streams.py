@@ -287,6 +287,8 @@ def test_work_on_a_whole_stream_pauses_and_has_the_same_result(level, request, m
     at_once = {each: run(each) for each in commands.split(";")}
     request.getfixturevalue("small_parts")
     monkeypatch.setattr(long_replies, "PIECE_ELEMENTS", 3)
+    # A copy with an index by consumer has no long work here, and the order of messages decides which copy a read gets.
+    monkeypatch.setattr("ringwise.core.data.types.or_stream.Stream._by_consumer", lambda _stream: None)
     for command, (was_long, *result) in at_once.items():
         assert not was_long and run(command) == (True, *result), command
 
