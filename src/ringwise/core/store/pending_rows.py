@@ -2,7 +2,8 @@
 
 Such changes are pending at a majority before any of them is stored. So a read of a majority meets them here.
 
-Invariant: a key counts from the accept until this owner has stored the change, or until no read from before its end is left.
+Invariant: a key counts from its lock or accept until this owner has stored the change,
+or until no read from before its end is left.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from ringwise.core.store.interface import Store
 from ringwise.core.timers import Timers
 
 DECODED_BYTES_MAX = 64 * 1024  # Larger changes count for all keys of their group.
-_LOADING, _UNSTORED = b"", b"s"  # These entries name no group, and only keep the table from being empty.
+_LOADING, _UNSTORED = b"", b"s"  # These entries name no group, and keep the table from being empty.
 
 
 class PendingRows:
@@ -30,21 +31,19 @@ class PendingRows:
         self._store, self._timers, self._timeout_ms = store, timers, timeout_ms
         self.groups: dict[bytes, bytes] = {}  # Each has its pending changes.
         self._unstored: dict[bytes, deque[bytes]] = {}  # These changes were settled before this node had stored them.
-        self.is_complete = True
 
     def begin_loading(self) -> None:
         """After a start, any key may be pending until the votes are loaded."""
-        self.groups[_LOADING], self.is_complete = b"", False
+        self.groups[_LOADING] = b""
 
     def end_loading(self) -> None:
         self.groups.pop(_LOADING, None)
-        self.is_complete = True
 
     def has(self, rkey: bytes) -> bool:
         name = group_row(rkey)
         if (changes := self.groups.get(name)) and _is_among_several(rkey, changes):
             return True
-        return not self.is_complete or any(self._lacks(each, rkey) for each in self._unstored.get(name, ()))
+        return _LOADING in self.groups or any(self._lacks(each, rkey) for each in self._unstored.get(name, ()))
 
     def keys_in(self, prefix: bytes, slots: range) -> dict[bytes, int]:
         """Returns the keys of a bucket that a scan has to read, whatever this owner has stored, with their slots."""

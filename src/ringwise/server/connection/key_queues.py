@@ -47,7 +47,7 @@ def keys_to_queue(client: Client, table: CommandTable, line: Request) -> list[by
 
 
 class KeyQueues(dict[bytes, deque[QueuedWrite]]):
-    """Those of one connection."""
+    """Holds the queued writes of one connection, by key."""
 
     def add(self, write: QueuedWrite) -> None:
         for key in write.keys:

@@ -51,7 +51,7 @@ WINDOW_UNAUTHENTICATED = -1
 # Before AUTH a client may use no more of the node's memory. Its first bytes contain AUTH, and it is not read while that is
 # checked.
 UNAUTHENTICATED_BYTES_MAX = 64 * 1024
-CLOSED_WAIT_MS = 600_000  # A command that has met a mistake never ends, and must not keep a closed connection.
+CLOSED_WAIT_MS = 600_000  # A closed connection gives up after this time, since a crashed command never ends.
 CLOSED_LOOK_MS = 5  # So often a closed connection looks whether its next wave may begin.
 BLOCKED_BYTES_MAX = 64 * 1024  # are read behind a blocked command, so that the node notices if its client leaves
 ARGUMENT_SHOWN = 256  # bytes, of the first argument of the last command: longer ones would fill the memory
