@@ -17,10 +17,11 @@ Invariants
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from functools import partial
-from itertools import islice
+from heapq import nsmallest
+from itertools import compress, islice
 from typing import NamedTuple, TypeAlias
 
 from msgspec import structs
@@ -42,6 +43,8 @@ from ringwise.core.peers.messages import Answer, NodeId, ScanReply, encode
 from ringwise.core.peers.topology_sync import sync_topology
 from ringwise.core.replication.reads.read import ReadCoordinator
 from ringwise.core.sink import OUTLINE, Collector
+from ringwise.core.slices import paced
+from ringwise.core.store.pending_rows import keys_in
 from ringwise.core.store.shared_state import NodeProtocol, SharedState, TopologyChange
 
 # With more members than this, a page asks only the owners of some slots, so that it does not disturb all of them.
@@ -184,10 +187,12 @@ class ScanCoordinator(NodeProtocol):
         if any(self._me in owners for owners, _ in request.needs):
             request.asked.add(self._me)
             request.pending.add(self._me)
-            then = partial(self._add_own, request)
-            if not self._list(request.question, then):
-                self._fail(request, Overloaded("scan", self._config.cold_queue_max))
+            self._shared.pending_rows.after_loading(partial(self._list_own, request))
         self.ask_more(request)
+
+    def _list_own(self, request: _NameRequest) -> None:
+        if request.id in self._requests and not self._list(request.question, partial(self._add_own, request)):
+            self._fail(request, Overloaded("scan", self._config.cold_queue_max))
 
     def ask_more(self, request: _NameRequest, extra: int = 0) -> None:
         """Asks as many further owners of each set as it needs, and `extra` ones; fails the page if too few can answer."""
@@ -330,6 +335,9 @@ class ScanCoordinator(NodeProtocol):
 
     def name_keys(self, link: Link, message: messages.Scan) -> None:
         """Answers with the keys that this node has, deleted ones included."""
+        self._shared.pending_rows.after_loading(partial(self._name_keys, link, message))
+
+    def _name_keys(self, link: Link, message: messages.Scan) -> None:
         topology = self._topology
         first, last = message.start >> POSITION_BITS, (message.end - 1) >> POSITION_BITS
         reply = partial(self._reply, link, message.id)
@@ -354,25 +362,18 @@ class ScanCoordinator(NodeProtocol):
         prefix, start, end, count = question.bucket, question.start, question.end, min(question.limit, self.count_max)
         matches = None if question.pattern == EVERY_KEY else matcher(question.pattern)
         damaged, wanted, roots = ScanReply(0, 0, [], messages.DAMAGED), bytearray(), dict[int, int]()
-
-        slots = range(start >> POSITION_BITS, ((end - 1) >> POSITION_BITS) + 1)
-        pending = self._shared.pending_rows.keys_in(prefix, slots)
-
-        def pending_before(upto: int) -> list[bytes]:
-            """R21: a key without a verdict is read, and that waits for its transaction."""
-            return [key for key, slot in pending.items() if start <= position_of(slot, key) < upto]
+        if self._pending_groups:  # They are noted before the walk, which may miss what is stored meanwhile.
+            then = partial(self._add_pending, question, self._shared.pending_rows.snapshot(), then)
 
         def named(names: Names | None, upto: int) -> None:
             keys = [key for _, key in names or () if matches is None or matches(key)]
-            then(damaged if names is None else ScanReply(0, upto, [*keys, *pending_before(upto)], 0))
+            then(damaged if names is None else ScanReply(0, upto, keys, 0))
 
         def with_verdicts(rows: list[tuple[bytes, bytes]] | None, upto: int) -> None:
             if rows and matches is not None:
                 rows = [row for row in rows if matches(row[0][KEY_AT:])]
-            if rows and pending:
-                rows = [row for row in rows if row[0][KEY_AT:] not in pending]
             keys, verdicts = [rkey[KEY_AT:] for rkey, _ in rows or ()], [verdict for _, verdict in rows or ()]
-            then(damaged if rows is None else ScanReply(0, upto, [*keys, *pending_before(upto)], 0, verdicts, roots))
+            then(damaged if rows is None else ScanReply(0, upto, keys, 0, verdicts, roots))
 
         if not question.judge:
             return self._store.names(prefix, start, end, count, named)
@@ -383,6 +384,32 @@ class ScanCoordinator(NodeProtocol):
                     wanted[slot] = 1
         verdict = partial(verdict_on, self._now.wall_ms)
         return self._store.judge(prefix, start, end, count, verdict, with_verdicts, bytes(wanted), matches)
+
+    def _add_pending(
+        self,
+        question: messages.Scan,
+        groups: Iterable[tuple[bytes, bytes]],
+        then: Callable[[ScanReply], None],
+        listed: ScanReply,
+    ) -> None:
+        if listed.refused:
+            then(listed)
+        else:
+            shared = self._shared
+            shared.fibers.start(lambda: then(shared.slices.run(self._with_pending, question, groups, listed)))
+
+    def _with_pending(
+        self, question: messages.Scan, groups: Iterable[tuple[bytes, bytes]], listed: ScanReply
+    ) -> ScanReply:
+        """R21: a key without a verdict is read, and that waits for its transaction. Many such keys end the page earlier."""
+        end, count = listed.end, max(1, min(question.limit, self.count_max))
+        pending = keys_in(groups, question.bucket, question.start, end)
+        if len(pending) > count:
+            end = nsmallest(count, paced(pending.values()))[-1] + 1
+        added = [key for key, position in paced(pending.items()) if position < end]
+        stays = [key not in pending for key in listed.keys]
+        keys, verdicts = [*compress(listed.keys, stays), *added], [*compress(listed.verdicts, stays)]
+        return structs.replace(listed, end=end, keys=keys, verdicts=verdicts)
 
     # -- deadlines
 

@@ -9,14 +9,16 @@ or until no read from before its end is left.
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Callable, Iterable, Iterator
 from functools import partial
-from itertools import chain, filterfalse
+from itertools import chain
 
 from ringwise.core.cluster.ring import group_row, slot_of_row
-from ringwise.core.data.keys import key_of
+from ringwise.core.data.keys import POSITION_BITS, key_of, position_of
 from ringwise.core.data.record import CHECKSUM
 from ringwise.core.operations.internal_keys import is_internal_key
 from ringwise.core.peers.chunks import decode_chunk, rkeys_in
+from ringwise.core.slices import paced
 from ringwise.core.store.interface import Store
 from ringwise.core.timers import Timers
 
@@ -31,6 +33,7 @@ class PendingRows:
         self._store, self._timers, self._timeout_ms = store, timers, timeout_ms
         self.groups: dict[bytes, bytes] = {}  # Each has its pending changes.
         self._unstored: dict[bytes, deque[bytes]] = {}  # These changes were settled before this node had stored them.
+        self._early: list[Callable[[], None]] = []
 
     def begin_loading(self) -> None:
         """After a start, any key may be pending until the votes are loaded."""
@@ -38,6 +41,15 @@ class PendingRows:
 
     def end_loading(self) -> None:
         self.groups.pop(_LOADING, None)
+        early, self._early = self._early, []
+        for then in early:
+            then()
+
+    def after_loading(self, then: Callable[[], None]) -> None:
+        if _LOADING in self.groups:
+            self._early.append(then)
+        else:
+            then()
 
     def has(self, rkey: bytes) -> bool:
         name = group_row(rkey)
@@ -45,15 +57,10 @@ class PendingRows:
             return True
         return _LOADING in self.groups or any(self._lacks(each, rkey) for each in self._unstored.get(name, ()))
 
-    def keys_in(self, prefix: bytes, slots: range) -> dict[bytes, int]:
-        """Returns the keys of a bucket that a scan has to read, whatever this owner has stored, with their slots."""
-        late = ((name, each) for name, all_ in self._unstored.items() for each in all_)
-        return {
-            key: slot
-            for name, changes in chain(self.groups.items(), late)
-            if name.startswith(prefix) and (slot := slot_of_row(name)) in slots
-            for key in filterfalse(is_internal_key, map(key_of, rkeys_in(changes)))
-        }
+    def snapshot(self) -> Iterator[tuple[bytes, bytes]]:
+        """Returns the groups that are pending now, with their changes. The caller may pause between them."""
+        late = ((name, each) for name, all_ in self._unstored.copy().items() for each in tuple(all_))
+        return chain(self.groups.copy().items(), late)
 
     def settle(self, name: bytes) -> None:
         """A reader may have asked another owner just before that one stored the changes, and be about to ask this one."""
@@ -81,6 +88,22 @@ class PendingRows:
             del self._unstored[name]
         if not self._unstored:
             del self.groups[_UNSTORED]
+
+
+def keys_in(groups: Iterable[tuple[bytes, bytes]], prefix: bytes, start: int, end: int) -> dict[bytes, int]:
+    """Returns a bucket's changed keys from `start` to before `end`, with their positions. In slices, it pauses."""
+    slots = range(start >> POSITION_BITS, ((end - 1) >> POSITION_BITS) + 1)
+    changed = (
+        (slot, key_of(rkey))
+        for name, changes in paced(groups)
+        if name.startswith(prefix) and (slot := slot_of_row(name)) in slots
+        for rkey in rkeys_in(changes)
+    )
+    return {
+        key: position
+        for slot, key in paced(changed)
+        if not is_internal_key(key) and start <= (position := position_of(slot, key)) < end
+    }
 
 
 def _is_among_several(rkey: bytes, changes: bytes) -> bool:
