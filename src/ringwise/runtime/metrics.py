@@ -107,6 +107,7 @@ TEXTS = {
     "ringwise_reservations_ended_early_total": "Reservations of keys that ended before their holder released them.",
     "ringwise_fallback_writes_total": "Writes for which a fallback node counted.",
     "ringwise_fallback_reads_total": "Reads for which a fallback node counted.",
+    "ringwise_reads_past_transactions_total": "Reads that could not wait for a transaction, for lack of a majority.",
     "ringwise_repair_rounds_total": "Rounds of repair. In each, the node compares itself with every other member.",
     "ringwise_repair_unanswered_total": "Comparisons with a member that repair could not finish.",
     "ringwise_repair_differing_keys_total": (
@@ -273,6 +274,7 @@ class NodeMetrics(Collector):
             "ringwise_reservations_ended_early_total": node.reservations.ended_early,
             "ringwise_fallback_writes_total": node.fallbacks.writes,
             "ringwise_fallback_reads_total": node.fallbacks.reads,
+            "ringwise_reads_past_transactions_total": node.reads.pending.passed,
             "ringwise_repair_rounds_total": repair.rounds,
             "ringwise_repair_unanswered_total": repair.unanswered,
             "ringwise_repair_differing_keys_total": repair.differing,

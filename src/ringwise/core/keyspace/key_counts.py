@@ -3,13 +3,14 @@
 A node asks all owners that it reaches, and census.py compares their answers.
 
 DBSIZE needs as many owners that agree as its level reads. If there are too few, it gets no count, and reads the keys.
+Before its first such count, an owner waits for the transactions that are pending there (R21).
 INFO, and DBSIZE at a level that reads one owner, take the best count of a majority, or of those that answer in time.
 If some slots have no count at all, as just after a start, INFO estimates them from the others.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Generator, Iterator
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import compress
@@ -22,6 +23,7 @@ from ringwise.core.consistency import LOCAL, MAJORITY, ONE, Level
 from ringwise.core.keyspace.census import Census, Report, Sample, samples_of
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import KeyCounts, NodeId
+from ringwise.core.slices import PACED_AT_ONCE
 from ringwise.core.store.counts import Counts, total
 from ringwise.core.store.shared_state import NodeProtocol, SharedState
 
@@ -55,6 +57,10 @@ class _Question:
     began_ms: float
     again_ms: float = 0.0
     pending: set[NodeId] = field(default_factory=set)
+    counted: set[NodeId] = field(default_factory=set)
+
+    def waits_at(self, owner: NodeId) -> bool:
+        return self.is_exact and owner not in self.counted
 
 
 class KeyCounter(NodeProtocol):
@@ -154,13 +160,14 @@ class KeyCounter(NodeProtocol):
         owners = {
             owner for replicas in question.census.unsettled.values() for owner in replicas.serving
         } - question.pending
-        message = KeyCounts(None, number, question.epoch, sampled=[bucket.number for bucket in question.buckets])
+        sampled = [bucket.number for bucket in question.buckets]
         for peer in self._peers.up(sorted(owners - {me})):
             question.pending.add(peer)
+            message = KeyCounts(None, number, question.epoch, sampled=sampled, waits=question.waits_at(peer))
             self._peers.post_over_any_link(peer, message)
         if me in owners:
             question.pending.add(me)
-            self._count_own(question.buckets, question.epoch, partial(self._add, number, me))
+            self._count_own(question.buckets, question.epoch, question.waits_at(me), partial(self._add, number, me))
         elif not question.pending:
             question.done(self._questions.pop(number))
 
@@ -169,6 +176,8 @@ class KeyCounter(NodeProtocol):
         if question is None or member not in question.pending:
             return
         question.pending.remove(member)
+        if report.sets:
+            question.counted.add(member)
         census = question.census
         census.add(member, report)
         if not census.unsettled or not (question.pending or (question.is_exact and census.may_settle)):
@@ -211,15 +220,14 @@ class KeyCounter(NodeProtocol):
             )
             self._peers.post_over_any_link(asker, answer)
 
-        self._count_own(
-            [bucket for bucket in self._buckets if bucket.number in question.sampled], question.epoch, reply
-        )
+        buckets = [bucket for bucket in self._buckets if bucket.number in question.sampled]
+        self._count_own(buckets, question.epoch, question.waits, reply)
 
-    def _count_own(self, buckets: list[Bucket], epoch: int, done: Callable[[Report], None]) -> None:
+    def _count_own(self, buckets: list[Bucket], epoch: int, waits: bool, done: Callable[[Report], None]) -> None:
         if len(self._jobs) >= JOBS_MAX:
             done(Report((), {}))
         else:
-            self._step(self._counting(buckets, epoch, done))
+            self._step(self._counting(buckets, epoch, waits, done))
 
     def _step(self, job: Iterator[None]) -> None:
         for _ in job:
@@ -227,8 +235,28 @@ class KeyCounter(NodeProtocol):
             self._timer.wake()
             break
 
-    def _counting(self, buckets: list[Bucket], epoch: int, done: Callable[[Report], None]) -> Iterator[None]:
+    def _await_transactions(self, buckets: list[Bucket]) -> Generator[None, None, bool]:
+        """Returns whether those that are pending now have ended in time. Later ones had shown nothing when the count began."""
+        rows, deadline_ms = self._shared.pending_rows, self._now.now_ms + AGREE_MS
+        if rows.is_loading:
+            return False
+        prefixes = tuple(bucket.prefix for bucket in buckets)
+        for walked, (name, changes) in enumerate(rows.snapshot(), 1):
+            while name.startswith(prefixes) and rows.is_open(name, changes):
+                if self._now.now_ms >= deadline_ms:
+                    return False
+                yield
+            if not walked % PACED_AT_ONCE:
+                yield
+        return True
+
+    def _counting(
+        self, buckets: list[Bucket], epoch: int, waits: bool, done: Callable[[Report], None]
+    ) -> Iterator[None]:
         """The numbers of the sets hold for one epoch, so in another one it reports nothing."""
+        if waits and not (yield from self._await_transactions(buckets)):
+            done(Report((), {}))
+            return
         store, topology = self._store, self._topology
         for _ in range(SETTLE_STEPS_MAX):
             if store.settle(SETTLED_AT_ONCE) and store.fold(SETTLED_AT_ONCE):

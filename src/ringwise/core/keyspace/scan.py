@@ -41,6 +41,7 @@ from ringwise.core.peers import messages
 from ringwise.core.peers.link import Link, Request
 from ringwise.core.peers.messages import Answer, NodeId, ScanReply, encode
 from ringwise.core.peers.topology_sync import sync_topology
+from ringwise.core.replication.reads.pending import waits_for_transactions
 from ringwise.core.replication.reads.read import ReadCoordinator
 from ringwise.core.sink import OUTLINE, Collector
 from ringwise.core.slices import paced
@@ -80,6 +81,7 @@ class _PageInProgress:
     pattern: bytes
     unskipped: list[int] = field(default_factory=list)  # Owners have to name the dead keys of these slots.
     alive: set[bytes] = field(default_factory=set)  # keys that need no read
+    changing: set[bytes] = field(default_factory=set)  # An owner has named these keys as pending (R21).
     unread: Names = field(default_factory=list)
     end: int = 0  # the position at which `unread` ends
     position: int = -1  # of the last key that was read
@@ -236,6 +238,7 @@ class ScanCoordinator(NodeProtocol):
             slot_of, earlier = request.page.bucket.slot_of, request.names
             names = {key: position_of(slot_of(key), key) for key in request.dead.add(listed) if key not in earlier}
             request.verdicts[owner] = dict(zip(listed.keys, listed.verdicts, strict=False))
+            request.page.changing.update(listed.keys[len(listed.keys) - listed.pending :])
             self._add(request, owner, names, listed.end)
         self.ask_more(request)
 
@@ -299,8 +302,13 @@ class ScanCoordinator(NodeProtocol):
         batch, page.unread, keys = names[:taken], names[taken:], [names[at][1] for at in unjudged]
         page.position = batch[-1][0]
 
-        def read_copies(index: int) -> None:
-            self._reads.get(keys[index], page.level, reads, index, page.bucket, ordered=False, raw=True)
+        def read_copies(index: int, error: Failure) -> None:
+            key, level, topology = keys[index], page.level, self._topology
+            replicas = topology.in_scope(topology.owner_set[page.bucket.slot_of(key)], level.read_scope)
+            if key in page.changing and waits_for_transactions(level, replicas):  # The copies may lack the change.
+                reads.failed(index, error)
+            else:
+                self._reads.get(key, level, reads, index, page.bucket, ordered=False, raw=True)
 
         if not keys:
             page.found += [(key, b"") for _, key in batch]
@@ -409,7 +417,7 @@ class ScanCoordinator(NodeProtocol):
         added = [key for key, position in paced(pending.items()) if position < end]
         stays = [key not in pending for key in listed.keys]
         keys, verdicts = [*compress(listed.keys, stays), *added], [*compress(listed.verdicts, stays)]
-        return structs.replace(listed, end=end, keys=keys, verdicts=verdicts)
+        return structs.replace(listed, end=end, keys=keys, verdicts=verdicts, pending=len(added))
 
     # -- deadlines
 
@@ -439,7 +447,7 @@ class _Reads(Collector):
     """
 
     def __init__(
-        self, count: int, done: Callable[[_Reads], None], read_copies: Callable[[int], None], wall_ms: int
+        self, count: int, done: Callable[[_Reads], None], read_copies: Callable[[int, Failure], None], wall_ms: int
     ) -> None:
         self._wall_ms = wall_ms
         self.size = 0  # bytes of the whole records
@@ -464,7 +472,7 @@ class _Reads(Collector):
     def failed(self, index: int, error: Failure) -> None:
         if not (isinstance(error, ReadNotAnswered) or index in self._read_again):
             self._read_again.add(index)
-            self._read_copies(index)
+            self._read_copies(index, error)
             return
         super().failed(index, error)
 

@@ -245,6 +245,7 @@ class ScanReply(Answer, frozen=True, tag=9):
     refused: int  # 0, or why there is no answer
     verdicts: list[bytes] = []  # one for each key (core/keyspace/verdicts.py), or none
     skipped: dict[int, int] = {}  # The Merkle root of each skipped slot stands for its dead records.
+    pending: int = 0  # A transaction may have changed so many keys at the end of `keys` (R21).
 
 
 class GetHashes(_Request, frozen=True, tag=10):
@@ -729,6 +730,7 @@ class KeyCounts(_Message, frozen=True, tag=75):
     # In an answer: a `Report` of core/keyspace/census.py.
     sets: list[int] = []
     samples: dict[int, dict[int, tuple[tuple[int, int, int, int, int], int, int]]] = {}
+    waits: bool = False  # The owner first lets its pending transactions end (R21). Release 0.6.0 ignores this.
 
 
 class BackupStage(_Message, frozen=True, tag=76):

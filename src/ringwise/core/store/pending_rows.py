@@ -45,8 +45,12 @@ class PendingRows:
         for then in early:
             then()
 
+    @property
+    def is_loading(self) -> bool:
+        return _LOADING in self.groups
+
     def after_loading(self, then: Callable[[], None]) -> None:
-        if _LOADING in self.groups:
+        if self.is_loading:
             self._early.append(then)
         else:
             then()
@@ -61,6 +65,10 @@ class PendingRows:
         """Returns the groups that are pending now, with their changes. The caller may pause between them."""
         late = ((name, each) for name, all_ in self._unstored.copy().items() for each in tuple(all_))
         return chain(self.groups.copy().items(), late)
+
+    def is_open(self, name: bytes, changes: bytes) -> bool:
+        """Returns whether these changes of a snapshot may still have to be stored here."""
+        return self.groups.get(name) == changes or (changes in self._unstored.get(name, ()) and self._lacks(changes))
 
     def settle(self, name: bytes) -> None:
         """A reader may have asked another owner just before that one stored the changes, and be about to ask this one."""

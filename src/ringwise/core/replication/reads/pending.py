@@ -2,51 +2,86 @@
 
 It waits by an empty step, which queues behind their holder, or finishes or drops them if that has failed.
 
-Invariant: a read waits once. A transaction that it meets afterwards had shown nothing when the read began.
+Invariants
+* After one such step has succeeded, a read waits no more. A transaction that it meets then had shown nothing when it began.
+* A read passes pending changes only at a sloppy level, and only while this node lacks a majority for a part of the bucket.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 
-from ringwise.core.consistency import MAJORITY, STRONG
+from ringwise.core.cluster.bucket_catalog import Bucket
+from ringwise.core.cluster.quorum import Replicas
+from ringwise.core.consistency import MAJORITY, STRONG, Level
 from ringwise.core.data.keys import key_of
 from ringwise.core.errors import Failure, ReadNotAnswered, UnknownOutcome
 from ringwise.core.operations.table import READ_LATEST, Step
 from ringwise.core.replication.reads.batch import About, ReadBatch
 from ringwise.core.replication.routes import ByConsensus
 from ringwise.core.sink import NULL_SINK, FanOut, Sink, Then
+from ringwise.core.store.shared_state import SharedState
+
+# Both are in request timeouts. The changes of a coordinator that has died end within three (R17).
+PATIENCE_TIMEOUTS, PAUSE_TIMEOUTS = 4, 0.25
 
 
 class _HasWaited(FanOut):
     __slots__ = ()
 
 
+class _TriesAgain(FanOut):
+    __slots__ = ("deadline_ms",)
+
+    def __init__(self, sink: Sink, index: int, deadline_ms: float) -> None:
+        super().__init__(sink, index)
+        self.deadline_ms = deadline_ms
+
+
+def waits_for_transactions(level: Level, replicas: Replicas) -> bool:
+    """Returns whether the level reads a majority of all owners. `replicas` are those in its scope."""
+    return not replicas.distant and replicas.needed(level.r) >= replicas.needed(MAJORITY)
+
+
 class PendingReads:
     """`get` is that of the read coordinator."""
 
-    def __init__(self, steps: ByConsensus, get: Callable[..., None]) -> None:
-        self._steps, self._get = steps, get
+    def __init__(self, shared: SharedState, steps: ByConsensus, get: Callable[..., None]) -> None:
+        self._shared, self._steps, self._get = shared, steps, get
+        self.passed = 0  # So many reads have gone on without the outcome of a transaction.
+        self._cut_off: tuple[object, bool] = (
+            None,
+            False,
+        )  # The waits of many reads fail together, and share this answer.
 
     def delays(self, batch: ReadBatch, key: bytes, sink: Sink, index: int, about: About | None) -> bool:
         """Returns whether it has taken the reader over. In a grouped bucket, the reads of clients are steps anyway."""
         level, bucket, replicas = batch.level, batch.bucket, batch.replicas
         if level is None or bucket is None or bucket.grouped or type(sink) is _HasWaited or sink is NULL_SINK:
             return False
-        if replicas.distant or replicas.needed(level.r) < replicas.needed(MAJORITY):
+        if not waits_for_transactions(level, replicas):
             return False
+        now, timeout_ms = self._shared.now, self._shared.config.request_timeout_ms
+        deadline_ms = sink.deadline_ms if type(sink) is _TriesAgain else now.now_ms + PATIENCE_TIMEOUTS * timeout_ms
 
-        def read_again(_record: bytes = b"") -> None:
-            self._get(key, level, _HasWaited(sink, index), 0, bucket, about, ordered=False)
+        def read(reader: Sink) -> None:
+            self._get(key, level, reader, 0, bucket, about, ordered=False)
 
         def fail(error: Failure) -> None:
-            if level.sloppy:  # R2: it answers without a majority, too.
-                read_again()
-            else:
+            is_cut_off = self._is_cut_off(bucket)
+            if is_cut_off and level.sloppy:  # R2: it answers without a majority, too, and is marked in the same way.
+                self.passed += 1
+                sink.fallback_counted(index)
+                read(_HasWaited(sink, index))
+            elif is_cut_off or now.now_ms >= deadline_ms:
                 sink.failed(index, ReadNotAnswered(batch.need, 0) if error.code == UnknownOutcome.code else error)
+            else:
+                again = partial(read, _TriesAgain(sink, index, deadline_ms))
+                self._shared.peers.timers.after(PAUSE_TIMEOUTS * timeout_ms, again)
 
         sink.reads_at_length(index)  # B1: a forwarded step would otherwise wait for this read.
-        self._steps.run(key, Step(READ_LATEST), STRONG, Then(read_again, fail), 0, bucket)
+        self._steps.run(key, Step(READ_LATEST), STRONG, Then(lambda _: read(_HasWaited(sink, index)), fail), 0, bucket)
         return True
 
     def take_over(self, batch: ReadBatch, position: int) -> None:
@@ -59,3 +94,15 @@ class PendingReads:
         readers[:] = [each for each in readers if not self.delays(batch, key, *each, about)]
         if not readers:
             batch.sinks[position] = NULL_SINK
+
+    def _is_cut_off(self, bucket: Bucket) -> bool:
+        """Returns whether some slot of the bucket lacks a majority. A reader is not told which slot has the decision."""
+        topology, slots = self._shared.topology, bucket.slots
+        down = {member for member in topology.members if not self._shared.peers.is_up(member)}
+        if (case := (topology.epoch, slots, down)) != self._cut_off[0]:
+            sets = (topology.sets[number] for number in set(topology.owner_set[slots.start : slots.stop]))
+            are_enough = (
+                each.is_majority({*each.writers} - down) for each in sets if not down.isdisjoint(each.writers)
+            )
+            self._cut_off = case, not all(are_enough)
+        return self._cut_off[1]

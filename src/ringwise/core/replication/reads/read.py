@@ -62,9 +62,9 @@ class ReadCoordinator(NodeProtocol):
         self._writing = linearizable.writing
         self._fallbacks = fallbacks
         self.at_owner = ReadsAtOwner(shared, forwarding)
-        self._pending = PendingReads(linearizable, self.get)
+        self.pending = PendingReads(shared, linearizable, self.get)
         self.quorum = ReadQuorum(
-            shared, linearizable, fallbacks, catch_up, self.at_owner, self._read_again, self._pending
+            shared, linearizable, fallbacks, catch_up, self.at_owner, self._read_again, self.pending
         )
         self._remote_collections = self.quorum.repair.remote_collections
         self._home = self._buckets.home
@@ -137,7 +137,7 @@ class ReadCoordinator(NodeProtocol):
                 self._pending_groups
                 and not raw
                 and self._shared.pending_rows.has(rkey)
-                and self._pending.delays(batch, key, sink, index, about)
+                and self.pending.delays(batch, key, sink, index, about)
             ):
                 return
             if not batch.owned:

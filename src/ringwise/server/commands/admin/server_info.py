@@ -510,6 +510,7 @@ def _sections(call: Call) -> dict[str, Callable[[], dict[str, object]]]:
             "reservations_ended_early": node.reservations.ended_early,
             "stand_in_writes": node.fallbacks.writes,
             "stand_in_reads": node.fallbacks.reads,
+            "reads_past_transactions": node.reads.pending.passed,
             **{f"hints_for_{member.hex()}": count for member, count in node.hints.waiting_for().items()},
             "named_buckets": sum(not each.is_numbered for each in topology.document.buckets)
             if topology.document

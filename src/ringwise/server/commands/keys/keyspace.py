@@ -36,6 +36,7 @@ SCAN_MS = 250.0
 SCAN_NAMES = 10_000
 READ_KEYS_MAX = 5_000  # that DBSIZE reads: a fraction of a second
 READ_RECORDS_MAX = 20_000  # with those of deleted and expired keys
+COUNT_AT_PAGES = 1, 100, 1_000  # DBSIZE asks again, since the owners may only have waited for a long transaction.
 
 
 def scan(call: Call, cursor: int, options: ScanOptions) -> Value:
@@ -66,14 +67,13 @@ def keys(call: Call, pattern: bytes) -> Value:
 def dbsize(call: Call) -> Value:
     """The owners' counts include keys that have just expired. So a small bucket is read, as is one on whose
     count too few owners agree. The first page may have all keys, and fails if the level cannot be reached."""
-    node, walk, count, is_first = call.node, Walk(call), 0, True
+    node, walk, count, pages = call.node, Walk(call), 0, 0
     while page := walk.page():
-        count += len(page.found)
-        if is_first and not walk.is_over:
+        count, pages = count + len(page.found), pages + 1
+        if pages in COUNT_AT_PAGES and not walk.is_over:
             counts: Counts | None = wait(partial(node.key_counts.count, node.bucket, call.level))
             if counts is not None and (counts.keys > READ_KEYS_MAX or counts.records > READ_RECORDS_MAX):
                 return counts.keys
-        is_first = False
     return count
 
 
