@@ -95,6 +95,7 @@ class Load:
         self.answered = 0
         self.failures = 0
         self.first_failure = ""
+        self.on_miss: Callable[[int], None] | None = None  # gets the number of a request that has found no key
         self.latencies = Histogram()
         self.lateness = Histogram()
         self.lanes: list[_Lane] = []
@@ -162,11 +163,14 @@ class _Lane(asyncio.Protocol):
         answered = 0
         while (answer := gets()) is not False:
             answered += 1
-            counts[min(int((now - take_due()) * BUCKETS_PER_SECOND), BUCKETS)] += 1
+            due = take_due()
+            counts[min(int((now - due) * BUCKETS_PER_SECOND), BUCKETS)] += 1
             if answer is None or isinstance(answer, Exception):
                 load.failures += 1
                 load.errors[str(answer).partition(" ")[0]] += 1
                 load.first_failure = load.first_failure or str(answer or "a key that was written was not found")
+                if answer is None and load.on_miss:
+                    load.on_miss(round((due - load.started) * load.rate))
         load.answered += answered
         load.send_due()
 

@@ -23,10 +23,11 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from statistics import median
+from zlib import crc32
 
 from bench.openloop import LANES_PER_NODE, Load, best_rate, watch
 from harness import servers
-from harness.clients import total
+from harness.clients import call, total
 from harness.dev_cluster import DevCluster
 from harness.latency import Histogram
 from harness.load import Load as Roles
@@ -47,22 +48,40 @@ class Sessions:
 
     def __init__(self, expiry_s: int, rate: float) -> None:
         rng = random.Random(rate)
-        key = b"$24\r\nsession:%04x%%012d\r\n" % rng.getrandbits(16)
+        self._key = b"session:%04x%%012d" % rng.getrandbits(16)
+        key = b"$24\r\n%b\r\n" % self._key
         value, expiry = rng.randbytes(VALUE_BYTES // 2).hex().encode(), b"%d" % expiry_s
         rest = b"$%d\r\n%b\r\n$2\r\nEX\r\n$%d\r\n%b\r\n" % (len(value), value, len(expiry), expiry)
         self._set, self._get = b"*5\r\n$3\r\nSET\r\n" + key + rest, b"*2\r\n$3\r\nGET\r\n" + key
         self._recent = max(1, int(rate * expiry_s / 2 / 3 / LANES))  # sessions of one connection
-        self._random = rng.random
+        self._sent_s = [0.0] * (4 * self._recent * LANES)  # a ring, with the wall clock at each SET
 
     def __len__(self) -> int:
         return sys.maxsize
 
     def __getitem__(self, number: int) -> bytes:
+        session = self._session(number)
+        if number // LANES % 3:
+            return self._get % session
+        self._sent_s[session % len(self._sent_s)] = time.time()
+        return self._set % session
+
+    def key_and_age_s(self, number: int) -> tuple[str, float]:
+        """Returns the key of a recent request, and how long ago its SET was sent. Like expiry, this follows the wall clock."""
+        session = self._session(number)
+        return (self._key % session).decode(), time.time() - self._sent_s[session % len(self._sent_s)]
+
+    def _session(self, number: int) -> int:
         row, lane = divmod(number, LANES)
         newest, is_read = divmod(row, 3)
-        if not is_read:
-            return self._set % (newest * LANES + lane)
-        return self._get % ((newest - int(self._random() * min(newest, self._recent))) * LANES + lane)
+        back = crc32(b"%d" % number) % min(newest + 1, self._recent) if is_read else 0
+        return (newest - back) * LANES + lane
+
+
+def explain_miss(sessions: Sessions, port: int, number: int) -> None:
+    key, age_s = sessions.key_and_age_s(number)
+    owners = call(port, "RW.EXPLAIN", key)["owners"]
+    print(f"{key} is missing {age_s:.1f} s after its SET, by the wall clock. Its owners hold: {owners}", flush=True)
 
 
 @dataclass(frozen=True)
@@ -129,7 +148,9 @@ def soak(
     sizes: list[tuple[float, ...]] = []
     rate = rate or round(capacity(trial, share, options) / 2)
     system = cluster(trial, share, options)
-    load = Load(Sessions(expiry, rate), rate, seconds)
+    sessions = Sessions(expiry, rate)
+    load = Load(sessions, rate, seconds)
+    load.on_miss = partial(explain_miss, sessions, system.ports[0])
     load.behind_max = rate * expiry / 2  # later reads would find their sessions expired
 
     clock_offset_s = time.time() - time.monotonic()
