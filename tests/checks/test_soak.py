@@ -1,5 +1,7 @@
 """The soak test tells growth from a plateau, and reads only sessions that it has made."""
 
+import time
+
 import hiredis
 from checks.soak import GROWTH_MAX, LANES, Line, Sessions, growth
 
@@ -25,3 +27,12 @@ def test_a_session_is_read_over_its_connection_before_half_of_its_time():
         age = number - (made.setdefault(key, number) if name == b"SET" else made[key])
         assert age % LANES == 0 and age <= rate * expiry / 2
     assert len(made) == LANES * 30
+
+
+def test_the_age_of_a_session_shows_a_jump_of_the_wall_clock(monkeypatch):
+    sessions, read = Sessions(4, 200), LANES * 31 + 5
+    monkeypatch.setattr(time, "time", lambda: 1000.0)
+    sent = [sessions[number] for number in range(read + 1)]
+    monkeypatch.setattr(time, "time", lambda: 1070.0)
+    key, age_s = sessions.key_and_age_s(read)
+    assert key.encode() in sent[read] and age_s == 70
