@@ -10,6 +10,7 @@ import pytest
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
+from tests.garbage import survivors
 from tests.storage.fakes import record
 from tests.storage.summarized import EVERY, KEYS, NOW_MS, SMALL, TOMBSTONE, VALUE, Machine
 
@@ -23,7 +24,7 @@ from ringwise.storage.errors import ReadFailed
 from ringwise.storage.store import StoreConfig
 from ringwise.storage.summaries import catch_up, deaths, scrub, summaries
 from ringwise.storage.summaries.bucket import SlotSummary
-from ringwise.storage.summaries.listings import UNREADABLE
+from ringwise.storage.summaries.listings import UNREADABLE, Listing
 from ringwise.storage.summaries.rows import FrozenSummaries
 
 LARGE = StoreConfig(sync_mode="off", cache_bytes=1)
@@ -164,6 +165,14 @@ class Histories(RuleBasedStateMachine):
         end_ms = self.wall_ms + 4 * DAY_MS
         dead = {rkey for rkey, each in self.machine.live_records().items() if versions.is_dead(each, end_ms)}
         assert self.machine.due(end_ms)[0] == dead
+
+
+def test_the_scrub_leaves_no_page_to_the_garbage_collector():
+    machine = Machine(SMALL)
+    machine.write(b"key:0")
+    machine.flush_memtable()
+    machine.store._summaries.doubt(slot_of(b"key:0"))
+    assert survivors(Listing, machine.work) == 0 and 0 not in machine.store.tree.ready
 
 
 def test_a_node_that_stood_still_during_a_page_of_the_scrub_goes_on_soon() -> None:

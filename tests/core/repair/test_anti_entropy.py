@@ -7,6 +7,7 @@ from itertools import pairwise
 
 import pytest
 from tests.core.nodes import Cluster, Heard
+from tests.garbage import survivors
 
 from ringwise.core.cluster.document import Member
 from ringwise.core.cluster.document_changes import flush, join
@@ -29,6 +30,7 @@ from ringwise.core.peers.messages import (
     Message,
     decode,
 )
+from ringwise.core.repair.anti_entropy import PeerRepair
 from ringwise.core.repair.merkle_tree import leaf_of
 
 CONFIG = NodeConfig(repair_interval_ms=0, repair_confirm_ms=2_000, repair_keys_per_s=1_000_000)
@@ -105,6 +107,12 @@ def test_one_differing_key_is_found_and_repaired(at: int, asker: int) -> None:
     assert tally.sent + tally.received == 1 and tally.hash_bytes < 10_000
     chunks = scene.cluster.stores[at].log
     assert row(b"k7") in chunks[-1], "logged where it was lacking"
+
+
+def test_a_round_leaves_nothing_to_the_garbage_collector():
+    scene = Scene()
+    scene.lose(1, b"k7")
+    assert survivors(PeerRepair, scene.round) == 0 and scene.equal
 
 
 def test_a_difference_is_exchanged_only_when_it_is_seen_twice() -> None:

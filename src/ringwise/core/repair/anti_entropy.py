@@ -19,6 +19,7 @@ Invariants
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from contextlib import closing
 from dataclasses import replace
 from functools import partial
 from itertools import compress
@@ -88,7 +89,8 @@ class Round(NodeProtocol):
         self._tally.comparisons += 1
         try:
             self.current = PeerRepair(self._shared, self._repair, self, peer)
-            self.current.run()
+            with closing(self.current):
+                self.current.run()
         except SyncFailed as failure:
             self._tally.unanswered += 1
             self.leave_out(peer, failure.reason)
@@ -149,6 +151,10 @@ class PeerRepair(NodeProtocol):
         self.exchange.run(to_the_end=True)
         if has_caches:
             compared.add(self.peer)
+
+    def close(self) -> None:
+        """Its parts refer back to it, and a node collects reference cycles only seldom."""
+        del self._remote, self._pace, self.sync, self.exchange
 
     def _compare_caches(self) -> None:
         shared = self._repair.responder.shared_with(self.peer).ljust(ALL_SLOTS, b"\0")

@@ -176,6 +176,7 @@ class Listings:
     def _end(self, listing: Listing, entries: list[Entry] | None) -> None:
         self.is_busy, self._summaries.folded = False, None
         listing.then(entries, listing.start if entries is None else listing.upto)
+        del listing.then  # It may refer to the listing, and that cycle would keep all the rows.
         self._next()
 
     def _answer(self, start: int, has_all: bool, then: DigestsCallback, entries: list[Entry] | None, upto: int) -> None:
