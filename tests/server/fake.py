@@ -216,6 +216,7 @@ class FakeNode:
         self.reservations: Any = SimpleNamespace(ended_early=0)
         self.late_writes: Any = SimpleNamespace(keys=set())
         self.fallbacks: Any = NoFallbacks()
+        self.reads = SimpleNamespace(pending=SimpleNamespace(passed=0))
         self.relays: Any = NoRelays()
         self.sloppy = False  # a stand-in counts for whatever is asked
         self.bootstrap: Any = NoFilling()

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from types import SimpleNamespace
-
 import pytest
 from tests.server.fake import MEMBERS, Connection, FakeNode, request
 from tests.server.redis_client import Client
@@ -378,7 +376,7 @@ class TestTable:
             for name in names:
                 for count in range(2 if command.name.endswith("subscribe") else 6 - len(name)):  # a reply a channel
                     client = Client()
-                    client.node.reads = SimpleNamespace(get=lambda *read, node=client.node, **_: node.get(*read[:4]))
+                    client.node.reads.get = lambda *read, node=client.node, **_: node.get(*read[:4])
                     reply = client("", *name, *["1"] * count)
                     if client.connection.session.is_blocked:
                         client.node.pass_time(1000)
