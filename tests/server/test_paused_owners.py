@@ -188,3 +188,15 @@ def test_a_step_whose_reply_was_missed_in_a_pause_is_not_resent_on_a_new_link():
         told += scene.command(*line)
     node.forwarding._begin_round(scene.ids["a"], 2)
     assert told + scene.command("tick", 20) + scene.command("b>", "GET k") == ["d< -UNKNOWN", "b< 1"]
+
+
+@pytest.mark.parametrize("nodes", [3, 5])
+def test_a_pipeline_reads_its_own_session_while_nodes_pause(nodes):
+    cluster = Racing(nodes)
+    lines = [[f"SET s{client}:{at} v EX 60; GET s{client}:{at}" for at in range(12)] for client in range(nodes)]
+    clients = cluster.start(says(*each) for each in lines)
+    while cluster.busy:
+        cluster.frozen = {node.id for node in cluster.rng.sample(cluster.nodes, 2)}
+        for _ in range(cluster.rng.randrange(20)):
+            cluster.advance()
+    assert {each.reply for each in cluster.finish(clients)} == {"v"}
