@@ -17,6 +17,7 @@ FIGURE = r"\d[\d,.]*"
 RUNS = {
     "bench.expiry --seconds 1 --window 0.25 --loads delete --only ringwise": "| delete | # (#) |",
     "bench.hot_keys --nodes 3 --requests 100 --rounds 1": "| Ringwise, 3 nodes | `SADD` | # | # |",
+    "bench.hung_node --nodes 3 --hangs 1 --warm-up 0": "| lock | # | # |",
     "bench.lists --handovers 20": "| Ringwise | # | # |",
     "bench.members --sizes 200 --requests 100 --pairs 1 --only HSET,XACK": "| 200 | ringwise | # | # | # | 1.00 |",
     "bench.multi --only incrs,jobs --clients 6 --pairs 1 --size 0.2": "| jobs | # | # | # |",
