@@ -89,6 +89,8 @@ def lifetime(record: bytes) -> Lifetime:
     else:
         if role == CONTRIBUTION or role in maps.ROLES:  # as most counters and small collections are
             return FOR_EVER
+        if role == MARK:  # The last member is gone, as from an empty queue.
+            return Lifetime(0, wall_of(max([each.stamp for each in siblings])) + 1)
     roles = {each.content_type for each in siblings}
     if maps.FIELD_EXPIRY in roles:
         expiring = versions.expiring_hash(record)
@@ -141,10 +143,11 @@ def _of_counter(siblings: Sequence[Sibling]) -> Lifetime | None:
 
 
 def _of_small_collection(siblings: Sequence[Sibling], roles: set[str]) -> Lifetime | None:
-    """None unless it shows at once that it has members: no DEL has left a stamp, and no removal meets a later change."""
+    """None unless it shows at once that it has members: they are later than any DEL, and no removal meets a later change."""
     entry = next((entry for entry, own in maps.ROLES.items() if roles <= own), None)
     marks = [each for each in siblings if each.content_type == MARK] if MARK in roles else []
-    if entry is None or (marks and deleted_below(marks)):
+    deleted = deleted_below(marks) if marks else 0
+    if entry is None or (deleted and any(each.stamp < deleted for each in siblings)):
         return None
     kind = maps.KINDS.get(entry)
     has_removed = kind is not None and kind.removal in roles

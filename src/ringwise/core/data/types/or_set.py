@@ -20,6 +20,7 @@ the same name brings none back.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from itertools import chain
 from typing import Protocol, Self
 
 from ringwise.core.data.record import Sibling
@@ -94,6 +95,8 @@ class Members:
             self._drop(by_name, lambda version: version.stamp < stamp)
 
     def _drop(self, by_name: dict[bytes, list[Sibling]], is_void: Callable[[Sibling], bool]) -> None:
+        if not any(map(is_void, chain.from_iterable(by_name.values()))):
+            return
         for name, versions in list(by_name.items()):
             void = list(filter(is_void, versions))
             if void:
