@@ -56,7 +56,8 @@ def watched_transfers(rng, times):
 def is_clean(cluster):
     cluster.run()
     return not any(
-        node.part_requests.open or node.participant.leases or node.step_acceptor.pending for node in cluster.nodes
+        node.part_requests.open or node.participant.leases or node.step_acceptor.pending_slots()
+        for node in cluster.nodes
     )
 
 

@@ -195,7 +195,7 @@ class Node:
         self.fallbacks = Fallbacks(shared, self.hints, self._silent_peers)
         staged = StagedCopies(
             shared,
-            lambda slot: any(each.slot == slot for each in step_acceptor.pending.values()),
+            lambda slot: slot in step_acceptor.pending_slots(),
             lambda rkey: rkey in self.writes.batches.proposed,
         )
         self.copying = Copying(shared, staged)

@@ -41,7 +41,7 @@ class Bank(Scene):
         while not any(self.node(name).participant.leases for name in self.other_owners):
             self.hop()
         self.command("hold", f"{coordinator}>{self.other_owners}")
-        assert any(self.node(name).step_acceptor.pending for name in "abc")
+        assert any(self.node(name).step_acceptor.pending_slots() for name in "abc")
         return coordinator
 
     def pairs_of(self, names):
@@ -49,7 +49,10 @@ class Bank(Scene):
 
     def has_work(self):
         return any(
-            node.participant.leases or node.group_parts.steps or node.part_requests.open or node.step_acceptor.pending
+            node.participant.leases
+            or node.group_parts.steps
+            or node.part_requests.open
+            or node.step_acceptor.pending_slots()
             for node in self.nodes
         )
 

@@ -58,7 +58,7 @@ def test_very_many_groups_take_several_frames(scene):
     output = scene.command("b>", script(COUNT_ALL, *keys)) + scene.command("tick", "100")
     assert {*messages(output)} == {*TWO_ROUND_TRIPS, "b>a Write"} and output.count("b>a LockGroups") == 4
     assert scene.command("c>", "EXISTS", *keys) == ["c< 450"]
-    assert not any(node.step_acceptor.pending or node.reservations.names for node in scene.nodes)
+    assert not any(node.step_acceptor.pending_slots() or node.reservations.names for node in scene.nodes)
 
 
 def test_calls_of_one_script_commit_together(scene):

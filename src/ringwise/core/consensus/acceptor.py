@@ -22,17 +22,18 @@ from collections import deque
 from collections.abc import Callable, Iterable
 from enum import Enum
 from functools import partial
-from itertools import chain, compress, islice, takewhile
+from itertools import chain, compress, filterfalse, islice, takewhile
 from math import inf
 
 from msgspec import Struct, structs
 
 from ringwise.core import turn_end
-from ringwise.core.cluster.ring import slot_of
+from ringwise.core.consensus.joint_votes import JointVote, JointVotes, Proposal
 from ringwise.core.consensus.phantoms import Phantoms
+from ringwise.core.consensus.vote_loader import VoteLoader
 from ringwise.core.consistency import EVERYWHERE, LOCAL
 from ringwise.core.data import record as records
-from ringwise.core.data.keys import BUCKET_BYTES, HINTS, POSITION_BITS
+from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.data.merging.linearizable import is_linearizable, is_set_aside
 from ringwise.core.data.merging.register import NO_BALLOT, ballot_of, node_in, stamp_of
 from ringwise.core.hybrid_clock import stamp_at
@@ -43,6 +44,7 @@ from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import (
     AcceptStep,
     AcceptSteps,
+    BulkGroup,
     NodeId,
     PrepareStep,
     Settled,
@@ -56,11 +58,10 @@ from ringwise.core.peers.messages import (
 )
 from ringwise.core.replication.replica import Replica
 from ringwise.core.store.shared_state import NodeProtocol, SharedState
-from ringwise.core.store.step_rows import STEPS, StoredStep, decode_row, encode_row
+from ringwise.core.store.step_rows import JOINT, ROWS_SLOT, StoredStep, encode_row, row_key_of
 from ringwise.core.timers import Signal
 
 CEILING_LEAD = stamp_at(1_000)  # so the ceiling is logged once a second
-NAMES_LOADED, LOAD_TRIES_MAX = 1000, 20
 LOCAL_LANE = b"l"  # behind the row key of the name
 
 Standing = Enum("Standing", "SETTLED PROMISED ACCEPTED")
@@ -144,8 +145,9 @@ class StepAcceptor(NodeProtocol):
     def __init__(self, shared: SharedState, reservations: Reservations, replica: Replica) -> None:
         super().__init__(shared)
         self.reservations, self._replica = reservations, replica
-        self._slot = slot_of(STEPS)  # of the rows
         self.groups: dict[bytes, GroupVotes] = {}  # by lane
+        self.joint = JointVotes(shared)
+        self._joint_votes = self.joint.all  # Hot paths first test whether there are any.
         self.pending: dict[bytes, GroupVotes] = {}  # those of them with changes
         # Those whose row has changes, pending or settled, and when it was logged. The oldest come first.
         self.logged_ms: dict[bytes, float] = {}
@@ -166,7 +168,7 @@ class StepAcceptor(NodeProtocol):
             0  # before the start. The node may have lost that document, and must not judge by an older one
         )
         self._early: list[Callable[[], None]] | None = []  # calls that wait until the rows are loaded
-        self._loading = self._load_tries = 0
+        self.load = VoteLoader(shared, self._restore_row, self._end_loading).load
         self.waiting: deque[_AfterLog] = deque()
         self.phantoms = Phantoms()
         self._turn.on(turn_end.VOTES, self.note_logged)
@@ -186,17 +188,31 @@ class StepAcceptor(NodeProtocol):
         return name in self.reservations.open_groups
 
     def lanes(self, name: bytes) -> list[GroupVotes]:
+        self._separate(name)
         return [self.groups[lane] for lane in (name, name + LOCAL_LANE) if lane in self.groups]
+
+    def votes_on(self, name: bytes, scope: int = EVERYWHERE) -> GroupVotes | None:
+        """HOT"""
+        if self._joint_votes:
+            self._separate(name)
+        return self.groups.get(name + LOCAL_LANE if scope == LOCAL else name)
+
+    def pending_slots(self) -> list[int]:
+        """Returns the slot of each lane with pending changes."""
+        return [each.slot for each in self.pending.values()] + [each.slot for each in self.joint.pending()]
 
     def keys_in_use(self) -> list[bytes] | None:
         """The row keys of the open steps, as far as their holders have told them; None if a start has lost some."""
-        groups = [each for name in sorted(self._open) for each in self.lanes(name)]
+        groups = [each for name in sorted(self._open - self.joint.open.keys()) for each in self.lanes(name)]
         if not self.is_loaded or any(each.used is None for each in groups):
             return None
         pending = [rkeys_in(each.changes) for each in self.pending.values()]
+        pending += map(JointVote.rkeys, self.joint.by_ballot.values())
         return [*chain(*pending, *(rkeys for each in groups for rkeys in each.used or ()))]
 
     def settled(self, name: bytes, scope: int) -> bytes:
+        if self._joint_votes and scope != LOCAL and (vote := self.joint.settled.get(name)):
+            return vote.proposal.ballot
         return group.settled if (group := self.groups.get(lane_of(name, scope))) else NO_BALLOT
 
     def scope_at(self, slot: int, scope: int) -> int:
@@ -287,7 +303,7 @@ class StepAcceptor(NodeProtocol):
         if refusal := self.refusal(holder, message.epoch, message.names[0], latest):
             return StepVote(message.id, refusal)
         for name, ballot, slot, rkey in zip(message.names, message.ballots, chunk.slots, chunk.rkeys, strict=False):
-            if ballot < (promised := group.promised if (group := self.groups.get(name)) else self._floor):
+            if ballot < (promised := group.promised if (group := self.votes_on(name)) else self._floor):
                 return StepVote(message.id, messages.OUTBID, promised)
             if message.is_synced and (group is None or group.asked != ballot) and self._would_hide(slot, [rkey]):
                 return StepVote(message.id, messages.OUTBID, promised)
@@ -372,7 +388,7 @@ class StepAcceptor(NodeProtocol):
 
     def _look(self, message: PrepareStep) -> StepVote:
         accepted = NO_BALLOT
-        if (group := self.groups.get(lane_of(message.name, message.scope))) is not None:
+        if (group := self.votes_on(message.name, message.scope)) is not None:
             self._settle(group, message.settled)
             accepted = group.accepted
         return StepVote(message.id, 0, accepted, b"", self._differing(message), message.name in self._open)
@@ -412,6 +428,8 @@ class StepAcceptor(NodeProtocol):
         self._log(group)
 
     def _group(self, name: bytes, slot: int, scope: int) -> GroupVotes:
+        if self._joint_votes:
+            self._separate(name)
         group = self.groups.get(name + LOCAL_LANE if scope == LOCAL else name) or self._add(name, slot, scope)
         if scope != group.scope:
             group.scope, group.is_known, group.is_row_old = scope, False, bool(group.row)
@@ -431,7 +449,11 @@ class StepAcceptor(NodeProtocol):
             group.promised = ballot
         if ballot > self._greatest:
             self._greatest = ballot
-        if ballot > self._ceiling.accepted and not self._store.failed:
+        if ballot > self._ceiling.accepted:
+            self._raise_ceiling(ballot)
+
+    def _raise_ceiling(self, ballot: bytes) -> None:
+        if not self._store.failed:
             self._ceiling.accepted = ballot_of(stamp_of(ballot) + CEILING_LEAD, self._dots.prefix)
             self._log(self._ceiling)
 
@@ -470,7 +492,7 @@ class StepAcceptor(NodeProtocol):
         ballot `settled`. HOT"""
         if name in self.reservations.open_groups or name + LOCAL_LANE in self.groups:
             return False
-        if (group := self.groups.get(name)) is None:
+        if (group := self.votes_on(name)) is None:
             return ballot > self._floor
         return ballot > group.promised and (settled is None or group.accepted <= settled)
 
@@ -489,10 +511,14 @@ class StepAcceptor(NodeProtocol):
         """No step may be open in the group. HOT"""
         if (local := self.groups.get(name + LOCAL_LANE)) is not None and ballot <= local.near:
             return False
+        if (vote := self.joint.settled.get(name)) is not None:
+            return ballot > vote.proposal.ballot
         return ballot > (group.promised if (group := self.groups.get(name)) else self._floor)
 
     def has_promised(self, name: bytes, ballot: bytes) -> bool:
         """Returns whether that is the ballot of the open step. HOT"""
+        if (vote := self.joint.open.get(name)) is not None:
+            return vote.proposal.ballot == ballot
         group = self.groups.get(name)
         return group is not None and group.settled < ballot == group.asked == group.promised
 
@@ -519,18 +545,92 @@ class StepAcceptor(NodeProtocol):
 
     def withdraw(self, name: bytes, ballot: bytes) -> None:
         """The holder has proposed nothing under a ballot that came with its grant, and never will."""
-        if (group := self.groups.get(name)) is not None and group.asked == ballot > group.accepted:
+        if (group := self.votes_on(name)) is not None and group.asked == ballot > group.accepted:
             group.asked = group.near = group.settled
             self._end_step(group)
 
     def accept_row(self, name: bytes, ballot: bytes, epoch: int, row: Row, is_synced: bool = False) -> None:
         """The caller has seen that no greater ballot is promised. HOT"""
         slot, rkey, base, record = row
-        if (group := self.groups.get(name)) is None or group.asked != ballot:  # else its grant has done this
+        if (group := self.votes_on(name)) is None or group.asked != ballot:  # else its grant has done this
             self._open_step(group := self._group(name, slot, EVERYWHERE), ballot)
             if is_synced:
                 self._guard(group, (rkey,))
         self.accept(group, ballot, epoch, encode_chunk((slot,), (rkey,), (base,), (record,)))
+
+    # -- the same votes on the groups of a transaction (joint_votes.py)
+
+    def promise_all(self, proposal: Proposal, groups: list[BulkGroup]) -> JointVote:
+        """No other step may be open in these groups. HOT"""
+        if (vote := self.joint.by_ballot.get(ballot := proposal.ballot)) is not None:
+            return vote
+        if not self._joint_votes:
+            self.got_groups.notify()
+        vote = self.joint.begin(proposal, groups)
+        self._open.update(vote.groups)
+        # R21: a lone voter checks the reads before the holder accepts, so readers wait from now on.
+        self._pending_groups.update({each.name: each.intent or b"" for each in groups})
+        self.note_ballot(ballot)
+        if ballot > self._ceiling.accepted:
+            self._raise_ceiling(ballot)
+        if self.phantoms.watches:
+            self.phantoms.note(vote.rkeys())
+        return vote
+
+    def accept_all(self, proposal: Proposal, groups: list[BulkGroup]) -> None:
+        """HOT"""
+        if not (vote := self.promise_all(proposal, groups)).is_accepted:
+            vote.accepted_ms = self._now.now_ms
+            self.joint.log(vote)
+            if self.phantoms.watches:
+                self.phantoms.note(vote.rkeys())
+
+    def settle_all(self, vote: JointVote, may_lack: bool) -> None:
+        """`may_lack` says that this node may not have stored the changes yet (R21). HOT"""
+        pending, ballot = self._pending_groups, vote.proposal.ballot
+        self.joint.close(vote)
+        self._open.difference_update(vote.groups)
+        end_pending = self._shared.pending_rows.settle if may_lack else pending.pop
+        for name in filter(pending.__contains__, vote.groups):
+            end_pending(name)
+        for name in filter(self.groups.__contains__, vote.groups):
+            self._open_step(
+                group := self._group(name, vote.groups[name].slot, vote.proposal.scope), ballot, vote.is_near
+            )
+            self._settle(group, ballot)
+        self.joint.keep_settled(vote, filterfalse(self.groups.__contains__, vote.groups))
+
+    def forget_all(self, vote: JointVote) -> None:
+        """A group that is in use keeps its ballot. HOT"""
+        for name in sorted((vote.groups.keys() & self.looking) | (vote.groups.keys() & self.reservations.names)):
+            self._copy_settled(name)
+        self._floor = max(self._floor, vote.proposal.ballot)
+        self.joint.drop(vote)
+
+    def take_apart(self, vote: JointVote) -> None:
+        """Gives each group of an open vote its own copy."""
+        proposal, ballot = vote.proposal, vote.proposal.ballot
+        self.joint.close(vote)
+        for name, each in vote.groups.items():
+            group = self.promise(name, each.slot, ballot, each.rkeys, proposal.is_synced, proposal.scope, vote.is_near)
+            group.promised, group.used_ms = ballot, vote.used_ms  # The floor may have risen meanwhile.
+            group.must_tell |= vote.must_tell
+            if vote.is_accepted:
+                self.accept(group, ballot, proposal.epoch, each.intent or b"")
+                group.since_ms = min(group.since_ms, vote.accepted_ms)
+        self.joint.drop(vote)
+
+    def _separate(self, name: bytes) -> None:
+        """Afterwards, `groups` has all that this node knows of the group."""
+        self._copy_settled(name)
+        if (vote := self.joint.open.get(name)) is not None:
+            self.take_apart(vote)
+
+    def _copy_settled(self, name: bytes) -> None:
+        if (vote := self.joint.settled.pop(name, None)) is not None:
+            group, ballot = self._add(name, vote.groups[name].slot, vote.proposal.scope), vote.proposal.ballot
+            group.promised = group.asked = group.accepted = group.settled = ballot
+            group.near, group.settled_ms = ballot if vote.is_near else NO_BALLOT, vote.used_ms
 
     # -- the end of a step
 
@@ -591,7 +691,7 @@ class StepAcceptor(NodeProtocol):
         self._end_step(group)
         self._floor = max(self._floor, group.promised)
         if group.row:
-            self._journal.store_vote(self._slot, group.rkey, group.row, b"")
+            self._journal.store_vote(ROWS_SLOT, group.rkey, group.row, b"")
 
     # -- rows
 
@@ -601,8 +701,8 @@ class StepAcceptor(NodeProtocol):
             row = encode_row(
                 StoredStep(group.slot, group.scope, group.epoch, epoch, group.accepted, group.changes, is_open)
             )
-            rkey = group.rkey = group.rkey or HINTS.row_key(STEPS + lane)
-            self._journal.store_vote(self._slot, rkey, group.row, row)
+            rkey = group.rkey = group.rkey or row_key_of(lane)
+            self._journal.store_vote(ROWS_SLOT, rkey, group.row, row)
             group.row, group.is_row_old = row[records.CHECKSUM], False
             group.is_row_open = group.may_change = is_open
             if not lane or (group.is_synced and is_open):
@@ -614,46 +714,17 @@ class StepAcceptor(NodeProtocol):
     def log_lost_rows(self) -> None:
         """S4: logs the votes again whose rows a damaged block may have had."""
         for group in (self._ceiling, *self.groups.values()):
-            if (group.row or group is self._ceiling) and self._is_row_lost(group):
+            if (group.row or group is self._ceiling) and self._is_row_lost(group.lane):
                 self._log(group)
+        for vote in self.joint.all:
+            if vote.row and self._is_row_lost(JOINT + vote.proposal.ballot):
+                self.joint.log(vote)
 
-    def _is_row_lost(self, group: GroupVotes) -> bool:
-        return self._store.losses.covers(self._slot, HINTS.row_key(STEPS + group.lane))
+    def _is_row_lost(self, lane: bytes) -> bool:
+        return self._store.losses.covers(ROWS_SLOT, row_key_of(lane))
 
-    def load(self) -> None:
-        """Begins to load the rows after a start, or tries again."""
-        if self._early is not None and not self._loading:
-            self._list(self._slot << POSITION_BITS)
-
-    def _list(self, start: int) -> None:
-        self._loading += 1
-        if not self._store.names(HINTS.prefix, start, self._slot + 1 << POSITION_BITS, NAMES_LOADED, self._listed):
-            self._loading -= 1
-
-    def _listed(self, names: list[tuple[int, bytes]] | None, upto: int) -> None:
-        if names is None and (tries := self._load_tries) < LOAD_TRIES_MAX:  # then `hints_unreadable` reports the slot
-            self._loading, self._load_tries = self._loading - 1, tries + (not self._store.losses.is_salvaging)
-            return
-        keys = [key for _, key in names or () if key.startswith(STEPS)]
-        self._restore(keys, upto if names is not None else self._slot + 1 << POSITION_BITS)
-
-    def _restore(self, keys: list[bytes], upto: int, is_fetched: bool = False) -> None:
-        """A row that is damaged counts as lost, as after a power cut. The scrub reports it (S4)."""
-        while keys:
-            rkey = HINTS.row_key(keys[-1])
-            row = self._store.find(self._slot, rkey)
-            if row is None and not is_fetched:
-                if not self._store.load(self._slot, rkey, partial(self._restore, keys, upto, True)):
-                    self._loading -= 1
-                return
-            lane, is_fetched = keys.pop()[len(STEPS) :], False
-            if row and lane not in self.groups:
-                self._restore_row(lane, row)
-        self._loading -= 1
-        if upto < self._slot + 1 << POSITION_BITS:
-            self._list(upto)
-            return
-        if not self._ceiling.row and self._is_row_lost(self._ceiling):  # ballots follow the clocks of their holders
+    def _end_loading(self) -> None:
+        if not self._ceiling.row and self._is_row_lost(b""):  # ballots follow the clocks of their holders
             latest = self._clock.last + stamp_at(self._config.max_clock_offset_ms) + CEILING_LEAD
             self._ceiling.accepted = ballot_of(latest, self._dots.prefix)
         self._floor = self._ceiling.accepted
@@ -672,14 +743,13 @@ class StepAcceptor(NodeProtocol):
         for then in early:
             then()
 
-    def _restore_row(self, lane: bytes, row: bytes) -> None:
-        stored = decode_row(row)
+    def _restore_row(self, lane: bytes, stored: StoredStep, checksum: bytes) -> None:
         name = lane.removesuffix(LOCAL_LANE) if stored.scope == LOCAL else lane
         self.voted_epoch = max(self.voted_epoch, stored.logged_epoch)
-        group = self._add(name, stored.slot, stored.scope) if name else self._ceiling
+        group = self._group(name, stored.slot, stored.scope) if name else self._ceiling
         group.accepted, group.changes, group.epoch = stored.ballot, stored.changes, stored.epoch
-        group.asked, group.row, group.is_row_open = stored.ballot, row[: records.CHECKSUM_BYTES], stored.is_open
-        group.must_tell, group.may_change, group.rkey = True, stored.is_open, HINTS.row_key(STEPS + lane)
+        group.asked, group.row, group.is_row_open = stored.ballot, checksum, stored.is_open
+        group.must_tell, group.may_change, group.rkey = True, stored.is_open, row_key_of(lane)
         if not stored.changes:
             group.settled = stored.ballot
             return

@@ -18,7 +18,7 @@ from functools import partial
 from typing import NamedTuple, Protocol
 
 from ringwise.core.cluster.quorum import Replicas
-from ringwise.core.consensus.acceptor import StepAcceptor, lane_of, other_scope
+from ringwise.core.consensus.acceptor import StepAcceptor, other_scope
 from ringwise.core.consensus.hold import PROMISE, Hold
 from ringwise.core.consistency import MAJORITY, Level
 from ringwise.core.data.collections import deltas
@@ -336,7 +336,7 @@ class Agreement:
 
     def _looked(self, poll: _Round, question: PrepareStep) -> None:
         """As in `_promised`, this node's own state counts as it is now."""
-        own = self.acceptor.groups.get(lane_of(self.hold.rkey, self.scope))
+        own = self.acceptor.votes_on(self.hold.rkey, self.scope)
         newest, has_doubt, differs = own.accepted if own else NO_BALLOT, False, False
         for vote in poll.votes:
             if vote.ballot > newest:
@@ -360,7 +360,7 @@ class Agreement:
         """All owners hear of a step that has dropped another before a majority forgets it. But one may have voted before it
         heard, and another after it forgot. So this node's own state counts as it is now, and changes count as pending only if a
         second prepare finds them."""
-        own = self.acceptor.groups.get(lane_of(self.hold.rkey, self.scope))
+        own = self.acceptor.votes_on(self.hold.rkey, self.scope)
         if own is None:
             self._proposer.not_agreed(None)
             return

@@ -73,6 +73,7 @@ class Settling(NodeProtocol):
         """V8: changes that are finished later may have an old value. After a start, all that are in a row count as pending."""
         acceptor, since_ms = self._acceptor, self._now.now_ms - self._config.request_timeout_ms
         are_rows_new = next(iter(acceptor.logged_ms.values()), inf) > since_ms
+        are_rows_new &= all(each.accepted_ms > since_ms for each in acceptor.joint.all)
         return (
             acceptor.is_loaded and are_rows_new and all(each.since_ms > since_ms for each in acceptor.pending.values())
         )
@@ -82,14 +83,30 @@ class Settling(NodeProtocol):
         if not acceptor.is_loaded:
             acceptor.load()
             return SOON
-        if acceptor.to_check and not self._store.failed and self._topology.epoch >= acceptor.voted_epoch:
+        if not (acceptor.to_check or acceptor.joint.all):
+            return inf
+        if not self._store.failed and self._topology.epoch >= acceptor.voted_epoch:
             has_more = self._shrink_some()
             if not self._pause.is_on:  # S8: an earlier snapshot may have the changes that a ballot here has dropped
-                has_more |= self._check_some()
+                has_more |= self._check_joint_votes() | self._check_some()
             if has_more:
                 return SOON
         idle_ms = [each.used_ms + timeout_ms for each in islice(acceptor.to_check, BLOCKED_MAX) if each.is_open]
-        return self._timers.first(self._now.now_ms + LOOK_SHARE * timeout_ms, *idle_ms) if acceptor.to_check else inf
+        idle_ms += [each.used_ms + timeout_ms for each in acceptor.joint.by_ballot.values()]
+        return self._timers.first(self._now.now_ms + LOOK_SHARE * timeout_ms, *idle_ms)
+
+    def _check_joint_votes(self) -> bool:
+        """Forgets those that are settled, and takes those apart whose lease has ended. Returns whether there may be more."""
+        acceptor, now_ms, count = self._acceptor, self._now.now_ms, 0
+        over_ms = min(now_ms - self._timeout_ms * FORGET_SHARE, next(iter(acceptor.checks.values()), inf))
+        settled = acceptor.joint.to_forget
+        while settled and settled[0].used_ms < over_ms and count < CHECKED_MAX:
+            count += len(settled[0].groups)
+            acceptor.forget_all(settled.popleft())
+        idle = (each for each in acceptor.joint.by_ballot.values() if each.used_ms <= now_ms - self._timeout_ms)
+        if (vote := next(idle, None)) is not None:
+            acceptor.take_apart(vote)
+        return count >= CHECKED_MAX or vote is not None
 
     def _shrink_some(self) -> bool:
         """Also the rows of groups that are never idle. Returns whether there may be more."""
@@ -170,6 +187,9 @@ class Settling(NodeProtocol):
         acceptor.load()
         if self._reservations.has_older():  # R11
             return True
+        for vote in acceptor.joint.by_ballot.values():
+            if any(vote.proposal.epoch < topology.changed[each.slot] for each in vote.groups.values()):
+                return True  # It ends, or it is taken apart when its lease does.
         if any(each.epoch < topology.changed[each.slot] and self._can_end(each) for each in acceptor.pending.values()):
             return True
         if (acceptor.is_loaded and not acceptor.groups) or all(each.filling != peer for each in topology.sets):

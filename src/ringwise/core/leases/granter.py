@@ -238,9 +238,22 @@ class Reservations(NodeProtocol):
             BULK_ID,
         )
 
-    def unlock(self, asker: Asker, name: bytes) -> None:
-        if name in self._holders and self._holders[name][0] is asker:
-            self._end(name)
+    def lock(self, asker: Asker, groups: Iterable[messages.BulkGroup]) -> None:
+        """Reserves the free ones among these groups for the part of a transaction. HOT"""
+        holders, now_ms = self._holders, self._now.now_ms
+        holders.update({each.name: (asker, each.slot, now_ms) for each in groups if each.name not in holders})
+        if not self._timer.is_set:
+            self._timer.after(self._timeout_ms)
+
+    def unlock(self, asker: Asker, names: Iterable[bytes]) -> None:
+        """HOT"""
+        holders = self._holders
+        for name in names:
+            if name in holders and holders[name][0] is asker:
+                if name in self._queues or name in self._between:
+                    self._end(name)
+                else:
+                    del holders[name]
 
     def _end(self, rkey: bytes) -> None:
         _, slot, _ = self._holders.pop(rkey)

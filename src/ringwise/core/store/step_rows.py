@@ -1,22 +1,29 @@
 """The rows in which an owner keeps its votes on the steps of groups (R12). They lie among the hints, all in one slot.
 
 key of the row    {step}, in the place of an owner | lane of the group, or nothing for the ceiling
+
+A joint vote has JOINT and its ballot in the place of the lane. Its changes are a chunk with each group's name and intent.
 """
 
 from __future__ import annotations
 
 import msgspec
 
+from ringwise.core.cluster.ring import slot_of
 from ringwise.core.data import record as records
 from ringwise.core.data.collections import deltas
 from ringwise.core.data.collections.collection_sync import is_stub
 from ringwise.core.data.collections.indexed_collection import as_indexed, indexed_if_large
+from ringwise.core.data.keys import HINTS
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.linearizable import has_mark, is_set_aside
 from ringwise.core.data.strings import patches
 from ringwise.core.operations.late import with_late
+from ringwise.core.peers.chunks import decode_chunk
 
 STEPS = b"{step}"
+ROWS_SLOT = slot_of(STEPS)
+JOINT = HINTS.prefix  # The name of no group begins so.
 _ACTOR = bytes(records.ACTOR_BYTES)
 
 
@@ -41,6 +48,20 @@ def encode_row(step: StoredStep) -> bytes:
 def decode_row(row: bytes) -> StoredStep:
     """Of a record that is intact."""
     return _decoder.decode(memoryview(row)[records.CHECKSUM_BYTES + len(_HEAD) :])
+
+
+def row_key_of(lane: bytes) -> bytes:
+    return HINTS.row_key(STEPS + lane)
+
+
+def steps_in(lane: bytes, row: bytes) -> list[tuple[bytes, StoredStep]]:
+    """Returns the votes of any row, each with its lane."""
+    step = decode_row(row)
+    if not lane.startswith(JOINT):
+        return [(lane, step)]
+    chunk = decode_chunk(step.changes)
+    groups = zip(chunk.rkeys, chunk.slots, chunk.records, strict=True)
+    return [(name, msgspec.structs.replace(step, slot=slot, changes=intent)) for name, slot, intent in groups]
 
 
 def with_change(record: bytes, change: bytes) -> bytes:

@@ -8,9 +8,10 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field
+from itertools import filterfalse
 from math import inf
 
-from ringwise.core.consensus.acceptor import GroupVotes, StepAcceptor
+from ringwise.core.consensus.acceptor import StepAcceptor
 from ringwise.core.data.record import CHECKSUM
 from ringwise.core.errors import Failure
 from ringwise.core.fibers import wait
@@ -77,42 +78,60 @@ class Voter(NodeProtocol):
             self._reservations.is_free(group.name) and self._acceptor.can_promise(group.name, ballot)
         )
 
-    def take(self, grip: Grip, group: BulkGroup) -> GroupVotes:
-        """The group must be fit. A mere promise reserves nothing, so nobody waits for the key of a decision. HOT"""
-        grip.names[group.name] = None
-        if group.intent:  # R21: a lone voter checks the reads before the holder accepts, so readers wait from now on.
-            self._pending_groups[group.name] = group.intent
-            if group.name not in self._reservations.names:
-                self._reservations.reserve(grip, group.slot, group.name)
-        if group.name in self._reservations.open_groups:
-            return self._acceptor.groups[group.name]
-        is_near = grip.peer not in self._topology.distant
-        return self._acceptor.promise(
-            group.name, group.slot, grip.ballot, group.rkeys, grip.is_synced, grip.scope, is_near
-        )
+    def take(self, grip: Grip, groups: list[BulkGroup]) -> None:
+        """The groups must be fit. A mere promise reserves nothing, so nobody waits for the key of a decision. HOT"""
+        acceptor, is_near = self._acceptor, grip.peer not in self._topology.distant
+        grip.names.update({each.name: None for each in groups if each.intent is not None})
+        for each in groups:
+            if each.intent == b"" and not acceptor.is_open(each.name):
+                terms = grip.ballot, each.rkeys, grip.is_synced, grip.scope, is_near
+                votes = acceptor.promise(each.name, each.slot, *terms)
+                if grip.peer != self._peers.me:
+                    acceptor.log_open(votes)
+        if with_intents := [each for each in groups if each.intent]:
+            self._reservations.lock(grip, with_intents)
+            acceptor.promise_all(grip, with_intents)
+
+    def accept(self, grip: Grip, groups: list[BulkGroup]) -> None:
+        if with_intents := [each for each in groups if each.intent]:
+            self._acceptor.accept_all(grip, with_intents)
 
     def let_go(self, grip: Grip | None, message: UnlockGroups) -> None:
-        """A mere promise is withdrawn, since no majority may have seen that nothing earlier is pending. HOT"""
+        """HOT"""
+        acceptor, names = self._acceptor, message.names
+        if (vote := acceptor.joint.by_ballot.get(message.ballot)) and not vote.groups.keys().isdisjoint(names):
+            if message.is_settled and vote.is_accepted and not vote.must_tell:
+                acceptor.settle_all(vote, message.may_lack)
+                names = [*filterfalse(vote.groups.__contains__, names)]
+            else:
+                acceptor.take_apart(vote)
+        for name in names if message.is_settled else ():
+            self._settle(name, message)
+        if grip is not None:
+            for name in message.names:
+                grip.names.pop(name, None)
+            self._reservations.unlock(grip, message.names)
+
+    def _settle(self, name: bytes, message: UnlockGroups) -> None:
+        """A mere promise is withdrawn, since no majority may have seen that nothing earlier is pending."""
         acceptor, ballot = self._acceptor, message.ballot
-        for name in message.names:
-            if message.is_settled and (votes := acceptor.groups.get(name)) is not None and votes.asked == ballot:
-                if not message.may_lack:
-                    self._pending_groups.pop(name, None)
-                if votes.accepted == ballot:
-                    acceptor.settle(name, votes.slot, votes.scope, ballot)
-                else:
-                    acceptor.withdraw(name, ballot)
-            if grip is not None and name in grip.names:
-                del grip.names[name]
-                self._reservations.unlock(grip, name)
+        if (votes := acceptor.votes_on(name)) is not None and votes.asked == ballot:
+            if not message.may_lack:
+                self._pending_groups.pop(name, None)
+            if votes.accepted == ballot:
+                acceptor.settle(name, votes.slot, votes.scope, ballot)
+            else:
+                acceptor.withdraw(name, ballot)
 
     def renew(self, grips: Sequence[Grip]) -> None:
         """The steps that wait for these groups have no deadline until the next renewal (B6). The first group of each may have
         only a promise, which must not count as abandoned."""
         for grip in grips:
             grip.renewed_ms = self._now.now_ms
-            if grip.names and self._acceptor.has_promised(first := next(iter(grip.names)), grip.ballot):
-                self._acceptor.groups[first].used_ms = self._now.now_ms
+            if vote := self._acceptor.joint.by_ballot.get(grip.ballot):
+                vote.used_ms = grip.renewed_ms
+            if (first := self._acceptor.groups.get(next(iter(grip.names), b""))) and first.asked == grip.ballot:
+                first.used_ms = grip.renewed_ms
         for slot in self._reservations.slots_awaiting({*grips}):
             self._timers.after(RENEWAL_SHARE * self._config.request_timeout_ms, self._long_steps.keep_busy(slot))
 
@@ -157,9 +176,8 @@ class Voter(NodeProtocol):
         for group in message.groups:
             if group.intent:
                 decode_chunk(group.intent)  # Bad bytes close the link now, and do not wait in the log.
-                self._acceptor.accept(self.take(grip, group), grip.ballot, message.epoch, group.intent)
-            elif group.intent is not None:
-                self._acceptor.log_open(self.take(grip, group))
+        self.take(grip, message.groups)
+        self.accept(grip, message.groups)
 
     def receive_renewal(self, _link: Link, message: RenewGroups) -> None:
         self.renew([*filter(None, map(self.grips.get, message.ballots))])

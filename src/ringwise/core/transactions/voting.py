@@ -197,11 +197,10 @@ class PartVoting:
             if self._voter.unfit(frame.sent, frame.grip.ballot) or any(map(self._is_in_use, frame.groups)):
                 raise Conflict
             self.check_topology()
+            self._voter.take(frame.grip, frame.sent)
             for group in frame.groups:
-                if group.sent.intent is not None:
-                    self._voter.take(frame.grip, group.sent)
-                    for each in group.changes:  # V2: a plain SET must not issue the same dots.
-                        proposals[each.rkey] = each.record, each.after
+                for each in group.changes:  # V2: a plain SET must not issue the same dots.
+                    proposals[each.rkey] = each.record, each.after
             if frame.grip.names:
                 self.frames.append(frame)
 
@@ -246,9 +245,8 @@ class PartVoting:
         for each in frame.sent:
             if each.intent is None and acceptor.settled(each.name, EVERYWHERE) > last[each.name]:
                 raise Conflict
-        for each in frame.sent if accepts else ():
-            if each.intent:
-                acceptor.accept(acceptor.groups[each.name], grip.ballot, grip.epoch, each.intent)
+        if accepts:
+            self._voter.accept(grip, frame.sent)
 
     def _ask(self, frames: list[Frame], with_intents: bool) -> list[dict[NodeId, list[int]]]:
         """Returns for each frame the voters that have found unfit groups, with the positions of these. HOT"""

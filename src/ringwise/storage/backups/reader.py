@@ -33,7 +33,7 @@ from ringwise.core.operations.decision import is_commit
 from ringwise.core.operations.late import with_late
 from ringwise.core.peers.chunks import decode_chunk
 from ringwise.core.store.late_writes import LATE, written_row
-from ringwise.core.store.step_rows import STEPS, StoredStep, as_late_write, decode_row, with_change
+from ringwise.core.store.step_rows import STEPS, StoredStep, as_late_write, steps_in, with_change
 from ringwise.storage.backups.backup import Backup, prefixes_of
 from ringwise.storage.backups.joined_copies import joined
 from ringwise.storage.errors import StorageError
@@ -96,8 +96,9 @@ class BackupReader:
             if key.startswith(LATE):
                 slot = slot_of_row(rkey := written_row(key))
                 late.append((storage_key(slot, rkey), slot, rkey, encoded(state)))
-            elif key.startswith(STEPS) and self._topology.stores(node, (step := decode_row(state)).slot):
-                lanes[key, self._topology.datacenter_of[node] if step.scope == LOCAL else ""].append(step)
+            for lane, step in steps_in(key[len(STEPS) :], state) if key.startswith(STEPS) else ():
+                if self._topology.stores(node, step.slot):
+                    lanes[lane, self._topology.datacenter_of[node] if step.scope == LOCAL else ""].append(step)
         late.sort()
         newest = (max(steps, key=lambda step: (step.ballot, not step.changes)) for steps in lanes.values())
         changes = [step.changes for step in newest if step.changes]

@@ -1,0 +1,118 @@
+"""A transaction asks for the same vote on many groups (R17), so an owner keeps that vote once, with one row in its log.
+
+The vote is copied on write: before any other step uses one of the groups, the acceptor gives that group its own copy.
+
+Invariants
+* An open joint vote is later than whatever else this owner knows of its groups. It is taken apart as a whole, or not at all.
+* A group in `settled` has no votes of its own.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterable, Iterator
+from math import inf
+from typing import Protocol
+
+from msgspec import Struct
+
+from ringwise.core.data.record import CHECKSUM
+from ringwise.core.peers.chunks import encode_chunk
+from ringwise.core.peers.messages import BulkGroup, NodeId
+from ringwise.core.store.shared_state import NodeProtocol, SharedState
+from ringwise.core.store.step_rows import JOINT, ROWS_SLOT, StoredStep, encode_row, row_key_of
+
+
+class Proposal(Protocol):
+    """The holder of a part asks for a vote on these terms."""
+
+    peer: NodeId
+    ballot: bytes
+    epoch: int
+    scope: int
+    is_synced: bool
+
+
+class JointVote(Struct, eq=False):
+    proposal: Proposal
+    groups: dict[bytes, BulkGroup]  # The key is the name. Each has an intent.
+    used_ms: float
+    is_near: bool
+    must_tell: bool
+    accepted_ms: float = inf
+    row: bytes = b""  # This is the checksum of its row.
+
+    @property
+    def is_accepted(self) -> bool:
+        return self.accepted_ms < inf
+
+    def rkeys(self) -> list[bytes]:
+        return [rkey for each in self.groups.values() for rkey in each.rkeys]
+
+
+class JointVotes(NodeProtocol):
+    """Keeps the tables and the rows. The rules of the votes are in acceptor.py."""
+
+    def __init__(self, shared: SharedState) -> None:
+        super().__init__(shared)
+        self.all: dict[JointVote, None] = {}  # The oldest come first.
+        self.by_ballot: dict[bytes, JointVote] = {}  # These are open.
+        self.open: dict[bytes, JointVote] = {}  # The key is the name of a group, as in the next.
+        self.settled: dict[bytes, JointVote] = {}
+        self.to_forget = deque[JointVote]()
+
+    def pending(self) -> Iterator[BulkGroup]:
+        return (each for vote in self.by_ballot.values() if vote.is_accepted for each in vote.groups.values())
+
+    def begin(self, proposal: Proposal, groups: Iterable[BulkGroup]) -> JointVote:
+        """HOT"""
+        named, topology = {each.name: each for each in groups}, self._topology
+        must_tell = max([len(topology.owners[each.slot]) for each in named.values()]) > 3
+        vote = JointVote(proposal, named, self._now.now_ms, proposal.peer not in topology.distant, must_tell)
+        self.all[vote], self.by_ballot[proposal.ballot] = None, vote
+        self.open.update(dict.fromkeys(named, vote))
+        if proposal.is_synced:
+            self._shared.synced_log.note()
+            for rkey in vote.rkeys():
+                self._shared.guarded.add(rkey)
+        return vote
+
+    def log(self, vote: JointVote) -> None:
+        """HOT"""
+        if self._store.failed:
+            return
+        proposal, groups = vote.proposal, vote.groups.values()
+        slots, intents = [each.slot for each in groups], [each.intent or b"" for each in groups]
+        chunk = encode_chunk(slots, [*vote.groups], [b""] * len(slots), intents)
+        epochs = proposal.epoch, self._topology.epoch
+        self._store_row(vote, encode_row(StoredStep(0, proposal.scope, *epochs, proposal.ballot, chunk, True)))
+        if proposal.is_synced:
+            self._shared.synced_log.note()
+
+    def close(self, vote: JointVote) -> None:
+        """HOT"""
+        del self.by_ballot[vote.proposal.ballot]
+        for name in vote.groups:
+            del self.open[name]
+        if vote.proposal.is_synced:
+            self._shared.guarded.remove(vote.rkeys())
+
+    def keep_settled(self, vote: JointVote, names: Iterable[bytes]) -> None:
+        """HOT"""
+        vote.used_ms = self._now.now_ms
+        self.settled.update(dict.fromkeys(names, vote))
+        self.to_forget.append(vote)
+
+    def drop(self, vote: JointVote) -> None:
+        """It must be closed. HOT"""
+        settled = self.settled
+        del self.all[vote]
+        for name in vote.groups:
+            if settled.get(name) is vote:
+                del settled[name]
+        if vote.row and not self._store.failed:
+            self._store_row(vote, b"")
+
+    def _store_row(self, vote: JointVote, row: bytes) -> None:
+        self._journal.store_vote(ROWS_SLOT, row_key_of(JOINT + vote.proposal.ballot), vote.row, row)
+        vote.row = row[CHECKSUM]

@@ -1,0 +1,98 @@
+"""Reads the rows of an owner's votes after a start (R12). Each group of a joint vote (joint_votes.py) gets a row of its own."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+
+from ringwise.core.data.keys import HINTS, POSITION_BITS
+from ringwise.core.data.record import CHECKSUM
+from ringwise.core.store.shared_state import NodeProtocol, SharedState
+from ringwise.core.store.step_rows import (
+    JOINT,
+    ROWS_SLOT,
+    STEPS,
+    StoredStep,
+    decode_row,
+    encode_row,
+    row_key_of,
+    steps_in,
+)
+
+NAMES_LOADED, LOAD_TRIES_MAX = 1000, 20
+GROUPS_AT_ONCE = 256  # So many take a few milliseconds.
+_END = ROWS_SLOT + 1 << POSITION_BITS
+
+
+class VoteLoader(NodeProtocol):
+    """`restore` gets a lane, its vote and the checksum of its row, and may get a later vote of that lane afterwards."""
+
+    def __init__(
+        self, shared: SharedState, restore: Callable[[bytes, StoredStep, bytes], None], then: Callable[[], None]
+    ) -> None:
+        super().__init__(shared)
+        self._restore, self._then = restore, then
+        self._has_begun, self._tries = False, 0
+        self._restored: dict[bytes, tuple[bytes, bytes]] = {}  # Each lane has its ballot, and the checksum of its row.
+        self._joint_rows: dict[bytes, bytes] = {}
+
+    def load(self) -> None:
+        """Begins, or tries again after a failure."""
+        if not self._has_begun:
+            self._has_begun = True
+            self._list(ROWS_SLOT << POSITION_BITS)
+
+    def _list(self, start: int) -> None:
+        if not self._store.names(HINTS.prefix, start, _END, NAMES_LOADED, self._listed):
+            self._has_begun = False
+
+    def _listed(self, names: list[tuple[int, bytes]] | None, upto: int) -> None:
+        """After the last try, `hints_unreadable` reports the slot."""
+        if names is None and self._tries < LOAD_TRIES_MAX:
+            self._has_begun, self._tries = False, self._tries + (not self._store.losses.is_salvaging)
+            return
+        lanes = [key[len(STEPS) :] for _, key in names or () if key.startswith(STEPS)]
+        self._read(lanes, _END if names is None else upto)
+
+    def _read(self, lanes: list[bytes], upto: int, is_fetched: bool = False) -> None:
+        """A row that is damaged counts as lost, as after a power cut. The scrub reports it (S4)."""
+        while lanes:
+            row = self._store.find(ROWS_SLOT, rkey := row_key_of(lanes[-1]))
+            if row is None and not is_fetched:
+                if not self._store.load(ROWS_SLOT, rkey, partial(self._read, lanes, upto, True)):
+                    self._has_begun = False
+                return
+            lane, is_fetched = lanes.pop(), False
+            if row and lane.startswith(JOINT):
+                self._joint_rows[lane] = row
+            elif row and lane not in self._restored:
+                self._take(lane, decode_row(row), row)
+        if upto < _END:
+            self._list(upto)
+        else:
+            self._divide_joint_rows()
+
+    def _take(self, lane: bytes, step: StoredStep, row: bytes) -> None:
+        self._restored[lane] = step.ballot, row[CHECKSUM]
+        self._restore(lane, step, row[CHECKSUM])
+
+    def _divide_joint_rows(self) -> None:
+        count = 0
+        while self._joint_rows and count < GROUPS_AT_ONCE:
+            joint_lane, joint_row = self._joint_rows.popitem()
+            for lane, step in steps_in(joint_lane, joint_row):
+                count += 1
+                ballot, base = self._restored.get(lane, (b"", b""))
+                if step.ballot > ballot:
+                    self._store_row(lane, base, row := encode_row(step))
+                    self._take(lane, step, row)
+            self._store_row(joint_lane, joint_row[CHECKSUM], b"")
+        if self._joint_rows:
+            self._timers.after(0, self._divide_joint_rows)
+        else:
+            self._restored.clear()
+            self._then()
+
+    def _store_row(self, lane: bytes, base: bytes, row: bytes) -> None:
+        if not self._store.failed:
+            self._journal.store_vote(ROWS_SLOT, row_key_of(lane), base, row)
