@@ -13,7 +13,7 @@ from tests.server.racing import Racing
 from ringwise.server.commands import pubsub
 from ringwise.server.connection.clients import Clients
 from ringwise.server.connection.cluster_session import ClusterSession
-from ringwise.server.connection.session import UNREAD_BYTES_MAX
+from ringwise.server.connection.reply_queue import UNREAD_BYTES_MAX
 
 redis = redis_fixture
 CHANNELS = ["a", "ab", "b", ""]

@@ -4,8 +4,8 @@
                                   +OK  ...  ...  $1   <- stored / found / updated, in any order, in this turn or later
     flush()       -> write(+OK)  the replies that are ready, one write a turn; the others follow in later turns
 
-Results fill the slots in any order, and the replies are written in the order of the requests (B2). The hot path, `GET` and `SET`
-with at most an expiry, creates no object for an operation: the batch is the sink, and the index names the slot.
+Results fill the slots in any order, and the replies are written in the order of the requests (reply_queue.py). The hot path,
+`GET` and `SET` with at most an expiry, creates no object for an operation: the batch is the sink, and the index its slot.
 
 A command waits if it could overtake an earlier one (order.py), if the *window* of unanswered commands is full, or while the
 client does not read. What the client sends next then stays in the backlog, and its socket is not read.
@@ -19,16 +19,14 @@ from collections.abc import Callable, Container
 from functools import partial
 
 from ringwise.core.cluster.ring import HASHTAG, tag_of
-from ringwise.core.errors import Failure
-from ringwise.core.peers.kept_replies import Source
 from ringwise.server.access.rights import Rights
-from ringwise.server.commands.admin.audit import without_secrets
 from ringwise.server.commands.admin.monitor import show_to_monitors
-from ringwise.server.connection.clients import Client, Clients
+from ringwise.server.connection.clients import Clients
 from ringwise.server.connection.command_queue import CommandQueue
 from ringwise.server.connection.key_queues import KeyQueues, QueuedWrite, keys_to_queue
 from ringwise.server.connection.order import ALL_KEYS
-from ringwise.server.connection.reply_batch import Pushes, ReplyBatch, Unheard
+from ringwise.server.connection.reply_batch import ReplyBatch, Unheard
+from ringwise.server.connection.reply_queue import WINDOW_MAX, WINDOW_MIN, ReplyQueue
 from ringwise.server.connection.waves import HANDS_OVER, Waves
 from ringwise.server.errors import printable
 from ringwise.server.execute.call import Command, CommandTable
@@ -39,10 +37,6 @@ from ringwise.server.transactions.multi import QUEUED, queue_up
 from ringwise.wire.replies import OK, error
 from ringwise.wire.resp import NOT_HTTP, NOT_TLS, Request, RequestParser, limits_for
 
-# Unanswered operations of a connection: as many as keep a pipeline busy, but few until its replies have proved small,
-# since 1,000 requests of 20 bytes may ask for 1,000 values of a megabyte.
-WINDOW_MIN = 32
-WINDOW_MAX = 1024
 FLUSH_BYTES_HIGH = 1024 * 1024
 # Of the request timeout. If answers take longer, the window shrinks: a pipeline waits in the backlog, where no deadline runs.
 ROUND_SHARE_HIGH = 0.25
@@ -56,8 +50,6 @@ CLOSED_LOOK_MS = 5  # So often a closed connection looks whether its next wave m
 BLOCKED_BYTES_MAX = 64 * 1024  # are read behind a blocked command, so that the node notices if its client leaves
 ARGUMENT_SHOWN = 256  # bytes, of the first argument of the last command: longer ones would fill the memory
 NOAUTH = "NOAUTH Authentication required."
-# Of messages that a subscriber has not read; then it is disconnected. Redis has the same limit.
-UNREAD_BYTES_MAX = 32 * 1024 * 1024
 # In RESP2, a subscriber could not tell the replies of other commands from messages.
 _WHILE_LISTENING = frozenset(
     ("subscribe", "psubscribe", "ssubscribe", "unsubscribe", "punsubscribe", "sunsubscribe", "ping", "quit", "reset")
@@ -96,7 +88,7 @@ def _not_while_listening(command: Command, arguments: Request) -> bytes:
     return error(f"ERR Can't execute '{name}': only {allowed} are allowed in this context")
 
 
-class Session(Client):
+class Session(ReplyQueue):
     """One client connection.
 
     `write` and `close` act on the connection: close after everything written is sent, `abort` at once. `later` runs a callback as
@@ -108,27 +100,17 @@ class Session(Client):
     # What each request uses. Python finds attributes more slowly if more than 30 of them are not in slots.
     __slots__ = (
         "_backlog",
-        "_batches",
-        "_client_is_slow",
         "_close",
-        "_deferred",
         "_feed",
         "_get_key_max",
         "_grouped_key_max",
-        "_is_amid_reply",
-        "_large",
-        "_open",
         "_parser",
         "_queued",
-        "_reading",
         "_set_key_max",
-        "_table",
         "_unshared",
         "_updating",
         "_value_max",
         "_waves",
-        "_window",
-        "_write",
         "blocked",
         "clients",
         "closing",
@@ -176,20 +158,13 @@ class Session(Client):
         self._value_max = config.value_bytes_max
         self._parser = RequestParser(limits_for(config.value_bytes_max))
         self.follow_monitors()
-        self._write = write
+        self._begin_replies(write, unsent_bytes)
         self._close = close
-        self._unsent_bytes = unsent_bytes
-        self._deferred: dict[tuple[object, int], Callable[[], None]] = {}  # by batch and index
-        self._large: dict[tuple[object, int], Callable[[], None]] = {}  # the same, for `when_writable`
-        self._is_amid_reply = False  # some of its pieces are written, so nothing else may be
         self._pause_reading = pause_reading
         self._resume_reading = resume_reading
-        self._batches: deque[ReplyBatch] = deque()
-        self._open = 0  # slots in batches
-        self._reading, self._updating = self.order.reading, self.order.updating
+        self._updating = self.order.updating
         self._waves, self._queued = Waves(table.role_in), KeyQueues()
         self._backlog: deque[Request] = deque()
-        self._client_is_slow = False  # it does not read its replies
         self._is_reading = True
         self._unshared = 0  # so many commands run one by one, because their shared step was refused
         self._resumes = False  # in a coming turn
@@ -228,88 +203,6 @@ class Session(Client):
     def busy(self) -> bool:
         """Whether anything is still unanswered, and does not wait for another client."""
         return bool(self._batches or self._backlog) and (self.blocked is None or self.blocked.is_trying)
-
-    def newest_replies(self) -> list[bytes | None]:
-        """The reply slots of the last batch, None for what is unanswered; empty if there is nothing to answer."""
-        return self._batches[-1].replies if self._batches else []
-
-    def push(self, message: bytes) -> None:
-        """A message follows the replies to all commands that have begun, such as the confirmation of its subscription.
-        But it passes a blocked command."""
-        if self.closing:
-            return
-        batches = self._batches
-        at = len(batches) - (self.blocked is not None and not any(batches[-1].replies))
-        pushes = batches[at - 1] if at else None
-        if not isinstance(pushes, Pushes):
-            waiting = sum(each.bytes for each in batches if isinstance(each, Pushes)) if batches else 0
-            pushes = Pushes(self, UNREAD_BYTES_MAX - self._unsent_bytes() - waiting)
-            batches.insert(at, pushes)
-            if not self.is_dirty:
-                self.is_dirty = True
-                self.node.dirty.append(self)
-        pushes.replies.append(message)
-        pushes.bytes += len(message)
-        if pushes.bytes > pushes.room:
-            pushes.replies.clear()
-            self.clients.slow_subscribers += 1
-            self.kill()
-
-    def after_earlier(self, batch: object, index: int, answer: Callable[[], None]) -> None:
-        """Calls `answer`, which fills that slot, when all earlier commands are answered, or the connection ends."""
-        if batch in self._batches and self._first_unanswered() != (batch, index):
-            self._deferred[batch, index] = answer
-        else:
-            answer()
-
-    def when_writable(self, batch: object, index: int, answer: Callable[[], None]) -> None:
-        """The same for a large reply: in a turn of its own, and only while the client reads."""
-        if batch in self._batches:
-            self._large[batch, index] = answer
-            self.in_next_turn(self._run_deferred)
-
-    def send_pieces(self, batch: object, index: int, pieces: Source, reply: Callable[[bytes], None]) -> bool:
-        """Writes a long reply, at most one piece in each turn while the client reads. `reply` then fills its slot with the
-        unwritten rest. Returns False if the slot does not go straight to the client, as in a MULTI."""
-        own = next((each for each in self._batches if each is batch), None)
-        if self.gone or (own is not None and isinstance(own.replies, Unheard)):
-            reply(b"")
-            return True
-        if own is None:
-            return False
-        if self.clients.slow_log.is_slow(own.began_ms):
-            self._log_as_slow(own, index)
-        self.when_writable(own, index, partial(self._ask_for_piece, own, index, pieces, reply))
-        return True
-
-    def _ask_for_piece(self, batch: ReplyBatch, index: int, pieces: Source, reply: Callable[[bytes], None]) -> None:
-        def write(piece: bytes | Failure) -> None:
-            if isinstance(piece, Failure) and self._is_amid_reply:
-                self.kill()  # the protocol has no way to take back the first pieces
-            elif isinstance(piece, Failure):
-                reply(error(piece.reply()))
-            elif not piece or self.gone:
-                self._is_amid_reply = False
-                reply(b"")
-            else:
-                self._is_amid_reply = True
-                self._write(piece)
-                self._window = min(self._window, WINDOW_MIN)
-                self._large[batch, index] = partial(self._ask_for_piece, batch, index, pieces, reply)
-                if not self.is_dirty:
-                    self.is_dirty = True  # so that `flush` asks for the next turn
-                    self.node.dirty.append(self)
-
-        pieces(write)
-
-    def _first_unanswered(self) -> tuple[object, int]:
-        return next(((each, each.replies.index(None)) for each in self._batches if None in each.replies), (None, 0))
-
-    def _run_deferred(self) -> None:
-        while answer := self._deferred.pop(self._first_unanswered(), None):
-            answer()
-        if not (self._client_is_slow or self.is_dirty) and (answer := self._large.pop(self._first_unanswered(), None)):
-            answer()
 
     # What the shell calls.
 
@@ -372,58 +265,6 @@ class Session(Client):
             self._resume_later()
         elif self.closing and not batches:
             self._close()
-
-    def _note_if_slow(self, batch: ReplyBatch) -> None:
-        """Of a pipeline, the first command without a written reply is the one that the others have waited for."""
-        if not self.clients.slow_log.is_slow(batch.began_ms) or not batch.requests:
-            return
-        index = next((at for at, reply in enumerate(batch.replies) if reply != b""), None)
-        if index is not None and batch.replies[index + 1 : index + 2] == [QUEUED]:  # they have waited for their EXEC
-            index = next((at for at in range(index + 1, len(batch.replies)) if batch.replies[at] != QUEUED), index)
-        if index is not None and batch.replies[index] is not None:
-            self._log_as_slow(batch, index)
-
-    def _log_as_slow(self, batch: ReplyBatch, index: int) -> None:
-        log, arguments = self.clients.slow_log, batch.requests[index]
-        command = self._table.find(arguments[0])
-        if command is None or "blocking" in command.flags or command.name == "wait":
-            return
-        inner = self._table.find(arguments[2]) if command.name == "rw.at" and arguments[2:] else command
-        shown = (
-            [arguments[0], b"(redacted)"] if inner is None or "no_auth" in inner.flags else without_secrets(arguments)
-        )
-        try:
-            keys = command.keys_of(arguments) if command.accepts(len(arguments)) else []
-            is_private = self.clients.is_admin_password is not None and (self.was_admin or self.may_be_admin)
-            log.add(
-                self.node, shown, keys, batch.began_ms, self.address, self.name, self.rights.name, is_private=is_private
-            )
-        except Exception as mistake:  # at the end of a turn, it would stop the node
-            self.crash(mistake)
-
-    def _ready_prefix(self) -> bytes:
-        batches = self._batches
-        if batches and batches[0].began_ms <= self.clients.slow_log.before_ms:
-            self._note_if_slow(batches[0])
-        parts: list[bytes] = []
-        while batches:
-            batch = batches[0]
-            replies = batch.replies
-            if None in replies:
-                ready = replies.index(None)
-                parts.append(b"".join(replies[:ready]))  # type: ignore[arg-type]
-                replies[:ready] = [b""] * ready
-                break
-            parts.append(b"".join(replies))  # type: ignore[arg-type]
-            batches.popleft()
-            if batch.is_asked_for:
-                self._open -= len(replies)
-            batch.replies, batch.requests = [], ()  # for `_reading`
-        if not batches:
-            self._reading.clear()
-        elif len(parts) > 1 and len(self._reading) > 2 * WINDOW_MAX:
-            self.order.forget_sent()
-        return b"".join(parts)
 
     def pause_writing(self) -> None:
         self._client_is_slow = True
@@ -725,13 +566,6 @@ class Session(Client):
             self._table.run(self, arguments, self.level, batch, 0, self.order)
         else:
             batch.fill(0, error(self.refusal_before_login(NOAUTH)))
-
-    def _new_batch(self) -> ReplyBatch:
-        """For one reply."""
-        batch = ReplyBatch(self, 1)
-        self._batches.append(batch)
-        self._open += 1
-        return batch
 
     def _update_reading(self) -> None:
         """After input: refuses what cannot be parsed, and reads the socket only while the backlog is empty."""

@@ -5,7 +5,7 @@ import re
 import pytest
 from tests.server.terminals import EVERYTHING, SharedCluster
 
-from ringwise.server.connection import session
+from ringwise.server.connection import reply_queue, session
 
 
 @pytest.fixture
@@ -72,7 +72,7 @@ def test_without_a_monitor_no_request_is_looked_at(site, monkeypatch, line):
 
 
 def test_a_monitor_that_falls_behind_is_closed(site, monkeypatch):
-    monkeypatch.setattr(session, "UNREAD_BYTES_MAX", 100)
+    monkeypatch.setattr(reply_queue, "UNREAD_BYTES_MAX", 100)
     watcher = site.open(line="MONITOR")
     assert site.admin(f"SET k {'v' * 100}") == "OK"
     site.until(lambda: watcher.is_closed)
