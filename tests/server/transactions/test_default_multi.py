@@ -11,6 +11,7 @@ from tests.core.transcript import Scene
 from tests.server.fake import Connection, FakeNode
 from tests.server.racing import Racing, encoded, parsed, says
 
+from ringwise.server.connection.session import Session
 from ringwise.server.connection.waves import Waves
 
 FORMS = {
@@ -67,11 +68,25 @@ def test_a_bulk_load_runs_in_a_few_waves(pair):
     assert scene.output in (["b< 60"], ["b< 1"])
 
 
+def test_queued_writes_run_after_their_client_has_gone():
+    cluster = Racing(5)
+    leaving = cluster.client().start(says("SET job v; RPUSH queue job"))
+    cluster.until(lambda: leaving.session._queued)
+    leaving.session.closed()
+    assert cluster.client()("BLPOP queue 0") == ["queue", "job"]
+
+
 @pytest.mark.parametrize("seed", range(3))
-def test_racing_multis_leave_no_mixture(seed):
+@pytest.mark.parametrize("on_cluster_port", [False, True])
+@pytest.mark.parametrize("line", ["MULTI; SET a{0} {1}; SET b{0} {1}; EXEC", "MSET a{0} {1} b{0} {1}"])
+def test_racing_multis_leave_no_mixture(seed, on_cluster_port, line, monkeypatch):
+    monkeypatch.setattr(Session, "on_cluster_port", on_cluster_port)
     cluster = Racing(5, seed)
+    if line.startswith("MSET"):
+        cluster.client()("RW.BUCKET SET 0 ATOMIC yes")
+        cluster.until(lambda: all(node.bucket.rules.atomic for node in cluster.nodes))
     for at in range(15):
-        cluster.race(says(f"MULTI; SET a{at} {value}; SET b{at} {value}; EXEC") for value in "xy")
+        cluster.race(says(line.format(at, value)) for value in "xy")
         assert cluster.client()(f"MGET a{at} b{at}") in (["x", "x"], ["y", "y"])
 
 
