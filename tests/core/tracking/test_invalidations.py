@@ -95,9 +95,10 @@ def test_broadcast_tells_of_no_decision_and_no_receipt(site):
 
 
 @pytest.mark.parametrize("options", ["NOLOOP", "BCAST NOLOOP"])
-def test_noloop_hides_only_the_own_write(site, options):
+@pytest.mark.parametrize("write", ["SET k mine", "MULTI; SET k mine; SET j mine; EXEC"])
+def test_noloop_hides_only_the_own_write(site, options, write):
     client = tracking(site, options)
-    client("GET k; SET k mine")
+    client(f"GET k; {write}")
     assert invalidated(site, client) == []
     client("GET k")
     site.admin("SET k theirs")

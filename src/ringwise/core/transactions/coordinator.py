@@ -89,6 +89,7 @@ class Lessons:
     holders: dict[NodeId, int] = field(default_factory=dict)  # So many times each has failed, as have the next.
     voters: dict[NodeId, int] = field(default_factory=dict)
     lead_ms: int = 0
+    needs_checksums: bool = False
 
 
 class Transactions(NodeProtocol):
@@ -158,6 +159,7 @@ class Attempt:
         bucket, lessons, wall_ms = self._bucket, self._lessons, self._shared.now.wall_ms + self._lessons.lead_ms
         repairs = lessons.locks.is_strict
         self.terms = Terms(bucket.prefix, self.level.name.encode(), lessons.voters, repairs, lessons.lead_ms, wall_ms)
+        self.terms.tells_checksums = lessons.needs_checksums
         self.holder_of = Holders(self._shared, bucket, self.level, lessons.holders, lessons.keys).of
         return FetchedCopies(self._shared, bucket, wall_ms)
 
@@ -295,6 +297,11 @@ class Attempt:
             raise UnknownOutcome(2, 1, WHOLE_OR_NOT)
         one_of_each = {self._bucket.group_of(key): key for key in keys}
         finish(self._shared, self._transactions.routes.run, self._bucket, [*one_of_each.values()])
+
+    def checksum_of(self, key: bytes) -> bytes:
+        """Returns that of the record which the commit has written, if its holder was asked for it. Otherwise it is empty."""
+        report = self._prepared.get(self.holder_of(key))
+        return report.checksums.get(self._bucket.row_key(key), b"") if report else b""
 
     def end(self) -> None:
         """Its parts let go. After a commit, these are the ones without changes."""

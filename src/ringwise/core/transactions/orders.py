@@ -50,6 +50,7 @@ class Terms(Struct, array_like=True):
     repairs: bool  # The holder makes the copies of a key equal before the run uses it.
     lead_ms: int  # The time of the run is so far ahead of the clock.
     wall_ms: int = 0
+    tells_checksums: bool = False  # The client does not want to hear of its own writes (R18).
 
 
 class Order(Struct, array_like=True):
@@ -71,6 +72,7 @@ class Report(Struct, array_like=True):
     can_decide: bool = False
     is_checked: bool = False
     has_ended: bool = False
+    checksums: dict[bytes, bytes] = {}  # These are of the new records, by row key.
 
 
 class Refusal(Struct, array_like=True):

@@ -20,7 +20,7 @@ from ringwise.core.consistency import LINEARIZABLE, SYNCED_IN_EACH, Level, level
 from ringwise.core.data.collections.collection_sync import SENT_WHOLE_MAX
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.merging.linearizable import is_linearizable
-from ringwise.core.data.record import encoded, size_of
+from ringwise.core.data.record import CHECKSUM, encoded, size_of
 from ringwise.core.errors import Busy, Failure
 from ringwise.core.events.publisher import Announcement, KeyEvents
 from ringwise.core.operations.group import Aborted, Drafts
@@ -191,6 +191,9 @@ class Part:
         report.expiry_ms, report.is_checked = float(used.expiry_ms), order.kind == CHECK or not used.to_check
         report.has_changes, report.is_synced = self.has_changes, voting.level.synced
         report.can_decide = self._decision is not None
+        if self.terms.tells_checksums:
+            changes = (each for group in used.to_lock.values() for each in group.changes)
+            report.checksums = {each.rkey: bytes(each.after[CHECKSUM]) for each in changes}
         if report.is_checked and not (voting.frames or self._placing or self._announcement):
             self.end(is_settled=True)
 

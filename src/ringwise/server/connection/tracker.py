@@ -109,7 +109,7 @@ class Tracker:
         node.tracking.track(self, node.bucket, keys)
 
     def wrote(self, node: Node, key: bytes, record: bytes) -> None:
-        """A SET or DEL of this connection has left this record."""
+        """A SET or DEL of this connection has left this record. Its checksum is enough."""
         if record and (node.bucket.number, key) in self._own:
             self._own[node.bucket.number, key] = bytes(record[CHECKSUM])
 

@@ -28,6 +28,7 @@ from ringwise.core.transactions.coordinator import Attempt, Lessons
 from ringwise.core.transactions.listings import Listing
 from ringwise.core.transactions.locking import LockSet
 from ringwise.core.transactions.orders import ABORTED, REPLIES_BYTES_MAX, Conflict, Expired
+from ringwise.server.connection.tracker import OWN_WRITES_MAX
 from ringwise.server.errors import is_refusal
 from ringwise.server.execute.across_view import AcrossView, planned
 from ringwise.server.execute.arguments import can_be
@@ -45,6 +46,7 @@ ATTEMPTS_AT_ONCE, PAUSE_MS = 4, 20  # Afterwards, it pauses between them.
 TIMES_MAX = 2  # It runs again so many times for a later TIME, since the names of its keys may depend on the time.
 LINES_SEEN_MAX = 64  # A step is planned by so many lines or keys. One with more shares no batch.
 NOT_ONE_BUCKET = "a script or a watched transaction can use only one bucket"
+_REPLACE = frozenset((b"set", b"setex", b"psetex", b"del", b"unlink"))
 
 
 class _Member:
@@ -65,6 +67,7 @@ class _Member:
             if not keys:
                 self._add_wide(line)
         self.task = copy(NO_TASK).of_client(view.call.client)
+        self.skips_own = (tracker := view.call.client.tracker) is not None and tracker.skips_own  # It has set NOLOOP.
         self.task.lines = step.lines if step.copies else []
 
     def _add_wide(self, line: Request) -> None:
@@ -100,6 +103,13 @@ class _Member:
             return bool(self.step.messages)
         return any(self.view.node.scripts.has_published(line[1]) for line in self.scripts[:LINES_SEEN_MAX])
 
+    def note_own_writes(self, attempt: Attempt) -> None:
+        """R18: it shares no batch, so these records have no change of another client."""
+        if (tracker := self.view.call.client.tracker) is not None:
+            for line, _, keys, _ in self.lines[-OWN_WRITES_MAX:]:
+                if len(keys) == 1 and line[0].lower() in _REPLACE:
+                    tracker.wrote(self.view.node, keys[0], attempt.checksum_of(keys[0]))
+
     def refusal(self, limit: OverLimit) -> Failure:
         return Discarded(limit) if len(self.step.lines) > 1 or self.step.watched else limit
 
@@ -110,9 +120,9 @@ def run_across(view: PlanView, step: Lines) -> Result:
     call.hold_back_others()
     wait(partial(call.client.after_earlier, call.batch, call.index))
     member = view.at_length(_Member, view, step)
-    is_short = max(len(step.lines), len(member.named)) <= LINES_SEEN_MAX and not step.copies
+    may_share = max(len(step.lines), len(member.named)) <= LINES_SEEN_MAX and not (step.copies or member.skips_own)
     names = [bucket.row_key(bucket.group_of(key)) for key in islice(member.written, LINES_SEEN_MAX)]
-    kind, likeness = ((step.level.name, bool(member.scripts)), member.likeness) if is_short else (None, None)
+    kind, likeness = ((step.level.name, bool(member.scripts)), member.likeness) if may_share else (None, None)
     while True:
         batch = batches.enter(member, kind, names, likeness)
         if batch.members[0] is member:
@@ -135,7 +145,7 @@ class _Transaction:
         self._members: list[_Member] = batch.members
         first = self._members[0]
         self._view, self._node = first.view, first.view.node
-        self._lessons = Lessons(LockSet(), self._node.clock.issue())
+        self._lessons = Lessons(LockSet(), self._node.clock.issue(), needs_checksums=first.skips_own)
         self._plan_members()
         self._lessons.locks.groups = {} if batch.is_loose else self._contended_groups()
         self._listings: dict[bytes, Listing | None] = {}  # by pattern; None: it has still to scan
@@ -224,6 +234,8 @@ class _Transaction:
         for member in self._members:
             for key in used.written if member.to_copy or member.scripts else member.written:
                 member.view.call.client.note_write(self._node, key, attempt.level)
+            if member.skips_own:
+                member.note_own_writes(attempt)
         for key in used.written if self._node.bucket.rules.cache_ms else ():
             self._node.view(self._node.bucket).recent.forget(key)
         return results
