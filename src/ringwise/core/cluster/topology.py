@@ -169,6 +169,10 @@ class Topology:
         datacenter = self._local_datacenter(serving)
         return tuple(owner for owner in serving if self.datacenter_of[owner] == datacenter)
 
+    def moved_last(self, slots: Sequence[int], epoch: int) -> int:
+        """Returns one of these slots whose owners have changed after the epoch, or else any of them. HOT"""
+        return slots[0] if epoch >= self.changed_max else max(slots, key=self.changed.__getitem__)
+
     def stores(self, node: NodeId, slot: int) -> bool:
         """Whether the node gets the writes of this slot."""
         return node in self.sets[self.owner_set[slot]].writers

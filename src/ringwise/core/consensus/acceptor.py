@@ -299,7 +299,7 @@ class StepAcceptor(NodeProtocol):
         if self._store.failed or self._store.is_full:
             return StepVote(message.id, messages.NOT_WRITING)
         # All are of one incarnation, so the slot that has moved last stands for the others.
-        latest = max(chunk.slots, key=self._topology.changed.__getitem__)
+        latest = self._topology.moved_last(chunk.slots, message.epoch)
         if refusal := self.refusal(holder, message.epoch, message.names[0], latest):
             return StepVote(message.id, refusal)
         for name, ballot, slot, rkey in zip(message.names, message.ballots, chunk.slots, chunk.rkeys, strict=False):

@@ -1,7 +1,7 @@
 """The steps across groups that write the same group wait for each other at their own node, and commit together (R17, B5).
 
 So a node has one of them at a time in the queues of the owners, and a busy task queue takes one set of rounds for several jobs.
-So do the MULTIs of one turn, and the calls of one script, as those of a rate limiter.
+So do MULTIs that come together, and the calls of one script, as those of a rate limiter.
 Invariant: a batch is closed before it asks any owner for a key. A later step could otherwise miss a plain SET that has
 ended before it.
 """
@@ -9,11 +9,18 @@ ended before it.
 from __future__ import annotations
 
 from collections.abc import Callable, Hashable
+from functools import partial
+from math import inf
 from typing import Any
 
 from ringwise.core.fibers import Work, wait
+from ringwise.core.timers import Timers
+from ringwise.core.turn_clock import TurnClock
 
-STEPS_MAX = 32  # in a batch
+STEPS_MAX, SIZE_MAX = 32, 1024  # A batch has at most so many steps, and so many lines or keys.
+# While several clients commit at once, a batch waits for further steps for this share of the time that the last one took.
+DELAY_SHARE = 0.1
+DELAY_MS_MIN, DELAY_MS_MAX = 5, 50  # Timers are too coarse for a shorter delay.
 
 
 class StepBatch:
@@ -22,9 +29,13 @@ class StepBatch:
     def __init__(self, kind: Hashable | None) -> None:
         self.kind = kind  # of the steps that may join it; None: no further one
         self.members: list[Any] = []
-        self.is_loose = False  # its members only share a turn, so none may wait for the keys of another
+        self.size, self.began_ms = 0, inf
+        self.is_loose = False  # Its members have only come together, so none may wait for the keys of another.
         self.names: list[bytes] = []  # the row keys of the names of their groups
         self.followers: list[Work] | None = []  # None: it has left the line
+
+    def takes(self, kind: Hashable | None, size: int) -> bool:
+        return kind is not None and kind == self.kind and len(self.members) < STEPS_MAX and self.size + size <= SIZE_MAX
 
     def close(self) -> None:
         self.kind = None
@@ -33,28 +44,24 @@ class StepBatch:
 class StepBatches:
     """`later` calls its argument after the present work."""
 
-    def __init__(self, later: Callable[[Work], None]) -> None:
-        self._later = later
+    def __init__(self, later: Callable[[Work], None], timers: Timers, now: TurnClock) -> None:
+        self._later, self._timers, self._now = later, timers, now
+        self._delay_ms, self._delays_until_ms = 0.0, -inf
         self.last: dict[bytes, StepBatch] = {}  # by name
-        self._of_turn: dict[Hashable, StepBatch] = {}  # by likeness
+        self._gathering: dict[Hashable, StepBatch] = {}  # by likeness
 
     def enter(
-        self, member: object, kind: Hashable | None, names: list[bytes], likeness: Hashable | None = None
+        self, member: object, size: int, kind: Hashable | None, names: list[bytes], likeness: Hashable | None = None
     ) -> StepBatch:
         """Joins an open batch that writes one of these groups. Or it begins one, and waits until the earlier ones have left.
-        The caller has to close that one. With a `likeness`, it may also join the steps of this turn that have the same."""
+        The caller has to close that one. With a `likeness`, it may also join the steps that have just come with the same."""
         ahead = dict.fromkeys(filter(None, map(self.last.get, names)))
-        fitting = (each for each in ahead if kind is not None and each.kind == kind and len(each.members) < STEPS_MAX)
-        batch = next(fitting, None)
-        if (
-            not ahead
-            and (beside := self._of_turn.get(likeness))
-            and beside.kind == kind
-            and len(beside.members) < STEPS_MAX
-        ):
+        batch = next((each for each in ahead if each.takes(kind, size)), None)
+        if not ahead and (beside := self._gathering.get(likeness)) and beside.takes(kind, size):
             batch, beside.is_loose = beside, True
         batch = batch or StepBatch(kind)
         batch.members.append(member)
+        batch.size += size
         batch.names += names
         self.last.update(dict.fromkeys(names, batch))
         if len(batch.members) > 1:
@@ -64,9 +71,12 @@ class StepBatches:
                 wait(each.followers.append)
         if (names or likeness) and kind is not None and not ahead:
             if likeness:
-                self._of_turn[likeness] = batch
-            wait(self._later)  # for the other steps of this turn
-            self._of_turn.pop(likeness, None)
+                self._gathering[likeness] = batch
+            is_delayed = likeness and self._now.now_ms < self._delays_until_ms
+            wait(partial(self._timers.after, self._delay_ms) if is_delayed else self._later)
+            if self._gathering.get(likeness) is batch:
+                del self._gathering[likeness]
+            batch.began_ms = self._now.now_ms
         return batch
 
     def leave(self, batch: StepBatch) -> None:
@@ -74,5 +84,8 @@ class StepBatches:
         for name in batch.names:
             if self.last.get(name) is batch:
                 del self.last[name]
+        if (took_ms := self._now.now_ms - batch.began_ms) >= 0 and (self.last or batch.is_loose):
+            self._delay_ms = min(DELAY_SHARE * took_ms, DELAY_MS_MAX)
+            self._delays_until_ms = self._now.now_ms + took_ms if self._delay_ms >= DELAY_MS_MIN else -inf
         for go_on in followers or ():
             self._later(go_on)

@@ -18,13 +18,16 @@ class ContendedGroups:
     """As this node has seen them."""
 
     def __init__(self, now: TurnClock) -> None:
-        self._now = now
+        self._now, self._last_ms = now, -inf
         self._until_ms: dict[tuple[int, bytes], float] = {}  # by bucket and name
 
     def note(self, bucket: Bucket, names: Iterable[bytes]) -> None:
         if len(self._until_ms) > REMEMBERED_MAX:
             self._until_ms.clear()
-        self._until_ms.update({(bucket.number, name): self._now.now_ms + REMEMBERED_MS for name in names})
+        self._last_ms = self._now.now_ms + REMEMBERED_MS
+        self._until_ms.update({(bucket.number, name): self._last_ms for name in names})
 
     def among(self, bucket: Bucket, names: Iterable[bytes]) -> list[bytes]:
+        if self._now.now_ms >= self._last_ms:
+            return []
         return [name for name in names if self._until_ms.get((bucket.number, name), -inf) > self._now.now_ms]

@@ -111,7 +111,8 @@ class Transactions(NodeProtocol):
         self.routes, self.participant, self.requests, self.locking = routes, participant, requests, locking
         self._forming = forming
         self.repeated = 0  # So many attempts have failed, and were followed by another one.
-        self.batches, self.contended = StepBatches(after_turn), ContendedGroups(self._now)
+        self.batches = StepBatches(after_turn, self._timers, self._now)
+        self.contended = ContendedGroups(self._now)
 
     def attempt(self, bucket: Bucket, level: Level, lessons: Lessons) -> Attempt:
         """Waits until the cluster has formed, or raises a Failure."""

@@ -87,7 +87,7 @@ class Decision:
             raise UnknownOutcome(2, 1, WHOLE_OR_NOT)
         if poll.has_asked_third:
             self._others = sorted(poll.awaited.union(poll.answers) - {grip.peer, *frame.voters})
-        else:
+        if poll.stored_at in frame.voters:
             for each in along:
                 each.stored_at = poll.stored_at
 

@@ -50,7 +50,7 @@ from ringwise.core.transactions.orders import (
     Terms,
 )
 from ringwise.core.transactions.repair import repair
-from ringwise.core.transactions.voting import PartVoting, Tools
+from ringwise.core.transactions.voting import Frame, PartVoting, Tools
 
 FETCHED_BYTES_MAX = 2 * 1024 * 1024  # The commands on further keys run at their holder.
 LOADED_BYTES_MAX = 32 * 1024 * 1024  # So much is loaded for keys that the run may never use.
@@ -268,9 +268,9 @@ class Part:
             voting.check_topology()
             self._writer.store(changes[at : at + KEYS_AT_ONCE])
 
-    def renew(self) -> None:
-        for voting in filter(None, (self._voting, self._placing)):
-            voting.renew()
+    def frames(self) -> list[Frame]:
+        """Returns those that its lease covers."""
+        return [frame for voting in (self._voting, self._placing) if voting for frame in voting.frames]
 
     def end(self, is_settled: bool, has_committed: bool = False) -> None:
         """`is_settled` says that its changes are stored, or will never commit."""

@@ -23,7 +23,7 @@ from ringwise.core.transactions.orders import ABORTED, ItemRunner, Order, Refusa
 from ringwise.core.transactions.part import Part
 from ringwise.core.transactions.recovery import OLD_SHARE, resolve
 from ringwise.core.transactions.voter import RENEWAL_SHARE
-from ringwise.core.transactions.voting import Tools
+from ringwise.core.transactions.voting import Tools, renew
 
 
 @dataclass(eq=False, slots=True)
@@ -46,6 +46,7 @@ class Participant(NodeProtocol):
         self.leases: dict[bytes, _Lease] = {}  # The key names the attempt, and the oldest come first.
         self._last_begun: dict[NodeId, tuple[Link, int]] = {}
         self._renewal_ms = RENEWAL_SHARE * self._config.request_timeout_ms
+        self._next_renewal_ms = -inf
         self._deadlines = self._timers.watch(self.leases, self._renewal_ms, self._check)
 
     @property
@@ -123,12 +124,19 @@ class Participant(NodeProtocol):
 
     def _check(self, lease: _Lease) -> float:
         now_ms, silent_ms = self._now.now_ms, lease.heard_ms + self._timeout_ms
-        lease.part.renew()
-        if lease.is_working and lease.link is not None:
-            self._reply(lease.link, lease.last_id, WORKING, b"")
-        elif now_ms >= silent_ms and not lease.is_working:
+        if now_ms >= self._next_renewal_ms:
+            self._renew_all()
+        if now_ms >= silent_ms and not lease.is_working:
             self._shared.fibers.start(self._conclude, lease)
-        return self._timers.first(now_ms + self._renewal_ms, silent_ms)
+        return self._timers.first(self._next_renewal_ms, silent_ms)
+
+    def _renew_all(self) -> None:
+        """With a time for each part, a node that is slow would have ever more to do."""
+        self._next_renewal_ms = self._now.now_ms + self._renewal_ms
+        renew(self._tools, [frame for each in self.leases.values() for frame in each.part.frames()])
+        for each in self.leases.values():
+            if each.is_working and each.link is not None:
+                self._reply(each.link, each.last_id, WORKING, b"")
 
     def _conclude(self, lease: _Lease) -> None:
         """Without a word of its coordinator, it proposes an abort, and then does as the decision says."""

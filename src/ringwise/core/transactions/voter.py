@@ -160,7 +160,7 @@ class Voter(NodeProtocol):
             return StepVote(message.id, messages.NOT_WRITING)
         if not (groups and ballot in self._loading) or (self._store.is_full and not only_reads):
             return StepVote(message.id, messages.OVERLOADED)
-        latest = max([each.slot for each in groups], key=self._topology.changed.__getitem__)
+        latest = self._topology.moved_last([each.slot for each in groups], message.epoch)
         if refusal := acceptor.refusal(holder, message.epoch, groups[0].name, latest):
             return StepVote(message.id, refusal)
         if unfit:

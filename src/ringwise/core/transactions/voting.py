@@ -13,6 +13,7 @@ Invariants (tests/core/transactions/test_part_model.py)
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from functools import partial
 
@@ -28,7 +29,7 @@ from ringwise.core.peers import messages
 from ringwise.core.peers.messages import BulkGroup, LockGroups, NodeId, RenewGroups, StepVote, UnlockGroups, encode
 from ringwise.core.store.proposals import withdraw
 from ringwise.core.store.shared_state import SharedState
-from ringwise.core.transactions.changes import KEYS_AT_ONCE, Group
+from ringwise.core.transactions.changes import KEYS_AT_ONCE, Change, Group
 from ringwise.core.transactions.orders import ABORTED, LOST, UNABLE, Conflict, Terms
 from ringwise.core.transactions.voter import Grip, Voter
 from ringwise.core.updates.updates import Updates
@@ -98,7 +99,6 @@ class PartVoting:
     def voters_of(self, slot: int) -> tuple[NodeId, ...]:
         """HOT"""
         topology = self._shared.topology
-        self._slots.add(slot)
         if (voters := self._voters.get(number := topology.owner_set[slot])) is None:
             if self._shared.peers.me not in topology.serving[slot]:
                 raise Busy(ABORTED)
@@ -131,7 +131,10 @@ class PartVoting:
         groups = [*to_lock, *to_check]
         self._keys += len(groups)
         self.check_topology()
-        voters = {voter for each in groups for voter in self.voters_of(each.sent.slot)}
+        self._slots.update([each.sent.slot for each in to_check])
+        owner_set = self._shared.topology.owner_set
+        slots = {owner_set[each.sent.slot]: each.sent.slot for each in groups}
+        voters = {voter for slot in slots.values() for voter in self.voters_of(slot)}
         for some in (to_lock, to_check) if len(voters) > 1 else (groups,):
             for frames in self._in_frames(some):
                 self._promise_here(frames)
@@ -165,6 +168,7 @@ class PartVoting:
     def _in_frames(self, groups: list[Group]) -> Iterator[list[Frame]]:
         """Yields those that travel at the same time. An older ballot could be below the floor of a voter by then. HOT"""
         shared, frames, keys, size = self._shared, dict[tuple[NodeId, ...], Frame](), 0, 0
+        self._slots.update([each.sent.slot for each in groups])
         if not self._acceptor.is_loaded:
             wait(self._acceptor.when_loaded)
         for group in groups:
@@ -194,27 +198,25 @@ class PartVoting:
         """HOT"""
         proposals = self._shared.proposals
         for frame in frames:
-            if self._voter.unfit(frame.sent, frame.grip.ballot) or any(map(self._is_in_use, frame.groups)):
+            changes = [each for group in frame.groups for each in group.changes]
+            if self._voter.unfit(frame.sent, frame.grip.ballot) or self._is_in_use(frame, changes):
                 raise Conflict
             self.check_topology()
             self._voter.take(frame.grip, frame.sent)
-            for group in frame.groups:
-                for each in group.changes:  # V2: a plain SET must not issue the same dots.
-                    proposals[each.rkey] = each.record, each.after
+            for each in changes:  # V2: a plain SET must not issue the same dots.
+                proposals[each.rkey] = each.record, each.after
             if frame.grip.names:
                 self.frames.append(frame)
 
-    def _is_in_use(self, group: Group) -> bool:
-        """Another transaction may have its lock (R20), or another step of this node the same dots (V2). HOT"""
-        for each in group.changes:
-            if each.rkey in self._shared.proposals or self._tools.keys.inquiries != self._inquiries:
-                return True
-        if not group.sent.intent:
-            return False
-        locked, name = self._shared.locked, group.sent.name
-        if locked.locks and locked.is_locked_by_other(self._attempt, name):
+    def _is_in_use(self, frame: Frame, changes: list[Change]) -> bool:
+        """Another transaction may have a lock (R20), or another step of this node the same dots (V2). HOT"""
+        if changes and self._tools.keys.inquiries != self._inquiries:
             return True
-        return self._tools.updates.runs_unreserved(name)
+        locked, names = self._shared.locked, [each.name for each in frame.sent if each.intent]
+        if locked.locks and any(locked.is_locked_by_other(self._attempt, name) for name in names):
+            return True
+        is_proposed = not self._shared.proposals.keys().isdisjoint([each.rkey for each in changes])
+        return is_proposed or any(map(self._tools.updates.runs_unreserved, names))
 
     def _agree(self, frames: list[Frame], with_intents: bool) -> None:
         """HOT"""
@@ -288,12 +290,7 @@ class PartVoting:
         if self._shared.store.failed and not only_reads:
             raise WritesStopped(self._shared.store.failure)
 
-    # -- the lease
-
-    def renew(self) -> None:
-        self._voter.renew([each.grip for each in self.frames])
-        for voter in sorted({voter for each in self.frames for voter in each.voters}):
-            self._tell(voter, RenewGroups([each.grip.ballot for each in self.frames if voter in each.voters]))
+    # -- the end
 
     def end(self, is_settled: bool) -> None:
         """`is_settled` says that the changes are stored, or will never commit. Otherwise they stay pending. HOT"""
@@ -315,9 +312,21 @@ class PartVoting:
 
     def let_go(self, frame: Frame, names: list[bytes], is_settled: bool, may_lack: bool = False) -> None:
         for voter in frame.voters:
-            self._tell(voter, UnlockGroups(frame.grip.ballot, names, is_settled, may_lack))
+            _tell(self._shared, voter, UnlockGroups(frame.grip.ballot, names, is_settled, may_lack))
         self._voter.let_go(frame.grip, UnlockGroups(frame.grip.ballot, names, is_settled, may_lack=False))
 
-    def _tell(self, voter: NodeId, message: RenewGroups | UnlockGroups) -> None:
-        if (link := self._shared.peers.links.get(voter)) is not None:
-            self._shared.peers.post(link, encode(message))
+
+def renew(tools: Tools, frames: list[Frame]) -> None:
+    """Each voter gets one message, however many parts have these frames."""
+    tools.voter.renew([each.grip for each in frames])
+    ballots = defaultdict[NodeId, list[bytes]](list)
+    for frame in frames:
+        for voter in frame.voters:
+            ballots[voter].append(frame.grip.ballot)
+    for voter, some in ballots.items():
+        _tell(tools.shared, voter, RenewGroups(some))
+
+
+def _tell(shared: SharedState, voter: NodeId, message: RenewGroups | UnlockGroups) -> None:
+    if (link := shared.peers.links.get(voter)) is not None:
+        shared.peers.post(link, encode(message))

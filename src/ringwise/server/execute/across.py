@@ -23,7 +23,7 @@ from ringwise.core.errors import WHOLE_OR_NOT, Busy, Failure, OverLimit, TooLate
 from ringwise.core.fibers import Future, wait
 from ringwise.core.operations.group import Aborted, NoStep, OutOfReach
 from ringwise.core.slices import paced, paced_if_many
-from ringwise.core.transactions.batches import StepBatch
+from ringwise.core.transactions.batches import SIZE_MAX, StepBatch
 from ringwise.core.transactions.coordinator import Attempt, Lessons
 from ringwise.core.transactions.listings import Listing
 from ringwise.core.transactions.locking import LockSet
@@ -44,7 +44,7 @@ from ringwise.wire.resp import Request
 PATIENCE_TIMEOUTS = 10  # New attempts follow each other for so many request timeouts after the quick ones.
 ATTEMPTS_AT_ONCE, PAUSE_MS = 4, 20  # Afterwards, it pauses between them.
 TIMES_MAX = 2  # It runs again so many times for a later TIME, since the names of its keys may depend on the time.
-LINES_SEEN_MAX = 64  # A step is planned by so many lines or keys. One with more shares no batch.
+LINES_SEEN_MAX = 64  # A step is planned by so many lines or keys.
 NOT_ONE_BUCKET = "a script or a watched transaction can use only one bucket"
 _REPLACE = frozenset((b"set", b"setex", b"psetex", b"del", b"unlink"))
 
@@ -120,11 +120,12 @@ def run_across(view: PlanView, step: Lines) -> Result:
     call.hold_back_others()
     wait(partial(call.client.after_earlier, call.batch, call.index))
     member = view.at_length(_Member, view, step)
-    may_share = max(len(step.lines), len(member.named)) <= LINES_SEEN_MAX and not (step.copies or member.skips_own)
+    size = max(len(step.lines), len(member.named))
+    may_share = size <= SIZE_MAX // 4 and not (step.copies or member.skips_own)
     names = [bucket.row_key(bucket.group_of(key)) for key in islice(member.written, LINES_SEEN_MAX)]
     kind, likeness = ((step.level.name, bool(member.scripts)), member.likeness) if may_share else (None, None)
     while True:
-        batch = batches.enter(member, kind, names, likeness)
+        batch = batches.enter(member, size, kind, names, likeness)
         if batch.members[0] is member:
             _Transaction(batch).run()
         if member.result.get() is not None:

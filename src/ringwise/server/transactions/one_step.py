@@ -37,8 +37,8 @@ from ringwise.wire.replies import NULL, error, integer
 from ringwise.wire.resp import Request
 
 NOT_ONE_STEP = (
-    "Transaction discarded because after WATCH it must be atomic: no command with a CONTEXT but without IFCURRENT, "
-    "and all keys with one {hashtag}"
+    "Transaction discarded because after WATCH it must be atomic: no SELECT or command on a whole bucket, "
+    "no command with a CONTEXT but without IFCURRENT, and on the cluster port all keys with one {hashtag}"
 )
 UNTIMED_MAX = 8  # commands that it takes without a look at the clock
 UPGRADE_KEYS_MAX = 100  # While members of the release before need messages for each group, more are too dear.
