@@ -10,7 +10,7 @@ from tests.core.transcript import Scene
 from ringwise.core.consistency import EVERYWHERE
 from ringwise.core.data.merging import versions
 from ringwise.core.peers.messages import NOT_WRITING, Settled, SettledStep, StepVote
-from ringwise.core.store.step_rows import ROWS_SLOT, decode_row
+from ringwise.core.store.step_rows import decode_row
 
 TIMEOUT_MS = 100
 TRANSFER = "MULTI; DECR k; INCR {k}b; EXEC"
@@ -54,10 +54,10 @@ def test_an_owner_confirms_a_settled_step_only_when_a_start_would_not_bring_it_b
     scene.command("a>", TRANSFER)
     node = scene.node("b")
     (group,) = node.step_acceptor.groups.values()
-    assert decode_row(node.store.find(ROWS_SLOT, group.rkey)).changes
+    assert decode_row(node.store.find(node.step_acceptor._slot, group.rkey)).changes
     notice = Settled(1, [SettledStep(group.name, SLOT, EVERYWHERE, group.settled)])
     node.receive(scene.back[scene.ids["a"], node.id], notice)
-    assert not decode_row(node.store.find(ROWS_SLOT, group.rkey)).changes
+    assert not decode_row(node.store.find(node.step_acceptor._slot, group.rkey)).changes
 
 
 def test_pending_changes_from_before_a_move_keep_the_new_owner_waiting(scene):

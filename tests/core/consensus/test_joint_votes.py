@@ -6,12 +6,13 @@ import pytest
 from tests.core.replacing import FAST
 from tests.core.transcript import Scene
 
+from ringwise.core.cluster.formats import Format
 from ringwise.core.consensus import vote_loader
 from ringwise.core.consensus.joint_votes import JointVotes
 from ringwise.core.consistency import EVERYWHERE, LOCAL
 from ringwise.core.peers.chunks import encode_chunk
-from ringwise.core.peers.messages import BulkGroup, PrepareStep, UnlockGroups
-from ringwise.core.store.step_rows import STEPS
+from ringwise.core.peers.messages import BulkGroup, LockGroups, PrepareStep, UnlockGroups
+from ringwise.core.store.step_rows import JOINT, STEPS
 from ringwise.core.transactions import voting
 from ringwise.core.transactions.voter import Grip
 
@@ -50,18 +51,41 @@ def test_a_start_brings_back_the_last_intent_of_each_group(is_logged, monkeypatc
     assert (output == ["c< [new, new, new]"]) is is_logged
 
 
+def four_groups(bucket):
+    places = [(bucket.row_key(key), bucket.slot_of(key)) for key in (b"w", b"x", b"y", b"z")]
+    intents = [encode_chunk([0, slot], [b"decision", name], [b"", b""], [b"", b""]) for name, slot in places]
+    return [BulkGroup(*place, [place[0]], [b""], intent) for place, intent in zip(places, intents, strict=True)]
+
+
+def test_the_release_before_gets_a_row_for_each_group_of_its_frames():
+    scene = Scene(3, FAST)
+    scene.command("a>", "APPEND k x")
+    node = scene.node("a")
+    node.topology.format, ballot = Format.PARTS_BY_HOLDER - 1, node.step_acceptor.new_ballot()
+    for each in four_groups(node.bucket):
+        node.receive(scene.back[scene.ids["b"], node.id], LockGroups(1, node.topology.epoch, 0, ballot, [each]))
+    assert len(node.step_acceptor.pending) == 4 and not any(STEPS + JOINT in each for each in node.store.records)
+
+
+def test_old_changes_do_not_stay_in_a_new_row():
+    scene = Scene(3, FAST)
+    scene.command("a>", "APPEND k x")
+    node, acceptor = scene.node("a"), scene.node("a").step_acceptor
+    grip, group = Grip(scene.ids["b"], acceptor.new_ballot(), 1, EVERYWHERE, False, 0.0), four_groups(node.bucket)[0]
+    node.voter.accept(grip, [group])
+    scene.command("tick", 20)
+    assert acceptor.votes_on(group.name).changes
+    node.voter.let_go(grip, UnlockGroups(grip.ballot, [group.name], True, False))
+    assert group.name not in acceptor.logged_ms
+
+
 def history(seed, keeps_joint):
     """Yields all that an owner tells about four groups, while transactions and other steps use them."""
     scene, rng = Scene(3, FAST), Random(seed)
     node, holder, grips = scene.node("a"), scene.ids["b"], []
     acceptor, voter, epoch = node.step_acceptor, node.voter, node.topology.epoch
     scene.command("a>", "APPEND k x")
-    groups = []
-    for key in (b"w", b"x", b"y", b"z"):
-        name, slot = node.bucket.row_key(key), node.bucket.slot_of(key)
-        groups.append(
-            BulkGroup(name, slot, [name], [b""], encode_chunk([0, slot], [key, name], [b"", b""], [b"", b""]))
-        )
+    groups = four_groups(node.bucket)
     unused = [acceptor.new_ballot() for _ in range(100)]
     for _ in range(80):
         some, ballot, choice = rng.sample(groups, 2), unused.pop(rng.randrange(4)), rng.random()

@@ -9,6 +9,7 @@ from tests.core.transcript import Scene
 from tests.server.fake import Connection
 from tests.server.racing import Racing, encoded, parsed, says, script
 
+from ringwise.core.peers.messages import BEHIND, StepVote
 from ringwise.core.transactions.coordinator import Attempt
 from ringwise.core.transactions.voter import Voter
 from ringwise.core.transactions.voting import PartVoting
@@ -96,6 +97,29 @@ def test_a_plain_set_is_not_lost_whenever_it_comes(name):
         value = 101 if "b< 101" in output else 100
         assert value == 101 or "b< 6" in output
         assert scene.command("show") == [f"{each}: {value}" for each in "abc"]
+
+
+def test_a_voter_that_is_asked_again_for_the_decision_gets_the_changes(monkeypatch):
+    def is_behind_once(_holder, message, _chunk):
+        monkeypatch.undo()
+        scene.do_hold("a>b")
+        return StepVote(message.id, BEHIND)
+
+    scene = Scene(3, FAST)
+    monkeypatch.setattr(scene.node("a").step_acceptor, "_vote_on_all", is_behind_once)
+    scene.command("hold", "b>c")
+    assert not scene.command("b>", "MULTI; SET x 1; SET y 1; EXEC") + scene.command("tick", 3 * FAST.hedge_ms)
+    assert scene.command("deliver", "a>b") == ["b< [OK, OK]"]
+    assert scene.command("show", "x")[:2] == ["a: 1", "b: 1"]
+
+
+def test_calls_that_come_apart_commit_together_after_a_slow_commit(scene):
+    scene.command("hold", "a>b")
+    scene.send_in_one_turn("b", [script(COUNT_ALL, *[f"{name}{at}" for at in range(50)]) for name in "xy"])
+    assert (scene.command("tick", 80) + scene.command("deliver")).count("b< 50") == 2
+    assert not any(scene.command("b>", script(COUNT_ALL, f"{name}1", f"{name}2")) for name in "uv")
+    output = scene.command("tick", 20)
+    assert output.count("b>a LockGroups") == 1 and output.count("b< 2") == 2
 
 
 def sees_a_missed_write(scene):

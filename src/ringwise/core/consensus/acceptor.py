@@ -28,6 +28,8 @@ from math import inf
 from msgspec import Struct, structs
 
 from ringwise.core import turn_end
+from ringwise.core.cluster.formats import Format
+from ringwise.core.cluster.ring import slot_of
 from ringwise.core.consensus.joint_votes import JointVote, JointVotes, Proposal
 from ringwise.core.consensus.phantoms import Phantoms
 from ringwise.core.consensus.vote_loader import VoteLoader
@@ -58,7 +60,7 @@ from ringwise.core.peers.messages import (
 )
 from ringwise.core.replication.replica import Replica
 from ringwise.core.store.shared_state import NodeProtocol, SharedState
-from ringwise.core.store.step_rows import JOINT, ROWS_SLOT, StoredStep, encode_row, row_key_of
+from ringwise.core.store.step_rows import JOINT, STEPS, StoredStep, encode_row, row_key_of
 from ringwise.core.timers import Signal
 
 CEILING_LEAD = stamp_at(1_000)  # so the ceiling is logged once a second
@@ -144,6 +146,7 @@ class StepAcceptor(NodeProtocol):
 
     def __init__(self, shared: SharedState, reservations: Reservations, replica: Replica) -> None:
         super().__init__(shared)
+        self._slot = slot_of(STEPS)  # The rows lie there.
         self.reservations, self._replica = reservations, replica
         self.groups: dict[bytes, GroupVotes] = {}  # by lane
         self.joint = JointVotes(shared)
@@ -578,12 +581,17 @@ class StepAcceptor(NodeProtocol):
         return vote
 
     def accept_all(self, proposal: Proposal, groups: list[BulkGroup]) -> None:
-        """HOT"""
-        if not (vote := self.promise_all(proposal, groups)).is_accepted:
-            vote.accepted_ms = self._now.now_ms
-            self.joint.log(vote)
-            if self.phantoms.watches:
-                self.phantoms.note(vote.rkeys())
+        """Other owners are told of each group by itself. Release 0.6.0 cannot read a joint row, and has one ballot for
+        several frames (T6). HOT"""
+        if (vote := self.promise_all(proposal, groups)).is_accepted:
+            return
+        vote.accepted_ms = self._now.now_ms
+        if vote.must_tell or not self._topology.allows(Format.PARTS_BY_HOLDER):
+            self.take_apart(vote)
+            return
+        self.joint.log(vote)
+        if self.phantoms.watches:
+            self.phantoms.note(vote.rkeys())
 
     def settle_all(self, vote: JointVote, may_lack: bool) -> None:
         """`may_lack` says that this node may not have stored the changes yet (R21). HOT"""
@@ -691,7 +699,7 @@ class StepAcceptor(NodeProtocol):
         self._end_step(group)
         self._floor = max(self._floor, group.promised)
         if group.row:
-            self._journal.store_vote(ROWS_SLOT, group.rkey, group.row, b"")
+            self._journal.store_vote(self._slot, group.rkey, group.row, b"")
 
     # -- rows
 
@@ -702,7 +710,7 @@ class StepAcceptor(NodeProtocol):
                 StoredStep(group.slot, group.scope, group.epoch, epoch, group.accepted, group.changes, is_open)
             )
             rkey = group.rkey = group.rkey or row_key_of(lane)
-            self._journal.store_vote(ROWS_SLOT, rkey, group.row, row)
+            self._journal.store_vote(self._slot, rkey, group.row, row)
             group.row, group.is_row_old = row[records.CHECKSUM], False
             group.is_row_open = group.may_change = is_open
             if not lane or (group.is_synced and is_open):
@@ -721,7 +729,7 @@ class StepAcceptor(NodeProtocol):
                 self.joint.log(vote)
 
     def _is_row_lost(self, lane: bytes) -> bool:
-        return self._store.losses.covers(ROWS_SLOT, row_key_of(lane))
+        return self._store.losses.covers(self._slot, row_key_of(lane))
 
     def _end_loading(self) -> None:
         if not self._ceiling.row and self._is_row_lost(b""):  # ballots follow the clocks of their holders

@@ -16,11 +16,12 @@ from typing import Protocol
 
 from msgspec import Struct
 
+from ringwise.core.cluster.ring import slot_of
 from ringwise.core.data.record import CHECKSUM
 from ringwise.core.peers.chunks import encode_chunk
 from ringwise.core.peers.messages import BulkGroup, NodeId
 from ringwise.core.store.shared_state import NodeProtocol, SharedState
-from ringwise.core.store.step_rows import JOINT, ROWS_SLOT, StoredStep, encode_row, row_key_of
+from ringwise.core.store.step_rows import JOINT, STEPS, StoredStep, encode_row, row_key_of
 
 
 class Proposal(Protocol):
@@ -55,6 +56,7 @@ class JointVotes(NodeProtocol):
 
     def __init__(self, shared: SharedState) -> None:
         super().__init__(shared)
+        self._slot = slot_of(STEPS)  # The rows lie there.
         self.all: dict[JointVote, None] = {}  # The oldest come first.
         self.by_ballot: dict[bytes, JointVote] = {}  # These are open.
         self.open: dict[bytes, JointVote] = {}  # The key is the name of a group, as in the next.
@@ -110,9 +112,12 @@ class JointVotes(NodeProtocol):
         for name in vote.groups:
             if settled.get(name) is vote:
                 del settled[name]
+        self.drop_row(vote)
+
+    def drop_row(self, vote: JointVote) -> None:
         if vote.row and not self._store.failed:
             self._store_row(vote, b"")
 
     def _store_row(self, vote: JointVote, row: bytes) -> None:
-        self._journal.store_vote(ROWS_SLOT, row_key_of(JOINT + vote.proposal.ballot), vote.row, row)
+        self._journal.store_vote(self._slot, row_key_of(JOINT + vote.proposal.ballot), vote.row, row)
         vote.row = row[CHECKSUM]

@@ -73,7 +73,7 @@ class Settling(NodeProtocol):
         """V8: changes that are finished later may have an old value. After a start, all that are in a row count as pending."""
         acceptor, since_ms = self._acceptor, self._now.now_ms - self._config.request_timeout_ms
         are_rows_new = next(iter(acceptor.logged_ms.values()), inf) > since_ms
-        are_rows_new &= all(each.accepted_ms > since_ms for each in acceptor.joint.all)
+        are_rows_new &= all(each.accepted_ms > since_ms for each in acceptor.joint.all if each.row)
         return (
             acceptor.is_loaded and are_rows_new and all(each.since_ms > since_ms for each in acceptor.pending.values())
         )
@@ -115,7 +115,10 @@ class Settling(NodeProtocol):
         lanes = list(islice((lane for lane, _ in old if lane not in acceptor.pending), CHECKED_MAX))
         for lane in lanes:
             acceptor.shrink(acceptor.groups[lane])
-        return len(lanes) == CHECKED_MAX
+        joint = [each for each in acceptor.joint.to_forget if each.accepted_ms <= old_ms and each.row][:CHECKED_MAX]
+        for vote in joint:
+            acceptor.joint.drop_row(vote)
+        return CHECKED_MAX in (len(lanes), len(joint))
 
     def _check_some(self) -> bool:
         """Returns whether there may be more."""

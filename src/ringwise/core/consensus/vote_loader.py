@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 
+from ringwise.core.cluster.ring import slot_of
 from ringwise.core.data.keys import HINTS, POSITION_BITS
 from ringwise.core.data.record import CHECKSUM
 from ringwise.core.store.shared_state import NodeProtocol, SharedState
 from ringwise.core.store.step_rows import (
     JOINT,
-    ROWS_SLOT,
     STEPS,
     StoredStep,
     decode_row,
@@ -21,7 +21,6 @@ from ringwise.core.store.step_rows import (
 
 NAMES_LOADED, LOAD_TRIES_MAX = 1000, 20
 GROUPS_AT_ONCE = 256  # So many take a few milliseconds.
-_END = ROWS_SLOT + 1 << POSITION_BITS
 
 
 class VoteLoader(NodeProtocol):
@@ -31,6 +30,8 @@ class VoteLoader(NodeProtocol):
         self, shared: SharedState, restore: Callable[[bytes, StoredStep, bytes], None], then: Callable[[], None]
     ) -> None:
         super().__init__(shared)
+        self._slot = slot_of(STEPS)  # The rows lie there.
+        self._end = self._slot + 1 << POSITION_BITS
         self._restore, self._then = restore, then
         self._has_begun, self._tries = False, 0
         self._restored: dict[bytes, tuple[bytes, bytes]] = {}  # Each lane has its ballot, and the checksum of its row.
@@ -40,10 +41,10 @@ class VoteLoader(NodeProtocol):
         """Begins, or tries again after a failure."""
         if not self._has_begun:
             self._has_begun = True
-            self._list(ROWS_SLOT << POSITION_BITS)
+            self._list(self._slot << POSITION_BITS)
 
     def _list(self, start: int) -> None:
-        if not self._store.names(HINTS.prefix, start, _END, NAMES_LOADED, self._listed):
+        if not self._store.names(HINTS.prefix, start, self._end, NAMES_LOADED, self._listed):
             self._has_begun = False
 
     def _listed(self, names: list[tuple[int, bytes]] | None, upto: int) -> None:
@@ -52,14 +53,14 @@ class VoteLoader(NodeProtocol):
             self._has_begun, self._tries = False, self._tries + (not self._store.losses.is_salvaging)
             return
         lanes = [key[len(STEPS) :] for _, key in names or () if key.startswith(STEPS)]
-        self._read(lanes, _END if names is None else upto)
+        self._read(lanes, self._end if names is None else upto)
 
     def _read(self, lanes: list[bytes], upto: int, is_fetched: bool = False) -> None:
         """A row that is damaged counts as lost, as after a power cut. The scrub reports it (S4)."""
         while lanes:
-            row = self._store.find(ROWS_SLOT, rkey := row_key_of(lanes[-1]))
+            row = self._store.find(self._slot, rkey := row_key_of(lanes[-1]))
             if row is None and not is_fetched:
-                if not self._store.load(ROWS_SLOT, rkey, partial(self._read, lanes, upto, True)):
+                if not self._store.load(self._slot, rkey, partial(self._read, lanes, upto, True)):
                     self._has_begun = False
                 return
             lane, is_fetched = lanes.pop(), False
@@ -67,7 +68,7 @@ class VoteLoader(NodeProtocol):
                 self._joint_rows[lane] = row
             elif row and lane not in self._restored:
                 self._take(lane, decode_row(row), row)
-        if upto < _END:
+        if upto < self._end:
             self._list(upto)
         else:
             self._divide_joint_rows()
@@ -95,4 +96,4 @@ class VoteLoader(NodeProtocol):
 
     def _store_row(self, lane: bytes, base: bytes, row: bytes) -> None:
         if not self._store.failed:
-            self._journal.store_vote(ROWS_SLOT, row_key_of(lane), base, row)
+            self._journal.store_vote(self._slot, row_key_of(lane), base, row)

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import msgspec
 
-from ringwise.core.cluster.ring import slot_of
 from ringwise.core.data import record as records
 from ringwise.core.data.collections import deltas
 from ringwise.core.data.collections.collection_sync import is_stub
@@ -22,7 +21,6 @@ from ringwise.core.operations.late import with_late
 from ringwise.core.peers.chunks import decode_chunk
 
 STEPS = b"{step}"
-ROWS_SLOT = slot_of(STEPS)
 JOINT = HINTS.prefix  # The name of no group begins so.
 _ACTOR = bytes(records.ACTOR_BYTES)
 

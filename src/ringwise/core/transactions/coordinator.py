@@ -301,8 +301,8 @@ class Attempt:
 
     def checksum_of(self, key: bytes) -> bytes:
         """Returns that of the record which the commit has written, if its holder was asked for it. Otherwise it is empty."""
-        report = self._prepared.get(self.holder_of(key))
-        return report.checksums.get(self._bucket.row_key(key), b"") if report else b""
+        rkey = self._bucket.row_key(key)
+        return next((each.checksums[rkey] for each in self._prepared.values() if rkey in each.checksums), b"")
 
     def end(self) -> None:
         """Its parts let go. After a commit, these are the ones without changes."""

@@ -19,7 +19,7 @@ from ringwise.core.operations.marking import mark
 from ringwise.core.peers.chunks import OFFERED, encode_chunk, encode_rows
 from ringwise.core.peers.messages import AcceptSteps, BulkGroup, NodeId, SettledStep, encode
 from ringwise.core.transactions.changes import KEYS_AT_ONCE, Change, Group, Writer
-from ringwise.core.transactions.voting import Frame, PartVoting, Tools
+from ringwise.core.transactions.voting import MS_A_KEY, Frame, PartVoting, Tools
 
 
 class _Accept(Voting):
@@ -27,7 +27,8 @@ class _Accept(Voting):
 
     has_asked_third = False
 
-    def is_won(self, voters: tuple[NodeId, ...], message: AcceptSteps, decision: Change) -> bool:
+    def is_won(self, voters: tuple[NodeId, ...], message: AcceptSteps, decision: Change, patience_ms: float) -> bool:
+        self._patience_ms = patience_ms
         self.frame, self._message, self._decision, self._outcome = encode(message), message, decision, Future()
         self.ask(voters)
         self.note(self._peers.me, True)
@@ -40,6 +41,7 @@ class _Accept(Voting):
 
     def check(self, is_slow: bool, is_late: bool) -> None:
         """T4: an owner that has a newer topology does not answer."""
+        is_slow &= self._peers.now.now_ms >= self.started_ms + self._patience_ms
         super().check(is_slow, is_late or self._topology.epoch != self._message.epoch)
 
     def end(self, is_won: bool) -> None:
@@ -83,11 +85,12 @@ class Decision:
         chunk = encode_chunk(*zip(*[each.row for each in along], strict=True))
         head = poll.id, shared.topology.epoch, shared.clock.last
         message = AcceptSteps(*head, [change.rkey], [grip.ballot], chunk, grip.is_synced)
-        if not poll.is_won(frame.voters, message, change):
+        patience_ms = min(MS_A_KEY * len(acceptor.reservations.names), shared.config.request_timeout_ms / 4)
+        if not poll.is_won(frame.voters, message, change, patience_ms):
             raise UnknownOutcome(2, 1, WHOLE_OR_NOT)
         if poll.has_asked_third:
             self._others = sorted(poll.awaited.union(poll.answers) - {grip.peer, *frame.voters})
-        if poll.stored_at in frame.voters:
+        else:
             for each in along:
                 each.stored_at = poll.stored_at
 

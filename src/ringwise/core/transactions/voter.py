@@ -100,7 +100,7 @@ class Voter(NodeProtocol):
         """HOT"""
         acceptor, names = self._acceptor, message.names
         if (vote := acceptor.joint.by_ballot.get(message.ballot)) and not vote.groups.keys().isdisjoint(names):
-            if message.is_settled and vote.is_accepted and not vote.must_tell:
+            if message.is_settled and vote.is_accepted:
                 acceptor.settle_all(vote, message.may_lack)
                 names = [*filterfalse(vote.groups.__contains__, names)]
             else:
@@ -120,6 +120,8 @@ class Voter(NodeProtocol):
                 self._pending_groups.pop(name, None)
             if votes.accepted == ballot:
                 acceptor.settle(name, votes.slot, votes.scope, ballot)
+                if votes.since_ms < acceptor.logged_ms.get(name, -inf):  # V8: its changes are older than its row.
+                    acceptor.shrink(votes)
             else:
                 acceptor.withdraw(name, ballot)
 

@@ -129,7 +129,7 @@ class BackupReader:
     def _commits(self, changes: list[bytes], without_intents: Unsettled) -> set[bytes]:
         """R17: the row keys of the decisions whose intents take effect. Few backups have an intent."""
         commits = set()
-        for intent in filter(None, map(intent_in, changes)):
+        for intent in dict.fromkeys(filter(None, map(intent_in, changes))):
             if any(map(is_commit, self._records_of(without_intents, [intent.rkey]))):
                 commits.add(intent.rkey)
             elif intent.placement:
