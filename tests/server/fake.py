@@ -236,7 +236,7 @@ class FakeNode:
         self.transactions = SimpleNamespace(
             attempt=_no_majority,
             repeated=0,
-            batches=StepBatches(lambda work: work()),
+            batches=StepBatches(lambda work: work(), peers.timers, self.now),
             contended=ContendedGroups(self.now),
         )
         peers.set_dead(member.id for member in (*MEMBERS, FOURTH) if member.id != self.id)  # so nothing waits for them
