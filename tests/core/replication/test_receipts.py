@@ -11,8 +11,13 @@ from tests.core.transcript import Scene
 from tests.server.fake import Connection
 from tests.server.racing import encoded
 
+from ringwise.core.cluster.formats import Format
+from ringwise.core.consensus.held_keys import HeldKeys
 from ringwise.core.data.causal_context import Context
+from ringwise.core.data.keys import key_of
+from ringwise.core.errors import UnknownOutcome
 from ringwise.core.operations import receipt
+from ringwise.core.operations.internal_keys import is_internal_key
 from ringwise.core.replication import receipts
 
 TIMEOUT_MS = 100
@@ -111,6 +116,49 @@ def test_a_repetition_that_finds_nothing_keeps_the_first_owner_from_popping():
     queue.command("b>", "RPUSH k x")
     queue.mend("is paused")
     assert queue.command("c>", LIST) == ["c< [x]"]
+
+
+@pytest.mark.parametrize("step", ["a lock", "a plain pop", "a pop in a script"])
+@pytest.mark.parametrize("is_upgrading", [False, True])
+def test_a_lone_step_needs_no_prepare_once_all_nodes_are_upgraded(step, is_upgrading):
+    first, line, reply, _, _ = STEPS[step]
+    queue = Queue(first)
+    if is_upgrading:
+        queue.node("a").topology.format = Format.SHORT_RECEIPTS - 1
+    queue.command("trace", "PrepareStep", "AcceptStep")
+    assert queue.command("d>", line) == ["a>b PrepareStep"] * is_upgrading + ["a>b AcceptStep", f"d< {reply}"]
+    assert [len(receipts_at(queue, name)) for name in "abc"] == [1, 1, 1]
+
+
+def receipts_at(queue, name):
+    return [rkey for rkey in queue.node(name).store.records if is_internal_key(key_of(rkey))]
+
+
+@pytest.mark.parametrize("lacking", "ab")
+def test_a_first_try_that_comes_last_finds_the_receipt_at_either_owner(lacking, monkeypatch):
+    """The repetition has changed nothing, so the records of the key tell nothing of it."""
+    queue, late = Queue("PING"), []
+    with monkeypatch.context() as patch:
+        patch.setattr(queue.node("a").routes, "run_here", lambda *given: late.append(given))
+        assert queue.command("d>", "RPOP k") + queue.command("cut", "a>d") == ["d< nil"]
+    queue.command("a>", "RPUSH k x")
+    del queue.node(lacking).store.records[receipts_at(queue, lacking).pop()]
+    queue.node("a").routes.run_here(*late.pop())
+    queue.run()
+    assert queue.command("c>", LIST) == ["c< [x]"]
+
+
+def test_a_step_whose_receipt_is_not_stored_stays_pending_and_is_finished(monkeypatch):
+    queue, store_chosen = Queue("RPUSH k x y"), HeldKeys.store_chosen
+
+    def fail_receipt(keys, held, *rest):
+        if is_internal_key(key_of(held.rkey)):
+            return held.failed(0, UnknownOutcome(2, 1))
+        return store_chosen(keys, held, *rest)
+
+    monkeypatch.setattr(HeldKeys, "store_chosen", fail_receipt)
+    assert queue.command("d>", "RPOP k") + queue.command("c>", LIST) == ["d< y", "c< [x]"]
+    assert receipts_at(queue, "a")
 
 
 def test_without_receipts_a_job_is_lost(monkeypatch):

@@ -23,6 +23,7 @@ class Format(IntEnum):
     GROUP_LOCKS = 15  # 0.7.0: a transaction locks its groups at their owners after a conflict (R20)
     PARTS_BY_HOLDER = 15  # 0.7.0: a part has all groups of a transaction that one node holds (R17)
     REMAINDERS = 15  # 0.7.0: the members that are up tell their last contacts with the others (V12)
+    SHORT_RECEIPTS = 15  # 0.7.0: a step on one key takes its receipt along in its two round trips (R19)
 
 
 FORMAT = 15  # the newest that this version can read, and that of the features of 0.7.0

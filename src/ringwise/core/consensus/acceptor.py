@@ -280,8 +280,9 @@ class StepAcceptor(NodeProtocol):
         steps = list(zip(message.names, message.ballots, islice(rows, len(message.names)), strict=True))
         vote = self._vote_on_all(link.peer, message, chunk)
         if not vote.refused:
-            for name, ballot, row in steps:
-                self.accept_row(name, ballot, epoch, row, message.is_synced)
+            receipts = dict(zip(message.with_receipts, rows, strict=True)) if message.with_receipts else {}
+            for at, (name, ballot, row) in enumerate(steps):
+                self.accept_row(name, ballot, epoch, row, message.is_synced, receipts.get(at))
             vote = self._with_passed_sets(vote, chunk) if self.reservations.with_sets else vote
         if not (vote.refused or vote.passed):
             kind = SyncedWrite if message.is_synced else Write
@@ -552,14 +553,20 @@ class StepAcceptor(NodeProtocol):
             group.asked = group.near = group.settled
             self._end_step(group)
 
-    def accept_row(self, name: bytes, ballot: bytes, epoch: int, row: Row, is_synced: bool = False) -> None:
+    def accept_row(
+        self, name: bytes, ballot: bytes, epoch: int, row: Row, is_synced: bool = False, receipt: Row | None = None
+    ) -> None:
         """The caller has seen that no greater ballot is promised. HOT"""
         slot, rkey, base, record = row
         if (group := self.votes_on(name)) is None or group.asked != ballot:  # else its grant has done this
             self._open_step(group := self._group(name, slot, EVERYWHERE), ballot)
             if is_synced:
                 self._guard(group, (rkey,))
-        self.accept(group, ballot, epoch, encode_chunk((slot,), (rkey,), (base,), (record,)))
+        if receipt is None:
+            changes = encode_chunk((slot,), (rkey,), (base,), (record,))
+        else:
+            changes = encode_chunk((slot, slot), (rkey, receipt[1]), (base, receipt[2]), (record, receipt[3]))
+        self.accept(group, ballot, epoch, changes)
 
     # -- the same votes on the groups of a transaction (joint_votes.py)
 

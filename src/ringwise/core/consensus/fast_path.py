@@ -6,6 +6,8 @@
 The ballots, votes and rows are those of agreement.py. So whatever is unusual goes to proposer.py before anything is proposed,
 and the next holder finishes or drops a step that was cut short. The accepts of a turn share their frames.
 
+The receipt of a lone step (R19) is a second row of its change. The promise tells that the other owner has no such receipt yet.
+
 Invariant: no step is open at the other owner when it promises, nor at this node when it accepts, and none has ended here in
 between. So two equal checksums are a read. tests/core/leases/test_late_holder_model.py checks these rules.
 """
@@ -23,16 +25,18 @@ from ringwise.core.consensus.agreement import Voting
 from ringwise.core.consensus.held_keys import HeldKeys
 from ringwise.core.consensus.hold import HELD, HeldKey, Hold, Holds, Undecided
 from ringwise.core.consensus.short_cut import ShortCut, needs_fiber
-from ringwise.core.consensus.step_records import small_row
+from ringwise.core.consensus.step_records import CHANGE_BYTES_MAX, small_row
 from ringwise.core.consistency import EVERYWHERE, MAJORITY, Level, without_fallbacks
 from ringwise.core.data.collections.page_faults import PageUnreadable
-from ringwise.core.data.record import CHECKSUM
+from ringwise.core.data.keys import key_of
+from ringwise.core.data.record import CHECKSUM, size_of
 from ringwise.core.data.strings.large_string import LargeString
 from ringwise.core.errors import WHOLE_OR_NOT, Failure, UnknownOutcome
 from ringwise.core.fibers import Fiber, current
 from ringwise.core.leases.holder import Prepare
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.marking import mark
+from ringwise.core.operations.receipt import StepWithReceipt
 from ringwise.core.peers.chunks import Row, encode_chunk
 from ringwise.core.peers.messages import AcceptSteps, NodeId, SettledStep, encode
 from ringwise.core.store.shared_state import NodeProtocol, SharedState
@@ -76,6 +80,8 @@ class KeyAgreements(NodeProtocol):
         level = without_fallbacks(hold.level) if hold.level.sloppy else hold.level
         proposal = _Proposal(self, hold, prepare.ballot, prepare.key, hold.slot, prepare.rkey, hold.bucket, level)
         draft, fiber = self.keys.draft_of(proposal, record, False, hold), current() if is_on_fiber else None
+        if prepare.receipt and self._is_first_run(hold, prepare.receipt):
+            draft.receipt = Draft(b"", draft.now_ms, draft.now_ms, self._dots, self._clock, hold.bucket)
         try:
             if fiber is None:
                 after, row = self._run_steps(proposal, draft, None)
@@ -96,7 +102,16 @@ class KeyAgreements(NodeProtocol):
             else:
                 proposal.settle()
         elif self.keys.writes.batch_for(hold.slot, prepare.rkey, level, False, hold.read, hold, 0, hold.bucket):
+            if draft.receipt is not None and (receipt := draft.receipt.whole()):
+                proposal.receipt = hold.slot, prepare.receipt, b"", receipt
             self._accept(proposal, after, row, prepare.peer)  # afterwards it is too late to refuse
+
+    def _is_first_run(self, hold: Hold, receipt: bytes) -> bool:
+        """Returns whether the hold has only the step with this receipt, which this node lacks as the other owner does. HOT"""
+        step = hold.running[0].step
+        if len(hold.running) > 1 or type(step) is not StepWithReceipt:
+            return False
+        return step.receipt_key == key_of(receipt) and self._store.find(hold.slot, receipt) == b""
 
     def _run_steps(self, proposal: _Proposal, draft: Draft, fiber: Fiber | None) -> tuple[bytes | None, Row | None]:
         """Returns the record after them, and its change, if they have made a small one. HOT"""
@@ -109,6 +124,8 @@ class KeyAgreements(NodeProtocol):
         if draft.marks and after is not before:
             mark(draft)
             after = draft.written
+        if draft.receipt is not None and size_of(draft.receipt.whole()) > CHANGE_BYTES_MAX:
+            return after, None
         return after, small_row(proposal, after)
 
     def _accept(self, proposal: _Proposal, after: bytes, row: Row, granter: NodeId) -> None:
@@ -121,7 +138,8 @@ class KeyAgreements(NodeProtocol):
         proposal.after, proposal.row = after, row
         self.keys.pause.enter(proposal)
         self.keys.writes.batches.proposed[proposal.rkey] = proposal.record, after
-        self._acceptor.accept_row(hold.rkey, proposal.ballot, topology.epoch, row, is_synced := hold.level.synced)
+        is_synced = hold.level.synced
+        self._acceptor.accept_row(hold.rkey, proposal.ballot, topology.epoch, row, is_synced, proposal.receipt)
         if not self._unsent:
             self._acceptor.after_log(self._send)
         self._unsent[granter, topology.owner_set[hold.slot], hold.bucket.code, topology.epoch, is_synced].append(
@@ -148,10 +166,10 @@ class KeyAgreements(NodeProtocol):
 def _in_frames(proposals: list[_Proposal], bytes_max: int) -> Iterator[list[_Proposal]]:
     start = size = 0
     for at, proposal in enumerate(proposals):
-        size += len(proposal.row[3])
+        size += (own := len(proposal.row[3]) + (len(proposal.receipt[3]) if proposal.receipt else 0))
         if at > start and (size > bytes_max or at - start == FRAME_STEPS_MAX):
             yield proposals[start:at]
-            start, size = at, len(proposal.row[3])
+            start, size = at, own
     yield proposals[start:]
 
 
@@ -169,6 +187,9 @@ class _Proposal(Struct, HeldKey, eq=False):
     record: bytes = b""
     after: bytes = b""
     row: Row = (0, b"", b"", b"")
+    receipt: Row | None = None
+    awaits_both: bool = False  # The writes of the key and of the receipt are both under way.
+    has_failed: bool = False  # One of these has.
     is_chosen: bool = False
     has_third_vote: bool = False  # or it was asked for one
     floor: int = 0
@@ -180,18 +201,28 @@ class _Proposal(Struct, HeldKey, eq=False):
         keys, hold, self.is_chosen = self._agreements.keys, self.hold, True
         if keys.is_stale(hold):
             self.give_up()
-        elif keys.store_chosen(self, self.after, stored_at, hold.began_ms) and not stored_at and self.rkey == hold.rkey:
+            return
+        if self.receipt is not None:
+            self.awaits_both, (slot, rkey, _, record) = True, self.receipt
+            keys.store_chosen(_Receipt(self, slot, rkey, self.bucket, self.level), record, stored_at, hold.began_ms)
+        if keys.store_chosen(self, self.after, stored_at, hold.began_ms) and not stored_at and self.rkey == hold.rkey:
             hold.begin_writing(self.after[CHECKSUM])
 
     def hides(self, record: bytes, written: bytes) -> None:
         self._agreements.keys.racing_sets.raise_set(self, record, written)
 
     def stored(self, index: int, record: bytes) -> None:
-        self._agreements.keys.pause.leave(self)
-        self.settle()
+        if self.awaits_both:
+            self.awaits_both = False
+        elif self.has_failed:
+            self.give_up()
+        else:
+            self._agreements.keys.pause.leave(self)
+            self.settle()
 
     def failed(self, index: int, error: Failure) -> None:
-        self.give_up()
+        self.has_failed = True
+        self.stored(index, b"")
 
     def settle(self) -> None:
         """HOT"""
@@ -209,10 +240,29 @@ class _Proposal(Struct, HeldKey, eq=False):
         agreements, hold = self._agreements, self.hold
         proposed = agreements.keys.writes.batches.proposed.pop(self.rkey, None)
         agreements.dots.retire(self.after)  # V2: another holder may still store these dots
+        if self.receipt is not None:
+            agreements.dots.retire(self.receipt[3])
         agreements.keys.pause.leave(self)
         undecided = Undecided(self.key, self.rkey, self.record, self.after, self.is_chosen or proposed is not None)
         hold.note_outcome(UnknownOutcome(needed, acknowledged, WHOLE_OR_NOT), undecided)
         agreements.holds.end(hold)
+
+
+class _Receipt(Struct, HeldKey, eq=False):
+    """The sink of the write of a proposal's receipt."""
+
+    _proposal: _Proposal
+    slot: int
+    rkey: bytes
+    bucket: Bucket
+    level: Level
+    record: bytes = b""
+
+    def stored(self, index: int, record: bytes) -> None:
+        self._proposal.stored(index, record)
+
+    def failed(self, index: int, error: Failure) -> None:
+        self._proposal.failed(index, error)
 
 
 class _Accept(Voting):
@@ -227,9 +277,15 @@ class _Accept(Voting):
             self.close()
             self.end(is_won=False)
             return
-        names, ballots = [each.hold.rkey for each in self._proposals], [each.ballot for each in self._proposals]
-        chunk = encode_chunk(*zip(*[each.row for each in self._proposals], strict=True))
-        self.frame = encode(AcceptSteps(self.id, epoch, stamp, names, ballots, chunk, self._proposals[0].level.synced))
+        names, ballots, rows, receipts = [], [], [], {}
+        for at, each in enumerate(self._proposals):
+            names.append(each.hold.rkey)
+            ballots.append(each.ballot)
+            rows.append(each.row)
+            if each.receipt is not None:
+                receipts[at] = each.receipt
+        chunk, is_synced = encode_chunk(*zip(*rows, *receipts.values(), strict=True)), self._proposals[0].level.synced
+        self.frame = encode(AcceptSteps(self.id, epoch, stamp, names, ballots, chunk, is_synced, (*receipts,)))
         self.ask(self._granters)
         self.note(self._peers.me, True)
 

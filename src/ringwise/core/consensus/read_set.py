@@ -251,10 +251,16 @@ class ReadSet(Drafts):
     def adopt(self, key: bytes, record: bytes, draft: Draft) -> None:
         """Takes over the run of a short cut on this node's `record`, and the outcomes that it has left in the steps."""
         self._begin_run(draft.now_ms)
+        self.outcomes = [each.outcome for each in self._hold.running]
+        self._adopt_key(key, record, draft)
+        if draft.receipt is not None and type(step := self._hold.running[0].step) is StepWithReceipt:
+            self._adopt_key(step.receipt_key, b"", draft.receipt)
+
+    def _adopt_key(self, key: bytes, record: bytes, draft: Draft) -> None:
         held = self._use(key)
         held.local, held.record, held.floor, held.is_target = record, record, draft.stamp, True
         self._shared.store.pin(held.rkey)
-        self.drafts[key], self.outcomes = draft, [each.outcome for each in self._hold.running]
+        self.drafts[key] = draft
 
     def outdate(self, runs_fewer: bool = False) -> None:
         """`runs_fewer`: a key has changed during a pause, and could do so in each one. Few steps need no pause, or are long."""

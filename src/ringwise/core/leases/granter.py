@@ -75,8 +75,9 @@ class _Remote:
     id: int
     epoch: int
     ballot: bytes
-    compared: dict[bytes, bytes]  # this and the next as in `Reserve`
+    compared: dict[bytes, bytes]  # this and the next two as in `Reserve`
     synced: Container[bytes]
+    receipts: dict[bytes, bytes]
 
     def granted(self, slot: int, rkey: bytes) -> None:
         self.reservations.tell(self, slot, rkey)
@@ -277,7 +278,15 @@ class Reservations(NodeProtocol):
         if not message.slots:
             return
         asker = _Remote(
-            self, link, peer, message.id, message.epoch, message.ballot, message.compared, {*message.synced}
+            self,
+            link,
+            peer,
+            message.id,
+            message.epoch,
+            message.ballot,
+            message.compared,
+            {*message.synced},
+            message.receipts,
         )
         topology = self._topology
         checksums: dict[bytes, bytes] = {}
@@ -300,6 +309,8 @@ class Reservations(NodeProtocol):
             slot, rkey, is_synced = self._holders[name][1], asker.compared[name], name in asker.synced
             record = None if grants.checksums[name] in _NO_PROMISE else self._store.find(slot, rkey)
             if record is None or (is_register if is_synced else is_linearizable)(record) or name in self._doubted:
+                continue
+            if name in asker.receipts and self._store.find(slot, asker.receipts[name]) != b"":
                 continue
             if not self.votes.promise_with_grant(name, slot, asker.ballot, rkey, is_synced):
                 continue

@@ -40,6 +40,7 @@ class Prepare(Struct, gc=False):
     rkey: bytes
     settled: bytes  # the last ballot of its group that this node knew to be so
     is_synced: bool  # they are linearizable
+    receipt: bytes = b""  # The first step has a receipt with this row key. An owner that has it promises nothing (R19).
     peer: NodeId = b""  # this and the following are set when it is sent
     ballot: bytes = b""
     asked_ms: float = 0.0
@@ -327,13 +328,16 @@ class Reserving(NodeProtocol):
 
     def _with_ballots(self, message: Reserve, request: _Request) -> Reserve:
         ballot, compared, synced = self._local.votes.new_ballot() if request.prepares else b"", {}, []
+        receipts = {}
         for name, prepare in request.prepares.items():
             prepare.peer, prepare.ballot, prepare.asked_ms = request.peer, ballot, request.started_ms
             compared[name] = prepare.rkey
             if prepare.is_synced:
                 synced.append(name)
+            if prepare.receipt:
+                receipts[name] = prepare.receipt
         head = message.id, message.epoch, message.slots, message.released, self._clock.last
-        return Reserve(*head, ballot, compared, request.withdrawn, synced)
+        return Reserve(*head, ballot, compared, request.withdrawn, synced, receipts)
 
     def receive(self, link: Link, message: Granted) -> None:
         """HOT"""

@@ -53,6 +53,7 @@ class Draft(Struct, eq=False):
     sum: Sum | None = None  # that is not in the record yet
     is_linearizable: bool = False  # its step is (R7)
     marks: bool = False  # a change of the present step makes the key linearizable (marking.py)
+    receipt: Draft | None = None  # Its only step writes its receipt here, if a majority is known to have none (R19).
 
     def whole(self) -> bytes:
         """`record`, for hot code: Python enters a method much faster than a property."""

@@ -7,7 +7,7 @@ other one, so the agreement (R12) makes the receipt and the changes whole or abs
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any, NamedTuple
+from typing import Any, ClassVar, NamedTuple
 
 from msgspec import msgpack
 
@@ -15,6 +15,7 @@ from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.versions import Write
 from ringwise.core.errors import Busy, Failure, UnknownOutcome
 from ringwise.core.operations.bundle import Bundle
+from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.group import Drafts, OutOfReach, WideStep
 from ringwise.core.operations.table import BUNDLE, COMMANDS, Arguments, LabelledStep, Step, for_sender
 
@@ -40,6 +41,10 @@ decode_records = msgpack.Decoder(tuple[bytes, bytes]).decode
 _TOO_LONG = msgpack.encode(Receipt.of(UnknownOutcome(1, 0, "its coordinator died, and its reply was too long to keep")))
 
 
+def _keep(draft: Draft, receipt: bytes) -> None:
+    draft.write(Write(receipt if len(receipt) <= REPLY_BYTES_MAX else _TOO_LONG, tombstone=True))
+
+
 class StepWithReceipt(WideStep, kw_only=True):
     """Its outcome is the encoded receipt of `step`. The reply of an operation that has none is its two records."""
 
@@ -48,6 +53,12 @@ class StepWithReceipt(WideStep, kw_only=True):
     prefix: bytes  # of the bucket. A flush takes the receipt away, so the step must not run afterwards
     is_repeated: bool
     forget_events: Callable[[], None] = lambda: None  # those of the earlier runs of `step` (R13)
+
+    decides: ClassVar[bool] = True
+
+    @property
+    def is_brief(self) -> bool:  # type: ignore[override]
+        return self.step.is_brief
 
     @staticmethod
     def of(key: bytes, step: Step, receipt_key: bytes, prefix: bytes, is_repeated: bool) -> StepWithReceipt:
@@ -81,6 +92,20 @@ class StepWithReceipt(WideStep, kw_only=True):
     def parts(self) -> Sequence[bytes]:
         return [self.receipt_key, *self.step.parts()]
 
+    def run(self, draft: Draft) -> bytes:
+        """Runs the first try on the key alone. Raises OutOfReach unless the draft has a place for the receipt. HOT"""
+        if draft.receipt is None or self.is_repeated or draft.bucket.prefix != self.prefix:
+            raise OutOfReach(draft.bucket, self.receipt_key)
+        before, draft.is_unbounded = draft.whole(), True
+        try:
+            receipt = msgpack.encode(Receipt(self._reply_on(draft), "", ""))
+            if draft.whole() is not before:
+                _keep(draft.receipt, receipt)
+        except BaseException:
+            draft.record = before
+            raise
+        return receipt
+
     def run_in(self, drafts: Drafts) -> bytes:
         """A repetition leaves a receipt even if it changes nothing, because the first owner may only be late."""
         if drafts.bucket.prefix != self.prefix:
@@ -99,15 +124,15 @@ class StepWithReceipt(WideStep, kw_only=True):
             self.forget_events()
             receipt = msgpack.encode(Receipt.of(error.failure if isinstance(error, OutOfReach) else error))
         if self.is_repeated or any(after is not before for before, after in drafts.used(mark).values()):
-            write = Write(receipt if len(receipt) <= REPLY_BYTES_MAX else _TOO_LONG, tombstone=True)
-            drafts.draft(self.receipt_key, True).write(write)
+            _keep(drafts.draft(self.receipt_key, True), receipt)
         return receipt
 
     def _reply(self, drafts: Drafts) -> bytes:
         step = self.step
-        if isinstance(step, WideStep):
-            return step.run_in(drafts)
-        before = (draft := drafts.draft(self.key, True)).whole()
+        return step.run_in(drafts) if isinstance(step, WideStep) else self._reply_on(drafts.draft(self.key, True))
+
+    def _reply_on(self, draft: Draft) -> bytes:
+        step, before = self.step, draft.whole()
         if (reply := step.run(draft)) is not None:
             return reply
         return msgpack.encode(

@@ -517,6 +517,7 @@ class Reserve(_Request, frozen=True, tag=30):
     compared: dict[bytes, bytes] = {}  # for each of these: the row key of the record that its steps will use
     withdrawn: dict[bytes, bytes] = {}  # ballots that were asked for in this way, and under which nothing is proposed
     synced: list[bytes] = []  # the names in `compared` whose steps are linearizable
+    receipts: dict[bytes, bytes] = {}  # Some of these names get a promise only if this row key has no record (R19).
 
 
 class Granted(_Message, frozen=True, tag=31):
@@ -600,6 +601,7 @@ class AcceptSteps(_Request, frozen=True, tag=97):
     ballots: list[bytes]
     chunk: bytes
     is_synced: bool = False  # as in AcceptStep
+    with_receipts: tuple[int, ...] = ()  # The receipts of the changes at these positions follow all changes (R19).
 
 
 class StepVote(Answer, frozen=True, tag=95):

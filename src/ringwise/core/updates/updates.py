@@ -22,6 +22,7 @@ from itertools import chain
 from math import inf
 
 from ringwise.core.cluster.bucket_catalog import Bucket
+from ringwise.core.cluster.formats import Format
 from ringwise.core.cluster.forming import Forming
 from ringwise.core.cluster.ring import HASHTAG
 from ringwise.core.consensus.fast_path import KeyAgreements
@@ -285,6 +286,8 @@ class Updates(NodeProtocol):
         ):
             settled = self._keys.acceptor.settled(hold.rkey, EVERYWHERE)
             prepare = Prepare(first.key, hold.bucket.row_key(first.key), settled, first.level.synced)
+            if type(first.step) is StepWithReceipt and self._topology.allows(Format.SHORT_RECEIPTS):
+                prepare.receipt = hold.bucket.row_key(first.step.receipt_key)
         self.reserving.reserve(hold, first.level, False, prepare)
 
     def _is_kept_back(self, hold: Hold) -> bool:
