@@ -1,6 +1,6 @@
 """Three machines are killed in turn, under commands of all kinds: the clients of the other two get no error.
 
-    python -m checks.machine_kills [--kills 10] [--processes 4] [--seconds 1] [--program PATH]
+    python -m checks.machine_kills [--kills 10] [--processes 4] [--seconds 1] [--key-events] [--program PATH]
 
 Each machine is a network namespace, and has the default settings. Its clients use the shared port, and repeat nothing. They run
 at full speed from `--seconds` before a kill until as long after it, and rest while the machine starts again.
@@ -22,13 +22,18 @@ CLIENTS_EACH = 6
 PAUSE_S = 0.002  # The clients of the dead machine must leave some processor time to the others.
 
 
-def check(trial: Trial, kills: int, processes: int, seconds: float, program: Path) -> None:
+def check(trial: Trial, kills: int, processes: int, seconds: float, key_events: bool, program: Path) -> None:
     cluster = ThreeMachines(trial, processes, program=program)
+    if key_events:
+        cluster.client(1).config_set("notify-keyspace-events", "Ex")
     clients, rows = Assorted(cluster, CLIENTS_EACH), []
     operations = clients.ledger.operations
     with Load(clients.roles):
         cluster.until(lambda: clients.ledger.counters, "a client has finished a round")
     for number, victim in enumerate(islice(cycle(MACHINES), kills), 1):
+        if key_events:
+            survivor = cluster.client(victim % len(MACHINES) + 1)
+            trial.enter_context(survivor.pubsub()).subscribe("__keyevent@0__:expired")
         with Load(clients.roles, pause_s=PAUSE_S):
             time.sleep(seconds)
             cluster.kill(victim)
@@ -53,5 +58,6 @@ if __name__ == "__main__":
     parser.add_argument("--kills", type=int, default=10)
     parser.add_argument("--processes", type=int, default=4, help="on each machine")
     parser.add_argument("--seconds", type=float, default=1.0)
+    parser.add_argument("--key-events", action="store_true", help="a client listens for expired keys")
     parser.add_argument("--program", type=Path, default=RINGWISE, help="the `ringwise` of another version")
     parser.run(check)

@@ -32,6 +32,18 @@ class Site(Racing):
         at = self.nodes.index(self.near)
         self.node = self.nodes[at - at % size + (at + 1) % size]
 
+    def listen(self):
+        assert self.client()("CONFIG SET notify-keyspace-events EA") == "OK"
+        self.client(self.near).start(says("SUBSCRIBE __keyevent@0__:expired"))
+        rest(self, 100)
+        assert all(each.bucket.has_events for each in self.nodes)
+
+    def kill_first_machine(self, after_turns):
+        for _ in range(after_turns):
+            self.advance()
+        for each in [each for each in self.nodes if machine_of(each.member) == machine_of(self.first.member)]:
+            self.die(self.nodes.index(each))
+
     def receivers(self, kind):
         """Returns a set, which from now on collects the nodes that get such a message from `node`."""
         found = set()
@@ -74,15 +86,25 @@ def test_the_reads_of_one_turn_with_different_owners_stay_in_their_rack():
     assert client(f"MGET {keys}") == keys.split()
 
 
+@pytest.mark.parametrize("has_events", [False, True])
 @pytest.mark.parametrize("turns", range(1, 25, 4))
-def test_the_death_of_the_first_owners_machine_gives_no_error(turns):
+def test_the_death_of_the_first_owners_machine_gives_no_error(turns, has_events):
     site = Site(turns)
+    if has_events:
+        site.listen()
     client = site.client(site.node).start(says(*["RPUSH k job"] * 5))
-    for _ in range(turns):
-        site.advance()
-    for each in [each for each in site.nodes if machine_of(each.member) == machine_of(site.first.member)]:
-        site.die(site.nodes.index(each))
+    site.kill_first_machine(turns)
     assert [each.reply for each in site.finish([client])] == [1, 2, 3, 4, 5]
+
+
+@pytest.mark.parametrize("in_racks", [False, True])
+@pytest.mark.parametrize("turns", range(5, 150, 24))
+def test_with_key_events_a_pipeline_keeps_its_order_through_that_death(turns, in_racks):
+    site = Site(turns, in_racks)
+    site.listen()
+    client = site.client(site.node).start(says(*["SET k 7;DEL k;SET k 2;SET k 3;INCR k;INCR k;GET k"] * 2))
+    site.kill_first_machine(turns)
+    assert [each.reply for each in site.finish([client])] == ["5", "5"]
 
 
 def test_with_key_events_a_write_goes_to_the_first_owner_and_passes_no_earlier_one():

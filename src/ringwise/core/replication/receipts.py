@@ -102,10 +102,18 @@ class Receipts(NodeProtocol):
         return True
 
     def _is_wanted(self, key: bytes, step: Step, level: Level, sink: Sink, bucket: Bucket) -> bool:
-        """If an owner forwards for the sake of key events, that must not cost its clients an outcome (R13). HOT"""
+        """If a step goes further for the sake of key events, that must not cost its clients an outcome (R13). HOT"""
         if step.decides or level.linearizable or sink.wants_receipt():
             return True
-        return bucket.has_events and self._peers.me in self._topology.serving[bucket.slot_of(key)]
+        return bucket.has_events and self._passes_nearer_owner(bucket.slot_of(key))
+
+    def _passes_nearer_owner(self, slot: int) -> bool:
+        """Returns whether this node is an owner, or would choose another one than the first if there were no events."""
+        topology = self._topology
+        if self._peers.me in topology.serving[slot]:
+            return True
+        owners = topology.local[slot] if topology.spans_datacenters else topology.serving[slot]
+        return bool(topology.distances and owners) and topology.nearest[slot][0] != owners[0]
 
     def show(self, sink: Sink, index: int, before: bytes, after: bytes) -> None:
         (Shown(sink, self._now) if is_linearizable(after) else sink).updated(index, before, after)
