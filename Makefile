@@ -19,7 +19,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
-.PHONY: help docs setup up check test test-slow long lint test-programs slow-programs ci-setup test-bytecode bench big cost chaos machine-checks long-outage sync-cost grow hostile overload script-checks soak libraries task-queues redis-suite install-checks release-fixture deploy-checks sim spread mutants clean
+.PHONY: help docs setup up check test test-slow long lint test-programs slow-programs ci-setup test-bytecode bench big cost chaos machine-checks long-outage sync-cost grow hostile overload script-checks soak libraries task-queues redis-suite install-checks release-fixture deploy-checks vm-check sim spread mutants clean
 
 help:
 	@echo "make up       set-up, then a three-node cluster on this machine"
@@ -48,6 +48,7 @@ help:
 	@echo "make install-checks  the installation on the oldest and the newest Python; needs micromamba"
 	@echo "make release-fixture RELEASE=COMMIT   has a release write the data that the tests of upgrades open"
 	@echo "make deploy-checks  the files in deploy/, in network namespaces; needs root and micromamba (about ten minutes)"
+	@echo "make vm-check  the systemd units on arm64, in QEMU; needs root on Debian (about ten minutes)"
 	@echo "make mutants  whether the tests notice small mistakes in the files that keep data (hours; goes on where it stopped)"
 	@echo "make docs     writes the pages of commands, options and metrics from the code"
 	@echo "make spread   how evenly keys are placed  make lint            lint and types alone"
@@ -178,6 +179,10 @@ deploy-checks: $(VENV)/.test
 	$(BIN)/python -m checks.deployment
 	$(BIN)/python -m checks.compose --installed
 	$(BIN)/python -m checks.chart --installed --tls --ipv6 --zones
+
+vm-check: $(VENV)/.test
+	@scripts/debian-packages debootstrap e2fsprogs python3 qemu-system-arm
+	$(BIN)/python -m checks.virtual_machine
 
 sim: setup
 	$(BIN)/python -m ringwise.sim --seeds $(SEEDS) $(if $(RESUME),--resume $(RESUME))
