@@ -86,7 +86,8 @@ def set_weights(document: Document, changed: Sequence[Member], weight: float) ->
     if not 0 <= weight <= WEIGHT_MAX:
         raise ChangeRefused(f"a weight is above 0 and at most {WEIGHT_MAX:g}")
     if not document.formed:
-        raise ChangeRefused(f"the cluster holds no data yet: start {names_of(changed)} again, with another weight")
+        advice = f"start {names_of(changed)} again, with another weight" if weight else "write any key first"
+        raise ChangeRefused(f"the cluster holds no data yet: {advice}")
     members = [structs.replace(each, weight=weight) if each in changed else each for each in document.members]
     if not weight:
         _check_copies(document, members, document.buckets)
