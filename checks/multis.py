@@ -41,7 +41,7 @@ def handovers(cluster: DevCluster, size: float) -> Outcome:
 
     def take(number: int) -> bool:
         popped = worker.blpop([f"queue:{number}"], 20)
-        return popped is not None and worker.get(popped[1]) == b"job"
+        return popped is not None and worker.get(popped[1]) == "job"
 
     def hand_over(number: int) -> None:
         taken, job = workers.submit(take, number), f"job:{number}"
@@ -99,7 +99,7 @@ def kills(cluster: DevCluster, size: float) -> Outcome:
 
 def batches(cluster: DevCluster, size: float) -> Outcome:
     """Each kill falls into the pops of several lists, whose owners differ."""
-    client, jobs = cluster.client(1), [(b"%d" % at).ljust(JOB_BYTES) for at in range(BATCH)]
+    client, jobs = cluster.client(1), [str(at).ljust(JOB_BYTES) for at in range(BATCH)]
     names, got = count(), list[bool]()
 
     def take(name: int) -> bool:
