@@ -274,3 +274,12 @@ def test_a_set_that_is_forwarded_for_its_event_keeps_its_place(line):
 
 def test_key_events_give_no_error_to_a_write_with_a_context():
     assert "b< -UNKNOWN" not in replies_with_key_events(f"RW.PUT k 2 CONTEXT {Context([]).token(b'k').decode()}")
+
+
+@pytest.mark.parametrize(("first", "line", "reply"), [("RPUSH k x y z", "RPOP k", "z"), ("PING", "SET k v NX", "OK")])
+def test_a_former_owner_passes_a_step_on_with_the_same_receipt(first, line, reply):
+    scene = Scene(5, replace(FAST, request_timeout_ms=5000))
+    scene.command("a>", first)
+    scene.command("drop", "a>*", "Reserve")
+    steps = ("d>", line), ("move", "bce"), ("settle", "a"), ("heal",), ("tick", "7000")
+    assert [each for words in steps for each in scene.command(*words)] == [f"d< {reply}"]

@@ -79,8 +79,9 @@ class Receipts(NodeProtocol):
         return next(iter(self._unfinished.values()), last_id + 1) <= last_id
 
     def send(self, send: Run, key: bytes, step: Step, level: Level, sink: Sink, index: int, bucket: Bucket) -> bool:
-        """Returns False if the step gets no receipt, and was not sent. `send` forwards a step as it is. HOT"""
-        if not self._is_wanted(key, step, level, sink, bucket):
+        """Returns False if the step gets no receipt, and was not sent. `send` forwards a step as it is.
+        A step has one already if its slot has moved away while it waited here. HOT"""
+        if type(step) is StepWithReceipt or not self._is_wanted(key, step, level, sink, bucket):
             return False
         if bucket.evicts or step.only_reads or step.is_part or step.name in _HARMLESS_TWICE:
             return False
