@@ -93,8 +93,9 @@ def test_the_death_of_the_first_owners_machine_gives_no_error(turns, has_events)
     if has_events:
         site.listen()
     client = site.client(site.node).start(says(*["RPUSH k job"] * 5))
+    setter = site.client(site.node).start(says(*["SET {k}s v"] * 5))
     site.kill_first_machine(turns)
-    assert [each.reply for each in site.finish([client])] == [1, 2, 3, 4, 5]
+    assert [each.reply for each in site.finish([client, setter])] == [1, 2, 3, 4, 5, *["OK"] * 5]
 
 
 @pytest.mark.parametrize("in_racks", [False, True])

@@ -264,9 +264,11 @@ class Forwarding(NodeProtocol):
         self.add(operation, slot, sink, index, ())
 
     def _send_as_step(self, operation: Operation, sink: Sink, index: int) -> bool:
-        """R19: a plain SET that goes further for its key events gets a receipt. All its tries share one place in the order."""
+        """R19: a plain SET that an owner forwards gets a receipt. All its tries share one place in the order."""
         bucket = self._buckets.get(operation.bucket)
         if bucket is None or not (isinstance(operation, ForwardedWrite) and operation.blind):
+            return False
+        if self._peers.me not in self._topology.serving[bucket.slot_of(operation.key)]:
             return False
         outcome, level = Then(partial(sink.stored, index), partial(sink.failed, index)), level_named(operation.level)
         send = partial(self._send_step, ordered=False)
