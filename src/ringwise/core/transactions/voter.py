@@ -60,10 +60,11 @@ class Voter(NodeProtocol):
             wait(self._acceptor.when_loaded)
         records = self._loader.records_of([(group.slot, rkey) for group in groups for rkey in group.rkeys])
         checksums, end, unfit = [record[CHECKSUM] for record in records], 0, []
+        taken = vote.groups if (vote := self._acceptor.joint.by_ballot.get(ballot)) else ()
         for at, group in enumerate(groups):
             start, end = end, end + len(group.rkeys)
             is_same = checksums[start:end] == group.checksums or self._is_filling(group.slot)
-            if not (is_same and self._is_available(group, ballot)):
+            if not (is_same and (group.name in taken or self._is_available(group, ballot))):
                 unfit.append(at)
         return unfit
 

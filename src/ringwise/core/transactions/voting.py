@@ -94,6 +94,7 @@ class PartVoting:
         self._epoch, self._keys = tools.shared.topology.epoch, 0
         self._voters: dict[int, tuple[NodeId, ...]] = {}  # The key is the number of a set of owners.
         self._slots: set[int] = set()
+        self._owned: list[NodeId] = []  # A node is here once for each set of owners of the part that it is in.
         self.frames: list[Frame] = []  # These have promises.
 
     def voters_of(self, slot: int) -> tuple[NodeId, ...]:
@@ -108,12 +109,16 @@ class PartVoting:
             if len(voters) == 1 and not (
                 avoided or self._terms.repairs or topology.distant or topology.sets[number].special
             ):
-                # Any other owner will do, and one that gets a frame anyway costs least.
-                voters = next(
-                    (each for each in self._voters.values() if _is_among(each, topology.serving[slot])), voters
-                )
+                voters = self._cheapest(voters[0], topology.serving[slot])
             self._voters[number] = voters
         return voters
+
+    def _cheapest(self, usual: NodeId, owners: Sequence[NodeId]) -> tuple[NodeId, ...]:
+        """Any other owner will do. One that gets a frame anyway costs least, and next the one that owns most of the part."""
+        if chosen := next((each for each in self._voters.values() if _is_among(each, owners)), None):
+            return chosen
+        better = (each for each in owners if self._owned.count(each) > self._owned.count(usual))
+        return (next(filter(self._tools.updates.reserving.is_prompt, better), usual),)
 
     def check_topology(self) -> None:
         topology = self._shared.topology
@@ -134,6 +139,7 @@ class PartVoting:
         self._slots.update([each.sent.slot for each in to_check])
         owner_set = self._shared.topology.owner_set
         slots = {owner_set[each.sent.slot]: each.sent.slot for each in groups}
+        self._owned = [each for slot in slots.values() for each in self._shared.topology.serving[slot]]
         voters = {voter for slot in slots.values() for voter in self.voters_of(slot)}
         for some in (to_lock, to_check) if len(voters) > 1 else (groups,):
             for frames in self._in_frames(some):
