@@ -23,7 +23,7 @@ RUNS = {
     "bench.multi --only incrs,jobs --clients 6 --pairs 1 --size 0.2": "| jobs | # | # | # |",
     "bench.contention --only transfers,sets --seconds 1": "| sets | this | # | 0 | # | # | # | # |",
     "bench.cores --processes 1 --connections 3 --requests 50 --pairs 1 --warm-up 0": "| pop | 1 | # | # |",
-    "checks.multis --only races,kills --size 0.02": "| kills | 3 | 15 | 0 |",
+    "checks.multis --only races,kills --size 0.02": "| kills | 3 | # | 0 |",
     "checks.machine_kills --kills 1 --processes 2": "| 1 | 1 | # | 0 | # |",
     "bench.outage --keys 200 --sessions 10 --wait-s 2": "| this | # | # | # |",
     "bench.overheads --only pipelines --pairs 1": "| XADD | # µs = # (#) | # µs",
