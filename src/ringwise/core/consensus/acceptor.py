@@ -588,8 +588,8 @@ class StepAcceptor(NodeProtocol):
         return vote
 
     def accept_all(self, proposal: Proposal, groups: list[BulkGroup]) -> None:
-        """Other owners are told of each group by itself. Release 0.6.0 cannot read a joint row, and has one ballot for
-        several frames (T6). HOT"""
+        """The vote is taken apart if it has more than three owners, which have to acknowledge the end of each group's step.
+        So it is beside release 0.6.0, which cannot read a joint row, and has one ballot for several frames (T6). HOT"""
         if (vote := self.promise_all(proposal, groups)).is_accepted:
             return
         vote.accepted_ms = self._now.now_ms
