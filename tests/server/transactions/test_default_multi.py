@@ -9,7 +9,7 @@ import pytest
 from tests.core.replacing import FAST
 from tests.core.transcript import Scene
 from tests.server.fake import Connection, FakeNode
-from tests.server.racing import Racing, encoded, parsed, says
+from tests.server.racing import Racing, encoded, parsed, says, script
 
 from ringwise.server.connection.session import Session
 from ringwise.server.connection.waves import Waves
@@ -154,3 +154,32 @@ def test_a_script_can_be_loaded_and_called():
 def test_its_reads_count_as_hits_and_misses():
     info = Racing().client()("SET x 1; MULTI; GET x; GET y; GET z; EXEC; INFO stats")
     assert "keyspace_hits:1\r" in info and "keyspace_misses:2\r" in info
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "MSETNX x 1 y 1",
+        script("redis.call('SET', KEYS[1], 1) redis.call('SET', KEYS[2], 1)", "x", "y"),
+        script("redis.call('SET', KEYS[1], 1) redis.pcall('GET', 'y')", "x"),
+        script("redis.call('SET', KEYS[1], 1) redis.call('KEYS', '*')", "x"),
+        script("redis.call('MSET', 'x', 1, 'y', 1)"),
+        script("redis.call('SET', 'x', 1)", "y", "z"),
+    ],
+)
+@pytest.mark.parametrize("others", ["INCR a; INCR b", "INCR {x}a; INCR {x}b"])
+def test_the_cluster_port_refuses_in_a_multi_what_it_refuses_alone(line, others, monkeypatch):
+    monkeypatch.setattr(Session, "on_cluster_port", True)
+    ask = Racing(5).client()
+    assert ask(line).startswith("-CROSSSLOT")
+    *counts, refusal = ask(f"MULTI; {others}; {line}; EXEC")
+    assert counts == [1, 1] and str(refusal).startswith("-CROSSSLOT")
+    assert ask("EXISTS x y") == 0
+
+
+def test_scripts_on_a_group_each_are_one_transaction_on_the_cluster_port(monkeypatch):
+    monkeypatch.setattr(Session, "on_cluster_port", True)
+    ask, source = Racing(5).client(), "return redis.call('INCR', KEYS[1])"
+    lines = f"{script(source, 'x', 'unused')}; {script(source, 'y')}; MSET a 1 b 2; MSETNX {{z}}a 1 {{z}}b 1"
+    assert ask(f"MULTI; {lines}; EXEC") == [1, 1, "OK", 1]
+    assert "transactions_in_parts:0" in ask("INFO ringwise")

@@ -297,8 +297,8 @@ class _Transaction:
             with self._node.scripts.across_groups if self._members[0].scripts else nullcontext():
                 view.prefetch(self._to_copy, self._lessons.keys)
                 return [self._run_member(view, each) for each in self._members]
-        except OutOfReach:
-            refusal: Failure = NoStep(NOT_ONE_BUCKET)
+        except OutOfReach as reach:
+            refusal = reach.failure if view.on_cluster_port else NoStep(NOT_ONE_BUCKET)
         except Aborted as aborted:
             raise aborted.failure from None
         except PageUnreadable as fault:
@@ -312,6 +312,7 @@ class _Transaction:
     def _run_member(self, view: AcrossView, member: _Member) -> Result:
         """Notes what its scripts write, for their next call."""
         view.task, written = member.task, view.used.written
+        view.on_cluster_port = member.view.call.client.on_cluster_port
         try:
             result = view.run_lines(member.lines, member.step.watched, member.view.protocol)
         except OverLimit as limit:

@@ -76,6 +76,8 @@ class AcrossView(GroupView, kw_only=True):
     placement: Placement | None = None
     _records: dict[bytes, bytes] = {}  # noqa: RUF012 - that the present command has read
     _found_before_time: set[bytes] | None = None
+    on_cluster_port: bool = False  # Each script and MSETNX has to keep to one group then.
+    _in_reach: set[bytes] | None = None  # Such a command may use one of these groups, or any one if there are none.
 
     @staticmethod
     def of(view: PlanView, attempt: Attempt, used: UsedGroups, listing_of: Callable[[bytes], Listing]) -> AcrossView:
@@ -97,6 +99,7 @@ class AcrossView(GroupView, kw_only=True):
             check()
             self.later = []
             if not keys:
+                self._in_reach = self._reach_of(function, line) if self.on_cluster_port else None
                 replies.append(self.run(function, line, protocol))
                 room -= sum(map(len, chain.from_iterable(self.later)))
             elif isinstance(place := used.place_of(keys, writes), ItemView):
@@ -107,6 +110,17 @@ class AcrossView(GroupView, kw_only=True):
             if (room := room - len(replies[-1])) < 0:
                 raise TooLong
         return result
+
+    def _reach_of(self, function: Function | None, line: Request) -> set[bytes] | None:
+        if self.table.is_script(line) or getattr(function, "crosses", False):
+            return {*map(self.bucket.group_of, self.table.keys_of(line))}
+        return None
+
+    def _keep_to_one_group(self, keys: Sequence[bytes]) -> None:
+        for name in map(self.bucket.group_of, keys):
+            if self._in_reach and name not in self._in_reach:
+                raise OutOfReach(self.bucket)
+            self._in_reach = {name}
 
     def begin_script(self) -> AbstractContextManager[None]:
         """Its transaction was admitted before the run."""
@@ -126,6 +140,8 @@ class AcrossView(GroupView, kw_only=True):
         """HOT"""
         self.arguments, self.protocol = line, protocol
         _, _, keys, writes = planned(self, self.table, line)
+        if self._in_reach is not None and not self.table.is_script(line):
+            self._keep_to_one_group(self.table.keys_of(line))
         if not keys:
             self._records = {}
             if function is not None and function.is_read:
@@ -146,6 +162,8 @@ class AcrossView(GroupView, kw_only=True):
 
     def listed(self, pattern: bytes) -> list[bytes]:
         """What a scan has found. The keys that this step or others have used since are read."""
+        if self._in_reach is not None:
+            raise OutOfReach(self.bucket)
         listing = _or_abort(self.listing_of, pattern)
         asked = sorted(doubted := self.used.written.keys() | listing.reported)
         exist = self.run_items([([key], (LINE_2, (b"EXISTS", key)), False) for key in paced(asked)])
