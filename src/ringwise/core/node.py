@@ -248,6 +248,7 @@ class Node:
         Watcher(shared, step_acceptor, parts)
         self.lock_manager = LockManager(shared, self.updates, reservations)
         locking = Locking(shared, self.lock_manager)
+        held.delay_sets = locking.delay_sets
         self.transactions = Transactions(
             shared, forming, self.routes, self.participant, parts, locking, step_acceptor.after_log
         )

@@ -120,3 +120,13 @@ def test_only_a_sloppy_level_answers_without_the_majority_of_the_decision_and_is
     assert bank.reply(name, f"EXISTS {key}", 4 * TIMEOUT_MS) == "0"
     assert bank.node(name).reads.pending.passed == 1
     assert "stand_in" in bank.reply(name, f"RW.GET {key}", 4 * TIMEOUT_MS)
+
+
+def test_a_read_shows_no_half_because_other_keys_lack_a_majority(monkeypatch):
+    monkeypatch.setattr(pending, "PATIENCE_TIMEOUTS", 0.4)
+    bank, key = half_stored()
+    for name in ("c", bank.other_owners[2], bank.roles["the coordinator"]):
+        bank.command("cut", f"a>{name}")
+    assert bank.node("a").reads.pending._is_cut_off(bank.node("a").bucket)
+    fail_steps(monkeypatch, bank.node("a"), Busy("busy"))
+    assert bank.reply("a", f"GET {key}", TIMEOUT_MS) == "-TRYAGAIN"

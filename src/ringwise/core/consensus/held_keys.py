@@ -67,6 +67,8 @@ def _not_stored(held: HeldKey) -> None:
 class HeldKeys(NodeProtocol):
     """For the holds of one key (updates/updates.py), and of a group (proposer.py)."""
 
+    delay_sets: Callable[[int, bytes], Callable[[], None]]  # It is in core/transactions/locking.py.
+
     def __init__(
         self,
         shared: SharedState,

@@ -13,6 +13,7 @@ place of the steps, which then begin again. Without an agreement (agreement.py),
 from __future__ import annotations
 
 from functools import partial
+from math import inf
 from operator import attrgetter
 
 from ringwise.core.consensus.agreement import Agreement, Promise
@@ -27,7 +28,7 @@ from ringwise.core.consistency import LOCAL, LOCAL_STRONG, STRONG
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.merging.lifetime import lifetime
 from ringwise.core.data.record import CHECKSUM_BYTES
-from ringwise.core.errors import Busy, Failure, UnknownOutcome, as_unknown
+from ringwise.core.errors import NOT_DECIDED, Busy, Failure, UnknownOutcome, as_unknown
 from ringwise.core.fibers import Future, Work, current, wait
 from ringwise.core.leases.granter import IN_GROUP
 from ringwise.core.operations.large_copy import Unstaged
@@ -38,9 +39,10 @@ from ringwise.core.slices import PACED_AT_ONCE
 from ringwise.core.store.shared_state import SharedState
 
 ROUNDS_SHARE = 0.75  # of a request timeout. Afterwards, no further keys are read
-COMPARISONS_MAX = 8  # of all keys together
+CHANGES_BEFORE_LOCK = 3  # When its keys have changed so often under a run, plain SETs have to wait (R20).
+CHANGES_MAX = 8  # It gives up after so many, but not before the lock has had a request timeout to reach all owners.
+KEEPS_CHANGING = "plain SETs have kept changing the keys of the transaction, nothing was done; try again"
 NOT_FINISHED = "an earlier transaction on these keys could not be finished, nothing else was done; try again"
-NOT_DECIDED = "an earlier transaction on these keys waits for the owners of its decision, nothing was done; try again"
 LONG_RUNS_MAX = 10  # no deadline ends a long step, and plain SETs could make it begin again for ever
 TOO_OFTEN = f"the transaction has had to begin again {LONG_RUNS_MAX} times, nothing was done; try again"
 TOO_SLOW = "the transaction has not found all its keys while they were reserved, nothing was done; try again"
@@ -59,7 +61,9 @@ class Proposer:
     _answer: Future  # of the owners, to the last prepare or accept
     _writes: WriteSet | None = None  # once it is proposed
     _found = b""  # pending changes as the owners have told them, even if they are dropped
-    _rounds = _long_runs = 0
+    _rounds = _long_runs = _changes = 0
+    _unlock: Work | None = None  # It is set while plain SETs wait.
+    _gives_up_ms = inf
 
     def __init__(self, holds: Holds, keys: HeldKeys, shared: SharedState, hold: Hold, is_read: bool) -> None:
         self._holds, self._keys, self._shared, self._hold = holds, keys, shared, hold
@@ -121,6 +125,8 @@ class Proposer:
             if reads.is_outdated or not (is_final or survey.is_same):
                 reads.outdate(runs_fewer=survey.waits != current().waits)
             elif self._may_be_torn(survey):
+                if survey.has_changed:
+                    self._note_change()
                 is_just_confirmed = self._prepare(survey.used, survey.writes)
             elif self._needs_promise(survey):
                 is_just_confirmed = self._prepare(survey.uncompared, survey.writes)
@@ -152,15 +158,21 @@ class Proposer:
 
     def _may_be_torn(self, survey: Survey) -> bool:
         """Whether the run may have seen a plain SET of one key, and missed an earlier one of another. It has not, if the owners
-        have compared all its records together. Keys that are set again and again would never be, so the tries are limited."""
-        if self._agreement is None or not 1 < len(survey.used) <= PACED_AT_ONCE:
+        have compared all its records together."""
+        if self._agreement is None or len(survey.used) < 2 or self._hold.bucket.grouped or self.reads.pending:
             return False
-        if self._hold.bucket.grouped or self.reads.pending:
-            return False
-        if self._rounds > COMPARISONS_MAX or self._keys.share_used(self._hold) > ROUNDS_SHARE / 2:
-            return False
-        has_changed = not survey.unread and any(held.record[:CHECKSUM_BYTES] != held.compared for held in survey.used)
-        return bool(survey.uncompared) or has_changed
+        return bool(survey.uncompared) or (survey.has_changed and not survey.unread)
+
+    def _note_change(self) -> None:
+        """Keys that are set again and again would never pass a comparison together, unless the SETs wait."""
+        hold, now = self._hold, self._shared.now
+        self._changes += 1
+        if self._changes > CHANGES_MAX and now.now_ms > self._gives_up_ms:
+            raise Busy(KEEPS_CHANGING)
+        is_due = self._changes >= CHANGES_BEFORE_LOCK or self._keys.share_used(hold) > ROUNDS_SHARE / 2
+        if is_due and self._unlock is None:
+            self._unlock = self._keys.delay_sets(hold.slot, hold.rkey)
+            self._gives_up_ms = now.now_ms + self._shared.config.request_timeout_ms * now.slowness
 
     def _needs_promise(self, survey: Survey) -> bool:
         """An update of the key that has the name of the group is only fenced (R11), unless it decides, or a step is open."""
@@ -340,6 +352,9 @@ class Proposer:
             if rkey in proposed:  # V2: another holder may still store these dots
                 self._shared.dots.retire(proposed.pop(rkey)[1])
         self.reads.let_go()
+        if self._unlock is not None:
+            self._unlock()
+            self._unlock = None
         if self._agreement is not None:
             self._agreement.end(is_stored=self._hold.state is WRITING and self._hold.failure is None)
         self._keys.pause.leave(self)

@@ -57,6 +57,7 @@ class Survey(Struct, eq=False):
     unread: list[UsedKey]
     uncompared: list[UsedKey]
     lone: list[UsedKey]  # large strings whose patches other owners may lack
+    has_changed: bool = False  # The run has used another record of some key than the owners have compared.
 
 
 class ReadSet(Drafts):
@@ -347,6 +348,8 @@ class ReadSet(Drafts):
                 survey.unread.append(held)
             if held.compared is None and not self.pending:
                 survey.uncompared.append(held)
+            elif held.compared != held.record[:CHECKSUM_BYTES]:
+                survey.has_changed = True
             if not held.is_alike and is_agreed and not self.pending and self._is_to_share(held):
                 survey.lone.append(held)
         return survey

@@ -51,6 +51,11 @@ def conflicts(one: GroupLock, other: GroupLock) -> bool:
     return not (one.exclusive.isdisjoint(other.names) and other.exclusive.isdisjoint(one.names))
 
 
+def _is_of_holder(lock: GroupLock) -> bool:
+    """Only the holder of a group delays SETs without an exclusive lock. Other locks wait for its step, so it must not queue."""
+    return lock.delays_sets and not lock.exclusive
+
+
 class LockManager(NodeProtocol):
     """Grants the locks that conflict in the order of their arrival."""
 
@@ -115,7 +120,10 @@ class LockManager(NodeProtocol):
         for entry in [each for each in self.entries.values() if each.unanswered or not each.ahead]:
             if entry.decision not in self.entries:  # An earlier answer has ended its transaction.
                 continue
-            if entry.stage is QUEUED and not entry.ahead:
+            if entry.stage is QUEUED and _is_of_holder(entry.lock):
+                entry.stage, entry.enforced_ms = HELD, self._now.now_ms
+                self._locked.enforce(entry.decision, entry.lock)
+            elif entry.stage is QUEUED and not entry.ahead:
                 lock = entry.lock
                 if self._locked.is_awaited(lock) or not all(lock.names.isdisjoint(each.names) for each in behind_steps):
                     behind_steps.append(lock)

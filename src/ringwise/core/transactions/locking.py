@@ -15,7 +15,8 @@ from math import inf
 
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.formats import Format
-from ringwise.core.fibers import Future
+from ringwise.core.fibers import Future, Work
+from ringwise.core.operations.internal_keys import decision_key
 from ringwise.core.peers.link import Link, Request
 from ringwise.core.peers.messages import Answer, EndLock, GroupLock, LockStands, NodeId, TakeLock, encode
 from ringwise.core.slices import paced_if_many
@@ -92,6 +93,21 @@ class Locking(NodeProtocol):
                 wanted.slow_owners += 1
         lease.granted = None
         return lease.has_queued
+
+    def delay_sets(self, slot: int, group: bytes) -> Work:
+        """Makes the plain SETs of a group wait for its holder (R12), until the result is called. It awaits no answer."""
+        name, end_busy = decision_key(self._dots.prefix, self._clock.issue(), 0), self._long_steps.keep_busy(slot)
+        owners = [*filter(self._may_wait_for, self._topology.serving[slot])]
+        self.leases[name] = _Lease(name, self._now.now_ms, owners)
+        self._deadlines.note_new()
+        for owner in owners:
+            self._ask(owner, name, GroupLock({lock_name(group)}, set(), delays_sets=True))
+
+        def end() -> None:
+            self.unlock(name)
+            end_busy()
+
+        return end
 
     def unlock(self, decision: bytes) -> None:
         lease = self.leases.pop(decision, None)

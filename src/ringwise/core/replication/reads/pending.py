@@ -4,7 +4,7 @@ It waits by an empty step, which queues behind their holder, or finishes or drop
 
 Invariants
 * After one such step has succeeded, a read waits no more. A transaction that it meets then had shown nothing when it began.
-* A read passes pending changes only at a sloppy level, and only while this node lacks a majority for a part of the bucket.
+* A read passes pending changes only at a sloppy level, and only for lack of a majority for its key or for the decision.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.consistency import MAJORITY, STRONG, Level
 from ringwise.core.data.keys import key_of
-from ringwise.core.errors import Failure, ReadNotAnswered, UnknownOutcome
+from ringwise.core.errors import NOT_DECIDED, Failure, ReadNotAnswered, UnknownOutcome
 from ringwise.core.operations.table import READ_LATEST, Step
 from ringwise.core.replication.reads.batch import About, ReadBatch
 from ringwise.core.replication.routes import ByConsensus
@@ -69,7 +69,7 @@ class PendingReads:
             self._get(key, level, reader, 0, bucket, about, ordered=False)
 
         def fail(error: Failure) -> None:
-            is_cut_off = self._is_cut_off(bucket)
+            is_cut_off = self._is_cut_off(bucket) and (str(error) == NOT_DECIDED or not self._has_majority(replicas))
             if is_cut_off and level.sloppy:  # R2: it answers without a majority, too, and is marked in the same way.
                 self.passed += 1
                 sink.fallback_counted(index)
@@ -94,6 +94,9 @@ class PendingReads:
         readers[:] = [each for each in readers if not self.delays(batch, key, *each, about)]
         if not readers:
             batch.sinks[position] = NULL_SINK
+
+    def _has_majority(self, replicas: Replicas) -> bool:
+        return replicas.is_majority({*filter(self._shared.peers.is_up, replicas.writers)})
 
     def _is_cut_off(self, bucket: Bucket) -> bool:
         """Returns whether some slot of the bucket lacks a majority. A reader is not told which slot has the decision."""
