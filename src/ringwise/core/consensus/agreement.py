@@ -18,8 +18,9 @@ from functools import partial
 from typing import NamedTuple, Protocol
 
 from ringwise.core.cluster.quorum import Replicas
-from ringwise.core.consensus.acceptor import StepAcceptor, other_scope
+from ringwise.core.consensus.acceptor import StepAcceptor
 from ringwise.core.consensus.hold import PROMISE, Hold
+from ringwise.core.consensus.vote_table import other_scope
 from ringwise.core.consistency import MAJORITY, Level
 from ringwise.core.data.collections import deltas
 from ringwise.core.data.collections.collection_sync import has_all, is_stub

@@ -52,7 +52,7 @@ class JointVote(Struct, eq=False):
 
 
 class JointVotes(NodeProtocol):
-    """Keeps the tables and the rows. The rules of the votes are in acceptor.py."""
+    """Keeps the tables and the rows. The rules of the votes are in vote_table.py."""
 
     def __init__(self, shared: SharedState) -> None:
         super().__init__(shared)

@@ -16,8 +16,9 @@ from itertools import islice, takewhile
 from math import inf
 
 from ringwise.core.cluster.bucket_catalog import Bucket
-from ringwise.core.consensus.acceptor import SETTLED, GroupVotes, StepAcceptor, lane_of
+from ringwise.core.consensus.acceptor import StepAcceptor
 from ringwise.core.consensus.step_pause import StepPause
+from ringwise.core.consensus.vote_table import SETTLED, GroupVotes, lane_of
 from ringwise.core.consistency import EACH, EACH_QUORUM, LOCAL, LOCAL_STRONG, STRONG, Level
 from ringwise.core.data.keys import BUCKET_BYTES, BUCKET_NUMBER_BYTES, key_of
 from ringwise.core.leases.granter import Reservations

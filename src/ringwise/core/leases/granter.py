@@ -111,7 +111,7 @@ class Reservations(NodeProtocol):
         self.ended_early = 0
         self._slow_sync_ms = -inf  # when a promise has last waited long for the disk
         self._lapsing = b""  # the name whose reservation is just ending early
-        self.open_groups: Container[bytes] = ()  # their names (consensus/acceptor.py)
+        self.open_groups: Container[bytes] = ()  # their names (consensus/vote_table.py)
         self._timer = self._timers.add(self._expire)
         self._untold: dict[_Remote, dict[bytes, int]] = {}  # the grants of this turn after a wait, with their slots
         self._turn.on(turn_end.GRANTS, self._tell_all)

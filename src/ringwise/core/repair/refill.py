@@ -96,7 +96,7 @@ class _RangeRefill(NodeProtocol):
 
 
 class Votes(Protocol):
-    """The acceptor's votes (consensus/acceptor.py) have no second copy, so it writes the lost ones again from memory."""
+    """The acceptor's votes (consensus/vote_table.py) have no second copy, so it writes the lost ones again from memory."""
 
     @property
     def is_loaded(self) -> bool: ...

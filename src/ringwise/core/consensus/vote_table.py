@@ -1,0 +1,533 @@
+"""What an owner has promised and accepted for the steps of each group (R12). acceptor.py answers the holders.
+
+    promised ─▶ accepted: its changes are *pending*, in a row of the log ─▶ *settled*: a majority has them as ordinary records
+        ─▶ no owner can have changes pending that were dropped ─▶ forgotten (recovery.py)
+
+The rules are those of CASPaxos, whose state is the changes of the last step. A step without changes is settled at once.
+Steps at local levels are agreed in a *lane* of their own, because a majority in one data centre need not meet one of all owners.
+
+Invariants
+* The keys of a linearizable step (R7) are *guarded* while it is open: they take no plain SET.
+* A promise is in memory only. The log has a *ceiling* above all of them, and after a start the node takes no lower ballot.
+* Before a holder may propose changes, the row of the group says that a step is open. So it is still open after a start. The
+  holder's own node needs no such row, because it logs the changes before anybody else gets them.
+* A grant brings a promise only while no step is open. So a holder that proposes nothing can withdraw it without a trace.
+* A group that this node does not remember has promised the *floor*, which is above the ballots of all forgotten groups.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterable
+from enum import Enum
+from itertools import chain, compress, filterfalse
+from math import inf
+
+from msgspec import Struct
+
+from ringwise.core.cluster.formats import Format
+from ringwise.core.cluster.ring import slot_of
+from ringwise.core.consensus.joint_votes import JointVote, JointVotes, Proposal
+from ringwise.core.consensus.phantoms import Phantoms
+from ringwise.core.consensus.vote_loader import VoteLoader
+from ringwise.core.consistency import EVERYWHERE, LOCAL
+from ringwise.core.data import record as records
+from ringwise.core.data.merging.linearizable import is_linearizable
+from ringwise.core.data.merging.register import NO_BALLOT, ballot_of, node_in, stamp_of
+from ringwise.core.hybrid_clock import stamp_at
+from ringwise.core.leases.granter import Reservations
+from ringwise.core.peers.chunks import Chunk, Row, decode_chunk, encode_chunk, has_several_rows, rkeys_in
+from ringwise.core.peers.messages import (
+    BulkGroup,
+)
+from ringwise.core.store.shared_state import NodeProtocol, SharedState
+from ringwise.core.store.step_rows import JOINT, STEPS, StoredStep, encode_row, row_key_of
+from ringwise.core.timers import Signal
+
+CEILING_LEAD = stamp_at(1_000)  # so the ceiling is logged once a second
+LOCAL_LANE = b"l"  # behind the row key of the name
+
+Standing = Enum("Standing", "SETTLED PROMISED ACCEPTED")
+SETTLED, PROMISED, ACCEPTED = Standing
+
+
+class GroupVotes(Struct, eq=False, gc=False):
+    """What an owner knows of the last steps in one lane of a group."""
+
+    name: bytes  # its row key
+    lane: bytes
+    slot: int
+    scope: int  # of their levels (R10)
+    promised: bytes
+    used_ms: float = 0.0
+    asked: bytes = NO_BALLOT  # the greatest ballot of a holder that has asked this owner
+    near: bytes = NO_BALLOT  # the same, of a holder in this data centre
+    accepted: bytes = NO_BALLOT
+    settled: bytes = NO_BALLOT
+    changes: bytes = b""  # a chunk, while they are pending
+    epoch: int = 0  # since which some are
+    since_ms: float = -inf  # the same by the clock
+    settled_ms: float = -inf
+    must_tell: bool = False  # all other owners, before it is forgotten
+    is_known: bool = False  # all other owners have acknowledged that `settled` is
+    row: bytes = b""  # the checksum of its row, if it has one
+    rkey: bytes = b""  # of that row
+    is_row_old: bool = False  # the row has an earlier ballot, or changes that are settled
+    is_row_open: bool = False
+    may_change: bool = False  # the holder of an open step may propose changes
+    is_synced: bool = False  # it has had a linearizable step
+    guarded: set[bytes] | None = None  # the row keys that such steps have used, until none is open
+    used: tuple[list[bytes], ...] | None = ()  # the row keys in the prepares of the open step; None after a start
+
+    @property
+    def is_open(self) -> bool:
+        """Whether a holder has begun a step, of whose end this owner has not heard."""
+        return self.asked > self.settled
+
+    @property
+    def standing(self) -> Standing:
+        return ACCEPTED if self.changes else PROMISED if self.is_open else SETTLED
+
+
+def lane_of(name: bytes, scope: int) -> bytes:
+    return name + LOCAL_LANE if scope == LOCAL else name
+
+
+def other_scope(scope: int) -> int:
+    return EVERYWHERE if scope == LOCAL else LOCAL
+
+
+def marked_in(changes: bytes) -> Iterable[bytes]:
+    """The row keys of those with the mark of a linearizable key."""
+    chunk = decode_chunk(changes) if changes else Chunk([], [], [], [])
+    return compress(chunk.rkeys, map(is_linearizable, chunk.records))
+
+
+class _AllNames:
+    def __contains__(self, name: object) -> bool:
+        return True
+
+
+class VoteTable(NodeProtocol):
+    """The part of `StepAcceptor` that remembers and logs its votes."""
+
+    def __init__(self, shared: SharedState, reservations: Reservations) -> None:
+        super().__init__(shared)
+        self._slot = slot_of(STEPS)  # The rows lie there.
+        self.reservations = reservations
+        self.groups: dict[bytes, GroupVotes] = {}  # by lane
+        self.joint = JointVotes(shared)
+        self._joint_votes = self.joint.all  # Hot paths first test whether there are any.
+        self.pending: dict[bytes, GroupVotes] = {}  # those of them with changes
+        # Those whose row has changes, pending or settled, and when it was logged. The oldest come first.
+        self.logged_ms: dict[bytes, float] = {}
+        self._open: set[bytes] = set()  # the names of those with an open lane
+        # The names of the groups at which this node looks. It forgets none of them meanwhile.
+        self.looking: set[bytes] = set()
+        # Transactions check groups since these times, the oldest first. No group that was used since is forgotten.
+        self.checks: dict[object, float] = {}
+        reservations.open_groups = _AllNames()  # until the rows are loaded
+        shared.pending_rows.begin_loading()
+        self.to_check: deque[GroupVotes] = deque()  # each of them once, unless it is being checked (recovery.py)
+        self.got_groups = Signal()  # after it had none
+        self._floor = NO_BALLOT
+        self._greatest = NO_BALLOT  # of all ballots that this node has seen
+        self._ceiling = GroupVotes(b"", b"", 0, 0, NO_BALLOT)
+        self.voted_epoch = (
+            0  # before the start. The node may have lost that document, and must not judge by an older one
+        )
+        self._early: list[Callable[[], None]] | None = []  # calls that wait until the rows are loaded
+        self.load = VoteLoader(shared, self._restore_row, self._end_loading).load
+        self.phantoms = Phantoms()
+
+    @property
+    def is_loaded(self) -> bool:
+        return self._early is None
+
+    def when_loaded(self, then: Callable[[], None]) -> None:
+        if self._early is None:
+            then()
+        else:
+            self._early.append(then)
+            self.load()
+
+    def is_open(self, name: bytes) -> bool:
+        return name in self.reservations.open_groups
+
+    def lanes(self, name: bytes) -> list[GroupVotes]:
+        self._separate(name)
+        return [self.groups[lane] for lane in (name, name + LOCAL_LANE) if lane in self.groups]
+
+    def votes_on(self, name: bytes, scope: int = EVERYWHERE) -> GroupVotes | None:
+        """HOT"""
+        if self._joint_votes:
+            self._separate(name)
+        return self.groups.get(name + LOCAL_LANE if scope == LOCAL else name)
+
+    def pending_slots(self) -> list[int]:
+        """Returns the slot of each lane with pending changes."""
+        return [each.slot for each in self.pending.values()] + [each.slot for each in self.joint.pending()]
+
+    def keys_in_use(self) -> list[bytes] | None:
+        """The row keys of the open steps, as far as their holders have told them; None if a start has lost some."""
+        groups = [each for name in sorted(self._open - self.joint.open.keys()) for each in self.lanes(name)]
+        if not self.is_loaded or any(each.used is None for each in groups):
+            return None
+        pending = [rkeys_in(each.changes) for each in self.pending.values()]
+        pending += map(JointVote.rkeys, self.joint.by_ballot.values())
+        return [*chain(*pending, *(rkeys for each in groups for rkeys in each.used or ()))]
+
+    def settled(self, name: bytes, scope: int) -> bytes:
+        if self._joint_votes and scope != LOCAL and (vote := self.joint.settled.get(name)):
+            return vote.proposal.ballot
+        return group.settled if (group := self.groups.get(lane_of(name, scope))) else NO_BALLOT
+
+    def scope_at(self, slot: int, scope: int) -> int:
+        """A level is not local if all owners are in one data centre."""
+        is_whole = scope == LOCAL and not self._topology.in_scope(self._topology.owner_set[slot], LOCAL).distant
+        return EVERYWHERE if is_whole else scope
+
+    def new_ballot(self) -> bytes:
+        self._greatest = ballot_of(max(stamp_of(self._greatest), self._clock.last) + 1, self._dots.prefix)
+        return self._greatest
+
+    def note_ballot(self, ballot: bytes) -> None:
+        self._greatest = max(self._greatest, ballot)
+
+    # -- votes
+
+    def _open_step(self, group: GroupVotes, ballot: bytes, is_near: bool = True) -> None:
+        group.asked, group.near = ballot, ballot if is_near else group.near
+        if ballot > group.settled:
+            self._open.add(group.name)
+        self._promise(group, ballot)
+
+    def _guard(self, group: GroupVotes, rkeys: Iterable[bytes]) -> None:
+        """HOT"""
+        if not group.is_synced:
+            group.is_synced = True
+            self._shared.synced_log.note()
+        guarded = group.guarded = group.guarded or set()
+        for rkey in rkeys if group.asked > group.settled else ():
+            if rkey not in guarded:
+                guarded.add(rkey)
+                self._shared.guarded.add(rkey)
+
+    def accept(self, group: GroupVotes, ballot: bytes, epoch: int, changes: bytes) -> None:
+        if group.is_synced:
+            self._shared.synced_log.note()
+        if not changes:
+            self._settle(group, ballot)
+        elif ballot > group.accepted:
+            if not group.changes:
+                group.epoch, group.since_ms = epoch, self._now.now_ms
+            group.accepted, group.changes = ballot, changes
+            self.pending[group.lane] = group
+            if has_several_rows(changes):
+                self._pending_groups[group.lane] = changes
+            if self.phantoms.watches:
+                self.phantoms.note(rkeys_in(changes))
+        assert group.settled <= group.accepted <= group.promised, "it accepts only what it has promised"
+        assert bool(group.changes) is (group.accepted > group.settled), "changes are pending until they are settled"
+        self._log(group)
+
+    def _group(self, name: bytes, slot: int, scope: int) -> GroupVotes:
+        if self._joint_votes:
+            self._separate(name)
+        group = self.groups.get(name + LOCAL_LANE if scope == LOCAL else name) or self._add(name, slot, scope)
+        if scope != group.scope:
+            group.scope, group.is_known, group.is_row_old = scope, False, bool(group.row)
+        return group
+
+    def _add(self, name: bytes, slot: int, scope: int) -> GroupVotes:
+        group = GroupVotes(name, lane_of(name, scope), slot, scope, self._floor, self._now.now_ms)
+        self.groups[group.lane] = group
+        if not self.to_check:
+            self.got_groups.notify()
+        self.to_check.append(group)
+        return group
+
+    def _promise(self, group: GroupVotes, ballot: bytes) -> None:
+        group.used_ms = self._now.now_ms
+        if ballot > group.promised:
+            group.promised = ballot
+        if ballot > self._greatest:
+            self._greatest = ballot
+        if ballot > self._ceiling.accepted:
+            self._raise_ceiling(ballot)
+
+    def _raise_ceiling(self, ballot: bytes) -> None:
+        if not self._store.failed:
+            self._ceiling.accepted = ballot_of(stamp_of(ballot) + CEILING_LEAD, self._dots.prefix)
+            self._log(self._ceiling)
+
+    # -- votes without a prepare of their own (fast_path.py, transactions/voter.py)
+
+    def is_calm(self, name: bytes, ballot: bytes, settled: bytes | None = None) -> bool:
+        """Whether it could promise the ballot, and would have nothing to tell: no open step, and none that has ended since the
+        ballot `settled`. HOT"""
+        if name in self.reservations.open_groups or name + LOCAL_LANE in self.groups:
+            return False
+        if (group := self.votes_on(name)) is None:
+            return ballot > self._floor
+        return ballot > group.promised and (settled is None or group.accepted <= settled)
+
+    def promise_with_grant(self, name: bytes, slot: int, ballot: bytes, rkey: bytes, is_synced: bool) -> bool:
+        """It counts only `after_log`. `rkey`: of the key that the steps will use. HOT"""
+        if self._store.failed or self._store.waits_for_sync or not self.is_calm(name, ballot):
+            return False
+        self.log_open(self.promise(name, slot, ballot, [rkey], is_synced))
+        return True
+
+    def log_open(self, group: GroupVotes) -> None:
+        if not group.is_row_open:
+            self._log(group)
+
+    def can_promise(self, name: bytes, ballot: bytes) -> bool:
+        """No step may be open in the group. HOT"""
+        if (local := self.groups.get(name + LOCAL_LANE)) is not None and ballot <= local.near:
+            return False
+        if (vote := self.joint.settled.get(name)) is not None:
+            return ballot > vote.proposal.ballot
+        return ballot > (group.promised if (group := self.groups.get(name)) else self._floor)
+
+    def has_promised(self, name: bytes, ballot: bytes) -> bool:
+        """Returns whether that is the ballot of the open step. HOT"""
+        if (vote := self.joint.open.get(name)) is not None:
+            return vote.proposal.ballot == ballot
+        group = self.groups.get(name)
+        return group is not None and group.settled < ballot == group.asked == group.promised
+
+    def promise(
+        self,
+        name: bytes,
+        slot: int,
+        ballot: bytes,
+        rkeys: list[bytes],
+        is_synced: bool,
+        scope: int = EVERYWHERE,
+        is_near: bool = True,
+    ) -> GroupVotes:
+        """In memory, for a group without an open step. HOT"""
+        self._open_step(group := self._group(name, slot, scope), ballot, is_near)
+        if len(self._topology.owners[slot]) > 3:  # The reason is in `StepAcceptor.vote`.
+            group.must_tell = True
+        if is_synced:
+            self._guard(group, rkeys)
+        group.used, group.may_change = (rkeys,), True
+        if self.phantoms.watches:
+            self.phantoms.note(rkeys)
+        return group
+
+    def withdraw(self, name: bytes, ballot: bytes) -> None:
+        """The holder has proposed nothing under a ballot that came with its grant, and never will."""
+        if (group := self.votes_on(name)) is not None and group.asked == ballot > group.accepted:
+            group.asked = group.near = group.settled
+            self._end_step(group)
+
+    def accept_row(
+        self, name: bytes, ballot: bytes, epoch: int, row: Row, is_synced: bool = False, receipt: Row | None = None
+    ) -> None:
+        """The caller has seen that no greater ballot is promised. HOT"""
+        slot, rkey, base, record = row
+        if (group := self.votes_on(name)) is None or group.asked != ballot:  # else its grant has done this
+            self._open_step(group := self._group(name, slot, EVERYWHERE), ballot)
+            if is_synced:
+                self._guard(group, (rkey,))
+        if receipt is None:
+            changes = encode_chunk((slot,), (rkey,), (base,), (record,))
+        else:
+            changes = encode_chunk((slot, slot), (rkey, receipt[1]), (base, receipt[2]), (record, receipt[3]))
+        self.accept(group, ballot, epoch, changes)
+
+    # -- the same votes on the groups of a transaction (joint_votes.py)
+
+    def promise_all(self, proposal: Proposal, groups: list[BulkGroup]) -> JointVote:
+        """No other step may be open in these groups. HOT"""
+        if (vote := self.joint.by_ballot.get(ballot := proposal.ballot)) is not None:
+            return vote
+        if not self._joint_votes:
+            self.got_groups.notify()
+        vote = self.joint.begin(proposal, groups)
+        self._open.update(vote.groups)
+        # R21: a lone voter checks the reads before the holder accepts, so readers wait from now on.
+        self._pending_groups.update({each.name: each.intent or b"" for each in groups})
+        self.note_ballot(ballot)
+        if ballot > self._ceiling.accepted:
+            self._raise_ceiling(ballot)
+        if self.phantoms.watches:
+            self.phantoms.note(vote.rkeys())
+        return vote
+
+    def accept_all(self, proposal: Proposal, groups: list[BulkGroup]) -> None:
+        """The vote is taken apart if it has more than three owners, which have to acknowledge the end of each group's step.
+        So it is beside release 0.6.0, which cannot read a joint row, and has one ballot for several frames (T6). HOT"""
+        if (vote := self.promise_all(proposal, groups)).is_accepted:
+            return
+        vote.accepted_ms = self._now.now_ms
+        if vote.must_tell or not self._topology.allows(Format.PARTS_BY_HOLDER):
+            self.take_apart(vote)
+            return
+        self.joint.log(vote)
+        if self.phantoms.watches:
+            self.phantoms.note(vote.rkeys())
+
+    def settle_all(self, vote: JointVote, may_lack: bool) -> None:
+        """`may_lack` says that this node may not have stored the changes yet (R21). HOT"""
+        pending, ballot = self._pending_groups, vote.proposal.ballot
+        self.joint.close(vote)
+        self._open.difference_update(vote.groups)
+        end_pending = self._shared.pending_rows.settle if may_lack else pending.pop
+        for name in filter(pending.__contains__, vote.groups):
+            end_pending(name)
+        for name in filter(self.groups.__contains__, vote.groups):
+            self._open_step(
+                group := self._group(name, vote.groups[name].slot, vote.proposal.scope), ballot, vote.is_near
+            )
+            self._settle(group, ballot)
+        self.joint.keep_settled(vote, filterfalse(self.groups.__contains__, vote.groups))
+
+    def forget_all(self, vote: JointVote) -> None:
+        """A group that is in use keeps its ballot. HOT"""
+        for name in sorted((vote.groups.keys() & self.looking) | (vote.groups.keys() & self.reservations.names)):
+            self._copy_settled(name)
+        self._floor = max(self._floor, vote.proposal.ballot)
+        self.joint.drop(vote)
+
+    def take_apart(self, vote: JointVote) -> None:
+        """Gives each group of an open vote its own copy."""
+        proposal, ballot = vote.proposal, vote.proposal.ballot
+        self.joint.close(vote)
+        for name, each in vote.groups.items():
+            group = self.promise(name, each.slot, ballot, each.rkeys, proposal.is_synced, proposal.scope, vote.is_near)
+            group.promised, group.used_ms = ballot, vote.used_ms  # The floor may have risen meanwhile.
+            group.must_tell |= vote.must_tell
+            if vote.is_accepted:
+                self.accept(group, ballot, proposal.epoch, each.intent or b"")
+                group.since_ms = min(group.since_ms, vote.accepted_ms)
+        self.joint.drop(vote)
+
+    def _separate(self, name: bytes) -> None:
+        """Afterwards, `groups` has all that this node knows of the group."""
+        self._copy_settled(name)
+        if (vote := self.joint.open.get(name)) is not None:
+            self.take_apart(vote)
+
+    def _copy_settled(self, name: bytes) -> None:
+        if (vote := self.joint.settled.pop(name, None)) is not None:
+            group, ballot = self._add(name, vote.groups[name].slot, vote.proposal.scope), vote.proposal.ballot
+            group.promised = group.asked = group.accepted = group.settled = ballot
+            group.near, group.settled_ms = ballot if vote.is_near else NO_BALLOT, vote.used_ms
+
+    # -- the end of a step
+
+    def settle(self, name: bytes, slot: int, scope: int, ballot: bytes) -> GroupVotes:
+        """A majority has the changes of this ballot as ordinary records, so all changes up to it can be dropped."""
+        group = self._group(name, slot, scope)
+        self._settle(group, ballot)
+        return group
+
+    def _settle(self, group: GroupVotes, ballot: bytes) -> None:
+        """HOT"""
+        if ballot <= group.settled:
+            return
+        group.settled, group.is_known = ballot, False
+        group.settled_ms = group.used_ms = self._now.now_ms
+        if ballot > group.promised:
+            self._promise(group, ballot)
+        if ballot >= group.asked:
+            self._end_step(group)
+            group.may_change &= group.is_row_open
+        if ballot >= group.accepted:
+            group.accepted, group.changes, group.is_row_old = ballot, b"", bool(group.row)
+            self.pending.pop(group.lane, None)
+            if group.lane in self._pending_groups:
+                self._shared.pending_rows.settle(group.lane)
+
+    def _end_step(self, group: GroupVotes) -> None:
+        """No step is open in this lane any more. HOT"""
+        other = self.groups.get(group.name if group.scope == LOCAL else group.name + LOCAL_LANE)
+        if other is None or not other.is_open:
+            self._open.discard(group.name)
+        group.used = ()
+        if group.guarded:
+            self._shared.guarded.remove(group.guarded)
+            group.guarded = None
+
+    def shrink(self, group: GroupVotes) -> None:
+        """Settled changes leave the row."""
+        if group.is_row_old:
+            self._log(group)
+
+    def forget(self, group: GroupVotes) -> None:
+        for each in (self.groups, self.logged_ms, self.pending, self._pending_groups):
+            each.pop(group.lane, None)
+        self._end_step(group)
+        self._floor = max(self._floor, group.promised)
+        if group.row:
+            self._journal.store_vote(self._slot, group.rkey, group.row, b"")
+
+    # -- rows
+
+    def _log(self, group: GroupVotes) -> None:
+        if not self._store.failed:
+            lane, epoch, is_open = group.lane, self._topology.epoch, group.asked > group.settled
+            row = encode_row(
+                StoredStep(group.slot, group.scope, group.epoch, epoch, group.accepted, group.changes, is_open)
+            )
+            rkey = group.rkey = group.rkey or row_key_of(lane)
+            self._journal.store_vote(self._slot, rkey, group.row, row)
+            group.row, group.is_row_old = row[records.CHECKSUM], False
+            group.is_row_open = group.may_change = is_open
+            if not lane or (group.is_synced and is_open):
+                self._shared.synced_log.note()
+            self.logged_ms.pop(lane, None)
+            if group.changes:
+                self.logged_ms[lane] = self._now.now_ms
+
+    def log_lost_rows(self) -> None:
+        """S4: logs the votes again whose rows a damaged block may have had."""
+        for group in (self._ceiling, *self.groups.values()):
+            if (group.row or group is self._ceiling) and self._is_row_lost(group.lane):
+                self._log(group)
+        for vote in self.joint.all:
+            if vote.row and self._is_row_lost(JOINT + vote.proposal.ballot):
+                self.joint.log(vote)
+
+    def _is_row_lost(self, lane: bytes) -> bool:
+        return self._store.losses.covers(self._slot, row_key_of(lane))
+
+    def _end_loading(self) -> None:
+        if not self._ceiling.row and self._is_row_lost(b""):  # ballots follow the clocks of their holders
+            latest = self._clock.last + stamp_at(self._config.max_clock_offset_ms) + CEILING_LEAD
+            self._ceiling.accepted = ballot_of(latest, self._dots.prefix)
+        self._floor = self._ceiling.accepted
+        self.note_ballot(self._floor)
+        for group in self.groups.values():
+            group.promised = self._floor
+            if group.is_row_open:  # the ballot may have been any below the ceiling
+                group.asked = group.near = max(group.asked, self._floor)
+                group.used = None
+            if marked := [*marked_in(group.changes)]:
+                self._guard(group, marked)
+        self._open.update(group.name for group in self.groups.values() if group.is_open)
+        self.reservations.open_groups = self._open
+        self._shared.pending_rows.end_loading()
+        early, self._early = self._early or [], None
+        for then in early:
+            then()
+
+    def _restore_row(self, lane: bytes, stored: StoredStep, checksum: bytes) -> None:
+        name = lane.removesuffix(LOCAL_LANE) if stored.scope == LOCAL else lane
+        self.voted_epoch = max(self.voted_epoch, stored.logged_epoch)
+        group = self._group(name, stored.slot, stored.scope) if name else self._ceiling
+        group.accepted, group.changes, group.epoch = stored.ballot, stored.changes, stored.epoch
+        group.asked, group.row, group.is_row_open = stored.ballot, checksum, stored.is_open
+        group.must_tell, group.may_change, group.rkey = True, stored.is_open, row_key_of(lane)
+        if not stored.changes:
+            group.settled = stored.ballot
+            return
+        self.pending[lane], self.logged_ms[lane] = group, -inf
+        self._pending_groups[lane] = stored.changes
+        if node_in(stored.ballot) == self._peers.me:
+            self._dots.renew(self._rng.randbytes(4))  # V2: after a clean stop, it would issue these dots again
