@@ -1,32 +1,30 @@
 """R12: a transaction on one group sees a snapshot, although its keys are set without a pause."""
 
-from itertools import count
-from random import Random
+from itertools import chain, repeat
 
 import pytest
 from tests.core.replacing import FAST
 from tests.core.transcript import Scene
 
-from ringwise.core.consensus import read_set
+from ringwise.core.slices import PACED_AT_ONCE
 from ringwise.core.transactions.locking import Locking
 
 LINES = ["MGET {k}x {k}y", "MULTI; INCR {k}n; MGET {k}x {k}y; EXEC"]
 
 
-def amid_sets(line, seed=0):
-    """Between the messages of b, a client of a sets x and then y to ever greater numbers, and b hears of neither."""
-    scene, rng, replies, waiting = Scene(3, FAST), Random(seed), [], []
-    sets = (f"SET {{k}}{key} {number}" for number in count(1) for key in "xy")
+def amid_sets(line, turning_point):
+    """Between the messages of b, a client of a sets y again and again. At one point it sets x, and from then on y is 1, too."""
+    scene, replies, waiting = Scene(3, FAST), [], []
+    sets = chain(["SET {k}y 0"] * turning_point, ["SET {k}x 1"], repeat("SET {k}y 1"))
     scene.command("a>", "MSET {k}x 0 {k}y 0")
     scene.command("drop", "a>b", "Write")
     scene._client("b", line, replies.append)
-    for hop in range(500):
+    for _ in range(500):
         scene.command("hold", "b")
-        for _ in range(hop % 2 * rng.randint(1, 2)):
-            if not waiting:
-                waiting.append(next(sets))
-                scene._client("a", waiting[0], lambda _: waiting.clear())
-                scene.run()
+        if not waiting:
+            waiting.append(next(sets))
+            scene._client("a", waiting[0], lambda _: waiting.clear())
+            scene.run()
         scene.command("tick", 10)
         scene.do_deliver()
         scene.hop()
@@ -37,18 +35,20 @@ def amid_sets(line, seed=0):
     return replies[0]
 
 
-@pytest.mark.parametrize("has_many_keys", [False, True])
 @pytest.mark.parametrize("line", LINES)
-def test_the_sets_wait_until_the_owners_have_compared_all_keys(line, has_many_keys, monkeypatch):
-    if has_many_keys:
-        monkeypatch.setattr(read_set, "PACED_AT_ONCE", 1)
-    for seed in range(12):
-        reply = amid_sets(line, seed)
-        x, y = map(int, reply[1] if "MULTI" in line else reply)
-        assert 0 < y <= x <= y + 1
+def test_the_sets_wait_until_the_owners_have_compared_all_keys(line):
+    replies = [amid_sets(line, turning_point) for turning_point in range(45)]
+    seen = {"".join(each[1] if "MULTI" in line else each) for each in replies}
+    assert {"00", "11"} <= seen <= {"00", "10", "11"}
 
 
 @pytest.mark.parametrize("line", LINES)
 def test_it_is_refused_rather_than_torn_if_the_sets_do_not_wait(line, monkeypatch):
     monkeypatch.setattr(Locking, "_may_wait_for", lambda *_: False)
-    assert str(amid_sets(line)).startswith("-TRYAGAIN")
+    assert str(amid_sets(line, 0)).startswith("-TRYAGAIN")
+
+
+def test_a_transaction_on_very_many_keys_sees_a_snapshot_too():
+    line = "MGET {k}x {k}y " + " ".join(f"{{k}}{number}" for number in range(PACED_AT_ONCE))
+    seen = {"".join(amid_sets(f"MULTI; INCR {{k}}n; {line}; EXEC", point)[1][:2]) for point in range(10)}
+    assert "11" in seen and "01" not in seen
