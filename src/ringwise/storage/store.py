@@ -75,7 +75,7 @@ REMAINS_SHARE = 0.75  # of the cache, at most, for dead records that are being c
 SUMMARY_BYTES = 12 * MEBIBYTE  # those of one large bucket; more come out of the cache
 LARGE_RECORD_BYTES = 64 * 1024
 ENTRY_BYTES = 200  # what CPython spends on an entry of the memtable, beside the bytes of the chunk
-BACKGROUND_BYTES = 16 * 1024  # of the log: then the summaries should take up these writes
+BACKGROUND_BYTES = 128 * 1024  # of the log: then the summaries should take up these writes
 
 _NO_ROWS = encode_chunk([], [], [], [])
 
@@ -365,6 +365,11 @@ class Store(Records, StoreLog):
         if self._log.position >= self._background_position or self._flush_due or self._unpurged:
             return not (self.failed or self.flush_fails)
         return False
+
+    @property
+    def has_background_work(self) -> bool:
+        """Says whether `background` is known to have something to do."""
+        return bool(self._log.position >= self._background_position or self._flush_due or self._unpurged)
 
     def background(self, budget_ms: float) -> bool:
         """Run a slice of the background work. Returns whether there is more to do at once."""
