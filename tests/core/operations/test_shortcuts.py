@@ -73,6 +73,8 @@ def history(seed, source):
         except Failure as failure:
             result = type(failure)
         states[at] = draft.record
+        assert draft.exists() is (draft.visible() is not None)
+        assert records.unpack(draft.record) == records.decode(bytes(bytearray(records.encoded(draft.record))))
         scores = versions.scores(draft.record, wall_ms + 5)
         told.append((result, records.encoded(draft.record), scores and dict(scores)))
     return told

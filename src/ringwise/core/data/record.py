@@ -53,7 +53,10 @@ WITH_MISSING = b"\x96"  # the first byte of an array of six in msgpack: a rows r
 # Workers encode and decode large states in pieces of so many versions, each in a fraction of a millisecond: Python's threads
 # switch only between two calls, so one long call would stop the event loop.
 PIECE = 500
-REMEMBERED_BYTES_MAX = 16 * 1024  # of the rows record whose state is kept
+REMEMBERED_MAX, REMEMBERED_BYTES_MAX = (
+    32,
+    16 * 1024,
+)  # The states of so many rows records are kept, up to this size each.
 ROW_TYPES = "\0s", "\0h", "\0z", "\0l", "\0x"  # the content types of members and fields begin with these
 
 PLAIN = 1
@@ -387,7 +390,8 @@ def encode(state: Record, rows_checksum: bytes = b"") -> bytes:
     siblings = state.siblings
     for each in siblings:
         if each.content_type.startswith(ROW_TYPES):
-            return encode_rows(rows_checksum or _rows_checksum(state, siblings), state)
+            _remember(record := encode_rows(rows_checksum or _rows_checksum(state, siblings), state), state)
+            return record
     if not siblings and state == NOTHING:
         return b""
     may_be_plain = len(siblings) == 1 and not (siblings[0].content_type or siblings[0].tombstone)
@@ -434,6 +438,17 @@ def unpack_excerpt(record: bytes) -> Excerpt:
 
 # An update decodes the same record several times in a row, and its reply does so with the new one.
 _last: tuple[bytes, Record] = (b"", NOTHING)
+# A transaction goes back and forth between its collections. An entry keeps its record alive, so no other one has that id.
+_collections: dict[int, tuple[bytes, Record]] = {}
+
+
+def _remember(record: bytes, state: Record) -> None:
+    """HOT"""
+    global _last
+    if len(record) <= REMEMBERED_BYTES_MAX:
+        if len(_collections) >= REMEMBERED_MAX:
+            _collections.clear()
+        _collections[id(record)] = _last = record, state
 
 
 def unpack(record: bytes) -> Record:
@@ -455,9 +470,9 @@ def unpack(record: bytes) -> Record:
     if isinstance(record, Indexed):
         return record.state()
     if form == ROWS:
-        state = _decoder.decode(record[ROWS_BODY_AT:])
-        if len(record) <= REMEMBERED_BYTES_MAX:
-            _last = record, state
+        if (known := _collections.get(id(record))) is not None:
+            return known[1]
+        _remember(record, state := _decoder.decode(record[ROWS_BODY_AT:]))
         return state
     if form == DELTA:  # as a state that has seen nothing else
         delta = unpack_delta(record)

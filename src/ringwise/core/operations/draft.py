@@ -97,7 +97,7 @@ class Draft(Struct, eq=False):
     def exists(self) -> bool:
         if (record := self.whole()) and record[FORM_AT] == PLAIN:
             return True
-        return versions.visible_version(records.head_of(record), self.wall_ms) is not None
+        return versions.shows_anything(records.head_of(record), self.wall_ms)
 
     def string(self) -> Sibling | None:
         """The same, but raises WrongType for a collection."""

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from math import inf
 
-from ringwise.core.data.merging.versions import has_no_expiry
-from ringwise.core.data.record import LONG_BYTES
 from ringwise.core.data.strings.large_string import to_keep_value, with_head
 from ringwise.core.data.types.counter import has_expired
 from ringwise.core.operations.draft import GT, LT, NX, XX, Draft
@@ -17,11 +15,6 @@ PLAIN = 16  # a condition of GETEX: the value must be plain
 def expire(draft: Draft, expiry_ms: int, conditions: int = 0) -> tuple[bool, bytes | None]:
     """0: never. An expiry in the past deletes the key. Returns whether it was set, and for PLAIN the value."""
     record = draft.whole()
-    if (
-        0 < len(record) < LONG_BYTES and has_no_expiry(record) and not conditions and expiry_ms > draft.now_ms
-    ):  # the usual case
-        draft.expire(expiry_ms)
-        return True, None
     if (large := to_keep_value(record)) is None:
         return _expire(draft, expiry_ms, conditions)
     head, pages = large
@@ -34,6 +27,10 @@ def expire(draft: Draft, expiry_ms: int, conditions: int = 0) -> tuple[bool, byt
 
 
 def _expire(draft: Draft, expiry_ms: int, conditions: int) -> tuple[bool, bytes | None]:
+    if not conditions and expiry_ms > draft.now_ms:  # It needs neither the value nor its old expiry.
+        if exists := draft.exists():
+            draft.expire(expiry_ms)
+        return exists, None
     value = draft.string() if conditions & PLAIN else draft.visible()
     if value is None:
         return False, None

@@ -287,6 +287,12 @@ def shows_anything(record: bytes, wall_ms: int) -> bool:
     """Whether the key exists. Of several types, it need not find the newest one, which may take all their pages."""
     if type(record) is IndexedCollection and record.bodies and _visible_collection(record, wall_ms) is not None:
         return True
+    if record and record[FORM_AT] == records.ROWS and as_indexed(record) is None:
+        for each in records.unpack(record).siblings:
+            if each.content_type in maps.ROLES:
+                if versions_for(each.content_type, record, wall_ms, ()) is not None:
+                    return True
+                break
     return visible_version(record, wall_ms) is not None
 
 
@@ -364,19 +370,23 @@ def versions_for(content_type: str, record: bytes, wall_ms: int, starts: tuple[b
         return None
     siblings = records.unpack(record).siblings
     some = [each for each in siblings if each.content_type != content_type or each.value.startswith(starts)]
+    own, is_simple, may_have_ended = maps.ROLES[content_type], True, False
     for each in some:
-        if each.content_type != content_type:
-            break
-    else:
+        if (role := each.content_type) != content_type:
+            if role not in own or role == maps.FIELD_EXPIRY:
+                return None
+            is_simple = False
+            if role == sets.MARK or 0 < each.expiry_ms <= wall_ms:
+                may_have_ended = True
+    if is_simple:
         return some
-    members = [each for each in siblings if each.content_type == content_type]
-    ended = max(sets.expired_stamp(some, wall_ms), sets.deleted_below(some))
-    roles = {each.content_type for each in some}
-    if not members or not roles <= maps.ROLES[content_type] or maps.FIELD_EXPIRY in roles:
+    ended = may_have_ended and max(sets.expired_stamp(some, wall_ms), sets.deleted_below(some))
+    if ended and any(each.stamp < ended and each.content_type == content_type for each in siblings):
         return None
-    if ended and ended > min([each.stamp for each in members]):
-        return None
-    return some if members[0] in some else [*some, members[0]]  # which shows that the collection exists
+    for each in siblings:
+        if each.content_type == content_type:  # It shows that the collection exists.
+            return some if each.value.startswith(starts) else [*some, each]
+    return None
 
 
 def members_in(record: bytes, wall_ms: int) -> sets.Members:

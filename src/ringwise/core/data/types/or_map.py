@@ -409,7 +409,7 @@ class Fields(Members):
     def exists(self) -> bool:
         """Whether the collection has any field. It reads no page."""
         if (rows := self._rows) is None:
-            return any(True for _ in self)
+            return any(map(self._is_simple, self.by_name.values())) or any(True for _ in self)
         if 0 < rows.totals.last_expiry_ms <= self._wall_ms:
             return not rows.has_only_expiring_fields
         return len(rows.rows) > len(rows.removed)
