@@ -12,7 +12,7 @@ Only peers, disks and clients cause these errors. Mistakes in the program are as
 from collections.abc import Iterable
 
 UPGRADE = "upgrade the older one as docs/operate/upgrade.md says; its data are well, so do not replace it"
-NOT_DECIDED = "an earlier transaction on these keys waits for the owners of its decision, nothing was done; try again"
+AWAITS_DECISION = "waits for the owners of its decision"  # Readers on other nodes look for these words (R21).
 WHOLE_OR_NOT = "it takes effect as a whole or not at all"
 RECOVER = "start the members that are down; if they are lost for good: ringwise recover"
 

@@ -5,6 +5,7 @@ from itertools import chain, repeat
 import pytest
 from tests.core.replacing import FAST
 from tests.core.transcript import Scene
+from tests.server.racing import script
 
 from ringwise.core.slices import PACED_AT_ONCE
 from ringwise.core.transactions.locking import Locking
@@ -12,7 +13,7 @@ from ringwise.core.transactions.locking import Locking
 LINES = ["MGET {k}x {k}y", "MULTI; INCR {k}n; MGET {k}x {k}y; EXEC"]
 
 
-def amid_sets(line, turning_point):
+def amid_sets(line, turning_point, before_each_hop=None):
     """Between the messages of b, a client of a sets y again and again. At one point it sets x, and from then on y is 1, too."""
     scene, replies, waiting = Scene(3, FAST), [], []
     sets = chain(["SET {k}y 0"] * turning_point, ["SET {k}x 1"], repeat("SET {k}y 1"))
@@ -26,6 +27,8 @@ def amid_sets(line, turning_point):
             scene._client("a", waiting[0], lambda _: waiting.clear())
             scene.run()
         scene.command("tick", 10)
+        if before_each_hop:
+            before_each_hop(scene)
         scene.do_deliver()
         scene.hop()
         if replies:
@@ -52,3 +55,26 @@ def test_a_transaction_on_very_many_keys_sees_a_snapshot_too():
     line = "MGET {k}x {k}y " + " ".join(f"{{k}}{number}" for number in range(PACED_AT_ONCE))
     seen = {"".join(amid_sets(f"MULTI; INCR {{k}}n; {line}; EXEC", point)[1][:2]) for point in range(10)}
     assert "11" in seen and "01" not in seen
+
+
+def test_a_script_that_never_finds_all_its_keys_gives_the_lock_back():
+    def evict(scene):
+        scene.node("b").bucket.evicts = True
+
+    source = "redis.call('GET', KEYS[1]) return redis.call('INCR', '{k}' .. table.concat(redis.call('TIME')))"
+    assert amid_sets(script(source, "{k}y"), 0, evict).startswith("-TRYAGAIN the keys of the transaction")
+
+
+def test_the_sets_do_not_wait_while_a_backup_pauses_the_transaction():
+    locks = []
+
+    def back_up(scene):
+        pause = scene.node("b").updates._keys.pause
+        locks.append(len(scene.node("a").lock_manager.entries))
+        if len(locks) == 1:
+            pause.begin(lambda: None)
+        elif len(locks) == 80:
+            pause.end()
+
+    assert amid_sets(LINES[1], 0, back_up) == [1, ["1", "1"]]
+    assert any(locks[:60]) and locks[60:80] == [0] * 20

@@ -28,7 +28,7 @@ from ringwise.core.consistency import LOCAL, LOCAL_STRONG, STRONG
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.merging.lifetime import lifetime
 from ringwise.core.data.record import CHECKSUM_BYTES
-from ringwise.core.errors import NOT_DECIDED, Busy, Failure, UnknownOutcome, as_unknown
+from ringwise.core.errors import AWAITS_DECISION, Busy, Failure, UnknownOutcome, as_unknown
 from ringwise.core.fibers import Future, Work, current, wait
 from ringwise.core.leases.granter import IN_GROUP
 from ringwise.core.operations.large_copy import Unstaged
@@ -40,12 +40,15 @@ from ringwise.core.store.shared_state import SharedState
 
 ROUNDS_SHARE = 0.75  # of a request timeout. Afterwards, no further keys are read
 CHANGES_BEFORE_LOCK = 3  # When its keys have changed so often under a run, plain SETs have to wait (R20).
-CHANGES_MAX = 8  # It gives up after so many, but not before the lock has had a request timeout to reach all owners.
-KEEPS_CHANGING = "plain SETs have kept changing the keys of the transaction, nothing was done; try again"
+LOCKED_ROUNDS_MAX = (
+    8  # It gives up after so many, but not before the lock has had a request timeout to reach all owners.
+)
+KEEPS_CHANGING = "the keys of the transaction have kept changing, nothing was done; try again"
 NOT_FINISHED = "an earlier transaction on these keys could not be finished, nothing else was done; try again"
 LONG_RUNS_MAX = 10  # no deadline ends a long step, and plain SETs could make it begin again for ever
 TOO_OFTEN = f"the transaction has had to begin again {LONG_RUNS_MAX} times, nothing was done; try again"
 TOO_SLOW = "the transaction has not found all its keys while they were reserved, nothing was done; try again"
+NOT_DECIDED = f"an earlier transaction on these keys {AWAITS_DECISION}, nothing was done; try again"
 NO_CHANGES = encode_chunk([], [], [], [])  # in the place of pending ones that are dropped
 _name_of_step = attrgetter("step.name")
 
@@ -167,12 +170,15 @@ class Proposer:
         """Keys that are set again and again would never pass a comparison together, unless the SETs wait."""
         hold, now = self._hold, self._shared.now
         self._changes += 1
-        if self._changes > CHANGES_MAX and now.now_ms > self._gives_up_ms:
-            raise Busy(KEEPS_CHANGING)
-        is_due = self._changes >= CHANGES_BEFORE_LOCK or self._keys.share_used(hold) > ROUNDS_SHARE / 2
-        if is_due and self._unlock is None:
-            self._unlock = self._keys.delay_sets(hold.slot, hold.rkey)
+        is_time_short = self._long_runs > 1 or self._keys.share_used(hold) > ROUNDS_SHARE / 2
+        if self._unlock is None and (self._changes >= CHANGES_BEFORE_LOCK or is_time_short):
+            self._unlock, self._rounds, self._long_runs = self._keys.delay_sets(hold.slot, hold.rkey), 0, 0
             self._gives_up_ms = now.now_ms + self._shared.config.request_timeout_ms * now.slowness
+
+    def _let_sets_pass(self) -> None:
+        if self._unlock is not None:
+            self._unlock()
+            self._unlock, self._gives_up_ms = None, inf
 
     def _needs_promise(self, survey: Survey) -> bool:
         """An update of the key that has the name of the group is only fenced (R11), unless it decides, or a step is open."""
@@ -190,6 +196,8 @@ class Proposer:
     def _begin_round(self, is_counted: bool) -> bool:
         """False if the steps that still look for their keys were refused, and the others have to run again."""
         hold, self._rounds = self._hold, self._rounds + is_counted
+        if self._rounds > LOCKED_ROUNDS_MAX and self._shared.now.now_ms > self._gives_up_ms:
+            raise Busy(KEEPS_CHANGING)
         if not (is_counted and self._rounds > 2 and self._keys.share_used(hold) > ROUNDS_SHARE):
             return True
         late = self.reads.unsure_steps or hold.running
@@ -297,6 +305,7 @@ class Proposer:
         elif not survey.writes or (pause.is_on and any(each.step.name == DECIDE for each in hold.running)):
             return True  # a backup waits for the parts that wait for a decision
         elif pause.is_on:
+            self._let_sets_pass()
             wait(partial(pause.after_end, self, hold.slot))
             reads.note_expiries()
         else:
@@ -352,9 +361,7 @@ class Proposer:
             if rkey in proposed:  # V2: another holder may still store these dots
                 self._shared.dots.retire(proposed.pop(rkey)[1])
         self.reads.let_go()
-        if self._unlock is not None:
-            self._unlock()
-            self._unlock = None
+        self._let_sets_pass()
         if self._agreement is not None:
             self._agreement.end(is_stored=self._hold.state is WRITING and self._hold.failure is None)
         self._keys.pause.leave(self)
