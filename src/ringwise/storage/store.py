@@ -379,7 +379,7 @@ class Store(Records, StoreLog):
 
     def _has_job(self) -> bool:
         """Whether one is under way that goes on in small steps."""
-        is_settling = self._summaries.unsettled > 8 * SETTLE_RUN or not self._catch_up.is_done
+        is_settling = self._summaries.is_behind or not self._catch_up.is_done
         is_reading = self._scrub.is_running or self._page_scrub.is_running or self.memory.is_busy
         is_writing = self._flush or self._purge or self._checkpoints.waiting or self._reclaimer.is_running
         return bool(is_settling or is_reading or is_writing or self.losses.is_preparing or self._cache.is_shrinking)

@@ -213,12 +213,20 @@ class Summaries:
         """The number of these rows."""
         return len(self._unsettled)
 
+    @property
+    def is_behind(self) -> bool:
+        """Says whether some calls of `keep_up` a second are too few. While writes come, rows are meant to wait."""
+        return len(self._unsettled) > (8 if self._is_idle(self._clock_ms()) else 32) * SETTLE_RUN
+
+    def _is_idle(self, now_ms: float) -> bool:
+        return not self.written_rkeys and now_ms - self._written_ms > IDLE_MS
+
     def keep_up(self) -> bool:
         """Folds the changes since the last call, and settles rows at the limited rate. False if next to no time has passed."""
         now_ms = self._clock_ms()
         passed_s = (now_ms - self._settled_ms) / 1000
         allowed = int(passed_s * SETTLED_PER_S)
-        is_idle = not self.written_rkeys and now_ms - self._written_ms > IDLE_MS
+        is_idle = self._is_idle(now_ms)
         if allowed and (is_idle or passed_s >= GATHER_S or len(self.written_rkeys) >= SETTLE_RUN):
             self._settled_ms, due = now_ms, ceil(len(self._unsettled) * passed_s / WAIT_S)
             self.settle(SETTLE_RUN if is_idle else min(allowed, due, SETTLE_RUN))

@@ -376,7 +376,7 @@ def versions_for(content_type: str, record: bytes, wall_ms: int, starts: tuple[b
             if role not in own or role == maps.FIELD_EXPIRY:
                 return None
             is_simple = False
-            if role == sets.MARK or 0 < each.expiry_ms <= wall_ms:
+            if (role == sets.MARK and each.value) or 0 < each.expiry_ms <= wall_ms:
                 may_have_ended = True
     if is_simple:
         return some
