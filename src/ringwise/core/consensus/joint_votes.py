@@ -69,7 +69,8 @@ class JointVotes(NodeProtocol):
     def begin(self, proposal: Proposal, groups: Iterable[BulkGroup]) -> JointVote:
         """HOT"""
         named, topology = {each.name: each for each in groups}, self._topology
-        must_tell = max([len(topology.owners[each.slot]) for each in named.values()]) > 3
+        slots = {topology.owner_set[each.slot]: each.slot for each in named.values()}
+        must_tell = max([len(topology.owners[slot]) for slot in slots.values()]) > 3
         vote = JointVote(proposal, named, self._now.now_ms, proposal.peer not in topology.distant, must_tell)
         self.all[vote], self.by_ballot[proposal.ballot] = None, vote
         self.open.update(dict.fromkeys(named, vote))

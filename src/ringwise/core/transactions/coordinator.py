@@ -161,7 +161,8 @@ class Attempt:
         repairs = lessons.locks.is_strict
         self.terms = Terms(bucket.prefix, self.level.name.encode(), lessons.voters, repairs, lessons.lead_ms, wall_ms)
         self.terms.tells_checksums = lessons.needs_checksums
-        self.holder_of = Holders(self._shared, bucket, self.level, lessons.holders, lessons.keys).of
+        self._holders = Holders(self._shared, bucket, self.level, lessons.holders, lessons.keys)
+        self.holder_of = self._holders.of
         return FetchedCopies(self._shared, bucket, wall_ms)
 
     def part_at(self, holder: NodeId) -> Part | None:
@@ -204,7 +205,9 @@ class Attempt:
         the run is only checked. HOT"""
         first = {holder: order for holder, order in orders.items() if order.items or holder in (written or ())}
         if written:
-            decider = self._me if self._me in written else next(iter(written))
+            has_choice = self.has_lock and len(written) > 1
+            awaited = [*filter(written.__contains__, self._awaited_holders() if has_choice else ())] or written
+            decider = self._me if self._me in awaited else next(iter(awaited))
             self._decision, orders[decider].decides = self._decision_beside(written[decider]), placement is None
         for holder, order in orders.items():
             order.decision, order.placement = b"" if written is None else self._decision, placement
@@ -224,6 +227,14 @@ class Attempt:
             if report.expiry_ms <= locked_ms:  # Another step may have found that gone, and none of the intents.
                 raise Expired
         return reports
+
+    def _awaited_holders(self) -> list[NodeId]:
+        """Returns the holders of the groups for whose lock others may wait (R20). The one that decides stores first."""
+        locks = self._lessons.locks
+        if locks.conflicts:
+            return [*self._holders.by_slot.values()]
+        slots = map(self._bucket.slot_of, filter(locks.groups.get, locks.groups))
+        return [*filter(None, map(self._holders.by_slot.get, slots))]
 
     def _ask_after_promise(self, orders: Orders, placement: Placement) -> Reports:
         holder, self._placement = self.holder_of(placement.key), placement
@@ -248,6 +259,8 @@ class Attempt:
             raise Flushed
         is_whole = self._reach_decision(changed) if changed or self._placement else True
         self._last_word = RELEASE
+        if changed and self.has_lock and changed.keys().isdisjoint(self._awaited_holders()):
+            self._transactions.locking.unlock(self.name)
         outcomes = self._ask_all({holder: Order([], [], COMMIT) for holder in changed}) if changed else {}
         self.end()
         if (failed := {holder for holder, each in outcomes.items() if isinstance(each, Failure)}) or not is_whole:

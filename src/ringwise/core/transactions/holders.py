@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable
-from itertools import islice
+from functools import cached_property
+from itertools import chain, islice
 
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.consistency import EACH, MAJORITY, Level
@@ -24,15 +25,15 @@ class Holders:
         self._topology, self._peers, self._bucket = shared.topology, shared.peers, bucket
         self._level, self._avoided, self._named = level, avoided, named
         self._has_events = bucket.has_events
-        self._by_slot: dict[int, NodeId] = {}
+        self.by_slot: dict[int, NodeId] = {}
         self._by_owners: dict[tuple[NodeId, ...], NodeId] = {}
         self._chosen = {shared.peers.me}
 
     def of(self, key: bytes) -> NodeId:
         """HOT"""
-        if (holder := self._by_slot.get(slot := self._bucket.slot_of(key))) is None:
+        if (holder := self.by_slot.get(slot := self._bucket.slot_of(key))) is None:
             owners = self._topology.serving[slot]
-            holder = self._by_slot[slot] = self._by_owners[owners] = self._by_owners.get(owners) or self._choose(slot)
+            holder = self.by_slot[slot] = self._by_owners[owners] = self._by_owners.get(owners) or self._choose(slot)
         return holder
 
     def _choose(self, slot: int) -> NodeId:
@@ -59,5 +60,8 @@ class Holders:
 
     def _shares(self) -> Counter[NodeId]:
         """Counts for each node the named keys that it owns, and that no holder owns so far."""
-        sets = (self._topology.serving[self._bucket.slot_of(key)] for key in islice(self._named, KEYS_SEEN_MAX))
-        return Counter(owner for owners in sets if self._chosen.isdisjoint(owners) for owner in owners)
+        return Counter(chain.from_iterable(filter(self._chosen.isdisjoint, self._named_owners)))
+
+    @cached_property
+    def _named_owners(self) -> list[tuple[NodeId, ...]]:
+        return [self._topology.serving[self._bucket.slot_of(key)] for key in islice(self._named, KEYS_SEEN_MAX)]

@@ -25,6 +25,7 @@ from ringwise.core.store.shared_state import NodeProtocol, SharedState
 from ringwise.core.transactions.lock_manager import LockManager
 
 RENEWAL_SHARE = 0.25  # A lock is renewed after this share of a request timeout.
+CHECK_SHARE = 0.125  # A lock that is held or stands in a queue is looked at after this share.
 GROUPS_MAX = 20_000  # A script whose keys change with each run forgets the earlier ones beyond this number.
 
 
@@ -88,6 +89,8 @@ class Locking(NodeProtocol):
             patience_ms = self._hedge_ms([owner]) * 2**wanted.slow_owners
             lease.owners.append(owner)
             lease.granted, lease.answer_ms = Future(), self._now.now_ms + patience_ms
+            if lease.has_queued:
+                self._deadlines.wake()
             self._ask(owner, decision, locks[owner])
             if not lease.granted.get() and patience_ms < self._timeout_ms:
                 wanted.slow_owners += 1
@@ -165,4 +168,6 @@ class Locking(NodeProtocol):
                 self._ask(owner, lease.decision, None)
         if lease.granted is not None and (now_ms >= lease.answer_ms or not self._may_wait_for(lease.owners[-1])):
             lease.granted.set(False)
-        return now_ms + self._config.hedge_ms
+        if lease.granted is not None and lease.answer_ms < inf:
+            return now_ms + self._config.hedge_ms
+        return now_ms + CHECK_SHARE * self._config.request_timeout_ms

@@ -16,6 +16,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from functools import partial
+from itertools import chain
 
 from msgspec import Struct, structs
 
@@ -81,10 +82,6 @@ class _Question(Voting):
         self._count(is_late or is_overdue or (is_slow and self._topology.epoch != self._epoch))
 
 
-def _is_among(voters: tuple[NodeId, ...], owners: Sequence[NodeId]) -> bool:
-    return len(voters) == 1 and voters[0] in owners
-
-
 class PartVoting:
     """Its methods wait, and raise a Failure if the transaction cannot commit. The caller has to `end` it."""
 
@@ -93,6 +90,7 @@ class PartVoting:
         self._attempt, self._terms, self.level, self._inquiries = attempt, terms, level, inquiries
         self._epoch, self._keys = tools.shared.topology.epoch, 0
         self._voters: dict[int, tuple[NodeId, ...]] = {}  # The key is the number of a set of owners.
+        self._lone_voters: dict[NodeId, None] = {}  # Each of these is the only voter of some set.
         self._slots: set[int] = set()
         self._owned: list[NodeId] = []  # A node is here once for each set of owners of the part that it is in.
         self.frames: list[Frame] = []  # These have promises.
@@ -111,12 +109,14 @@ class PartVoting:
             ):
                 voters = self._cheapest(voters[0], topology.serving[slot])
             self._voters[number] = voters
+            if len(voters) == 1:
+                self._lone_voters[voters[0]] = None
         return voters
 
     def _cheapest(self, usual: NodeId, owners: Sequence[NodeId]) -> tuple[NodeId, ...]:
         """Any other owner will do. One that gets a frame anyway costs least, and next the one that owns most of the part."""
-        if chosen := next((each for each in self._voters.values() if _is_among(each, owners)), None):
-            return chosen
+        if chosen := next(filter(owners.__contains__, self._lone_voters), None):
+            return (chosen,)
         better = (each for each in owners if self._owned.count(each) > self._owned.count(usual))
         return (next(filter(self._tools.updates.reserving.is_prompt, better), usual),)
 
@@ -127,7 +127,7 @@ class PartVoting:
         if topology.epoch != self._epoch:
             if any(topology.changed[slot] > self._epoch for slot in self._slots):
                 raise Busy(ABORTED)
-            self._epoch, self._voters = topology.epoch, {}
+            self._epoch, self._voters, self._lone_voters = topology.epoch, {}, {}
 
     # -- the phases
 
@@ -141,7 +141,7 @@ class PartVoting:
         slots = {owner_set[each.sent.slot]: each.sent.slot for each in groups}
         self._owned = [each for slot in slots.values() for each in self._shared.topology.serving[slot]]
         voters = {voter for slot in slots.values() for voter in self.voters_of(slot)}
-        for some in (to_lock, to_check) if len(voters) > 1 else (groups,):
+        for some in map(self._by_voters, (to_lock, to_check)) if len(voters) > 1 else (groups,):
             for frames in self._in_frames(some):
                 self._promise_here(frames)
                 if first := [each for each in frames if len(each.voters) > 1]:
@@ -170,6 +170,15 @@ class PartVoting:
                 positions = {*self._voter.unfit(frame.sent, NO_BALLOT)}.union(*unfit.values())
                 found += map(frame.groups.__getitem__, sorted(positions))
         return found
+
+    def _by_voters(self, groups: list[Group]) -> list[Group]:
+        """Puts those with the same voters together, so that a large part needs few frames. The first one stays first."""
+        if len(groups) <= KEYS_AT_ONCE:
+            return groups
+        together = defaultdict[tuple[NodeId, ...], list[Group]](list)
+        for group in groups:
+            together[self.voters_of(group.sent.slot)].append(group)
+        return [*chain.from_iterable(together.values())]
 
     def _in_frames(self, groups: list[Group]) -> Iterator[list[Frame]]:
         """Yields those that travel at the same time. An older ballot could be below the floor of a voter by then. HOT"""
