@@ -124,9 +124,17 @@ class MixedSimulation(Simulation):
                     machine.end_fibers()
 
     def _check_fibers(self) -> None:
-        """One whose callback was forgotten would stay in memory for ever."""
+        """One whose callback was forgotten would stay in memory for ever.
+
+        Each node needs a moment without any. All at once may have none, since their rounds of repair overlap.
+        """
         nodes = [each.node for each in self.cluster.machines if each.node is not None]
-        if not self._scheduler.run_until(lambda: not any(node.fibers.waiting for node in nodes), FIBERS_MS):
+
+        def has_each_rested() -> bool:
+            nodes[:] = [node for node in nodes if node.fibers.waiting]
+            return not nodes
+
+        if not self._scheduler.run_until(has_each_rested, FIBERS_MS):
             fiber = next(each for node in nodes for each in node.fibers.waiting)
             self.violations.append(
                 Violation("exception", b"", f"a fiber still waits:\n{''.join(format_stack(fiber.gr_frame))}")
