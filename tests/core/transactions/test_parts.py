@@ -303,5 +303,6 @@ def test_the_lock_of_a_contended_group_ends_when_that_one_is_stored(order):
         bank.hop()
     while node.transactions.locking.leases:
         bank.hop()
-    assert not bank.output and not any(bank.node(each).step_acceptor.pending_slots() for each in "abc")
+    assert not any(bank.node(each).step_acceptor.pending_slots() for each in "abc")
+    assert any(bank.node(each).step_acceptor.pending_slots() for each in bank.other_owners)
     assert bank.command("deliver") == [f"{name}< {[101, 1][::order]}"]

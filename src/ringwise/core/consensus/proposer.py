@@ -40,9 +40,8 @@ from ringwise.core.store.shared_state import SharedState
 
 ROUNDS_SHARE = 0.75  # of a request timeout. Afterwards, no further keys are read
 CHANGES_BEFORE_LOCK = 3  # When its keys have changed so often under a run, plain SETs have to wait (R20).
-LOCKED_ROUNDS_MAX = (
-    8  # It gives up after so many, but not before the lock has had a request timeout to reach all owners.
-)
+# It gives up after so many rounds under the lock, but not before that has had a request timeout to reach all owners.
+LOCKED_ROUNDS_MAX = 8
 KEEPS_CHANGING = "the keys of the transaction have kept changing, nothing was done; try again"
 NOT_FINISHED = "an earlier transaction on these keys could not be finished, nothing else was done; try again"
 LONG_RUNS_MAX = 10  # no deadline ends a long step, and plain SETs could make it begin again for ever
