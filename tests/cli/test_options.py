@@ -354,3 +354,10 @@ def test_a_trial_cluster_takes_the_limits_that_a_node_takes(
     (settings,) = served
     assert (settings.value_bytes_max, settings.key_bytes_max, settings.memtable_mb) == (5_000_000, 1000, 32)
     assert not settings.multi and settings.membership == "local"
+
+
+def test_a_value_that_arrives_in_pieces_is_not_taken_for_an_alert_of_tls(monkeypatch):
+    pieces = iter([b"%0\r\n$2\r\n", b"\x15\x03\r\n"])
+    monkeypatch.setattr("ringwise.client.backends.blocking.Connection._receive", lambda *_: next(pieces))
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        assert NodeClient(*listener.getsockname(), Credentials()).call("GET", "k") == b"\x15\x03"

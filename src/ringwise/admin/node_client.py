@@ -108,6 +108,7 @@ class NodeClient:
 
 class _Connection(Connection):
     timeout_s = TIMEOUT_S
+    _has_heard = False  # Later data may begin within a value, and so with any bytes.
 
     def ask(self, *requests: tuple[str | bytes, ...]) -> list[Any]:
         """The replies; raises NodeError for the first error among them, also where the node closed the connection behind it."""
@@ -120,8 +121,9 @@ class _Connection(Connection):
 
     def _receive(self, deadline: float) -> bytes:
         data = super()._receive(time.monotonic() + self.timeout_s)
-        if data.startswith(_TLS_ALERT):
+        if not self._has_heard and data.startswith(_TLS_ALERT):
             raise ConnectionError(0, f"it wants TLS: {_NAME_AUTHORITY}")
+        self._has_heard = True
         return data
 
 
