@@ -4,6 +4,7 @@ const readline = require("node:readline");
 
 const [library, port] = process.argv.slice(2);
 const PATIENCE_MS = 5000;
+const TICK_MS = 100;
 
 async function ioredis() {
   const client = new (require("ioredis").Cluster)([{ host: "127.0.0.1", port }]);
@@ -34,14 +35,19 @@ async function scan(scans) {
   return keys.join(" ");
 }
 
+// node-redis has no timeout of its own. This one counts ticks, so that it leaves out the time in which the program computes:
+// on a busy machine, ioredis takes seconds to read a map with thousands of ranges.
+async function late() {
+  for (let waited = 0; waited < PATIENCE_MS; waited += TICK_MS) await new Promise((resolve) => setTimeout(resolve, TICK_MS));
+  return "error no answer";
+}
+
 (async () => {
   const [client, scans] = await (library === "ioredis" ? ioredis() : nodeRedis());
   for await (const line of readline.createInterface({ input: process.stdin })) {
     const [request, value, ...keys] = line.split(" ");
     const reply = request === "use" ? use(client, value, keys) : scan(scans);
-    // node-redis has no timeout of its own.
-    const late = new Promise((resolve) => setTimeout(resolve, PATIENCE_MS, "error no answer"));
-    console.log(await Promise.race([reply, late]).catch((error) => `error ${error}`));
+    console.log(await Promise.race([reply, late()]).catch((error) => `error ${error}`));
     keys.length = 0; // ends the workers that are left
   }
   process.exit(0);
