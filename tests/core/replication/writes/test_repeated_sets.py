@@ -3,7 +3,7 @@
 from itertools import permutations
 
 import pytest
-from tests.core.operations.test_shortcuts import BUCKET, Stopped
+from tests.core.changes import BUCKET, Stopped
 
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.dots import DotSource
