@@ -6,6 +6,7 @@ from ringwise.core.consensus.acceptor import StepAcceptor
 from ringwise.core.consensus.agreement import Agreement
 from ringwise.core.consensus.proposer import Proposer
 from ringwise.core.data.merging.register import NO_BALLOT
+from ringwise.core.peers.messages import OUTBID, StepVote
 from ringwise.core.updates.updates import Updates
 from ringwise.sim.mixed import RaceSimulation, run_races
 
@@ -26,14 +27,25 @@ def a_group_needs_no_agreement(patch):
 
 
 def an_owner_breaks_its_promise(patch):
-    vote = StepAcceptor.vote
+    """It does so in the short cut, too. Its assertions are kept quiet, so that the history has to show the fault."""
+    vote, vote_on_all, accept = StepAcceptor.vote, StepAcceptor._vote_on_all, StepAcceptor.accept
 
     def forgetful(self, holder, message):
         if group := self.groups.get(message.name):
             group.promised = NO_BALLOT
         return vote(self, holder, message)
 
+    def never_outbid(self, holder, message, chunk):
+        told = vote_on_all(self, holder, message, chunk)
+        return StepVote(message.id) if told.refused == OUTBID else told
+
+    def accept_any(self, group, ballot, *rest):
+        group.promised = max(group.promised, group.accepted, ballot)
+        accept(self, group, ballot, *rest)
+
     patch.setattr(StepAcceptor, "vote", forgetful)
+    patch.setattr(StepAcceptor, "_vote_on_all", never_outbid)
+    patch.setattr(StepAcceptor, "accept", accept_any)
 
 
 def pending_changes_are_not_finished(patch):
