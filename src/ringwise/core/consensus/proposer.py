@@ -40,7 +40,7 @@ from ringwise.core.store.shared_state import SharedState
 
 ROUNDS_SHARE = 0.75  # of a request timeout. Afterwards, no further keys are read
 CHANGES_BEFORE_LOCK = 3  # When its keys have changed so often under a run, plain SETs have to wait (R20).
-# It gives up after so many rounds under the lock, but not before that has had a request timeout to reach all owners.
+# A proposer gives up after so many rounds under its lock, if it has also had the lock for a request timeout.
 LOCKED_ROUNDS_MAX = 8
 KEEPS_CHANGING = "the keys of the transaction have kept changing, nothing was done; try again"
 NOT_FINISHED = "an earlier transaction on these keys could not be finished, nothing else was done; try again"

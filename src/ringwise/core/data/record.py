@@ -53,8 +53,8 @@ WITH_MISSING = b"\x96"  # the first byte of an array of six in msgpack: a rows r
 # Workers encode and decode large states in pieces of so many versions, each in a fraction of a millisecond: Python's threads
 # switch only between two calls, so one long call would stop the event loop.
 PIECE = 500
-REMEMBERED_MAX = 32  # The states of so many rows records are kept.
-REMEMBERED_BYTES_MAX = 16 * 1024  # That of a larger one is not.
+REMEMBERED_MAX = 32  # The decoded states of so many small collections are cached.
+REMEMBERED_BYTES_MAX = 16 * 1024  # A larger record is not cached.
 ROW_TYPES = "\0s", "\0h", "\0z", "\0l", "\0x"  # the content types of members and fields begin with these
 
 PLAIN = 1

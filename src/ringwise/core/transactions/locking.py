@@ -25,7 +25,7 @@ from ringwise.core.store.shared_state import NodeProtocol, SharedState
 from ringwise.core.transactions.lock_manager import LockManager
 
 RENEWAL_SHARE = 0.25  # A lock is renewed after this share of a request timeout.
-CHECK_SHARE = 0.125  # A lock that is held or stands in a queue is looked at after this share.
+CHECK_SHARE = 0.125  # A held or queued lock is checked after this share of a request timeout.
 GROUPS_MAX = 20_000  # A script whose keys change with each run forgets the earlier ones beyond this number.
 
 

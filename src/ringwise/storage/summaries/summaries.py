@@ -215,7 +215,7 @@ class Summaries:
 
     @property
     def is_behind(self) -> bool:
-        """Says whether some calls of `keep_up` a second are too few. While writes come, rows are meant to wait."""
+        """Says whether so many rows are unsettled that `keep_up` should run soon. More may wait while writes come."""
         return len(self._unsettled) > (8 if self._is_idle(self._clock_ms()) else 32) * SETTLE_RUN
 
     def _is_idle(self, now_ms: float) -> bool:
