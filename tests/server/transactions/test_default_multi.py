@@ -11,6 +11,7 @@ from tests.core.transcript import Scene
 from tests.server.fake import Connection, FakeNode
 from tests.server.racing import Racing, encoded, parsed, says, script
 
+from ringwise.server.connection.clients import Clients
 from ringwise.server.connection.session import Session
 from ringwise.server.connection.waves import Waves
 
@@ -175,6 +176,23 @@ def test_the_cluster_port_refuses_in_a_multi_what_it_refuses_alone(line, others,
     *counts, refusal = ask(f"MULTI; {others}; {line}; EXEC")
     assert counts == [1, 1] and str(refusal).startswith("-CROSSSLOT")
     assert ask("EXISTS x y") == 0
+
+
+def test_an_atomic_bucket_refuses_all_of_such_a_multi(monkeypatch):
+    monkeypatch.setattr(Session, "on_cluster_port", True)
+    ask = (cluster := Racing(5)).client()
+    ask("RW.BUCKET SET 0 ATOMIC yes")
+    cluster.until(lambda: all(node.bucket.rules.atomic for node in cluster.nodes))
+    assert ask("MULTI; INCR a; INCR b; MSETNX x 1 y 1; EXEC").startswith("-CROSSSLOT")
+    assert ask("EXISTS a b x y") == 0
+
+
+def test_such_a_cut_is_not_blamed_on_a_limit(monkeypatch):
+    monkeypatch.setattr(Session, "on_cluster_port", True)
+    reasons = []
+    monkeypatch.setattr(Clients, "note_cut", lambda _self, _address, reason: reasons.append(reason))
+    Racing(5).client()("MULTI; INCR a; INCR b; MSETNX x 1 y 1; EXEC")
+    assert reasons == ["a command cannot be in a transaction"]
 
 
 def test_scripts_on_a_group_each_are_one_transaction_on_the_cluster_port(monkeypatch):

@@ -238,8 +238,10 @@ class OneStep:
                     each.sloppy for each in self._levels.values() or [level]
                 ):
                     raise Cut("no majority") from None
-                if isinstance(failure, (OverLimit, Discarded, TooLong, NoStep)):
+                if isinstance(failure, (OverLimit, Discarded, TooLong)):
                     raise Cut("a limit") from None
+                if isinstance(failure, NoStep):
+                    raise Cut("a command cannot be in a transaction") from None
             raise
         if result is NOT_ONE:
             raise self._obstacle("its level")
