@@ -34,6 +34,10 @@ class Sink:
         """The later commands of its connection have to wait for this one, which may be repeated (R19)."""
         return
 
+    def may_be_taken_over(self, index: int) -> bool:
+        """Whether another owner may have repeated the write by now, so that its client may have written the key again (R1)."""
+        return False
+
     def takes_back(self, index: int) -> bool:
         """A write has had to wait before it could begin. True: the sink goes on with it in another way (R1)."""
         return False

@@ -38,7 +38,7 @@ from ringwise.core.operations.large_copy import Unstaged
 from ringwise.core.operations.long_change import TOO_MUCH
 from ringwise.core.operations.marking import mark
 from ringwise.core.operations.receipt import StepWithReceipt
-from ringwise.core.operations.table import COMMANDS, MISTAKES, Step, failure_of
+from ringwise.core.operations.table import COMMANDS, MISTAKES, PLAIN_WRITES, Step, failure_of
 from ringwise.core.slices import PACED_AT_ONCE, is_in_slices, paced_if_many
 from ringwise.core.store.shared_state import SharedState
 
@@ -286,6 +286,8 @@ class ReadSet(Drafts):
                 return self._run_wide(step)
             draft = self.open(waiting.key, not step.only_reads)
             before = draft.whole() if self._marks or step.name != COMMANDS else b""
+            if step.name in PLAIN_WRITES:
+                waiting.check_not_taken_over()
             outcome = step.run(draft) or (before, draft.whole())
             if self._marks and draft.whole() is not before:
                 mark(draft)

@@ -15,7 +15,7 @@ from ringwise.core.errors import Failure, Interrupted
 from ringwise.core.fibers import Fiber
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.group import OutOfReach
-from ringwise.core.operations.table import COMMANDS, MISTAKES, failure_of
+from ringwise.core.operations.table import COMMANDS, MISTAKES, PLAIN_WRITES, failure_of
 from ringwise.core.store.shared_state import NodeProtocol, SharedState
 
 
@@ -40,6 +40,8 @@ class ShortCut(NodeProtocol):
         for each in hold.running:
             before = b"" if each.step.name == COMMANDS else draft.whole()
             try:
+                if each.step.name in PLAIN_WRITES:
+                    each.check_not_taken_over()
                 each.outcome = each.step.run(draft) or (before, draft.whole())
             except Failure as failure:
                 each.outcome = failure

@@ -204,6 +204,7 @@ class _Brief(Step):
 
 
 DELETE, READ = _Brief("delete"), _Read(READ_LATEST)
+PLAIN_WRITES = frozenset({"put", "put_unless_seen", "delete"})  # A plain SET or a DEL may run as one of these.
 
 
 def failure_of(mistake: BaseException, conditions: Conditions) -> Failure:

@@ -29,7 +29,7 @@ from ringwise.core.operations.table import COMMANDS, QUERY, Arguments, LabelledS
 from ringwise.core.peers import messages
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import Forward, ForwardedUpdate, ForwardedWrite, ForwardReply, Outcome, encode
-from ringwise.core.replication.forwarding import SILENT_TIMEOUTS, Operation, is_repeatable
+from ringwise.core.replication.forwarding import DEADLINE_TIMEOUTS, SILENT_TIMEOUTS, Operation, is_repeatable
 from ringwise.core.replication.reads.at_owner import OutlineQuery, Query
 from ringwise.core.replication.reads.read import ReadCoordinator
 from ringwise.core.replication.receipts import Receipts
@@ -73,8 +73,11 @@ class _Outcomes(Struct, Sink, eq=False):
     def is_forwarded(self) -> bool:
         return True
 
+    def may_be_taken_over(self, index: int) -> bool:
+        return self._receiver.may_be_elsewhere(self._operations[index], self.link, self._sent_ms)
+
     def takes_back(self, index: int) -> bool:
-        return self._receiver.repeats_if_late(self._operations[index], self._sent_ms, self, index)
+        return self.may_be_taken_over(index) and self._receiver.repeat(self._operations[index], self, index)
 
     def fallback_counted(self, index: int) -> None:
         self._sloppy.add(index)
@@ -180,7 +183,8 @@ class ForwardReceiver(NodeProtocol):
             sender.forgotten_id = max(sender.forgotten_id, oldest)
         is_below_floor = message.stamp < self._clock.floor
         self._clock.follow(message.stamp, self._now.wall_ms)  # V5: updates get stamps after the time of their request
-        outcomes = _Outcomes(self, link, message.id, message.operations, now_ms - max(0.0, age_ms))
+        sent_ms = max(now_ms - max(0.0, age_ms), sender.refused_ms)
+        outcomes = _Outcomes(self, link, message.id, message.operations, sent_ms)
         self._unanswered, self._heard_ms = self._unanswered + len(message.operations), self._now.now_ms
         for position, operation in enumerate(message.operations):
             if isinstance(operation, ForwardedUpdate) and operation.operation == WITH_RECEIPT:
@@ -218,13 +222,14 @@ class ForwardReceiver(NodeProtocol):
             step = self._commands(arguments) if name == COMMANDS else LabelledStep(name, arguments, operation.kind)
             self._routes.run_here(key, step, level, sink, index, bucket)
 
-    def repeats_if_late(self, operation: Operation, sent_ms: float, sink: Sink, index: int) -> bool:
-        """For a write that has waited here, as for the disk. Its sender may have given it to another owner meanwhile."""
-        bucket, is_late = (
-            self._buckets.get(operation.bucket),
-            self._now.now_ms - sent_ms > self._config.request_timeout_ms,
-        )
-        if bucket is None or not (is_late and _may_be_taken_over(operation)):
+    def may_be_elsewhere(self, operation: Operation, link: Link, sent_ms: float) -> bool:
+        """Whether its sender may have given it to another owner."""
+        is_late = self._now.now_ms - sent_ms > DEADLINE_TIMEOUTS * self._config.request_timeout_ms
+        return (is_late or not link.connected()) and _may_be_taken_over(operation)
+
+    def repeat(self, operation: Operation, sink: Sink, index: int) -> bool:
+        """Runs a write as a second owner would. Returns False if its bucket is gone."""
+        if (bucket := self._buckets.get(operation.bucket)) is None:
             return False
         self._routes.run_here(
             operation.key, _repetition_of(operation), level_named(operation.level), sink, index, bucket

@@ -52,6 +52,8 @@ from ringwise.core.store.shared_state import NodeProtocol, SharedState
 Operation: TypeAlias = ForwardedWrite | ForwardedUpdate
 Tried: TypeAlias = tuple[NodeId, ...]  # the owners that have had an operation before, in that order
 
+# Request timeouts until a step is refused: longer than a reservation lasts, and shorter than a forwarding node waits (R1).
+DEADLINE_TIMEOUTS = 1.15
 SILENT_TIMEOUTS = 1.25  # request timeouts. The owner has a deadline of its own, which comes first
 RETRY_TIMEOUTS = 4  # for which a DEL is sent again: its owners may be slow although this node is not
 ROUNDS_MAX = 16  # in which a batch is sent, so that its clients get an answer from an owner that is always late

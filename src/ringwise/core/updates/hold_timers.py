@@ -10,11 +10,10 @@ from ringwise.core.consensus.hold import RELEASED, RESERVING, Hold, Waiting
 from ringwise.core.data.record import CHECKSUM
 from ringwise.core.errors import Busy, NoMajority, QuorumNotReached
 from ringwise.core.operations.table import DELETE
+from ringwise.core.replication.forwarding import DEADLINE_TIMEOUTS
 from ringwise.core.store.shared_state import NodeProtocol, SharedState
 
-# Request timeouts until a step is refused: longer than a reservation lasts, and shorter than a forwarding node waits (R1).
-DEADLINE_TIMEOUTS = 1.15
-# More, while the key or group is in use: across data centres, each holder takes several long round trips.
+# More request timeouts, while the key or group is in use: across data centres, each holder takes several long round trips.
 QUEUED_TIMEOUTS = 4
 RENEWAL_SHARE = 0.25  # of the time for which a reservation lasts
 PROGRESS_SHARE = 0.1  # of a request timeout: between two looks at a key for which a step has waited long

@@ -6,7 +6,8 @@ open, until the turn ends ─▶ closed, in parts that fit into a frame ─▶ s
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from typing import NamedTuple, Protocol, TypeAlias
 
 from msgspec import field
@@ -43,6 +44,7 @@ class IssuedWrite(NamedTuple):
     record: bytes
     blind: bool  # a plain SET: it replaces all that its coordinator had
     has_ended_locally: bool = False  # with a majority of its own data centre alone
+    may_be_taken_over: Callable[[], bool] | None = None  # This asks the sink of a forwarded write (R1).
 
 
 class AnswerCounter(Protocol):
@@ -151,9 +153,10 @@ class WriteBatch(QuorumBatch[WriteRequest]):
 
     def writes_at(self, position: int, actor_prefix: bytes) -> Iterator[tuple[WriteId, IssuedWrite]]:
         """The write of a value in a row, if it has one."""
-        _, rkey, _, record, _, _ = self.rows[position]
+        _, rkey, _, record, sink, index = self.rows[position]
         if not self.is_repair and (dot := dot_of(record, actor_prefix)) is not None:
-            yield (rkey, dot), IssuedWrite(record, self.blind)
+            ask = partial(sink.may_be_taken_over, index) if sink.is_forwarded() else None
+            yield (rkey, dot), IssuedWrite(record, self.blind, may_be_taken_over=ask)
 
 
 def dot_of(record: bytes, actor_prefix: bytes) -> Dot | None:

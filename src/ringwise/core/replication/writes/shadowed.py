@@ -12,6 +12,9 @@ data centre. A stamp does not tell which, so a SET that needs other data centres
 
 An update may have found the SET before W owners have acknowledged it. A second write would then take effect again, so the
 coordinator first waits for the updates that are under way (`WriteQuorum._note_contest`).
+
+A forwarded SET that another owner may have taken over is never raised (R1). Its client may have its reply, so the greater stamp
+may be that of a later write.
 """
 
 from __future__ import annotations
@@ -122,6 +125,7 @@ class ShadowedWrites(NodeProtocol):
         version = versions.newest(record)
         assert version is not None
         context = versions.context_of_version(record, version)
+        may_be_taken_over = sink.may_be_taken_over(index)
         # A fallback node may have handed its copy over, and have no record any more.
         if local_record and versions.version_at(local_record, version.actor, version.counter) is None:
             find_write = partial(self._find_write, batch, rkey)
@@ -136,7 +140,11 @@ class ShadowedWrites(NodeProtocol):
                 )
                 return
             version = replacement
+            may_be_taken_over = bool(issued and issued.may_be_taken_over and issued.may_be_taken_over())
             context = versions.context_with_version(context, version, local_record)
+        if may_be_taken_over:
+            self._fail(batch, position, Failure("another write hides it, and may have come later"))
+            return
         self._clock.follow(greater_stamp, self._now.wall_ms)
         if local_record:
             version, contributions = versions.with_contributions(version, local_record)

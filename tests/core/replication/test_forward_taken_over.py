@@ -1,0 +1,163 @@
+"""R1: a second owner has acknowledged a forwarded SET or DEL, while the first owner lives and still works on it."""
+
+import pytest
+from msgspec import structs
+from tests.core import nodes
+from tests.core.nodes import Cluster, Heard
+from tests.core.outcomes import error, value
+from tests.core.roles import parts
+
+from ringwise.core.consistency import ALL, QUORUM, STRONG
+
+pytestmark = [
+    pytest.mark.parametrize("level", [QUORUM, STRONG], ids=["quorum", "strong"]),
+    pytest.mark.parametrize("reason", ["a broken link", "silence"]),
+]
+LATER = "set", "increment", "delete"
+AFTER = {
+    "set": {"set": b"7", "increment": b"6", "delete": None},
+    "delete": {"set": b"7", "increment": b"5", "delete": None},
+}
+
+
+class SlowOwner(Cluster):
+    """The frames on the links in `slow` stay on their wires."""
+
+    def __init__(self, level):
+        super().__init__(5)
+        (self.first, *self.others), (self.sender, _) = parts(self)
+        self.level, self.heard, self.slow = level, Heard(), []
+        self.first.put(b"k", b"100", ALL, self.heard, 8)
+        self.run()
+        self.pass_time(10)
+
+    def deliver(self):
+        held = [(link, link.wire) for link in self.slow]
+        for link in self.slow:
+            link.wire = []
+        moved = super().deliver()
+        for link, wire in held:
+            link.wire[:0] = wire
+        return moved
+
+    def delay_frames_between_owners(self):
+        self.slow = [self.links[self.first.id, other.id] for other in self.others]
+        self.slow += [self.links[other.id, self.first.id] for other in self.others]
+
+    def make_key_cold(self):
+        self.first.store.cold.add(self.first.bucket.row_key(b"k"))
+
+    def wait(self, timeouts):
+        for _ in range(round(timeouts * 100)):
+            self.pass_time(self.config.request_timeout_ms / 100)
+
+    def outcome(self, index):
+        for _ in range(300):
+            self.wait(0.01)
+            if index in self.heard.outcomes:
+                break
+        return self.heard.outcomes[index][0]
+
+    def forward(self, command, reason):
+        """The command is about to reach the first owner."""
+        self.slow = [self.links[self.sender.id, self.first.id]]
+        if command == "set":
+            self.sender.put(b"k", b"1", self.level, self.heard, 0)
+        else:
+            self.sender.update(b"k", command, (), self.level, self.heard, 0)
+        self.run()
+        self.wait(0.9 if reason == "silence" else 0)
+        self.slow = []
+
+    def give_up_first_owner(self, reason):
+        self.run()
+        if reason == "a broken link":
+            self.cut(self.sender, self.first)
+        return self.outcome(0)
+
+    def write_after_its_reply(self, later, reason):
+        assert self.give_up_first_owner(reason) in ("stored", "updated")
+        if later == "set":
+            self.others[0].put(b"k", b"7", self.level, self.heard, 1)
+        else:
+            self.others[0].update(b"k", later, (b"5",) if later == "increment" else (), self.level, self.heard, 1)
+        assert self.outcome(1) in ("stored", "updated")
+
+    def last_value(self):
+        self.slow = []
+        self.wait(3)
+        self.others[0].get(b"k", ALL, self.heard, 2)
+        assert self.outcome(2) == "found"
+        return value(self.heard, 2)
+
+
+@pytest.mark.parametrize("command", AFTER)
+@pytest.mark.parametrize("later", LATER)
+@pytest.mark.parametrize("follows_own_set", [False, True])
+def test_it_hides_no_later_write_after_a_wait_for_other_owners(level, command, reason, later, follows_own_set, request):
+    if (command, later) == ("set", "increment") and (follows_own_set or reason == "silence"):
+        bug = "open bug: the first owner gives its copy a new stamp, which hides the increments of the second copy"
+        request.applymarker(pytest.mark.xfail(reason=bug, raises=AssertionError))
+    cluster = SlowOwner(level)
+    cluster.forward(command, reason)
+    cluster.delay_frames_between_owners()
+    if follows_own_set:
+        cluster.first.put(b"k", b"0", level, cluster.heard, 9)
+    cluster.write_after_its_reply(later, reason)
+    # That SET is concurrent with the others, so it may come last unless the forwarded one has replaced it.
+    assert cluster.last_value() in (AFTER[command][later], *[b"0"] * (follows_own_set and command == "delete"))
+
+
+@pytest.mark.parametrize("later", LATER)
+def test_nor_does_a_set_that_has_met_a_guarded_key(level, reason, later):
+    cluster = SlowOwner(level)
+    cluster.forward("set", reason)
+    cluster.delay_frames_between_owners()
+    guarded, rkey = cluster.first._shared.guarded, cluster.first.bucket.row_key(b"k")
+    guarded.add(rkey)
+    cluster.run()
+    guarded.remove([rkey])
+    cluster.write_after_its_reply(later, reason)
+    assert cluster.last_value() == AFTER["set"][later]
+
+
+@pytest.mark.parametrize("command", AFTER)
+def test_nor_does_a_write_with_key_events(level, reason, command, monkeypatch):
+    document_of = nodes.document_of
+    monkeypatch.setattr(nodes, "document_of", lambda *given: structs.replace(document_of(*given), key_events="AKE"))
+    cluster = SlowOwner(level)
+    cluster.forward(command, reason)
+    cluster.delay_frames_between_owners()
+    assert cluster.first.bucket.has_events
+    cluster.write_after_its_reply("set", reason)
+    assert cluster.last_value() == b"7"
+
+
+@pytest.mark.parametrize("command", AFTER)
+def test_a_slow_write_succeeds_if_it_is_not_given_up_after_all(level, reason, command):
+    cluster = SlowOwner(level)
+    cluster.forward(command, reason)
+    cluster.delay_frames_between_owners()
+    cluster.wait(0.2)
+    assert cluster.last_value() == (b"1" if command == "set" else None)
+    assert cluster.outcome(0) in ("stored", "updated")
+
+
+@pytest.mark.parametrize("later", LATER)
+def test_a_set_replaces_no_later_write_after_a_wait_for_the_disk(level, reason, later):
+    cluster = SlowOwner(level)
+    cluster.forward("set", reason)
+    cluster.make_key_cold()
+    cluster.write_after_its_reply(later, reason)
+    cluster.first.store.loaded()
+    assert cluster.last_value() == AFTER["set"][later]
+
+
+def test_a_deletion_that_holds_its_key_and_waits_for_the_disk_is_given_up_by_both_owners(level, reason):
+    cluster = SlowOwner(level)
+    cluster.forward("delete", reason)
+    cluster.make_key_cold()
+    assert cluster.give_up_first_owner(reason) == "failed"
+    assert error(cluster.heard, 0).reply().startswith("UNKNOWN")
+    cluster.first.store.loaded()
+    assert cluster.last_value() == b"100"
