@@ -172,3 +172,9 @@ def test_a_long_run_goes_on_where_it_stopped(tmp_path: Path, capsys: pytest.Capt
 @pytest.mark.found_a_bug
 def test_seeds_that_found_a_bug(seed: int) -> None:
     assert run(seed, nodes=5).violations == []
+
+
+@pytest.mark.long
+@pytest.mark.found_a_bug
+def test_a_del_in_a_batch_of_commands_is_not_taken_for_the_next_one() -> None:
+    assert run(9300017).violations == []

@@ -20,6 +20,7 @@ from ringwise.core.operations.table import Step
 from ringwise.core.peers.messages import NodeId
 from ringwise.core.replication.routes import Run
 from ringwise.core.sink import Sink
+from ringwise.server.execute.group_step import GroupStep
 from ringwise.sim.history import Operation
 from ringwise.sim.witness import KeyVersions, Witness
 from ringwise.storage.store import Store
@@ -123,14 +124,24 @@ class WitnessedNode(Node):
         self.routes.run, self.run = partial(self._run, self.routes.run), self.view(self.bucket).run
 
     def _run(self, run: Run, key: bytes, step: Step, level: Level, sink: Sink, index: int, bucket: Bucket) -> None:
-        if step.name == "delete" and self.deletes is not None:
-            open_ = [each for each in self.deletes if each.key == key and each.outcome == "open"]
-            # Another one in the same pipeline may have been refused, because its level needs more owners than there are.
-            delete = min(open_, key=lambda each: each.level != level.name, default=None)
-            if delete is not None:
-                self.deletes.remove(delete)
-                sink = DeleteSink(sink, delete, self.witness.keys[key])
+        if step.name == "delete" and (delete := self._take_delete(key, level)) is not None:
+            sink = DeleteSink(sink, delete, self.witness.keys[key])
+        elif isinstance(step, GroupStep):  # Its DELs must not get the tombstones of later ones.
+            for line in step.task.lines:
+                if line[0] == b"DEL":
+                    self._take_delete(line[1], level)
         run(key, step, level, sink, index, bucket)
+
+    def _take_delete(self, key: bytes, level: Level) -> Operation | None:
+        """Returns the DEL that begins now, if it is known."""
+        if self.deletes is None:
+            return None
+        open_ = [each for each in self.deletes if each.key == key and each.outcome == "open"]
+        # Another one in the same pipeline may have been refused, because its level needs more owners than there are.
+        delete = min(open_, key=lambda each: each.level != level.name, default=None)
+        if delete is not None:
+            self.deletes.remove(delete)
+        return delete
 
 
 class DeleteSink(Sink):
