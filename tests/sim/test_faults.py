@@ -832,7 +832,7 @@ def test_a_scan_shows_all_keys_of_one_position(monkeypatch: Patch) -> None:
 @pytest.mark.long
 def test_hashes_and_sorted_sets_lose_nothing(mix: Mix) -> None:
     """The scenarios of these faults have no violation without them."""
-    report = run(1, replace(ADDING, mix=replace(mix, operations=1_400)))  # clients wait long for their reservations
+    report = run(1, replace(ADDING, mix=replace(mix, operations=1_800)))  # clients wait long for their reservations
     assert report.violations == [] and report.operations > 700
 
 
