@@ -104,12 +104,13 @@ def test_it_hides_no_later_write_after_a_wait_for_other_owners(level, command, r
     if follows_own_set:
         cluster.first.put(b"k", b"0", level, cluster.heard, 9)
     cluster.write_after_its_reply(later, reason)
-    # That SET is concurrent with the others, so it may come last unless the forwarded one has replaced it.
-    assert cluster.last_value() in (AFTER[command][later], *[b"0"] * (follows_own_set and command == "delete"))
+    # The first owner's own SET is concurrent with the others, so it may come last unless the forwarded one has replaced it.
+    concurrent = [b"0"] if follows_own_set and command == "delete" else []
+    assert cluster.last_value() in (AFTER[command][later], *concurrent)
 
 
 @pytest.mark.parametrize("later", LATER)
-def test_nor_does_a_set_that_has_met_a_guarded_key(level, reason, later):
+def test_a_set_of_a_guarded_key_hides_no_later_write(level, reason, later):
     cluster = SlowOwner(level)
     cluster.forward("set", reason)
     cluster.delay_frames_between_owners()
@@ -122,7 +123,7 @@ def test_nor_does_a_set_that_has_met_a_guarded_key(level, reason, later):
 
 
 @pytest.mark.parametrize("command", AFTER)
-def test_nor_does_a_write_with_key_events(level, reason, command, monkeypatch):
+def test_a_write_with_key_events_hides_no_later_write(level, reason, command, monkeypatch):
     document_of = nodes.document_of
     monkeypatch.setattr(nodes, "document_of", lambda *given: structs.replace(document_of(*given), key_events="AKE"))
     cluster = SlowOwner(level)

@@ -178,7 +178,7 @@ def test_the_cluster_port_refuses_in_a_multi_what_it_refuses_alone(line, others,
     assert ask("EXISTS x y") == 0
 
 
-def test_an_atomic_bucket_refuses_all_of_such_a_multi(monkeypatch):
+def test_an_atomic_bucket_refuses_a_whole_multi_with_a_command_across_slots(monkeypatch):
     monkeypatch.setattr(Session, "on_cluster_port", True)
     ask = (cluster := Racing(5)).client()
     ask("RW.BUCKET SET 0 ATOMIC yes")
@@ -187,7 +187,7 @@ def test_an_atomic_bucket_refuses_all_of_such_a_multi(monkeypatch):
     assert ask("EXISTS a b x y") == 0
 
 
-def test_such_a_cut_is_not_blamed_on_a_limit(monkeypatch):
+def test_a_cut_for_a_command_across_slots_is_not_blamed_on_a_limit(monkeypatch):
     monkeypatch.setattr(Session, "on_cluster_port", True)
     reasons = []
     monkeypatch.setattr(Clients, "note_cut", lambda _self, _address, reason: reasons.append(reason))

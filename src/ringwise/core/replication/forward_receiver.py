@@ -74,7 +74,7 @@ class _Outcomes(Struct, Sink, eq=False):
         return True
 
     def may_be_taken_over(self, index: int) -> bool:
-        return self._receiver.may_be_elsewhere(self._operations[index], self.link, self._sent_ms)
+        return self._receiver.may_be_taken_over(self._operations[index], self.link, self._sent_ms)
 
     def takes_back(self, index: int) -> bool:
         return self.may_be_taken_over(index) and self._receiver.repeat(self._operations[index], self, index)
@@ -114,7 +114,7 @@ class _Outcomes(Struct, Sink, eq=False):
         self._add(Outcome(index, b"", b"\x01" if unknown else b"", error.code, str(error)))
 
 
-def _may_be_taken_over(operation: Operation) -> bool:
+def _is_repeatable_first_attempt(operation: Operation) -> bool:
     return is_repeatable(operation) and not operation.again
 
 
@@ -173,7 +173,7 @@ class ForwardReceiver(NodeProtocol):
         is_late = (age_ms > timeout_ms or now_ms < self._paused_until_ms) and now_ms - sender.refused_ms > timeout_ms
         # Its clients have got `UNKNOWN`, and may have written the keys again since.
         is_given_up = is_late and age_ms > SILENT_TIMEOUTS * self._timeout_ms
-        is_doubtful = is_given_up or (is_late and any(map(_may_be_taken_over, message.operations)))
+        is_doubtful = is_given_up or (is_late and any(map(_is_repeatable_first_attempt, message.operations)))
         if is_doubtful or message.round <= sender.refused_round:
             self._refuse_round(sender, message)
             return
@@ -222,10 +222,10 @@ class ForwardReceiver(NodeProtocol):
             step = self._commands(arguments) if name == COMMANDS else LabelledStep(name, arguments, operation.kind)
             self._routes.run_here(key, step, level, sink, index, bucket)
 
-    def may_be_elsewhere(self, operation: Operation, link: Link, sent_ms: float) -> bool:
+    def may_be_taken_over(self, operation: Operation, link: Link, sent_ms: float) -> bool:
         """Whether its sender may have given it to another owner."""
         is_late = self._now.now_ms - sent_ms > DEADLINE_TIMEOUTS * self._config.request_timeout_ms
-        return (is_late or not link.connected()) and _may_be_taken_over(operation)
+        return (is_late or not link.connected()) and _is_repeatable_first_attempt(operation)
 
     def repeat(self, operation: Operation, sink: Sink, index: int) -> bool:
         """Runs a write as a second owner would. Returns False if its bucket is gone."""

@@ -13,7 +13,8 @@ from ringwise.core.operations.table import DELETE
 from ringwise.core.replication.forwarding import DEADLINE_TIMEOUTS
 from ringwise.core.store.shared_state import NodeProtocol, SharedState
 
-# More request timeouts, while the key or group is in use: across data centres, each holder takes several long round trips.
+# A step may wait so many request timeouts while its key or group is in use.
+# Across data centres, each holder takes several long round trips.
 QUEUED_TIMEOUTS = 4
 RENEWAL_SHARE = 0.25  # of the time for which a reservation lasts
 PROGRESS_SHARE = 0.1  # of a request timeout: between two looks at a key for which a step has waited long
