@@ -79,6 +79,7 @@ from ringwise.core.replication.forwarding import Forwarding
 from ringwise.core.replication.merge_functions import MergeFunctions, Merger, NoMerger
 from ringwise.core.replication.reads.explain import Explanations
 from ringwise.core.replication.reads.read import Get, ReadCoordinator
+from ringwise.core.replication.repetitions import Takeovers
 from ringwise.core.replication.replica import Replica
 from ringwise.core.replication.writes.relay import Relay
 from ringwise.core.replication.writes.write import Put, WriteCoordinator
@@ -238,7 +239,9 @@ class Node:
         )
         self.routes = self._event_routes.routes
         steps = partial(commands, self)
-        self.forward_receiver = ForwardReceiver(shared, reads, self.writes, self.routes, forwarding.receipts, steps)
+        self.forward_receiver = ForwardReceiver(
+            shared, reads, self.writes, self.routes, forwarding.receipts, Takeovers(shared, self._skew), steps
+        )
         forwarding.run_here = self.forward_receiver.coordinate
         self.voter, runner_for = Voter(shared, step_acceptor), partial(part_commands, self)
         self.participant = Participant(
@@ -500,8 +503,13 @@ class Node:
         self.linked_since[link.peer] = self.now.wall_ms
         self._skew.ask(link)
         self._relay.link_up(link.peer)
+        self.forwarding.lost_owners.link_up(link.peer)
         self.eviction.doubt()
         self.liveness.link_up(link.peer, self.now.now_ms)
+
+    def closed_by_peer(self, link: Link) -> None:
+        """The other side has closed or reset a link. If this node has dialled it, `link_down` follows."""
+        self.forwarding.lost_owners.closed_by_peer(link)
 
     def link_down(self, link: Link) -> None:
         """A link is broken. Requests that wait for its answers ask other nodes, or fail."""

@@ -122,10 +122,15 @@ class LockstepCluster(ABC, Generic[S]):
     def cut(self, a: Node, b: Node) -> None:
         """Breaks both links between two nodes; what was on the wire is lost."""
         for x, y in ((a, b), (b, a)):
-            link = self.links[x.id, y.id]
-            link.up = False
-            self.back[x.id, y.id].up = False
-            x.link_down(link)
+            self.close_end(x, self.back[y.id, x.id])
+            self.close_end(x, self.links[x.id, y.id])
+
+    def close_end(self, node: Node, link: MemoryLink) -> None:
+        """The node finds that its end of a connection was closed from afar."""
+        link.up = False
+        node.closed_by_peer(link)
+        if link is self.links[node.id, link.peer]:
+            node.link_down(link)
 
     # Turns, frames and time.
 

@@ -314,3 +314,41 @@ def test_an_update_that_its_sender_has_given_up_does_not_undo_a_later_logout(lev
     link.wire = held + link.wire
     cluster.run()
     assert read(cluster, heard, c, 2) is None
+
+
+def test_a_write_is_repeated_as_soon_as_its_owner_has_closed_the_second_link_and_is_not_overtaken():
+    cluster, heard = Cluster(5), Heard()
+    (a, _, c), (x, _) = parts(cluster)
+    x.put(b"k", b"1", QUORUM, heard, 0)
+    cluster.step(x)
+    cluster.close_end(x, cluster.links[x.id, a.id])
+    x.put(b"k", b"2", QUORUM, heard, 1)
+    cluster.run()
+    assert not heard.outcomes
+    cluster.close_end(x, cluster.back[a.id, x.id])
+    cluster.run()
+    assert [each[0] for each in heard.outcomes.values()] == ["stored", "stored"]
+    assert read(cluster, heard, c, 2) == b"2"
+
+
+@pytest.mark.parametrize("rounds", range(1, 8))
+@pytest.mark.parametrize("late_owner", [0, 1])
+def test_a_first_copy_that_arrives_during_the_repetition_is_not_written_again_above_an_increment(rounds, late_owner):
+    cluster, heard = Cluster(5), Heard()
+    (a, *others), (x, _) = parts(cluster)
+    cluster.pass_time(10)
+    x.put(b"k", b"1", QUORUM, heard, 0)
+    cluster.step(x)
+    cluster.deliver()
+    cluster.step(a)
+    link = cluster.links[a.id, others[late_owner].id]
+    cluster.die(cluster.nodes.index(a))
+    x.update(b"k", "increment", (b"5",), QUORUM, heard, 1)
+    for _ in range(rounds):
+        for node in cluster.nodes:
+            cluster.step(node)
+        cluster.deliver()
+    cluster.carry(link)
+    cluster.pass_time(10)
+    assert [heard.outcomes[index][0] for index in (0, 1)] == ["stored", "updated"]
+    assert read(cluster, heard, x, 2) == b"6"

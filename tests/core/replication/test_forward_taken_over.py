@@ -11,25 +11,32 @@ from ringwise.core.consistency import ALL, QUORUM, STRONG
 
 pytestmark = [
     pytest.mark.parametrize("level", [QUORUM, STRONG], ids=["quorum", "strong"]),
-    pytest.mark.parametrize("reason", ["a broken link", "silence"]),
+    pytest.mark.parametrize("reason", ["a broken link", "a one-sided reset", "silence"]),
 ]
-LATER = "set", "increment", "delete"
+LATER = {"set": (), "increment": (b"5",), "append": (b"x", 100), "delete": ()}
 AFTER = {
-    "set": {"set": b"7", "increment": b"6", "delete": None},
-    "delete": {"set": b"7", "increment": b"5", "delete": None},
+    "set": {"set": b"7", "increment": b"6", "append": b"1x", "delete": None},
+    "delete": {"set": b"7", "increment": b"5", "append": b"x", "delete": None},
 }
 
 
 class SlowOwner(Cluster):
     """The frames on the links in `slow` stay on their wires."""
 
-    def __init__(self, level):
+    first = None
+
+    def __init__(self, level, lead_ms=0):
+        """`lead_ms` is by how much the clock of the first owner is ahead."""
         super().__init__(5)
         (self.first, *self.others), (self.sender, _) = parts(self)
+        self.lead_ms = lead_ms
         self.level, self.heard, self.slow = level, Heard(), []
         self.first.put(b"k", b"100", ALL, self.heard, 8)
         self.run()
         self.pass_time(10)
+
+    def begin(self, node):
+        node.begin(self.wall_ms + (self.lead_ms if node is self.first else 0), self.now_ms)
 
     def deliver(self):
         held = [(link, link.wire) for link in self.slow]
@@ -47,9 +54,9 @@ class SlowOwner(Cluster):
     def make_key_cold(self):
         self.first.store.cold.add(self.first.bucket.row_key(b"k"))
 
-    def wait(self, timeouts):
-        for _ in range(round(timeouts * 100)):
-            self.pass_time(self.config.request_timeout_ms / 100)
+    def wait(self, timeouts, step=0.01):
+        for _ in range(round(timeouts / step)):
+            self.pass_time(self.config.request_timeout_ms * step)
 
     def outcome(self, index):
         for _ in range(300):
@@ -73,6 +80,8 @@ class SlowOwner(Cluster):
         self.run()
         if reason == "a broken link":
             self.cut(self.sender, self.first)
+        elif reason == "a one-sided reset":
+            self.close_end(self.sender, self.links[self.sender.id, self.first.id])
         return self.outcome(0)
 
     def write_after_its_reply(self, later, reason):
@@ -80,12 +89,13 @@ class SlowOwner(Cluster):
         if later == "set":
             self.others[0].put(b"k", b"7", self.level, self.heard, 1)
         else:
-            self.others[0].update(b"k", later, (b"5",) if later == "increment" else (), self.level, self.heard, 1)
+            self.others[0].update(b"k", later, LATER[later], self.level, self.heard, 1)
         assert self.outcome(1) in ("stored", "updated")
 
     def last_value(self):
         self.slow = []
-        self.wait(3)
+        self.wait(0.1)
+        self.wait(3, step=0.05)
         self.others[0].get(b"k", ALL, self.heard, 2)
         assert self.outcome(2) == "found"
         return value(self.heard, 2)
@@ -94,11 +104,9 @@ class SlowOwner(Cluster):
 @pytest.mark.parametrize("command", AFTER)
 @pytest.mark.parametrize("later", LATER)
 @pytest.mark.parametrize("follows_own_set", [False, True])
-def test_it_hides_no_later_write_after_a_wait_for_other_owners(level, command, reason, later, follows_own_set, request):
-    if (command, later) == ("set", "increment") and (follows_own_set or reason == "silence"):
-        bug = "open bug: the first owner gives its copy a new stamp, which hides the increments of the second copy"
-        request.applymarker(pytest.mark.xfail(reason=bug, raises=AssertionError))
-    cluster = SlowOwner(level)
+@pytest.mark.parametrize("lead_ms", [0, 5000])
+def test_it_hides_no_later_write_after_a_wait_for_other_owners(level, command, reason, later, follows_own_set, lead_ms):
+    cluster = SlowOwner(level, lead_ms)
     cluster.forward(command, reason)
     cluster.delay_frames_between_owners()
     if follows_own_set:
@@ -162,3 +170,26 @@ def test_a_deletion_that_holds_its_key_and_waits_for_the_disk_is_given_up_by_bot
     assert error(cluster.heard, 0).reply().startswith("UNKNOWN")
     cluster.first.store.loaded()
     assert cluster.last_value() == b"100"
+
+
+def test_only_an_owner_that_has_closed_both_links_is_replaced_before_its_deadline(level, reason):
+    cluster = SlowOwner(level)
+    sent_ms = cluster.now_ms
+    cluster.forward("set", reason)
+    cluster.make_key_cold()
+    assert cluster.give_up_first_owner(reason) == "stored"
+    timeouts = (cluster.now_ms - sent_ms) / cluster.config.request_timeout_ms
+    assert timeouts == pytest.approx(0 if reason == "a broken link" else 1.25, abs=0.05)
+
+
+def test_the_writes_of_a_pipeline_are_all_repeated_in_their_order(level, reason):
+    cluster = SlowOwner(level)
+    cluster.slow = [cluster.links[cluster.sender.id, cluster.first.id]]
+    cluster.sender.put(b"k", b"1", level, cluster.heard, 0)
+    cluster.wait(0.1)
+    cluster.sender.update(b"k", "delete", (), level, cluster.heard, 3)
+    cluster.sender.put(b"k", b"2", level, cluster.heard, 4)
+    assert [cluster.give_up_first_owner(reason), *map(cluster.outcome, (3, 4))] == ["stored", "updated", "stored"]
+    assert cluster.last_value() == b"2"
+    cluster.wait(2)
+    assert not any(node._shared.takeovers for node in cluster.nodes)

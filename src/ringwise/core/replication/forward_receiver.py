@@ -24,7 +24,6 @@ from ringwise.core.data.record import size_of
 from ringwise.core.errors import Failure, NoSuchBucket, OwnersChanged, TooLate, UnknownOutcome, as_unknown
 from ringwise.core.hybrid_clock import stamp_at
 from ringwise.core.operations.receipt import WITH_RECEIPT, StepWithReceipt
-from ringwise.core.operations.strings import write_arguments
 from ringwise.core.operations.table import COMMANDS, QUERY, Arguments, LabelledStep, Step, for_sender
 from ringwise.core.peers import messages
 from ringwise.core.peers.link import Link
@@ -33,6 +32,7 @@ from ringwise.core.replication.forwarding import DEADLINE_TIMEOUTS, SILENT_TIMEO
 from ringwise.core.replication.reads.at_owner import OutlineQuery, Query
 from ringwise.core.replication.reads.read import ReadCoordinator
 from ringwise.core.replication.receipts import Receipts
+from ringwise.core.replication.repetitions import Takeovers, repetition_of
 from ringwise.core.replication.routes import Routes
 from ringwise.core.replication.writes.write import WriteCoordinator
 from ringwise.core.sink import Sink
@@ -118,12 +118,6 @@ def _is_repeatable_first_attempt(operation: Operation) -> bool:
     return is_repeatable(operation) and not operation.again
 
 
-def _repetition_of(operation: Operation) -> Step:
-    if isinstance(operation, ForwardedWrite):
-        return Step("put_again", (operation.stamp, *write_arguments(operation.write)))
-    return Step("delete_again", (operation.stamp,))
-
-
 class ForwardReceiver(NodeProtocol):
     """Coordinates forwarded operations, on an owner of their keys."""
 
@@ -134,13 +128,14 @@ class ForwardReceiver(NodeProtocol):
         writes: WriteCoordinator,
         routes: Routes,
         receipts: Receipts,
+        takeovers: Takeovers,
         commands: Callable[[Arguments], Step],
     ) -> None:
         super().__init__(shared)
         self._age_max = stamp_at(self._config.update_lag_ms // 2)  # of the stamp of a write
         self._commands = commands
         self._reads, self._writes = reads, writes
-        self._routes, self._receipts = routes, receipts
+        self._routes, self._receipts, self._takeovers = routes, receipts, takeovers
         self.replies: list[_Outcomes] = []  # for the end of the turn
         self._senders: dict[bytes, _Sender] = {}
         self._paused_until_ms = 0.0
@@ -202,7 +197,8 @@ class ForwardReceiver(NodeProtocol):
         elif is_below_floor:
             sink.failed(index, TooLate())
         elif operation.again and (isinstance(operation, ForwardedWrite) or not level.linearizable):
-            self._routes.run_here(key, _repetition_of(operation), level, sink, index, bucket)
+            takeover = self._takeovers.begin(key, operation.stamp, level, bucket)
+            self._routes.run_here(key, repetition_of(operation, takeover), level, sink, index, bucket)
         elif isinstance(operation, ForwardedWrite):
             write, stamp, blind = operation.write, operation.stamp, operation.blind
             if stamp < self._clock.last - self._age_max:  # R11: an update that misses it has to be earlier
@@ -228,11 +224,11 @@ class ForwardReceiver(NodeProtocol):
         return (is_late or not link.connected()) and _is_repeatable_first_attempt(operation)
 
     def repeat(self, operation: Operation, sink: Sink, index: int) -> bool:
-        """Runs a write as a second owner would. Returns False if its bucket is gone."""
+        """Runs a write as an update that keeps the stamp of its sender. Returns False if its bucket is gone."""
         if (bucket := self._buckets.get(operation.bucket)) is None:
             return False
         self._routes.run_here(
-            operation.key, _repetition_of(operation), level_named(operation.level), sink, index, bucket
+            operation.key, repetition_of(operation), level_named(operation.level), sink, index, bucket
         )
         return True
 

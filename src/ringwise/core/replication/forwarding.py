@@ -5,7 +5,7 @@
 It chooses the nearest owner. One on its own machine costs no traffic, and does not die with another machine.
 
 If an owner refuses for a reason of its own, it has applied nothing, and another owner gets the operation. If an owner dies, or is
-silent past its deadline, another owner gets the plain SETs and deletes, with the same stamps. The outcome of others is unknown,
+silent past its deadline, another owner gets the plain SETs and deletes (lost_owners.py). The outcome of others is unknown,
 unless they have a receipt (receipts.py).
 
 The Forwards to an owner have a *round*. An owner that gets one late refuses the rest of that round. Then this node resends its
@@ -31,6 +31,7 @@ from ringwise.core.errors import (
     Failure,
     NotHere,
     Overloaded,
+    OwnersChanged,
     QuorumNotReached,
     Relayed,
     TooLate,
@@ -45,7 +46,9 @@ from ringwise.core.peers import messages
 from ringwise.core.peers.link import Link, Request
 from ringwise.core.peers.messages import Answer, Forward, ForwardedUpdate, ForwardedWrite, ForwardReply, NodeId, encode
 from ringwise.core.peers.topology_sync import sync_topology
+from ringwise.core.replication.lost_owners import LostOwners
 from ringwise.core.replication.receipts import Receipts
+from ringwise.core.replication.repetitions import Repetition
 from ringwise.core.sink import Sink, Then
 from ringwise.core.store.shared_state import NodeProtocol, SharedState
 
@@ -187,7 +190,7 @@ class Forwarding(NodeProtocol):
 
     def __init__(self, shared: SharedState) -> None:
         super().__init__(shared)
-        self.receipts = Receipts(shared)
+        self.receipts, self.lost_owners = Receipts(shared), LostOwners(shared)
         self.open: dict[NodeId, ForwardBatch] = {}  # the last one for each owner, which so gets all in their order
         self._full: list[ForwardBatch] = []  # the earlier batches of this turn
         self._sent: dict[int, ForwardBatch] = {}  # unanswered, by id
@@ -205,7 +208,9 @@ class Forwarding(NodeProtocol):
         self._turn.on(turn_end.FORWARDS, self.seal)
 
     def send_step(self, key: bytes, step: Step, level: Level, sink: Sink, index: int, bucket: Bucket) -> None:
-        if not self.receipts.send(self._send_step, key, step, level, sink, index, bucket):
+        if type(step) is Repetition:
+            sink.failed(index, OwnersChanged())
+        elif not self.receipts.send(self._send_step, key, step, level, sink, index, bucket):
             self._send_step(key, step, level, sink, index, bucket)
 
     def send_with_receipt(self, key: bytes, step: Step, level: Level, sink: Sink, bucket: Bucket) -> bool:
@@ -569,19 +574,30 @@ class Forwarding(NodeProtocol):
         self._peers.answered(batch.owner, batch.id)
 
     def lost(self, batch: ForwardBatch, peer: NodeId) -> None:
-        """R1: the owner will not answer. Another one gets the operations that may be repeated."""
+        """R1: the owner will not answer. Once it has stopped, another one gets the operations that may be repeated."""
         if self._sent.pop(batch.id, None) is None:
             return
+        repeated = []
         for position in sorted(batch.unanswered):
             operation, sink, index = batch.operations[position], batch.sinks[position], batch.indexes[position]
             bucket = self._buckets.get(operation.bucket)  # R12: in a grouped one, the reply of a DEL has to be exact
             if not (operation.again or (bucket and bucket.grouped)) and is_repeatable(operation):
-                operation = structs.replace(operation, again=True)
-                self.add(operation, slot_in(operation.bucket, operation.key), sink, index, (peer,))
+                repeated.append(position)
             else:
                 detail = "its coordinator died, or did not answer in time"
                 sink.failed(index, UnknownOutcome(needed=1, acknowledged=0, detail=detail))
         batch.unanswered.clear()
+        deadline_ms = batch.started_ms + SILENT_TIMEOUTS * self._config.request_timeout_ms
+        if repeated and self.lost_owners.when_stopped(peer, deadline_ms, partial(self._repeat, batch, repeated)):
+            for position in repeated:  # B1: later operations on these keys wait, too.
+                if (key := batch.operations[position].key) in self._unfinished:
+                    self._waiting.setdefault(key, deque())
+
+    def _repeat(self, batch: ForwardBatch, positions: list[int]) -> None:
+        for position in positions:
+            operation = structs.replace(batch.operations[position], again=True)
+            slot = slot_in(operation.bucket, operation.key)
+            self.add(operation, slot, batch.sinks[position], batch.indexes[position], (batch.owner,))
 
     def _is_busy(self, operation: Operation, since_ms: float) -> bool:
         """Whether it may have had to wait for a long step since then (B6)."""

@@ -1,0 +1,64 @@
+"""Makes the steps by which an owner repeats a forwarded SET or DEL (R1, operations/repeated.py)."""
+
+from __future__ import annotations
+
+from functools import partial
+from math import ceil
+
+from ringwise.core.cluster.bucket_catalog import Bucket
+from ringwise.core.consistency import MAJORITY, Level
+from ringwise.core.data.merging.takeover import Takeover
+from ringwise.core.hybrid_clock import stamp_at
+from ringwise.core.operations.draft import Draft
+from ringwise.core.operations.strings import write_arguments
+from ringwise.core.operations.table import OPERATIONS, Step
+from ringwise.core.peers.clock_skew import ClockSkew
+from ringwise.core.peers.messages import ForwardedUpdate, ForwardedWrite
+from ringwise.core.store.shared_state import NodeProtocol, SharedState
+
+REMEMBERED_TIMEOUTS = 4  # By then, a sender has repeated all that it had forwarded to the same owner.
+UNSEEN_TICKS = 1024  # Two nodes that follow a faster clock count their stamps apart until their next frame.
+
+
+class Repetition(Step):
+    """It runs on this node or not at all, because its takeover does not travel."""
+
+    takeover: Takeover | None = None
+
+    def run(self, draft: Draft) -> None:
+        if self.takeover is not None:
+            self.takeover.dot = None  # R12: an earlier run was dropped.
+        draft.apply(OPERATIONS[self.name], *self.arguments(), self.takeover)
+
+
+def repetition_of(operation: ForwardedWrite | ForwardedUpdate, takeover: Takeover | None = None) -> Repetition:
+    if isinstance(operation, ForwardedWrite):
+        return Repetition("put_again", (operation.stamp, *write_arguments(operation.write)), takeover)
+    return Repetition("delete_again", (operation.stamp,), takeover)
+
+
+class Takeovers(NodeProtocol):
+    """Gives the writes that this node takes over their new stamps, and remembers them for a while."""
+
+    def __init__(self, shared: SharedState, skew: ClockSkew) -> None:
+        super().__init__(shared)
+        self._skew, self._recent = skew, shared.takeovers
+        self._advanced_ms = 0.0
+
+    def begin(self, key: bytes, stamp: int, level: Level, bucket: Bucket) -> Takeover:
+        """The first owner has stopped, so its copy is older than the fastest clock of the cluster."""
+        if self._advanced_ms != self._now.now_ms:
+            self._advanced_ms = self._now.now_ms
+            fastest = max(stamp_at(ceil(self._skew.latest_wall_ms())), self._clock.last + UNSEEN_TICKS)
+            self._clock.follow(fastest, self._now.wall_ms)
+        replicas = self._topology.in_scope(self._topology.owner_set[bucket.slot_of(key)], level.read_scope)
+        reads_all_others = replicas.needed(MAJORITY) >= len(replicas.owners) - 1
+        of_key, new_stamp = self._recent.setdefault(rkey := bucket.row_key(key), {}), self._clock.issue()
+        takeover = of_key[new_stamp] = Takeover(stamp, new_stamp, reads_all_others, of_key)
+        self._timers.after(REMEMBERED_TIMEOUTS * self._timeout_ms, partial(self._forget, rkey, takeover))
+        return takeover
+
+    def _forget(self, rkey: bytes, takeover: Takeover) -> None:
+        takeover.of_key.pop(takeover.new_stamp, None)
+        if not self._recent.get(rkey):
+            self._recent.pop(rkey, None)
