@@ -273,7 +273,7 @@ class Node:
         background: list[Background] = [self.writes.quorum, self.repair, self.merging, self.catch_up]
         background += [self.surplus_copies, held, settling, self.reads.quorum.repair]
         background += [self.participant, self.group_parts, parts, self.lock_manager]
-        self._barrier = QuiescenceBarrier(shared, self.hints, background, forwarding.receipts.has_pending)
+        self._barrier = QuiescenceBarrier(shared, self.hints, background, forwarding.has_pending)
         self.rebalancing = Rebalancing(shared, paxos, self.bootstrap, self.given_up, self._barrier.ask)
         self._tombstones = LocalTombstones(shared, self._barrier, linearizable)
         expired_fields = ExpiredFields(shared, self.updates)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from itertools import permutations
+
 import pytest
 from tests.core.nodes import Cluster, Heard
 from tests.core.outcomes import error, value
@@ -321,14 +323,15 @@ def test_a_write_is_repeated_as_soon_as_its_owner_has_closed_the_second_link_and
     (a, _, c), (x, _) = parts(cluster)
     x.put(b"k", b"1", QUORUM, heard, 0)
     cluster.step(x)
+    x.update(b"k", "increment", (b"5",), QUORUM, heard, 1)
     cluster.close_end(x, cluster.links[x.id, a.id])
-    x.put(b"k", b"2", QUORUM, heard, 1)
+    x.update(b"k", "append", (b"x", 100), QUORUM, heard, 3)
     cluster.run()
     assert not heard.outcomes
     cluster.close_end(x, cluster.back[a.id, x.id])
     cluster.run()
-    assert [each[0] for each in heard.outcomes.values()] == ["stored", "stored"]
-    assert read(cluster, heard, c, 2) == b"2"
+    assert [each[0] for each in heard.outcomes.values()] == ["stored", "updated", "updated"]
+    assert read(cluster, heard, c, 2) == b"6x"
 
 
 @pytest.mark.parametrize("rounds", range(1, 8))
@@ -352,3 +355,50 @@ def test_a_first_copy_that_arrives_during_the_repetition_is_not_written_again_ab
     cluster.pass_time(10)
     assert [heard.outcomes[index][0] for index in (0, 1)] == ["stored", "updated"]
     assert read(cluster, heard, x, 2) == b"6"
+
+
+@pytest.mark.parametrize("lead_ms", [0, 200])
+def test_a_set_that_replaces_the_first_copy_during_the_repetition_stays(lead_ms):
+    cluster, heard = Cluster(5), Heard()
+    (a, b, c), (x, _) = parts(cluster)
+    cluster.begin = lambda node: node.begin(cluster.wall_ms + (lead_ms if node is b else 0), cluster.now_ms)
+    cluster.pass_time(10)
+
+    def turn_among(*nodes):
+        for pair in permutations([node.id for node in nodes], 2):
+            cluster.carry(cluster.links[pair])
+            cluster.carry(cluster.back[pair])
+        for node in nodes:
+            cluster.step(node)
+
+    x.put(b"k", b"1", STRONG, heard, 0)
+    cluster.step(x)
+    turn_among(x, a)
+    cluster.cut(x, a)
+    cluster.cut(a, b)
+    for _ in range(10):
+        if b.bucket.row_key(b"k") not in b.store.records:
+            turn_among(x, b, c)
+    assert b.bucket.row_key(b"k") in b.store.records
+    a.put(b"k", b"7", STRONG, heard, 1)
+    for _ in range(4):
+        turn_among(a, c)
+    assert heard.outcomes[1][0] == "stored"
+    cluster.pass_time(10)
+    assert read(cluster, heard, c, 2) == b"7"
+
+
+@pytest.mark.parametrize("level", [QUORUM, STRONG])
+def test_no_update_overtakes_a_set_whose_owner_has_become_late(level):
+    cluster, heard = Cluster(5), Heard()
+    (a, _, c), (x, _) = parts(cluster)
+    cluster.pass_time(10)
+    x.put(b"{k}other", b"v", level, heard, 9)
+    pass_without(cluster, a, 900)
+    x.put(b"k", b"1", level, heard, 0)
+    while x.peers.is_up(a.id):
+        pass_without(cluster, a, 10)
+    x.update(b"k", "increment", (b"5",), level, heard, 1)
+    pass_without(cluster, a, 2000)
+    assert [heard.outcomes[index][0] for index in (0, 1)] == ["stored", "updated"]
+    assert read(cluster, heard, c, 2) == b"6"

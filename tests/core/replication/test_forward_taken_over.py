@@ -131,15 +131,16 @@ def test_a_set_of_a_guarded_key_hides_no_later_write(level, reason, later):
 
 
 @pytest.mark.parametrize("command", AFTER)
-def test_a_write_with_key_events_hides_no_later_write(level, reason, command, monkeypatch):
+@pytest.mark.parametrize("later", LATER)
+def test_a_write_with_key_events_hides_no_later_write(level, reason, command, later, monkeypatch):
     document_of = nodes.document_of
     monkeypatch.setattr(nodes, "document_of", lambda *given: structs.replace(document_of(*given), key_events="AKE"))
     cluster = SlowOwner(level)
     cluster.forward(command, reason)
     cluster.delay_frames_between_owners()
     assert cluster.first.bucket.has_events
-    cluster.write_after_its_reply("set", reason)
-    assert cluster.last_value() == b"7"
+    cluster.write_after_its_reply(later, reason)
+    assert cluster.last_value() == AFTER[command][later]
 
 
 @pytest.mark.parametrize("command", AFTER)
@@ -193,3 +194,14 @@ def test_the_writes_of_a_pipeline_are_all_repeated_in_their_order(level, reason)
     assert cluster.last_value() == b"2"
     cluster.wait(2)
     assert not any(node._shared.takeovers for node in cluster.nodes)
+
+
+@pytest.mark.parametrize("pause", [0, 0.1], ids=["one batch", "two batches"])
+def test_a_step_with_a_receipt_is_repeated_after_the_set_before_it(level, reason, pause):
+    cluster = SlowOwner(level)
+    cluster.slow = [cluster.links[cluster.sender.id, cluster.first.id]]
+    cluster.sender.put(b"k", b"1", level, cluster.heard, 0)
+    cluster.wait(pause)
+    cluster.sender.update(b"k", "take", (), level, cluster.heard, 1)
+    assert (cluster.give_up_first_owner(reason), cluster.outcome(1)) == ("stored", "updated")
+    assert cluster.last_value() is None

@@ -42,12 +42,16 @@ class RacingSets(NodeProtocol):
         version, read_stamp = versions.newest(record), versions.max_stamp(held.record)
         if version is None or version.stamp <= read_stamp:
             return
-        for each in self._shared.takeovers.get(held.rkey, {}).values():
-            if version.stamp < each.new_stamp and each.dot and versions.seen_dots(written).has(*each.dot):
-                return  # R1: the steps have repeated a write, and this may be its first copy.
+        floor = max(held.floor, read_stamp)
+        if takeovers := self._shared.takeovers.get(held.rkey):  # R1: the steps may have repeated a write.
+            seen = versions.seen_dots(written)
+            if last := next((each for each in reversed(takeovers.values()) if each.dot and seen.has(*each.dot)), None):
+                if last.comes_after(version):
+                    return
+                floor = max(floor, last.new_stamp)
         # Each write of the steps adds a tick. A DEL has the stamp of the clock instead, and may hide an earlier SET.
         ticks = ROOM + versions.unseen_dots(versions.context_of(held.record), written)
-        if versions.max_stamp(written) <= max(held.floor, read_stamp) + ticks:
+        if versions.max_stamp(written) <= floor + ticks:
             self._write_above(held.slot, held.rkey, held.level, record, written)
 
     def raise_passed_set(self, held: HeldKey, written: bytes) -> None:

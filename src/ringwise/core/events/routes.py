@@ -40,6 +40,7 @@ class _AnnouncedOperation(Step, kw_only=True):
     kind: str  # type: ignore[misc]
     key: bytes
     announcement: Announcement
+    step: Step
 
     def run(self, draft: Draft) -> bytes | None:
         kind, announcement = KINDS[self.kind], self.announcement
@@ -48,7 +49,7 @@ class _AnnouncedOperation(Step, kw_only=True):
             announcement.finds_absent(self.key, record)
         else:
             announcement.finds_present(self.key, record, draft.wall_ms)
-        outcome = super().run(draft)
+        outcome = self.step.run(draft)
         after = kind.look_after(record, draft.record, draft.wall_ms)
         announcement.add(self.key, kind.events(before, after))
         announcement.leaves(self.key, after, draft.wall_ms)
@@ -220,4 +221,4 @@ def _announced(key: bytes, step: Step, announcement: Announcement) -> Step:
     kind = step.kind or OF_OPERATIONS.get(step.name, "")
     if kind not in KINDS:
         return step
-    return _AnnouncedOperation(step.name, step.arguments(), kind=kind, key=key, announcement=announcement)
+    return _AnnouncedOperation(step.name, step.arguments(), kind=kind, key=key, announcement=announcement, step=step)

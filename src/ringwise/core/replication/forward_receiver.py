@@ -197,7 +197,7 @@ class ForwardReceiver(NodeProtocol):
         elif is_below_floor:
             sink.failed(index, TooLate())
         elif operation.again and (isinstance(operation, ForwardedWrite) or not level.linearizable):
-            takeover = self._takeovers.begin(key, operation.stamp, level, bucket)
+            takeover = self._takeovers.begin(operation, level, bucket)
             self._routes.run_here(key, repetition_of(operation, takeover), level, sink, index, bucket)
         elif isinstance(operation, ForwardedWrite):
             write, stamp, blind = operation.write, operation.stamp, operation.blind

@@ -17,6 +17,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial
+from math import inf
 from typing import TypeAlias
 
 from msgspec import Struct, field, structs
@@ -41,6 +42,7 @@ from ringwise.core.errors import (
 )
 from ringwise.core.hybrid_clock import wall_of
 from ringwise.core.operations.group import WideStep
+from ringwise.core.operations.receipt import WITH_RECEIPT
 from ringwise.core.operations.table import BUNDLE, MARK, QUERY, READ_LATEST, Step, step_of
 from ringwise.core.peers import messages
 from ringwise.core.peers.link import Link, Request
@@ -48,7 +50,7 @@ from ringwise.core.peers.messages import Answer, Forward, ForwardedUpdate, Forwa
 from ringwise.core.peers.topology_sync import sync_topology
 from ringwise.core.replication.lost_owners import LostOwners
 from ringwise.core.replication.receipts import Receipts
-from ringwise.core.replication.repetitions import Repetition
+from ringwise.core.replication.repetitions import REPETITIONS
 from ringwise.core.sink import Sink, Then
 from ringwise.core.store.shared_state import NodeProtocol, SharedState
 
@@ -205,10 +207,11 @@ class Forwarding(NodeProtocol):
         self._deadlines = self._timers.watch(
             self._sent, self._config.request_timeout_ms, self._check, self._long_steps.announced
         )
+        self._timers.add(self._keep_order_behind_absent_owners)
         self._turn.on(turn_end.FORWARDS, self.seal)
 
     def send_step(self, key: bytes, step: Step, level: Level, sink: Sink, index: int, bucket: Bucket) -> None:
-        if type(step) is Repetition:
+        if step.name in REPETITIONS:
             sink.failed(index, OwnersChanged())
         elif not self.receipts.send(self._send_step, key, step, level, sink, index, bucket):
             self._send_step(key, step, level, sink, index, bucket)
@@ -280,6 +283,10 @@ class Forwarding(NodeProtocol):
         outcome, level = Then(partial(sink.stored, index), partial(sink.failed, index)), level_named(operation.level)
         send = partial(self._send_step, ordered=False)
         return self.receipts.send(send, operation.key, step_of(operation.write), level, outcome, index, bucket)
+
+    def has_pending(self, last_id: int) -> bool:
+        """V8: returns whether an operation from before this request id waits to be repeated."""
+        return self.receipts.has_pending(last_id) or self.lost_owners.has_pending(last_id)
 
     def is_busy(self, key: bytes, bucket: Bucket) -> bool:
         """Whether operations on a key are under way, or wait for these."""
@@ -451,7 +458,8 @@ class Forwarding(NodeProtocol):
         self._sent[batch.id] = batch
         self._deadlines.note_new()
         if not self._ask(batch, False):
-            self._refuse(batch)
+            self._end(batch)
+            self._when_stopped(batch, 0.0, self._refuse)
 
     def _ask(self, batch: ForwardBatch, is_resent: bool) -> bool:
         """Its deadline counts from now. False if it cannot be sent."""
@@ -494,7 +502,6 @@ class Forwarding(NodeProtocol):
 
     def _refuse(self, batch: ForwardBatch) -> None:
         """The owner has applied nothing. If another one is up, it gets the operations."""
-        self._end(batch)
         for position in sorted(batch.unanswered):
             if not self._pass_on(batch, position):
                 batch.sinks[position].failed(batch.indexes[position], _refusal(batch.operations[position]))
@@ -567,6 +574,7 @@ class Forwarding(NodeProtocol):
         elif message.refused == messages.LATE:
             self._came_late(batch, message.round)
         else:
+            self._end(batch)
             self._refuse(batch)
 
     def _end(self, batch: ForwardBatch) -> None:
@@ -574,30 +582,49 @@ class Forwarding(NodeProtocol):
         self._peers.answered(batch.owner, batch.id)
 
     def lost(self, batch: ForwardBatch, peer: NodeId) -> None:
-        """R1: the owner will not answer. Once it has stopped, another one gets the operations that may be repeated."""
+        """R1: the owner will not answer. If an operation is to be repeated, the owner has to have stopped first."""
         if self._sent.pop(batch.id, None) is None:
             return
-        repeated = []
+        deadline_ms = batch.started_ms + SILENT_TIMEOUTS * self._config.request_timeout_ms
+        has_to_stop = any(self._will_repeat(batch.operations[at]) for at in batch.unanswered)
+        self._when_stopped(batch, deadline_ms if has_to_stop else 0.0, self._give_up)
+
+    def _when_stopped(self, batch: ForwardBatch, deadline_ms: float, then: Callable[[ForwardBatch], None]) -> None:
+        """B1: while a batch waits, so do the later batches for its owner, and later operations on its keys."""
+        if self.lost_owners.when_stopped(batch.owner, batch.id, deadline_ms, partial(then, batch)):
+            self._keep_order_behind(batch)
+
+    def _keep_order_behind_absent_owners(self) -> float:
+        """This timer runs whenever an owner has become late, or is called dead."""
+        for batch in self._sent.values():
+            if not self._peers.is_up(batch.owner):
+                self._keep_order_behind(batch)
+        return inf
+
+    def _keep_order_behind(self, batch: ForwardBatch) -> None:
+        """B1: later operations on its keys would go to another owner and overtake it, so they wait. Those behind a step with a
+        receipt wait in their connection."""
+        for operation in (batch.operations[at] for at in batch.unanswered):
+            key = operation.key if operation.bucket < _FIRST_GROUPED else b""
+            has_receipt = isinstance(operation, ForwardedUpdate) and operation.operation == WITH_RECEIPT
+            if self._unfinished.get(key, 0) > 0 and not has_receipt:
+                self._waiting.setdefault(key, deque())
+
+    def _will_repeat(self, operation: Operation) -> bool:
+        bucket = self._buckets.get(operation.bucket)  # R12: in a grouped one, the reply of a DEL has to be exact
+        return not (operation.again or (bucket and bucket.grouped)) and is_repeatable(operation)
+
+    def _give_up(self, batch: ForwardBatch) -> None:
+        """Another owner gets the operations that may be repeated."""
         for position in sorted(batch.unanswered):
             operation, sink, index = batch.operations[position], batch.sinks[position], batch.indexes[position]
-            bucket = self._buckets.get(operation.bucket)  # R12: in a grouped one, the reply of a DEL has to be exact
-            if not (operation.again or (bucket and bucket.grouped)) and is_repeatable(operation):
-                repeated.append(position)
+            if self._will_repeat(operation):
+                operation = structs.replace(operation, again=True)
+                self.add(operation, slot_in(operation.bucket, operation.key), sink, index, (batch.owner,))
             else:
                 detail = "its coordinator died, or did not answer in time"
                 sink.failed(index, UnknownOutcome(needed=1, acknowledged=0, detail=detail))
         batch.unanswered.clear()
-        deadline_ms = batch.started_ms + SILENT_TIMEOUTS * self._config.request_timeout_ms
-        if repeated and self.lost_owners.when_stopped(peer, deadline_ms, partial(self._repeat, batch, repeated)):
-            for position in repeated:  # B1: later operations on these keys wait, too.
-                if (key := batch.operations[position].key) in self._unfinished:
-                    self._waiting.setdefault(key, deque())
-
-    def _repeat(self, batch: ForwardBatch, positions: list[int]) -> None:
-        for position in positions:
-            operation = structs.replace(batch.operations[position], again=True)
-            slot = slot_in(operation.bucket, operation.key)
-            self.add(operation, slot, batch.sinks[position], batch.indexes[position], (batch.owner,))
 
     def _is_busy(self, operation: Operation, since_ms: float) -> bool:
         """Whether it may have had to wait for a long step since then (B6)."""

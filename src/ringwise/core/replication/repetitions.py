@@ -16,6 +16,7 @@ from ringwise.core.peers.clock_skew import ClockSkew
 from ringwise.core.peers.messages import ForwardedUpdate, ForwardedWrite
 from ringwise.core.store.shared_state import NodeProtocol, SharedState
 
+REPETITIONS = "put_again", "delete_again"
 REMEMBERED_TIMEOUTS = 4  # By then, a sender has repeated all that it had forwarded to the same owner.
 UNSEEN_TICKS = 1024  # Two nodes that follow a faster clock count their stamps apart until their next frame.
 
@@ -45,16 +46,17 @@ class Takeovers(NodeProtocol):
         self._skew, self._recent = skew, shared.takeovers
         self._advanced_ms = 0.0
 
-    def begin(self, key: bytes, stamp: int, level: Level, bucket: Bucket) -> Takeover:
+    def begin(self, operation: ForwardedWrite | ForwardedUpdate, level: Level, bucket: Bucket) -> Takeover:
         """The first owner has stopped, so its copy is older than the fastest clock of the cluster."""
         if self._advanced_ms != self._now.now_ms:
             self._advanced_ms = self._now.now_ms
             fastest = max(stamp_at(ceil(self._skew.latest_wall_ms())), self._clock.last + UNSEEN_TICKS)
             self._clock.follow(fastest, self._now.wall_ms)
+        key, write = operation.key, operation.write if isinstance(operation, ForwardedWrite) else None
         replicas = self._topology.in_scope(self._topology.owner_set[bucket.slot_of(key)], level.read_scope)
         reads_all_others = replicas.needed(MAJORITY) >= len(replicas.owners) - 1
         of_key, new_stamp = self._recent.setdefault(rkey := bucket.row_key(key), {}), self._clock.issue()
-        takeover = of_key[new_stamp] = Takeover(stamp, new_stamp, reads_all_others, of_key)
+        takeover = of_key[new_stamp] = Takeover(operation.stamp, new_stamp, reads_all_others, of_key, write)
         self._timers.after(REMEMBERED_TIMEOUTS * self._timeout_ms, partial(self._forget, rkey, takeover))
         return takeover
 
