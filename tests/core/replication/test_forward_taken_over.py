@@ -7,7 +7,7 @@ from tests.core.nodes import Cluster, Heard
 from tests.core.outcomes import error, value
 from tests.core.roles import parts
 
-from ringwise.core.consistency import ALL, QUORUM, STRONG
+from ringwise.core.consistency import ALL, ONE, QUORUM, STRONG
 
 pytestmark = [
     pytest.mark.parametrize("level", [QUORUM, STRONG], ids=["quorum", "strong"]),
@@ -76,12 +76,15 @@ class SlowOwner(Cluster):
         self.wait(0.9 if reason == "silence" else 0)
         self.slow = []
 
-    def give_up_first_owner(self, reason):
-        self.run()
+    def break_links(self, reason):
         if reason == "a broken link":
             self.cut(self.sender, self.first)
         elif reason == "a one-sided reset":
             self.close_end(self.sender, self.links[self.sender.id, self.first.id])
+
+    def give_up_first_owner(self, reason):
+        self.run()
+        self.break_links(reason)
         return self.outcome(0)
 
     def write_after_its_reply(self, later, reason):
@@ -205,3 +208,19 @@ def test_a_step_with_a_receipt_is_repeated_after_the_set_before_it(level, reason
     cluster.sender.update(b"k", "take", (), level, cluster.heard, 1)
     assert (cluster.give_up_first_owner(reason), cluster.outcome(1)) == ("stored", "updated")
     assert cluster.last_value() is None
+
+
+@pytest.mark.parametrize("command", AFTER)
+@pytest.mark.parametrize("is_weak", [False, True], ids=["at its level", "at one"])
+def test_the_next_set_of_a_pipeline_stays_last_if_the_first_owner_is_back(level, reason, command, is_weak):
+    cluster = SlowOwner(level := ONE if is_weak else level)
+    sender, first = cluster.sender, cluster.first
+    cluster.forward(command, reason)
+    cluster.links[sender.id, first.id].wire.clear()
+    cluster.delay_frames_between_owners()
+    cluster.break_links(reason)
+    cluster.connect(sender, first)
+    cluster.wait({"a broken link": 0, "a one-sided reset": 1.2, "silence": 0.3}[reason])
+    sender.put(b"k", b"2", level, cluster.heard, 1)
+    assert cluster.outcome(0) in ("stored", "updated")
+    assert cluster.last_value() == b"2"

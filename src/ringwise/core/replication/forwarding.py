@@ -26,6 +26,7 @@ from ringwise.core import turn_end
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.ring import GROUPED, OWN_NUMBERS, slot_in, tag_of
 from ringwise.core.consistency import EACH, LINEARIZABLE, LOCAL, Level, level_named
+from ringwise.core.data.merging import versions
 from ringwise.core.errors import (
     Busy,
     ClockSkewed,
@@ -263,7 +264,9 @@ class Forwarding(NodeProtocol):
         if ordered:
             unfinished = self._unfinished.get(key, 0)
             if unfinished < 0 or key in self._waiting:
-                self._waiting.setdefault(key, deque()).append(partial(self.send, operation, slot, sink, index))
+                self._waiting.setdefault(key, deque()).append(
+                    partial(self._send_after_wait, operation, slot, sink, index)
+                )
                 return
             self._unfinished[key] = unfinished + WRITE
             sink = _InOrder(self, key, sink, WRITE)
@@ -272,6 +275,10 @@ class Forwarding(NodeProtocol):
                     self._waiting.setdefault(key, deque())
                 return
         self.add(operation, slot, sink, index, ())
+
+    def _send_after_wait(self, operation: Operation, slot: int, sink: Sink, index: int) -> None:
+        """It gets a new stamp, which is above that of a repetition for which it has waited."""
+        self.send(structs.replace(operation, stamp=self._clock.issue()), slot, sink, index)
 
     def _send_as_step(self, operation: Operation, sink: Sink, index: int) -> bool:
         """R19: a plain SET that an owner forwards gets a receipt. All its tries share one place in the order."""
@@ -522,6 +529,8 @@ class Forwarding(NodeProtocol):
                 continue
             batch.unanswered.discard(position)
             operation, sink, index = batch.operations[position], batch.sinks[position], batch.indexes[position]
+            if operation.again and not outcome.code:  # The repetition may be ahead of this node's clock.
+                self._clock.follow(versions.max_stamp(outcome.after), self._now.wall_ms)
             if outcome.sloppy:
                 sink.fallback_counted(index)
             if not outcome.code and isinstance(operation, ForwardedWrite):
@@ -616,6 +625,7 @@ class Forwarding(NodeProtocol):
 
     def _give_up(self, batch: ForwardBatch) -> None:
         """Another owner gets the operations that may be repeated."""
+        self._keep_order_behind(batch)
         for position in sorted(batch.unanswered):
             operation, sink, index = batch.operations[position], batch.sinks[position], batch.indexes[position]
             if self._will_repeat(operation):

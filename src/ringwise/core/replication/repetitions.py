@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from functools import partial
-from math import ceil
+from collections import deque
+from math import ceil, inf
 
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.consistency import MAJORITY, Level
@@ -18,6 +18,7 @@ from ringwise.core.store.shared_state import NodeProtocol, SharedState
 
 REPETITIONS = "put_again", "delete_again"
 REMEMBERED_TIMEOUTS = 4  # By then, a sender has repeated all that it had forwarded to the same owner.
+FORGOTTEN_AT_ONCE = 1000
 UNSEEN_TICKS = 1024  # Two nodes that follow a faster clock count their stamps apart until their next frame.
 
 
@@ -45,6 +46,8 @@ class Takeovers(NodeProtocol):
         super().__init__(shared)
         self._skew, self._recent = skew, shared.takeovers
         self._advanced_ms = 0.0
+        self._ends: deque[tuple[float, bytes, Takeover]] = deque()  # Each is remembered until then, under this row key.
+        self._timer = self._timers.add(self._forget_old)
 
     def begin(self, operation: ForwardedWrite | ForwardedUpdate, level: Level, bucket: Bucket) -> Takeover:
         """The first owner has stopped, so its copy is older than the fastest clock of the cluster."""
@@ -57,10 +60,16 @@ class Takeovers(NodeProtocol):
         reads_all_others = replicas.needed(MAJORITY) >= len(replicas.owners) - 1
         of_key, new_stamp = self._recent.setdefault(rkey := bucket.row_key(key), {}), self._clock.issue()
         takeover = of_key[new_stamp] = Takeover(operation.stamp, new_stamp, reads_all_others, of_key, write)
-        self._timers.after(REMEMBERED_TIMEOUTS * self._timeout_ms, partial(self._forget, rkey, takeover))
+        self._ends.append((self._now.now_ms + REMEMBERED_TIMEOUTS * self._timeout_ms, rkey, takeover))
+        self._timer.at(self._ends[0][0])
         return takeover
 
-    def _forget(self, rkey: bytes, takeover: Takeover) -> None:
-        takeover.of_key.pop(takeover.new_stamp, None)
-        if not self._recent.get(rkey):
-            self._recent.pop(rkey, None)
+    def _forget_old(self) -> float:
+        for _ in range(FORGOTTEN_AT_ONCE):
+            if not self._ends or self._ends[0][0] > self._now.now_ms:
+                break
+            _, rkey, takeover = self._ends.popleft()
+            takeover.of_key.pop(takeover.new_stamp, None)
+            if not self._recent.get(rkey):
+                self._recent.pop(rkey, None)
+        return self._ends[0][0] if self._ends else inf
