@@ -440,11 +440,11 @@ def increment_written_as_a_sum(patch: Patch) -> None:
 def increment_sent_to_a_second_owner(patch: Patch) -> None:
     """R1: if the coordinator dies, another owner gets the increment, as if it were a SET."""
 
-    def lost(self: Forwarding, batch: ForwardBatch, peer: bytes) -> None:
+    def lost(self: Forwarding, batch: ForwardBatch) -> None:
         if self._sent.pop(batch.id, None) is not None:
             for i in sorted(batch.unanswered):
                 operation = batch.operations[i]
-                self.add(operation, slot_of(operation.key), batch.sinks[i], batch.indexes[i], (peer,))
+                self.add(operation, slot_of(operation.key), batch.sinks[i], batch.indexes[i], (batch.owner,))
 
     patch.setattr(Forwarding, "lost", lost)
 

@@ -345,8 +345,8 @@ def test_a_first_copy_that_arrives_during_the_repetition_is_not_written_again_ab
     cluster.deliver()
     cluster.step(a)
     link = cluster.links[a.id, others[late_owner].id]
+    x.update(b"k", "increment", (b"5",), QUORUM, heard, 1)  # It is still unsent, so it travels with the repetition.
     cluster.die(cluster.nodes.index(a))
-    x.update(b"k", "increment", (b"5",), QUORUM, heard, 1)
     for _ in range(rounds):
         for node in cluster.nodes:
             cluster.step(node)

@@ -33,7 +33,7 @@ def put_again(
     record = _ordinary_record(draft)
     first = next((each for each in versions.values(record) if each.stamp == stamp and each.value == value), None)
     is_shown = first is not None and first == versions.newest(record) and not versions.shadowing_stamp(record, record)
-    # V5: an owner that was not read may have made the first one write it again, with a greater stamp.
+    # V5: the first owner may have raised its copy above a write that only an owner outside this majority has.
     if not is_shown or (takeover is not None and not takeover.reads_all_others):
         _write(draft, Write(value, content_type.decode("ascii"), flags, expiry_ms), stamp, takeover, first)
 

@@ -98,7 +98,7 @@ class ForwardBatch(Struct, Request, eq=False):
             self.forwarding.receive(self, link, message)
 
     def lost(self, peer: NodeId) -> None:
-        self.forwarding.lost(self, peer)
+        self.forwarding.lost(self)
 
     # A forgotten batch misses the end of its link. If it were resent on a new link, the owner would run it twice.
     forgotten = lost
@@ -487,7 +487,7 @@ class Forwarding(NodeProtocol):
         for batch in batches:
             batch.round = number
             if not self._ask(batch, True):
-                self.lost(batch, owner)
+                self.lost(batch)
 
     def _came_late(self, batch: ForwardBatch, number: int) -> None:
         """The owner has refused the batch in this round, and has not taken it in an earlier one."""
@@ -590,7 +590,7 @@ class Forwarding(NodeProtocol):
         self._sent.pop(batch.id, None)
         self._peers.answered(batch.owner, batch.id)
 
-    def lost(self, batch: ForwardBatch, peer: NodeId) -> None:
+    def lost(self, batch: ForwardBatch) -> None:
         """R1: the owner will not answer. If an operation is to be repeated, the owner has to have stopped first."""
         if self._sent.pop(batch.id, None) is None:
             return
@@ -648,5 +648,5 @@ class Forwarding(NodeProtocol):
         due_ms = batch.started_ms + SILENT_TIMEOUTS * self._timeout_ms
         if due_ms < self._now.now_ms:
             self._peers.answered(batch.owner, batch.id)
-            self.lost(batch, batch.owner)
+            self.lost(batch)
         return due_ms

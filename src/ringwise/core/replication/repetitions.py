@@ -19,11 +19,11 @@ from ringwise.core.store.shared_state import NodeProtocol, SharedState
 REPETITIONS = "put_again", "delete_again"
 REMEMBERED_TIMEOUTS = 4  # By then, a sender has repeated all that it had forwarded to the same owner.
 FORGOTTEN_AT_ONCE = 1000
-UNSEEN_TICKS = 1024  # Two nodes that follow a faster clock count their stamps apart until their next frame.
+UNSEEN_TICKS = 1024  # This is a margin for the logical stamps that the first owner has issued since its last frame.
 
 
 class Repetition(Step):
-    """It runs on this node or not at all, because its takeover does not travel."""
+    """This step is never forwarded, because only this node has its takeover."""
 
     takeover: Takeover | None = None
 

@@ -21,8 +21,8 @@ def draft_at(node, record=b""):
     return Draft(record, 2000, 2000, DotSource(node * 6, b"inc1"), Stopped(0, stamp_at(2000)), BUCKET)
 
 
-def first_copy(stamp, node=b"a", value=b"805"):
-    return DotSource(node * 6, b"inc1").write(b"", versions.Write(value), stamp)
+def first_copy(stamp, node=b"a"):
+    return DotSource(node * 6, b"inc1").write(b"", versions.Write(b"805"), stamp)
 
 
 def repeat(draft, stamp, value, of_key, reads_all_others=True):
@@ -66,3 +66,11 @@ def test_a_later_write_counts_although_another_repetition_hides_it():
     draft.record = versions.merge(draft.record, first_copy(STAMP + 4))
     with pytest.raises(UnknownOutcome):
         repeat(draft, STAMP + 2, b"2", of_key)
+
+
+def test_a_repetition_is_recognised_by_the_next_one_and_lets_a_later_set_follow():
+    put_again(draft := draft_at(b"a"), STAMP, b"1", b"", 0, 0)
+    put_again(other := draft_at(b"b", draft.record), STAMP, b"1", b"", 0, 0)
+    assert other.record is draft.record
+    put_again(other, STAMP + 2, b"2", b"", 0, 0)
+    assert other.visible().value == b"2"
