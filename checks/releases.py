@@ -20,8 +20,9 @@ VERSIONS = {
     "16d6f7f": "0.4.0",
     "d470ebeb": "0.5.0",
     "e221639d": "0.6.0",
+    "44bfb11e": "0.7.0",
 }  # as `ringwise status` shows them
-FIRST, SECOND, THIRD, FOURTH, FIFTH, SIXTH = RELEASES = tuple(VERSIONS)
+FIRST, SECOND, THIRD, FOURTH, FIFTH, SIXTH, SEVENTH = RELEASES = tuple(VERSIONS)
 FAR = 4102444800  # the year 2100
 TIMEOUT_S = 30.0
 

@@ -162,5 +162,5 @@ def collected() -> Iterator[None]:
 def during_upgrade(monkeypatch):
     """All nodes behave as if a member ran the release before."""
     monkeypatch.setattr(
-        "ringwise.core.cluster.topology.Topology.allows", lambda _topology, feature: feature <= FORMAT_BEFORE
+        "ringwise.core.cluster.topology.Topology.allows", lambda _topology, feature: feature < FORMAT_BEFORE
     )

@@ -26,6 +26,6 @@ class Format(IntEnum):
     SHORT_RECEIPTS = 15  # 0.7.0: a step on one key takes its receipt along in its two round trips (R19)
 
 
-FORMAT = 15  # the newest that this version can read, and that of the features of 0.7.0
-FORMAT_BEFORE = 14  # that of the oldest release that runs beside this version. Stored documents may be older
-RELEASE_BEFORE = "0.6.0"
+FORMAT = 16  # the newest that this version can read, and that of the features of 0.8.0
+FORMAT_BEFORE = 15  # that of the oldest release that runs beside this version. Stored documents may be older
+RELEASE_BEFORE = "0.7.0"
