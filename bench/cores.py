@@ -7,7 +7,6 @@ connections are opened before their load, as those of a pool are. With `--other`
 ratio is the median of the pairs.
 
 If each process has a core, the busiest one limits the rate. Its time is given for a request of the whole cluster.
-With `--pinned`, connections stay with the process that has accepted them, as they do under full load and with TLS.
 """
 
 import random
@@ -64,12 +63,10 @@ class Cost(NamedTuple):
 class Pool:
     """Connections to all machines of a cluster."""
 
-    def __init__(self, stack: ExitStack, cluster: ThreeMachines, connections: int, pinned: bool) -> None:
+    def __init__(self, stack: ExitStack, cluster: ThreeMachines, connections: int) -> None:
         self._pids = [info["process_id"] for info in cluster.infos()]
         hosts = [cluster.address(MACHINES[number % len(MACHINES)]) for number in range(connections)]
         self._sockets = [stack.enter_context(socket.create_connection((host, PORT))) for host in hosts]
-        if pinned:
-            self.send([("CLIENT", "ID")] * connections)
 
     def send(self, lines: list[Words]) -> None:
         requests = [encoded(*each) for each in lines]
@@ -125,7 +122,6 @@ def compare(
     pairs: int,
     requests: int,
     warm_up: float,
-    pinned: bool,
     python: str,
 ) -> None:
     if other and not (other / "ringwise").is_dir():
@@ -144,7 +140,7 @@ def compare(
     headings = ["command", "processes", "all processes", *beside, "the busiest", *beside]
     for size in connections:
         with ExitStack() as stack:
-            pools = {number: [Pool(stack, each, size, pinned) for each in own] for number, own in clusters.items()}
+            pools = {number: [Pool(stack, each, size) for each in own] for number, own in clusters.items()}
             for own in pools.values():
                 for pool in own:
                     pool.warm_up(warm_up)
@@ -164,6 +160,5 @@ if __name__ == "__main__":
     parser.add_argument("--pairs", type=int, default=3)
     parser.add_argument("--requests", type=int, default=10_000, help="in a run of GETs; dearer commands get fewer")
     parser.add_argument("--warm-up", type=float, default=2.0, help="seconds")
-    parser.add_argument("--pinned", action="store_true")
     parser.add_argument("--python", default=PYTHON)
     parser.run(compare)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import socket
 import threading
 from dataclasses import replace
-from itertools import pairwise
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -49,6 +48,12 @@ def test_serve_has_the_documented_defaults(served: list[Settings]) -> None:
     assert settings.memtable_mb <= 512 and settings.memtable_mb + settings.cache_mb < machine_memory_mb() // 4
     expected = Settings(data_dir=Path.cwd() / "data" / "n1")
     assert replace(settings, memtable_mb=expected.memtable_mb, cache_mb=expected.cache_mb) == expected
+
+
+def test_the_front_port_of_an_earlier_supervisor_is_accepted_and_changes_nothing(served: list[Settings]) -> None:
+    serve()
+    serve("--front-port", "9379")
+    assert served[0] == served[1]
 
 
 def test_the_command_line_wins_over_the_file(served: list[Settings], tmp_path: Path) -> None:
@@ -125,16 +130,15 @@ def test_processes_get_ports_and_directories_of_their_own(monkeypatch: pytest.Mo
 
 
 @pytest.mark.parametrize(
-    ("cores", "memory_mb", "members", "fronts"),
-    [(2.5, 8192, 0, [0, 0]), (0.5, 100, 0, [None]), (64, 1300, 0, [0] * 4 + [None]), (1, 512, 6, [0] * 4 + [4] * 2)],
+    ("cores", "memory_mb", "members", "count"),
+    [(2.5, 8192, 0, 2), (0.5, 100, 0, 1), (64, 1300, 0, 5), (1, 512, 6, 6)],
 )
 def test_auto_follows_the_limits_of_a_container_but_starts_all_members(
-    monkeypatch, tmp_path, cores, memory_mb, members, fronts
+    monkeypatch, tmp_path, cores, memory_mb, members, count
 ):
     async def run(supervisor):
         supervisor._add_processes()
-        ports = [dict(pairwise(each.arguments)).get("--front-port") for each in supervisor._nodes.values()]
-        assert [port and int(port) - 9379 for port in ports] == fronts
+        assert len(supervisor._nodes) == count
         return 3
 
     def summary_of(directory):

@@ -19,18 +19,12 @@ async def own_node(directory, clients_max=100, **options):
     base = free_base(1)
     ports = {"port": base, "http_port": base + 1000, "peer_port": base + 2000, "cluster_port": base + 3000}
     settings = Settings(directory / "data", "n1", replicas=1, **ports, **options)
-    async with running(settings, clients_max):
-        yield settings
-
-
-@asynccontextmanager
-async def running(settings, clients_max=100):
     disk = OsDisk(settings.data_dir)
     identity = open_identity(disk, settings.name, secrets.token_bytes)
     limits = divide_files(1024)._replace(clients=clients_max)
     process = Process(asyncio.get_running_loop(), settings, settings.host, limits, disk, identity, asyncio.Event())
     try:
         await process.start()
-        yield process
+        yield settings
     finally:
         assert await process.stop() == 0

@@ -50,7 +50,6 @@ from ringwise.runtime.credentials import Credentials
 from ringwise.runtime.datagram_encryption import DatagramCipher
 from ringwise.runtime.disk_faults import DiskWatch, check_engine_files, start_error
 from ringwise.runtime.files import FileLimits, divide_files, raise_file_limit
-from ringwise.runtime.gathering import Gathering
 from ringwise.runtime.gossip import GossipSocket
 from ringwise.runtime.http import LIMITS, HttpServer
 from ringwise.runtime.hugepages import HugePages
@@ -70,9 +69,7 @@ from ringwise.server.commands.connection.clients import answer_member
 from ringwise.server.commands.table import forwarded_commands, part_commands
 from ringwise.server.connection.clients import Clients, Usage, first_id_of
 from ringwise.server.connection.cluster_session import ClusterSession
-from ringwise.server.connection.movable_session import MovableSession
 from ringwise.server.connection.sentinel_session import SentinelSession
-from ringwise.server.connection.session import Session
 from ringwise.server.http.sites import Sites
 from ringwise.server.monitoring.slow_log import SlowLog
 from ringwise.storage.disk import OsDisk
@@ -275,12 +272,10 @@ class Process:
             is_admin_password=credentials.is_admin_password,
             jobs=self._jobs,
             connections_max=file_limits.clients,
-            # Connections that have moved away outlive this run, so the next one must not use their numbers.
-            first_id=first_id_of(secrets.token_bytes(3) if settings.front_port else node.id),
+            first_id=first_id_of(node.id),
         )
         node.member_clients.serve(partial(answer_member, clients))
         self._server = server = ClientServer(loop, turn, node, clients, self._holds_back, tls)
-        self._gathering: Gathering | None = None
         registry = CollectorRegistry()
         limits = replace(LIMITS, connections_max=file_limits.http)
         overview = Overview(loop, node, settings.tls_ca, gather) if gather is not None else None
@@ -346,9 +341,6 @@ class Process:
         self._stop.set()
         self._turn.enter()
         self._node.leave()
-        if self._gathering is not None:
-            self._gathering.close()
-            self._gathering = None
         drain_s = self._node.config.request_timeout_ms / 1000 + 0.1
         await asyncio.gather(self._server.drain(drain_s), self._http.drain(drain_s), self._drain_forwarded(drain_s))
         self._server.close()
@@ -417,14 +409,7 @@ class Process:
             if self._stop.is_set():
                 return
             await asyncio.sleep(0.05)
-        # The state of a TLS connection cannot leave its process.
-        if settings.front_port and self._credentials.tls is None and sys.platform == "linux":
-            front, is_front = f"{settings.host}:{settings.front_port}", settings.front_port == settings.peer_port
-            self._gathering = Gathering(
-                self._server, self._node, front, is_front, lambda: self._http.app.why_not_ready() is None
-            )
-        kind = Session if self._gathering is None else MovableSession
-        await self._server.listen(settings.host, settings.port, kind=kind, shared=True)
+        await self._server.listen(settings.host, settings.port, shared=True)
         await self._http.listen(settings.host, settings.http_port, shared=True)
 
     def _port_offset(self, member: NodeId) -> int:
@@ -437,8 +422,6 @@ class Process:
         self._gossip.flush()
         self._condition_log.update()
         self._server.resume_suspended()
-        if self._gathering is not None:
-            self._gathering.after_turn()
         self._server.clients.slow_log.next_turn(self._node.now.now_ms)
         logged, self._logged = self._logged, self._store.position
         if self._logged - logged + self._server.unfinished_bytes >= LARGE_BYTES or self._pace.is_timing:

@@ -78,7 +78,6 @@ class Connection:
         self._closing = False  # it closes when everything is sent
         self._wants_read = True
         self._is_suspended = False  # it is not read while the node is congested
-        self._is_held = False  # nor while it is about to move (gathering.py)
         self.last_served = 0  # orders the connections if a turn cannot read all: the lowest is read first
         self._events = 0  # that the selector watches
         self.session: Session | None = kind(
@@ -207,15 +206,6 @@ class Connection:
         self._is_suspended = is_suspended
         self._update_events()
 
-    def hold(self, is_held: bool) -> None:
-        """Does the same for a connection that is about to move."""
-        self._is_held = is_held
-        self._update_events()
-
-    def idle_socket(self) -> socket.socket | None:
-        """Returns its socket, if that is open and has taken all replies."""
-        return None if self._write_buffer else self._socket
-
     def end(self) -> None:
         """Closes the socket now, and tells the session."""
         sock, self._socket = self._socket, None
@@ -238,8 +228,7 @@ class Connection:
         """Tells the selector which events to watch."""
         if self._socket is None:
             return
-        reads = self._wants_read and not (self._is_suspended or self._is_held)
-        events = (_READ if reads else 0) | (_WRITE if self._write_buffer else 0)
+        events = (_READ if self._wants_read and not self._is_suspended else 0) | (_WRITE if self._write_buffer else 0)
         if events == self._events:
             return
         selector = self._server.selector

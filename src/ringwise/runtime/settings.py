@@ -83,9 +83,6 @@ class Settings:
     allow_host: tuple[str, ...] = ()  # further names of the HTTP port, if there is no password
     sentinel_port: int = 0  # 0: none
     idle_at_end: bool = False  # a node that is no member any more waits for a signal before it exits
-    front_port: int = (
-        0  # with `--processes`: the peer port of the process that gathers its connections, which may be itself
-    )
 
     @property
     def seeds(self) -> tuple[tuple[str, int], ...]:

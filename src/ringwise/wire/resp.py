@@ -100,11 +100,6 @@ class RequestParser:
         # So few bytes are within all limits, except for the number of elements: an argument has at least six bytes.
         self._bytes_max = min(limits.bulk_bytes_max, limits.request_bytes_max // (1 + ARGUMENT_OVERHEAD_BYTES // 6))
 
-    @property
-    def is_idle(self) -> bool:
-        """Returns whether the next byte begins a request."""
-        return self._idle and not self.error
-
     def feed(self, data: bytes) -> list[Request]:
         if self._idle:
             return (

@@ -31,7 +31,6 @@ from ringwise.runtime.sockets import address_text, check_ports
 from ringwise.storage.identity import summary_of
 
 PROCESSES_MAX = 128
-PROCESSES_PER_FRONT = 4  # One of so many gathers their connections (runtime/gathering.py).
 AUTO = 0  # in the place of a number of processes
 PROCESS_MB_MIN = 256  # An idle process takes about 90 MB, and the memtables and caches need their share.
 PAUSE_S = 0.5  # before a process starts again; twice as long each time, up to `PAUSE_MAX_S`
@@ -128,16 +127,13 @@ class ProcessSupervisor(Supervisor[MemberProcess]):
             )
         join = self._values["join"]
         ports = [self._values["port"], self._values["http_port"]]
-        numbers = [*members, *free][: self._count]
-        for index, number in enumerate(numbers):
+        for number in [*members, *free][: self._count]:
             own = {
                 "peer_port": self._values["peer_port"] + number - 1,
                 "cluster_port": self._values["cluster_port"] + number - 1,
                 "own_http_port": self._values["http_port"] + number,
             }
             ports += own.values()
-            if len(group := numbers[index - index % PROCESSES_PER_FRONT :][:PROCESSES_PER_FRONT]) > 1:
-                own["front_port"] = self._values["peer_port"] + group[0] - 1
             directory = self._directory / f"p{number}"
             arguments = self._arguments(directory, join, {**own, **self._advertised(number - 1)})
             self._nodes[number] = MemberProcess(directory, arguments)

@@ -141,13 +141,6 @@ class Broker:
             for peer, feed in self._feeds.items()
             if peer in nodes or (feed.was_up and not feed.is_known)
         }
-        self._await_delivery(awaited, done)
-
-    def after_all_deliveries(self, done: Callable[[], None]) -> None:
-        """Does the same for all channels."""
-        self._await_delivery({feed: feed.added for feed in self._feeds.values()}, done)
-
-    def _await_delivery(self, awaited: dict[Feed, int], done: Callable[[], None]) -> None:
         if self._is_delivered(awaited):
             done()
         else:

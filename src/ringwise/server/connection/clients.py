@@ -570,12 +570,6 @@ class Clients:
         self.sessions[self.first_id + self.connections_total] = client
         return self.first_id + self.connections_total
 
-    def renumber(self, client: Client, number: int) -> None:
-        """The connection that was just added has moved here. So it keeps its number, and does not count as a new one."""
-        self.remove(client)
-        self.connections_total -= 1
-        client.id, self.sessions[number] = number, client
-
     def remove(self, client: Client) -> None:
         self.sessions.pop(client.id, None)
         self.unauthenticated.pop(client.id, None)
