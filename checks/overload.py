@@ -1,28 +1,48 @@
-"""Three times the capacity, offered for a minute: the cluster must go on serving, in bounded memory.
+"""Too much load: the cluster must go on serving in bounded memory, and recover.
 
-    python -m checks.overload [--seconds 60] [--share 0.3] [--connections 48]
+    python -m checks.overload [--only pause,surge,patient] [--shapes multi,script] [--keys 10,5000] [--nodes 3,5]
+    python -m checks.overload --only pipelines [--seconds 60] [--share 0.3] [--connections 48]
 
-The load is an open loop (bench/openloop.py) of reads, writes with an expiry, counters and fields of hashes. Each node gets
+The first three scenarios run for each shape of command, number of keys and number of nodes. The capacity is what 30 patient
+clients get. Impatient clients send at a fixed rate on up to 1,000 connections, and close one after a second without a reply.
+
+    pause      Impatient clients offer half of the capacity, and all nodes pause. All requests must succeed 3 s afterwards.
+    surge      They offer 2.5 times the capacity, and then a fifth. 0.7 of the capacity must succeed, and everything 3 s later.
+    patient    1,000 patient clients must get 0.8 of the capacity, and no error.
+    replies    50 clients each pipeline 20 GETs of 1 MB.
+    disk       One of five nodes has slow syncs. After six seconds, no SET NX at the others may take a sync's time, or a second.
+    pipelines  A few connections offer three times their best rate, for a minute.
+
+In the first five, memory must stay within the manual's formula, and gossip must declare nobody dead. During `surge` and
+`patient`, a reader of other keys, /health and `status` must be served. Their longest waits are printed. "offered" counts only the
+requests that have found a connection, and "generator" is the share of a core that the clients have taken.
+
+`pipelines` is an open loop (bench/openloop.py) of reads, writes with an expiry, counters and fields of hashes. Each node gets
 `--share` of a core, so that the load generator has the processor time to offer so much; that needs root, and `--share 0` does
 not. A request is not taken if it is due while the node does not read its connection.
 
 Mostly it is enough that a node does not read. To pass a limit, a crowd then writes to nodes with the smallest memtable, faster
 than they flush it. Some writes must be refused, and exactly the others must be stored.
 
-Exits with 1 if less than 80% of the best rate is served, if memory grows in the second half, or if an error is not TRYAGAIN.
+It fails if less than 80% of the best rate is served, if memory grows in the second half, or if an error is not TRYAGAIN.
 """
 
 import random
 import socket
 from collections import Counter
+from typing import Any
 
 from bench.openloop import Load, best_rate, watch
 from harness import generator, report, servers
 from harness.dev_cluster import DevCluster
 from harness.generator import command, key_of
 from harness.shares import cap_each
-from harness.trials import Parser, Trial
+from harness.trials import Parser, Trial, numbers
 
+from checks import surges
+from ringwise.runtime.files import raise_file_limit
+
+FOR_EACH_SHAPE = ("pause", "surge", "patient")
 TIMES = 3
 SERVED_SHARE_MIN = 0.8
 GROWTH_MAX = 1.1
@@ -70,7 +90,7 @@ def crowd(trial: Trial, share: float) -> Counter[str]:
     return Counter(replies.values())
 
 
-def check(trial: Trial, seconds: int, share: float, connections: int) -> None:
+def pipelines(trial: Trial, seconds: int, share: float, connections: int) -> None:
     requests, lanes = mixed_requests(), max(1, connections // servers.NODES)
     with trial.part("load") as part:
         system = DevCluster.of(part).system
@@ -106,9 +126,44 @@ def check(trial: Trial, seconds: int, share: float, connections: int) -> None:
     trial.expect(load.errors.keys() <= {"TRYAGAIN"}, f"not every error is TRYAGAIN; the first: {load.first_failure}")
 
 
+def check(trial: Trial, only: list[str], shapes: list[str], keys: list[int], nodes: list[int], **more: Any) -> None:
+    of_pipelines = [more.pop(name) for name in ("seconds", "share", "connections")]
+    options = surges.Options(**more)
+    raise_file_limit()
+    for count in nodes:
+        surges.check_shapes(trial, count, shapes, keys, [name for name in only if name in FOR_EACH_SHAPE], options)
+        if "replies" in only:
+            surges.check_large_replies(trial, count, options)
+    if "disk" in only:
+        surges.check_slow_disk(trial, options)
+    if "pipelines" in only:
+        pipelines(trial, *of_pipelines)
+
+
 if __name__ == "__main__":
     parser = Parser(__doc__)
-    parser.add_argument("--seconds", type=int, default=60)
+    parser.add_some_of("--only", [*FOR_EACH_SHAPE, "replies", "disk", "pipelines"])
+    parser.add_some_of("--shapes", surges.SHAPES)
+    parser.add_argument("--keys", type=numbers, default=[10, 5_000])
+    parser.add_argument("--nodes", type=numbers, default=[3, 5])
+    for name, text in {
+        "clients": "the most connections",
+        "timeout_s": "of impatient clients and bystanders",
+        "times": "the rate of a surge, in capacities",
+        "capacity_s": "how long the capacity is measured",
+        "pause_s": "how long the nodes pause",
+        "surge_s": "how long a surge lasts",
+        "patient_s": "how long `patient` and `replies` are measured",
+        "wait_s": "the longest wait for a recovery",
+        "sync_s": "a sync of the slow disk",
+        "disk_s": "how long `disk` is measured",
+        "disk_rate": "its requests a second",
+        "program": "the `ringwise` to check",
+    }.items():
+        usual = getattr(surges.Options, name)
+        parser.add_argument(f"--{name.replace('_', '-')}", type=type(usual), default=usual, help=f"{text} ({usual})")
+    parser.add_argument("--each-second", action="store_true", help="print the successes and failures of each second")
+    parser.add_argument("--seconds", type=int, default=60, help="of `pipelines`, like the next two")
     parser.add_argument("--share", type=float, default=0.3, help="of a core for each node; 0: no limit")
     parser.add_argument("--connections", type=int, default=48)
     parser.run(check)

@@ -1,6 +1,7 @@
 """A model of a cloud volume under data that are far beyond the page cache: every read takes a fixed time.
 
 Reads in parallel do not wait for each other, and writes are not delayed. It does not reach mapped files, such as LMDB's.
+The syncs of one process can be delayed, too.
 """
 
 from __future__ import annotations
@@ -23,7 +24,9 @@ class NetworkDisk:
         if not shutil.which("cc"):
             raise BenchmarkError("a slow disk needs a C compiler; on Debian: apt-get install gcc libc6-dev")
         library, shared = directory / "network_disk.so", directory / "network_disk"
-        subprocess.run(["cc", "-O2", "-shared", "-fPIC", "-o", library, Path(__file__).with_suffix(".c")], check=True)
+        subprocess.run(
+            ["cc", "-O2", "-shared", "-fPIC", "-o", library, Path(__file__).with_suffix(".c"), "-ldl"], check=True
+        )
         shared.write_bytes(bytes(mmap.PAGESIZE))
         with shared.open("r+b") as file:
             self._numbers = memoryview(mmap.mmap(file.fileno(), 0)).cast("Q")
@@ -35,6 +38,9 @@ class NetworkDisk:
 
     def set_delay(self, read_ms: float) -> None:
         self._numbers[0] = round(read_ms * 1000)
+
+    def set_sync_delay(self, pid: int, sync_ms: float) -> None:
+        self._numbers[3], self._numbers[4] = pid, round(sync_ms * 1000)
 
     def take_reads(self) -> tuple[int, int]:
         """The delayed reads since the last call: all, and those of main threads."""
