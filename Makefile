@@ -9,17 +9,21 @@ SEEDS  ?= 200
 # The hash of a commit chooses the share of the long tests that `make test-slow` runs.
 ROTATION ?= $(shell git rev-parse --short=7 HEAD 2>/dev/null || echo 0)
 INSTALL := $(BIN)/python scripts/install.py
-# One worker runs a whole file, so that the file starts its cluster once. Tests of real nodes often wait, hence the extra worker.
-WORKERS ?= $(shell $(BIN)/python -c 'import os; print(min(os.cpu_count() + 1, 12))')
+# Make expands a whole recipe before it runs the first line, so no $(shell) may need the virtual environment.
+CORES   = $(shell getconf _NPROCESSORS_ONLN)
+workers = $(shell n=$$(($(1) * $(CORES) + 1)); echo $$((n < 12 ? n : 12)))
+# Tests of real nodes often wait, hence the extra worker.
+WORKERS ?= $(call workers,1)
 # Simulator histories depend on Python's hash seed. `python -m ringwise.sim` uses 0, too.
-PYTEST  = PYTHONHASHSEED=0 $(BIN)/pytest -n $(WORKERS) --dist loadfile --no-loadscope-reorder --max-worker-restart=0
+PYTEST  = PYTHONHASHSEED=0 $(BIN)/pytest --durations=15 $(if $(LEAVE_OPEN),--leave-open)
+IN_WORKERS = -n $(WORKERS) --dist loadfile --no-loadscope-reorder --max-worker-restart=0
 
 # Python compiles a module when it is first imported, and has to keep the result.
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
-.PHONY: help docs setup up check test test-slow long lint test-programs slow-programs ci-setup test-bytecode bench big cost chaos machine-checks long-outage sync-cost grow hostile overload script-checks soak libraries task-queues redis-suite install-checks release-fixture deploy-checks vm-check sim spread mutants clean
+.PHONY: help docs setup up check test test-slow test-together test-alone test-figures long lint test-programs slow-programs ci-setup test-bytecode bench big cost chaos machine-checks long-outage sync-cost grow hostile overload script-checks soak libraries task-queues redis-suite install-checks release-fixture deploy-checks vm-check sim spread mutants clean
 
 help:
 	@echo "make up       set-up, then a three-node cluster on this machine"
@@ -28,6 +32,7 @@ help:
 	@echo "make test     lint, strict types and the tests of every feature (three minutes on two cores)"
 	@echo "make test-slow  each test that make test leaves out; of the long cases, a share that rotates with the commit"
 	@echo "make long     all tests, with the slow ones and more examples: after a change of a protocol (over an hour)"
+	@echo "make test-figures  stores the durations and the seeds of the last runs, which make the next ones quicker"
 	@echo "make bench    the highest rates with a p99 below 10 ms, beside Kvrocks and Redis; needs micromamba (about an hour)"
 	@echo "make bench READ_MS=1   the same on a disk whose reads take a millisecond; needs a C compiler"
 	@echo "make sim SEEDS=200   the simulator"
@@ -82,33 +87,44 @@ check: lint
 	$(BIN)/pytest -q -n auto --no-header tests/test_house.py tests/wire tests/server
 
 test-programs:
-	@scripts/debian-packages redis-server redis-tools prometheus
+	@scripts/debian-packages redis-server redis-tools prometheus curl e2fsprogs iproute2 libfaketime
 	@scripts/install-redis
 
 # Otherwise every worker would compile all tests. The run that follows reports the errors of collection.
-test-bytecode: $(VENV)/.test
+test-bytecode: $(VENV)/.bytecode
+$(VENV)/.bytecode: $(VENV)/.test
 	-@$(BIN)/pytest --collect-only >/dev/null
+	@touch $@
 
 test:
 	@$(MAKE) --no-print-directory -j3 test-programs test-bytecode lint
-	$(PYTEST)
+	$(PYTEST) $(IN_WORKERS) --record quick
 
 slow-programs: test-programs
-	@scripts/debian-packages chromium curl e2fsprogs haproxy iproute2 libfaketime prometheus-redis-exporter systemd \
+	@scripts/debian-packages chromium haproxy prometheus-redis-exporter systemd \
 	  default-jdk-headless maven nodejs npm golang-go gcc libc6-dev
 
-# Most of these tests wait for real nodes, so more of them run side by side.
-test-slow: WORKERS = $(shell $(BIN)/python -c 'import os; print(min(2 * os.cpu_count() + 1, 12))')
-test-slow: test-bytecode slow-programs
-	$(PYTEST) --left-out --rotation $(ROTATION) -m 'not alone'
-	$(BIN)/pytest --left-out -m alone
+test-slow:
+	@$(MAKE) --no-print-directory -j1 --keep-going test-together test-alone LEAVE_OPEN=yes; \
+	  code=$$?; $(BIN)/python -m tests.running close together alone && exit $$code
+
+# Many of these tests wait for real nodes, so more of them run side by side.
+test-together: WORKERS = $(call workers,2)
+test-together: test-bytecode slow-programs
+	$(PYTEST) $(IN_WORKERS) --record together --left-out --rotation $(ROTATION) -m 'not alone'
+
+test-alone: $(VENV)/.test slow-programs
+	$(PYTEST) --record alone --left-out -m alone
+
+test-figures: $(VENV)/.test
+	$(BIN)/python -m tests.running refresh $(or $(FROM),.)
 
 # Targets that run side by side must find everything installed: apt and pip take one caller at a time.
 ci-setup: $(VENV)/.test slow-programs
 	@scripts/debian-packages valgrind
 
 long: test-bytecode slow-programs
-	$(PYTEST) --long
+	$(PYTEST) $(IN_WORKERS) --record long --long
 
 bench: $(VENV)/.test
 	@scripts/debian-packages redis-server redis-tools

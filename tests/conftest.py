@@ -18,6 +18,8 @@ from ringwise.core.cluster.formats import FORMAT_BEFORE
 from ringwise.core.data.record import alarms
 from ringwise.core.fibers import Fibers
 
+pytest_plugins = ["tests.running.records", "tests.running.order"]
+
 # Without cached bytecode, each of the many hundred processes that tests start would compile Ringwise again.
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 sys.dont_write_bytecode = False
@@ -47,6 +49,17 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 def pytest_configure(config: pytest.Config) -> None:
     if config.getoption("--long"):
         settings.load_profile("long")
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Iterator[None]:
+    """Nearly all that pytest imports and collects stays until the end, so the garbage collector would search it in vain."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.freeze()
+        gc.enable()
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:

@@ -43,10 +43,9 @@ def collect(*options):
 
 @pytest.mark.long
 def test_ci_runs_every_test_function_and_each_test_of_real_processes_once():
-    targets = re.findall(r"^make (test\S*)", (ROOT / ".ci/run").read_text(), re.MULTILINE)
+    targets = re.findall(r"^phase make (test\S*)", (ROOT / ".ci/run").read_text(), re.MULTILINE)
     recipes = subprocess.check_output(["make", "--dry-run", *targets], cwd=ROOT, text=True)
-    # With workers or, for the tests that need the machine alone, without. A run that only collects does not count.
-    runs = re.findall(r"/pytest(?! --collect-only)(?: -n .*--max-worker-restart=0)?(.*)", recipes)
+    runs = re.findall(r"/pytest .*--record \w+(.*)", recipes)
     in_ci = [test for options in runs for test in collect(*shlex.split(options))]
     assert len(in_ci) == len(set(in_ci))
     assert not functions(collect("--long")) - functions(in_ci)

@@ -7,6 +7,7 @@ from dataclasses import replace
 from typing import TypeAlias
 
 import pytest
+from tests.running.seeds import find_seed
 
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.table import OPERATIONS
@@ -51,13 +52,19 @@ def expect_caught(
     """Fail the test if none of the checks finds the fault."""
     fault(patch)
     failed: set[str] = set()
-    for seed in seeds:
+
+    def finds_it(seed: int) -> bool:
         found = {violation.partition(":")[0] for violation in run_short(seed, scenario).violations}
+        failed.update(found)
         # A fault that no longer fits the code raises exceptions, and nodes that die of them break promises, too.
-        if found & checks and "exception" not in found - checks:
-            return
-        failed |= found
-    pytest.fail(f"not found in {len(seeds)} seeds; violations: {sorted(failed) or 'none'}")
+        return bool(found & checks) and "exception" not in found - checks
+
+    if find_seed(finds_it, seeds) is None:
+        pytest.fail(f"not found in {len(seeds)} seeds; violations: {sorted(failed) or 'none'}")
+
+
+def violates(report: Report, check: str) -> bool:
+    return any(violation.startswith(check) for violation in report.violations)
 
 
 def planting_test(faults: list[Fault]) -> Callable[[Fault, Patch], None]:

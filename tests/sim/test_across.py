@@ -1,6 +1,7 @@
 """Histories of steps across groups pass, and find a step that is not whole when a rule of R17 is taken out."""
 
 import pytest
+from tests.running.seeds import find_seed
 
 from ringwise.core.transactions import coordinator, recovery
 from ringwise.sim.mixed import run_across, run_races
@@ -15,7 +16,7 @@ def test_a_history_passes(seed):
 @pytest.mark.parametrize(("module", "commits"), [(recovery, False), (coordinator, True)])
 def test_a_decision_that_is_not_agreed_is_found(module, commits, monkeypatch):
     monkeypatch.setattr(module, "decide", lambda _run, _bucket, _key, **_: commits)
-    assert any(run_across(seed).violations for seed in range(1, 60))
+    assert find_seed(lambda seed: run_across(seed).violations, range(1, 60))
 
 
 @pytest.mark.found_a_bug

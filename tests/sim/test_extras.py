@@ -5,6 +5,7 @@ from functools import cache
 from itertools import count, islice
 
 import pytest
+from tests.running.seeds import find_seed
 from tests.sim.planted import planting_test
 
 from ringwise.core.consensus.read_set import ReadSet
@@ -127,7 +128,7 @@ def test_random_seeds_find_a_planted_fault(fault, extra, checks, monkeypatch):
 
     with monkeypatch.context() as patch:
         fault(patch)
-        seed = next(filter(finds_it, islice(small_seeds(extra), SEEDS_MAX)), 0)
+        seed = find_seed(finds_it, islice(small_seeds(extra), SEEDS_MAX))
     assert seed, "no seed finds it"
     assert not violations_of(seed), "the seed fails without the fault, too"
 

@@ -1,6 +1,8 @@
 """Histories of workers pass, and find a job that is given twice or lost when a rule of R2 or R19 is taken out."""
 
 import pytest
+from tests.running.seeds import find_seed
+from tests.sim.planted import violates
 
 from ringwise.core.consensus.held_keys import HeldKeys
 from ringwise.core.handoff.fallbacks import Fallbacks
@@ -24,8 +26,7 @@ def no_step_has_a_receipt(patch):
 def test_random_seeds_find_a_planted_fault(fault, check, monkeypatch):
     with monkeypatch.context() as patch:
         fault(patch)
-        finding = (seed for seed in range(1, 40) if any(each.startswith(check) for each in run_jobs(seed).violations))
-        seed = next(finding, 0)
+        seed = find_seed(lambda seed: violates(run_jobs(seed), check), range(1, 40))
     assert seed, "no seed finds it"
     assert not run_jobs(seed).violations, "the seed fails without the fault, too"
 

@@ -3,6 +3,8 @@
 from functools import partial
 
 import pytest
+from tests.running.seeds import find_seed
+from tests.sim.planted import violates
 
 from ringwise.core.cluster.machines import Machine
 from ringwise.core.handoff import fallbacks
@@ -24,8 +26,7 @@ def run_writes(seed):
 def test_a_machine_that_is_its_own_quorum_is_found(history, check, monkeypatch):
     with monkeypatch.context() as patch:
         patch.setattr(fallbacks, "machine_of", lambda member: Machine("", "", member.name))
-        finding = (seed for seed in range(1, 10) if any(each.startswith(check) for each in history(seed).violations))
-        seed = next(finding, 0)
+        seed = find_seed(lambda seed: violates(history(seed), check), range(1, 10))
     assert seed, "no seed finds it"
     assert not history(seed).violations, "the seed fails without the fault, too"
 

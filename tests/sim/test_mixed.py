@@ -2,7 +2,8 @@
 
 import pytest
 from msgspec import structs
-from tests.sim.planted import replace_operation
+from tests.running.seeds import find_seed
+from tests.sim.planted import replace_operation, violates
 
 from ringwise.core.cluster import ring
 from ringwise.core.consensus.held_keys import HeldKeys
@@ -89,10 +90,12 @@ def test_random_seeds_find_dropped_late_writes(monkeypatch):
 
 
 def expect_found(fault, feature, check, monkeypatch):
-    seeds = (seed for seed in range(1, 300) if feature in MixedSimulation(seed).report().scenario)
+    def finds_it(seed):
+        return feature in MixedSimulation(seed).report().scenario and violates(run_mixed(seed), check)
+
     with monkeypatch.context() as patch:
         fault(patch)
-        seed = next((seed for seed in seeds if any(each.startswith(check) for each in run_mixed(seed).violations)), 0)
+        seed = find_seed(finds_it, range(1, 300))
     assert seed, "no seed finds it"
     assert not run_mixed(seed).violations, "the seed fails without the fault, too"
 

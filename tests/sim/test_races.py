@@ -1,6 +1,8 @@
 """Histories of races pass, and find a step that is not exact when a rule of R11 or R12 is taken out."""
 
 import pytest
+from tests.running.seeds import find_seed
+from tests.sim.planted import violates
 
 from ringwise.core.consensus.acceptor import StepAcceptor
 from ringwise.core.consensus.agreement import Agreement
@@ -66,13 +68,13 @@ def pending_changes_are_not_finished(patch):
     ],
 )
 def test_random_seeds_find_a_planted_fault(fault, monkeypatch):
-    scenarios = {seed: RaceSimulation(seed).scenario for seed in range(1, 500)}
-    seeds = [seed for seed, each in scenarios.items() if each.nodes <= 4 and each.datacenters == 1]
+    def finds_it(seed):
+        scenario = RaceSimulation(seed).scenario
+        return scenario.nodes <= 4 and scenario.datacenters == 1 and violates(run_races(seed), "serial")
+
     with monkeypatch.context() as patch:
         fault(patch)
-        seed = next(
-            (seed for seed in seeds if any(each.startswith("serial") for each in run_races(seed).violations)), 0
-        )
+        seed = find_seed(finds_it, range(1, 500))
     assert seed, "no seed finds it"
     assert not run_races(seed).violations, "the seed fails without the fault, too"
 

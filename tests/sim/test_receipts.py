@@ -1,6 +1,7 @@
 """R19: races keep a serial order if their steps are forwarded with receipts to an owner that fails."""
 
 import pytest
+from tests.running.seeds import find_seed
 
 from ringwise.core.replication import receipts
 from ringwise.core.replication.forwarding import Forwarding
@@ -52,4 +53,4 @@ def test_a_repetition_that_misses_its_receipt_is_found(monkeypatch):
         failed(self, index, error)
 
     monkeypatch.setattr(receipts._Forwarded, "failed", with_another_key)
-    assert any(run_races(seed).violations for seed in range(1, 40))
+    assert find_seed(lambda seed: run_races(seed).violations, range(1, 40))

@@ -1,6 +1,8 @@
 """Mixed histories find a stream that loses an entry, and a group that misses one."""
 
 import pytest
+from tests.running.seeds import find_seed
+from tests.sim.planted import violates
 
 from ringwise.core.data.types import or_stream
 from ringwise.core.operations import stream_groups, streams
@@ -36,8 +38,11 @@ def a_delivery_is_not_noted(patch):
 )
 def test_random_seeds_find_a_planted_fault(fault, check, monkeypatch):
     fault(monkeypatch)
-    seeds = (seed for seed in range(1, 300) if "streams" in MixedSimulation(seed).report().scenario)
-    assert any(each.startswith(check) for seed in seeds for each in run_mixed(seed).violations)
+
+    def finds_it(seed):
+        return "streams" in MixedSimulation(seed).report().scenario and violates(run_mixed(seed), check)
+
+    assert find_seed(finds_it, range(1, 300))
 
 
 @pytest.mark.long

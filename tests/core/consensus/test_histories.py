@@ -3,6 +3,7 @@ not synced."""
 
 import pytest
 from tests.core.consensus.histories import History
+from tests.running.seeds import find_seed
 
 from ringwise.core.consensus.inquiry import Inquiry
 from ringwise.core.store.guarded_keys import GuardedKeys
@@ -39,4 +40,5 @@ FAULTS = {
 def test_a_planted_fault_is_found(fault, monkeypatch):
     plain, *patch = FAULTS[fault]
     monkeypatch.setattr(*patch)
-    assert any(violation(History(seed, plain=plain, count=400 if plain else 2_000)) for seed in range(100))
+    seed = find_seed(lambda seed: violation(History(seed, plain=plain, count=400 if plain else 2_000)), range(100))
+    assert seed is not None
