@@ -76,17 +76,16 @@ from ringwise.core.operations.draft import Draft
 from ringwise.core.peers import messages
 from ringwise.core.peers.chunks import decode_chunk, encode_chunk
 from ringwise.core.peers.kept_replies import TICKET, Ticket, ticket_in
-from ringwise.core.previous_release.commands import Change, PartCommands
 from ringwise.core.repair.hash_responder import unpack_slots
 from ringwise.core.store import step_rows
-from ringwise.core.transactions.orders import LINE_2, LOCK, OPERATION, Order, Terms, decode_order
+from ringwise.core.transactions.orders import LINE_2, LOCK, Order, Terms, decode_order
 from ringwise.core.transfer import restore
 from ringwise.core.transfer.restored_parts import parts_of
 from ringwise.runtime.datagram_encryption import DatagramCipher
 from ringwise.runtime.peer_authentication import NotAMember, PasswordAuthenticator
 from ringwise.runtime.settings import StartError
 from ringwise.server.commands.keys.serialized import decode_payload
-from ringwise.server.commands.table import TABLE, forwarded_commands, part_commands
+from ringwise.server.commands.table import TABLE, forwarded_commands
 from ringwise.server.execute.group_step import GroupStep, Task
 from ringwise.server.http import login, parse, values
 from ringwise.server.http.message import JSON, Refusal, Request
@@ -760,15 +759,6 @@ def order_for_a_part() -> Decoder:
     terms = Terms(b"prefix", b"strong", {b"node": 1}, False, 0, 1)
     order = Order([b"k"], [(b"k", (LINE_2, (b"INCR", b"k")), 7)], LOCK, b"decision", terms=terms)
     return Decoder([msgspec.msgpack.encode(order)], decode_order, IN_MESSAGE)
-
-
-@covers("core/previous_release/commands.py")
-def commands_of_a_part() -> Decoder:
-    def decode(data: bytes) -> object:
-        return PartCommands(part_commands).change(data)
-
-    items = [(LINE_2, (b"INCR", b"k")), (OPERATION, (b"k", b"list_pop", b"lpop", 1, 1))]
-    return Decoder([msgspec.msgpack.encode(Change(1, 0, items))], decode, IN_MESSAGE)
 
 
 @covers("core/cluster/document.py")

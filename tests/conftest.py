@@ -14,7 +14,6 @@ from harness import ports, preloaded
 from hypothesis import settings
 from tests.rotation import due_cases
 
-from ringwise.core.cluster.formats import FORMAT_BEFORE
 from ringwise.core.data.record import alarms
 from ringwise.core.fibers import Fibers
 
@@ -169,11 +168,3 @@ def collected() -> Iterator[None]:
     for fibers in [each for each in gc.get_objects() if type(each) is Fibers]:
         fibers.cancel_all()  # the collector frees no fiber that waits, and so not its cluster either
     gc.collect()
-
-
-@pytest.fixture
-def during_upgrade(monkeypatch):
-    """All nodes behave as if a member ran the release before."""
-    monkeypatch.setattr(
-        "ringwise.core.cluster.topology.Topology.allows", lambda _topology, feature: feature < FORMAT_BEFORE
-    )

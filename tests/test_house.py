@@ -45,7 +45,6 @@ CORE = [
     "pubsub",
     "events",
     "transactions",
-    "previous_release",
     "tracking",
 ]
 REPLICATION = ["reads", "writes"]  # the same

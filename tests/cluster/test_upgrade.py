@@ -325,30 +325,32 @@ def test_beside_an_older_release_a_node_ends_and_the_way_through_the_last_releas
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("first", [{}, {f"0 EVAL {TRANSFER} 2 debit credit": 1}], ids=["lock", "transfer"])
+@pytest.mark.parametrize("first", ["lock", "transfer", "older transfer"])
 def test_a_lock_stays_held_if_a_member_has_been_down_since_the_release_before_the_last(first, tmp_path):
     """So the nodes of the last release still use the older format, which the first write of this version raises."""
     old, last = (check_out(release, tmp_path / release) for release in (TOO_OLD, OLDEST_PEER))
 
     def formats():
-        return {document_at(NodeClient("127.0.0.1", node.port, Credentials())).format for node in (n1, n2)}
+        return {document_at(NodeClient("127.0.0.1", node.port, Credentials())).format for node in (n1, n3)}
 
     with ExitStack() as stack:
-        n1, n2, n3 = nodes = servers.serve(stack, tmp_path / "data", behind=old, count=3)
+        n1, _, n3, n4 = nodes = servers.serve(stack, tmp_path / "data", behind=old, count=4)
         for node in nodes:
             node.stop()
-        fixtures.start([n1, n2], behind=last)
+        fixtures.start(nodes[:3], behind=last)
         run(n1.port, [f"0 SET lock mine NX EXAT {FAR}"])
         assert formats() == {FORMAT_BEFORE - 1}
-        n2.stop()
-        fixtures.start([n1, n2], running=1)
-        assert differences(n2.port, first) == []
-        assert not first or FORMAT_BEFORE in formats()
-        for node in (n2, n1):
+        n3.stop()
+        fixtures.start(nodes[:3], running=2)
+        if first != "lock":  # Among so many keys, n1 lacks some, and asks another node to hold them.
+            transfers = {f"0 EVAL {TRANSFER} 2 debit{number} credit{number}": 1 for number in range(30)}
+            assert differences((n3 if first == "transfer" else n1).port, transfers) == []
+            assert FORMAT_BEFORE in formats()
+        for node in (n3, n1):
             assert_held(node.port, "0", "lock")
         assert formats() == {FORMAT_BEFORE}
-        fixtures.start(nodes, running=2)
-        assert differences(n3.port, {"0 DELIFEQ lock mine": 1, "0 SET lock next NX": "OK"}) == []
+        fixtures.start(nodes, running=3)
+        assert differences(n4.port, {"0 DELIFEQ lock mine": 1, "0 SET lock next NX": "OK"}) == []
 
 
 @pytest.mark.alone

@@ -3,8 +3,6 @@
 import pytest
 from tests.sim.day import Day
 
-from ringwise.core.cluster.formats import Format
-from ringwise.core.cluster.topology import Topology
 from ringwise.core.data.collections import collection_sync, reconciliation
 from ringwise.core.repair import range_sync
 from ringwise.sim.small_ring import small_ring
@@ -45,11 +43,7 @@ def run(day, machine, level, lines):
 
 
 @pytest.mark.parametrize("memtable_bytes", [3_000, 1_000_000], ids=["stored pages", "only the log"])
-@pytest.mark.parametrize("is_upgraded", [True, False])
-def test_a_returning_owner_keeps_them_and_their_later_changes_through_a_crash(
-    heads, monkeypatch, memtable_bytes, is_upgraded
-):
-    monkeypatch.setattr(Topology, "allows", lambda _, feature: is_upgraded or feature < Format.WHOLE_HEADS)
+def test_a_returning_owner_keeps_them_and_their_later_changes_through_a_crash(heads, memtable_bytes):
     day = Day(memtable_bytes=memtable_bytes, cache_bytes=2_000, hints=False, repairs=False)
     first, _, third = day.machines
     day.lose(third)
@@ -59,7 +53,7 @@ def test_a_returning_owner_keeps_them_and_their_later_changes_through_a_crash(
     day.until(lambda: all(all(map(node.is_up, node.topology.members)) for node in day.cluster.nodes))
     third.input(third.node.repair.begin)
     day.until(lambda: third.node.repair.tally.rounds)
-    assert third.node.repair.tally.received == 5 and len(heads) == 5 * is_upgraded
+    assert third.node.repair.tally.received == 5 and len(heads) == 5
     run(day, first, "all", LATER)
     expected = run(day, first, "one", READS)
     day.lose(*day.machines)
@@ -68,8 +62,8 @@ def test_a_returning_owner_keeps_them_and_their_later_changes_through_a_crash(
 
 
 def test_a_new_owner_gets_more_collections_than_a_donor_prepares_at_once(heads, monkeypatch):
-    """Beside nodes of the release before, each of them takes a supplement."""
-    monkeypatch.setattr(Topology, "allows", lambda _, feature: feature < Format.WHOLE_HEADS)
+    """Without pages, as in a `memory` bucket, each of them takes a supplement."""
+    monkeypatch.setattr("ringwise.core.repair.range_sync.may_have_pages", lambda _rkey: False)
     monkeypatch.setattr(collection_sync, "SENT_WHOLE_MAX", 100)
     monkeypatch.setattr("ringwise.core.repair.bootstrap.TRIES_MAX", 0)
     day = Day(spares=1)

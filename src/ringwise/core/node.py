@@ -63,8 +63,6 @@ from ringwise.core.peers.requests import Peers
 from ringwise.core.peers.scripts import Scripts
 from ringwise.core.peers.silence import SilentPeers
 from ringwise.core.peers.topology_votes import TopologyVotes
-from ringwise.core.previous_release.coordinator import GroupByGroup
-from ringwise.core.previous_release.participant import GroupParts
 from ringwise.core.pubsub.broker import Broker
 from ringwise.core.pubsub.publishing_order import PublishingOrder
 from ringwise.core.pubsub.sentinel import Sentinel
@@ -247,7 +245,7 @@ class Node:
         self.participant = Participant(
             Tools(shared, held, self.updates, self.voter), self.routes, self.events, runner_for
         )
-        self.part_requests = parts = PartRequests(shared, self.participant)
+        self.part_requests = parts = PartRequests(shared, forming, self.participant)
         Watcher(shared, step_acceptor, parts)
         self.lock_manager = LockManager(shared, self.updates, reservations)
         locking = Locking(shared, self.lock_manager)
@@ -255,8 +253,6 @@ class Node:
         self.transactions = Transactions(
             shared, forming, self.routes, self.participant, parts, locking, step_acceptor.after_log
         )
-        self.group_parts = GroupParts(shared, self.routes, self.updates, parts, runner_for)
-        self.transactions.during_upgrade = GroupByGroup
         self.kept_replies = KeptReplies(peers, config.request_timeout_ms, started_ms)
         self.merging = MergeFunctions(shared, self.reads, self.writes, merger or NoMerger())
         self.key_counts = KeyCounter(shared)
@@ -272,7 +268,7 @@ class Node:
         self.given_up = GivenUpSlots(shared, self.hints, linearizable.settle)
         background: list[Background] = [self.writes.quorum, self.repair, self.merging, self.catch_up]
         background += [self.surplus_copies, held, settling, self.reads.quorum.repair]
-        background += [self.participant, self.group_parts, parts, self.lock_manager]
+        background += [self.participant, parts, self.lock_manager]
         self._barrier = QuiescenceBarrier(shared, self.hints, background, forwarding.has_pending)
         self.rebalancing = Rebalancing(shared, paxos, self.bootstrap, self.given_up, self._barrier.ask)
         self._tombstones = LocalTombstones(shared, self._barrier, linearizable)

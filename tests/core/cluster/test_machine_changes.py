@@ -9,7 +9,6 @@ from tests.core.cluster.hosts import on_hosts
 
 from ringwise.core.cluster import bucket_rules, document_changes
 from ringwise.core.cluster.document_changes import ChangeRefused, bootstrapped, join, plan_owners
-from ringwise.core.cluster.formats import Format
 from ringwise.core.cluster.machine_changes import drain_machine, members_on, remove_machine, replace_machine
 from ringwise.core.cluster.slot_moves import declare_lost, plan_moves, set_weight
 
@@ -60,12 +59,10 @@ def test_neither_a_late_decision_nor_a_second_request_gives_up_the_new_nodes():
     assert set(given_up(document).lost) == up  # the new disk is lost, too
 
 
-@pytest.mark.parametrize("reason", ["a shared slot", "an older version"])
-def test_members_take_turns_because_of(reason):
+def test_members_that_share_a_slot_take_turns():
     document = on_hosts("abcabc")
-    older = structs.replace(document, format=Format.JOINT_REFILLS - 1)
     first, second = map(empty, members_on(document, "c"))
-    document = join(given_up(with_bucket(document, 5) if reason == "a shared slot" else older), first)
+    document = join(given_up(with_bucket(document, 5)), first)
     with pytest.raises(ChangeRefused, match="n3 is being filled") as refusal:
         join(document, second)
     assert refusal.value.again

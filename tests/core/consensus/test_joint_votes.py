@@ -6,13 +6,12 @@ import pytest
 from tests.core.replacing import FAST
 from tests.core.transcript import Scene
 
-from ringwise.core.cluster.formats import Format
 from ringwise.core.consensus import vote_loader
 from ringwise.core.consensus.joint_votes import JointVotes
 from ringwise.core.consistency import EVERYWHERE, LOCAL
 from ringwise.core.peers.chunks import encode_chunk
-from ringwise.core.peers.messages import BulkGroup, LockGroups, PrepareStep, UnlockGroups
-from ringwise.core.store.step_rows import JOINT, STEPS
+from ringwise.core.peers.messages import BulkGroup, PrepareStep, UnlockGroups
+from ringwise.core.store.step_rows import STEPS
 from ringwise.core.transactions import voting
 from ringwise.core.transactions.voter import Grip
 
@@ -55,16 +54,6 @@ def four_groups(bucket):
     places = [(bucket.row_key(key), bucket.slot_of(key)) for key in (b"w", b"x", b"y", b"z")]
     intents = [encode_chunk([0, slot], [b"decision", name], [b"", b""], [b"", b""]) for name, slot in places]
     return [BulkGroup(*place, [place[0]], [b""], intent) for place, intent in zip(places, intents, strict=True)]
-
-
-def test_the_release_before_gets_a_row_for_each_group_of_its_frames():
-    scene = Scene(3, FAST)
-    scene.command("a>", "APPEND k x")
-    node = scene.node("a")
-    node.topology.format, ballot = Format.PARTS_BY_HOLDER - 1, node.step_acceptor.new_ballot()
-    for each in four_groups(node.bucket):
-        node.receive(scene.back[scene.ids["b"], node.id], LockGroups(1, node.topology.epoch, 0, ballot, [each]))
-    assert len(node.step_acceptor.pending) == 4 and not any(STEPS + JOINT in each for each in node.store.records)
 
 
 def test_old_changes_do_not_stay_in_a_new_row():

@@ -11,7 +11,6 @@ from tests.core.transcript import Scene
 from tests.server.fake import Connection
 from tests.server.racing import encoded
 
-from ringwise.core.cluster.formats import Format
 from ringwise.core.consensus.held_keys import HeldKeys
 from ringwise.core.data.causal_context import Context
 from ringwise.core.data.keys import key_of
@@ -119,14 +118,11 @@ def test_a_repetition_that_finds_nothing_keeps_the_first_owner_from_popping():
 
 
 @pytest.mark.parametrize("step", ["a lock", "a plain pop", "a pop in a script"])
-@pytest.mark.parametrize("is_upgrading", [False, True])
-def test_a_lone_step_needs_no_prepare_once_all_nodes_are_upgraded(step, is_upgrading):
+def test_a_lone_step_needs_no_prepare(step):
     first, line, reply, _, _ = STEPS[step]
     queue = Queue(first)
-    if is_upgrading:
-        queue.node("a").topology.format = Format.SHORT_RECEIPTS - 1
     queue.command("trace", "PrepareStep", "AcceptStep")
-    assert queue.command("d>", line) == ["a>b PrepareStep"] * is_upgrading + ["a>b AcceptStep", f"d< {reply}"]
+    assert queue.command("d>", line) == ["a>b AcceptStep", f"d< {reply}"]
     assert [len(receipts_at(queue, name)) for name in "abc"] == [1, 1, 1]
 
 

@@ -49,10 +49,7 @@ class Bank(Scene):
 
     def has_work(self):
         return any(
-            node.participant.leases
-            or node.group_parts.steps
-            or node.part_requests.open
-            or node.step_acceptor.pending_slots()
+            node.participant.leases or node.part_requests.open or node.step_acceptor.pending_slots()
             for node in self.nodes
         )
 

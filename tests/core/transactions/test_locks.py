@@ -5,8 +5,6 @@ from tests.core.replacing import FAST
 from tests.core.transcript import Scene
 from tests.server.racing import Racing, says, script
 
-from ringwise.core.cluster.formats import Format
-from ringwise.core.cluster.topology import Topology
 from ringwise.core.fibers import Future
 from ringwise.core.transactions.locking import Locking, LockSet
 from ringwise.server.execute.used_groups import UsedGroups
@@ -192,17 +190,6 @@ def test_they_do_if_each_node_asks_itself_first(monkeypatch):
     monkeypatch.setattr(Locking, "_in_order", lambda own, owners: sorted(owners, key=own._peers.me.__ne__))
     with pytest.raises(AssertionError, match="it does not happen"):
         transfers(Racing(3))
-
-
-@pytest.mark.parametrize(("nodes", "seed"), [(3, 0), (3, 1), (5, 2)])
-def test_a_node_of_the_release_before_is_asked_for_no_lock(nodes, seed, monkeypatch):
-    cluster, asked, ask = Racing(nodes, seed), set(), Locking._ask
-    monkeypatch.setattr(Topology, "allows", lambda _topology, feature: feature < Format.GROUP_LOCKS)
-    monkeypatch.setattr(
-        Locking, "_ask", lambda own, owner, *rest: asked.add(owner == own._peers.me) or ask(own, owner, *rest)
-    )
-    transfers(cluster)
-    assert asked == {True} or (nodes > 3 and not asked)  # Distinct sets of owners may spare it every conflict.
 
 
 @pytest.mark.parametrize("nodes", [3, 5])

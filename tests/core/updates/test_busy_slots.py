@@ -3,12 +3,10 @@
 from dataclasses import replace
 from types import SimpleNamespace
 
-import pytest
 from tests.core.rebalancing.moves import SLOT
 from tests.core.replacing import FAST
 from tests.core.transcript import Scene
 
-from ringwise.core.consensus.proposer import _LeaseLost
 from ringwise.core.consistency import QUORUM
 
 TIMEOUT_MS = 100
@@ -31,22 +29,6 @@ def test_a_del_with_key_events_waits_for_a_long_step():
         assert owner.reservations.renew(holder.peer, rkey)
     owner.reservations.release(holder.peer, 0, rkey, b"")
     assert scene.command("tick", 10) == ["a< 1"]
-
-
-@pytest.mark.usefixtures("during_upgrade")
-def test_a_part_that_has_lost_its_group_keeps_no_slot_busy():
-    """It may wait for long, and the deadlines of other steps have to run meanwhile."""
-    scene = Scene(5, CONFIG)
-    owner = scene.node("a")
-    scene.command("drop", "a>d", "PartReply")
-    scene.command("d>", "MSETNX k 1 other 1")
-    scene.command("tick", TIMEOUT_MS // 2)
-    assert SLOT in owner._shared.long_steps._running
-    (part,) = (each for step in owner.group_parts.steps.values() for each in step.parts.values() if each.slot == SLOT)
-    scene.command("hold", "a>bc")
-    part._request.set(_LeaseLost())
-    scene.command("tick", 0.6 * TIMEOUT_MS)  # a step that has just ended gives the others half a timeout
-    assert SLOT not in owner._shared.long_steps._running
 
 
 def test_a_reservation_that_nobody_renews_lapses_in_a_busy_slot():

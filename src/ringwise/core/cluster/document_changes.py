@@ -33,7 +33,7 @@ from ringwise.core.cluster.document import (
     indexes,
     pack_numbers,
 )
-from ringwise.core.cluster.formats import FORMAT, FORMAT_BEFORE, Format
+from ringwise.core.cluster.formats import FORMAT, FORMAT_BEFORE
 from ringwise.core.cluster.placement import plan
 from ringwise.core.cluster.ring import OWN_SLOTS, SLOTS, own_range
 from ringwise.core.cluster.voters import choose_voters
@@ -172,8 +172,7 @@ def bootstrapped(document: Document, node: NodeId) -> Document | None:
 def check_no_bootstrap(document: Document, lost: Collection[NodeId]) -> None:
     """Refuses if another owner of their slots is being filled. With two empty owners, a majority could lack a write (T4)."""
     filling = set(document.bootstrapping).difference(lost)
-    # An older version would plan a new bucket with two empty owners for a slot.
-    if filling and document.allows(Format.JOINT_REFILLS):
+    if filling:
         lists = (set(owners) for number in document.used_numbers for owners in document.routes[number].lists)
         filling &= {node for owners in lists if owners.intersection(lost) for node in owners}
     for member in document.members:

@@ -18,12 +18,6 @@ class Format(IntEnum):
     COLLECTION_PAGES = 13  # 0.5.0: engines keep a large collection as a head and pages (S10)
     RESTORE_IN_PARTS = 13  # 0.5.0: a restore sends a large collection in parts (S8)
     BACKUP_LAYOUTS = 14  # 0.6.0: the snapshots of a backup share their members and owners, and not their epoch (S8)
-    JOINT_REFILLS = 15  # 0.7.0: members that share no slot are filled at the same time (T4)
-    WHOLE_HEADS = 15  # 0.7.0: a node that lacks a collection gets it as a head with all its pages (T4)
-    GROUP_LOCKS = 15  # 0.7.0: a transaction locks its groups at their owners after a conflict (R20)
-    PARTS_BY_HOLDER = 15  # 0.7.0: a part has all groups of a transaction that one node holds (R17)
-    REMAINDERS = 15  # 0.7.0: the members that are up tell their last contacts with the others (V12)
-    SHORT_RECEIPTS = 15  # 0.7.0: a step on one key takes its receipt along in its two round trips (R19)
 
 
 FORMAT = 16  # the newest that this version can read, and that of the features of 0.8.0

@@ -218,8 +218,6 @@ class Hold(Claim, HeldKey):
             parts, size = parts + 1 + len(its), size + sum(map(len, its))
             if each.level.code != self.level.code or (count and (parts > HOLD_PARTS_MAX or size > HOLD_BYTES_MAX)):
                 break
-            if count and (each.step.is_part or waiting[0].step.is_part):
-                break
             count += 1
         self.running, self.waiting = waiting[:count], waiting[count:]
 

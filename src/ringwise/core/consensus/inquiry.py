@@ -103,9 +103,7 @@ class Inquiry(NodeProtocol, Sink):
 
     def _wait_for_majority(self) -> None:
         """Only for a step that decides. The sender of a forwarded one does the waiting itself (R19)."""
-        own = next(
-            (each for each in self._steps if each.step.is_part or (each.decides and not each.sink.is_forwarded())), None
-        )
+        own = next((each for each in self._steps if each.decides and not each.sink.is_forwarded()), None)
         if own is None or not asks_later(self._shared, self._slot, self._level, own.arrived_ms, self.begin):
             self._give_up()
 

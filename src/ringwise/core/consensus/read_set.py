@@ -312,7 +312,7 @@ class ReadSet(Drafts):
         return outcome
 
     def _run_wide(self, step: WideStep) -> Outcome:
-        begin = 0 if step.is_part else self.mark()
+        begin = self.mark()
         try:
             reply = step.run_in(self)
             used = self.used(begin)

@@ -25,7 +25,6 @@ from math import inf
 
 from msgspec import Struct
 
-from ringwise.core.cluster.formats import Format
 from ringwise.core.cluster.ring import slot_of
 from ringwise.core.consensus.joint_votes import JointVote, JointVotes, Proposal
 from ringwise.core.consensus.phantoms import Phantoms
@@ -360,12 +359,11 @@ class VoteTable(NodeProtocol):
         return vote
 
     def accept_all(self, proposal: Proposal, groups: list[BulkGroup]) -> None:
-        """The vote is taken apart if it has more than three owners, which have to acknowledge the end of each group's step.
-        So it is beside release 0.6.0, which cannot read a joint row, and has one ballot for several frames (T6). HOT"""
+        """A vote with more than three owners is taken apart, because they must acknowledge the end of each group's step. HOT"""
         if (vote := self.promise_all(proposal, groups)).is_accepted:
             return
         vote.accepted_ms = self._now.now_ms
-        if vote.must_tell or not self._topology.allows(Format.PARTS_BY_HOLDER):
+        if vote.must_tell:
             self.take_apart(vote)
             return
         self.joint.log(vote)

@@ -282,7 +282,7 @@ class ScanCoordinator(NodeProtocol):
             return
         page.end = request.end
         page.unread = sorted([(position, key) for key, position in request.names.items() if position < page.end])
-        if page.pattern != EVERY_KEY:  # An owner of release 0.6.0 names the other keys, too.
+        if page.pattern != EVERY_KEY:  # Owners name all keys of pending transactions, whatever the pattern.
             matches = matcher(page.pattern)
             page.unread = [name for name in page.unread if matches(name[1])]
         if page.is_judged:

@@ -147,7 +147,6 @@ class Step(Struct, eq=False):
 
     is_several: ClassVar[bool] = False  # it names several keys (group.py)
     is_brief: ClassVar[bool] = False  # on a record without pages, it never has to pause, so it needs no fiber
-    is_part: ClassVar[bool] = False  # It belongs to core/previous_release/, and shares its hold with no other step.
     # It changes nothing, and does not ask for TIME. So on a group, it may do without a reservation (R12).
     only_reads: ClassVar[bool] = False
     kind: ClassVar[str] = (

@@ -231,7 +231,7 @@ class Scan(_Request, frozen=True, tag=8):
     end: int
     limit: int
     judge: bool = False  # with a verdict on each
-    pattern: bytes = b"*"  # Release 0.6.0 ignores this field and the next, and names all keys.
+    pattern: bytes = b"*"
     unskipped: list[int] | None = (
         None  # The owner may skip any other slot that has only dead records; with None, no slot.
     )
@@ -732,7 +732,7 @@ class KeyCounts(_Message, frozen=True, tag=75):
     # In an answer: a `Report` of core/keyspace/census.py.
     sets: list[int] = []
     samples: dict[int, dict[int, tuple[tuple[int, int, int, int, int], int, int]]] = {}
-    waits: bool = False  # The owner first lets its pending transactions end (R21). Release 0.6.0 ignores this.
+    waits: bool = False  # The owner first lets its pending transactions end (R21).
 
 
 class BackupStage(_Message, frozen=True, tag=76):
@@ -743,7 +743,7 @@ class BackupStage(_Message, frozen=True, tag=76):
 
 
 # An ORDER is for a part (core/transactions/orders.py), and a WATCH is about the keys that match a pattern. RELEASE says that
-# the transaction has committed. core/previous_release/ has the other numbers.
+# the transaction has committed. Release 0.7.0 sends the other numbers below 8 under topology format 14.
 ABORT, RELEASE, ALIVE, WATCH, ORDER = 4, 5, 6, 8, 9
 WORKING = "WORKING"  # A reply with this code only says that the real one is still to come.
 
@@ -755,12 +755,11 @@ class PartRequest(_Message, frozen=True, tag=122):
     stamp: int
     kind: int
     decision: bytes  # its key
-    began: int = 0
+    began: int = 0  # This field, `key` and `level` are unused, and keep the positions of the others (T6).
     bucket: int = 0
-    key: bytes = b""  # of the group
+    key: bytes = b""
     level: bytes = b""
-    commands: bytes = b""  # with PREPARE, the placement of the step, if it has one
-    holds_nothing: bool = False  # so it may wait for any other step
+    commands: bytes = b""
 
 
 class PartReply(Answer, frozen=True, tag=123):

@@ -23,7 +23,6 @@ from contextlib import closing
 from functools import partial
 from itertools import compress, filterfalse, islice, takewhile
 
-from ringwise.core.cluster.formats import Format
 from ringwise.core.cluster.ring import ALL_SLOTS, slot_of_row
 from ringwise.core.data.collections.collection_sync import FOR_PAGES
 from ringwise.core.data.keys import BUCKET_BYTES, POSITION_BITS, is_memory_row, may_have_pages, slots_of_range
@@ -293,7 +292,7 @@ class RangeSync(NodeProtocol):
         """Merges the peer's records that still differ. `only_unchanged` leaves out those that were written since the listing."""
         merged: list[Merged] = []
         size = 0
-        absent = FOR_PAGES if self._topology.allows(Format.WHOLE_HEADS) and may_have_pages(batch[0].rkey) else b""
+        absent = FOR_PAGES if self._store.writes_pages and may_have_pages(batch[0].rkey) else b""
         with closing(self.remote):
             for part in self.remote.read([key.rkey for key in batch], [key.local or absent for key in batch]):
                 records = {}

@@ -227,7 +227,7 @@ class Forwarding(NodeProtocol):
         try:
             self._topology.check_member(self._peers.me)
             bucket.check()
-            if step.is_part or step.name == BUNDLE:  # its coordinator chooses another way (R17, B5)
+            if step.name == BUNDLE:  # its coordinator chooses another way (B5)
                 raise NotHere
         except Failure as error:
             sink.failed(index, error)

@@ -83,7 +83,7 @@ class Receipts(NodeProtocol):
         A step has one already if its slot has moved away while it waited here. HOT"""
         if type(step) is StepWithReceipt or not self._is_wanted(key, step, level, sink, bucket):
             return False
-        if bucket.evicts or step.only_reads or step.is_part or step.name in _HARMLESS_TWICE:
+        if bucket.evicts or step.only_reads or step.name in _HARMLESS_TWICE:
             return False
         group, strict = bucket.group_of(key), self._strict(level, bucket.slot_of(key))
         name = receipt_key(group or _ANY_TAG, self._dots.prefix, self._clock.issue(), self._rng.getrandbits(32))

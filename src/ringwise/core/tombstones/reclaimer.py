@@ -20,7 +20,7 @@ from functools import partial
 from math import inf
 from typing import NamedTuple
 
-from ringwise.core.cluster.formats import Format
+from ringwise.core.cluster.formats import FORMAT_BEFORE
 from ringwise.core.cluster.ring import slot_of_row
 from ringwise.core.consensus.linearizable_keys import LinearizableKeys
 from ringwise.core.data.causal_context import Progress
@@ -126,7 +126,8 @@ class Reclaimer(NodeProtocol):
         return sorted(node for node in self._topology.members if not self._peers.is_up(node))
 
     def add(self, candidates: Sequence[Candidate]) -> None:
-        if candidates and (absent := self.absent) and self._topology.allows(Format.REMAINDERS):
+        """Nothing is written under the document of an old release (T6)."""
+        if candidates and (absent := self.absent) and self._topology.format >= FORMAT_BEFORE:
             stamp = self._contacts.with_any(absent).stamp
             for each in candidates:
                 is_old = 0 < each.dead.first_stamp <= stamp  # That is not worth a question.

@@ -20,7 +20,6 @@ from typing import TypeAlias
 from msgspec import msgpack, structs
 
 from ringwise.core.cluster.bucket_catalog import Bucket
-from ringwise.core.cluster.formats import Format
 from ringwise.core.cluster.forming import Forming
 from ringwise.core.consensus.intents import Intent, Placement
 from ringwise.core.consistency import EACH, MAJORITY, STRONG, Level, covering
@@ -84,7 +83,6 @@ class Lessons:
     """What the attempts of a transaction have learnt for the next one."""
 
     locks: LockSet
-    began: int  # This is the stamp of the first one.
     keys: dict[bytes, None] = field(default_factory=dict)  # The run is likely to use these.
     holders: dict[NodeId, int] = field(default_factory=dict)  # So many times each has failed, as have the next.
     voters: dict[NodeId, int] = field(default_factory=dict)
@@ -94,8 +92,6 @@ class Lessons:
 
 class Transactions(NodeProtocol):
     """Those that this node coordinates."""
-
-    during_upgrade: type[Attempt]  # This speaks to the holders of the release before.
 
     def __init__(
         self,
@@ -121,8 +117,7 @@ class Transactions(NodeProtocol):
         self._topology.check_member(self._peers.me)
         bucket.check()
         level = covering((level, STRONG), len(self._topology.owners[bucket.slots[0]]), self._topology.spans_datacenters)
-        kind = Attempt if self._topology.allows(Format.PARTS_BY_HOLDER) else self.during_upgrade
-        return kind(self._shared, self, bucket, level, lessons)
+        return Attempt(self._shared, self, bucket, level, lessons)
 
     def listing(self, bucket: Bucket, pattern: bytes) -> Listing:
         return Listing(self._shared, bucket, Contacts(self._shared, self.requests, self.new_name()), pattern)
@@ -173,20 +168,15 @@ class Attempt:
             self.own = self._transactions.participant.begin(self.name, self._bucket, self.terms)
         return self.own
 
-    @property
-    def blocks_others(self) -> bool:
-        """Says whether other steps may be waiting for its run."""
-        return self.has_lock
-
     def ask(self, orders: Orders) -> Reports:
         reports = {}
         for holder, outcome in self._ask_all(orders).items():
             if isinstance(outcome, Failure):
-                raise self.blame(holder, outcome)
+                raise self._blame(holder, outcome)
             reports[holder] = outcome
         return reports
 
-    def blame(self, holder: NodeId, failure: Failure) -> Failure:
+    def _blame(self, holder: NodeId, failure: Failure) -> Failure:
         """Returns what becomes of a holder's failure. Another owner may not have its trouble, so each is tried once."""
         is_own_trouble = failure.code in OWNER_TROUBLE or failure.code == QuorumNotReached.code
         is_first = holder != self._me and holder not in self._lessons.holders

@@ -14,7 +14,6 @@ from dataclasses import dataclass, field
 from math import inf
 
 from ringwise.core.cluster.bucket_catalog import Bucket
-from ringwise.core.cluster.formats import Format
 from ringwise.core.fibers import Future, Work
 from ringwise.core.operations.internal_keys import decision_key
 from ringwise.core.peers.link import Link, Request
@@ -124,8 +123,8 @@ class Locking(NodeProtocol):
         return sorted(owners)
 
     def _may_wait_for(self, owner: NodeId) -> bool:
-        peers, knows_locks = self._peers, self._topology.allows(Format.GROUP_LOCKS)
-        return owner == peers.me or (knows_locks and peers.is_up(owner) and owner not in peers.quiet)
+        peers = self._peers
+        return owner == peers.me or (peers.is_up(owner) and owner not in peers.quiet)
 
     def _by_owner(self, bucket: Bucket, wanted: LockSet) -> dict[NodeId, GroupLock]:
         """A strict lock is exclusive, so that the SETs run before the next one. Before any conflict, a transaction only queues

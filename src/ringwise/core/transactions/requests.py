@@ -4,12 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from math import inf
+from functools import partial
 from typing import ClassVar, TypeAlias
 
 from msgspec import structs
 
-from ringwise.core.errors import Failure
+from ringwise.core import sink
+from ringwise.core.cluster.forming import Forming
+from ringwise.core.errors import Busy, Failure
 from ringwise.core.peers.link import Link, Request
 from ringwise.core.peers.messages import (
     ABORT,
@@ -24,6 +26,7 @@ from ringwise.core.peers.messages import (
     encode,
 )
 from ringwise.core.store.shared_state import NodeProtocol, SharedState
+from ringwise.core.transactions.orders import ABORTED
 from ringwise.core.transactions.participant import Participant
 from ringwise.core.transactions.recovery import OLD_SHARE
 from ringwise.core.transactions.voter import RENEWAL_SHARE
@@ -36,14 +39,14 @@ _WORDS = frozenset((ALIVE, ABORT, RELEASE))  # These get no reply.
 class PartRequests(NodeProtocol):
     """Both ends at one node. Other protocols add themselves to `servers`, by the kind of request, and to `hearers`."""
 
-    def __init__(self, shared: SharedState, participant: Participant) -> None:
+    def __init__(self, shared: SharedState, forming: Forming, participant: Participant) -> None:
         super().__init__(shared)
-        self._participant = participant
+        self._forming, self._participant = forming, participant
         self.servers: dict[int, Callable[[PartRequest, Reply], None]] = {}
         self.hearers: list[Callable[[bytes, int], None]] = [participant.hear]
         self.open: dict[Contacts, Contacts] = {}  # The oldest come first.
         renewal_ms = RENEWAL_SHARE * self._config.request_timeout_ms
-        self.deadlines = self._timers.watch(self.open, renewal_ms, Contacts.keep_alive, self._long_steps.announced)
+        self.deadlines = self._timers.watch(self.open, renewal_ms, Contacts.keep_alive)
 
     @property
     def is_quiescent(self) -> bool:
@@ -68,7 +71,16 @@ class PartRequests(NodeProtocol):
             for hear in self.hearers:
                 hear(request.decision, request.kind)
         else:
-            self.servers[request.kind](request, reply)
+            self.servers.get(request.kind, self._refuse_older_protocol)(request, reply)
+
+    def _refuse_older_protocol(self, _request: PartRequest, reply: Reply) -> None:
+        """T6: a node of 0.7.0 uses another protocol while a missing member keeps the topology at format 14. This node raises
+        the format first, as for any write, so that the coordinator's next attempt sends orders."""
+        refuse = partial(reply, Busy(ABORTED))
+        if self._forming.holds_writes:
+            self._forming.wait(refuse, sink.Then(refuse, reply), 0)
+        else:
+            refuse()
 
 
 @dataclass(eq=False, slots=True)
@@ -78,7 +90,6 @@ class _Asked(Request):
     _contacts: Contacts
     then: Then
     node: NodeId
-    slot: int | None  # The request has no deadline while this slot is busy (B6).
 
     nested: ClassVar[bool] = True
 
@@ -104,7 +115,7 @@ class Contacts:
         requests.open[self] = self
         requests.deadlines.note_new()
 
-    def ask(self, node: NodeId, request: PartRequest, then: Then, slot: int | None = None) -> None:
+    def ask(self, node: NodeId, request: PartRequest, then: Then) -> None:
         """Gives the request its id, its stamp and this name."""
         peers = self._peers
         request = structs.replace(request, id=peers.next_id(), stamp=self._shared.clock.last, decision=self._name)
@@ -112,7 +123,7 @@ class Contacts:
         if node == peers.me:
             self._requests.serve(request, then)
             return
-        self._unanswered[asked := _Asked(request.id, peers.now.now_ms, self, then, node, slot)] = None
+        self._unanswered[asked := _Asked(request.id, peers.now.now_ms, self, then, node)] = None
         if not peers.ask(node, asked, encode(request)):
             asked.lost(node)
 
@@ -138,8 +149,6 @@ class Contacts:
         for asked in [*self._unanswered]:
             if not self._peers.is_up(asked.node):
                 asked.lost(asked.node)
-            elif asked.slot is not None and shared.long_steps.since_ms(asked.slot, -inf) > asked.started_ms:
-                self._peers.renew(asked.node, asked)
         return self._alive_ms + renewal_ms
 
     def tell(self, node: NodeId, word: int) -> None:

@@ -22,7 +22,6 @@ from itertools import chain
 from math import inf
 
 from ringwise.core.cluster.bucket_catalog import Bucket
-from ringwise.core.cluster.formats import Format
 from ringwise.core.cluster.forming import Forming
 from ringwise.core.cluster.ring import HASHTAG
 from ringwise.core.consensus.fast_path import KeyAgreements
@@ -96,8 +95,6 @@ class _NoClient(NullSink):
 
 class Updates(NodeProtocol):
     """Runs steps on an owner of their key, or forwards them to one."""
-
-    part_proposer: type[Proposer]  # It is in core/previous_release/.
 
     def __init__(
         self,
@@ -196,7 +193,7 @@ class Updates(NodeProtocol):
     def _waits_for_lock(self, waiting: Waiting, group: bytes, bucket: Bucket) -> bool:
         """R20: the steps that the holder of a lock may need do not."""
         step, slot = waiting.step, bucket.slot_of(waiting.key)
-        if step.is_part or step.name in _PASS_LOCKS:
+        if step.name in _PASS_LOCKS:
             return False
         if self._locked.waiting_steps(group) >= WAITING_MAX:
             waiting.refuse(Overloaded("key", WAITING_MAX))
@@ -223,9 +220,6 @@ class Updates(NodeProtocol):
             record = b"" if waiting.step.is_several else self._store.find(slot, bucket.row_key(waiting.key))
             if self._linearizable.is_first_in_each(bucket, record or b""):
                 waiting.level = SYNCED_IN_EACH
-
-    def hold_of(self, name: bytes) -> Hold | None:
-        return self._holds.get(name)
 
     def runs_unreserved(self, name: bytes) -> bool:
         return name in self._holds and not self._holds[name].owners
@@ -279,22 +273,18 @@ class Updates(NodeProtocol):
             self._timers.after(0, partial(self.begin, hold))
             return
         is_agreed = (first.decides or first.key != hold.key) and not (first.step.is_several or first.step.only_reads)
-        if (
-            (is_agreed or first.step.is_part)
-            and hold.needs == NOTHING
-            and not (hold.bucket.grouped or self._store.waits_for_sync)
-        ):
+        if is_agreed and hold.needs == NOTHING and not (hold.bucket.grouped or self._store.waits_for_sync):
             settled = self._keys.acceptor.settled(hold.rkey, EVERYWHERE)
             prepare = Prepare(first.key, hold.bucket.row_key(first.key), settled, first.level.synced)
-            if type(first.step) is StepWithReceipt and self._topology.allows(Format.SHORT_RECEIPTS):
+            if type(first.step) is StepWithReceipt:
                 prepare.receipt = hold.bucket.row_key(first.step.receipt_key)
         self.reserving.reserve(hold, first.level, False, prepare)
 
     def _is_kept_back(self, hold: Hold) -> bool:
-        """R17: by a script that lists keys. That may need any part or decision to end, and must cost no step its deadline."""
+        """R17: by a script that lists keys. That may need any decision to end, and must cost no step its deadline."""
         now_ms = self._now.now_ms
         has_time = now_ms - hold.waiting[0].arrived_ms < self._config.request_timeout_ms / 2
-        is_needed = any(each.step.is_part or each.step.name in _PASS_LOCKS for each in hold.waiting)
+        is_needed = any(each.step.name in _PASS_LOCKS for each in hold.waiting)
         return has_time and not is_needed and self._keys.acceptor.phantoms.keeps_back(hold.rkey, now_ms)
 
     def _try_to_look(self, hold: Hold) -> None:
@@ -368,8 +358,7 @@ class Updates(NodeProtocol):
         """Runs the steps, from the first, on the whole group."""
         for each in hold.running:
             each.outcome = b""
-        kind = self.part_proposer if hold.running[0].step.is_part else Proposer
-        self._fibers.start(kind(self, self._keys, self._shared, hold, is_read).run)
+        self._fibers.start(Proposer(self, self._keys, self._shared, hold, is_read).run)
 
     def apply(self, hold: Hold, found: bytes, local: bytes | None = None) -> None:
         """Runs the steps on this node's record, merged with what the other owners have. `local`: that record, if the caller has

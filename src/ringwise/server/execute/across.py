@@ -146,7 +146,7 @@ class _Transaction:
         self._members: list[_Member] = batch.members
         first = self._members[0]
         self._view, self._node = first.view, first.view.node
-        self._lessons = Lessons(LockSet(), self._node.clock.issue(), needs_checksums=first.skips_own)
+        self._lessons = Lessons(LockSet(), needs_checksums=first.skips_own)
         self._plan_members()
         self._lessons.locks.groups = {} if batch.is_loose else self._contended_groups()
         self._listings: dict[bytes, Listing | None] = {}  # by pattern; None: it has still to scan
@@ -348,7 +348,7 @@ class _Transaction:
     def _listing_of(self, attempt: Attempt, pattern: bytes) -> Listing:
         """A scan takes long, and may have to wait for a step on any key. So it comes before the attempt has a lock."""
         if (listing := self._listings.setdefault(pattern)) is None:
-            if attempt.blocks_others:
+            if attempt.has_lock:
                 raise Rerun
             listing = self._listings[pattern] = self._node.transactions.listing(self._node.bucket, pattern)
             with self._dropped_on_failure(pattern, listing):

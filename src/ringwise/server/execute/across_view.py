@@ -222,7 +222,7 @@ class AcrossView(GroupView, kw_only=True):
     def stage(self, unstaged: Unstaged) -> None:
         """Other steps pass its first copy. If they change the source, that stays locked during the next one."""
         began_ms = self.node.now.now_ms
-        if lets_go := unstaged.is_first and self.attempt.blocks_others:
+        if lets_go := unstaged.is_first and self.attempt.has_lock:
             self.attempt.end()
         wait(partial(unstaged.stage, self.attempt.level))
         if lets_go:

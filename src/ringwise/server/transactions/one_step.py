@@ -8,7 +8,6 @@ from functools import partial
 from itertools import chain, compress, count, islice
 from typing import TypeAlias
 
-from ringwise.core.cluster.formats import Format
 from ringwise.core.consistency import Level, covering
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.errors import Failure, NotHere, OverLimit, QuorumNotReached
@@ -41,7 +40,6 @@ NOT_ONE_STEP = (
     "no command with a CONTEXT but without IFCURRENT, and on the cluster port all keys with one {hashtag}"
 )
 UNTIMED_MAX = 8  # commands that it takes without a look at the clock
-UPGRADE_KEYS_MAX = 100  # While members of the release before need messages for each group, more are too dear.
 _TIME = [b"EVAL_RO", b"return redis.call('time')", b"0"]  # as a line that every owner can run in a step
 
 Known: TypeAlias = Mapping[int, bytes | Callable[[], bytes]]  # the replies so far, by position
@@ -192,8 +190,6 @@ class OneStep:
         if self._groups > 1 and not self._must_be_one:
             if self._limit or self._groups > GROUPS_MAX:
                 raise Cut("a limit")
-            if self._groups > UPGRADE_KEYS_MAX and not node.topology.allows(Format.PARTS_BY_HOLDER):
-                raise Cut("an upgrade")
             if len({each.linearizable for each in self._levels.values()}) > 1:  # V10: it would mark all its keys.
                 raise Cut("its level")
             if self._calls_what_it_loads:
