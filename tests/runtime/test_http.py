@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import socket
+import struct
 from base64 import b64encode
 from collections.abc import Callable
 from dataclasses import replace
@@ -278,3 +280,26 @@ def test_requests_that_come_together_share_a_turn() -> None:
         assert port.node.turns - before < 20
 
     run(test)
+
+
+@pytest.mark.parametrize(
+    "sent",
+    [
+        b"GET /health HTTP/1.1\r\nHost: x\r\n\r\n",
+        GET * 3,
+        PUT + b"Content-Length: 3\r\n\r\na",
+        PUT + b"Content-Length: 3\r\nExpect: 100-continue\r\n\r\n",
+    ],
+    ids=["probe", "pipeline", "body", "continue"],
+)
+def test_a_client_that_hangs_up_early_is_not_logged(sent: bytes, caplog: pytest.LogCaptureFixture) -> None:
+    async def test(port: Port) -> None:
+        for resets in (False, True):
+            with socket.create_connection(port.address) as client:
+                client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", resets, 0))
+                client.sendall(sent)
+        await port.check_works()
+        await until(lambda: not port.server.connections)
+
+    run(test)
+    assert not caplog.text

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import errno
 import re
 import subprocess
 import sys
 import textwrap
+import threading
 
 import pytest
 
+from ringwise.runtime import hugepages
 from ringwise.runtime.hugepages import HUGE_BYTES, available, candidates
 
 MAPS = """\
@@ -47,3 +50,21 @@ def test_full_memory_gets_huge_pages_and_keeps_its_content() -> None:
     if int(huge) == 0:
         pytest.skip("the kernel (before 6.1, or out of free pages) refused every huge page")
     assert int(match[1]) * 1024 >= int(huge) * HUGE_BYTES > 10_000_000
+
+
+@pytest.mark.parametrize("failing", ["resident_bytes", "collapse"])
+def test_the_thread_tries_again_after_a_lack_of_descriptors(monkeypatch: pytest.MonkeyPatch, failing: str) -> None:
+    pages, errors, searched = hugepages.HugePages(), {failing: OSError(errno.EMFILE, "")}, threading.Event()
+
+    def read(name: str) -> int:
+        if name in errors:
+            raise errors.pop(name)
+        return hugepages.GROWTH_BYTES
+
+    monkeypatch.setattr(hugepages, "CHECK_PAUSE_S", 0.001)
+    monkeypatch.setattr(hugepages, "available", lambda: True)
+    monkeypatch.setattr(hugepages, "resident_bytes", lambda: read("resident_bytes"))
+    monkeypatch.setattr(pages, "collapse", lambda: read("collapse") and searched.set())
+    pages.start()
+    assert searched.wait(30) and not errors
+    pages.stop()

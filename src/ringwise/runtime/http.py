@@ -136,6 +136,8 @@ class _Connection(web.RequestHandler):
         message: str | None = None,
     ) -> web.StreamResponse:
         """For input that is no HTTP, and for mistakes of this program. Both end the connection."""
+        if isinstance(exc, ConnectionError) and (self.transport is None or self.transport.is_closing()):
+            raise exc  # The client is gone, and aiohttp ends its connection without a word.
         if isinstance(exc, HttpProcessingError):
             refusal = _malformed(exc)
         else:

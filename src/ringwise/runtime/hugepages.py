@@ -17,6 +17,7 @@ import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
+from ringwise.runtime import log
 from ringwise.runtime.memory import PAGE_BYTES, resident_bytes
 
 HUGE_BYTES = 2 * 1024 * 1024
@@ -93,10 +94,14 @@ class HugePages:
         return bytes(self._resident_pages).count(1) / len(self._resident_pages)
 
     def _run(self) -> None:
+        failures = log.LimitedWarning("huge_pages_postponed")
         searched_bytes = 0  # the size of the process at the last search
         while not self._stopped.wait(CHECK_PAUSE_S):
-            resident = resident_bytes()
-            searched_bytes = min(searched_bytes, resident)  # memory that is allocated again has small pages
-            if resident >= searched_bytes + GROWTH_BYTES:
-                searched_bytes = resident
-                self.collapse()
+            try:
+                resident = resident_bytes()
+                searched_bytes = min(searched_bytes, resident)  # memory that is allocated again has small pages
+                if resident >= searched_bytes + GROWTH_BYTES:
+                    self.collapse()
+                    searched_bytes = resident
+            except OSError as error:  # Both read /proc, which needs a free descriptor.
+                failures.log(reason=error)

@@ -45,6 +45,12 @@ IDLE_CHECKS_MAX = (
     20  # then a spare interpreter goes. A new one takes milliseconds, and has to compile each script again
 )
 _SLICE = 64  # of arguments: Python must not push more strings than that without a look at the clock
+# They are read now, because no descriptor may be free when a script needs a new interpreter.
+_SOURCES = {
+    file.name[:-4].encode(): file.read_bytes()
+    for file in resources.files(__package__).iterdir()
+    if file.name.endswith(".lua")
+}
 
 STOPPED = "the script was stopped at a limit and has changed nothing"
 _LIMITS = {
@@ -209,9 +215,8 @@ class Interpreter:
         }
         package = lua.globals()[b"package"]
         package[b"loaded"][b"host"] = lua.table_from(host)
-        for file in resources.files(__package__).iterdir():
-            if file.name.endswith(".lua"):
-                package[b"preload"][file.name[:-4].encode()] = lua.compile(file.read_bytes(), name=b"=ringwise")
+        for module, source in _SOURCES.items():
+            package[b"preload"][module] = lua.compile(source, name=b"=ringwise")
         enter, thread = lua.execute(b"local main = require 'main' return main.enter, main.thread")
         self.ticker.watch(int(thread, 16))
         self._enter = enter
