@@ -44,7 +44,7 @@ help:
 	@echo "make sync-cost  the processor time of a refill and of a return after an outage, beside 0.6.0 (about an hour)"
 	@echo "make grow     what clients notice while members join, leave and lose a disk (about four minutes)"
 	@echo "make hostile  what clients see while others do their worst (about fifteen minutes)"
-	@echo "make overload  three times the capacity, for a minute; needs root, or ARGS='--share 0'"
+	@echo "make overload  surges, pauses and crowds for each shape of command; needs root, or ARGS='--share 0'"
 	@echo "make script-checks  how long other clients wait during large and slow scripts; needs a quiet machine"
 	@echo "make soak     whether memory, threads, files, disk and p99 level off under a mixed load (over an hour)"
 	@echo "make libraries  whether libraries of five languages give the same results as on Redis; ARGS='--only rq' chooses"

@@ -220,6 +220,8 @@ def _main() -> None:
     if Path(cli.__file__).is_relative_to(Path(__file__).parents[1] / "src"):
         serve = import_module("ringwise.runtime.serve")
         serve.NodeConfig = partial(serve.NodeConfig, **json.loads(os.environ.get(SWITCH, "{}")))
+    codes: list[int] = []
+    atexit.register(lambda: codes and _end(*codes))  # It comes first, so that it runs after those of the command.
     try:
         if sys.argv[0] == cli.__name__:
             runpy.run_module(cli.__name__, run_name="__main__", alter_sys=True)
@@ -227,7 +229,7 @@ def _main() -> None:
             cli.main()
     except SystemExit as end:
         if isinstance(end.code, int):
-            atexit.register(_end, end.code)
+            codes.append(end.code)
         raise
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import sys
 from collections.abc import Callable
 from copy import copy
 from pathlib import Path
@@ -20,6 +21,7 @@ from ringwise.cli.options import FOLDER, as_json, command_line
 from ringwise.cli.output import aligned, print_result
 from ringwise.cli.serve import serve
 from ringwise.runtime.peers import DIRECTIONS
+from ringwise.runtime.queued_output import queued
 from ringwise.runtime.settings import CLIENT_PORT
 
 _DIRECTORY = click.option(
@@ -109,6 +111,7 @@ def dev(
         else:
             click.echo(_welcome(layout, running, seconds, _Shell(password_file, tls_ca)))
 
+    sys.stdout, sys.stderr = queued(sys.stdout), queued(sys.stderr)
     asyncio.run(supervisor.run(welcome))
     print_line(f"Stopped. The data are in {layout.directory}")
 

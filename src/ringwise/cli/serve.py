@@ -18,6 +18,7 @@ import click
 from ringwise.admin.supervision.processes import AUTO, PROCESSES_MAX, ProcessSupervisor, check_single
 from ringwise.cli.options import FILE, FOLDER, PortOption, command_line, protecting
 from ringwise.core.cluster.document_changes import WEIGHT_MAX
+from ringwise.runtime.queued_output import queued
 from ringwise.runtime.settings import (
     CLIENT_PORT,
     CLUSTER_PORT,
@@ -383,6 +384,7 @@ def serve(
         if name is not None:
             raise click.UsageError("--name is for one node; with --processes, the cluster names the members")
         values = {**ctx.params, "data_dir": data_dir, "cluster_port": cluster_port}
+        sys.stderr = queued(sys.stderr)
         sys.exit(asyncio.run(ProcessSupervisor(processes, partial(command_line, ctx.command.params), values).run()))
     check_single(data_dir)
     # Imported here: what a node needs takes longer to load than the other commands take to run.

@@ -11,7 +11,11 @@ import logging
 import sys
 import time
 
+from ringwise.core.errors import Overloaded
 from ringwise.core.status_conditions import Condition, Conditions
+from ringwise.runtime.queued_output import QUEUE_BYTES_MAX, queue_of_stderr
+
+AUDIT_WAIT_S = 0.02  # A stall of stderr holds the event loop for so long, once.
 
 _logger = logging.getLogger("ringwise")
 
@@ -49,6 +53,24 @@ def warning(event: str, **fields: object) -> None:
 def error(event: str, cause: BaseException | None = None, **fields: object) -> None:
     """`cause` adds its traceback: use it for mistakes of the program."""
     _logger.error(_text(event, fields), exc_info=cause)
+
+
+def audit(event: str, **fields: object) -> None:
+    """Returns when the line is written, or when it is queued if stderr has stalled. Raises Overloaded if it was dropped."""
+    if (queue := queue_of_stderr()) is None:
+        info(event, **fields)
+        return
+    overflowed = queue.overflowed
+    info(event, **fields)
+    if queue.overflowed != overflowed:
+        raise Overloaded("stderr", QUEUE_BYTES_MAX)
+    if not queue.is_stalled:
+        queue.drain(AUDIT_WAIT_S)
+
+
+def dropped_lines() -> int:
+    queue = queue_of_stderr()
+    return 0 if queue is None else queue.overflowed + queue.failed
 
 
 class LimitedWarning:

@@ -13,6 +13,7 @@ import shutil
 import time
 from collections import Counter
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import NamedTuple, TypeAlias
@@ -27,6 +28,7 @@ from ringwise.core.errors import Failure
 from ringwise.core.gossip.packets import State
 from ringwise.core.node import Node
 from ringwise.core.store.counts import Counts
+from ringwise.runtime import log
 from ringwise.runtime.histogram import Histogram
 from ringwise.runtime.http import HttpServer
 from ringwise.runtime.memory import resident_bytes
@@ -139,6 +141,7 @@ TEXTS = {
     "ringwise_disk_bytes": "Size of the files in the data directory, by kind.",
     "ringwise_disk_free_bytes": "Free space of the file system with the data directory.",
     "ringwise_disk_size_bytes": "Size of the file system with the data directory.",
+    "ringwise_log_lines_dropped_total": "Log lines that were dropped because the reader of stderr had stalled or ended.",
     "process_cpu_seconds_total": "Processor time of the process, user and system.",
     "process_start_time_seconds": "When the node was started, in seconds since 1970.",
     "process_max_fds": "How many files and connections the process may have open.",
@@ -314,13 +317,14 @@ class NodeMetrics(Collector):
             "ringwise_disk_bytes": By(("kind",), {"log": store.log_bytes, "tables": engine.table_bytes}),
             "ringwise_disk_free_bytes": disk.free,
             "ringwise_disk_size_bytes": disk.total,
+            "ringwise_log_lines_dropped_total": log.dropped_lines(),
             # These have the names that all Prometheus client libraries use. The collector of Python's library would list each
             # open file, and so hold the event loop for 15 ms if there are 10,000 connections.
             "process_cpu_seconds_total": time.process_time(),
             "process_start_time_seconds": self.node.started_ms / 1000,
             "process_max_fds": resource.getrlimit(resource.RLIMIT_NOFILE)[0],
         }
-        if _OPEN_FILES.exists():  # Linux
+        with suppress(OSError):  # These are left out on other systems than Linux, and while no descriptor is free.
             # Before Linux 6.2, the size of this directory is 0, and each file has to be listed.
             values["process_open_fds"] = _OPEN_FILES.stat().st_size or sum(1 for _ in _OPEN_FILES.iterdir())
             values["process_resident_memory_bytes"] = resident_bytes()

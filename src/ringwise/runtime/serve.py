@@ -61,6 +61,7 @@ from ringwise.runtime.merging import Merger
 from ringwise.runtime.metrics import NodeMetrics
 from ringwise.runtime.overview import Gather, Overview
 from ringwise.runtime.peers import Peers
+from ringwise.runtime.queued_output import queue_of_stderr, queued
 from ringwise.runtime.server import ClientServer
 from ringwise.runtime.settings import MEBIBYTE, Settings, StartError, block_cache_mb
 from ringwise.runtime.turn import Turn, elapsed_ms
@@ -98,6 +99,7 @@ def run(settings: Settings, gather: Gather | None = None) -> int:
     """Runs the node until it is stopped; returns the exit code. Raises StartError if it cannot start."""
     file_limits = divide_files(raise_file_limit())
     share_one_heap()
+    sys.stderr = queued(sys.stderr)
     sys.setswitchinterval(SWITCH_INTERVAL_S)
     # If the mapped file of LMDB cannot be read, the system ends the process. The log then says where that happened.
     faulthandler.enable(all_threads=False)
@@ -261,7 +263,7 @@ class Process:
             warn_of_parts=log.LimitedWarning("transactions_in_parts").log,
             warn_of_protocol=log.LimitedWarning("wrong_protocol").log,
             warn_of_password=log.LimitedWarning("wrong_password").log,
-            audit=log.info,
+            audit=log.audit,
             slow_log=SlowLog(elapsed_ms),
             multi=settings.multi,
             standalone=settings.standalone,
@@ -530,4 +532,6 @@ def _handle_exception(loop: asyncio.AbstractEventLoop, context: dict[str, object
 def _fail(error: BaseException) -> None:
     """Ends the process at once after a mistake in the program, so that it acknowledges nothing from a state that may be wrong."""
     log.error("failed", error)
+    if (queue := queue_of_stderr()) is not None:
+        queue.drain()
     os._exit(EXIT_FAILED)

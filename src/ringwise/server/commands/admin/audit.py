@@ -1,16 +1,18 @@
 """The audit log: who has flushed, restored, or changed members, buckets, users or settings, and from where.
 
 A line is written before the command runs, so that a crash leaves a trace. If the command fails, a second line says so.
+A command whose first line finds the queue of the log full is refused.
 """
 
 from __future__ import annotations
 
 import re
+from contextlib import suppress
 from dataclasses import replace
 
 from msgspec import structs
 
-from ringwise.core.errors import Failure
+from ringwise.core.errors import Failure, Overloaded
 from ringwise.server.access.rules import logged, redacted
 from ringwise.server.connection.admin_only import needs_admin
 from ringwise.server.errors import printable
@@ -63,7 +65,8 @@ class _AuditedCall(Call):
         if reply[:1] == b"-":
             # The error of ACL may quote a password.
             text = reply[1:-2].partition(b" modifier '")[0] if self.command.name == "acl" else reply[1:-2]
-            self.log("audit_failed", error=printable(text, 256))
+            with suppress(Overloaded):  # The log counts the dropped line, and the client needs the first error.
+                self.log("audit_failed", error=printable(text, 256))
         super().replied(index, reply)
 
 
@@ -79,7 +82,11 @@ def audited(command: Command) -> Command:
             command.handler(call)
             return
         audited_call = _AuditedCall(*structs.astuple(call))
-        audited_call.log("audit")
+        try:
+            audited_call.log("audit")
+        except Overloaded as refusal:
+            call.fail(refusal)
+            return
         try:
             command.handler(audited_call)
         except Failure as failure:
