@@ -224,6 +224,30 @@ def test_a_loaded_script_is_known_everywhere_until_it_is_flushed(cluster):
     assert first("SCRIPT LOAD return+").startswith("-ERR Error compiling script")
 
 
+@pytest.mark.parametrize("came_by", ["EVAL", "SCRIPT LOAD", "the same MULTI"])
+@pytest.mark.parametrize(
+    ("before", "other", "pieces"),
+    [("PING", "{k}b", 0), ("PING", "b", 0), ("WATCH b", "b", 0), ("RW.CONSISTENCY one", "{k}b; INCR b", 1)],
+    ids=["one group", "two groups", "watched", "in pieces"],
+)
+def test_a_multi_finds_a_script_that_its_node_lacks(came_by, before, other, pieces):
+    cluster, load = Racing(), f"SCRIPT LOAD {quote(LIMIT)};"
+    first, second = map(cluster.client, cluster.nodes[:2])
+    if came_by != "the same MULTI":
+        first(line(LIMIT, "1 elsewhere") if came_by == "EVAL" else f"{load} PING")
+        cluster.nodes[1].scripts._forget()  # A restart does the same.
+        load = ""
+    digest = sha1(LIMIT.encode()).hexdigest()
+    replies = second(f"{before}; MULTI; {load} EVALSHA {digest.upper()} 1 k; INCR {{k}}a; INCR {other}; EXEC")
+    assert replies == [digest] * bool(load) + [1] * (3 + pieces)
+    assert f"transactions_in_parts:{pieces}\r" in second("INFO")
+
+
+def test_a_script_that_no_node_has_fails_alone_in_its_multi_as_in_redis():
+    missing, count = Racing().client()(f"MULTI; EVALSHA {'0' * 40} 1 k; INCR b; EXEC")
+    assert missing.startswith("-NOSCRIPT ") and count == 1
+
+
 def test_a_node_asks_for_a_script_that_it_lacks(cluster):
     first, second, third = map(cluster.client, cluster.nodes[:3])
     digest = sha1(LIMIT.encode()).hexdigest()

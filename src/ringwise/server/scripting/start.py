@@ -19,6 +19,7 @@ from ringwise.core.errors import Failure, QuorumNotReached
 from ringwise.core.fibers import current, wait
 from ringwise.core.operations.group import Drafts, NoStep, OutOfReach
 from ringwise.core.sink import Sink
+from ringwise.server.connection.clients import Client
 from ringwise.server.errors import CommandError
 from ringwise.server.execute.arguments import can_be
 from ringwise.server.execute.call import Call
@@ -75,14 +76,18 @@ class ScriptFunction(Function):
         scripts = view.node.scripts
         return None if line is None or scripts.has_published(line[1]) else line
 
+    def with_text(self, client: Client, line: Request) -> Request:
+        """Returns the line for the node that runs the script. It may ask the other members, and raise a Failure. HOT"""
+        scripts = client.node.scripts
+        if self.by_digest and scripts.get(digest := line[1].lower()) is None and len(digest) == DIGEST_BYTES:
+            wait(partial(scripts.fetch, [digest]))
+        assert self.resolve is not None, "the node that runs a script gets its text"
+        return self.resolve(client, line)
+
     def _run(self, view: PlanView, call: Call) -> Value:
         """HOT"""
-        scripts, name = view.node.scripts, call.arguments[1]
-        if self.by_digest and scripts.get(name.lower()) is None and len(name) == DIGEST_BYTES:
-            call.hold_back_others()
-            wait(partial(scripts.fetch, [name.lower()]))
-        assert self.resolve is not None, "the node that runs a script gets its text"
-        line = _held_back_if_long(view, partial(self.resolve, call.client, call.arguments))
+        scripts = view.node.scripts
+        line = _held_back_if_long(view, partial(self.with_text, call.client, call.arguments))
         if sum(map(len, line)) > PASSED_BYTES_MAX:
             raise CommandError(f"ERR a script and its arguments have at most {PASSED_BYTES_MAX} bytes")
         if not uses_only_named_keys(call.table, line[1]) and may_cross(call.client):

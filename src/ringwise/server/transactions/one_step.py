@@ -12,9 +12,10 @@ from ringwise.core.consistency import Level, covering
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.errors import Failure, NotHere, OverLimit, QuorumNotReached
 from ringwise.core.operations.group import NoStep, no_step
+from ringwise.core.peers.scripts import digest_of
 from ringwise.core.sink import OWN_COPY
 from ringwise.core.slices import paced_if_many
-from ringwise.server.commands import pubsub
+from ringwise.server.commands import pubsub, scripts
 from ringwise.server.connection.command_queue import Watch
 from ringwise.server.connection.order import Order
 from ringwise.server.connection.reply_batch import ReplyBatch
@@ -31,6 +32,7 @@ from ringwise.server.execute.publishing import channels_of, exclude_publishers, 
 from ringwise.server.execute.steps import NOT_ONE, level_to_write, run_step
 from ringwise.server.execute.used_groups import GROUPS_MAX
 from ringwise.server.execute.view import View, view_of
+from ringwise.server.scripting.start import ScriptFunction
 from ringwise.server.transactions.pieces import ends_stage
 from ringwise.wire.replies import NULL, error, integer
 from ringwise.wire.resp import Request
@@ -73,6 +75,7 @@ class OneStep:
         self._names: list[str] = []
         self._writes = self._has_script = self._script_may_write = False
         self._loads = self._calls_what_it_loads = False
+        self._loaded: dict[bytes, bytes] = {}  # These are the texts of SCRIPT LOAD, by their digests.
         self._gets: list[int] = []
         self.is_whole = all(map(self._add, count(), commands))  # nothing keeps them from being one step so far
         self._possible = [key for key in paced_if_many(self._keys) if can_be(call, key)]
@@ -104,7 +107,7 @@ class OneStep:
             group = bucket.group_of(next(iter(self._keys), keys[0]))
             keys = [key for key in keys if bucket.group_of(key) == group] or ([] if self._watch else keys)
         try:
-            self._lines[position] = function.resolve(self._call.client, line) if function.resolve else line
+            self._lines[position] = self._with_text(function, line) if function.resolve else line
         except Failure as failure:
             self._replies[position] = error(failure.reply())
             if isinstance(failure, OverLimit):
@@ -122,6 +125,13 @@ class OneStep:
         self._script_may_write |= command.is_script and not command.only_reads
         return True
 
+    def _with_text(self, function: Function, line: Request) -> Request:
+        """SCRIPT LOAD runs after the step, so a script that an earlier line loads is taken as if it came with EVAL."""
+        assert isinstance(function, ScriptFunction)
+        if function.by_digest and (text := self._loaded.get(line[1].lower())) is not None:
+            function, line = scripts.eval_, [line[0], text, *line[2:]]
+        return function.with_text(self._call.client, line)
+
     def _common_level(self) -> Level:
         if len(self._levels) < 2:
             return next(iter(self._levels.values()), self._call.level)
@@ -130,7 +140,10 @@ class OneStep:
         return covering((*self._levels.values(),), len(owners), node.topology.spans_datacenters)
 
     def _add_without_keys(self, command: Command, position: int, line: Request) -> bool:
-        self._loads |= command.is_script
+        if command.name == "script" and len(line) == 3 and line[1].lower() == b"load":
+            self._loaded[digest_of(line[2])] = line[2]
+        else:
+            self._loads |= command.is_script
         if command.name == "time":
             self._lines[position], self._has_script = _TIME, True
             self._names.append(command.name)
@@ -193,7 +206,7 @@ class OneStep:
             if len({each.linearizable for each in self._levels.values()}) > 1:  # V10: it would mark all its keys.
                 raise Cut("its level")
             if self._calls_what_it_loads:
-                raise Cut("it loads a script")
+                raise Cut("it changes scripts or functions")
         if self._limit is not None and self._lines:
             raise Discarded(self._limit)
 
