@@ -23,16 +23,17 @@ unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
-.PHONY: help docs setup up check test test-slow test-together test-alone test-figures long lint test-programs slow-programs ci-setup test-bytecode bench big cost chaos machine-checks long-outage sync-cost grow hostile overload script-checks soak libraries task-queues redis-suite install-checks release-fixture deploy-checks vm-check sim spread mutants clean
+.PHONY: help docs setup up check test test-slow test-together test-alone test-figures test-seeds long lint test-programs slow-programs ci-setup test-bytecode bench big cost chaos machine-checks long-outage sync-cost grow hostile overload script-checks soak libraries task-queues redis-suite install-checks release-fixture deploy-checks vm-check sim spread mutants clean
 
 help:
 	@echo "make up       set-up, then a three-node cluster on this machine"
 	@echo "make setup    only $(BIN)/ringwise"
 	@echo "make check    lint, strict types and the quick tests: before each commit"
-	@echo "make test     lint, strict types and the tests of every feature (three minutes on two cores)"
+	@echo "make test     lint, strict types and the tests of every feature"
 	@echo "make test-slow  each test that make test leaves out; of the long cases, a share that rotates with the commit"
 	@echo "make long     all tests, with the slow ones and more examples: after a change of a protocol (over an hour)"
 	@echo "make test-figures  stores the durations and the seeds of the last runs, which make the next ones quicker"
+	@echo "make test-seeds  searches and stores a seed for every planted fault of the simulator"
 	@echo "make bench    the highest rates with a p99 below 10 ms, beside Kvrocks and Redis; needs micromamba (about an hour)"
 	@echo "make bench READ_MS=1   the same on a disk whose reads take a millisecond; needs a C compiler"
 	@echo "make sim SEEDS=200   the simulator"
@@ -118,6 +119,10 @@ test-alone: $(VENV)/.test slow-programs
 
 test-figures: $(VENV)/.test
 	$(BIN)/python -m tests.running refresh $(or $(FROM),.)
+
+test-seeds: $(VENV)/.test
+	$(PYTEST) -n $(CORES) --record seeds --long tests/sim -k 'planted_fault or is_caught or (found and not found_a_bug)'
+	$(BIN)/python -m tests.running refresh .
 
 # Targets that run side by side must find everything installed: apt and pip take one caller at a time.
 ci-setup: $(VENV)/.test slow-programs

@@ -61,6 +61,12 @@ def pytest_collection() -> Iterator[None]:
         gc.enable()
 
 
+def pytest_itemcollected(item: pytest.Item) -> None:
+    """A search through seeds can compute for minutes, and gets only a small share of a core beside busy nodes."""
+    if item.nodeid.startswith("tests/sim/") and item.get_closest_marker("long"):
+        item.add_marker(pytest.mark.timeout(1200))
+
+
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Without --long, tests that are marked as long are left out. The whole suite also leaves out the listed ones."""
     if config.getoption("--long"):

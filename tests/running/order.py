@@ -15,13 +15,17 @@ from xdist.scheduler import LoadFileScheduling
 
 # The tests of these files take long and share nothing, so each is a batch of its own.
 SPREAD = {"tests/cluster/test_short_runs.py"}
-# For a test in a batch without a stored duration.
-WAITING_SECONDS, COMPUTING_SECONDS = 10.0, 1.0
 
 
 def batch_of(test: str) -> str:
     file = test.partition("::")[0]
     return test if file in SPREAD else file
+
+
+def _guessed_seconds(item: pytest.Item) -> float:
+    """Returns what the test adds to a batch that has no stored duration."""
+    usual, long = (5.0, 40.0) if item.get_closest_marker("cluster") else (0.3, 10.0)
+    return long if item.get_closest_marker("long") else usual
 
 
 def starts(seconds: Mapping[str, float]) -> Iterator[tuple[str, float]]:
@@ -44,10 +48,11 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         return
     known = stored.read(stored.DURATIONS).get(run, {})
     with_nodes = {batch_of(item.nodeid) for item in items if item.get_closest_marker("cluster")}
-    waiting, computing = {}, {}
-    for batch, tests in Counter(batch_of(item.nodeid) for item in items).items():
-        kind, guess = (waiting, WAITING_SECONDS) if batch in with_nodes else (computing, COMPUTING_SECONDS)
-        kind[batch] = known.get(batch, tests * guess)
+    guesses, waiting, computing = Counter[str](), {}, {}
+    for item in items:
+        guesses[batch_of(item.nodeid)] += _guessed_seconds(item)
+    for batch, guess in guesses.items():
+        (waiting if batch in with_nodes else computing)[batch] = known.get(batch, guess)
     places = {batch: place for place, batch in enumerate(mixed(waiting, computing))}
     items.sort(key=lambda item: places[batch_of(item.nodeid)])
 
