@@ -121,7 +121,7 @@ test-figures: $(VENV)/.test
 	$(BIN)/python -m tests.running refresh $(or $(FROM),.)
 
 test-seeds: $(VENV)/.test
-	$(PYTEST) -n $(CORES) --record seeds --long tests/sim -k 'planted_fault or is_caught or (found and not found_a_bug)'
+	$(PYTEST) -n $(CORES) --record seeds --long tests/sim -k 'seeds_find or is_caught or (found and not found_a_bug)'
 	$(BIN)/python -m tests.running refresh .
 
 # Targets that run side by side must find everything installed: apt and pip take one caller at a time.

@@ -1,5 +1,6 @@
 """Which tests `make test` leaves out, and which of these CI runs."""
 
+import json
 import re
 import shlex
 import subprocess
@@ -13,6 +14,17 @@ from tests.rotation import SHARES, due_cases
 
 LONG = tomllib.loads(Path(__file__).with_name("long.toml").read_text())
 ROOT = Path(__file__).parent.parent
+COLLECT = """
+import json, sys, pytest
+
+class Marks:
+    def pytest_collection_finish(self, session):
+        self.by_test = {item.nodeid: [mark.name for mark in item.iter_markers()] for item in session.items}
+
+code = pytest.main(["--collect-only", "-qq", *sys.argv[1:]], [marks := Marks()])
+print(json.dumps(marks.by_test))
+sys.exit(code)
+"""
 
 
 @pytest.mark.parametrize("list_name", ["slow.toml", "long.toml"])
@@ -37,8 +49,8 @@ def functions(tests):
 
 
 def collect(*options):
-    command = [sys.executable, "-m", "pytest", "--collect-only", "-q", *options]
-    return [line for line in subprocess.check_output(command, cwd=ROOT, text=True).splitlines() if "::" in line]
+    """Returns the marks of each test that pytest would run."""
+    return json.loads(subprocess.check_output([sys.executable, "-c", COLLECT, *options], cwd=ROOT).splitlines()[-1])
 
 
 @pytest.mark.long
@@ -48,9 +60,10 @@ def test_ci_runs_every_test_function_and_each_test_of_real_processes_once():
     runs = re.findall(r"/pytest .*--record \w+(.*)", recipes)
     in_ci = [test for options in runs for test in collect(*shlex.split(options))]
     assert len(in_ci) == len(set(in_ci))
-    assert not functions(collect("--long")) - functions(in_ci)
-    assert not set(collect("--long", "-m", "cluster or found_a_bug")) - set(in_ci)
+    marks = collect("--long")
+    assert not functions(marks) - functions(in_ci)
+    assert not {test for test in marks if {"cluster", "found_a_bug"} & {*marks[test]}} - set(in_ci)
     listed_as_long = {f"{file}::{name}" for file in LONG for name in LONG[file]}
-    assert functions(set(collect("--long", "-m", "not long")) - set(in_ci)) <= listed_as_long
+    assert functions({test for test in marks if "long" not in marks[test]} - set(in_ci)) <= listed_as_long
     for name in ("first-hour.md", "recipes.md", "test_failover.py", "test_seeds_that_found_a_bug"):
         assert any(name in test for test in in_ci), name
