@@ -8,6 +8,7 @@ from typing import Any
 
 from ringwise.admin.cluster_status import ASKED_AT_ONCE
 from ringwise.admin.node_client import DECISION_TIMEOUT_S, CallError, NodeClient, NodeError
+from ringwise.admin.older_nodes import lacks_subcommand
 
 
 def with_usage(node: NodeClient, buckets: list[dict[str, Any]]) -> list[dict[str, Any]]:
@@ -15,7 +16,7 @@ def with_usage(node: NodeClient, buckets: list[dict[str, Any]]) -> list[dict[str
     try:
         usage = {each["bucket"]: each for each in node.json("RW.BUCKET", "USAGE", timeout_s=DECISION_TIMEOUT_S)}
     except NodeError as error:
-        if error.reason.startswith(("ERR syntax error", "NOPERM this needs the admin")):  # a node of 0.4.0 (T6)
+        if lacks_subcommand(error.reason):  # a node of 0.4.0 (T6)
             return buckets
         raise
 

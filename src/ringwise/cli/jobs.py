@@ -12,6 +12,7 @@ from typing import Any, TypeVar
 import click
 
 from ringwise.admin.node_client import CallError, NodeClient, NodeError
+from ringwise.admin.older_nodes import lacks_arguments
 from ringwise.core.cluster.document import Document, Member, TopologyTooNew
 from ringwise.core.cluster.formats import FORMAT
 from ringwise.core.cluster.ring import SLOTS
@@ -72,7 +73,7 @@ def document_at(node: NodeClient) -> Document:
     try:
         return document_in(node.call("RW.BACKUP", "TOPOLOGY", str(FORMAT), timeout_s=TIMEOUT_S))
     except NodeError as error:
-        if error.reason != "ERR syntax error":  # a node before 0.5.0 takes no format
+        if not lacks_arguments(error.reason):  # a node before 0.5.0 takes no format
             raise
     return document_in(node.call("RW.BACKUP", "TOPOLOGY", timeout_s=TIMEOUT_S))
 

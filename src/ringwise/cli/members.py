@@ -8,6 +8,7 @@ from typing import Any
 import click
 
 from ringwise.admin.node_client import DECISION_TIMEOUT_S, NodeClient, NodeError
+from ringwise.admin.older_nodes import lacks_arguments
 from ringwise.cli.node_options import at_node
 from ringwise.cli.options import as_json
 from ringwise.cli.output import print_result, print_table, size_text
@@ -155,7 +156,7 @@ def change_machine(node: NodeClient, as_json: bool, outcome: str, *command: str)
     try:
         reply = node.json(*command, timeout_s=DECISION_TIMEOUT_S)
     except NodeError as error:
-        if error.reason.startswith(("ERR syntax error", "ERR wrong number of arguments")):
+        if lacks_arguments(error.reason):
             raise click.ClickException(
                 "--machine needs a node of 0.7.0 or later: name the members one by one"
             ) from None

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
@@ -12,6 +11,7 @@ from typing import Any
 
 from ringwise.admin.bucket_defaults import UNCHANGED
 from ringwise.admin.node_client import DECISION_TIMEOUT_S, Credentials, NodeClient, NodeError
+from ringwise.admin.older_nodes import lacks_arguments, lacks_command
 from ringwise.admin.transfer import replacement
 from ringwise.admin.transfer.entry import (
     COLLECTIONS,
@@ -22,6 +22,7 @@ from ringwise.admin.transfer.entry import (
     Limits,
     Rules,
     TransferError,
+    Unwritten,
     Version,
     Words,
 )
@@ -51,7 +52,6 @@ ONE_COPY = ("one", "local_one")  # levels
 NEEDS_MAJORITY = f"a linearizable key, such as one made by SET NX, needs a majority of its owners: {RECOVER}"
 EXPORT_ONE = "'ringwise export --level one' saves what the members that are up have"
 NOT_UPGRADED = "until all members are upgraded, siblings arrive one by one, and a concurrent write may be overwritten"
-_LACKS_COMMAND = re.compile(r"unknown command|RW\.\w+ needs all members").search
 
 
 class Cluster:
@@ -182,7 +182,7 @@ class BucketClient(Client):
         dumps = [(b"RW.DUMP", reply) for reply in replies]
         failed = [at for at, reply in enumerate(replies) if isinstance(reply, QuorumNotReached)]
         for at, reply in zip(failed, self._dump(b"RW.DUMPCOPY", [keys[at] for at in failed], b""), strict=True):
-            if isinstance(reply, InvalidRequest) and "unknown command" in str(reply):  # T6
+            if isinstance(reply, InvalidRequest) and lacks_command(str(reply)):  # T6
                 raise TransferError(f"bucket {self.label}: {_cause(replies[at])}; {NEEDS_MAJORITY}")
             dumps[at] = b"RW.DUMPCOPY", reply
         return dumps
@@ -190,9 +190,7 @@ class BucketClient(Client):
     def _dump(self, command: bytes, keys: list[bytes], cursor: bytes, *, waits_for_quorum: bool = True) -> list[Any]:
         if self._knows_cursors:
             replies = self._ask([(command, key, cursor) for key in keys], waits_for_quorum=waits_for_quorum)
-            if not any(
-                isinstance(each, InvalidRequest) and "wrong number of arguments" in str(each) for each in replies
-            ):
+            if not any(isinstance(each, InvalidRequest) and lacks_arguments(str(each)) for each in replies):
                 return replies
             self._knows_cursors = False
         return self._ask([(command, key) for key in keys], waits_for_quorum=waits_for_quorum)
@@ -242,7 +240,7 @@ class BucketClient(Client):
             found.add(page)
         return found
 
-    def write(self, changes: list[tuple[Entry, Entry]], *, overwrites: bool) -> dict[bytes, str]:
+    def write(self, changes: list[tuple[Entry, Entry]], *, overwrites: bool) -> dict[bytes, Unwritten]:
         """As `Target.write`."""
         temporaries = {
             new.key: temporary_name(new.key, self._key_bytes_max) for _, new in changes if self._needs_temporary(new)
@@ -255,7 +253,7 @@ class BucketClient(Client):
         if temporaries.keys() - errors.keys():
             self._room_due_s = time.monotonic() + RECOUNT_S
         failed = [(old, new) for old, new in changes if new.key in errors]
-        if self._can_load and any(_LACKS_COMMAND(str(error)) for error in errors.values()):
+        if self._can_load and any(lacks_command(str(error)) for error in errors.values()):
             self._can_load = False
             self._warn(f"bucket {self.label}: {NOT_UPGRADED}")
             return self.write(failed, overwrites=overwrites)
@@ -397,8 +395,8 @@ def _was_written(old: Entry, new: Entry, present: Entry) -> bool:
     return found.matches(new.fingerprint()) or (found != old.fingerprint() and found.matches(new.of_newest()))
 
 
-def _reason(error: RingwiseError) -> str:
+def _reason(error: RingwiseError) -> Unwritten:
     """Why one key stays as it is. Others may have been written."""
     if isinstance(error, ContextOvertaken):
         return OVERTAKEN
-    return str(error).removeprefix("ERR ").replace("nothing was changed", "this key was not changed")
+    return Unwritten(str(error).removeprefix("ERR ").replace("nothing was changed", "this key was not changed"))

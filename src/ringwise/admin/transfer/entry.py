@@ -12,7 +12,6 @@ from ringwise.admin.transfer.members import MEMBER_BYTES, Members, MemberTable, 
 from ringwise.runtime.settings import StartError
 
 PAGE_KEYS = 256  # a page takes a node or a Redis a few milliseconds
-OVERTAKEN = "a client has written it meanwhile"
 
 Words: TypeAlias = tuple[bytes, ...]  # a command
 Rules: TypeAlias = dict[str, str | int]  # of a bucket, named as RW.BUCKET names them
@@ -20,6 +19,16 @@ Rules: TypeAlias = dict[str, str | int]  # of a bucket, named as RW.BUCKET names
 
 class TransferError(StartError):
     """The export or import cannot go on."""
+
+
+class Unwritten(NamedTuple):
+    """Says why a target has left a key as it was."""
+
+    reason: str
+    is_overtaken: bool = False
+
+
+OVERTAKEN = Unwritten("a client has written it meanwhile", is_overtaken=True)
 
 
 class CollectionCommands(NamedTuple):
@@ -125,7 +134,7 @@ class Target(Protocol):
     def read(self, keys: list[bytes]) -> Iterator[Entry]:
         """An entry for each key, in order."""
 
-    def write(self, changes: list[tuple[Entry, Entry]], *, overwrites: bool) -> dict[bytes, str]:
+    def write(self, changes: list[tuple[Entry, Entry]], *, overwrites: bool) -> dict[bytes, Unwritten]:
         """Takes pairs of a present and a wanted entry. Whatever happens, each key has one of the two afterwards.
 
         Returns the reason for each key that stays. Unless it `overwrites`, that may be OVERTAKEN.

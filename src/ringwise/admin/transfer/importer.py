@@ -19,7 +19,7 @@ from enum import StrEnum, auto
 from itertools import chain
 from typing import NamedTuple, TypeVar
 
-from ringwise.admin.transfer.entry import OVERTAKEN, Entry, Limits, Source, Target
+from ringwise.admin.transfer.entry import Entry, Limits, Source, Target
 from ringwise.admin.transfer.fingerprint import ABSENT, Fingerprint
 from ringwise.admin.transfer.journal import RELEASED, WRITING, Claim, Journal, either, states_in
 
@@ -125,8 +125,9 @@ class Importer:
         refusals = target.write(changes, overwrites=self._replace)
         self._journal.update(after | {key: before[key] for key in refusals})
         for _, new in changes:
-            if reason := refusals.get(new.key):
-                outcomes[new.key] = Outcome(new, Verdict.OVERTAKEN if reason == OVERTAKEN else Verdict.LEFT_OUT, reason)
+            if refusal := refusals.get(new.key):
+                verdict = Verdict.OVERTAKEN if refusal.is_overtaken else Verdict.LEFT_OUT
+                outcomes[new.key] = Outcome(new, verdict, refusal.reason)
             else:
                 self.written += bool(new.versions)
                 self.deleted += not new.versions

@@ -10,7 +10,7 @@ from sys import maxsize
 from typing import Any
 
 from ringwise.admin.node_client import DECISION_TIMEOUT_S, NodeClient, NodeError
-from ringwise.admin.transfer.entry import Entry, Limits, Rules, Version
+from ringwise.admin.transfer.entry import Entry, Limits, Rules, Unwritten, Version
 
 LABEL = "(libraries)"  # in the journal; no bucket can have this name
 LIMITS = Limits(maxsize, maxsize, maxsize)  # the cluster checks the size of all libraries together
@@ -69,10 +69,10 @@ class ClusterLibraries:
     def read(self, keys: list[bytes]) -> Iterator[Entry]:
         return LibrarySource(self.all() if keys else ()).read(LABEL, keys)
 
-    def write(self, changes: list[tuple[Entry, Entry]], *, overwrites: bool) -> dict[bytes, str]:
+    def write(self, changes: list[tuple[Entry, Entry]], *, overwrites: bool) -> dict[bytes, Unwritten]:
         """A function may have moved from one library to another. So refused ones are tried again while others succeed."""
         while True:
-            refusals = {new.key: reason for old, new in changes if (reason := self._write(old, new))}
+            refusals = {new.key: Unwritten(reason) for old, new in changes if (reason := self._write(old, new))}
             if len(refusals) == len(changes):
                 return refusals
             changes = [(old, new) for old, new in changes if new.key in refusals]
