@@ -62,6 +62,13 @@ def test_a_large_range_is_removed_in_parts(kind, line):
     assert cluster.ask(f"ZRANGE {KEY} 0 -1") == [f"{each:03}" for each in [*range(10), *range(50, COUNT)]]
 
 
+def test_a_bad_range_of_a_large_sorted_set_is_refused():
+    cluster = filled("ZADD", "{0} {0:03}")
+    for node in cluster.nodes:
+        assert cluster.ask(f"ZREMRANGEBYSCORE {KEY} 0 x", node) == "-ERR min or max is not a float"
+    assert cluster.ask(f"ZCARD {KEY}") == COUNT
+
+
 @pytest.mark.parametrize(
     "line", ["GET {}", "INCR {}", "APPEND {} x", "PFADD {} x", "SADD {} x", "LPUSH {} x", "SETBIT {} 1 1"]
 )

@@ -134,7 +134,7 @@ def test_a_timeout_passes_pcall_and_leaves_nothing(monkeypatch):
     ask = cluster.client(next(node for node in cluster.nodes if node not in cluster.owners))
     ask("SET k 0 NX")
     reply = ask(script("redis.call('SET', 'a', 1) while true do pcall(redis.call, 'INCR', 'k') end"))
-    assert reply == f"-TRYAGAIN {used_groups.TOO_SLOW}" and ask("MGET a k") == [None, "0"]
+    assert reply == f"-TRYAGAIN {used_groups.TooSlow.text}" and ask("MGET a k") == [None, "0"]
 
 
 def test_a_shutdown_at_any_moment_leaves_all_or_nothing():

@@ -56,6 +56,10 @@ FLUSHES_MAX = 32  # half of the changes that may wait for Paxos; each is a round
 BUCKET_WAIT_MS = 500.0
 
 
+class Premature(Refused):
+    """The change is possible once this node sees some members come up, or go down."""
+
+
 class LostMember(NamedTuple):
     """A member whose data are lost, and the epoch from which on its place is free."""
 
@@ -143,7 +147,7 @@ class TopologyRequests(NodeProtocol):
         elif member.id == self._peers.me:
             done(Refused(f"{name} is the node that was asked, and it is up; ask another one"))
         elif self._peers.is_up(member.id):
-            done(Refused(f"{name} is up; only a member whose data are lost is replaced: stop it first"))
+            done(Premature(f"{name} is up; only a member whose data are lost is replaced: stop it first"))
         else:
             self._change_members(
                 lambda newest: declare_lost(newest, name, member.id),
@@ -162,7 +166,7 @@ class TopologyRequests(NodeProtocol):
             done(NotReady())
             return
         if down := [member.name for node, member in self._topology.members.items() if not self._peers.is_up(node)]:
-            done(Refused(f"slots would move to members that are down: start or remove {', '.join(down)} first"))
+            done(Premature(f"slots would move to members that are down: start or remove {', '.join(down)} first"))
             return
 
         def planned(following: Document | BaseException) -> None:
@@ -190,7 +194,7 @@ class TopologyRequests(NodeProtocol):
         if isinstance(member := self._member(name), Failure):
             done(member)
         elif self._peers.is_up(member.id):
-            done(Refused(f"{name} is up: it hands its data over if it leaves, so use 'leave'"))
+            done(Premature(f"{name} is up: it hands its data over if it leaves, so use 'leave'"))
         else:
             self._change_members(lambda newest: remove(newest, name, member.id), done, done)
 
@@ -229,7 +233,7 @@ class TopologyRequests(NodeProtocol):
             labels = ", ".join(sorted({label_of(member.dc) for member in members}))
             done(Refused(f"there is no such data centre; the members are in {labels}"))
         elif up := [member.name for member in removed if self._peers.is_up(member.id)]:
-            done(Refused(f"{', '.join(up)} is up; only a data centre that is down for good is removed"))
+            done(Premature(f"{', '.join(up)} is up; only a data centre that is down for good is removed"))
         elif self._paxos.voters_up >= document.majority():
             self._propose(change, done, done)
         elif 2 * sum(map(self._peers.is_up, self._topology.members)) <= len(members) - len(removed):

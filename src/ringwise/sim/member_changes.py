@@ -14,8 +14,9 @@ from typing import Any, TypeAlias
 from ringwise.core.cluster.bucket_rules import Settings
 from ringwise.core.cluster.bucket_rules import change as change_bucket
 from ringwise.core.cluster.copies import Copies
-from ringwise.core.errors import Refused, UnknownOutcome
+from ringwise.core.errors import Refused, UnknownOutcome, VotersDown
 from ringwise.core.node import Node
+from ringwise.core.topology_requests import Premature
 from ringwise.sim.cluster import Cluster
 from ringwise.sim.machine import Machine
 
@@ -121,7 +122,7 @@ class MemberChanges:
                     return
                 if isinstance(answer, Refused):
                     yield f"{asked.name} refuses: {answer}", 0.0
-                    if not any(passing in str(answer) for passing in (" is up", "members that are down")):
+                    if not isinstance(answer, (Premature, VotersDown)):
                         return
                 elif not isinstance(answer, UnknownOutcome):
                     yield f"{asked.name} cannot do it: {answer}", 0.0

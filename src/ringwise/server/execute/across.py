@@ -37,7 +37,7 @@ from ringwise.server.execute.lines import Lines
 from ringwise.server.execute.part_commands import NO_TASK
 from ringwise.server.execute.plan import PlanView
 from ringwise.server.execute.publishing import AT_ONCE, StepExclusions
-from ringwise.server.execute.used_groups import TOO_SLOW, Diverged, Rerun, UsedGroups, check_limits
+from ringwise.server.execute.used_groups import Diverged, Rerun, TooSlow, UsedGroups, check_limits
 from ringwise.server.execute.walk import matching_keys
 from ringwise.wire.resp import Request
 
@@ -222,7 +222,7 @@ class _Transaction:
             return False
         if len(self._members) > 1 and failed_before >= ATTEMPTS_AT_ONCE:
             return False
-        return failure.code == Busy.code and str(failure) != TOO_SLOW
+        return failure.code == Busy.code and not isinstance(failure, TooSlow)
 
     def _try(self, attempt: Attempt) -> list[Result]:
         try:

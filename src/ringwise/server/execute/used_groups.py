@@ -48,10 +48,15 @@ from ringwise.server.execute.plan import PlanView
 
 GROUPS_MAX = 10_000
 RUN_TIMEOUTS = 60  # A run may take so many request timeouts.
-TOO_SLOW = "the transaction has not found all its keys in time, nothing was done; try again"
 _PEEK = name_of(lists.list_peek).encode()  # Its reply has a position, which differs from run to run for a new element.
 
 Use: TypeAlias = tuple[Sequence[bytes], Item, bool]  # An item comes with its keys, and with whether it writes.
+
+
+class TooSlow(Busy):
+    """The run has used up its time, so another one would, too."""
+
+    text = "the transaction has not found all its keys in time, nothing was done; try again"
 
 
 class Rerun(Busy):
@@ -196,7 +201,7 @@ class UsedGroups:
 
     def _ask(self, orders: Orders) -> Reports:
         if self._node.now.now_ms > self.until_ms:
-            raise Busy(TOO_SLOW)
+            raise TooSlow
         return self._attempt.ask(orders)
 
     def _orders(self, groups: Collection[_Distant], is_last: bool = False) -> Orders:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from ringwise.core.data.record import size_of
+from ringwise.core.data.types.sorted_set import Range
 from ringwise.core.operations import long_change, sorted_sets
 from ringwise.core.operations.table import COMMANDS
 from ringwise.server.execute.arguments import can_be
@@ -27,9 +28,10 @@ class RangeRemoval(StepFunction):
         name, key, start, stop = line = view.arguments
         sent = View(view.node, line, view.protocol, view.bucket, view.wall_ms, view.now_ms, NO_RECORDS)
         reply = view.outcome(view.step(key, KeyStep(COMMANDS, line, sent, self, self.parse(sent))))
-        if long_change.TOO_MANY.encode() not in reply:
+        if not reply.startswith(b"-ERR "):
             return Encoded(reply)
         by, total = name.upper().removeprefix(b"ZREMRANGEBY"), 0
+        Range(by, start, stop).check()  # With a valid range, only a limit gives this code.
         rest: list[bytes] = []
         while True:
             with after_writes(total, "members were removed"):

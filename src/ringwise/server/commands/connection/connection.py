@@ -12,7 +12,6 @@ from ringwise.server.access.denial_log import AUTH
 from ringwise.server.access.login import NO_USERS, log_in
 from ringwise.server.access.rights import DEFAULT_USER, OF_ADMIN
 from ringwise.server.access.screening import TOP_LEVEL
-from ringwise.server.connection.clients import WRONG_PASSWORD
 from ringwise.server.errors import SYNTAX, CommandError, printable, wrong_arity
 from ringwise.server.execute.arguments import integer_of
 from ringwise.server.execute.call import Call, level_in, parts_of_at
@@ -71,7 +70,7 @@ def _log_in(call: Call, user: bytes, password: bytes) -> None:
     client.logs_in = True
     outcome = wait(partial(log_in, call.node, clients, user, password, client.address))
     client.logs_in = False
-    if outcome == WRONG_PASSWORD:
+    if isinstance(outcome, str) and outcome.startswith("WRONGPASS "):
         clients.denials.add(AUTH, TOP_LEVEL, call.arguments[0].upper(), user, client.describe(), client.now.wall_ms)
     if isinstance(outcome, str):
         raise CommandError(outcome)
