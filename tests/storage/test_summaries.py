@@ -44,7 +44,6 @@ def small_pages():
         patch.setattr(deaths, "ROW_KEYS", 3)
         patch.setattr(summaries, "SETTLE_RUN", 2)
         patch.setattr(summaries, "ASIDE_MAX", 5)
-        patch.setattr(summaries, "COPY_ROWS", 1)
         yield
 
 
@@ -720,16 +719,3 @@ def test_sizes_that_were_stored_without_row_keys_are_corrected_after_the_start(m
     machine.write(KEYS[0], write=None)
     assert not scrubbed(machine, NOW_MS + 1) and not machine.store.mended
     machine.check()
-
-
-@pytest.mark.parametrize("last", [VALUE, TOMBSTONE])
-def test_new_plain_records_in_the_order_of_their_slots_are_folded_together(last, monkeypatch):
-    machine, outcomes, fold = Machine(LARGE), [], summaries.Summaries._fold_copy
-    machine.work()
-    machine.write(b"first")
-    machine.store.fold(1)
-    monkeypatch.setattr(summaries.Summaries, "_fold_copy", lambda self: outcomes.append(fold(self)) or outcomes[-1])
-    for key in sorted(KEYS, key=slot_of):
-        machine.write(key, write=last if key == KEYS[-1] else VALUE)
-    machine.check()
-    assert outcomes == [last is VALUE] and not machine.store.mended

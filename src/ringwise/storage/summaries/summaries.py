@@ -19,15 +19,15 @@ Invariants
 
 from __future__ import annotations
 
-from collections import Counter, OrderedDict
+from collections import OrderedDict
 from collections.abc import Callable, Collection, Iterable
 from itertools import chain, compress, islice
 from math import ceil
-from operator import itemgetter, le, not_
+from operator import itemgetter, not_
 from sys import maxsize
 from typing import Any, TypeAlias
 
-from xxhash import xxh3_64_digest, xxh3_64_intdigest
+from xxhash import xxh3_64_intdigest
 
 from ringwise.core.cluster.ring import ALL_SLOTS
 from ringwise.core.data.collections.head import has_pages
@@ -42,9 +42,8 @@ from ringwise.core.data.keys import (
     slots_of_range,
 )
 from ringwise.core.data.merging.lifetime import FOR_EVER, NEVER, Lifetime, lifetime, quick_lifetime
-from ringwise.core.data.plain_records import are_plain
 from ringwise.core.data.record import CHECKSUM, FORM_AT, PLAIN, size_of
-from ringwise.core.repair.merkle_tree import HASH_SHIFT, LEAF_BITS, MerkleTree
+from ringwise.core.repair.merkle_tree import HASH_SHIFT, MerkleTree
 from ringwise.core.store import counts
 from ringwise.core.store.counts import PLAIN_KEY, SIZE_AT, Counts
 from ringwise.storage.memtable.purge import VoidRows
@@ -60,14 +59,12 @@ GATHER_S = 0.04  # a few changes wait so long for more: to begin costs as much a
 IDLE_MS = 100  # without a write; then rows are settled at once. Others than `keep_up` empty the journal, too
 ASIDE_MAX = 1_024  # rows: a few milliseconds to fold
 SETTLE_RUN = 128  # rows: about a millisecond
-COPY_ROWS = 32  # A shorter journal is folded row by row.
 SETTLE_MS = 2.0  # for a call, because rows with many versions take much longer
 LARGE_BYTES = 1024 * 1024  # a record may be copied to find its lifetime, so such a one can use up that time alone
 SLOT_BYTES = 750  # of memory, for the summary of a bucket in a slot
 SPARSE_SLOTS = 4_096  # to list more takes longer than a walk needs to find that the others are empty
 
-_PREFIX, _KEY = slice(BUCKET_BYTES), slice(KEY_AT, None)
-_LEAF_SHIFT = 8 - LEAF_BITS
+_PREFIX = slice(BUCKET_BYTES)
 
 Tables: TypeAlias = list[dict[bytes, bytes]]
 
@@ -270,8 +267,7 @@ class Summaries:
         scrubbed_slot, prefix, bucket = self.scrubbed_upto >> POSITION_BITS, HINTS.prefix, None
         known, gone = self.remains, []
         struck = known.strike_out(self.written_rkeys[:limit]) if known.by_row or known.gone or known.reading else None
-        is_copy = COPY_ROWS <= len(self.written_rkeys) <= limit and self._fold_copy()
-        for _, slot, rkey, before, record in zip(range(0 if is_copy else limit), *columns, strict=False):
+        for _, slot, rkey, before, record in zip(range(limit), *columns, strict=False):
             if rkey[_PREFIX] != prefix:
                 prefix = rkey[:BUCKET_BYTES]
                 bucket, is_hashed, is_live = self.bucket_of(prefix), not is_memory_row(prefix), prefix in self.live
@@ -327,32 +323,6 @@ class Summaries:
         for column in columns:
             del column[:limit]
         return not self.written_rkeys
-
-    def _fold_copy(self) -> bool:
-        """Folds the journal slot by slot, if it has only new plain records of one bucket in the order of their slots, as a range
-        sync brings them. Returns whether it did. HOT"""
-        slots, rkeys, before, records = self._journal
-        if any(before) or not all(map(le, slots, slots[1:])) or not are_plain(records):
-            return False
-        prefix, hashed = min(rkeys)[_PREFIX], xxh3_64_intdigest
-        is_scrubbed = self.scrubbed_upto % (1 << POSITION_BITS) and self.scrubbed_upto >> POSITION_BITS in slots
-        if is_scrubbed or prefix not in self.tree.buckets or not max(rkeys).startswith(prefix):
-            return False
-        if self._unsettled and not self._unsettled.keys().isdisjoint(rkeys):
-            return False
-        bucket, rows = self.buckets[prefix], zip(rkeys, records, strict=True)
-        for slot, count in Counter(slots).items():
-            bucket.make_writable(slot)
-            leaves, root, size = bucket.leaves[slot], 0, 0
-            for rkey, record in islice(rows, count):
-                term = hashed(rkey + record[CHECKSUM])
-                leaves[xxh3_64_digest(rkey[_KEY])[0] >> _LEAF_SHIFT] ^= term
-                root ^= term
-                size += len(rkey) + len(record)
-            bucket.roots[slot] ^= root
-            self.tree.roots[slot] ^= root
-            bucket.count(slot, count * PLAIN_KEY + (size << SIZE_AT))
-        return True
 
     def settle(self, limit: int) -> bool:
         """Folds the journal, and settles up to `limit` rows. Returns whether the counts and the index now have all changes."""
