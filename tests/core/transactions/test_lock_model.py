@@ -4,14 +4,17 @@ A transaction has some rounds, each with the groups that it has found by then. E
 if no earlier one conflicts with it. A coordinator may leave out an owner that it has asked.
 """
 
+import sys
 from functools import cache
+from random import Random
 from typing import NamedTuple
 
 import pytest
 from tests.core.models import Violation, explore, put
+from tests.core.nodes import Cluster
 
-from ringwise.core.peers.messages import GroupLock
-from ringwise.core.transactions.lock_manager import conflicts
+from ringwise.core.peers.messages import GroupLock, TakeLock
+from ringwise.core.transactions.lock_manager import QUEUED
 
 OWNERS = {"x": (0, 1), "y": (1, 2), "z": (0, 2)}
 # A capital letter is an exclusive lock.
@@ -28,6 +31,10 @@ class Coordinator(NamedTuple):
     asked: int = 0
     is_waiting: bool = False
     is_whole: bool = True
+
+
+def conflicts(one, other):
+    return bool(one.exclusive & other.names or other.exclusive & one.names)
 
 
 @cache
@@ -96,3 +103,41 @@ def test_locks_exclude_each_other_without_a_deadlock(load):
 def test_a_planted_fault_is_found(fault, load, found):
     with pytest.raises(Violation, match=found):
         states(LOADS[load], fault)
+
+
+def take(node, decision, lock):
+    node.lock_manager.take(node.id, TakeLock(1, decision, lock), lambda _reply: None)
+
+
+def test_an_owner_grants_what_the_model_does():
+    cluster, rng, locks = Cluster(1), Random(0), {}
+    (node,) = cluster.nodes
+    for number in range(1_000):
+        if rng.randrange(12) < len(locks):
+            node.lock_manager.end(decision := rng.choice([*locks]))
+            del locks[decision]
+        else:
+            names = rng.sample(range(5), rng.randint(1, 3))
+            locks[b"%d" % number] = lock = GroupLock({*names}, {*names[: rng.randrange(3)]}, False)
+            take(node, b"%d" % number, lock)
+        cluster.step(node)
+        queue = [*locks.values()]
+        expected = [any(conflicts(lock, other) for other in queue[:at]) for at, lock in enumerate(queue)]
+        assert [each.stage is QUEUED for each in node.lock_manager.entries.values()] == expected
+
+
+def test_a_long_queue_makes_no_lock_dearer():
+    def calls_with(waiting):
+        cluster, calls = Cluster(1), []
+        (node,) = cluster.nodes
+        for number in range(waiting):
+            take(node, b"%d" % number, GroupLock({1, 2}, {1}, False))
+        cluster.step(node)
+        sys.setprofile(lambda *_: calls.append(1))
+        take(node, b"last", GroupLock({1, 3}, {1}, False))
+        node.lock_manager.end(b"0")
+        cluster.step(node)
+        sys.setprofile(None)
+        return len(calls)
+
+    assert calls_with(300) < 1.5 * calls_with(5)

@@ -10,11 +10,14 @@ Invariant: a lock waits only for locks and steps of this owner.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections import OrderedDict, defaultdict
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from enum import Enum
 from functools import partial
+from itertools import count
 from math import inf
+from operator import attrgetter
 
 from ringwise.core import turn_end
 from ringwise.core.leases.granter import Reservations
@@ -39,7 +42,8 @@ class _Entry:
     lock: GroupLock
     tell: Callable[[LockStands], None]
     heard_ms: float
-    ahead: set[bytes]  # These are the decisions of the earlier locks that conflict with it.
+    arrival: int
+    blocked: int = 0  # On so many of its groups, an earlier lock conflicts with it.
     stage: Stage = QUEUED
     enforced_ms: float = inf
     unanswered: list[int] = field(default_factory=list)  # These are ids of requests.
@@ -47,8 +51,41 @@ class _Entry:
     reserved: set[bytes] = field(default_factory=set)  # These groups still have the holder from that time.
 
 
-def conflicts(one: GroupLock, other: GroupLock) -> bool:
-    return not (one.exclusive.isdisjoint(other.names) and other.exclusive.isdisjoint(one.names))
+class _Queues:
+    """Keeps the locks of each group in the order of their arrival. At the head is one exclusive lock, or some shared ones."""
+
+    def __init__(self) -> None:
+        self._heads = defaultdict[int, set[_Entry]](set)
+        self._behind = defaultdict[int, OrderedDict[_Entry, None]](OrderedDict)
+
+    def add(self, entry: _Entry) -> None:
+        for name in entry.lock.names:
+            if name in self._behind or not self._joins_head(entry, name):
+                self._behind[name][entry] = None
+                entry.blocked += 1
+
+    def remove(self, entry: _Entry) -> Iterator[_Entry]:
+        """Yields the locks that only this one has blocked."""
+        for name in entry.lock.names:
+            self._heads[name].discard(entry)
+            if behind := self._behind.get(name):
+                behind.pop(entry, None)
+                while behind and self._joins_head(first := next(iter(behind)), name):
+                    del behind[first]
+                    first.blocked -= 1
+                    if not first.blocked:
+                        yield first
+                if not behind:
+                    del self._behind[name]
+            if not self._heads[name]:
+                del self._heads[name]
+
+    def _joins_head(self, entry: _Entry, name: int) -> bool:
+        head = self._heads[name]
+        if head and (name in entry.lock.exclusive or name in next(iter(head)).lock.exclusive):
+            return False
+        head.add(entry)
+        return True
 
 
 def _is_of_holder(lock: GroupLock) -> bool:
@@ -63,6 +100,8 @@ class LockManager(NodeProtocol):
         super().__init__(shared)
         self._updates, self._reservations = updates, reservations
         self.entries: dict[bytes, _Entry] = {}
+        self._queues, self._arrivals = _Queues(), count()
+        self._active: set[_Entry] = set()  # These have a request to answer, or are neither blocked nor held.
         self._check_ms = CHECK_SHARE * self._config.request_timeout_ms
         self._deadlines = self._timers.watch(self.entries, self._check_ms, self._check)
         self._turn.on(turn_end.LOCKS, self._advance)
@@ -85,18 +124,19 @@ class LockManager(NodeProtocol):
             if lock is None:  # It has lapsed, so its coordinator need not wait.
                 tell(LockStands(request.id, decision, is_queued=False))
                 return
-            ahead = {each.decision for each in self.entries.values() if conflicts(lock, each.lock)}
-            entry = self.entries[decision] = _Entry(decision, coordinator, lock, tell, now_ms, ahead)
+            entry = self.entries[decision] = _Entry(decision, coordinator, lock, tell, now_ms, next(self._arrivals))
+            self._queues.add(entry)
             self._deadlines.note_new()
         entry.heard_ms = now_ms
         entry.unanswered.append(request.id)
+        self._active.add(entry)
         self._turn.asked |= turn_end.LOCKS
 
     def end(self, decision: bytes) -> None:
         if (entry := self.entries.pop(decision, None)) is not None:
             self._locked.locks.pop(decision, None)
-            for each in self.entries.values():
-                each.ahead.discard(decision)
+            self._active.update(self._queues.remove(entry))
+            self._active.discard(entry)
             self._turn.asked |= turn_end.LOCKS
             self._answer(entry, is_queued=False)
 
@@ -117,13 +157,13 @@ class LockManager(NodeProtocol):
             self._turn.next |= turn_end.LOCKS
             self._timers.due_ms = SOON
         behind_steps: list[GroupLock] = []  # No later lock may make further steps wait on their groups.
-        for entry in [each for each in self.entries.values() if each.unanswered or not each.ahead]:
+        for entry in sorted(self._active, key=attrgetter("arrival")):
             if entry.decision not in self.entries:  # An earlier answer has ended its transaction.
                 continue
             if entry.stage is QUEUED and _is_of_holder(entry.lock):
                 entry.stage, entry.enforced_ms = HELD, self._now.now_ms
                 self._locked.enforce(entry.decision, entry.lock)
-            elif entry.stage is QUEUED and not entry.ahead:
+            elif entry.stage is QUEUED and not entry.blocked:
                 lock = entry.lock
                 if self._locked.is_awaited(lock) or not all(lock.names.isdisjoint(each.names) for each in behind_steps):
                     behind_steps.append(lock)
@@ -133,6 +173,8 @@ class LockManager(NodeProtocol):
                 entry.stage, entry.unanswered = HELD, entry.unanswered or [0]
             elif entry.stage is DRAINING:
                 self._turn.next |= turn_end.LOCKS
+            if entry.stage is HELD or entry.blocked:
+                self._active.discard(entry)
             self._answer(entry, entry.stage is not HELD)
 
     def _answer(self, entry: _Entry, is_queued: bool) -> None:
