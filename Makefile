@@ -42,7 +42,7 @@ help:
 	@echo "make chaos    what clients see while a node fails, eight ways (about ten minutes)"
 	@echo "make machine-checks  three machines get more processes and regroup; then ten kills of a machine (about four minutes)"
 	@echo "make long-outage  sessions, locks and a queue while a machine is dead for twenty minutes"
-	@echo "make sync-cost  the processor time of a refill and of a return after an outage, beside 0.6.0 (about an hour)"
+	@echo "make sync-cost  the processor time of a refill and of a return after an outage, beside the last release (about an hour)"
 	@echo "make grow     what clients notice while members join, leave and lose a disk (about four minutes)"
 	@echo "make hostile  what clients see while others do their worst (about fifteen minutes)"
 	@echo "make overload  surges, pauses and crowds for each shape of command; needs root, or ARGS='--share 0'"

@@ -1,4 +1,4 @@
-"""The processor time of all nodes while one of three gets its data back, beside release 0.6.0 (R5, T4).
+"""The processor time of all nodes while one of three gets its data back, beside the last release (R5, T4).
 
     python -m checks.sync_cost [--cases strings,missed] [--keys 200000] [--clients]
 
@@ -165,7 +165,7 @@ def _ask_until(is_over: Event, port: int) -> list[float]:
 
 
 def compare(trial: Trial, cases: list[str], versions: list[str], keys: int, clients: bool) -> None:
-    release = releases.check_out(releases.SIXTH, trial.directory / "release") if "release" in versions else ()
+    release = releases.check_out(releases.RELEASES[-1], trial.directory / "release") if "release" in versions else ()
     rows = []
     for name in cases:
         for version in versions:
