@@ -20,6 +20,9 @@ From 0.6.0 on, three more transfers are pending as bulk parts of n3: one has no 
 and is stored at one of its two partners. `balances` has what all transfers have to leave. The directory `processes` is another
 cluster, that of one `serve --processes`. It has flushed and logged keys of every kind, and answers under the same name.
 
+From 0.7.0 on, the intents of the transfers lie in joint votes, and two more transfers have both keys in one such vote of n3.
+Keys of each type have expired while n4 was away, and are only remainders (V12). One of them hides an older value that n4 has.
+
 No file is changed. Only RocksDB's diary (`LOG`), which names paths of the machine, and the empty reserve stay out. The clocks of
 the nodes are set back, so that the stamps are in the past on any machine that runs the tests.
 """
@@ -46,7 +49,21 @@ from harness import servers
 from harness.servers import BenchmarkError, Node, until
 
 from checks import releases
-from checks.releases import FIFTH, FOURTH, ROOT, SECOND, SIXTH, THIRD, changes, creations, numbered, reads, run, since
+from checks.releases import (
+    FIFTH,
+    FOURTH,
+    ROOT,
+    SECOND,
+    SEVENTH,
+    SIXTH,
+    THIRD,
+    changes,
+    creations,
+    numbered,
+    reads,
+    run,
+    since,
+)
 
 DIRECTORY = ROOT / "tests/cluster/releases"
 NODES = 4
@@ -63,6 +80,20 @@ _NO_OWNERS = {
     **dict.fromkeys(("committed", "undecided"), ("n3", "n3")),
     **dict.fromkeys(("bulk-committed", "bulk-undecided", "bulk-half-stored"), ("n1", "n2")),
 }
+_SAME_OWNERS = dict.fromkeys(("joint-committed", "joint-undecided"), ("n4", "n4"))  # These follow from 0.7.0 on.
+EXPIRED_VALUE = "expired-value" * 300
+# The commands that leave each remainder. The first key also has an older value at n4.
+REMAINDERS = {
+    "remainder:hiding": [f"SET @ {EXPIRED_VALUE} PX 1"],
+    "remainder:string": [f"SET @ {EXPIRED_VALUE} PX 1"],
+    "remainder:hash": [f"HSET @ field {EXPIRED_VALUE}", "PEXPIRE @ 1"],
+    "remainder:fields": [f"HSETEX @ PX 1 FIELDS 1 field {EXPIRED_VALUE}"],
+    "remainder:set": [f"SADD @ {EXPIRED_VALUE}", "PEXPIRE @ 1"],
+    "remainder:sorted": [f"ZADD @ 1 {EXPIRED_VALUE}", "PEXPIRE @ 1"],
+    "remainder:list": [f"RPUSH @ {EXPIRED_VALUE}", "PEXPIRE @ 1"],
+    "remainder:stream": [f"XADD @ * field {EXPIRED_VALUE}", "PEXPIRE @ 1"],
+}
+HIDING = next(iter(REMAINDERS))
 
 # Python runs this when a node of the release starts. No signal from outside could hit the moment.
 _CRASH_POINT = """
@@ -122,7 +153,40 @@ Attempt._store_parts = halting(Attempt._store_parts, b"committed")
 BulkPart.decide = halting(decide, b"bulk-undecided")
 BulkPart.store = halting(BulkPart.store, b"bulk-")
 """
-_POINTS = {FOURTH: _CRASH_POINT, FIFTH: _CRASH_POINT + _HALTING_POINTS, SIXTH: _SIXTH_POINTS}
+_SEVENTH_POINTS = """
+import os, signal
+from ringwise.core.consensus.proposer import Proposer
+from ringwise.core.fibers import Future
+from ringwise.core.transactions.coordinator import Attempt
+from ringwise.core.transactions.deciding import Decision
+from ringwise.core.transactions.part import Part
+
+def accept(self, agreement, writes, go_on=Proposer._accept):
+    stored_at = go_on(self, agreement, writes)
+    if b"{pending}count" in writes.chunk and b"{pending}S" in writes.chunk:
+        os.kill(os.getpid(), signal.SIGKILL)
+    return stored_at
+
+def halt_if(keys, *endings):
+    if any(ending + b":debit" in key for key in keys for ending in endings):
+        print("halted:", endings, flush=True)
+        Future().get()
+
+def decide(self, written, go_on=Attempt.commit):
+    halt_if(written, b"undecided")
+    go_on(self, written)
+
+def store(self, go_on=Part.commit):
+    halt_if(self.copies.drafts, b"committed", b"half-stored")
+    go_on(self)
+
+def along(self, frame, go_on=Decision._along):  # The voter would store the changes that come with the decision.
+    changes = go_on(self, frame)
+    return changes[:1] if any(b"committed:" in each.rkey for each in changes) else changes
+
+Proposer._accept, Attempt.commit, Part.commit, Decision._along = accept, decide, store, along
+"""
+_POINTS = {FOURTH: _CRASH_POINT, FIFTH: _CRASH_POINT + _HALTING_POINTS, SIXTH: _SIXTH_POINTS, SEVENTH: _SEVENTH_POINTS}
 
 
 def nodes_in(stack: ExitStack, directory: Path, first_port: int, *options: str) -> list[Node]:
@@ -213,26 +277,41 @@ def _key_not_at(node: str, prefix: str) -> str:
     return next(key for number in count() if node not in owners(key := f"{prefix}{number}"))
 
 
-def _choose_accounts() -> dict[str, int]:
+def _choose_accounts(release: str) -> dict[str, int]:
     """Returns the keys of the transfers, each debit before its credit, with the balances that are due in the end."""
     return {
         _key_not_at(node, f"{name}:{side}"): 10 if "undecided" in name else balance
-        for name, nodes in _NO_OWNERS.items()
+        for name, nodes in (_NO_OWNERS | (_SAME_OWNERS if since(SEVENTH, release) else {})).items()
         for node, side, balance in zip(nodes, ("debit", "credit"), (9, 11), strict=True)
     }
 
 
-def _halt_the_transfers(stack: ExitStack, coordinator: Node, accounts: list[str]) -> None:
-    """Sends one after the other, because transfers that arrive together would commit as one."""
+def _halt_the_transfers(stack: ExitStack, nodes: list[Node], accounts: list[str]) -> None:
+    """Sends one after the other to the last node, because transfers that arrive together would commit as one."""
 
     def have_halted(transfers: int) -> bool:
-        return coordinator.log.read_text().count("halted: ") == transfers
+        return sum(node.log.read_text().count("halted: ") for node in nodes) == transfers
 
     for number, (debit, credit) in enumerate(zip(accounts[::2], accounts[1::2], strict=True), 1):
-        connection = redis.Connection(port=coordinator.port)
+        connection = redis.Connection(port=nodes[-1].port)
         stack.callback(connection.disconnect)
         connection.send_command("EVAL", releases.TRANSFER, 2, debit, credit)
         until(partial(have_halted, number), f"the transfer from {debit} leaves its intents")
+
+
+def _write_unseen_value(node: Node, behind: tuple[str, ...]) -> None:
+    """Runs the node alone, so that no other one gets the value."""
+    start([node], behind=behind)
+    run(node.port, [f"{WIDE} SET {HIDING} older"], "one")
+    node.stop()
+
+
+def _leave_remainders(nodes: list[Node]) -> None:
+    """Waits until the first owners have replaced all values. No other key that is so young has expired."""
+    lines = [line.replace("@", key) for key, lines in REMAINDERS.items() for line in lines]
+    run(PORT, [f"{WIDE} {line}" for line in lines])
+    size = len(EXPIRED_VALUE) * len(REMAINDERS)
+    until(lambda: sum(info(node)["reclaimed_bytes"] for node in nodes) >= size, "the expired keys become remainders")
 
 
 def _crash_amid_the_step(holder: Node) -> None:
@@ -285,7 +364,7 @@ def write(stack: ExitStack, release: str, directory: Path, behind: tuple[str, ..
     if since(FOURTH, release):
         answers["pending"] = _prepare_the_step()
     if since(FIFTH, release):
-        balances = answers["balances"] = _choose_accounts() if since(SIXTH, release) else BALANCES
+        balances = answers["balances"] = _choose_accounts(release) if since(SIXTH, release) else BALANCES
         run(PORT, [f"0 SET {key} 10" for key in balances])
         answers["pending"] |= {f"0 GET {key}": str(balance) for key, balance in balances.items()}
     _flush(nodes)
@@ -296,13 +375,18 @@ def write(stack: ExitStack, release: str, directory: Path, behind: tuple[str, ..
     run(PORT, ["15 FLUSHDB"])
     _kill(nodes)
 
-    nodes = nodes_in(stack, directory, PORT, "--memtable-mb=256")[:-1]
+    *nodes, absent = nodes_in(stack, directory, PORT, "--memtable-mb=256")
+    if since(SEVENTH, release):
+        _write_unseen_value(absent, behind)
     start(nodes[:2], behind=behind)
     huge = [f"huge{number}" for number in range(3)]  # n3 gets these in pages, and logs them as supplements
     run(PORT, [f"0 SADD {key} {numbered('{}' + 'm' * 400, 100)}" for key in huge], "one")
     start(nodes, 2, behind)
     for_n3 = f"hints_for_{str(servers.ask(PORT + 2, 'CLUSTER', 'MYID'))[:12]}"
     until(lambda: not any(info(node).get(for_n3) for node in nodes), "n3 has its hints")
+    if since(SEVENTH, release):
+        _leave_remainders(nodes)
+        listings += [f"{WIDE} EXISTS {key}" for key in REMAINDERS]
     run(PORT + 2, changes(release, FLUSHED, 4) + creations(release, LOGGED))
     run(PORT, changes(release, LOGGED, 1) + _large(release, releases.large_changes, 3))
     with redis.Redis(port=PORT).pipeline(transaction=False) as pipeline:  # the changes of one turn are one delta
@@ -319,7 +403,7 @@ def write(stack: ExitStack, release: str, directory: Path, behind: tuple[str, ..
     answers["last"] = run(PORT, reads(release, FLUSHED) + reads(release, LOGGED) + others + listings)
     answers["hints"] = [info(node)["hints_waiting"] for node in nodes]
     if since(FIFTH, release):
-        _halt_the_transfers(stack, nodes[-1], list(balances))
+        _halt_the_transfers(stack, nodes, list(balances))
     if since(FOURTH, release):
         _crash_amid_the_step(nodes.pop())
     _kill(nodes[1:])  # first, so that no majority is left to finish the steps

@@ -10,12 +10,13 @@ import subprocess
 import sys
 import tarfile
 from contextlib import ExitStack, closing
+from functools import partial
 from itertools import pairwise, product
 
 import pytest
 import redis
 from checks import release_fixtures as fixtures
-from checks.release_fixtures import BALANCES, DISK_BUCKETS, FLUSHED, LARGE, LOGGED, PENDING, info
+from checks.release_fixtures import BALANCES, DISK_BUCKETS, FLUSHED, LARGE, LOGGED, PENDING, REMAINDERS, info
 from checks.releases import (
     FAR,
     FIFTH,
@@ -25,6 +26,7 @@ from checks.releases import (
     RELEASES,
     ROOT,
     SECOND,
+    SEVENTH,
     SIXTH,
     THIRD,
     TRANSFER,
@@ -55,7 +57,7 @@ from ringwise.core.data.merging.register import is_register
 from ringwise.core.operations.decision import is_commit
 from ringwise.core.operations.receipt import decode_receipt
 from ringwise.core.peers.chunks import decode_chunk
-from ringwise.core.store.step_rows import STEPS, decode_row
+from ringwise.core.store.step_rows import JOINT, STEPS, decode_row, steps_in
 from ringwise.storage.disk import OsDisk
 from ringwise.storage.engines.engines import Engines
 from ringwise.storage.log.commitlog import read_log, segments_of
@@ -77,6 +79,7 @@ FORMS = {
     FOURTH: LATER_FORMS | {record.PAGED, record.PATCH},
     FIFTH: FIRST_FORMS | {record.SUPPLEMENT, record.PAGED, record.PATCH},
     SIXTH: FIRST_FORMS | {record.SUPPLEMENT, record.PAGED, record.PATCH},
+    SEVENTH: FIRST_FORMS | {record.SUPPLEMENT, record.PAGED, record.PATCH},
 }
 
 
@@ -96,6 +99,15 @@ def unflushed(directory, with_removals=False):
         read_log(disk, segments_of(disk), engine.position, chunks.append, repair=False)
     rows = (zip(each.slots, each.rkeys, each.records, strict=True) for each in map(decode_chunk, chunks))
     return [row for chunk in rows for row in chunk if row[2] or with_removals]
+
+
+def records_of(directory, slot, rkey):
+    """Yields what each node but n4 has last stored."""
+    for name in ("n1", "n2", "n3"):
+        with closing(Engines(directory / name, read_only=True)) as engine:
+            found = [*engine.get_many([storage_key(slot, rkey)])]
+        found += [written for _, each, written in unflushed(directory / name) if each == rkey]
+        yield found[-1] or b""
 
 
 def test_16d6f7f_has_left_large_collections_with_deltas_and_a_step_that_no_owner_has_stored(tmp_path):
@@ -148,21 +160,45 @@ def test_e221639d_has_left_bulk_parts_with_and_without_a_decision(tmp_path):
     assert any(PENDING.encode() in each and len(chunk.records) == 6 for each, chunk in accepted.items())
     intents = {key_of(chunk.rkeys[1]).decode(): chunk for each, chunk in accepted.items() if intent_in(each)}
     assert set(intents) == {key for key in balances if key.startswith("bulk-")} and len(intents) == 6
-
-    def records_of(slot, rkey):
-        """Returns what each node but n4 has last stored."""
-        for name in ("n1", "n2", "n3"):
-            with closing(Engines(tmp_path / name, read_only=True)) as engine:
-                found = [*engine.get_many([storage_key(slot, rkey)])]
-            found += [written for _, each, written in unflushed(tmp_path / name) if each == rkey]
-            yield found[-1] or b""
-
     stored = []
     for key, chunk in intents.items():
-        decisions, accounts = map(records_of, chunk.slots, chunk.rkeys)
+        decisions, accounts = map(partial(records_of, tmp_path), chunk.slots, chunk.rkeys)
         assert {is_commit(each) for each in decisions if each} == (set() if "undecided" in key else {True}), key
         stored += [key.partition(":")[0] for each in accounts if each == chunk.records[1]]
     assert stored == ["bulk-half-stored"]
+
+
+def test_44bfb11e_has_left_joint_votes_with_and_without_a_decision(tmp_path):
+    balances = unpack(SEVENTH, tmp_path)["balances"]
+    logged = {rkey: written for _, rkey, written in unflushed(tmp_path / "n3", with_removals=True)}
+    joint = [steps_in(JOINT, row) for rkey, row in logged.items() if row and rkey.startswith(STEPS + JOINT, KEY_AT)]
+    votes = [[decode_chunk(step.changes) for _, step in steps if step.changes] for steps in joint]
+    intents = {key_of(each.rkeys[1]).decode(): each for vote in votes for each in vote}
+    assert set(intents) == {key for key in balances if key.startswith(("bulk-", "joint-"))}
+    assert sorted(map(len, votes)) == [1] * 6 + [2] * 2, "a vote has both keys if they have the same owners"
+
+    stored = []
+    for key, chunk in intents.items():
+        decisions, accounts = map(partial(records_of, tmp_path), chunk.slots, chunk.rkeys)
+        assert {is_commit(each) for each in decisions if each} == (set() if "undecided" in key else {True}), key
+        stored += [key.partition(":")[0] for each in accounts if each == chunk.records[1]]
+    assert stored == ["bulk-half-stored"]
+
+
+def test_44bfb11e_has_left_remainders_of_which_one_hides_an_older_value(tmp_path):
+    unpack(SEVENTH, tmp_path)
+    value, whole, last = fixtures.EXPIRED_VALUE.encode(), set(), {}
+    for slot, rkey, written in unflushed(tmp_path / "n3"):
+        if (key := key_of(rkey).decode("latin-1")) in REMAINDERS:
+            whole |= {key} if value in written else set()
+            last[key] = storage_key(slot, rkey), written
+    assert whole == REMAINDERS.keys()
+    assert not any(value in written for _, written in last.values())
+    hidden_at, remainder = last[fixtures.HIDING]
+    with closing(Engines(tmp_path / "n4", read_only=True)) as engine:
+        (older,) = engine.get_many([hidden_at])
+    assert versions.newest(older).value == b"older"
+    assert versions.max_stamp(older) < versions.max_stamp(remainder)
 
 
 def assert_the_user_has_its_rights(port):
