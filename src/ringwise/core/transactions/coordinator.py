@@ -84,6 +84,7 @@ class Lessons:
 
     locks: LockSet
     keys: dict[bytes, None] = field(default_factory=dict)  # The run is likely to use these.
+    marks: set[bytes] = field(default_factory=set)  # These are `Terms.marks`.
     holders: dict[NodeId, int] = field(default_factory=dict)  # So many times each has failed, as have the next.
     voters: dict[NodeId, int] = field(default_factory=dict)
     lead_ms: int = 0
@@ -155,7 +156,7 @@ class Attempt:
         bucket, lessons, wall_ms = self._bucket, self._lessons, self._shared.now.wall_ms + self._lessons.lead_ms
         repairs = lessons.locks.is_strict
         self.terms = Terms(bucket.prefix, self.level.name.encode(), lessons.voters, repairs, lessons.lead_ms, wall_ms)
-        self.terms.tells_checksums = lessons.needs_checksums
+        self.terms.tells_checksums, self.terms.marks = lessons.needs_checksums, sorted(lessons.marks)
         self._holders = Holders(self._shared, bucket, self.level, lessons.holders, lessons.keys)
         self.holder_of = self._holders.of
         return FetchedCopies(self._shared, bucket, wall_ms)

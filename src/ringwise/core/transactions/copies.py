@@ -10,6 +10,7 @@ from math import inf
 
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.consensus.held_keys import HeldKeys
+from ringwise.core.consistency import level_named
 from ringwise.core.data.merging.linearizable import is_linearizable
 from ringwise.core.data.merging.register import is_register
 from ringwise.core.data.record import memory_size_of
@@ -39,7 +40,8 @@ class OwnCopies(Drafts):
         self._shared, self._keys, self._repair, self._repairs_all = shared, keys, repair, terms.repairs
         self.rows: dict[bytes, tuple[int, bytes, bytes]] = {}  # Each key has its slot, its row key and its record.
         self.drafts: dict[bytes, Draft] = {}
-        self.marks = False  # The changed keys become linearizable.
+        self.marks_all = level_named(terms.level).linearizable  # The changed keys become linearizable.
+        self.marks_some, self._to_mark = False, {*terms.marks}
         self.inquiries = keys.inquiries
         self._lag = stamp_at(shared.config.update_lag_ms)
 
@@ -93,8 +95,11 @@ class OwnCopies(Drafts):
         shared, (_, rkey, record) = self._shared, self.rows[key]
         draft = Draft(record, self.wall_ms, self.now_ms, shared.dots, shared.clock, self.bucket)
         draft.is_unbounded = True
-        if self.marks or (record and is_linearizable(record)):
-            self.is_linearizable, draft.marks = True, self.marks
+        has_mark = record and is_linearizable(record)
+        if self.marks_all or (key in self._to_mark and not has_mark):
+            self.marks_some = draft.marks = True
+        if has_mark or draft.marks:
+            self.is_linearizable = True
             self._keys.make_linearizable(draft, rkey)
         else:
             draft.stamp = shared.clock.issue() - self._lag

@@ -16,7 +16,7 @@ from functools import partial
 
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.consensus.intents import Intent, Placement
-from ringwise.core.consistency import LINEARIZABLE, SYNCED_IN_EACH, Level, level_named, with_sync
+from ringwise.core.consistency import EACH_QUORUM, LINEARIZABLE, SYNCED_IN_EACH, Level, covering, level_named, with_sync
 from ringwise.core.data.collections.collection_sync import SENT_WHOLE_MAX
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.merging.linearizable import is_linearizable
@@ -80,7 +80,6 @@ class Part:
         self._tools, self._shared, self._attempt, self.bucket, self.terms = tools, tools.shared, attempt, bucket, terms
         self._events, self.since_ms, self._fetched_bytes = events, tools.shared.now.now_ms, 0
         self.copies = OwnCopies(tools.shared, tools.keys, bucket, terms, partial(repair, tools, bucket, terms))
-        self.copies.marks = level_named(terms.level).linearizable
         self.runner = runner_for(self.copies)
         if bucket.has_events:
             self.runner.announcement = self._announcement = Announcement(events, bucket, NULL_SINK)
@@ -158,10 +157,14 @@ class Part:
     def _level(self) -> Level:
         """V10: a key that becomes linearizable may have writes that only one data centre knows."""
         level, topology = level_named(self.terms.level), self._shared.topology
-        if level.linearizable and topology.spans_datacenters and self.bucket.level is not LINEARIZABLE:
-            return SYNCED_IN_EACH
-        is_synced = level.synced or self.copies.is_linearizable
-        return with_sync(level, len(topology.owners[self.bucket.slots[0]])) if is_synced else level
+        owners = len(topology.owners[self.bucket.slots[0]])
+        if self.copies.marks_some and topology.spans_datacenters and self.bucket.level is not LINEARIZABLE:
+            return (
+                SYNCED_IN_EACH
+                if level.linearizable
+                else with_sync(covering((level, EACH_QUORUM), owners, True), owners)
+            )
+        return with_sync(level, owners) if level.synced or self.copies.is_linearizable else level
 
     # -- the first phase
 

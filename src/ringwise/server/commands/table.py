@@ -470,7 +470,7 @@ TABLE = CommandTable((
     _row("readwrite", 1, FREE, NO_KEYS, partial(connection.readonly, reads_replicas=False), "Ends READONLY"),
     _row("rename", 3, "write", (1, 2, 1), copy.rename,
          "Renames a key. Where that cannot be one transaction, it copies first, and deletes afterwards"),
-    _row("renamenx", 3, "write fast", (1, 2, 1), copy.rename.variant(replaces=False),
+    _row("renamenx", 3, "write fast", (1, 2, 1), copy.rename_new,
          "Does what RENAME does, unless the destination exists"),
     _row("reset", 1, HANDSHAKE, NO_KEYS, connection.reset, "Makes this connection as good as new", barrier=True),
     _row("restore", -4, "write denyoom", ONE_KEY, serialized.restore, "Creates a key from a reply of DUMP."),

@@ -38,6 +38,7 @@ from ringwise.server.execute.part_commands import NO_TASK
 from ringwise.server.execute.plan import PlanView
 from ringwise.server.execute.publishing import AT_ONCE, StepExclusions
 from ringwise.server.execute.used_groups import Diverged, Rerun, TooSlow, UsedGroups, check_limits
+from ringwise.server.execute.view import view_of
 from ringwise.server.execute.walk import matching_keys
 from ringwise.wire.resp import Request
 
@@ -59,13 +60,17 @@ class _Member:
         self.named, self.written = dict.fromkeys(step.watched), dict[bytes, None]()  # keys, as far as that is known
         self.to_copy = [*step.watched]  # The run needs replies about these.
         self.scripts: list[Request] = []
-        for line, _, keys, writes in paced_if_many(self.lines):
+        self.may_mark = not step.watched and view.bucket.rules.conditions == "agreed"
+        self.marks: set[bytes] = set()  # Its commands have conditions on these keys (V10).
+        for line, function, keys, writes in paced_if_many(self.lines):
             for key in keys:
                 self.named[key] = None
                 if writes:
                     self.written[key] = None
             if not keys:
                 self._add_wide(line)
+            if function is not None and function.may_mark and self.may_mark:
+                self.marks.update(function.marked_keys(view_of(view.node, line, view.protocol), table.keys_of(line)))
         self.task = copy(NO_TASK).of_client(view.call.client)
         self.skips_own = (tracker := view.call.client.tracker) is not None and tracker.skips_own  # It has set NOLOOP.
         self.task.lines = step.lines if step.copies else []
@@ -161,6 +166,7 @@ class _Transaction:
             self._written |= each.written
             self._to_copy += each.to_copy
             self._lessons.keys |= each.named
+            self._lessons.marks |= each.marks
 
     def run(self) -> None:
         """Sets the result of each member, or None if it has to run alone."""
@@ -312,7 +318,7 @@ class _Transaction:
     def _run_member(self, view: AcrossView, member: _Member) -> Result:
         """Notes what its scripts write, for their next call."""
         view.task, written = member.task, view.used.written
-        view.on_cluster_port = member.view.call.client.on_cluster_port
+        view.on_cluster_port, view.may_mark = member.view.call.client.on_cluster_port, member.may_mark
         try:
             result = view.run_lines(member.lines, member.step.watched, member.view.protocol)
         except OverLimit as limit:
@@ -325,6 +331,9 @@ class _Transaction:
         return result
 
     def _check_run(self, view: AcrossView, results: list[Result]) -> None:
+        if not view.marks <= self._lessons.marks:
+            self._lessons.marks |= view.marks
+            raise Rerun
         if view.has_told_early_time and self._timed_runs < TIMES_MAX:
             self._timed_runs += 1
             raise Rerun

@@ -78,6 +78,10 @@ class AcrossView(GroupView, kw_only=True):
     _found_before_time: set[bytes] | None = None
     on_cluster_port: bool = False  # Each script and MSETNX has to keep to one group then.
     _in_reach: set[bytes] | None = None  # Such a command may use one of these groups, or any one if there are none.
+    may_mark: bool = False
+    marks: set[bytes] = set()  # noqa: RUF012 - each is the only key of a script that has a condition (V10)
+    _only_key: bytes | None = None  # The present script has named and used no other one.
+    _marked: Sequence[bytes] = ()  # This has that key, once the script has had a condition on it.
 
     @staticmethod
     def of(view: PlanView, attempt: Attempt, used: UsedGroups, listing_of: Callable[[bytes], Listing]) -> AcrossView:
@@ -100,7 +104,7 @@ class AcrossView(GroupView, kw_only=True):
             self.later = []
             if not keys:
                 self._in_reach = self._reach_of(function, line) if self.on_cluster_port else None
-                replies.append(self.run(function, line, protocol))
+                replies.append(self._run_wide(function, line, protocol))
                 room -= sum(map(len, chain.from_iterable(self.later)))
             elif isinstance(place := used.place_of(keys, writes), ItemView):
                 replies.append(place.run(function, line, protocol))
@@ -110,6 +114,22 @@ class AcrossView(GroupView, kw_only=True):
             if (room := room - len(replies[-1])) < 0:
                 raise TooLong
         return result
+
+    def _run_wide(self, function: Function | None, line: Request, protocol: int) -> bytes:
+        """Runs a script, or a command on several groups."""
+        keys = self.table.keys_of(line) if self.may_mark and self.table.is_script(line) else ()
+        self._only_key, self._marked = keys[0] if len(keys) == 1 else None, ()
+        reply = self.run(function, line, protocol)
+        if self._only_key is not None:
+            self.marks.update(self._marked)
+        return reply
+
+    def _note_call(self, function: Function, line: Request) -> None:
+        """V10: a condition in a script marks the key that the script names, unless it uses another one."""
+        if (keys := self.table.keys_of(line)) and {*keys} != {self._only_key}:
+            self._only_key = None
+        elif function.may_mark and not self._marked:
+            self._marked = function.marked_keys(self, keys)
 
     def _reach_of(self, function: Function | None, line: Request) -> set[bytes] | None:
         if self.table.is_script(line) or getattr(function, "crosses", False):
@@ -140,6 +160,8 @@ class AcrossView(GroupView, kw_only=True):
         """HOT"""
         self.arguments, self.protocol = line, protocol
         _, _, keys, writes = planned(self, self.table, line)
+        if self._only_key is not None and function is not None:
+            self._note_call(function, line)
         if self._in_reach is not None and not self.table.is_script(line):
             self._keep_to_one_group(self.table.keys_of(line))
         if not keys:

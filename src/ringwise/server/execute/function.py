@@ -36,6 +36,7 @@ class Function:
     # Rewrites a command line that depends on the connection or its node, so that it means the same on every node.
     resolve: Callable[[Client, Request], Request] | None = None
     conditional_if: When = never  # its change rests on a condition that has to hold in a partition too (R7)
+    target_conditional_if: When = never  # So it does on its second key, to which it copies the first.
     # It takes something away for one client, rests on a condition, or replaces what it has read, so that its late write would
     # not merge. Then it is agreed (R12), and else it is fenced (R11).
     decides_if: When = never  # what is conditional always does
@@ -46,6 +47,7 @@ class Function:
         parser = Parser(self.body, self.prepare)
         self.parse, self.members = parser.parse, parser.members
         self.chooses_level = self.conditional_if is not never or self.needs_level is not None
+        self.may_mark = self.conditional_if is not never or self.target_conditional_if is not never
         self.may_decide = self.conditional_if is not never or self.decides_if is not never
         self.is_ordinary = self.resolve is None and self.needs_level is None  # in a pipeline (shared_step.py)
 
@@ -79,6 +81,14 @@ class Function:
     @property
     def takes_outlines(self) -> bool:
         return False
+
+    def marked_keys(self, view: View, keys: Sequence[bytes]) -> Sequence[bytes]:
+        """Returns those of its keys that the view's command makes linearizable if it changes them (V10)."""
+        try:
+            values = self.parse(view)
+        except Failure:  # That will be its reply.
+            return ()
+        return keys[:1] if self.conditional_if(*values) else keys[1:2] if self.target_conditional_if(*values) else ()
 
     def is_long(self, line: Request) -> bool:
         """It has very many members, and needs nothing of its transaction. So it is not parsed before it runs."""

@@ -171,7 +171,7 @@ class OneStep:
             return {}
         if not (keys or grouped or (self._may_cross and self._script_may_write)):
             return {}
-        if needs.is_conditional and not (watch and len(keys) > 1):  # beside other keys, a condition marks none
+        if needs.is_conditional and not (watch and len(keys) > 1):  # Beside other keys, only across.py marks one.
             is_like_a_script = len(keys) > 1 and len(lines) > 1
             level = level_to_write(node, keys[0], level) if is_like_a_script else node.bucket.conditional(level)
         is_read = len(self._keys) == 1 and not (self._writes or self._has_script or self._messages or watch or grouped)

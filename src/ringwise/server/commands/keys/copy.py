@@ -8,6 +8,7 @@ of them finds it. A large collection is staged first (V11).
 
 from __future__ import annotations
 
+from dataclasses import replace
 from functools import partial
 from typing import Annotated
 
@@ -51,7 +52,12 @@ def _is_elsewhere(view: View, bucket: Node | None) -> bool:
     return bucket is not None and bucket.bucket is not view.bucket
 
 
-@plan(reads=True, copies=True, apart_if=lambda view, _source, _target, options: _is_elsewhere(view, options.db))
+@plan(
+    reads=True,
+    copies=True,
+    target_conditional_if=lambda _source, _target, options: not options.replace,
+    apart_if=lambda view, _source, _target, options: _is_elsewhere(view, options.db),
+)
 def copy(view: View, source: Key, target: Key, options: _CopyOptions) -> Value:
     if source == target and not _is_elsewhere(view, options.db):
         raise CommandError(_SAME)
@@ -70,6 +76,9 @@ def rename(view: View, source: Key, target: Key, *, replaces: bool = True) -> Va
     if not is_moved and view.visible(source) is None:
         raise CommandError("ERR no such key")
     return DONE if replaces else int(is_moved)
+
+
+rename_new = replace(rename.variant(replaces=False), target_conditional_if=always)
 
 
 @plan(reads=True, apart_if=always)
