@@ -67,7 +67,8 @@ def test_a_script_at_local_strong_does_not_go_to_a_distant_holder(scene, script)
     assert scene.command("e>", f"RW.AT local_strong {script}") == ["e< 1"]
     scene.command("cut", "e>ab")
     scene.command("trace", "Forward", "PartRequest")
-    assert scene.command("e>", f"RW.AT local_strong {script}") + scene.command("tick", TIMEOUT_MS) == ["e< -NOQUORUM"]
+    output = scene.command("e>", f"RW.AT local_strong {script}") + scene.command("tick", 2 * TIMEOUT_MS)
+    assert output == ["e< -NOQUORUM"]
 
 
 @pytest.mark.parametrize("fault", ["disk a failed", "cut a>cd"])

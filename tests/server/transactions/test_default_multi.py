@@ -201,3 +201,26 @@ def test_scripts_on_a_group_each_are_one_transaction_on_the_cluster_port(monkeyp
     lines = f"{script(source, 'x', 'unused')}; {script(source, 'y')}; MSET a 1 b 2; MSETNX {{z}}a 1 {{z}}b 1"
     assert ask(f"MULTI; {lines}; EXEC") == [1, 1, "OK", 1]
     assert "transactions_in_parts:0" in ask("INFO ringwise")
+
+
+def tagged_multi(tag):
+    return f"MULTI; SET {{k}}{tag} 1 NX; INCR {tag}; EXEC"
+
+
+@pytest.mark.parametrize(("name", "paths"), [("a", "*>*"), ("d", "*>*"), ("d", "abc>abc")])
+def test_a_reset_of_links_cuts_no_multi(name, paths):
+    scene = Scene(5, FAST)
+    scene.command("tick", 2 * FAST.request_timeout_ms)
+    scene.command("cut", paths)
+    assert scene.command(f"{name}>", tagged_multi("x")) + scene.command("tick", 80) == []
+    assert scene.command("heal") + scene.command("tick", 40) == [f"{name}< [OK, 1]"]
+    assert scene.command("info", name, "transactions_in_parts") == ["transactions_in_parts:0"]
+
+
+@pytest.mark.parametrize(("name", "paths"), [("a", "bc"), ("d", "abc>abc")])
+def test_only_the_first_multis_of_a_partition_wait_for_their_majority(name, paths):
+    scene = Scene(5, FAST)
+    scene.command("cut", paths)
+    assert scene.command(f"{name}>", tagged_multi("x")) + scene.command("tick", FAST.request_timeout_ms - 50) == []
+    assert scene.command("tick", 150) == [f"{name}< [-NOQUORUM, 1]"]
+    assert scene.command(f"{name}>", tagged_multi("y")) == [f"{name}< [-NOQUORUM, 1]"]

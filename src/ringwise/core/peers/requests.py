@@ -62,6 +62,8 @@ class Peers:
         self.timers, self.turn = Timers(self.now), TurnEnd()
         self.late_one_answers = Signal()
         self._timer = self.timers.add(self._find_late, self.late_one_answers)
+        self._lost_ms = -inf  # This is when the last link broke to a peer that was up, or when this node started.
+        self.timers.after(0, self._note_loss)
         self._quiet_ms = QUIET_SHARE * config.request_timeout_ms
         self._standing: object = set(), [], set()  # of the peers, as the protocols know it
         # When the last of them were asked for, and when they came.
@@ -254,6 +256,8 @@ class Peers:
         """Tells all requests on this link that there will be no answer."""
         if self.links.get(link.peer) is not link:
             return
+        if link.peer not in self._unavailable:
+            self._note_loss()
         del self.links[link.peer]
         self.timers.wake_all()
         self._queues.discard(link.peer)
@@ -262,6 +266,15 @@ class Peers:
             del self._background[key]
         for request in [*self._outstanding.pop(link.peer).values(), *queued]:
             request.lost(link.peer)
+
+    def _note_loss(self) -> None:
+        self._lost_ms = self.now.now_ms
+
+    @property
+    def has_just_lost_link(self) -> bool:
+        """Says whether a majority that is missing now may have been there within the last request timeout."""
+        is_breaking = not all(link.connected() or peer in self._unavailable for peer, link in self.links.items())
+        return is_breaking or self.now.now_ms < self._lost_ms + self._config.request_timeout_ms
 
     def set_dead(self, dead: Iterable[NodeId]) -> None:
         """Takes over the members that gossip calls dead or left."""

@@ -12,7 +12,7 @@ from math import inf
 from msgspec import msgpack
 
 from ringwise.core.cluster.bucket_catalog import Bucket
-from ringwise.core.errors import Busy, Failure
+from ringwise.core.errors import Busy, Failure, QuorumNotReached, TooLate
 from ringwise.core.events.publisher import KeyEvents
 from ringwise.core.operations.group import Drafts
 from ringwise.core.peers.link import Link
@@ -87,10 +87,12 @@ class Participant(NodeProtocol):
         return is_new
 
     def _serve(self, lease: _Lease, link: Link, order: Order) -> None:
+        """After TooLate, the coordinator tries another holder, or this one again."""
         try:
             self._reply(link, lease.last_id, "", msgpack.encode(lease.part.serve(order)))
         except Failure as failure:
-            self._refuse(link, lease.last_id, failure, lease.part.terms.avoided)
+            is_early = failure.code == QuorumNotReached.code and self._peers.has_just_lost_link
+            self._refuse(link, lease.last_id, TooLate() if is_early else failure, lease.part.terms.avoided)
         finally:
             lease.is_working = False
         if lease.part.has_ended:

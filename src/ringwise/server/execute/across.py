@@ -19,7 +19,7 @@ from math import inf
 
 from ringwise.core.consistency import QUORUM, without_fallbacks
 from ringwise.core.data.collections.page_faults import PageUnreadable
-from ringwise.core.errors import WHOLE_OR_NOT, Busy, Failure, OverLimit, TooLate, UnknownOutcome
+from ringwise.core.errors import WHOLE_OR_NOT, Busy, Failure, OverLimit, QuorumNotReached, TooLate, UnknownOutcome
 from ringwise.core.fibers import Future, wait
 from ringwise.core.operations.group import Aborted, NoStep, OutOfReach
 from ringwise.core.slices import paced, paced_if_many
@@ -223,11 +223,13 @@ class _Transaction:
                 wait(partial(node.after, PAUSE_MS * (1 + node.rng.random()) / 2))
 
     def _may_pass(self, failure: Failure, failed_before: int) -> bool:
-        """No step of a batch waits long for the keys of another."""
+        """No step of a batch waits long for the keys of another. A majority gets a request timeout to come back."""
         if self._batch.is_loose and not isinstance(failure, Rerun):
             return False
         if len(self._members) > 1 and failed_before >= ATTEMPTS_AT_ONCE:
             return False
+        if failure.code == QuorumNotReached.code:
+            return self._node.peers.has_just_lost_link
         return failure.code == Busy.code and not isinstance(failure, TooSlow)
 
     def _try(self, attempt: Attempt) -> list[Result]:
