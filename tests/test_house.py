@@ -150,9 +150,9 @@ def identifiers(file: Path) -> set[str]:
 
 
 def test_names_that_are_gone_stay_away() -> None:
-    for file in sorted(SOURCE.rglob("*.py")):
-        back = {name: GONE[name] for name in identifiers(file) & GONE.keys()}
-        assert not back, f"{file.relative_to(SOURCE)}: {back}"
+    for file in sorted(files_with(rf"\b({'|'.join(GONE)})\b")):
+        back = {name: GONE[name] for name in identifiers(SOURCE / file) & GONE.keys()}
+        assert not back, f"{file}: {back}"
 
 
 def test_one_class_is_called_step() -> None:
@@ -183,7 +183,8 @@ def test_what_is_pure_stays_pure(room: str) -> None:
     for file in sorted((SOURCE / room).rglob("*.py")):
         names = {name.split(".")[0] for name in imports(file)}
         assert not names & IMPURE, file.name
-        tree = ast.parse(file.read_text())
+    for file in sorted(files_with(r"\b(hash|random)\b", room)):
+        tree = ast.parse((SOURCE / file).read_text())
         calls = {ast.unparse(node.func) for node in ast.walk(tree) if isinstance(node, ast.Call)}
         assert not {
             call for call in calls if call == "hash" or (call.startswith("random.") and call != "random.Random")
@@ -219,7 +220,8 @@ def test_no_tool_is_imported_by_its_earlier_name() -> None:
 
 def test_tests_import_helpers_and_not_each_other() -> None:
     for file in sorted((ROOT / "tests").rglob("*.py")):
-        assert not {name for name in imports(file) if ".test_" in f".{name}"}, file
+        if re.search(r"(?<!def )\btest_", file.read_text()):  # This saves the time to parse the others.
+            assert not {name for name in imports(file) if ".test_" in f".{name}"}, file
 
 
 def test_the_folders_of_tests_mirror_the_packages() -> None:

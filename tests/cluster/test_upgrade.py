@@ -10,7 +10,6 @@ import subprocess
 import sys
 import tarfile
 from contextlib import ExitStack, closing
-from functools import partial
 from itertools import pairwise, product
 
 import pytest
@@ -101,13 +100,21 @@ def unflushed(directory, with_removals=False):
     return [row for chunk in rows for row in chunk if row[2] or with_removals]
 
 
-def records_of(directory, slot, rkey):
-    """Yields what each node but n4 has last stored."""
+def stored_transfers(directory, intents):
+    """Asserts that only the undecided transfers lack a commit. Returns a transfer for each account that n1 to n3 have stored."""
+    rows = {rkey: slot for chunk in intents.values() for slot, rkey in zip(chunk.slots, chunk.rkeys, strict=True)}
+    nodes = []
     for name in ("n1", "n2", "n3"):
         with closing(Engines(directory / name, read_only=True)) as engine:
-            found = [*engine.get_many([storage_key(slot, rkey)])]
-        found += [written for _, each, written in unflushed(directory / name) if each == rkey]
-        yield found[-1] or b""
+            flushed = engine.get_many([storage_key(slot, rkey) for rkey, slot in rows.items()])
+        logged = {rkey: written for _, rkey, written in unflushed(directory / name)}
+        nodes.append(dict(zip(rows, flushed, strict=True)) | logged)
+    stored = []
+    for key, chunk in intents.items():
+        decisions, accounts = ([node[rkey] for node in nodes] for rkey in chunk.rkeys)
+        assert {is_commit(each) for each in decisions if each} == (set() if "undecided" in key else {True}), key
+        stored += [key.partition(":")[0] for each in accounts if each == chunk.records[1]]
+    return stored
 
 
 def test_16d6f7f_has_left_large_collections_with_deltas_and_a_step_that_no_owner_has_stored(tmp_path):
@@ -160,12 +167,7 @@ def test_e221639d_has_left_bulk_parts_with_and_without_a_decision(tmp_path):
     assert any(PENDING.encode() in each and len(chunk.records) == 6 for each, chunk in accepted.items())
     intents = {key_of(chunk.rkeys[1]).decode(): chunk for each, chunk in accepted.items() if intent_in(each)}
     assert set(intents) == {key for key in balances if key.startswith("bulk-")} and len(intents) == 6
-    stored = []
-    for key, chunk in intents.items():
-        decisions, accounts = map(partial(records_of, tmp_path), chunk.slots, chunk.rkeys)
-        assert {is_commit(each) for each in decisions if each} == (set() if "undecided" in key else {True}), key
-        stored += [key.partition(":")[0] for each in accounts if each == chunk.records[1]]
-    assert stored == ["bulk-half-stored"]
+    assert stored_transfers(tmp_path, intents) == ["bulk-half-stored"]
 
 
 def test_44bfb11e_has_left_joint_votes_with_and_without_a_decision(tmp_path):
@@ -176,13 +178,7 @@ def test_44bfb11e_has_left_joint_votes_with_and_without_a_decision(tmp_path):
     intents = {key_of(each.rkeys[1]).decode(): each for vote in votes for each in vote}
     assert set(intents) == {key for key in balances if key.startswith(("bulk-", "joint-"))}
     assert sorted(map(len, votes)) == [1] * 6 + [2] * 2, "a vote has both keys if they have the same owners"
-
-    stored = []
-    for key, chunk in intents.items():
-        decisions, accounts = map(partial(records_of, tmp_path), chunk.slots, chunk.rkeys)
-        assert {is_commit(each) for each in decisions if each} == (set() if "undecided" in key else {True}), key
-        stored += [key.partition(":")[0] for each in accounts if each == chunk.records[1]]
-    assert stored == ["bulk-half-stored"]
+    assert stored_transfers(tmp_path, intents) == ["bulk-half-stored"]
 
 
 def test_44bfb11e_has_left_remainders_of_which_one_hides_an_older_value(tmp_path):
@@ -327,10 +323,16 @@ def test_an_export_of_the_version_before_is_imported(release, tmp_path):
     )
 
 
+@pytest.fixture(scope="module")
+def earlier(tmp_path_factory):
+    """Returns the words that run the last two releases. Each copy of a release has to be compiled and imported anew."""
+    return [check_out(release, tmp_path_factory.mktemp(release) / "source") for release in (TOO_OLD, OLDEST_PEER)]
+
+
 @pytest.mark.long
-def test_beside_an_older_release_a_node_ends_and_the_way_through_the_last_release_loses_nothing(tmp_path):
+def test_beside_an_older_release_a_node_ends_and_the_way_through_the_last_release_loses_nothing(earlier, tmp_path):
     older = TOO_OLD
-    old, last = (check_out(release, tmp_path / release) for release in (TOO_OLD, OLDEST_PEER))
+    old, last = earlier
 
     def restart(node, version=()):
         node.stop()
@@ -362,9 +364,9 @@ def test_beside_an_older_release_a_node_ends_and_the_way_through_the_last_releas
 
 @pytest.mark.long
 @pytest.mark.parametrize("first", ["lock", "transfer", "older transfer"])
-def test_a_lock_stays_held_if_a_member_has_been_down_since_the_release_before_the_last(first, tmp_path):
+def test_a_lock_stays_held_if_a_member_has_been_down_since_the_release_before_the_last(first, earlier, tmp_path):
     """So the nodes of the last release still use the older format, which the first write of this version raises."""
-    old, last = (check_out(release, tmp_path / release) for release in (TOO_OLD, OLDEST_PEER))
+    old, last = earlier
 
     def formats():
         return {document_at(NodeClient("127.0.0.1", node.port, Credentials())).format for node in (n1, n3)}
