@@ -36,6 +36,7 @@ class DictStore:
     """A store whose keys can be made cold."""
 
     writes_pages = False
+    slow_sync_ms = 0
 
     def __init__(self) -> None:
         self.records: dict[bytes, bytes] = {}

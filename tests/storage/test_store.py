@@ -389,6 +389,30 @@ def test_s3_periodic_syncs_once_a_second_and_off_never() -> None:
     assert machine.worker.jobs == []
 
 
+@pytest.mark.parametrize("sync_mode", ["periodic", "batch"])
+def test_r6_a_disk_is_slow_after_a_run_of_slow_syncs_until_a_quick_one(sync_mode) -> None:
+    machine = Machine(StoreConfig(sync_mode=sync_mode))
+    machine.worker.drain()
+
+    def told_after(ms, ends=True):
+        machine.write(1, b"%d" % machine.time_ms)
+        machine.store.sync_soon()
+        machine.store.end_turn()
+        machine.time_ms += ms
+        if ends:
+            machine.worker.drain()
+        machine.store.end_turn()
+        return round(machine.store.slow_sync_ms)
+
+    assert not any(map(told_after, [900, 5, 900, 5, *[50] * 30, 300, 300, 300]))
+    assert [*map(told_after, [300, 3_000, 200, 5])] == [300, 3_000, 200, 0]
+    assert told_after(1_000, ends=False) == 1_000
+    machine.worker.drain()
+    machine.store.end_turn()
+    machine.time_ms += 60_000
+    assert not machine.store.slow_sync_ms
+
+
 def test_s3_while_a_periodic_sync_takes_too_long_writes_wait_for_the_disk() -> None:
     """So a power failure loses two seconds of writes at most."""
     machine = Machine(StoreConfig(sync_mode="periodic"))

@@ -28,7 +28,7 @@ from ringwise.core.cluster.document import (
     Route,
 )
 from ringwise.core.cluster.formats import FORMAT_BEFORE, Format
-from ringwise.core.cluster.machines import distance, machine_of
+from ringwise.core.cluster.machines import FAR, distance, machine_of
 from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.cluster.ring import ALL_SLOTS, SLOTS
 from ringwise.core.consistency import EACH, EVERYWHERE, LOCAL
@@ -47,6 +47,9 @@ class BySlot(Generic[T]):
         """`numbers`: by slot, the index of its value."""
         self._values = values
         self._numbers = numbers
+
+    def derive(self, source: BySlot[T], change: Callable[[T], T] | None) -> None:
+        self.replace([*map(change, source._values)] if change else source._values, source._numbers)
 
     def __getitem__(self, slot: int) -> T:
         return self._values[self._numbers[slot]]
@@ -100,6 +103,9 @@ class Topology:
         self.distant: set[NodeId] = set()  # those of them in other data centres; changed in place
         self.spans_datacenters = False
         self.local = BySlot[PreferenceList](())  # by slot: the serving owners that local levels count
+        self.slow: dict[
+            NodeId, int
+        ] = {}  # These other members have slow disks, the slowest with the highest grade (R6).
         self.distances: dict[NodeId, int] = {}  # of the other members from this one; empty if all are equally far
         self.nearest = BySlot[PreferenceList](())  # by slot: the serving owners, by `nearest_first`
         self._scopes: dict[tuple[int, int], Replicas] = {}  # by index into `sets`, and scope
@@ -240,7 +246,6 @@ class Topology:
         self.distant.clear()
         self.distant.update(node for node, name in self.datacenter_of.items() if name != self.datacenter)
         self._scopes.clear()
-        self.distances = self._distances(document)
         self.changed = Changes([*document.table.changed, (ALL_SLOTS - len(document.numbers), 0)])
         self.changed_max = max([epoch for _, epoch in document.table.changed])
 
@@ -267,16 +272,25 @@ class Topology:
         serving = [self._serving(owners) for owners, _ in kinds]
         self.serving.replace(serving, numbers)
         self.local.replace(list(map(self._local, serving)) if self.spans_datacenters else serving, numbers)
-        self.nearest.replace(list(map(cache(self.nearest_first), serving)) if self.distances else serving, numbers)
+        self.set_slow(self.slow)
         if self._layout != (layout := (document.table.slots, sets)):  # A FLUSHDB, for one, moves no slot.
             self._layout, self._set_sizes = layout, {}
             self.owner_set[:] = itemgetter(*numbers)(sets)  # faster than a loop
         return True
 
+    def set_slow(self, slow: dict[NodeId, int]) -> None:
+        self.slow = slow
+        self.distances = self._distances(self.document) if self.document else {}
+        self.nearest.derive(self.serving, cache(self.nearest_first) if self.distances else None)
+
     def _distances(self, document: Document) -> dict[NodeId, int]:
+        """A slow member is the farthest one of this data centre, because a distant one may not take its place (R12)."""
         machines = {member.id: machine_of(member) for member in document.members}
         own = machines.pop(self.me, None)
         distances = {node: distance(own, machine) for node, machine in machines.items()} if own else {}
+        for node in distances if self.slow else ():
+            grade = self.slow.get(node, 0) + (1 + max(self.slow.values())) * (node in self.distant)
+            distances[node] += grade * (FAR + 1)
         return distances if len({far for node, far in distances.items() if node not in self.distant}) > 1 else {}
 
     def nearest_first(self, owners: PreferenceList) -> PreferenceList:

@@ -205,19 +205,21 @@ class Reserving(NodeProtocol):
     def is_prompt(self, owner: NodeId) -> bool:
         """Returns whether it is another node that answers, and has not been slow for a request timeout."""
         was_slow = owner in self._slow_ms and self._now.now_ms < self._slow_ms[owner] + self._timeout_ms
-        return owner != self._me and self._peers.is_up(owner) and not (was_slow or owner in self._peers.quiet)
+        is_slow = was_slow or owner in self._peers.quiet or owner in self._topology.slow
+        return owner != self._me and self._peers.is_up(owner) and not is_slow
 
     def note_slow(self, owner: NodeId) -> None:
         self._slow_ms[owner], self._choices = self._now.now_ms, {}
 
     def _best_first(self, replicas: Replicas) -> list[NodeId]:
         others = self._nearest(sorted(filter(replicas.may_be_needed, self._peers.up(replicas.writers))))
-        return sorted(others, key=lambda each: self._slow_ms.get(each, 0.0))
+        return sorted(others, key=lambda each: (self._topology.slow.get(each, 0), self._slow_ms.get(each, 0.0)))
 
     def _forget_old_choices(self) -> None:
         topology, now_ms = self._topology, self._now.now_ms
         self._checked_ms, self._checked_epoch = now_ms, topology.epoch
-        known = topology.epoch, self._peers.doubtful(topology.members), topology.distant and now_ms // CHOICE_MS
+        doubtful = self._peers.doubtful(topology.members)
+        known = topology.epoch, doubtful, topology.slow, topology.distant and now_ms // CHOICE_MS
         if known != self._chosen_by:
             self._chosen_by, self._choices = known, {}
 

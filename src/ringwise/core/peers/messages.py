@@ -705,6 +705,12 @@ class Silent(_Message, frozen=True, tag=120):
     node: NodeId
 
 
+class SlowDisk(_Message, frozen=True, tag=160):
+    """The syncs of the sender are slow (core/store/slow_disks.py)."""
+
+    sync_ms: int
+
+
 class NextMove(_Message, frozen=True, tag=121):
     """The step of the sender's moves that may follow the document of this epoch (core/rebalancing/scheduler.py)."""
 

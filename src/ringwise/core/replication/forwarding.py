@@ -381,8 +381,11 @@ class Forwarding(NodeProtocol):
         operations on a key wait for those that have taken the other one (B1)."""
         before, self._with_events = self._with_events, {each.number for each in self._buckets if each.has_events}
         if before != self._with_events and self._topology.distances:
-            for key in self._unfinished:
-                self._waiting.setdefault(key, deque())
+            self.keep_all_later_back()
+
+    def keep_all_later_back(self) -> None:
+        for key in self._unfinished:
+            self._waiting.setdefault(key, deque())
 
     def _owners_in_scope(self, operation: Operation, slot: int, tried: Tried) -> list[NodeId]:
         topology = self._topology

@@ -108,6 +108,10 @@ class Store(Protocol):
         """No write is acknowledged before it is on the disk: always, or because the present sync takes too long (S3)."""
 
     @property
+    def slow_sync_ms(self) -> float:
+        """A sync takes so long, if the last ones have all been slow. Otherwise it is 0 (R6)."""
+
+    @property
     def position(self) -> int:
         """The end of the commit log."""
 

@@ -45,7 +45,7 @@ class Holders:
             return me
         if not (owners := [*filter(self._peers.is_up, possible)]):
             raise QuorumNotReached(topology.sets[topology.owner_set[slot]].needed(MAJORITY), 0)
-        if topology.distant or avoided or self._peers.quiet:
+        if topology.distant or avoided or self._peers.quiet or topology.slow:
             best = min(map(self._handicap, owners))
             owners = [each for each in owners if self._handicap(each) == best]
         if self._has_events:
@@ -54,9 +54,9 @@ class Holders:
         self._chosen.add(holder)
         return holder
 
-    def _handicap(self, owner: NodeId) -> tuple[bool, int, bool]:
-        is_quiet = owner in self._peers.quiet and not self._has_events
-        return owner in self._topology.distant, self._avoided.get(owner, 0), is_quiet
+    def _handicap(self, owner: NodeId) -> tuple[bool, int, tuple[bool, int]]:
+        slowness = (False, 0) if self._has_events else (owner in self._peers.quiet, self._topology.slow.get(owner, 0))
+        return owner in self._topology.distant, self._avoided.get(owner, 0), slowness
 
     def _shares(self) -> Counter[NodeId]:
         """Counts for each node the named keys that it owns, and that no holder owns so far."""

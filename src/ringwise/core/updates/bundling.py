@@ -55,7 +55,8 @@ class Bundling(NodeProtocol):
         self.names.pop(name, None)
 
     def _is_for_another(self, slot: int) -> bool:
-        return next(filter(self._peers.is_up, self._topology.serving[slot]), self._peers.me) != self._peers.me
+        first = next(filter(self._peers.is_up, self._topology.serving[slot]), self._peers.me)
+        return first != self._peers.me and first not in self._topology.slow
 
     def takes(self, name: bytes, rkey: bytes, waiting: Waiting, bucket: Bucket) -> bool:
         """Of a step on one of the `names`. HOT"""

@@ -10,6 +10,9 @@ from ringwise.storage.log.commitlog import CommitLog, SyncMode
 
 MEBIBYTE = 1024 * 1024
 SYNC_EVERY_MS = 1000.0  # sync mode `periodic`, as Redis `everysec`
+SLOW_SYNC_MS = 100.0
+SLOW_RUN_MS = 1_000.0  # A disk is slow when slow syncs have taken so long in a row.
+SLOW_KNOWN_MS = 60_000.0  # It stays so until a sync is quick, or until there has been none for so long.
 RETRY_MS = 1_000.0  # after a failed flush, and on a full disk
 ROOM_BYTES = 64 * MEBIBYTE  # a segment of the log: with so much free space, a full disk counts as mended
 
@@ -38,6 +41,8 @@ class StoreLog:
         self._sync_due_ms = 0.0
         self._wanted = 0  # somebody waits until the log is synced up to here
         self._resume_ms = 0.0  # when a full disk is looked at again
+        self._timed: tuple[float, int] | None = None  # The sync under way began at this time, with so much synced.
+        self._slow_sync_ms = self._slow_run_ms = self._slow_until_ms = 0.0
 
     @property
     def position(self) -> int:
@@ -48,6 +53,11 @@ class StoreLog:
     def synced(self) -> int:
         """The log is durable up to this position."""
         return self._log.synced
+
+    @property
+    def slow_sync_ms(self) -> float:
+        """A sync takes so long, if the last ones have all been slow. Otherwise it is 0 (R6)."""
+        return self._slow_sync_ms if self._clock_ms() < self._slow_until_ms else 0.0
 
     def sync_soon(self) -> None:
         """Has the log synced up to its present end."""
@@ -66,6 +76,8 @@ class StoreLog:
     def _sync_if_due(self) -> None:
         if self.failed:
             self._resume()
+        if self._timed is not None:
+            self._time_sync(*self._timed)
         if self.sync_mode == "batch":
             self._log.sync(self._start_sync)
         elif self.sync_mode == "periodic":
@@ -76,6 +88,19 @@ class StoreLog:
                 self.waits_for_sync = False
                 self._sync_due_ms = now_ms + SYNC_EVERY_MS
                 self._log.sync(self._start_sync if self._log.synced < self._wanted else None)
+        if self._timed is None and self._log.syncing:
+            self._timed = self._clock_ms(), self._log.synced
+
+    def _time_sync(self, began_ms: float, synced: int) -> None:
+        now_ms = self._clock_ms()
+        sync_ms = now_ms - began_ms
+        run_ms = self._slow_run_ms + sync_ms if sync_ms > SLOW_SYNC_MS else 0.0
+        if run_ms >= SLOW_RUN_MS:
+            self._slow_sync_ms, self._slow_until_ms = max(sync_ms, self._slow_sync_ms), now_ms + SLOW_KNOWN_MS
+        if self._log.synced > synced or not self._log.syncing:
+            self._timed, self._slow_run_ms, self._slow_sync_ms = None, run_ms, sync_ms
+            if run_ms < SLOW_RUN_MS:
+                self._slow_until_ms = 0.0
 
     def _log_failed(self, error: BaseException) -> None:
         self.failed = True
