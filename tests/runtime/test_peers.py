@@ -44,7 +44,6 @@ class FakeNode(IdleNode):
         self.newest_link: Link | None = None
         self.ups = self.received_messages = 0
         self.received: list[tuple[bytes, Message]] = []
-        self.closed = []
         self.answer = False
         self.moved_to: dict[bytes, tuple[str, int]] = {}
         self.conditions = Conditions()
@@ -69,9 +68,6 @@ class FakeNode(IdleNode):
         self.links.append(link)
         self.newest_link = link
         self.ups += 1
-
-    def closed_by_peer(self, link):
-        self.closed.append(link)
 
     def link_down(self, link: Link) -> None:
         self.links.remove(link)
@@ -160,20 +156,6 @@ def test_links_within_one_machine_are_unix_sockets() -> None:
         transports = [link._transport for link in (*pair.a.links, *pair.b.links)]
         families = [transport.get_extra_info("socket").family for transport in transports if transport is not None]
         assert families == [socket.AF_UNIX] * 4
-
-    with_pair(scenario)
-
-
-def test_a_node_hears_which_links_the_other_side_has_closed():
-    async def scenario(pair):
-        pair.a.update_dialers()
-        pair.b.update_dialers()
-        await until(lambda: sum(link.connected() for link in (*pair.a.links, *pair.b.links)) == 4)
-        for link in list(pair.b.links):
-            link.abort()
-        await until(lambda: len(pair.first.closed) == 2)
-        assert {link.is_incoming for link in pair.first.closed} == {False, True}
-        assert not pair.second.closed
 
     with_pair(scenario)
 

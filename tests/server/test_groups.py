@@ -77,7 +77,7 @@ def stranger(cluster):
 def test_a_pipeline_keeps_its_order_in_a_group_while_another_client_reads(cluster, line):
     node = stranger(cluster)
     client = cluster.client(node)
-    slow_read = node.forwarding.read(cluster.line("{k}b").encode(), client.session.node.bucket, Heard(), None)
+    slow_read = node.forwarding.order.read(cluster.line("{k}b").encode(), client.session.node.bucket, Heard(), None)
     node.after(50, lambda: slow_read.found(0, b""))
     assert client(cluster.line(line)) == "1"
 

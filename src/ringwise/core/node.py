@@ -204,7 +204,7 @@ class Node:
         self.reservations = reservations = Reservations(shared, started_ms, self.eviction)
         self._forming = forming = Forming(paxos, topology, config, self.now)
         self.forwarding = forwarding = Forwarding(shared)
-        self._slow_disks = SlowDisks(shared, forwarding.keep_all_later_back)
+        self._slow_disks = SlowDisks(shared, forwarding.order.keep_all_later_back)
         self.replica = Replica(shared, self.catch_up, self.hints, reservations, self.eviction)
         self.step_acceptor = step_acceptor = StepAcceptor(shared, reservations, self.replica)
         self.restore = RestoreReceiver(shared)
@@ -296,7 +296,6 @@ class Node:
 
         self.put: Put
         self.get: Get
-        self.run: Callable[[bytes, Step, Level, Sink, int], None]  # a step, when its key is reserved (R11)
         self._serve_home()
         step_acceptor.load()
         self.scan = self.scans.scan
@@ -399,6 +398,13 @@ class Node:
         if view is None:
             view = self._views[bucket.number] = BucketView(self, bucket)
         return view
+
+    def run(self, key: bytes, step: Step, level: Level, sink: Sink, index: int) -> None:
+        """Runs a step when its key is reserved (R11). HOT"""
+        if self._is_home_plain:
+            self.updates.run(key, step, level, sink, index)
+        else:
+            self.view(self.bucket).run(key, step, level, sink, index)
 
     def update(self, key: bytes, operation: str, arguments: Arguments, level: Level, sink: Sink, index: int) -> None:
         """`run` for an operation by its name (core/operations/table.py)."""
@@ -504,13 +510,8 @@ class Node:
         self.linked_since[link.peer] = self.now.wall_ms
         self._skew.ask(link)
         self._relay.link_up(link.peer)
-        self.forwarding.lost_owners.link_up(link.peer)
         self.eviction.doubt()
         self.liveness.link_up(link.peer, self.now.now_ms)
-
-    def closed_by_peer(self, link: Link) -> None:
-        """The other side has closed or reset a link. If this node has dialled it, `link_down` follows."""
-        self.forwarding.lost_owners.closed_by_peer(link)
 
     def link_down(self, link: Link) -> None:
         """A link is broken. Requests that wait for its answers ask other nodes, or fail."""
@@ -622,7 +623,6 @@ class Node:
     def _serve_home(self) -> None:
         """Binds the operations on the default bucket. They need no view unless the bucket has special rules."""
         home = self.bucket
-        is_plain = not (home.rules.ttl_s or home.rules.cache_ms or home.has_events)
+        self._is_home_plain = is_plain = not (home.rules.ttl_s or home.rules.cache_ms or home.has_events)
         self.put = self.writes.put if is_plain else self.view(home).put
-        self.run = self.updates.run if is_plain else self.view(home).run
         self.get = self.view(home).get if home.merge or home.rules.cache_ms else self.reads.get

@@ -30,6 +30,10 @@ class Sink:
         """Whether its client has to learn the outcome of a forwarded step, even if that decides nothing (R19)."""
         return False
 
+    def needs_count(self) -> bool:
+        """Whether the reply to its DEL says if the key existed, which a repeated DEL cannot always tell (R1)."""
+        return True
+
     def hold_back_others(self) -> None:
         """The later commands of its connection have to wait for this one, which may be repeated (R19)."""
         return

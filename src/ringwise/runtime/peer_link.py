@@ -191,14 +191,6 @@ class PeerLink(asyncio.Protocol):
             self.resume_writing()
         self._peers.links.discard(self)
         self._hello_timer.cancel()
-        is_own_doing = self._is_aborted or self.close_reason
-        if (
-            self.hello is not None
-            and not is_own_doing
-            and isinstance(exc, ConnectionResetError | BrokenPipeError | None)
-        ):
-            self._peers.turn.enter()
-            self._peers.node.closed_by_peer(self)
         if self._dialled is not None and self.hello is not None:
             log.info("link_down", peer=self._name(), reason=self.close_reason or exc or "closed by the peer")
             self._peers.turn.enter()

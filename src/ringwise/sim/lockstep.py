@@ -128,7 +128,6 @@ class LockstepCluster(ABC, Generic[S]):
     def close_end(self, node: Node, link: MemoryLink) -> None:
         """The node finds that its end of a connection was closed from afar."""
         link.up = False
-        node.closed_by_peer(link)
         if link is self.links[node.id, link.peer]:
             node.link_down(link)
 

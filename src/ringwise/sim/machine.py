@@ -480,8 +480,6 @@ class Machine:
         self.input(self._receive, end, messages)
 
     def broken(self, end: LinkEnd) -> None:
-        if end.greeted and not end.other.up:
-            self.input(lambda: self._node.closed_by_peer(end))
         self.input(self._link_down, end)
 
     def sent(self, end: LinkEnd) -> None:

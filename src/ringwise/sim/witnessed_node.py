@@ -121,7 +121,7 @@ class WitnessedNode(Node):
 
     def _serve_home(self) -> None:
         super()._serve_home()
-        self.routes.run, self.run = partial(self._run, self.routes.run), self.view(self.bucket).run
+        self.routes.run, self._is_home_plain = partial(self._run, self.routes.run), False
 
     def _run(self, run: Run, key: bytes, step: Step, level: Level, sink: Sink, index: int, bucket: Bucket) -> None:
         if step.name == "delete" and (delete := self._take_delete(key, level)) is not None:

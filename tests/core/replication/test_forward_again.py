@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from itertools import permutations
+from itertools import count, islice, permutations
+from math import inf
 
 import pytest
 from tests.core.nodes import Cluster, Heard
@@ -27,6 +28,22 @@ def run_but_lose(cluster: Cluster, sender: Node, receiver: Node) -> None:
         cluster.deliver()
 
 
+def lose_owner(cluster: Cluster, sender: Node, owner: Node) -> None:
+    """Breaks their links, and lets the deadline of the owner pass."""
+    cluster.cut(sender, owner)
+    pass_deadline(cluster)
+
+
+def pass_deadline(cluster: Cluster) -> None:
+    for _ in range(13):
+        cluster.pass_time(cluster.config.request_timeout_ms / 10)
+
+
+def skip_deadline(sender: Node, owner: Node) -> None:
+    """Starts the repetitions at once, so that a test can order their frames among those of the first copy."""
+    sender.forwarding._lost_owners._go_on(owner.id, inf)
+
+
 def read(cluster: Cluster, heard: Heard, node: Node, number: int) -> bytes | None:
     node.get(b"k", STRONG, heard, number)
     cluster.run()
@@ -42,8 +59,7 @@ def test_a_set_that_was_applied_and_overwritten_is_not_written_again() -> None:
     assert read(cluster, heard, c, 1) == b"first"
     c.put(b"k", b"second", QUORUM, heard, 2)
     cluster.run()
-    cluster.cut(x, a)
-    cluster.run()
+    lose_owner(cluster, x, a)
     assert error(heard, 0).reply().startswith("UNKNOWN outcome: ")
     assert read(cluster, heard, c, 3) == b"second"
 
@@ -55,8 +71,7 @@ def test_a_set_that_was_applied_and_deleted_does_not_come_back() -> None:
     run_but_lose(cluster, a, x)
     c.update(b"k", "delete", (), QUORUM, heard, 1)
     cluster.run()
-    cluster.cut(x, a)
-    cluster.run()
+    lose_owner(cluster, x, a)
     assert error(heard, 0).reply().startswith("UNKNOWN outcome: ")
     assert read(cluster, heard, c, 2) is None
 
@@ -69,8 +84,7 @@ def test_a_set_that_was_applied_is_acknowledged_as_it_is() -> None:
     c.get(b"k", STRONG, heard, 1)
     cluster.run()
     before = heard.outcomes[1][1]
-    cluster.cut(x, a)
-    cluster.run()
+    lose_owner(cluster, x, a)
     assert heard.outcomes[0][0] == "stored"
     c.get(b"k", STRONG, heard, 2)
     cluster.run()
@@ -86,8 +100,7 @@ def test_a_set_that_was_not_applied_is_written_by_the_next_owner() -> None:
     x.put(b"k", b"v", QUORUM, heard, 1)
     cluster.step(x)
     cluster.links[x.id, a.id].wire.clear()
-    cluster.cut(x, a)
-    cluster.run()
+    lose_owner(cluster, x, a)
     assert heard.outcomes[1][0] == "stored"
     assert read(cluster, heard, c, 2) == b"v"
 
@@ -103,21 +116,48 @@ def test_a_deletion_that_is_forwarded_again_does_not_delete_a_later_value() -> N
     assert read(cluster, heard, c, 2) is None
     c.put(b"k", b"second", QUORUM, heard, 3)
     cluster.run()
-    cluster.cut(x, a)
-    cluster.run()
+    lose_owner(cluster, x, a)
     assert read(cluster, heard, c, 4) == b"second"
 
 
-def test_a_deletion_that_was_applied_is_acknowledged() -> None:
+def test_a_deletion_that_was_applied_does_not_deny_the_key_that_it_has_deleted() -> None:
     cluster, heard = Cluster(5), Heard()
     (a, _, c), (x, _) = parts(cluster)
+    x.put(b"k", b"v", QUORUM, heard, 0)
+    cluster.run()
+    x.update(b"k", "delete", (), QUORUM, heard, 1)
+    run_but_lose(cluster, a, x)
+    lose_owner(cluster, x, a)
+    assert error(heard, 1).code == "UNKNOWN"
+    assert read(cluster, heard, c, 2) is None
+
+
+def test_a_deletion_that_was_applied_is_acknowledged_if_its_reply_has_no_count() -> None:
+    cluster, heard = Cluster(5), Heard()
+    (a, _, c), (x, _) = parts(cluster)
+    heard.needs_count = lambda: False
     c.put(b"k", b"v", QUORUM, heard, 0)
     cluster.run()
     x.update(b"k", "delete", (), QUORUM, heard, 1)
     run_but_lose(cluster, a, x)
-    cluster.cut(x, a)
-    cluster.run()
+    lose_owner(cluster, x, a)
     assert heard.outcomes[1][0] == "updated"
+
+
+@pytest.mark.parametrize("existed", [False, True])
+def test_a_deletion_that_was_not_applied_gets_its_count_from_the_next_owner(existed) -> None:
+    cluster, heard = Cluster(5), Heard()
+    (a, _, c), (x, _) = parts(cluster)
+    if existed:
+        c.put(b"k", b"v", QUORUM, heard, 0)
+    cluster.pass_time(10)
+    x.update(b"k", "delete", (), QUORUM, heard, 1)
+    cluster.step(x)
+    cluster.links[x.id, a.id].wire.clear()
+    lose_owner(cluster, x, a)
+    kind, (before, _) = heard.outcomes[1]
+    assert (kind, bool(before)) == ("updated", existed)
+    assert read(cluster, heard, c, 2) is None
 
 
 def pass_without(cluster: Cluster, frozen: Node, ms: int) -> None:
@@ -318,7 +358,7 @@ def test_an_update_that_its_sender_has_given_up_does_not_undo_a_later_logout(lev
     assert read(cluster, heard, c, 2) is None
 
 
-def test_a_write_is_repeated_as_soon_as_its_owner_has_closed_the_second_link_and_is_not_overtaken():
+def test_a_write_is_repeated_after_the_deadline_of_its_owner_and_is_not_overtaken():
     cluster, heard = Cluster(5), Heard()
     (a, _, c), (x, _) = parts(cluster)
     x.put(b"k", b"1", QUORUM, heard, 0)
@@ -326,12 +366,30 @@ def test_a_write_is_repeated_as_soon_as_its_owner_has_closed_the_second_link_and
     x.update(b"k", "increment", (b"5",), QUORUM, heard, 1)
     cluster.close_end(x, cluster.links[x.id, a.id])
     x.update(b"k", "append", (b"x", 100), QUORUM, heard, 3)
-    cluster.run()
-    assert not heard.outcomes
     cluster.close_end(x, cluster.back[a.id, x.id])
     cluster.run()
+    assert not heard.outcomes
+    pass_deadline(cluster)
     assert [each[0] for each in heard.outcomes.values()] == ["stored", "updated", "updated"]
     assert read(cluster, heard, c, 2) == b"6x"
+
+
+def test_operations_on_other_keys_do_not_wait_for_the_deadline_of_a_lost_owner():
+    cluster, heard = Cluster(5), Heard()
+    (a, *_), (x, _) = parts(cluster)
+    cluster.pass_time(10)
+    keys = (b"%d" % number for number in count())
+    sent, unsent, later = islice((key for key in keys if x.topology.nearest[slot_of(key)][0] == a.id), 3)
+    x.put(b"k", b"1", QUORUM, heard, 0)
+    x.update(sent, "take", (), QUORUM, heard, 1)
+    cluster.step(x)
+    x.put(unsent, b"1", QUORUM, heard, 2)
+    cluster.die(cluster.nodes.index(a))
+    x.put(later, b"1", QUORUM, heard, 3)
+    cluster.pass_time(10)
+    assert {index: each[0] for index, each in heard.outcomes.items()} == {1: "updated", 2: "stored", 3: "stored"}
+    pass_deadline(cluster)
+    assert heard.outcomes[0][0] == "stored"
 
 
 @pytest.mark.parametrize("rounds", range(1, 8))
@@ -347,6 +405,7 @@ def test_a_first_copy_that_arrives_during_the_repetition_is_not_written_again_ab
     link = cluster.links[a.id, others[late_owner].id]
     x.update(b"k", "increment", (b"5",), QUORUM, heard, 1)  # It is still unsent, so it travels with the repetition.
     cluster.die(cluster.nodes.index(a))
+    skip_deadline(x, a)
     for _ in range(rounds):
         for node in cluster.nodes:
             cluster.step(node)
@@ -376,6 +435,7 @@ def test_a_set_that_replaces_the_first_copy_during_the_repetition_stays(lead_ms)
     turn_among(x, a)
     cluster.cut(x, a)
     cluster.cut(a, b)
+    skip_deadline(x, a)
     for _ in range(10):
         if b.bucket.row_key(b"k") not in b.store.records:
             turn_among(x, b, c)

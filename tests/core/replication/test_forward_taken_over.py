@@ -166,6 +166,20 @@ def test_a_set_replaces_no_later_write_after_a_wait_for_the_disk(level, reason, 
     assert cluster.last_value() == AFTER["set"][later]
 
 
+@pytest.mark.parametrize("later", LATER)
+def test_a_set_replaces_no_later_write_if_a_proxy_closes_both_links_of_the_sender(level, reason, later):
+    cluster = SlowOwner(level)
+    sender, first = cluster.sender, cluster.first
+    cluster.forward("set", reason)
+    cluster.make_key_cold()
+    cluster.run()
+    cluster.close_end(sender, cluster.back[first.id, sender.id])
+    cluster.close_end(sender, cluster.links[sender.id, first.id])
+    cluster.write_after_its_reply(later, "silence")
+    first.store.loaded()
+    assert cluster.last_value() == AFTER["set"][later]
+
+
 def test_a_deletion_that_holds_its_key_and_waits_for_the_disk_is_given_up_by_both_owners(level, reason):
     cluster = SlowOwner(level)
     cluster.forward("delete", reason)
@@ -176,14 +190,14 @@ def test_a_deletion_that_holds_its_key_and_waits_for_the_disk_is_given_up_by_bot
     assert cluster.last_value() == b"100"
 
 
-def test_only_an_owner_that_has_closed_both_links_is_replaced_before_its_deadline(level, reason):
+def test_an_owner_is_replaced_only_after_its_deadline(level, reason):
     cluster = SlowOwner(level)
     sent_ms = cluster.now_ms
     cluster.forward("set", reason)
     cluster.make_key_cold()
     assert cluster.give_up_first_owner(reason) == "stored"
     timeouts = (cluster.now_ms - sent_ms) / cluster.config.request_timeout_ms
-    assert timeouts == pytest.approx(0 if reason == "a broken link" else 1.25, abs=0.05)
+    assert timeouts == pytest.approx(1.25, abs=0.05)
 
 
 def test_the_writes_of_a_pipeline_are_all_repeated_in_their_order(level, reason):
@@ -220,7 +234,7 @@ def test_the_next_set_of_a_pipeline_stays_last_if_the_first_owner_is_back(level,
     cluster.delay_frames_between_owners()
     cluster.break_links(reason)
     cluster.connect(sender, first)
-    cluster.wait({"a broken link": 0, "a one-sided reset": 1.2, "silence": 0.3}[reason])
+    cluster.wait(0.3 if reason == "silence" else 1.2)
     sender.put(b"k", b"2", level, cluster.heard, 1)
     assert cluster.outcome(0) in ("stored", "updated")
     assert cluster.last_value() == b"2"

@@ -33,7 +33,7 @@ class Scene(Moves, Sink):
         self.step(self.node)
 
     def sums(self) -> list[int]:
-        self.until(lambda: not self.node.forwarding.is_busy(KEY, self.node.bucket))
+        self.until(lambda: not self.node.forwarding.order.is_busy(KEY, self.node.bucket))
         return [int(versions.value_of(after, self.wall_ms) or 0) for _, (_, after) in sorted(self.states.items())]
 
 

@@ -71,6 +71,7 @@ class EventRoutes(NodeProtocol):
     ) -> None:
         super().__init__(shared)
         self._events, self._audience, self._forwarding = events, audience, forwarding
+        self._order = forwarding.order
         self._writes, self._updates, self._linearizable = writes, updates, linearizable
         self.routes = Routes()
         self.choose()
@@ -91,7 +92,7 @@ class EventRoutes(NodeProtocol):
         """Whether forwarding chooses an owner that comes before this node.
         `is_wide`: the step may use any key of the group."""
         if bucket in self._audience.ending:
-            is_busy = self._forwarding.is_group_busy if is_wide else self._forwarding.is_busy
+            is_busy = self._order.is_group_busy if is_wide else self._order.is_busy
             if not is_busy(key, bucket):
                 return False
         topology, slot, last = self._topology, bucket.slot_of(key), self._audience.last_load
@@ -107,13 +108,13 @@ class EventRoutes(NodeProtocol):
             return
         slot, blind = bucket.slot_of(key), write.context is None and not write.tombstone
         again = partial(self._write, key, write, level, sink, index, bucket)
-        if self._forwarding.held_back and self._forwarding.follows_held(key, bucket, again):
+        if self._order.held_back and self._order.follows_held(key, bucket, again):
             return
         if not self._is_for_another(key, bucket):
             if not self._follows_forwarded(key, bucket, again):
                 self._write_here(key, write, level, sink, index, bucket, blind=blind)
         elif self._is_unheard(key, write, bucket):
-            if (in_order := self._forwarding.read(key, bucket, sink, again)) is not None:
+            if (in_order := self._order.read(key, bucket, sink, again)) is not None:
                 self._write_here(key, write, level, in_order, index, bucket, blind=blind)
         elif self._writes.batch_for(slot, bucket.row_key(key), level, blind, again, sink, index, bucket) is not None:
             forwarded = ForwardedWrite(
@@ -137,7 +138,7 @@ class EventRoutes(NodeProtocol):
             self._updates.run(key, step, level, sink, index, bucket)
             return
         again = partial(self._run, key, step, level, sink, index, bucket)
-        if self._forwarding.held_back and self._forwarding.follows_held(key, bucket, again):
+        if self._order.held_back and self._order.follows_held(key, bucket, again):
             return
         if (is_wide := isinstance(step, WideStep)) and (rkey := self._earlier_load_in_group(key, bucket)):
             self._loader.load(bucket.slot_of(key), rkey, again, partial(sink.failed, index))
@@ -151,7 +152,7 @@ class EventRoutes(NodeProtocol):
         grouped bucket, the connection holds its later commands back (R19)."""
         owners = self._topology.local[bucket.slot_of(key)]
         has_taken_over = bool(owners) and not self._peers.is_up(owners[0])
-        return has_taken_over and not bucket.grouped and self._forwarding.holds_back(key, bucket, again)
+        return has_taken_over and not bucket.grouped and self._order.holds_back(key, bucket, again)
 
     def _earlier_load_in_group(self, key: bytes, bucket: Bucket) -> bytes:
         """B1: the row key of a record for which a change from before the events may wait; b"" if there is none."""

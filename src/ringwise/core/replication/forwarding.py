@@ -6,7 +6,7 @@ It chooses the nearest owner. One on its own machine costs no traffic, and does 
 
 If an owner refuses for a reason of its own, it has applied nothing, and another owner gets the operation. If an owner dies, or is
 silent past its deadline, another owner gets the plain SETs and deletes (lost_owners.py). The outcome of others is unknown,
-unless they have a receipt (receipts.py).
+unless they have a receipt (receipts.py). The operations on a key keep their order (key_order.py).
 
 The Forwards to an owner have a *round*. An owner that gets one late refuses the rest of that round. Then this node resends its
 unanswered batches in the next round, in their order, and with their ids, by which the owner recognises those that it has taken.
@@ -14,7 +14,6 @@ unanswered batches in the next round, in their order, and with their ids, by whi
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial
 from math import inf
@@ -49,9 +48,10 @@ from ringwise.core.peers import messages
 from ringwise.core.peers.link import Link, Request
 from ringwise.core.peers.messages import Answer, Forward, ForwardedUpdate, ForwardedWrite, ForwardReply, NodeId, encode
 from ringwise.core.peers.topology_sync import sync_topology
+from ringwise.core.replication.key_order import InOrder, KeyOrder
 from ringwise.core.replication.lost_owners import LostOwners
 from ringwise.core.replication.receipts import Receipts
-from ringwise.core.replication.repetitions import REPETITIONS
+from ringwise.core.replication.repetitions import REPETITIONS, report_repeated
 from ringwise.core.sink import Sink, Then
 from ringwise.core.store.shared_state import NodeProtocol, SharedState
 
@@ -65,7 +65,6 @@ RETRY_TIMEOUTS = 4  # for which a DEL is sent again: its owners may be slow alth
 ROUNDS_MAX = 16  # in which a batch is sent, so that its clients get an answer from an owner that is always late
 OWNER_TROUBLE = frozenset((WritesStopped.code, TooLate.code, ClockSkewed.code))  # another owner may take the operation
 
-WRITE, READ = 1, -1  # `Forwarding._unfinished` counts writes of a key upwards from 0, and reads downwards
 _FIRST_GROUPED = OWN_NUMBERS + GROUPED  # number of a bucket
 
 
@@ -124,58 +123,25 @@ def _size(operation: Operation) -> int:
     return len(operation.key) + sum([len(each) for each in operation.arguments if isinstance(each, bytes)])
 
 
-class _InOrder(Struct, Sink, eq=False):
-    """Passes an outcome on, and then starts the operations that wait for it (B1)."""
-
-    _forwarding: Forwarding
-    _key: bytes
-    _sink: Sink
-    _kind: int  # 0 once it has left the order
-
-    def need(self) -> int:
-        return self._sink.need()
-
-    def reads_at_length(self, index: int) -> None:
-        """Other clients must not wait so long. Its own connection keeps later writes back (server/connection/order.py)."""
-        self._sink.reads_at_length(index)
-        kind, self._kind = self._kind, 0
-        self._forwarding.finish(self._key, kind)
-
-    def fallback_counted(self, index: int) -> None:
-        self._sink.fallback_counted(index)
-
-    def found_linearizable(self, index: int) -> None:
-        self._sink.found_linearizable(index)
-
-    def stored(self, index: int, record: bytes) -> None:
-        self._sink.stored(index, record)
-        self._forwarding.finish(self._key, self._kind)
-
-    def found(self, index: int, record: bytes) -> None:
-        self._sink.found(index, record)
-        self._forwarding.finish(self._key, self._kind)
-
-    def updated(self, index: int, before: bytes, after: bytes) -> None:
-        self._sink.updated(index, before, after)
-        self._forwarding.finish(self._key, self._kind)
-
-    def replied(self, index: int, reply: bytes) -> None:
-        self._sink.replied(index, reply)
-        self._forwarding.finish(self._key, self._kind)
-
-    def failed(self, index: int, error: Failure) -> None:
-        self._sink.failed(index, error)
-        self._forwarding.finish(self._key, self._kind)
+def _key_in_order(operation: Operation) -> bytes:
+    return operation.key if operation.bucket < _FIRST_GROUPED else b""
 
 
-class _RunHere(_InOrder):
+def _has_receipt(operation: Operation) -> bool:
+    return isinstance(operation, ForwardedUpdate) and operation.operation == WITH_RECEIPT
+
+
+class _RunHere(InOrder):
     """The sink of an operation that this node runs itself after all, and must not forward again."""
 
     _operation: Operation
+    _shared: SharedState
 
     def updated(self, index: int, before: bytes, after: bytes) -> None:
         if isinstance(self._operation, ForwardedWrite):  # its repetition is a step
             self._sink.stored(index, after)
+        elif self._operation.again:
+            report_repeated(self._shared, self._operation, self._sink, index, before, after)
         else:
             self._sink.updated(index, before, after)
 
@@ -193,15 +159,11 @@ class Forwarding(NodeProtocol):
 
     def __init__(self, shared: SharedState) -> None:
         super().__init__(shared)
-        self.receipts, self.lost_owners = Receipts(shared), LostOwners(shared)
+        self.order, self.receipts, self._lost_owners = KeyOrder(), Receipts(shared), LostOwners(shared)
         self.open: dict[NodeId, ForwardBatch] = {}  # the last one for each owner, which so gets all in their order
         self._full: list[ForwardBatch] = []  # the earlier batches of this turn
         self._sent: dict[int, ForwardBatch] = {}  # unanswered, by id
         self._rounds: dict[NodeId, int] = {}  # by owner, if it is past the first one
-        # By key. All keys of a grouped bucket count as the empty one.
-        self._unfinished: dict[bytes, int] = {}  # operations under way
-        self._waiting: dict[bytes, deque[Callable[[], None]]] = {}  # operations that start after these
-        self.held_back: dict[bytes, deque[Callable[[], None]]] = {}  # by group: those that start after all its writes
         # While key events are on, by slot and whether W was 1: the owner that has coordinated the last change, and when.
         self._coordinators: dict[tuple[int, bool], tuple[NodeId, float]] = {}
         self._with_events: set[int] = set()  # the numbers of these buckets
@@ -235,44 +197,22 @@ class Forwarding(NodeProtocol):
         arguments, stamp = list(step.arguments()), self._clock.issue()
         update = ForwardedUpdate(key, level.name.encode(), step.name, arguments, stamp, False, bucket.number, step.kind)
         ordered = ordered and not step.is_check  # R20: the earlier operations may wait for its transaction.
-        if ordered and (self._waiting or bucket.has_events) and isinstance(step, WideStep):
-            name = bucket.group_of(key)
-            others = [
-                each for each in (self._unfinished if bucket.has_events else self._waiting) if tag_of(each) == name
-            ]
-            self._behind(others, partial(self.send, update, bucket.slot_of(key), sink, index))
+        if ordered and (self.order.waiting or bucket.has_events) and isinstance(step, WideStep):
+            self.order.after_group(key, bucket, partial(self.send, update, bucket.slot_of(key), sink, index))
         else:
             # R7: a read may need this step, which would wait for that read for ever.
             self.send(update, bucket.slot_of(key), sink, index, ordered=ordered and step.name != MARK)
 
-    def _behind(self, keys: list[bytes], then: Callable[[], None]) -> None:
-        """B1: calls `then` when those that wait for these keys have started, and those that are not forwarded have ended."""
-        while keys:
-            if keys[-1] in self._waiting or self._unfinished.get(keys[-1], 0) < 0:
-                self._waiting.setdefault(keys[-1], deque()).append(partial(self._behind, keys, then))
-                return
-            keys.pop()
-        then()
-
     def send(self, operation: Operation, slot: int, sink: Sink, index: int, *, ordered: bool = True) -> None:
-        """Sends an operation to an owner of its slot. HOT
-
-        `ordered`: reads and forwarded writes reach the owners by different ways (B1). So a write waits for the reads of its key
-        that are under way, a read waits for the writes, and later operations wait behind them.
-        """
-        key = operation.key if operation.bucket < _FIRST_GROUPED else b""
+        """Sends an operation to an owner of its slot. If it is `ordered`, it may have to wait for earlier ones (B1). HOT"""
         if ordered:
-            unfinished = self._unfinished.get(key, 0)
-            if unfinished < 0 or key in self._waiting:
-                self._waiting.setdefault(key, deque()).append(
-                    partial(self._send_after_wait, operation, slot, sink, index)
-                )
+            key = operation.key if operation.bucket < _FIRST_GROUPED else b""
+            if (in_order := self.order.write(key, sink)) is None:
+                self.order.wait(key, partial(self._send_after_wait, operation, slot, sink, index))
                 return
-            self._unfinished[key] = unfinished + WRITE
-            sink = _InOrder(self, key, sink, WRITE)
+            sink = in_order
             if self._shared.has_key_events and self._send_as_step(operation, sink, index):
-                if key in self._unfinished:  # B1: its connection holds nothing back, and it may be repeated
-                    self._waiting.setdefault(key, deque())
+                self.order.keep_later_back([key])  # B1: its connection holds nothing back, and it may be repeated
                 return
         self.add(operation, slot, sink, index, ())
 
@@ -293,38 +233,14 @@ class Forwarding(NodeProtocol):
 
     def has_pending(self, last_id: int) -> bool:
         """V8: returns whether an operation from before this request id waits to be repeated."""
-        return self.receipts.has_pending(last_id) or self.lost_owners.has_pending(last_id)
-
-    def is_busy(self, key: bytes, bucket: Bucket) -> bool:
-        """Whether operations on a key are under way, or wait for these."""
-        return (b"" if bucket.grouped else key) in self._unfinished
-
-    def is_group_busy(self, key: bytes, bucket: Bucket) -> bool:
-        """The same for all keys of its group."""
-        return bucket.group_of(key) in map(tag_of, self._unfinished)
-
-    def holds_back(self, key: bytes, bucket: Bucket, again: Callable[[], None]) -> bool:
-        """B1: whether an operation that this node would coordinate has to wait for forwarded ones of its group. Then `again`
-        will start it."""
-        if self._has_writes(name := bucket.group_of(key)):
-            self.held_back.setdefault(name, deque())
-        return self.follows_held(key, bucket, again)
-
-    def follows_held(self, key: bytes, bucket: Bucket, again: Callable[[], None]) -> bool:
-        """The same for any operation that comes after such a one."""
-        if (held := self.held_back.get(bucket.group_of(key))) is not None:
-            held.append(again)
-        return held is not None
-
-    def _has_writes(self, group: bytes) -> bool:
-        return any(count > 0 and tag_of(key) == group for key, count in self._unfinished.items())
+        return self.receipts.has_pending(last_id) or self._lost_owners.has_pending(last_id)
 
     def has_own_keys(self, bucket: Bucket) -> bool:
         """Whether changes of keys that this node owns are on their way to another owner, or may wait for that."""
         operations = (
             each for batch in (*self._sent.values(), *self.open.values(), *self._full) for each in batch.operations
         )
-        keys = *self._waiting, *(each.key for each in operations if each.bucket == bucket.number)
+        keys = *self.order.waiting, *(each.key for each in operations if each.bucket == bucket.number)
         return any(self._peers.me in self._topology.serving[bucket.slot_of(key)] for key in keys)
 
     def recent_coordinator(self, slot: int, need: int) -> NodeId | None:
@@ -334,39 +250,6 @@ class Forwarding(NodeProtocol):
             if owner and self._now.now_ms < at_ms + self._timeout_ms and self._peers.is_up(owner):
                 return owner
         return None
-
-    def read(self, key: bytes, bucket: Bucket, sink: Sink, again: Callable[[], None]) -> Sink | None:
-        """The sink for a read of a key that this node does not own, or for another operation that it does not forward. None if
-        it has to wait: `again` will start it."""
-        if self.held_back and self.follows_held(key, bucket, again):
-            return None
-        if bucket.grouped:
-            key = b""
-        unfinished = self._unfinished.get(key, 0)
-        if unfinished > 0 or key in self._waiting:
-            self._waiting.setdefault(key, deque()).append(again)
-            return None
-        self._unfinished[key] = unfinished + READ
-        return _InOrder(self, key, sink, READ)
-
-    def finish(self, key: bytes, kind: int) -> None:
-        """An operation on the key has ended. After the last one, the waiting operations start in order."""
-        if not kind:
-            return
-        unfinished = self._unfinished.pop(key) - kind
-        if unfinished:
-            self._unfinished[key] = unfinished
-            return
-        waiting = self._waiting.pop(key, None)
-        while waiting:
-            waiting.popleft()()
-            new_queue = self._waiting.get(key)
-            if new_queue is not None:  # the operation has to wait again, and so do those behind it
-                new_queue.extend(waiting)
-                break
-        if self.held_back and (group := tag_of(key)) in self.held_back and not self._has_writes(group):
-            for again in self.held_back.pop(group):
-                again()
 
     def owners_up(self, operation: Operation, slot: int, tried: Tried) -> list[NodeId]:
         """The owners that may coordinate the operation, the best first."""
@@ -381,11 +264,7 @@ class Forwarding(NodeProtocol):
         operations on a key wait for those that have taken the other one (B1)."""
         before, self._with_events = self._with_events, {each.number for each in self._buckets if each.has_events}
         if before != self._with_events and self._topology.distances:
-            self.keep_all_later_back()
-
-    def keep_all_later_back(self) -> None:
-        for key in self._unfinished:
-            self._waiting.setdefault(key, deque())
+            self.order.keep_all_later_back()
 
     def _owners_in_scope(self, operation: Operation, slot: int, tried: Tried) -> list[NodeId]:
         topology = self._topology
@@ -420,7 +299,7 @@ class Forwarding(NodeProtocol):
         """The owner that gets the operation; None if it has failed, or runs here."""
         owners = self.owners_up(operation, slot, tried)
         if owners == [self._peers.me]:
-            self.run_here(operation, _RunHere(self, b"", sink, 0, operation), index)
+            self.run_here(operation, _RunHere(self.order, b"", sink, 0, operation, self._shared), index)
             return None
         for owner in owners:
             if not self._peers.full(owner):
@@ -510,9 +389,9 @@ class Forwarding(NodeProtocol):
         self.add(operation, slot, batch.sinks[position], batch.indexes[position], tried)
         return True
 
-    def _refuse(self, batch: ForwardBatch) -> None:
+    def _refuse(self, batch: ForwardBatch, positions: list[int]) -> None:
         """The owner has applied nothing. If another one is up, it gets the operations."""
-        for position in sorted(batch.unanswered):
+        for position in positions:
             if not self._pass_on(batch, position):
                 batch.sinks[position].failed(batch.indexes[position], _refusal(batch.operations[position]))
 
@@ -540,6 +419,8 @@ class Forwarding(NodeProtocol):
                 sink.stored(index, outcome.after)
             elif outcome.reply:
                 sink.replied(index, outcome.reply)
+            elif operation.again and not outcome.code:
+                report_repeated(self._shared, operation, sink, index, outcome.before, outcome.after)
             elif not outcome.code:
                 sink.updated(index, outcome.before, outcome.after)
             elif (
@@ -575,7 +456,7 @@ class Forwarding(NodeProtocol):
         if code not in (Busy.code, QuorumNotReached.code) or isinstance(operation, ForwardedWrite):
             return False
         has_waited = now_ms - batch.started_ms >= self._config.request_timeout_ms
-        is_alone = self._unfinished.get(operation.key if operation.bucket < _FIRST_GROUPED else b"") == WRITE
+        is_alone = self.order.has_one_write(_key_in_order(operation))
         age_ms = max(now_ms - batch.started_ms, wall_of(self._clock.last - operation.stamp))
         return has_waited and is_alone and age_ms < RETRY_TIMEOUTS * self._timeout_ms
 
@@ -587,24 +468,36 @@ class Forwarding(NodeProtocol):
             self._came_late(batch, message.round)
         else:
             self._end(batch)
-            self._refuse(batch)
+            self._refuse(batch, sorted(batch.unanswered))
 
     def _end(self, batch: ForwardBatch) -> None:
         self._sent.pop(batch.id, None)
         self._peers.answered(batch.owner, batch.id)
 
     def lost(self, batch: ForwardBatch) -> None:
-        """R1: the owner will not answer. If an operation is to be repeated, the owner has to have stopped first."""
-        if self._sent.pop(batch.id, None) is None:
-            return
-        deadline_ms = batch.started_ms + SILENT_TIMEOUTS * self._config.request_timeout_ms
-        has_to_stop = any(self._will_repeat(batch.operations[at]) for at in batch.unanswered)
-        self._when_stopped(batch, deadline_ms if has_to_stop else 0.0, self._give_up)
+        """R1: the owner will not answer. It has to have stopped before one of its writes is repeated."""
+        if self._sent.pop(batch.id, None) is not None:
+            deadline_ms = batch.started_ms + SILENT_TIMEOUTS * self._config.request_timeout_ms
+            self._when_stopped(batch, deadline_ms, self._give_up)
 
-    def _when_stopped(self, batch: ForwardBatch, deadline_ms: float, then: Callable[[ForwardBatch], None]) -> None:
-        """B1: while a batch waits, so do the later batches for its owner, and later operations on its keys."""
-        if self.lost_owners.when_stopped(batch.owner, batch.id, deadline_ms, partial(then, batch)):
-            self._keep_order_behind(batch)
+    def _when_stopped(
+        self, batch: ForwardBatch, deadline_ms: float, then: Callable[[ForwardBatch, list[int]], None]
+    ) -> None:
+        """Calls `then` with the positions of the unanswered operations: at the deadline for the writes that will be repeated
+        and for what has to follow them (B1), and at once for the others."""
+        self._keep_order_behind(batch)
+        at_once: list[int] = []
+        later: list[int] = []
+        for position in sorted(batch.unanswered):
+            operation = batch.operations[position]
+            is_read = isinstance(operation, ForwardedUpdate) and operation.operation == READ_LATEST
+            own_ms = deadline_ms if self._will_repeat(operation) and not is_read else 0.0
+            must_wait = self._lost_owners.must_wait(batch.owner, tag_of(_key_in_order(operation)), own_ms)
+            (later if must_wait else at_once).append(position)
+        batch.unanswered.clear()
+        if later:
+            self._lost_owners.wait(batch.owner, batch.id, deadline_ms, partial(then, batch, later))
+        then(batch, at_once)
 
     def _keep_order_behind_absent_owners(self) -> float:
         """This timer runs whenever an owner has become late, or is called dead."""
@@ -616,20 +509,16 @@ class Forwarding(NodeProtocol):
     def _keep_order_behind(self, batch: ForwardBatch) -> None:
         """B1: later operations on its keys would go to another owner and overtake it, so they wait. Those behind a step with a
         receipt wait in their connection."""
-        for operation in (batch.operations[at] for at in batch.unanswered):
-            key = operation.key if operation.bucket < _FIRST_GROUPED else b""
-            has_receipt = isinstance(operation, ForwardedUpdate) and operation.operation == WITH_RECEIPT
-            if self._unfinished.get(key, 0) > 0 and not has_receipt:
-                self._waiting.setdefault(key, deque())
+        unanswered = (batch.operations[at] for at in batch.unanswered)
+        self.order.keep_later_back(_key_in_order(each) for each in unanswered if not _has_receipt(each))
 
     def _will_repeat(self, operation: Operation) -> bool:
         bucket = self._buckets.get(operation.bucket)  # R12: in a grouped one, the reply of a DEL has to be exact
         return not (operation.again or (bucket and bucket.grouped)) and is_repeatable(operation)
 
-    def _give_up(self, batch: ForwardBatch) -> None:
+    def _give_up(self, batch: ForwardBatch, positions: list[int]) -> None:
         """Another owner gets the operations that may be repeated."""
-        self._keep_order_behind(batch)
-        for position in sorted(batch.unanswered):
+        for position in positions:
             operation, sink, index = batch.operations[position], batch.sinks[position], batch.indexes[position]
             if self._will_repeat(operation):
                 operation = structs.replace(operation, again=True)
@@ -637,7 +526,6 @@ class Forwarding(NodeProtocol):
             else:
                 detail = "its coordinator died, or did not answer in time"
                 sink.failed(index, UnknownOutcome(needed=1, acknowledged=0, detail=detail))
-        batch.unanswered.clear()
 
     def _is_busy(self, operation: Operation, since_ms: float) -> bool:
         """Whether it may have had to wait for a long step since then (B6)."""

@@ -1,7 +1,7 @@
 """Waits until an owner whose link has broken can no longer work on the writes that were forwarded to it (R1).
 
-The owner may not have noticed the break, as when a firewall resets one end, or this node gives the connection up. Then it goes
-on until its deadline. But if both connections were closed from its side, its process has ended, or it has closed them itself.
+A broken link says nothing about the owner: a proxy or a firewall may have closed it, while the owner goes on until its deadline.
+So a write is repeated only after that deadline. The later operations that the owner had for the same group wait with it (B1).
 """
 
 from __future__ import annotations
@@ -9,10 +9,8 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 from functools import partial
-from math import inf
 from typing import NamedTuple
 
-from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import NodeId
 from ringwise.core.store.shared_state import NodeProtocol, SharedState
 
@@ -26,44 +24,29 @@ class _Waiting(NamedTuple):
 class LostOwners(NodeProtocol):
     def __init__(self, shared: SharedState) -> None:
         super().__init__(shared)
-        # These tell when each peer has last closed the link that this node had dialled, and its own.
-        self._outgoing_ms: dict[NodeId, float] = {}
-        self._incoming_ms: dict[NodeId, float] = {}
         self._waiting: dict[NodeId, deque[_Waiting]] = {}
+        self._groups: dict[NodeId, set[bytes]] = {}  # The waiting operations of each owner use these groups.
 
-    def closed_by_peer(self, link: Link) -> None:
-        closed_ms = self._outgoing_ms if self._peers.links.get(link.peer) is link else self._incoming_ms
-        closed_ms[link.peer] = self._now.now_ms
-        if self._has_ended(link.peer):
-            self._go_on(link.peer, inf)
+    def must_wait(self, owner: NodeId, group: bytes, deadline_ms: float) -> bool:
+        """Returns whether an operation has to wait, for its own deadline or behind another one. Then `wait` has to follow."""
+        if deadline_ms > self._now.now_ms:
+            self._groups.setdefault(owner, set()).add(group)
+        return group in self._groups.get(owner, ())
 
-    def link_up(self, peer: NodeId) -> None:
-        self._outgoing_ms.pop(peer, None)
-        self._incoming_ms.pop(peer, None)
-
-    def when_stopped(self, owner: NodeId, request_id: int, deadline_ms: float, then: Callable[[], None]) -> bool:
-        """Calls `then` when the owner has ended, or else at the deadline, but after the earlier calls for this owner. Returns
-        whether it has to wait for that."""
-        if owner not in self._waiting and (self._has_ended(owner) or deadline_ms <= self._now.now_ms):
-            then()
-            return False
+    def wait(self, owner: NodeId, request_id: int, deadline_ms: float, then: Callable[[], None]) -> None:
+        """Calls `then` at the deadline, but after the earlier calls for this owner."""
         if waiting := self._waiting.setdefault(owner, deque()):
             deadline_ms = max(deadline_ms, waiting[-1].deadline_ms)
         waiting.append(_Waiting(request_id, deadline_ms, then))
         self._timers.after(deadline_ms - self._now.now_ms, partial(self._go_on, owner, deadline_ms))
-        return True
 
     def has_pending(self, last_id: int) -> bool:
         """V8: a repetition has to find the tombstone that has replaced its first copy."""
         return any(each.request_id <= last_id for waiting in self._waiting.values() for each in waiting)
 
-    def _has_ended(self, peer: NodeId) -> bool:
-        first_ms = min(self._outgoing_ms.get(peer, -inf), self._incoming_ms.get(peer, -inf))
-        return self._now.now_ms - first_ms < self._config.request_timeout_ms
-
     def _go_on(self, owner: NodeId, until_ms: float) -> None:
         while (waiting := self._waiting.get(owner)) and waiting[0].deadline_ms <= until_ms:
             first = waiting.popleft()
             if not waiting:
-                del self._waiting[owner]
+                del self._waiting[owner], self._groups[owner]
             first.then()

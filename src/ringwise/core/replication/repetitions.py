@@ -7,13 +7,17 @@ from math import ceil, inf
 
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.consistency import MAJORITY, Level
+from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.takeover import Takeover
+from ringwise.core.data.record import head_of
+from ringwise.core.errors import UnknownOutcome
 from ringwise.core.hybrid_clock import stamp_at
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.strings import write_arguments
-from ringwise.core.operations.table import OPERATIONS, Step
+from ringwise.core.operations.table import DELETE, OPERATIONS, Step
 from ringwise.core.peers.clock_skew import ClockSkew
 from ringwise.core.peers.messages import ForwardedUpdate, ForwardedWrite
+from ringwise.core.sink import Sink
 from ringwise.core.store.shared_state import NodeProtocol, SharedState
 
 REPETITIONS = "put_again", "delete_again"
@@ -37,6 +41,25 @@ def repetition_of(operation: ForwardedWrite | ForwardedUpdate, takeover: Takeove
     if isinstance(operation, ForwardedWrite):
         return Repetition("put_again", (operation.stamp, *write_arguments(operation.write)), takeover)
     return Repetition("delete_again", (operation.stamp,), takeover)
+
+
+def report_repeated(
+    shared: SharedState,
+    operation: ForwardedWrite | ForwardedUpdate,
+    sink: Sink,
+    index: int,
+    before: bytes,
+    after: bytes,
+) -> None:
+    """Tells a sink the outcome of a repeated step. If a DEL has found no value, its first copy may have deleted one. Its count
+    is then known only if the record is older than any tombstone of the first owner, whose stamp may lag (R11)."""
+    is_counted = isinstance(operation, ForwardedUpdate) and operation.operation == DELETE.name and sink.needs_count()
+    is_recent = is_counted and versions.max_stamp(before) >= operation.stamp - stamp_at(shared.config.update_lag_ms)
+    if is_recent and versions.visible_version(head_of(before), shared.now.wall_ms) is None:
+        detail = "its coordinator died; the key is deleted, but it is not known whether it had existed"
+        sink.failed(index, UnknownOutcome(needed=1, acknowledged=0, detail=detail))
+    else:
+        sink.updated(index, before, after)
 
 
 class Takeovers(NodeProtocol):

@@ -42,6 +42,9 @@ class _Outcomes(Collector):
     def need(self) -> int:
         return self._need
 
+    def needs_count(self) -> bool:
+        return False
+
     def complete(self) -> None:
         if not self._future.done():
             self._future.set_result(None)

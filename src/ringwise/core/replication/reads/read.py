@@ -114,7 +114,7 @@ class ReadCoordinator(NodeProtocol):
         if not batch.owned or bucket.has_events:  # then an owner forwards writes, too (R13)
             if ordered:
                 again = partial(self.get, key, level, sink, index, bucket, about, ordered, raw)
-                in_order = self._forwarding.read(key, bucket, sink, again)
+                in_order = self._forwarding.order.read(key, bucket, sink, again)
                 if in_order is None:
                     return
                 sink, ordered = in_order, False

@@ -1,0 +1,176 @@
+"""Keeps the order of the operations on a key at a node that forwards its writes (B1).
+
+Forwarded writes and reads reach the owners by different ways. So a write waits for the reads of its key that are under way, a
+read waits for the writes, and later operations wait behind them. Writes follow each other without a wait, because they take the
+same way. When that way changes, `keep_later_back` makes the next ones wait, too.
+
+All keys of a grouped bucket count as the empty key.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterable
+from functools import partial
+from typing import TypeAlias
+
+from msgspec import Struct
+
+from ringwise.core.cluster.bucket_catalog import Bucket
+from ringwise.core.cluster.ring import tag_of
+from ringwise.core.errors import Failure
+from ringwise.core.sink import Sink
+
+Start: TypeAlias = Callable[[], None]
+
+WRITE, READ = 1, -1  # The writes of a key are counted upwards from 0, and its reads downwards.
+
+
+class InOrder(Struct, Sink, eq=False):
+    """Passes an outcome on, and then starts the operations that wait for it."""
+
+    _order: KeyOrder
+    _key: bytes
+    _sink: Sink
+    _kind: int  # This is 0 once the operation has left the order.
+
+    def need(self) -> int:
+        return self._sink.need()
+
+    def needs_count(self) -> bool:
+        return self._sink.needs_count()
+
+    def reads_at_length(self, index: int) -> None:
+        """Other clients must not wait so long. Its own connection keeps later writes back (server/connection/order.py)."""
+        self._sink.reads_at_length(index)
+        kind, self._kind = self._kind, 0
+        self._order.finish(self._key, kind)
+
+    def fallback_counted(self, index: int) -> None:
+        self._sink.fallback_counted(index)
+
+    def found_linearizable(self, index: int) -> None:
+        self._sink.found_linearizable(index)
+
+    def stored(self, index: int, record: bytes) -> None:
+        self._sink.stored(index, record)
+        self._order.finish(self._key, self._kind)
+
+    def found(self, index: int, record: bytes) -> None:
+        self._sink.found(index, record)
+        self._order.finish(self._key, self._kind)
+
+    def updated(self, index: int, before: bytes, after: bytes) -> None:
+        self._sink.updated(index, before, after)
+        self._order.finish(self._key, self._kind)
+
+    def replied(self, index: int, reply: bytes) -> None:
+        self._sink.replied(index, reply)
+        self._order.finish(self._key, self._kind)
+
+    def failed(self, index: int, error: Failure) -> None:
+        self._sink.failed(index, error)
+        self._order.finish(self._key, self._kind)
+
+
+class KeyOrder:
+    """Counts the operations that are under way on each key, and holds those that have to wait for them."""
+
+    def __init__(self) -> None:
+        self._unfinished: dict[bytes, int] = {}
+        self.waiting: dict[bytes, deque[Start]] = {}  # These start after the unfinished operations of their key.
+        self.held_back: dict[bytes, deque[Start]] = {}  # These start after all forwarded writes of their group.
+
+    def write(self, key: bytes, sink: Sink) -> Sink | None:
+        """Returns the sink for a forwarded write, or None if the write has to `wait`. HOT"""
+        unfinished = self._unfinished.get(key, 0)
+        if unfinished < 0 or key in self.waiting:
+            return None
+        self._unfinished[key] = unfinished + WRITE
+        return InOrder(self, key, sink, WRITE)
+
+    def wait(self, key: bytes, again: Start) -> None:
+        self.waiting.setdefault(key, deque()).append(again)
+
+    def read(self, key: bytes, bucket: Bucket, sink: Sink, again: Start) -> Sink | None:
+        """Returns the sink for a read of a key that this node does not own, or for another operation that it does not forward.
+        Returns None if the operation has to wait: `again` will start it."""
+        if self.held_back and self.follows_held(key, bucket, again):
+            return None
+        if bucket.grouped:
+            key = b""
+        unfinished = self._unfinished.get(key, 0)
+        if unfinished > 0 or key in self.waiting:
+            self.wait(key, again)
+            return None
+        self._unfinished[key] = unfinished + READ
+        return InOrder(self, key, sink, READ)
+
+    def after_group(self, key: bytes, bucket: Bucket, then: Start) -> None:
+        """Starts a step that may use any key of its group. First, the operations that wait for these keys have to start. With
+        key events, those that this node runs itself have to end, too."""
+        group, keys = bucket.group_of(key), self._unfinished if bucket.has_events else self.waiting
+        self._after([each for each in keys if tag_of(each) == group], then)
+
+    def _after(self, keys: list[bytes], then: Start) -> None:
+        while keys:
+            if keys[-1] in self.waiting or self._unfinished.get(keys[-1], 0) < 0:
+                self.wait(keys[-1], partial(self._after, keys, then))
+                return
+            keys.pop()
+        then()
+
+    def keep_later_back(self, keys: Iterable[bytes]) -> None:
+        """Makes later operations on these keys wait for the forwarded writes that are under way."""
+        for key in keys:
+            if self._unfinished.get(key, 0) > 0:
+                self.waiting.setdefault(key, deque())
+
+    def keep_all_later_back(self) -> None:
+        self.keep_later_back(self._unfinished)
+
+    def holds_back(self, key: bytes, bucket: Bucket, again: Start) -> bool:
+        """Returns whether an operation that this node would coordinate has to wait for forwarded ones of its group. Then
+        `again` will start it."""
+        if self._has_writes(name := bucket.group_of(key)):
+            self.held_back.setdefault(name, deque())
+        return self.follows_held(key, bucket, again)
+
+    def follows_held(self, key: bytes, bucket: Bucket, again: Start) -> bool:
+        """Does the same for any operation that comes after such a one."""
+        if (held := self.held_back.get(bucket.group_of(key))) is not None:
+            held.append(again)
+        return held is not None
+
+    def is_busy(self, key: bytes, bucket: Bucket) -> bool:
+        """Returns whether operations on a key are under way, or wait for these."""
+        return (b"" if bucket.grouped else key) in self._unfinished
+
+    def is_group_busy(self, key: bytes, bucket: Bucket) -> bool:
+        """Does the same for all keys of its group."""
+        return bucket.group_of(key) in map(tag_of, self._unfinished)
+
+    def has_one_write(self, key: bytes) -> bool:
+        return self._unfinished.get(key) == WRITE
+
+    def _has_writes(self, group: bytes) -> bool:
+        return any(count > 0 and tag_of(key) == group for key, count in self._unfinished.items())
+
+    def finish(self, key: bytes, kind: int) -> None:
+        """Notes the end of an operation. After the last one on its key, the waiting operations start in order."""
+        if not kind:
+            return
+        unfinished = self._unfinished.pop(key) - kind
+        if unfinished:
+            self._unfinished[key] = unfinished
+            return
+        waiting = self.waiting.pop(key, None)
+        while waiting:
+            waiting.popleft()()
+            new_queue = self.waiting.get(key)
+            if new_queue is not None:  # The operation has to wait again, and so do those behind it.
+                new_queue.extend(waiting)
+                break
+        if self.held_back and (group := tag_of(key)) in self.held_back and not self._has_writes(group):
+            for again in self.held_back.pop(group):
+                again()
