@@ -7,31 +7,25 @@
 Results fill the slots in any order, and the replies are written in the order of the requests (reply_queue.py). The hot path,
 `GET` and `SET` with at most an expiry, creates no object for an operation: the batch is the sink, and the index its slot.
 
-A command waits if it could overtake an earlier one (order.py), if the *window* of unanswered commands is full, or while the
+A command waits if it could overtake an earlier one (pipeline.py), if the *window* of unanswered commands is full, or while the
 client does not read. What the client sends next then stays in the backlog, and its socket is not read.
 Each wait ends with a reply, so `flush` resumes the backlog; it does so through `later`, in a turn of its own.
 """
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Callable, Container
-from functools import partial
 
-from ringwise.core.cluster.ring import HASHTAG, tag_of
 from ringwise.server.access.rights import Rights
 from ringwise.server.commands.admin.monitor import show_to_monitors
 from ringwise.server.connection.clients import Clients
 from ringwise.server.connection.command_queue import CommandQueue
-from ringwise.server.connection.key_queues import KeyQueues, QueuedWrite, keys_to_queue
-from ringwise.server.connection.order import ALL_KEYS
+from ringwise.server.connection.pipeline import Pipeline
 from ringwise.server.connection.reply_batch import ReplyBatch, Unheard
-from ringwise.server.connection.reply_queue import WINDOW_MAX, WINDOW_MIN, ReplyQueue
-from ringwise.server.connection.waves import HANDS_OVER, Waves
+from ringwise.server.connection.reply_queue import WINDOW_MAX, WINDOW_MIN
 from ringwise.server.errors import printable
 from ringwise.server.execute.call import Command, CommandTable
 from ringwise.server.execute.group_read import read_as_step, reads_here
-from ringwise.server.execute.shared_step import SharedStep, shared_step
 from ringwise.server.node_interface import Node
 from ringwise.server.transactions.multi import QUEUED, queue_up
 from ringwise.wire.replies import OK, error
@@ -45,8 +39,6 @@ WINDOW_UNAUTHENTICATED = -1
 # Before AUTH a client may use no more of the node's memory. Its first bytes contain AUTH, and it is not read while that is
 # checked.
 UNAUTHENTICATED_BYTES_MAX = 64 * 1024
-CLOSED_WAIT_MS = 600_000  # A closed connection gives up after this time, since a crashed command never ends.
-CLOSED_LOOK_MS = 5  # So often a closed connection looks whether its next wave may begin.
 BLOCKED_BYTES_MAX = 64 * 1024  # are read behind a blocked command, so that the node notices if its client leaves
 ARGUMENT_SHOWN = 256  # bytes, of the first argument of the last command: longer ones would fill the memory
 NOAUTH = "NOAUTH Authentication required."
@@ -88,7 +80,7 @@ def _not_while_listening(command: Command, arguments: Request) -> bytes:
     return error(f"ERR Can't execute '{name}': only {allowed} are allowed in this context")
 
 
-class Session(ReplyQueue):
+class Session(Pipeline):
     """One client connection.
 
     `write` and `close` act on the connection: close after everything written is sent, `abort` at once. `later` runs a callback as
@@ -99,18 +91,13 @@ class Session(ReplyQueue):
 
     # What each request uses. Python finds attributes more slowly if more than 30 of them are not in slots.
     __slots__ = (
-        "_backlog",
         "_close",
         "_feed",
         "_get_key_max",
         "_grouped_key_max",
         "_parser",
-        "_queued",
         "_set_key_max",
-        "_unshared",
-        "_updating",
         "_value_max",
-        "_waves",
         "blocked",
         "clients",
         "closing",
@@ -162,14 +149,8 @@ class Session(ReplyQueue):
         self._close = close
         self._pause_reading = pause_reading
         self._resume_reading = resume_reading
-        self._updating = self.order.updating
-        self._waves, self._queued = Waves(table.role_in), KeyQueues()
-        self._backlog: deque[Request] = deque()
+        self._begin_pipeline()
         self._is_reading = True
-        self._unshared = 0  # so many commands run one by one, because their shared step was refused
-        self._resumes = False  # in a coming turn
-        # A round lasts until a command is answered that has left the backlog in it.
-        self._round_began_ms, self._round_commands = 0.0, 0
 
     def reset(self) -> None:
         super().reset()
@@ -371,119 +352,6 @@ class Session(ReplyQueue):
         if not (words[0] in _ANSWERED_ALWAYS or words == [b"client", b"reply", b"on"]):
             batch.replies = Unheard([None])
 
-    def _look_up(self, requests: list[Request], batch: ReplyBatch, index: int) -> bool:
-        """Runs a command by the table, unless it has to wait. Returns whether the next one may run. HOT"""
-        line, table = requests[index], self._table
-        follows = index or self._batches[0] is not batch
-        if (follows or line[0] not in table.writes) and not self._admits(requests, batch, index):
-            return self._put_back(requests, batch, index)
-        has_next = index + 1 < len(requests)
-        if self._unshared:
-            self._unshared -= 1
-        elif (
-            has_next
-            and not (self._updating or self._queued)
-            and (step := shared_step(self, table, requests, index))
-            and (not step.crosses or self._is_answered_before(requests, batch, index))
-            and not (follows and self._must_wait(step.role, batch, index))
-        ):
-            self._put_back(requests, batch, index)
-            self._updating.add(ALL_KEYS)
-            step.begin(partial(self._end_shared, step, batch.began_ms))
-            return False
-        if follows and self._must_wait(table.role_in(line), batch, index):
-            if keys := keys_to_queue(self, table, line):
-                self._queue_write(QueuedWrite(line, keys, batch, index))
-            return self._put_back(requests, batch, index + bool(keys))
-        table.run(self, line, self.level, batch, index, self.order)
-        if has_next and (
-            self._updating
-            or self.closing
-            or self.unanswered
-            or not self.authenticated
-            or (self.topics and (self.is_listening or self._batches[-1] is not batch))  # it has got its own message
-        ):
-            return self._put_back(requests, batch, index + 1)
-        return True
-
-    def _must_wait(self, role: int, batch: ReplyBatch, index: int) -> bool:
-        """In a grouped bucket, all writes keep their order anyway."""
-        return (
-            role >= HANDS_OVER
-            and not self.node.bucket.grouped
-            and self._waves.must_wait(role, self._batches, batch, index)
-        )
-
-    def _queue_write(self, write: QueuedWrite) -> None:
-        self._queued.add(write)
-        if self._must_wait(role := self._table.role_in(write.line), write.batch, write.index):
-            self._waves.add(role, write.note_due)
-        else:
-            write.note_due()
-
-    def _queues_behind_update(self) -> bool:
-        """Takes the first command of the backlog, if it is a write that waits only for earlier ones of its own keys."""
-        line = self._backlog[0]
-        if ALL_KEYS in self._updating or self.unanswered or self.topics or self.queue is not None:
-            return False
-        keys = keys_to_queue(self, self._table, line)
-        if not keys or any(key in self._reading or (HASHTAG in key and tag_of(key) in self._updating) for key in keys):
-            return False
-        self._batches.append(batch := ReplyBatch(self, 1, [self._backlog.popleft()]))
-        self._count_taken(1)
-        self._queue_write(QueuedWrite(line, keys, batch, 0))
-        return True
-
-    def _count_taken(self, commands: int) -> None:
-        self._open += commands
-        self._round_commands += commands
-        self.clients.commands_total += commands
-        self.node.bucket.requests += commands
-
-    def _next_wave(self) -> None:
-        """Its commands have left the backlog, so they run even if the client has gone."""
-        self._waves.go_on()
-        self._queued.go_on(self, self._table)
-        if self.gone and self._queued and self.now.wall_ms < self.last_active_ms + CLOSED_WAIT_MS:
-            self.node.after(CLOSED_LOOK_MS, self._next_wave)
-
-    def _follows_update(self, request: Request) -> bool:
-        """A command without keys may change the meaning of a queued write, and a script may use any key."""
-        command, line = self._table.innermost(request)
-        if self._queued:
-            keys = () if command is None or command.is_script else command.keys_of(line)
-            if not keys or not self._queued.keys().isdisjoint(keys):
-                return True
-        return self.order.follows_update(command, line)
-
-    def _end_shared(self, step: SharedStep, began_ms: float, replies: list[bytes] | None) -> None:
-        """Its commands have stayed at the head of the backlog."""
-        self._updating.discard(ALL_KEYS)
-        if self.closing:
-            return
-        if replies is None:
-            self._unshared = step.count
-        else:
-            batch = ReplyBatch(self, step.count, [self._backlog.popleft() for _ in replies])
-            batch.began_ms = began_ms
-            self._batches.append(batch)
-            self._count_taken(step.count)
-            for index, reply in enumerate(replies):
-                batch.fill(index, reply)
-        self._resume_later()
-
-    def _admits(self, requests: list[Request], batch: ReplyBatch, index: int) -> bool:
-        command, line = self._table.innermost(requests[index])
-        is_first = command is not None and command.barrier and self._is_answered_before(requests, batch, index)
-        return command is None or self.order.admits(command, line, batch, is_first)
-
-    def _is_answered_before(self, requests: list[Request], batch: ReplyBatch, index: int) -> bool:
-        """Whether all earlier commands are answered. Within a batch, that is known only behind another barrier."""
-        if index:
-            before, _ = self._table.innermost(requests[index - 1])
-            return batch.replies[index - 1] is not None and before is not None and before.barrier
-        return not any(None in each.replies for each in self._batches if each is not batch)
-
     def _run_listening(self, requests: list[Request], batch: ReplyBatch) -> None:
         """For a subscriber in RESP2."""
         for index, arguments in enumerate(requests):
@@ -522,16 +390,6 @@ class Session(ReplyQueue):
             self.node.bucket.requests += count
             self.last_command, self.last_argument = last[0], last[1][:ARGUMENT_SHOWN] if len(last) > 1 else b""
         self.last_active_ms = self.node.now.wall_ms
-
-    def _put_back(self, requests: list[Request], batch: ReplyBatch, index: int) -> bool:
-        """The requests from `index` on have to wait. Returns False."""
-        self._backlog.extendleft(reversed(requests[index:]))
-        self._open -= len(requests) - index
-        del batch.replies[index:]
-        if not batch.replies:
-            self._batches.pop()
-            self.unanswered += isinstance(batch.replies, Unheard)  # its command has not run
-        return False
 
     def _drain(self) -> None:
         """Runs the backlog until a command has to wait."""
@@ -580,11 +438,6 @@ class Session(ReplyQueue):
         if self._is_reading != reads:
             self._is_reading = reads
             (self._resume_reading if self._is_reading else self._pause_reading)()
-
-    def _resume_later(self) -> None:
-        if not self._resumes:
-            self._resumes = True
-            self._later(self._resume)
 
     def _resume(self) -> None:
         self._resumes = False
