@@ -8,7 +8,7 @@ from collections import Counter
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
-from itertools import count, cycle, product
+from itertools import chain, count, cycle, product
 from pathlib import Path
 
 import uvloop
@@ -228,12 +228,16 @@ def check_shapes(
 
 
 def check_large_replies(trial: Trial, nodes: int, options: Options) -> None:
-    with trial.part(f"replies-{nodes}") as part:
-        cluster, keys = start_cluster(part, nodes, options), [f"large:{number}" for number in range(20)]
-        for key in keys:
-            call(cluster.port, "SET", key, random.randbytes(500_000).hex())
-        case = Case(cluster, options, [cluster.port], cycle([[pipeline(*(f"GET {key}" for key in keys))]]))
-        _run(trial, case, "replies", f"{nodes} nodes, 50 clients with 20 GETs of 1 MB")
+    """All clients read the same values, and then each one its own, most of which are on the disk or at another node."""
+    for sets in (1, 50):
+        with trial.part(f"replies-{nodes}-{sets}") as part:
+            cluster = start_cluster(part, nodes, options)
+            keys = [[f"large:{number}:{at}" for at in range(20)] for number in range(sets)]
+            for key in chain.from_iterable(keys):
+                call(cluster.port, "SET", key, random.randbytes(500_000).hex())
+            requests = cycle([[pipeline(*(f"GET {key}" for key in each))] for each in keys])
+            title = f"{nodes} nodes, 50 clients with 20 GETs of 1 MB, {20 * sets} keys"
+            _run(trial, Case(cluster, options, [cluster.port], requests), "replies", title)
 
 
 def check_slow_disk(trial: Trial, options: Options) -> None:

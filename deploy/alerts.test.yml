@@ -24,6 +24,7 @@ tests:
       - {series: 'ringwise_disk_free_bytes{job="ringwise",instance="n1:8379"}', values: '50e9+0x600'}
       - {series: 'ringwise_disk_size_bytes{job="ringwise",instance="n1:8379"}', values: '100e9+0x600'}
       - {series: 'ringwise_connections{job="ringwise",instance="n1:8379",protocol="redis"}', values: '200+0x600'}
+      - {series: 'ringwise_admission_dropped_total{job="ringwise",instance="n1:8379"}', values: '7+0x600'}
       - {series: 'ringwise_connections_max{job="ringwise",instance="n1:8379",protocol="redis"}', values: '10000+0x600'}
       - {series: 'process_start_time_seconds{job="ringwise",instance="n1:8379"}', values: '1e9+0x600'}
       - {series: 'ringwise_flush_pressure_ratio{job="ringwise",instance="n1:8379"}', values: '1.1+0x600'}
@@ -97,6 +98,18 @@ tests:
         eval_time: 6m
         exp_samples:
           - {labels: '{alertname="RingwiseCondition"}', value: 1}
+  - name: RingwiseSheddingLoad
+    interval: 1m
+    input_series:
+      - {series: 'ringwise_admission_dropped_total{job="ringwise",instance="n1:8379"}', values: '0+600x600'}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 1m
+        exp_samples: []
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 5m
+        exp_samples:
+          - {labels: '{alertname="RingwiseSheddingLoad"}', value: 1}
   - name: RingwiseMemberUnreachable
     interval: 1m
     input_series:

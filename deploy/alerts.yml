@@ -50,6 +50,16 @@ groups:
           description: >-
             The node has found a fault and still serves. `ringwise status` says what is wrong and what to do.
 
+      - alert: RingwiseSheddingLoad
+        expr: rate(ringwise_admission_dropped_total[2m]) > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} is overloaded, and drops {{ $value | humanize }} requests a second"
+          description: >-
+            Requests wait for so long that their clients leave. The node serves as many as it can, and recovers by itself when the
+            load falls. Send fewer requests, or add nodes. `ringwise hot` shows the busiest keys.
+
       - alert: RingwiseMemberUnreachable
         expr: sum by (job, instance) (ringwise_members) > on (job, instance) ringwise_members_reachable
         for: 15m

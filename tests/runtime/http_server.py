@@ -42,7 +42,7 @@ class Port:
     def __init__(self, server: HttpServer, node: Node) -> None:
         self.server = server
         self.node = node
-        self.address = server._listeners[0].sockets[0].getsockname()
+        self.address = server._listeners[0].getsockname()
         self.writers: list[asyncio.StreamWriter] = []
 
     async def open(self) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:

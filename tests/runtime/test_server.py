@@ -55,6 +55,9 @@ class Echo:
         self._write = write
         self.created.append(self)
 
+    def hung_up(self) -> bool:
+        return False
+
     def receive(self, data: bytes) -> None:
         if data.startswith(b"crash"):
             raise RuntimeError("as a mistake in a command would")

@@ -11,6 +11,7 @@ from typing import Any, TypeVar
 
 from tests.fibers import in_slices, outside_fibers
 
+from ringwise.core.budget import Budget
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.bucket_rules import find
 from ringwise.core.cluster.document import BucketRules, Document, Member, NodeId
@@ -221,7 +222,7 @@ class FakeNode:
         self.sloppy = False  # a stand-in counts for whatever is asked
         self.bootstrap: Any = NoFilling()
         self.restore: Any = None
-        self.store = SimpleNamespace(backlog=Backlog(), find=lambda _slot, _rkey: None)
+        self.store = SimpleNamespace(backlog=Backlog(), budget=Budget(), find=lambda _slot, _rkey: None)
         self.tombstones: Any = NoReaping()
         self.reclaimer = SimpleNamespace(reclaimed_bytes=0, failed=0)
         self.delay = delay

@@ -48,6 +48,7 @@ def looked(monkeypatch: pytest.MonkeyPatch) -> list[bytes]:
 
 def connections(count: int) -> list[Connection]:
     node, clients = FakeNode(), Clients(port=7379, process_id=1, started_ms=1)
+    clients.admission_at(node).uncounted_max = count + 1  # The node has made room for these clients (B7).
     return [Connection(node, clients) for _ in range(count)]
 
 

@@ -26,18 +26,18 @@ class Budget:
 
     def __init__(self) -> None:
         self._accounts: list[Account] = []
-        self._load = LOAD_MAX
+        self.load = LOAD_MAX  # This is the share of the recent time in which the event loop has worked.
 
     def note_load(self, busy_ms: float, passed_ms: float) -> None:
         """The event loop was busy for so long since the last call, also with background work."""
         if passed_ms > 0:
             load = min(1.0, busy_ms / passed_ms)
-            self._load = load + (self._load - load) * 0.5 ** (passed_ms / LOAD_HALF_LIFE_MS)
+            self.load = load + (self.load - load) * 0.5 ** (passed_ms / LOAD_HALF_LIFE_MS)
 
     @property
     def spare(self) -> float:
         """1 for an idle node, and 0 for a busy one. A job that uses it makes it smaller, so the load stays below LOAD_MAX."""
-        return max(0.0, 1 - self._load / LOAD_MAX)
+        return max(0.0, 1 - self.load / LOAD_MAX)
 
     def account(self, clock_ms: Callable[[], float]) -> Account:
         self._accounts.append(Account(self._accounts, clock_ms))

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import socket
 import ssl
 import time
 from collections import Counter
@@ -25,20 +26,21 @@ from prometheus_client import CollectorRegistry, generate_latest
 
 from ringwise.runtime import log
 from ringwise.runtime.histogram import Histogram
-from ringwise.runtime.sockets import address_text
+from ringwise.runtime.sockets import ACCEPT_PAUSE_S, accept_some, address_text, open_listeners
 from ringwise.runtime.turn import Turn
 from ringwise.server.access.login import log_in
 from ringwise.server.access.rights import OF_NOBODY, Rights, default_rights
+from ringwise.server.connection.admission_control import Label
 from ringwise.server.connection.clients import Clients
-from ringwise.server.http.app import App, body_too_large
+from ringwise.server.http.app import App, Match, body_too_large
 from ringwise.server.http.live import Overview
 from ringwise.server.http.login import OPEN_PATHS, credentials_of, unauthorized
 from ringwise.server.http.message import RETRY_SOON_S, Answer, Refusal
 from ringwise.server.http.operations import Operations
+from ringwise.server.http.routes import ABOUT_KEYS
 from ringwise.server.http.sites import Sites
 from ringwise.server.node_interface import Node
 
-BACKLOG = 1024
 # Bodies of this size wait while the node's queues to its peers are full, as large senders do at the Redis port.
 LARGE_BODY_BYTES = 64 * 1024
 SMALL_BODY_BYTES = 8 * 1024  # less than its connection takes
@@ -114,7 +116,7 @@ class _Connection(web.RequestHandler):
 
     def _check_pending(self, size: int) -> None:
         """Ends a connection that sends an endless head, or many requests without waiting for answers."""
-        waits = self._waiter is not None and not self._waiter.done()
+        waits = not self._request_count or (self._waiter is not None and not self._waiter.done())
         request = self._current_request
         busy = not waits and request is not None and request.content.is_eof()
         if self.transport is None or not (waits or busy):
@@ -199,6 +201,7 @@ class HttpServer:
         self._congested = congested
         self.loop = loop
         self._node, self._clients = node, clients or Clients()
+        self._turn, self._admission = turn, self._clients.admission_at(node)
         self._tls = tls
         self.limits = limits
         self.connections: set[_Connection] = set()
@@ -212,29 +215,47 @@ class HttpServer:
         self.durations = Histogram()  # from the head of a request to the last byte of its answer
         self._memory_bytes = 0
         self._arriving_bodies: dict[_Memory, None] = {}  # the oldest first
+        self._failed_handshakes = log.LimitedWarning("tls_failed")
         self._stopping = False
         self._server = _Server(self)
-        self._listeners: list[asyncio.Server] = []
+        self._listeners: list[socket.socket] = []
+        self._handshakes: set[asyncio.Task[None]] = set()
 
     async def listen(self, host: str, port: int, *, shared: bool = False) -> None:
         """Opens a port; raises OSError. A `shared` port may be open in other processes, too."""
+        for listener in await open_listeners(self.loop, host, port, shared=shared):
+            self._listeners.append(listener)
+            self._resume_accepting(listener)
+
+    def _accept(self, listener: socket.socket) -> None:
+        """A server of the event loop would take one connection in each turn, which is too few when turns are long."""
+        for sock, _ in accept_some(listener, self._pause_accepting):
+            self._handshakes.add(task := self.loop.create_task(self._connect(sock)))
+            task.add_done_callback(self._handshakes.discard)
+
+    async def _connect(self, sock: socket.socket) -> None:
         timeout_s = self.limits.handshake_timeout_s if self._tls is not None else None
-        listener = await self.loop.create_server(
-            self._server,
-            host,
-            port,
-            backlog=BACKLOG,
-            ssl=self._tls,
-            ssl_handshake_timeout=timeout_s,
-            reuse_port=shared or None,
-        )
-        self._listeners.append(listener)
+        try:
+            await self.loop.connect_accepted_socket(self._server, sock, ssl=self._tls, ssl_handshake_timeout=timeout_s)
+        except OSError as error:
+            self._failed_handshakes.log(reason=error)
+
+    def _pause_accepting(self, listener: socket.socket) -> None:
+        self.loop.remove_reader(listener)
+        self.loop.call_later(ACCEPT_PAUSE_S, self._resume_accepting, listener)
+
+    def _resume_accepting(self, listener: socket.socket) -> None:
+        if not self._stopping:
+            self.loop.add_reader(listener, self._accept, listener)
 
     async def drain(self, timeout_s: float) -> None:
         """Refuses new requests, and waits for the answers to the others, at most `timeout_s`."""
         self._stopping = True
-        for listener in self._listeners:
+        while self._listeners:
+            self.loop.remove_reader(listener := self._listeners.pop())
             listener.close()
+        for handshake in self._handshakes:
+            handshake.cancel()
         self._server.pre_shutdown()
         await self._server.shutdown(timeout_s)
 
@@ -256,7 +277,16 @@ class HttpServer:
                     match.request.body = body = await self._body(request, match.body_bytes_max, memory)
                     while len(body) >= LARGE_BODY_BYTES and self._congested():
                         await asyncio.sleep(CONGESTED_PAUSE_S)
-                answer = await self.app.answer(match, rights)
+                if match.route.path.startswith(ABOUT_KEYS):
+                    place = _Place(self, match)
+                    try:
+                        if not place.enter():
+                            await place.wait()
+                        answer = await self.app.answer(match, rights)
+                    finally:
+                        place.leave()
+                else:
+                    answer = await self.app.answer(match, rights)
                 if rights is OF_NOBODY:
                     answer = Answer(answer.status)
                 memory.reserve(len(answer.body), may_refuse=not match.route.writes)
@@ -329,6 +359,38 @@ class HttpServer:
         finally:
             self._arriving_bodies.pop(memory, None)
         return b"".join(chunks)
+
+
+class _Place:
+    """One request's place among those that are under way (B7). If its client leaves, aiohttp cancels the wait."""
+
+    __slots__ = ("_admitted", "_match", "_server")
+
+    def __init__(self, server: HttpServer, match: Match) -> None:
+        self._server, self._match = server, match
+        self._admitted: asyncio.Future[None] | None = None
+
+    def enter(self) -> bool:
+        self._server._turn.enter()
+        return self._server._admission.enter(self)
+
+    async def wait(self) -> None:
+        self._admitted = self._server.loop.create_future()
+        await self._admitted
+
+    def leave(self) -> None:
+        self._server._admission.withdraw(self)
+        self._server._admission.leave(self)
+
+    def label(self) -> Label:
+        return f"http {self._match.route.name}", self._match.request.key.encode(errors="replace")
+
+    def admit(self) -> None:
+        if self._admitted is not None and not self._admitted.done():
+            self._admitted.set_result(None)
+
+    def drop(self) -> None:
+        raise AssertionError("a request whose client has left withdraws at once")
 
 
 class _Memory:

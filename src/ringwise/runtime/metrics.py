@@ -81,6 +81,11 @@ TEXTS = {
     "ringwise_http_request_duration_seconds": "How long HTTP requests took, from their head to the last byte of the answer.",
     "ringwise_connections": "Open client connections, by protocol.",
     "ringwise_connections_max": "How many connections the node takes, by protocol.",
+    "ringwise_admission_places": (
+        "How many connections and HTTP requests may have commands under way. One kind of command gets half of these places."
+    ),
+    "ringwise_admission_waiting": "Connections and HTTP requests that wait for a place, because the node has too much to do.",
+    "ringwise_admission_dropped_total": "Those that were dropped after a long wait, because their clients had left.",
     "ringwise_connections_accepted_total": "Connections of Redis clients that were accepted.",
     "ringwise_turn_duration_seconds": (
         "How long each iteration of the event loop took. Requests that arrive meanwhile wait for its end."
@@ -201,7 +206,7 @@ class NodeMetrics(Collector):
         families: Counter[str] = Counter()
         for name, count in clients.commands_by_name().items():
             families[TABLE.commands[name].group if name in TABLE.commands else "unknown"] += count
-        hottest = clients.hot_keys.most_used(NAMED_MAX, node.now.wall_ms)
+        hottest, admission = clients.hot_keys.most_used(NAMED_MAX, node.now.wall_ms), clients.admission_at(node)
         return {
             "ringwise_build_info": By(("version", "python_version"), {(__version__, platform.python_version()): 1}),
             "ringwise_node_info": By(("node", "cluster"), {(node.name, cluster): 1}),
@@ -222,6 +227,9 @@ class NodeMetrics(Collector):
             "ringwise_connections_max": By(
                 ("protocol",), {"redis": clients.connections_max, "http": http.limits.connections_max}
             ),
+            "ringwise_admission_places": admission.places,
+            "ringwise_admission_waiting": len(admission.waiting),
+            "ringwise_admission_dropped_total": admission.dropped_total,
             "ringwise_connections_accepted_total": clients.connections_total,
             "ringwise_denials_total": By(("reason",), dict.fromkeys((AUTH, *REASONS), 0) | clients.denials.by_reason),
             "ringwise_tracked_keys": len(node.tracking.entries),

@@ -29,7 +29,7 @@ from random import randint
 
 from ringwise.runtime import log
 from ringwise.runtime.histogram import Histogram
-from ringwise.runtime.sockets import address_text, keep_alive, send_at_once
+from ringwise.runtime.sockets import ACCEPT_PAUSE_S, accept_some, address_text, keep_alive, open_listeners, send_at_once
 from ringwise.runtime.tls import reason_of
 from ringwise.runtime.turn import Turn
 from ringwise.server.commands.table import TABLE
@@ -47,13 +47,10 @@ FREE_SHARE = 0.1  # of the connections; with so many free again, the condition `
 READ_BYTES_MIN = 16 * 1024
 TURN_READ_BYTES_MAX = 256 * 1024  # from all clients that send much, and as much from the others
 TURN_COMMANDS_MAX = 2_048  # that have waited in their connections; fewer on a slow node
-ACCEPTS_MAX = 64  # in one turn, so that many new connections do not hold up the others
 # After so many commands, a long turn logs and sends what it has so far. So the other owners work at the same time as this node.
 COMMANDS_MAX = 128
 TIMED_EVERY = 16  # one command in so many is timed, because to time all would cost each more than a hundredth
-ACCEPT_PAUSE_S = 0.1  # after `accept` has failed for want of files; to repeat it at once would use all processor time
 KEEPALIVE_S = 300  # silent clients are probed, because a machine that has died does not close its connections
-BACKLOG = 1024
 HANDSHAKE_TIMEOUT_S = 10.0
 HANDSHAKE_STEPS_MAX = 4  # in one event, as each takes up to a millisecond
 
@@ -158,10 +155,12 @@ class Connection:
         except (BlockingIOError, InterruptedError):
             return 0
         except OSError:
-            data = b""
+            self.end()
+            return 0
         size = len(data)
         if not size:
-            self.end()
+            if not session.hung_up():
+                self.end()
             return 0
         if size >= self._read_bytes:
             self._read_bytes = min(2 * self._read_bytes, self._server.turn_read_bytes)
@@ -361,19 +360,9 @@ class ClientServer:
         The cluster port has another `kind` of session. A `shared` port may be open in other processes, too: the system
         gives each connection to one of them.
         """
-        addresses = await self.loop.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
-        for family, socket_type, _, _, address in addresses:
-            listener = socket.socket(family, socket_type)
+        for listener in await open_listeners(self.loop, host, port, shared=shared):
             self._listeners[listener] = kind
-            listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            if shared:
-                listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
             keep_alive(listener, KEEPALIVE_S, KEEPALIVE_S // 3)  # accepted sockets inherit it, at no cost for each
-            if family == socket.AF_INET6:
-                listener.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
-            listener.setblocking(False)
-            listener.bind(address)
-            listener.listen(BACKLOG)
             self.selector.register(listener, _READ, None)
         self.loop.add_reader(self.selector.fileno(), self._on_ready)
 
@@ -485,17 +474,7 @@ class ClientServer:
                 connection.suspend(False)
 
     def _accept(self, listener: socket.socket) -> None:
-        for _ in range(ACCEPTS_MAX):
-            try:
-                sock, address = listener.accept()
-            except (BlockingIOError, InterruptedError, ConnectionAbortedError):
-                return
-            except OSError as error:
-                log.warning("accept_failed", reason=error)
-                self.selector.unregister(listener)
-                self.loop.call_later(ACCEPT_PAUSE_S, self._resume_accepting, listener)
-                return
-            sock.setblocking(False)
+        for sock, address in accept_some(listener, self._pause_accepting):
             if len(self.connections) + len(self.handshakes) >= self.clients.sockets_max and not self._make_room():
                 self._refuse(sock)
                 continue
@@ -510,6 +489,10 @@ class ClientServer:
                 sock.close()
             else:
                 _Handshake(self, tls_socket, client, kind)
+
+    def _pause_accepting(self, listener: socket.socket) -> None:
+        self.selector.unregister(listener)
+        self.loop.call_later(ACCEPT_PAUSE_S, self._resume_accepting, listener)
 
     def _resume_accepting(self, listener: socket.socket) -> None:
         if not self.stopping:

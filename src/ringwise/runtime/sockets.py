@@ -1,4 +1,4 @@
-"""Options of TCP connections, and Unix sockets in their place between nodes on one machine.
+"""Listeners, options of TCP connections, and Unix sockets in their place between nodes on one machine.
 
 The processes of `--processes`, and nodes that reach each other over 127.0.0.0/8, use a Unix socket, which costs half the
 system time of TCP.
@@ -8,15 +8,57 @@ different network name spaces do not find each other there, and use TCP.
 
 from __future__ import annotations
 
+import asyncio
 import errno
 import socket
 import sys
-from collections.abc import Iterable
-from contextlib import suppress
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import ExitStack, suppress
+from typing import Any
 
 from xxhash import xxh3_64_hexdigest
 
+from ringwise.runtime import log
 from ringwise.runtime.settings import StartError
+
+BACKLOG = 1024
+ACCEPTS_MAX = 64  # in one turn, so that many new connections do not hold up the others
+ACCEPT_PAUSE_S = 0.1  # after `accept` has failed for want of files; to repeat it at once would use all processor time
+
+
+async def open_listeners(loop: asyncio.AbstractEventLoop, host: str, port: int, *, shared: bool) -> list[socket.socket]:
+    """Returns a listening socket for each address of the host; raises OSError. A `shared` port may be open in other processes,
+    too: the system gives each connection to one of them."""
+    addresses = await loop.getaddrinfo(host or None, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
+    listeners = []
+    with ExitStack() as on_failure:
+        for family, socket_type, _, _, address in dict.fromkeys(addresses):
+            listeners.append(listener := on_failure.enter_context(socket.socket(family, socket_type)))
+            listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            if shared:
+                listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
+            if family == socket.AF_INET6:
+                listener.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
+            listener.setblocking(False)
+            listener.bind(address)
+            listener.listen(BACKLOG)
+        on_failure.pop_all()
+    return listeners
+
+
+def accept_some(listener: socket.socket, pause: Callable[[socket.socket], None]) -> Iterator[tuple[socket.socket, Any]]:
+    """Yields new connections with their addresses. Calls `pause` if the listener should rest for `ACCEPT_PAUSE_S`."""
+    for _ in range(ACCEPTS_MAX):
+        try:
+            sock, address = listener.accept()
+        except (BlockingIOError, InterruptedError, ConnectionAbortedError):
+            return
+        except OSError as error:
+            log.warning("accept_failed", reason=error)
+            pause(listener)
+            return
+        sock.setblocking(False)
+        yield sock, address
 
 
 def send_at_once(sock: socket.socket) -> None:

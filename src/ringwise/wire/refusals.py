@@ -6,6 +6,7 @@ A refusal is known by the words of its reply, since these are all that arrives f
 from __future__ import annotations
 
 import re
+from functools import lru_cache
 from typing import NamedTuple
 
 NOT_SERVED = "not_served"
@@ -52,7 +53,13 @@ _ANY = re.compile("|".join(f"(?P<{name}>{reason.words})" for name, reason in REA
 
 def reason_in(reply: bytes) -> str | None:
     """The name of the reason of an error reply, or None if it is no such refusal."""
-    found = _ANY.search(reply, 0, _REPLY_BYTES)
+    return _reason_in(reply[:_REPLY_BYTES])
+
+
+@lru_cache(maxsize=256)
+def _reason_in(start: bytes) -> str | None:
+    """A search takes longer than a command, and a node in trouble gives the same error many times."""
+    found = _ANY.search(start)
     return found.lastgroup if found else None
 
 

@@ -101,5 +101,6 @@ def test_it_also_takes_back_a_write_without_a_receipt(scene, fault):
     turn_events_on(scene)
     scene.do_hold("b>a")
     assert scene.command("b>", "RW.AT one SET k 1") == []
-    assert scene.command(*fault.split()) + scene.command("deliver") == ["b< OK"]
+    replies = scene.command(*fault.split()) + scene.command("deliver")
+    assert replies + scene.command("tick", 2 * TIMEOUT_MS) == ["b< OK"]
     assert scene.command("e>", "RW.AT strong GET k") == ["e< 1"]

@@ -15,6 +15,7 @@ from ringwise.core.peers.kept_replies import Source
 from ringwise.core.pubsub.subscriptions import CHANNEL, PATTERN, SHARD_CHANNEL
 from ringwise.server.access.denial_log import DenialLog
 from ringwise.server.access.rights import DEFAULT_USER, OF_ADMIN, OF_NOBODY, Rights, default_rights, rights_of
+from ringwise.server.connection.admission_control import AdmissionControl
 from ringwise.server.connection.cluster_map import ClusterMap, view_of
 from ringwise.server.connection.command_queue import CommandQueue, Watch
 from ringwise.server.connection.order import Order
@@ -251,10 +252,17 @@ class Client:
     def flush(self) -> None:
         raise NotImplementedError
 
+    def leave_place(self) -> None:
+        """It waits for another client, so it must keep nobody out (B7)."""
+        raise NotImplementedError
+
     def after_earlier(self, batch: object, index: int, answer: Callable[[], None]) -> None:
         raise NotImplementedError
 
     def when_writable(self, batch: object, index: int, answer: Callable[[], None]) -> None:
+        raise NotImplementedError
+
+    def note_large_reply(self, size_bytes: int) -> None:
         raise NotImplementedError
 
     def send_pieces(self, batch: object, index: int, pieces: Source, reply: Callable[[bytes], None]) -> bool:
@@ -543,6 +551,12 @@ class Clients:
     hot_keys: HotKeys = field(default_factory=HotKeys)
     sessions: dict[int, Client] = field(default_factory=dict)  # by connection number, in order of arrival
     monitors: dict[int, Client] = field(default_factory=dict)  # those of them that have sent MONITOR
+    _admission: AdmissionControl | None = None
+
+    def admission_at(self, node: Node) -> AdmissionControl:
+        if self._admission is None:
+            self._admission = AdmissionControl(node)
+        return self._admission
 
     def needs_no_login(self, node: Node) -> bool:
         """Whether a new client is the default user at once."""

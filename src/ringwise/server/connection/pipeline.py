@@ -15,7 +15,7 @@ from ringwise.core.cluster.ring import HASHTAG, tag_of
 from ringwise.server.connection.key_queues import KeyQueues, QueuedWrite, keys_to_queue
 from ringwise.server.connection.order import ALL_KEYS
 from ringwise.server.connection.reply_batch import ReplyBatch, Unheard
-from ringwise.server.connection.reply_queue import ReplyQueue
+from ringwise.server.connection.reply_queue import WINDOW_MIN, ReplyQueue
 from ringwise.server.connection.waves import HANDS_OVER, Waves
 from ringwise.server.execute.shared_step import SharedStep, shared_step
 from ringwise.wire.resp import Request
@@ -27,10 +27,11 @@ CLOSED_LOOK_MS = 5  # So often a closed connection looks whether its next wave m
 class Pipeline(ReplyQueue):
     """A client with the commands that it has sent, and that have not begun."""
 
-    __slots__ = ("_backlog", "_queued", "_unshared", "_updating", "_waves")
+    __slots__ = ("_admission", "_backlog", "_holders", "_queued", "_unshared", "_updating", "_waves")
 
     def _begin_pipeline(self) -> None:
-        self._updating = self.order.updating
+        self._admission = self.clients.admission_at(self.node)
+        self._updating, self._holders = self.order.updating, self._admission.holders
         self._waves, self._queued = Waves(self._table.role_in), KeyQueues()
         self._backlog: deque[Request] = deque()
         self._unshared = 0  # So many commands run one by one, because their shared step was refused.
@@ -141,8 +142,15 @@ class Pipeline(ReplyQueue):
 
     def _admits(self, requests: list[Request], batch: ReplyBatch, index: int) -> bool:
         command, line = self._table.innermost(requests[index])
+        if command is not None and command.only_reads and not self._may_read():
+            return False
         is_first = command is not None and command.barrier and self._is_answered_before(requests, batch, index)
         return command is None or self.order.admits(command, line, batch, is_first)
+
+    def _may_read(self) -> bool:
+        """Returns whether one more read may be under way (B3). HOT"""
+        reads = len(self._reading)
+        return reads < self._reads_max or reads * len(self._holders) < WINDOW_MIN
 
     def _is_answered_before(self, requests: list[Request], batch: ReplyBatch, index: int) -> bool:
         """Whether all earlier commands are answered. Within a batch, that is known only behind another barrier."""

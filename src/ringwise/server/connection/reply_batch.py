@@ -15,7 +15,7 @@ from ringwise.server.connection.clients import Client
 from ringwise.wire.replies import BULK_HEADERS, CRLF, OK, bulk, error
 from ringwise.wire.resp import Request
 
-LARGE_BYTES = 2 * 1024 * 1024  # of a record
+LARGE_BYTES = 64 * 1024  # of a record
 _HEADERS_READY = len(BULK_HEADERS)
 
 
@@ -73,6 +73,7 @@ class ReplyBatch(Sink):
         text = text_of(record, client.now.wall_ms) if size_of(record) > LARGE_BYTES else None
         if text is not None:
             client.clients.plain_hits += 1
+            client.note_large_reply(len(text))
             client.when_writable(
                 self, index, lambda: self.fill(index, b"".join((b"$%d\r\n" % len(text), text[:], CRLF)))
             )

@@ -19,6 +19,9 @@ from ringwise.wire.replies import error
 # since 1,000 requests of 20 bytes may ask for 1,000 values of a megabyte.
 WINDOW_MIN = 32
 WINDOW_MAX = 1024
+# Each unanswered read may hold a large value. So a connection has only so many bytes of them, by the size of its last replies.
+# Until it has had some, it shares `WINDOW_MIN` reads with the other busy connections.
+READS_MIN, READ_BYTES_MAX = 2, 2 * 1024 * 1024
 # Of messages that a subscriber has not read; then it is disconnected. Redis has the same limit.
 UNREAD_BYTES_MAX = 32 * 1024 * 1024
 
@@ -34,6 +37,7 @@ class ReplyQueue(Client):
         "_large",
         "_open",
         "_reading",
+        "_reads_max",
         "_table",
         "_window",
         "_write",
@@ -45,6 +49,7 @@ class ReplyQueue(Client):
     def _begin_replies(self, write: Callable[[bytes], None], unsent_bytes: Callable[[], int]) -> None:
         self._write, self._unsent_bytes, self._reading = write, unsent_bytes, self.order.reading
         self._batches: deque[ReplyBatch] = deque()
+        self._reads_max = READS_MIN
         self._open = 0  # The batches have so many slots.
         self._deferred: dict[tuple[object, int], Callable[[], None]] = {}  # The key is a batch and an index.
         self._large: dict[tuple[object, int], Callable[[], None]] = {}  # It is the same for `when_writable`.
@@ -97,6 +102,9 @@ class ReplyQueue(Client):
             self._large[batch, index] = answer
             self.in_next_turn(self._run_deferred)
 
+    def note_large_reply(self, size_bytes: int) -> None:
+        self._reads_max = max(READS_MIN, READ_BYTES_MAX // max(1, size_bytes))
+
     def send_pieces(self, batch: object, index: int, pieces: Source, reply: Callable[[bytes], None]) -> bool:
         """Writes a long reply, at most one piece in each turn while the client reads. `reply` then fills its slot with the
         unwritten rest. Returns False if the slot does not go straight to the client, as in a MULTI."""
@@ -123,7 +131,7 @@ class ReplyQueue(Client):
             else:
                 self._is_amid_reply = True
                 self._write(piece)
-                self._window = min(self._window, WINDOW_MIN)
+                self._window, self._reads_max = min(self._window, WINDOW_MIN), READS_MIN
                 self._large[batch, index] = partial(self._ask_for_piece, batch, index, pieces, reply)
                 if not self.is_dirty:
                     self.is_dirty = True  # so that `flush` asks for the next turn

@@ -7,9 +7,10 @@
 Results fill the slots in any order, and the replies are written in the order of the requests (reply_queue.py). The hot path,
 `GET` and `SET` with at most an expiry, creates no object for an operation: the batch is the sink, and the index its slot.
 
-A command waits if it could overtake an earlier one (pipeline.py), if the *window* of unanswered commands is full, or while the
-client does not read. What the client sends next then stays in the backlog, and its socket is not read.
-Each wait ends with a reply, so `flush` resumes the backlog; it does so through `later`, in a turn of its own.
+A command waits if it could overtake an earlier one (pipeline.py), if the *window* of unanswered commands is full, while the
+client does not read, or while the node has no place for it (admitted.py). What the client sends next then stays in the backlog,
+and its socket is not read. Most waits end with a reply, so `flush` resumes the backlog; it does so through `later`, in a
+turn of its own.
 """
 
 from __future__ import annotations
@@ -18,9 +19,9 @@ from collections.abc import Callable, Container
 
 from ringwise.server.access.rights import Rights
 from ringwise.server.commands.admin.monitor import show_to_monitors
+from ringwise.server.connection.admitted import Admitted
 from ringwise.server.connection.clients import Clients
 from ringwise.server.connection.command_queue import CommandQueue
-from ringwise.server.connection.pipeline import Pipeline
 from ringwise.server.connection.reply_batch import ReplyBatch, Unheard
 from ringwise.server.connection.reply_queue import WINDOW_MAX, WINDOW_MIN
 from ringwise.server.errors import printable
@@ -80,7 +81,7 @@ def _not_while_listening(command: Command, arguments: Request) -> bytes:
     return error(f"ERR Can't execute '{name}': only {allowed} are allowed in this context")
 
 
-class Session(Pipeline):
+class Session(Admitted):
     """One client connection.
 
     `write` and `close` act on the connection: close after everything written is sent, `abort` at once. `later` runs a callback as
@@ -150,6 +151,7 @@ class Session(Pipeline):
         self._pause_reading = pause_reading
         self._resume_reading = resume_reading
         self._begin_pipeline()
+        self._begin_admission()
         self._is_reading = True
 
     def reset(self) -> None:
@@ -198,10 +200,12 @@ class Session(Pipeline):
             or self._queued
             or self._client_is_slow
             or len(requests) > self._window - self._open
+            or len(self._holders) >= self._admission.uncounted_max
         ):
             if not self._batches:
                 self._round_began_ms, self._round_commands = self.node.now.now_ms, 0
             self._backlog.extend(requests)
+            self._read_ahead_bytes += len(data)
             if self.blocked is not None:
                 self.blocked.read_bytes += len(data)
             if not self.authenticated:
@@ -220,9 +224,12 @@ class Session(Pipeline):
 
     def flush(self) -> None:
         """Writes the replies that are ready and have nothing unanswered before them."""
-        if self.gone:
-            return
         self.is_dirty = False
+        if self.gone:
+            if self._last_batch is None or None not in self._last_batch.replies:
+                self.is_dirty = True  # never again in node.dirty
+                self.leave_place()
+            return
         batches = self._batches
         if len(batches) == 1 and None not in batches[0].replies:
             batch = batches.pop()
@@ -239,6 +246,11 @@ class Session(Pipeline):
                 self.in_next_turn(self._run_deferred)
             if self._queued:
                 self._later(self._next_wave)
+        if not batches:
+            if self._admission.is_counting:
+                self._end_work()
+            else:
+                self._holders.pop(self, None)
         if data:
             self._write(data)
         if self._backlog:
@@ -249,6 +261,7 @@ class Session(Pipeline):
 
     def pause_writing(self) -> None:
         self._client_is_slow = True
+        self._admission.lend(self)
 
     def resume_writing(self) -> None:
         self._client_is_slow = False
@@ -256,6 +269,15 @@ class Session(Pipeline):
             self.in_next_turn(self._run_deferred)
         if self._backlog:
             self._resume_later()
+
+    def hung_up(self) -> bool:
+        """The client sends nothing more. Returns whether the connection has to stay for commands that wait for a place."""
+        if not self._backlog or self.blocked is not None:
+            return False
+        self._has_hung_up = True
+        self._admission.note_hang_up(self)
+        self._update_reading()
+        return True
 
     def closed(self) -> None:
         """The connection is closed. The node finishes the operations that are under way, without a reply."""
@@ -270,11 +292,12 @@ class Session(Pipeline):
                 elif (batch, index) in self._large:
                     batch.replies[index] = b""  # Queued writes may wait for it.
         self.node.bucket.watchers.discard(self._apply_rules)
+        self._end_admission()
         self._batches.clear()
         self._backlog.clear()
         self._large.clear()
         self.closing = self.gone = True
-        self.is_dirty = True  # never again in node.dirty
+        self.is_dirty |= self._last_batch is None
         if self.blocked is not None:
             self.blocked.end()
         if self._queued:
@@ -289,6 +312,7 @@ class Session(Pipeline):
         batch.client, batch.requests = self, requests
         batch.began_ms, batch.replies = self.now.now_ms, [None] * count
         self._batches.append(batch)
+        self._holders[self] = batch
         self._open += count
         if self.unanswered:
             self._mute_first(requests, batch)
@@ -303,12 +327,13 @@ class Session(Pipeline):
             count = len(arguments)
             if count == 2:
                 name, key = arguments
-                if name in _GET and key and len(key) <= self._get_key_max:
+                is_get = name in _GET and (len(self._reading) < self._reads_max or self._may_read())
+                if is_get and key and len(key) <= self._get_key_max:
                     self._reading[key] = batch
                     self.node.get(key, self.level, batch, index)
                     index += 1
                     continue
-                if name in _GET and 0 < len(key) <= self._grouped_key_max and reads_here(self.node, self.level):
+                if is_get and 0 < len(key) <= self._grouped_key_max and reads_here(self.node, self.level):
                     self._reading[key] = batch
                     read_as_step(self.node, key, self.level, batch, index)
                     index += 1
@@ -393,7 +418,7 @@ class Session(Pipeline):
 
     def _drain(self) -> None:
         """Runs the backlog until a command has to wait."""
-        backlog = self._backlog
+        backlog, has_place = self._backlog, False
         while backlog and not self._client_is_slow and not self.closing:
             if not self.authenticated:
                 if self._updating:  # its password is being checked
@@ -409,6 +434,8 @@ class Session(Pipeline):
                         continue
                     return
                 room = 1
+            if not (has_place := (has_place and self in self._holders) or self._may_begin()):
+                return
             before = len(backlog)
             self._run([backlog.popleft() for _ in range(min(room, before))])
             if len(backlog) == before:
@@ -435,6 +462,7 @@ class Session(Pipeline):
             if self._parser.error in (NOT_HTTP, NOT_TLS):
                 self.clients.warn_of_protocol(client=self.address, reason=self._parser.error)
         reads = not self._backlog or (self.blocked is not None and self.blocked.read_bytes < BLOCKED_BYTES_MAX)
+        reads = reads or self._looks_for_hang_up()
         if self._is_reading != reads:
             self._is_reading = reads
             (self._resume_reading if self._is_reading else self._pause_reading)()
@@ -446,6 +474,8 @@ class Session(Pipeline):
 
     def _widen(self, flushed_bytes: int) -> None:
         """Fits the window to the size of the replies, and once in a round to the time that they take."""
+        if 0 < 4 * flushed_bytes <= FLUSH_BYTES_HIGH and not self._large:
+            self._reads_max = min(4 * self._reads_max, 4 * WINDOW_MAX)
         if flushed_bytes > FLUSH_BYTES_HIGH:
             self._window = max(WINDOW_MIN, self._window // 4)
         elif self._window > 0 and self._open < self._round_commands:

@@ -208,6 +208,7 @@ class Blocked(ReplyBatch):
 
     def _wait(self) -> None:
         self.is_waiting = True
+        self.client.leave_place()
         if self._end_ms != inf:
             self._check_time()
 

@@ -25,7 +25,6 @@ from ringwise.core.operations.long_change import is_too_large
 from ringwise.core.operations.table import COMMANDS, DELETE
 from ringwise.core.peers.kept_replies import TICKET
 from ringwise.core.sink import OWN_COPY
-from ringwise.server.connection.reply_batch import LARGE_BYTES
 from ringwise.server.errors import CommandError
 from ringwise.server.execute.arguments import can_be
 from ringwise.server.execute.blocking import Blocked, Wait
@@ -45,6 +44,7 @@ from ringwise.wire.replies import Encoded, Pieces, Value, encode
 from ringwise.wire.resp import Request
 
 MEMBERS_AT_ONCE = 500  # a few milliseconds of the event loop
+JOINED_BYTES_MAX = 2 * 1024 * 1024  # A longer reply is written by itself.
 _TICKET = TICKET[0]
 _OF_ABSENT_KEYS = tuple(each + b"\r\n" for each in b"$-1 _ *-1 *0 %0 ~0 :0 :-2 +none".split())  # replies
 
@@ -156,7 +156,7 @@ def _count_miss(view: PlanView, key: bytes) -> None:
 
 def _send(call: Call, reply: bytes | Pieces) -> Value:
     """A long reply is not joined with the others of its pipeline, which would copy them all at once."""
-    if isinstance(reply, Pieces) or len(reply) > LARGE_BYTES or reply[0] == _TICKET:
+    if isinstance(reply, Pieces) or len(reply) > JOINED_BYTES_MAX or reply[0] == _TICKET:
         LongReply(call, [reply]).send()
     else:
         call.reply(reply)

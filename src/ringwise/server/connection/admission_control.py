@@ -1,0 +1,259 @@
+"""Admission control (B7): work waits before it begins, where waiting costs nothing, and what has begun is finished.
+
+Conflicts and retries grow with the work that is under way. So a connection, or an HTTP request, needs one of the node's *places*
+while its commands run. It waits for one at its own node, and holds no lock or fiber meanwhile. Frames of peers never wait here.
+
+    under way + those of its kind + those on its key < places  ─▶ it begins
+    otherwise                                                  ─▶ it waits ─▶ its client has left long ago ─▶ it is dropped
+
+So one kind of command takes at most half of the places, and one key a third. The number of places follows the time that
+requests take, as a congestion window does.
+
+Invariant: only a request whose client has closed its connection is dropped.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from typing import NamedTuple, Protocol, TypeAlias, TypeVar
+
+from ringwise.server.node_interface import Node
+
+Counted = TypeVar("Counted")
+Label: TypeAlias = tuple[str, bytes]  # It is the kind of a request, and its key or script.
+
+PLACES_MIN, PLACES_AT_REST = 16, 64
+KIND_PLACES_MIN = 4  # A kind of command gets so many even if others hold all places.
+# Requests may take so many request timeouts before places are taken away. On an idle node they wait for something else than its
+# processor, such as a distant owner or a disk, so that more of them do no harm.
+BUSY_TIMEOUTS, IDLE_TIMEOUTS = 0.1, 0.5
+ROUND_TRIPS = 4  # A request gets time for so many round trips to the farthest data centre, too.
+BUSY_LOAD = 0.6  # This is the share of the time in which the event loop works.
+ADJUST_MS = 50
+GROWTH_MAX, SHRINKAGE = 1.25, 0.8  # These are the factors of one adjustment.
+# A request whose client has left is dropped when it has waited for so many request timeouts. A client that closes at once
+# after its writes loses none of them on a node that is not overloaded.
+DROP_TIMEOUTS = 0.5
+OLDEST_EVERY = 16  # While the newest requests come first, one place in so many goes to the oldest.
+SHEDDING_SHOWN_MS = 30_000  # The condition outlasts the last drop, so that a scrape or an operator sees it.
+
+
+class Work(Protocol):
+    @property
+    def began_ms(self) -> float: ...
+
+
+class Applicant(Protocol):
+    def label(self) -> Label:
+        """Describes what it runs, or is about to run."""
+
+    def admit(self) -> None:
+        """It has waited, and has a place now. Its work has to begin in a later turn."""
+
+    def drop(self) -> None:
+        """It has waited in vain."""
+
+
+class _Admitted(NamedTuple):
+    began_ms: float
+
+
+class _Waiting(NamedTuple):
+    label: Label
+    since_ms: float
+
+
+class AdmissionControl:
+    """Has the places of one node.
+
+    While fewer than `uncounted_max` are taken, any request would pass. It may then put itself into `holders`, and take itself
+    out again unless the node `is_counting` by then.
+    """
+
+    def __init__(self, node: Node) -> None:
+        self._node, self._now, self._timeout_ms = node, node.now, node.config.request_timeout_ms
+        self.places = PLACES_AT_REST
+        self.holders: dict[Applicant, Work] = {}
+        self.is_counting, self.uncounted_max = False, self.places // 3
+        self._labels: dict[Applicant, Label] = {}  # The next two count the holders by these.
+        self._of_kind: dict[str, int] = {}
+        self._on_key: dict[bytes, int] = {}
+        self._lent_until_ms: dict[Applicant, float] = {}
+        self.waiting: dict[Applicant, _Waiting] = {}
+        self._queues: dict[str, OrderedDict[bytes, OrderedDict[Applicant, None]]] = {}  # by kind and key
+        self._abandoned: dict[Applicant, None] = {}  # They wait, although their clients have left.
+        self._newest_first_until_ms = self._shedding_until_ms = 0.0
+        self._timely_ms = IDLE_TIMEOUTS * self._timeout_ms
+        self._timely_ends = self._late_ends = 0  # So many holders have ended since the last adjustment.
+        self._adjusts = False
+        self.dropped_total = self._admitted_total = 0
+
+    def enter(self, applicant: Applicant) -> bool:
+        """Returns whether it has got a place. If not, it waits for `admit` or `drop`."""
+        if len(self.holders) < self.uncounted_max:
+            self.holders[applicant] = _Admitted(self._now.now_ms)
+            return True
+        if not self.is_counting:
+            self._begin_counting()
+        kind, key = label = applicant.label()
+        if self._has_room(kind, key):
+            self._give_place(applicant, label)
+            return True
+        self.waiting[applicant] = _Waiting(label, self._now.now_ms)
+        keys = self._queues.setdefault(kind, OrderedDict())
+        keys.setdefault(key, OrderedDict())[applicant] = None
+        if self._now.now_ms < self._newest_first_until_ms:
+            keys.move_to_end(key)
+        return False
+
+    def leave(self, applicant: Applicant) -> None:
+        """Takes its place back, if it has one."""
+        self._lent_until_ms.pop(applicant, None)
+        if (work := self.holders.pop(applicant, None)) is not None and self.is_counting:
+            kind, key = self._labels.pop(applicant)
+            _count_down(self._of_kind, kind)
+            _count_down(self._on_key, key)
+            if self._now.now_ms - work.began_ms <= self._timely_ms:
+                self._timely_ends += 1
+            else:
+                self._late_ends += 1
+            self._admit_waiting()
+
+    def lend(self, applicant: Applicant) -> None:
+        """Lets a holder keep its place for a while, although it may never `leave`."""
+        if applicant in self.holders:
+            self._lent_until_ms.setdefault(applicant, self._now.now_ms + IDLE_TIMEOUTS * self._timeout_ms)
+            self._adjust_later()
+
+    def is_lent(self, applicant: Applicant) -> bool:
+        return applicant in self._lent_until_ms
+
+    def note_hang_up(self, applicant: Applicant) -> None:
+        """The client of a waiting request has closed its connection. Older requests are likely to be in vain, too."""
+        if applicant in self.waiting:
+            self._newest_first_until_ms = self._now.now_ms + self._timeout_ms
+            self._abandoned[applicant] = None
+
+    def withdraw(self, applicant: Applicant) -> None:
+        """Forgets a waiting request that can no longer run."""
+        self.note_hang_up(applicant)
+        if applicant in self.waiting:
+            if self._has_waited_long(applicant):
+                self._count_drop()
+            self._dequeue(applicant)
+
+    def _has_room(self, kind: str, key: bytes | None = None) -> bool:
+        """Without a key, it returns whether there is room for any."""
+        of_kind, on_key = self._of_kind.get(kind, 0), 0 if key is None else self._on_key.get(key, 0)
+        return of_kind < KIND_PLACES_MIN or len(self.holders) + of_kind + on_key < self.places
+
+    def _begin_counting(self) -> None:
+        self.is_counting, self.uncounted_max = True, 0
+        for holder in self.holders:
+            self._count(holder, holder.label())
+        self._adjust_later()
+
+    def _count(self, holder: Applicant, label: Label) -> None:
+        kind, key = self._labels[holder] = label
+        self._of_kind[kind] = self._of_kind.get(kind, 0) + 1
+        self._on_key[key] = self._on_key.get(key, 0) + 1
+
+    def _give_place(self, applicant: Applicant, label: Label) -> None:
+        self.holders[applicant] = _Admitted(self._now.now_ms)
+        self._count(applicant, label)
+
+    def _admit_waiting(self) -> None:
+        """The kind with the fewest places chooses first."""
+        for kind in sorted(self._queues, key=lambda each: self._of_kind.get(each, 0)):
+            while (applicant := self._next_of(kind)) is not None:
+                self._admitted_total += 1
+                self._give_place(applicant, self._dequeue(applicant))
+                applicant.admit()
+
+    def _next_of(self, kind: str) -> Applicant | None:
+        """Returns a request that has room. Keys take turns."""
+        if kind not in self._queues or not self._has_room(kind):
+            return None
+        keys = self._queues[kind]
+        is_newest = self._now.now_ms < self._newest_first_until_ms and self._admitted_total % OLDEST_EVERY
+        for key in reversed(keys) if is_newest else keys:
+            if self._has_room(kind, key):
+                applicant = next(reversed(keys[key]) if is_newest else iter(keys[key]))
+                keys.move_to_end(key, last=not is_newest)
+                return applicant
+        return None
+
+    def _dequeue(self, applicant: Applicant) -> Label:
+        kind, key = label = self.waiting.pop(applicant).label
+        self._abandoned.pop(applicant, None)
+        keys = self._queues[kind]
+        del keys[key][applicant]
+        if not keys[key]:
+            del keys[key]
+        if not keys:
+            del self._queues[kind]
+        return label
+
+    def _has_waited_long(self, applicant: Applicant) -> bool:
+        return self._now.now_ms - self.waiting[applicant].since_ms >= DROP_TIMEOUTS * self._timeout_ms
+
+    def _count_drop(self) -> None:
+        self.dropped_total += 1
+        self._shedding_until_ms = self._now.now_ms + SHEDDING_SHOWN_MS
+        self._node.conditions.set(
+            "shedding_load",
+            "it gets more requests than it can serve, and drops those whose clients have stopped waiting",
+            "send fewer requests, or add nodes; 'ringwise hot' shows the busiest keys",
+        )
+
+    def _adjust_later(self) -> None:
+        if not self._adjusts:
+            self._adjusts = True
+            self._node.after(ADJUST_MS, self._adjust)
+
+    def _adjust(self) -> None:
+        now_ms, self._adjusts = self._now.now_ms, False
+        for applicant in [*filter(self._has_waited_long, self._abandoned)]:
+            self._dequeue(applicant)
+            self._count_drop()
+            applicant.drop()
+        for holder in [each for each, until_ms in self._lent_until_ms.items() if until_ms <= now_ms]:
+            self.leave(holder)
+        self._resize()
+        self._admit_waiting()
+        if not self.waiting and 3 * len(self.holders) < self.places:
+            self.is_counting, self._labels, self._of_kind, self._on_key = False, {}, {}, {}
+        self.uncounted_max = 0 if self.is_counting else self.places // 3
+        if self._shedding_until_ms and self._shedding_until_ms <= now_ms:
+            self._shedding_until_ms = 0.0
+            self._node.conditions.clear("shedding_load")
+        if self.is_counting or self.places != PLACES_AT_REST or self._lent_until_ms or self._shedding_until_ms:
+            self._adjust_later()
+
+    def _resize(self) -> None:
+        """Takes places away while most holders are late, and adds some while they are short and holders end in time.
+
+        Holders that never end take nothing away, because they wait for something that others may not need.
+        """
+        is_busy, taken = self._node.store.budget.load > BUSY_LOAD, len(self.holders)
+        round_trips_ms = (self._node.peers.round_trips_ms.get(each, 0.0) for each in self._node.topology.distant)
+        self._timely_ms = (BUSY_TIMEOUTS if is_busy else IDLE_TIMEOUTS) * self._timeout_ms
+        self._timely_ms += ROUND_TRIPS * max(round_trips_ms, default=0.0)
+        late = sum(self._now.now_ms - work.began_ms > self._timely_ms for work in self.holders.values())
+        is_late = 2 * late + self._late_ends >= taken
+        if is_late and self._late_ends:
+            self.places = max(PLACES_MIN, int(SHRINKAGE * self.places))
+        elif self.is_counting:
+            growth = 0 if is_late and is_busy else self._timely_ends
+            self.places = min(self.places + growth, int(GROWTH_MAX * self.places))
+        elif self.places < PLACES_AT_REST:
+            self.places += 1
+        elif 6 * taken < self.places:
+            self.places = max(PLACES_AT_REST, self.places - 1 - self.places // 16)
+
+        self._timely_ends = self._late_ends = 0
+
+
+def _count_down(counts: dict[Counted, int], name: Counted) -> None:
+    if count := counts.pop(name) - 1:
+        counts[name] = count

@@ -1,0 +1,95 @@
+"""Takes a place for the commands of a connection, and gives it back (B7, admission_control.py).
+
+A connection has its place until all that it has begun is answered. While others wait for one, it begins nothing more, so a long
+pipeline waits again after each window.
+"""
+
+from __future__ import annotations
+
+from itertools import islice
+
+from ringwise.server.connection.admission_control import Label
+from ringwise.server.connection.pipeline import Pipeline
+from ringwise.server.connection.reply_batch import ReplyBatch
+from ringwise.wire.replies import error
+
+# So much is read behind a request that waits for a place, so that the node notices if its client leaves.
+READ_AHEAD_BYTES = 16 * 1024
+DROPPED = error("TRYAGAIN this node is overloaded, and the client has closed its connection; nothing was done")
+
+
+class Admitted(Pipeline):
+    """A pipeline whose commands begin only while it has a place."""
+
+    __slots__ = ("_has_hung_up", "_last_batch", "_read_ahead_bytes", "_was_admitted")
+
+    def _begin_admission(self) -> None:
+        self._was_admitted = False  # It has got a place for which it had waited, and has not used it yet.
+        self._has_hung_up = False
+        self._read_ahead_bytes = 0
+        self._last_batch: ReplyBatch | None = None  # This is still under way, although the connection is closed.
+
+    def _may_begin(self) -> bool:
+        """Returns whether the backlog may go on. If not, `admit` or the next `flush` resumes it."""
+        admission = self._admission
+        if self in admission.waiting:
+            return False
+        was_admitted, self._was_admitted = self._was_admitted, False
+        if self in self._holders and (was_admitted or not admission.waiting or admission.is_lent(self)):
+            return True
+        if admission.waiting and (self._batches or self._updating):
+            return False
+        admission.leave(self)
+        if admission.enter(self):
+            return True
+        self._read_ahead_bytes = 0
+        if self._has_hung_up:
+            admission.note_hang_up(self)
+        return False
+
+    def _end_work(self) -> None:
+        """All replies are written. A WATCH has begun a transaction, which would be in vain if its EXEC had to wait."""
+        if self.watch is not None:
+            self._admission.lend(self)
+        elif not (self._updating or self._was_admitted):
+            self._admission.leave(self)
+
+    def _end_admission(self) -> None:
+        """The connection is closed. It keeps its place while its commands run."""
+        self._admission.withdraw(self)
+        if self._batches and None in self._batches[-1].replies:
+            self._last_batch = self._batches[-1]
+            self._admission.lend(self)
+        else:
+            self._admission.leave(self)
+
+    def _looks_for_hang_up(self) -> bool:
+        return self in self._admission.waiting and not self._has_hung_up and self._read_ahead_bytes < READ_AHEAD_BYTES
+
+    def leave_place(self) -> None:
+        self._admission.leave(self)
+
+    def label(self) -> Label:
+        """A batch counts as its last command, such as EXEC, with the first argument of the last one that has any."""
+        batch = self._holders.get(self)
+        lines = batch.requests if isinstance(batch, ReplyBatch) else [*islice(self._backlog, max(1, self._window))]
+        kind = ""
+        for request in reversed(lines):
+            command, line = self._table.innermost(request)
+            kind = kind or ("unknown" if command is None else command.full_name)
+            if len(line) > 1:
+                return kind, line[1]
+        return kind, b""
+
+    def admit(self) -> None:
+        self._was_admitted = True
+        self._resume_later()
+
+    def drop(self) -> None:
+        """Drops all that the client has sent, so that its pipeline gets no gap. It may have closed only its sending side."""
+        self.closing = True
+        self._batches.append(batch := ReplyBatch(self, len(self._backlog)))
+        self._open += len(self._backlog)
+        self._backlog.clear()
+        for index in range(len(batch.replies)):
+            batch.fill(index, DROPPED)

@@ -1,0 +1,215 @@
+"""B7: requests wait for a place before they begin, and those that have begun are finished."""
+
+import random
+
+import pytest
+from tests.server.fake import Connection, FakeNode, request
+
+from ringwise.core.data.merging.versions import Write
+from ringwise.server.connection import admission_control
+from ringwise.server.connection.admission_control import KIND_PLACES_MIN, OLDEST_EVERY, PLACES_AT_REST, PLACES_MIN
+from ringwise.server.connection.clients import Clients
+from ringwise.server.connection.reply_batch import LARGE_BYTES
+from ringwise.server.connection.reply_queue import READS_MIN, WINDOW_MIN
+
+HALF, THIRD = PLACES_AT_REST // 2, -(-PLACES_AT_REST // 3)
+
+
+class Crowd:
+    """Holds the connections of one node, which answers only when the test says so."""
+
+    def __init__(self, load=0.0):
+        self.node, self.clients, self.connections, self._later = FakeNode(delay=True), Clients(), [], []
+        self.node.store.budget.load = load
+        self.control = self.clients.admission_at(self.node)
+
+    def send(self, *lines):
+        self.connections.append(connection := Connection(self.node, self.clients))
+        connection._later = self._later
+        return self.send_on(connection, *lines)
+
+    def send_on(self, connection, *lines):
+        connection.session.receive(b"".join(request(*line.split()) for line in lines))
+        self.settle()
+        return connection
+
+    def send_many(self, line, count):
+        return [self.send(line.format(len(self.connections))) for _ in range(count)]
+
+    def settle(self):
+        self.node.end_turn()
+        while self._later:
+            self._later.pop(0)()
+            self.node.end_turn()
+
+    def answer(self, which=None):
+        self.node.release(which)
+        self.settle()
+
+    def finish(self):
+        while self.node.waiting:
+            self.answer()
+
+    def wait(self, ms):
+        for _ in range(0, ms, admission_control.ADJUST_MS):
+            self.node.pass_time(admission_control.ADJUST_MS)
+            self.settle()
+
+    def begun(self):
+        return [key.decode() for _, key, _ in self.node.log]
+
+
+def test_a_crowd_waits_in_order_and_all_of_it_is_served():
+    crowd = Crowd()
+    connections = crowd.send_many("INCR {}", 300)
+    assert len(crowd.node.waiting) == HALF
+    crowd.wait(5_000)
+    crowd.finish()
+    assert crowd.begun() == [str(number) for number in range(300)]
+    assert {each.output for each in connections} == {b":1\r\n"}
+    assert not crowd.control.holders and not crowd.control.waiting
+
+
+def test_other_kinds_of_commands_pass_a_crowd():
+    crowd = Crowd()
+    for name in ("INCR", "DECR", "DEL", "LPOP", "RPOP", "SPOP", "GETDEL"):
+        crowd.send_many(name + " {}", 50)
+    assert len(crowd.node.waiting) <= PLACES_AT_REST + 7 * KIND_PLACES_MIN
+    crowd.send("GET other")
+    assert crowd.begun()[-1] == "other"
+    assert crowd.send("PING").output == b"+PONG\r\n"
+
+
+def test_a_key_that_stalls_keeps_no_other_key_out():
+    crowd = Crowd()
+    crowd.send_many("INCR hot", 300)
+    assert len(crowd.node.waiting) == THIRD
+    crowd.wait(3_000)
+    crowd.send("INCR other")
+    assert crowd.begun()[-1] == "other"
+
+
+def test_blocked_commands_hold_no_place():
+    crowd = Crowd()
+    connections = crowd.send_many("BLPOP {} 0", 300)
+    crowd.finish()
+    assert all(each.session.is_blocked for each in connections)
+    assert not crowd.control.holders
+
+
+def test_a_client_that_closes_at_once_gets_its_writes_applied():
+    crowd = Crowd()
+    crowd.send_many("SET {} v", 100)
+    leaving = crowd.send("SET a 1", "SET b 2")
+    assert leaving.reading and leaving.session.hung_up() and not leaving.reading
+    crowd.wait(400)
+    crowd.finish()
+    assert leaving.output == b"+OK\r\n+OK\r\n"
+    assert not crowd.control.dropped_total and not crowd.node.conditions.all()
+
+
+def test_a_request_whose_client_has_left_is_dropped_with_the_rest_of_its_connection():
+    crowd = Crowd()
+    crowd.send_many("INCR {}", 100)
+    leaving = crowd.send("SET a 1", "INCR b")
+    crowd.send_on(leaving, "SET c 3")
+    assert leaving.session.hung_up()
+    crowd.wait(550)
+    crowd.finish()
+    assert [line[:9] for line in leaving.output.splitlines()] == [b"-TRYAGAIN"] * 3
+    assert leaving.is_closed
+    assert sorted(crowd.begun()) == sorted(map(str, range(100)))
+
+
+def test_a_node_says_that_it_sheds_load_until_the_load_has_fallen():
+    crowd = Crowd()
+    crowd.send_many("INCR {}", 100)[-1].session.hung_up()
+    crowd.wait(550)
+    assert [each.name for each in crowd.node.conditions.all()] == ["shedding_load"]
+    crowd.finish()
+    crowd.wait(admission_control.SHEDDING_SHOWN_MS)
+    assert not crowd.node.conditions.all()
+    assert crowd.control.places == PLACES_AT_REST and not crowd.node._calls_later
+
+
+def test_while_clients_leave_the_newest_go_first_and_the_oldest_keep_a_share():
+    crowd = Crowd()
+    crowd.send_many("INCR {}", 300)[200].session.hung_up()
+    for _ in range(2 * OLDEST_EVERY):
+        crowd.answer(0)
+    numbers = [*map(int, crowd.begun()[HALF:])]
+    assert [each for each in numbers if each < 200] == [HALF, HALF + 1]
+    assert [each for each in numbers if each > 200] == [*range(299, 301 - 2 * OLDEST_EVERY, -1)]
+
+
+def test_a_command_keeps_its_place_when_its_client_leaves():
+    crowd = Crowd()
+    for each in crowd.send_many("INCR {}", 100)[:HALF]:
+        each.session.closed()
+    crowd.settle()
+    assert len(crowd.begun()) == HALF
+    crowd.answer()
+    assert len(crowd.begun()) == 2 * HALF
+
+
+def test_an_exec_does_not_wait_again_after_its_watch():
+    crowd = Crowd()
+    watcher = crowd.send("WATCH k")
+    for number in range(100):
+        crowd.send("MULTI", f"INCR {{{number}}}", "EXEC")
+    crowd.answer(0)
+    assert watcher.take() == b"+OK\r\n" and crowd.control.waiting
+    crowd.send_on(watcher, "MULTI", "INCR k", "EXEC")
+    assert crowd.begun()[-1] == "k"
+
+
+@pytest.mark.parametrize(
+    ("load", "took_ms", "least", "most"),
+    [(1.0, 400, PLACES_MIN, PLACES_MIN), (0.1, 400, 600, 2000), (1.0, 50, 600, 2000)],
+    ids=["a busy node with slow requests", "distant owners", "a busy node with quick requests"],
+)
+def test_the_places_follow_the_time_that_requests_take(load, took_ms, least, most):
+    crowd = Crowd(load)
+    connections = crowd.send_many("SET {} v", 300)
+    for _ in range(15):
+        crowd.wait(took_ms)
+        crowd.answer()
+        for number, each in enumerate(connections):
+            if each.take():
+                crowd.send_on(each, f"SET {number} v")
+    assert least <= crowd.control.places <= most
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_no_place_is_lost_and_no_pipeline_gets_a_gap(seed):
+    crowd, rng, sent = Crowd(1.0), random.Random(seed), {}
+    for step in range(1_500):
+        name, choice = f"c{rng.randrange(step // 10 + 40)}", rng.random()
+        connection = sent[name][0] if name in sent else None
+        if choice < 0.55 and (connection is None or (connection.reading and not connection.session.closing)):
+            lines = [f"RPUSH {name} x"] * rng.choice((1, 1, 2)) + ["GET hot"] * rng.choice((0, 0, 1))
+            connection = crowd.send_on(connection, *lines) if connection else crowd.send(*lines)
+            sent[name] = connection, sent.get(name, (None, 0))[1] + len(lines)
+        elif choice < 0.58 and connection and connection.reading and not connection.session.hung_up():
+            connection.session.closed()
+        elif choice > 0.97:
+            crowd.wait(100)
+        elif choice > 0.7 and crowd.node.waiting:
+            crowd.answer(rng.randrange(len(crowd.node.waiting)))
+    crowd.finish()
+    crowd.wait(600)
+    assert not crowd.control.holders and not crowd.control.waiting
+    for connection, count in sent.values():
+        refused = [line.startswith(b"-") for line in connection.output.splitlines()]
+        assert refused == sorted(refused)
+        assert len(refused) == count or connection.session.gone
+
+
+def test_b3_connections_with_large_values_read_a_few_at_a_time():
+    crowd = Crowd()
+    for number in range(WINDOW_MIN):
+        crowd.node._write(b"%d" % number, Write(bytes(2 * LARGE_BYTES)))
+    readers = [crowd.send(*(f"GET {number}" for number in range(WINDOW_MIN))) for _ in range(10)]
+    assert len(crowd.node.waiting) <= 3 * WINDOW_MIN + READS_MIN * len(readers)
+    crowd.finish()
+    assert {len(each.take()) for each in readers} == {WINDOW_MIN * (2 * LARGE_BYTES + 11)}
