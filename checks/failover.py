@@ -30,6 +30,7 @@ from pathlib import Path
 
 import redis
 from harness import report, servers
+from harness.go import GO_BUILD
 from harness.ledger import Ledger
 from harness.ports import free_ports
 from harness.servers import BenchmarkError, Process, until
@@ -93,7 +94,7 @@ def install(client: str) -> list[str]:
     shutil.copytree(Path(__file__).with_name("failover_clients"), BUILD, dirs_exist_ok=True)
     steps = {
         "ioredis": ["npm", "install", "--no-package-lock", "--no-audit", "--no-fund", "--loglevel=error"],
-        "go-redis": ["go", "build", "-buildvcs=false", "-o", "go-client", "."],
+        "go-redis": [*GO_BUILD, "-o", "go-client", "."],
         "haproxy": [str(ROOT / "scripts" / "debian-packages"), "haproxy"],
     }
     if client in steps and subprocess.run(steps[client], cwd=BUILD, stdout=sys.stderr, check=False).returncode:

@@ -8,6 +8,8 @@ from collections.abc import Callable
 from functools import cache, partial
 from pathlib import Path
 
+from harness.go import GO_BUILD
+
 ROOT = Path(__file__).resolve().parents[1]
 SCENARIOS, BUILD = ROOT / "checks" / "library_scenarios", ROOT / "build" / "libraries"
 
@@ -31,8 +33,7 @@ def java(name: str) -> list[str | Path]:
 def go(name: str) -> list[str | Path]:
     """The folder of this name has a Go module."""
     subprocess.run([ROOT / "scripts" / "debian-packages", "golang-go"], check=True)
-    quickly = "-gcflags=github.com/...=-N -l"  # generated code takes minutes to optimise
-    subprocess.run(["go", "build", quickly, "-o", BUILD / name, "."], cwd=SCENARIOS / name, check=True)
+    subprocess.run([*GO_BUILD, "-o", BUILD / name, "."], cwd=SCENARIOS / name, check=True)
     return [BUILD / name]
 
 

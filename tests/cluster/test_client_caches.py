@@ -5,6 +5,7 @@ from contextlib import contextmanager
 
 import pytest
 import redis
+from harness.go import GO_BUILD
 from redis.cache import CacheConfig
 from tests.cluster.backup_commands import running
 from tests.cluster.conftest import until
@@ -36,8 +37,7 @@ def rueidis(port):
         is_hit, value = process.stdout.readline().strip().split(" ", 1)
         return is_hit == "true", value
 
-    quickly = "-gcflags=github.com/redis/rueidis/...=-N -l"  # its generated code takes minutes to optimise
-    program = install("rueidis", "go", ["go", "build", quickly, "-o", "reader", "."]) / "reader"
+    program = install("rueidis", "go", [*GO_BUILD, "-o", "reader", "."]) / "reader"
     with subprocess.Popen(
         [program, f"127.0.0.1:{port}"], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
     ) as process:

@@ -14,6 +14,7 @@ from itertools import count
 
 import pytest
 import redis
+from harness.go import GO_BUILD
 from tests.cluster.languages import install, node_folder
 
 from ringwise.client import Client, routing
@@ -27,7 +28,7 @@ def program_of(library):
     if library in ("ioredis", "node-redis"):
         return ["node", node_folder() / "follow.js", library]
     if library == "go-redis":
-        return [install("go", "go", ["go", "build", "-o", "follower", "./follow"]) / "follower"]
+        return [install("go", "go", [*GO_BUILD, "-o", "follower", "./follow"]) / "follower"]
     jars = "target/dependency/*"
     maven = ["mvn", "-q", "-B", "dependency:copy-dependencies"]
     folder = install("java", "mvn", maven, ["javac", "-cp", jars, "Follow.java"])

@@ -9,6 +9,7 @@ import subprocess
 from pathlib import Path
 
 import pytest
+from harness.go import GO_BUILD
 from tests.cluster.languages import install, node_folder
 
 from .conftest import Cluster
@@ -21,7 +22,7 @@ def _node() -> list[str]:
 
 
 def _go() -> list[str]:
-    return [str(install("go", "go", ["go", "build", "-o", "check", "."]) / "check")]
+    return [str(install("go", "go", [*GO_BUILD, "-o", "check", "."]) / "check")]
 
 
 @pytest.mark.long
