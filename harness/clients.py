@@ -1,6 +1,7 @@
 """redis-py, as the checks use it: it repeats no command, so that every error is seen."""
 
 from collections.abc import Sequence
+from functools import cache
 from typing import Any
 
 import redis
@@ -8,6 +9,9 @@ from redis.backoff import NoBackoff
 from redis.retry import Retry
 
 PIPELINE = 500
+
+# Each new client would read the version of redis-py from the disk. That doubles the cost of a test that polls a node.
+redis.utils.get_lib_version = cache(redis.utils.get_lib_version)
 
 
 def client_of(port: int, timeout_s: float = 30.0, **options: Any) -> redis.Redis:
