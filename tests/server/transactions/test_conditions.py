@@ -83,4 +83,5 @@ def test_the_mark_needs_a_majority_in_each_data_centre():
     assert is_linearizable(node.store.records[node.bucket.row_key(b"k")])
     scene.command("cut", "c")
     assert scene.command("a>", line.replace("NX", "XX")) == ["a< [OK, OK]"]
+    scene.command("tick", 2 * FAST.request_timeout_ms)
     assert scene.command("a>", line.replace(" k ", " {k}new ")) == ["a< -NOQUORUM"]
