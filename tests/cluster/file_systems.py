@@ -94,6 +94,14 @@ def file_system(directory: Path) -> Iterator[FileSystem]:
 
 
 @contextmanager
+def memory_file_system(directory: Path, megabytes: int) -> Iterator[Path]:
+    """Mounts a tmpfs of this size on a new directory, and gives the path by which other processes reach it."""
+    script = f"mkdir {directory}; mount -t tmpfs -o size={megabytes}m tmpfs {directory}"
+    with _held(["sh", "-c", f"exec unshare --mount sh -ec '{script}; echo held; cat'"]) as pid:
+        yield Path(f"/proc/{pid}/root{directory}")
+
+
+@contextmanager
 def _held(command: list[str]) -> Iterator[int]:
     """A command that prints `held`, and waits for the end of its input. That comes even if the tests are killed."""
     with subprocess.Popen(

@@ -37,6 +37,7 @@ ENGINES = ("lsm", "btree")
 FILES = {"lsm": "engine/*.sst", "btree": "btree/data.mdb"}
 VALUES = {f"key:{number}": random.Random(number).randbytes(20_000) for number in range(40)}
 LARGE = random.Random(0).randbytes(500_000)[::-1]
+FORCED_SET = "#!lua flags=allow-oom\nreturn redis.call('set', KEYS[1], ARGV[1])"
 WITHOUT_PRIVILEGES = "setpriv", "--bounding-set=-all", "--inh-caps=-all"
 REPLACE = "'ringwise replace n3'"
 
@@ -83,11 +84,15 @@ class Node(Machine):
     def has_ended(self, job: bytes) -> bool:
         return not self.ask("RW.JOB", job)[b"running"]
 
+    def force(self, key: str, bucket: str = "0") -> str:
+        """Writes a large value even into the reserve of the disk. Returns the error, if there is one."""
+        return self.refusal_of("EVAL", FORCED_SET, "1", key, LARGE, bucket=bucket)
+
     def write_until(self, condition: str, bucket: str = "lsm") -> str:
         """Returns the text of the condition."""
 
         def write() -> bool:
-            self.refusal_of("SET", f"large:{random.random()}", LARGE, bucket=bucket)
+            self.force(f"large:{random.random()}", bucket)
             return self.has(condition)
 
         until(write, condition)
@@ -243,10 +248,17 @@ def test_a_flush_that_finds_no_room(alone: Node, disk: FileSystem, engine: str) 
     for key, value in VALUES.items():
         alone.write(key, value, engine)
     (alone.data / "reserve.tmp").unlink()  # if the log fails first, this would make room for the flush
-    filler = disk.fill(leave_bytes=17 * MEBIBYTE)  # the log takes more than half of it before the flush begins
-    assert "No space left" in alone.write_until("flush_failed", engine)
+
+    def flush_fails() -> bool:
+        disk.fill(leave_bytes=3 * len(LARGE) // 2)  # The log takes more than half of it.
+        alone.force("large", engine)
+        alone.refusal_of("SAVE")
+        return alone.has("flush_failed")
+
+    until(flush_fails, "a flush to fail")  # An early one may free the log while the disk fills.
+    assert "No space left" in str(alone.info()["condition_flush_failed"])
     alone.check_values(engine)
-    filler.unlink()
+    (disk.path / "filler").unlink()
     until(lambda: not alone.has("flush_failed") and not alone.has("log_failed"), "the conditions to end")
     alone.kill()
     alone.start(1)
@@ -256,11 +268,11 @@ def test_a_flush_that_finds_no_room(alone: Node, disk: FileSystem, engine: str) 
 @long
 def test_flushall_makes_room_on_a_disk_that_the_node_has_filled(alone: Node, disk: FileSystem) -> None:
     for number in range(200):
-        if alone.refusal_of("SET", f"key:{number}", LARGE) and alone.has("log_failed"):  # a compaction may fill it, too
+        if alone.force(f"key:{number}") and alone.has("log_failed"):  # a compaction may fill it, too
             break
     else:
         disk.fill(leave_bytes=4 * MEBIBYTE)
-    until(lambda: bool(alone.refusal_of("SET", f"key:{random.random()}", LARGE)), "a refusal")
+    until(lambda: bool(alone.force(f"key:{random.random()}")), "a refusal")
     until(lambda: not alone.refusal_of("FLUSHALL"), "FLUSHALL")
     for number in range(40):
         alone.write(f"new:{number}", LARGE, "0")

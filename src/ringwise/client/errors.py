@@ -55,7 +55,7 @@ class NotAuthenticated(InvalidRequest):
 
 
 class QuotaReached(InvalidRequest):
-    """The bucket is full. It takes reads and deletions, and other writes when it has room again."""
+    """The bucket or the disks are full. It takes reads and deletions, and other writes when it has room again."""
 
 
 class NoSuchBucket(InvalidRequest):

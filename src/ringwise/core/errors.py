@@ -371,6 +371,18 @@ class OverQuota(Refused):
         )
 
 
+class DisksFull(Refused):
+    """The disks of a bucket's owners are down to their reserve (S12). The text begins as that of Redis."""
+
+    code = "OOM"
+
+    def __init__(self, label: str) -> None:
+        super().__init__(
+            f"command not allowed when the disks of bucket {label} are full; nothing was changed, "
+            "delete keys, add nodes or enlarge the disks: 'ringwise status' names them"
+        )
+
+
 class Flushed(Refused):
     """The bucket was flushed before anything of the write was logged or sent (T5)."""
 

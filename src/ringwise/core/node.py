@@ -44,6 +44,7 @@ from ringwise.core.gossip.ready_probes import ReadyProbes
 from ringwise.core.handoff.fallbacks import Fallbacks
 from ringwise.core.handoff.hints import HintedHandoff
 from ringwise.core.hybrid_clock import HybridClock
+from ringwise.core.keyspace.full_disks import FullDisks
 from ringwise.core.keyspace.key_counts import KeyCounter
 from ringwise.core.keyspace.quotas import Quotas
 from ringwise.core.keyspace.scan import ScanCoordinator
@@ -259,6 +260,7 @@ class Node:
         self.merging = MergeFunctions(shared, self.reads, self.writes, merger or NoMerger())
         self.key_counts = KeyCounter(shared)
         self.quotas = Quotas(shared, self.key_counts)
+        self.disks = FullDisks(shared, self.quotas)
         self.tracking = TrackedKeys(shared)
         self._explanations = Explanations(shared, self.hints, self.fallbacks)
 
@@ -346,6 +348,7 @@ class Node:
             messages.BusySlots: shared.long_steps.receive,
             messages.KeyCounts: self.key_counts.receive,
             messages.BucketFull: self.quotas.receive,
+            messages.DiskReport: self.disks.receive,
             messages.Watch: self.tracking.receive_watch,
             messages.Changed: self.tracking.receive,
             messages.StagePart: staged.receive,
@@ -603,6 +606,7 @@ class Node:
             self.eviction,
             self.reserving,
             self.quotas,
+            self.disks,
             self.tracking,
             self.lock_manager,
         ):

@@ -145,6 +145,10 @@ TEXTS = {
     "ringwise_flush_pressure_ratio": "How full the memtable is. A flush is due at 1, and above 2 the node refuses writes.",
     "ringwise_disk_bytes": "Size of the files in the data directory, by kind.",
     "ringwise_disk_free_bytes": "Free space of the file system with the data directory.",
+    "ringwise_disk_reserve_bytes": (
+        "Free space that the members on this file system need for flushes and compactions. With less, the disk counts as full."
+    ),
+    "ringwise_growth_refused": "1 while this node refuses writes that add data because disks are full, else 0.",
     "ringwise_disk_size_bytes": "Size of the file system with the data directory.",
     "ringwise_log_lines_dropped_total": "Log lines that were dropped because the reader of stderr had stalled or ended.",
     "process_cpu_seconds_total": "Processor time of the process, user and system.",
@@ -324,6 +328,8 @@ class NodeMetrics(Collector):
             "ringwise_flush_pressure_ratio": store.pressure,
             "ringwise_disk_bytes": By(("kind",), {"log": store.log_bytes, "tables": engine.table_bytes}),
             "ringwise_disk_free_bytes": disk.free,
+            "ringwise_disk_reserve_bytes": self.node.disks.space.reserve_bytes,
+            "ringwise_growth_refused": any(bucket.lacks_disk for bucket in self.node.quotas.full),
             "ringwise_disk_size_bytes": disk.total,
             "ringwise_log_lines_dropped_total": log.dropped_lines(),
             # These have the names that all Prometheus client libraries use. The collector of Python's library would list each

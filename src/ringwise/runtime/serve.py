@@ -49,6 +49,7 @@ from ringwise.runtime.admission import Admission
 from ringwise.runtime.credentials import Credentials
 from ringwise.runtime.datagram_encryption import DatagramCipher
 from ringwise.runtime.disk_faults import DiskWatch, check_engine_files, start_error
+from ringwise.runtime.disk_reserve import ReserveWatch
 from ringwise.runtime.files import FileLimits, divide_files, raise_file_limit
 from ringwise.runtime.gossip import GossipSocket
 from ringwise.runtime.http import LIMITS, HttpServer
@@ -248,6 +249,7 @@ class Process:
         self._gossip = GossipSocket(loop, node.liveness, turn, lambda: peers.partition, cipher, self._port_offset)
         self._admission = Admission(node, peers, turn, settings, stop)
         self.check_versions = self._admission.check_versions
+        self._reserve_watch = ReserveWatch(disk, store, engine, node.disks, one_thread())
         job_worker = ThreadWorker(loop, enter_turn, _fail, threads=1)
         self._jobs = NodeJobs(node, store, engine, settings.data_dir, job_worker, enter_turn)
         clients = Clients(
@@ -301,6 +303,7 @@ class Process:
         node.ready_probes.start(self._peers)
         self._huge_pages.start()
         self._disk_watch.check()
+        self._reserve_watch.start()
         self._credentials.watch(self._peers, node.conditions)
         if not settings.shares_ports:
             await self._server.listen(settings.host, settings.port)
@@ -350,6 +353,7 @@ class Process:
         self._gossip.close()
         self._huge_pages.stop()
         self._disk_watch.stop()
+        await self._reserve_watch.close()
         await self._credentials.close()
         await self._jobs.close()
         self._turn.stop()

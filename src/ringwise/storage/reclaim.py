@@ -6,6 +6,9 @@ The quarter is one of the bytes that records have lost, when they were deleted o
 short ones take more than their bytes. A node that is written all the time does this again and again, so its disk use stays level.
 
 What large collections have lost counts, too. Their pages take two flushes: one frees them, and the next one deletes them (S10).
+
+A disk that is low on space cannot wait for a quarter (S12). There, a pass begins when the space that it may give back is as
+large as the room that is left. That includes all growth of the files since the last pass, which may be overwritten values.
 """
 
 from __future__ import annotations
@@ -19,6 +22,8 @@ from ringwise.storage.pages.free_list import FreeList
 
 LOOK_MS = 15_000.0  # between two looks at the disk use
 SHARE = 0.25
+LOW_LOOK_MS = 1_000.0  # On a disk that is low on space, passes also rest for as long as they have run.
+LOW_ROWS_SHARE = 1 / 64
 DISK_BYTES_MIN = 1024 * 1024  # less is not worth a flush
 REWRITTEN_BYTES_PER_S = 2 * 1024 * 1024  # on average: a percent of a core
 # A clean stop waits for the end of a job. Smaller ones would rewrite the SSTables at their borders again and again.
@@ -49,6 +54,8 @@ class SpaceReclaimer:
         self._look_ms = clock_ms() + LOOK_MS
         self._next_slot = ALL_SLOTS
         self._working = False
+        self._table_bytes_after = 0  # The last pass has left so many.
+        self._began_ms = self._low_look_ms = clock_ms()
 
     def is_due(self, removed_rows: int, removed_bytes: int, log_bytes: int, memtable: list[dict[bytes, bytes]]) -> bool:
         """Whether the store should flush, and then call `begin`. The first two numbers count from its start."""
@@ -62,10 +69,26 @@ class SpaceReclaimer:
         disk_bytes, all_rows = self._engine.table_bytes + log_bytes, self._engine.count() + sum(map(len, memtable))
         return disk_bytes >= DISK_BYTES_MIN and (size >= SHARE * disk_bytes or rows >= SHARE * all_rows)
 
+    def is_urgent(self, removed_rows: int, removed_bytes: int, room_bytes: int, missing_bytes: int) -> bool:
+        """Works as `is_due`, for a disk that is low on space.
+
+        `room_bytes` is 0 if it is full. It lacks `missing_bytes` to rewrite its files as they are.
+        """
+        if self._working or self.is_running or self._clock_ms() < self._low_look_ms:
+            return False
+        self._low_look_ms = self._clock_ms() + LOW_LOOK_MS
+        size = removed_bytes - self._bytes_before + self._free_list.unused_bytes(self._clock_ms())
+        if size < missing_bytes:  # The pass would fill the disk, and stop the log.
+            return False
+        grown = max(0, self._engine.table_bytes - self._table_bytes_after)
+        has_lost_rows = removed_rows - self._rows_before > LOW_ROWS_SHARE * self._engine.count()
+        return size + grown >= max(room_bytes, DISK_BYTES_MIN) or (not room_bytes and has_lost_rows)
+
     def begin(self, removed_rows: int, removed_bytes: int, error: BaseException | None) -> None:
         """The flush of so many removals has ended. One that has failed has a condition of its own."""
         if error is None:
             self._rows_before, self._bytes_before, self._next_slot = removed_rows, removed_bytes, 0
+            self._began_ms = self._clock_ms()
 
     @property
     def is_running(self) -> bool:
@@ -83,5 +106,7 @@ class SpaceReclaimer:
         self._working = False
         if self._next_slot >= ALL_SLOTS:
             self._look_ms = self._clock_ms() + max(LOOK_MS, 1000 * self._engine.table_bytes / REWRITTEN_BYTES_PER_S)
+            self._low_look_ms = self._clock_ms() + max(LOW_LOOK_MS, self._clock_ms() - self._began_ms)
+            self._table_bytes_after = self._engine.table_bytes
         if error is not None:
             self._on_failed(error)

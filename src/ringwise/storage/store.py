@@ -27,6 +27,7 @@ from ringwise.core.data.collections.tree import Tree
 from ringwise.core.data.keys import is_btree_row, is_memory_row, split_storage_key, storage_key
 from ringwise.core.data.record import memory_size_of
 from ringwise.core.hybrid_clock import wall_of
+from ringwise.core.keyspace.full_disks import AMPLE, FULL, Space
 from ringwise.core.peers.chunks import encode_chunk
 from ringwise.core.status_conditions import Conditions
 from ringwise.core.store.interface import Backlog, LogFailed
@@ -75,6 +76,9 @@ REMAINS_SHARE = 0.75  # of the cache, at most, for dead records that are being c
 SUMMARY_BYTES = 12 * MEBIBYTE  # those of one large bucket; more come out of the cache
 LARGE_RECORD_BYTES = 64 * 1024
 ENTRY_BYTES = 200  # what CPython spends on an entry of the memtable, beside the bytes of the chunk
+BTREE_FLUSH_FACTOR = 3  # A flush writes such rows to a journal, and then to pages that may be half empty.
+UNFLUSHED_ROOM_SHARE = 1 / 4  # The log and the memtable are flushed when one of them is this share of the disk's room.
+UNFLUSHED_RESERVE_SHARE = 1 / 16  # They may always grow to this share of its reserve, or each write would be flushed.
 BACKGROUND_BYTES = 128 * 1024  # of the log: then the summaries should take up these writes
 
 _NO_ROWS = encode_chunk([], [], [], [])
@@ -138,7 +142,8 @@ class Store(Records, StoreLog):
         self.is_in_haste = False  # no client waits for this node, and a move waits for its flushes
         self._checkpoints = Checkpoints(worker)
         self.when_cut = self._checkpoints.when_cut
-        self._has_timed_flushes = False
+        self._has_timed_flushes = self._has_btree = False
+        self._frozen_bytes = self._frozen_position = 0  # These describe the memtable of the last flush.
         self._frozen_ms = clock_ms()
         self._purge: Purge | None = None
         self._stagings: list[Staging] = []
@@ -203,6 +208,7 @@ class Store(Records, StoreLog):
     ) -> None:
         """From now on, rows of other incarnations are void. The `fresh` ones have none yet."""
         self._has_timed_flushes = any(is_btree_row(prefix) or is_memory_row(prefix) for prefix in live)
+        self._has_btree = any(map(is_btree_row, live))
         # An empty bucket needs no purge. But the summaries may lack rows after a start, and a failed purge begins anew.
         is_due = self._live is None or 0 in self.tree.ready or (self._purge is not None and self._purge.is_paused)
         ended = self._summaries.ended
@@ -323,6 +329,28 @@ class Store(Records, StoreLog):
     def memtable_bytes(self) -> int:
         """About the memory of the records that the next flush will write."""
         return self._memtable_bytes + self._collection_bytes
+
+    @property
+    def flush_bytes(self) -> int:
+        """Returns about how much of the disk it takes to flush all that the engine lacks (S12)."""
+        frozen = self._frozen_bytes if self._engine.position < self._frozen_position else 0
+        return (self.memtable_bytes + frozen) * (BTREE_FLUSH_FACTOR if self._has_btree else 1)
+
+    def make_room(self, space: Space, level: int, compaction_bytes: int) -> None:
+        """Flushes early to free the log, and compacts early unless the `level` of the disk is AMPLE (S12).
+
+        `compaction_bytes` is the free space that a compaction needs if nothing was removed.
+        """
+        if self.failed or self._flush is not None or self._flush_due or self._checkpoints.waiting:
+            return
+        removed, missing_bytes = (self._removed, self._summaries.shrunk_bytes), compaction_bytes - space.free_bytes
+        unflushed_max = max(UNFLUSHED_ROOM_SHARE * space.room_bytes, UNFLUSHED_RESERVE_SHARE * space.reserve_bytes)
+        room_bytes = 0 if level == FULL else space.room_bytes
+        if level != AMPLE and self._purge is None and self._reclaimer.is_urgent(*removed, room_bytes, missing_bytes):
+            self._begin_reclaiming()
+        elif max(self.log_bytes, self.flush_bytes) > unflushed_max:
+            self.end_segment()
+            self._flush_due = True
 
     @property
     def has_large_records(self) -> bool:
@@ -511,6 +539,7 @@ class Store(Records, StoreLog):
         self._frozen, self.tables = self.tables, self._spare_tables or empty_tables()
         self._spare_tables = []
         self._has_older = self._walks.on_disk = True
+        self._frozen_bytes, self._frozen_position = self.memtable_bytes, self.position
         self._memtable_bytes = self._memtable_records = self._collection_bytes = 0
         taken, self._taken_slots = self._taken_slots, set()
         paged, self._summaries.paged = self._summaries.paged, {}
@@ -617,9 +646,13 @@ class Store(Records, StoreLog):
     def _reclaim(self) -> None:
         removed = self._removed, self._summaries.shrunk_bytes
         if not self.failed and self._reclaimer.is_due(*removed, self._log.size_bytes, self.tables):
-            self.end_segment()
-            self.checkpoint(lambda: None, partial(self._delete_pages, partial(self._reclaimer.begin, *removed)))
+            self._begin_reclaiming()
         self._reclaimer.submit()
+
+    def _begin_reclaiming(self) -> None:
+        self.end_segment()
+        begin = partial(self._reclaimer.begin, self._removed, self._summaries.shrunk_bytes)
+        self.checkpoint(lambda: None, partial(self._delete_pages, begin))
 
     def _delete_pages(self, then: Callable[[BaseException | None], None], error: BaseException | None) -> None:
         """After a flush: another one deletes the pages that it has freed."""

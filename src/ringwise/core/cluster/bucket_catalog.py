@@ -43,7 +43,7 @@ from ringwise.core.data.keys import (
 )
 from ringwise.core.data.merging import versions
 from ringwise.core.data.record import Sibling
-from ringwise.core.errors import NoSuchBucket
+from ringwise.core.errors import DisksFull, NoSuchBucket, OverQuota
 
 CODE_SHIFT = 48  # operations are grouped by bucket, owners and level; the bits below are for the last two
 
@@ -79,7 +79,8 @@ class Bucket:
         ] = {}  # the bodies of large copies, by the row key of their actor (V11)
         # They are called when `level`, `default` or `dropped` changes, and by `tell_watchers`.
         self.watchers: set[Callable[[], None]] = set()
-        self.is_full = False  # it has reached its quota (S11)
+        self.is_full = False  # It refuses growth, because of its quota (S11) or for lack of disk space.
+        self.lacks_disk = False  # The disks of its owners are down to their reserve (S12).
         self.requests = 0  # of this node's clients
         self.level: Level | None = None  # of operations without a level; None: the default of the node
         self.merge_failure = ""  # why the merge function failed the last time
@@ -128,6 +129,11 @@ class Bucket:
         """Raises NoSuchBucket if the bucket was dropped."""
         if self.dropped:
             raise NoSuchBucket(self.label)
+
+    def no_room(self) -> OverQuota | DisksFull:
+        """Returns the error for a write that would add data while the bucket is full, here or on the node of the client."""
+        quota_mb = self.rules.quota_mb
+        return OverQuota(self.label, quota_mb) if quota_mb and not self.lacks_disk else DisksFull(self.label)
 
 
 class BucketCatalog:

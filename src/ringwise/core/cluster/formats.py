@@ -19,6 +19,7 @@ class Format(IntEnum):
     RESTORE_IN_PARTS = 13  # 0.5.0: a restore sends a large collection in parts (S8)
     BACKUP_LAYOUTS = 14  # 0.6.0: the snapshots of a backup share their members and owners, and not their epoch (S8)
     SLOW_DISKS = 16  # 0.8.0: a node tells the others that its syncs are slow (R6)
+    DISK_REPORTS = 16  # 0.8.0: members tell each other how full their disks are; each is asked for its own format (S12)
 
 
 FORMAT = 16  # the newest that this version can read, and that of the features of 0.8.0

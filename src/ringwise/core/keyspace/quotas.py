@@ -25,11 +25,13 @@ BYTES_PER_MS = 50_000  # that a bucket is taken to grow meanwhile
 
 
 class Quotas(NodeProtocol):
-    """Sets `is_full` of the buckets."""
+    """Sets `is_full` of the buckets, by their quotas and by what full_disks.py finds."""
 
     def __init__(self, shared: SharedState, counter: KeyCounter) -> None:
         super().__init__(shared)
         self.full: set[Bucket] = set()
+        self._over_quota: set[Bucket] = set()
+        self._lacking_disk: set[Bucket] = set()
         self._counter = counter
         self._limits: dict[Bucket, tuple[bytes, int]] = {}  # the incarnation and the quota of each that has one
         self._due_ms: dict[Bucket, float] = {}  # in the order of their last counts
@@ -45,7 +47,7 @@ class Quotas(NodeProtocol):
         kept = {each: due_ms for each, due_ms in self._due_ms.items() if each in same}
         # A changed bucket keeps its place in the order, so that its flushes delay neither its own count nor others.
         self._due_ms = {each: kept.get(each, 0.0) for each in (*self._due_ms, *self._limits) if each in self._limits}
-        for bucket in self.full - same:
+        for bucket in self._over_quota - same:
             self._set(bucket, False)
 
     def _count_next(self) -> float:
@@ -75,20 +77,31 @@ class Quotas(NodeProtocol):
         if counts is not None:
             self._set(bucket, room_bytes <= 0)
             for peer in self._peers.up(self._topology.members):
-                self._peers.post_over_any_link(peer, BucketFull(bucket.number, *limit, bucket.is_full))
+                self._peers.post_over_any_link(peer, BucketFull(bucket.number, *limit, room_bytes <= 0))
 
     def receive(self, _link: Link, message: BucketFull) -> None:
         bucket = self._buckets.get(message.bucket)
         if bucket is not None and self._limits.get(bucket) == (message.incarnation, message.quota_mb):
             self._set(bucket, message.is_full)
 
-    def _set(self, bucket: Bucket, is_full: bool) -> None:
-        if bucket.is_full == is_full:
-            return
-        bucket.is_full = is_full
-        self.full ^= {bucket}
+    def set_lacking_disk(self, buckets: set[Bucket]) -> None:
+        """From now on, exactly these buckets refuse growth for lack of disk space (S12)."""
+        if buckets != self._lacking_disk:
+            self._lacking_disk = buckets
+            self._apply()
+
+    def _apply(self) -> None:
+        before, self.full = self.full, self._over_quota | self._lacking_disk
+        for bucket in before | self.full:
+            bucket.is_full, bucket.lacks_disk = bucket in self.full, bucket in self._lacking_disk
         self._buckets.tell_watchers()
-        if labels := ", ".join(sorted(each.label for each in self.full)):
+
+    def _set(self, bucket: Bucket, is_over: bool) -> None:
+        if (bucket in self._over_quota) == is_over:
+            return
+        self._over_quota ^= {bucket}
+        self._apply()
+        if labels := ", ".join(sorted(each.label for each in self._over_quota)):
             self._conditions.set(
                 "bucket_full",
                 f"writes that add data are refused in bucket {labels}, because its quota is reached",

@@ -811,6 +811,15 @@ class BucketFull(_Message, frozen=True, tag=124):
     is_full: bool
 
 
+class DiskReport(_Message, frozen=True, tag=170):
+    """Tells how full the sender's disk is (core/keyspace/full_disks.py). Only a peer that reads its format gets it."""
+
+    level: int
+    volume: bytes  # It names the file system. Members that share one add up the two numbers.
+    reserve_bytes: int
+    stored_bytes: int
+
+
 ANY_BUCKET = -1
 
 

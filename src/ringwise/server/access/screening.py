@@ -1,4 +1,4 @@
-"""Looks at a command before it runs: for the rights of its user, the quota of its bucket, and the cache of its client.
+"""Looks at a command before it runs: for the rights of its user, the room in its bucket, and the cache of its client.
 
 Only a connection that `is_screened` comes here. A transaction is judged as a whole before any part of it runs.
 """
@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Protocol
 
-from ringwise.core.errors import Failure, NotAllowed, OverQuota
+from ringwise.core.errors import Failure, NotAllowed
 from ringwise.server.access.rights import Rights, Row, buckets_named_in
 from ringwise.server.connection.clients import Client
 from ringwise.server.errors import CommandError, printable
@@ -76,7 +76,7 @@ def discarded(failure: Failure) -> Failure:
 
 
 def check(client: Client, table: Table, line: Request, node: Node, context: str) -> None:
-    """`node` has the bucket in which the line would run. Raises NotAllowed or OverQuota. HOT"""
+    """`node` has the bucket in which the line would run. Raises NotAllowed, or as `check_room` does. HOT"""
     command, line = table.innermost(line)
     if command is None or not command.accepts(len(line)):  # which will be its error
         return
@@ -93,14 +93,14 @@ def check(client: Client, table: Table, line: Request, node: Node, context: str)
 
 
 def check_room(command: Row, line: Request, node: Node) -> None:
-    """Raises OverQuota if the line may add to a bucket that is full."""
+    """Raises OverQuota or DisksFull if the line may add to a bucket that is full."""
     name = command.full_name
     if name in ("copy", "move") and (named := buckets_named_in(name, line)):
         target = node.select(named[-1])
     else:
         target = node if node.bucket.is_full and command.may_grow(node, line) else None
     if target is not None and target.bucket.is_full:
-        raise OverQuota(target.bucket.label, target.bucket.rules.quota_mb)
+        raise target.bucket.no_room()
 
 
 def require(rights: Rights, table: Table, line: Request, node: Node) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from functools import partial
 
-from ringwise.core.errors import OverLimit, OverQuota
+from ringwise.core.errors import OverLimit
 from ringwise.core.fibers import wait
 from ringwise.core.peers.scripts import digest_of
 from ringwise.server.connection.clients import Client
@@ -50,7 +50,7 @@ def run_script(
         is_read_only = b"no-writes" in flags
     may_grow = not view.task.is_full or b"allow-oom" in (flags or ())
     if not (may_grow or is_read_only or flags is None):
-        raise OverQuota(view.bucket.label, view.bucket.rules.quota_mb)
+        raise view.bucket.no_room()
     limit_ms = node.config.script_ms_max
     try:
         with view.begin_script():

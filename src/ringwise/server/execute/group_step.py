@@ -67,7 +67,7 @@ class Task(Struct, array_like=True, gc=False):
     only_reads: bool = False  # as in `Step`
     is_pipeline: bool = False  # the lines only share the step, and run one by one if it is refused (shared_step.py)
     user: bytes = b""  # whose rights its scripts have, unless they may do everything (P5)
-    is_full: bool = False  # the bucket had reached its quota when the step began (S11)
+    is_full: bool = False  # the bucket refused growth when the step began (S11, S12)
 
     def of_client(self, client: Client) -> Task:
         """Adds what its scripts have to know of a client that `is_screened`. Returns itself."""

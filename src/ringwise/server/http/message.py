@@ -4,7 +4,7 @@
 | ------ | ------------- | -------------- |
 | 4xx    | the request is wrong, and the message says how | not as it is |
 | 503    | refused: certainly not applied, anywhere | yes, after `Retry-After` |
-| 507    | refused: the bucket has reached its quota | when it has room |
+| 507    | refused: the bucket has reached its quota, or the disks are full | when it has room |
 | 504    | a write whose outcome is unknown (`"outcome": "unknown"`) | read first |
 """
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from ringwise.core.errors import Failure, OverQuota
+from ringwise.core.errors import Failure
 from ringwise.server.access.rights import OF_NOBODY, Rights, rights_of
 from ringwise.server.commands import pubsub
 from ringwise.server.commands.admin import clock
@@ -56,7 +56,7 @@ class ScriptCalls:
                     not (self._may_grow or self.has_written)
                     and "denyoom" in (view.table.innermost(line)[0] or command).flags
                 ):
-                    return error(OverQuota(view.bucket.label, view.bucket.rules.quota_mb).reply())
+                    return error(view.bucket.no_room().reply())
                 self.has_written = True
             reply = view.run(function, line, protocol)
         if view.pending_bytes > PENDING_BYTES_MIN:

@@ -31,7 +31,7 @@ import lmdb
 from lmdb.verify import VerifyError, verify
 from xxhash import xxh3_128_digest, xxh32_intdigest
 
-from ringwise.core.cluster.ring import ALL_SLOTS
+from ringwise.core.cluster.ring import ALL_SLOTS, SLOTS
 from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.errors import RecordDamaged
 from ringwise.storage.disk import sync_path
@@ -47,8 +47,12 @@ FORMAT = 1
 DATA_FILE = "data.mdb"
 TRANSACTION_ROWS = 2048  # each may change a page of 4 KiB, which stays in memory until the commit
 TRANSACTION_BYTES = 4 * 1024 * 1024
+# A transaction of so many rows also ends when it spans so many slots, or it could copy all pages of a small file.
+SCATTERED_ROWS, TRANSACTION_SLOTS = 128, SLOTS // 8
 NOW_BYTES_MAX = 16 * 1024  # of an entry that the event loop reads
 SHRINK_BYTES_MIN = 1024 * 1024  # of free pages
+RESERVE_BYTES_MAX = 1024 * 1024 * 1024
+PEAK_SLACK = 1.125  # Pages split now and then, even while the tree has fewer entries than it once had.
 MAP_BYTES = 1 << 40
 MAP_BYTES_MIN = 16 * 1024 * 1024
 
@@ -57,6 +61,7 @@ _ROWS_END = b"\xff"  # storage keys begin with a slot below 0x8000
 _DICTIONARY_KEY = b"\xffdictionary"  # the prefix of a bucket follows
 _META_KEY = b"\xffringwise"
 _meta = Struct(">HQ16s")  # format, log position, and a random name of this state
+_peak = Struct(">QQ")  # These leaf pages and entries follow the meta row, unless 0.7.0 has written it.
 _head = Struct(">III")
 _CHECKED_AT = 8  # in a value
 _KEY_BYTES = 480  # of a long key, before its digest
@@ -76,6 +81,7 @@ class BtreeEngine:
         self._compressors: defaultdict[bytes, Compressor] = defaultdict(Compressor)  # by the prefix of the bucket
         self.position = 0  # of the log, at the last complete flush
         self._state = b""
+        self._peak = 0, 0  # The tree had so many leaf pages and entries when it was fullest.
         self._page_cache = PageCacheWatch()
         self._write_lock = threading.Lock()  # `shrink` replaces the file only between two transactions
         for left in () if read_only else path.glob(_SMALLER + "*"):  # by a crash
@@ -156,6 +162,18 @@ class BtreeEngine:
         """Size of the file, with its free pages, which later writes use."""
         return (self._db.info()["last_pgno"] + 1) * self._db.stat()["psize"]
 
+    @property
+    def reserve_bytes(self) -> int:
+        """Returns the free space to keep for it: that of a copy, up to a limit, from which the room in the file is taken off.
+
+        Deletions do not shrink the file, so they make room by lowering this number. They free whole pages, or leave gaps in
+        the leaves, which new keys fill. The gaps are estimated from the entries that the leaves have held before.
+        """
+        pages, (peak_leaves, peak_entries) = self._db.stat(), self._peak
+        leaves = min(pages["leaf_pages"], peak_leaves * pages["entries"] // max(1, peak_entries))
+        used_bytes: int = (pages["branch_pages"] + leaves + pages["overflow_pages"]) * pages["psize"]
+        return max(0, min(used_bytes, RESERVE_BYTES_MAX - (self.file_bytes - used_bytes)))
+
     def write(self, records: Iterable[tuple[bytes, bytes]], position: int) -> None:
         """Makes the records durable, in many transactions. b"" removes a key. Raises FlushFailed.
 
@@ -166,11 +184,12 @@ class BtreeEngine:
         for key, record in records:
             changes.append((key, record and self._compress(key, record)))
             size += len(record)
-            if len(changes) >= TRANSACTION_ROWS or size >= TRANSACTION_BYTES:
+            if len(changes) >= TRANSACTION_ROWS or size >= TRANSACTION_BYTES or _is_scattered(changes):
                 self._commit(changes)
                 changes, size = [], 0
         state = os.urandom(16)
-        self._commit([*changes, (_META_KEY, _meta.pack(FORMAT, position, state))])
+        self._commit([*changes, (_META_KEY, _meta.pack(FORMAT, position, state) + _peak.pack(*self._peak))])
+        self._note_peak()
         self.position, self._state = position, state
 
     def drop(self, void: Sequence[tuple[bytes, bytes]], first: int, end: int) -> int:
@@ -235,6 +254,11 @@ class BtreeEngine:
 
     def close(self) -> None:
         self._db.close()
+
+    def _note_peak(self) -> None:
+        pages, (leaves, entries) = self._db.stat(), self._peak
+        if pages["entries"] > entries or pages["leaf_pages"] > PEAK_SLACK * leaves:
+            self._peak = pages["leaf_pages"], pages["entries"]
 
     def _record(self, key: bytes, content: bytes) -> bytes:
         return content and self._compressors[key[2 : 2 + BUCKET_BYTES]].decompress(content)
@@ -303,6 +327,9 @@ class BtreeEngine:
             written, self.position, self._state = _meta.unpack_from(meta)
             if written > FORMAT:
                 raise UnknownFormat(f"the storage engine in {self._path}", written, FORMAT)
+            if len(meta) >= _meta.size + _peak.size:
+                self._peak = _peak.unpack_from(meta, _meta.size)
+            self._note_peak()
             entries.seek(_DICTIONARY_KEY)
             while entries.valid():
                 with suppress(RecordDamaged):  # the records that need it report the damage
@@ -402,6 +429,13 @@ def _open(path: Path, read_only: bool) -> lmdb.Environment:
         lock=not read_only,
         readahead=False,  # neighbours in the file are no neighbours in time
     )
+
+
+def _is_scattered(changes: Pairs) -> bool:
+    """Looks only once in SCATTERED_ROWS rows, which are in the order of their slots."""
+    if len(changes) % SCATTERED_ROWS:
+        return False
+    return int.from_bytes(changes[-1][0][:2]) - int.from_bytes(changes[0][0][:2]) >= TRANSACTION_SLOTS
 
 
 def _can_map(size: int) -> bool:

@@ -12,6 +12,7 @@ A flush has to reach both or none (S2). RocksDB's ingest decides:
 
 from __future__ import annotations
 
+import os
 from collections import deque
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import suppress
@@ -75,6 +76,21 @@ class Engines:
     def table_bytes(self) -> int:
         """Size of the SSTables and the B-tree."""
         return self.lsm.table_bytes + (self.btree.file_bytes if self.btree else 0)
+
+    @property
+    def reserve_bytes(self) -> int:
+        """Returns the free space that the engines need to give space back (S12). Any thread may ask."""
+        return sum(engine.reserve_bytes for engine in self._all)
+
+    def scratch_bytes(self) -> int:
+        """Returns the size of the files that running flushes and compactions have made. Call it in a worker."""
+        size = 0
+        for directory in (LSM_DIRECTORY, BTREE_DIRECTORY):
+            for parent, _, names in os.walk(self._btree_path.with_name(directory)):
+                for name in names:
+                    with suppress(FileNotFoundError):  # Its work has ended meanwhile.
+                        size += Path(parent, name).stat().st_size
+        return max(0, size - self.table_bytes)
 
     def unfinished(self) -> Iterator[tuple[bytes, bytes]]:
         journal = self._journal(self.lsm.btree_position)

@@ -93,6 +93,7 @@ _COMPACTION_BYTES_PER_S = 64 * 1024 * 1024  # leaves most of a cheap SSD to read
 _REFILL_US = 2_000
 # So many files in level 0 start a compaction. With more, it rewrites fewer bytes, but a read has to ask the filter of each file.
 _COMPACTION_FILES = 8
+_FILES_OF_A_COMPACTION = 25  # RocksDB rewrites at most so many at once, unless they are in level 0.
 _BUSY_FILES = 64  # with more files that are not compacted, reads are slow: flushes wait, then writers (S5)
 _REOPEN_BYTES = 1024 * 1024  # of free space, for the manifest and the options that RocksDB writes when it opens
 _SALVAGE_CACHE_BYTES, _SALVAGE_FILES_MAX = 8 * 1024 * 1024, 20  # for a second database, which is read once
@@ -214,6 +215,14 @@ class LsmEngine:
     def table_bytes(self) -> int:
         """Size of all SSTables, with those that were compacted and are not deleted yet."""
         return self._number("rocksdb.total-sst-files-size")
+
+    @property
+    def reserve_bytes(self) -> int:
+        """Returns the free space that its largest compaction needs: that of level 0 with the next level, or a deeper one."""
+        memtable_bytes = self._limits[1]
+        level_base_bytes, file_bytes = _level_sizes(memtable_bytes)
+        largest = max(_COMPACTION_FILES * memtable_bytes + level_base_bytes, _FILES_OF_A_COMPACTION * file_bytes)
+        return min(self.table_bytes, largest)
 
     @property
     def cache_bytes(self) -> int:
@@ -547,6 +556,13 @@ def _links_to(path: Path) -> Iterator[str]:
         yield directory
 
 
+def _level_sizes(memtable_bytes: int) -> tuple[int, int]:
+    """Returns the bytes of the level below level 0, and those of a file that a compaction writes."""
+    # As large as the files of level 0 together, or each compaction of them would rewrite many times their size.
+    level_base_bytes = max(_LEVEL_BASE_BYTES_MIN, _COMPACTION_FILES // 2 * memtable_bytes)
+    return level_base_bytes, min(_FILE_BYTES, level_base_bytes // 2)
+
+
 def _options(cache: Cache, open_files_max: int = 0, memtable_bytes: int = 0) -> Options:
     table = BlockBasedOptions()
     table.set_bloom_filter(_BLOOM_BITS, False)
@@ -564,12 +580,11 @@ def _options(cache: Cache, open_files_max: int = 0, memtable_bytes: int = 0) -> 
     options.set_compression_type(DBCompressionType.lz4())  # Zstandard would double the time of a read
     options.set_writable_file_max_buffer_size(128 * 1024)  # short writes, because they run on the event loop
     if open_files_max:  # for the database, not for a writer of SSTables
-        # As large as the files of level 0 together, or each compaction of them would rewrite many times their size.
-        level_base_bytes = max(_LEVEL_BASE_BYTES_MIN, _COMPACTION_FILES // 2 * memtable_bytes)
+        level_base_bytes, file_bytes = _level_sizes(memtable_bytes)
         options.set_max_background_jobs(2)
         options.set_ratelimiter(_COMPACTION_BYTES_PER_S, _REFILL_US, 10)
         options.set_max_open_files(open_files_max)
-        options.set_target_file_size_base(min(_FILE_BYTES, level_base_bytes // 2))
+        options.set_target_file_size_base(file_bytes)
         options.set_max_bytes_for_level_base(level_base_bytes)
         options.set_level_zero_file_num_compaction_trigger(_COMPACTION_FILES)
         options.set_keep_log_file_num(3)

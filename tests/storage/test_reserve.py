@@ -1,0 +1,103 @@
+"""What a store needs of its disk, and how it makes room there (S12)."""
+
+import random
+from contextlib import closing
+
+import pytest
+from tests.storage.machine import Machine
+
+from ringwise.core.cluster.ring import SLOTS
+from ringwise.core.keyspace.full_disks import AMPLE, FULL, Space
+from ringwise.sim.engine import ModelEngine
+from ringwise.storage.engines import btree
+from ringwise.storage.engines.btree import BtreeEngine
+from ringwise.storage.engines.engines import Engines
+from ringwise.storage.reclaim import LOW_LOOK_MS
+from ringwise.storage.store import StoreConfig
+
+MEGABYTE = 1_000_000
+
+
+@pytest.fixture
+def machine():
+    """Its store has 10 MB in the memtable."""
+    machine = Machine(StoreConfig())
+    for number in range(100):
+        machine.write(number, bytes(100_000))
+    return machine
+
+
+def make_room(machine, room_bytes, level=AMPLE, compaction_bytes=0):
+    machine.time_ms += LOW_LOOK_MS
+    machine.store.make_room(Space(8 * MEGABYTE + room_bytes, 8 * MEGABYTE, 0), level, compaction_bytes)
+    for _ in range(3):
+        machine.flush()
+
+
+def test_the_log_is_freed_before_it_takes_the_room(machine):
+    make_room(machine, 50 * MEGABYTE)
+    assert 10 * MEGABYTE < machine.store.flush_bytes < 11 * MEGABYTE
+    make_room(machine, 30 * MEGABYTE)
+    assert machine.store.flush_bytes == machine.store.log_bytes == 0
+
+
+def test_a_full_disk_is_compacted_after_few_removals_if_the_result_fits(machine, monkeypatch):
+    passes = []
+    monkeypatch.setattr(ModelEngine, "reclaim", lambda _, first, _end: passes.append(first))
+    make_room(machine, 0)
+    make_room(machine, -1, level=FULL)
+    assert len(passes) == 1, "the files may have overwritten values"
+    make_room(machine, -1, level=FULL)
+    assert len(passes) == 1, "nothing has changed"
+    for number in range(15):
+        machine.remove(number)
+    make_room(machine, -1)
+    make_room(machine, -1, level=FULL, compaction_bytes=10 * MEGABYTE)
+    assert len(passes) == 1, "it lacks 2 MB"
+    make_room(machine, -1, level=FULL, compaction_bytes=9 * MEGABYTE)
+    assert len(passes) == 2
+
+
+def test_the_reserve_follows_the_files_and_not_the_limit_of_the_memtable(tmp_path):
+    with closing(Engines(tmp_path, memtable_bytes=512 * MEGABYTE)) as engine:
+        assert engine.reserve_bytes == 0
+        writer = engine.flush()
+        writer.add([(bytes([0, slot]) + bytes(16), random.Random(slot).randbytes(100_000)) for slot in range(30)])
+        assert engine.scratch_bytes() > 2 * MEGABYTE
+        writer.finish(1, 0)
+        assert engine.scratch_bytes() < MEGABYTE and 3 * MEGABYTE < engine.reserve_bytes < 4 * MEGABYTE
+
+
+@pytest.mark.parametrize("limit", [btree.RESERVE_BYTES_MAX, MEGABYTE], ids=["a small file", "a large file"])
+@pytest.mark.parametrize("value_bytes", [200, 10_000])
+def test_removals_lower_the_reserve_of_a_btree_until_their_room_is_used_again(
+    tmp_path, monkeypatch, value_bytes, limit
+):
+    monkeypatch.setattr(btree, "RESERVE_BYTES_MAX", limit)
+    rng, count = random.Random(value_bytes), 1_200_000 // value_bytes
+    monkeypatch.setattr(btree, "TRANSACTION_ROWS", count // 20)
+
+    def write(engine, keys, size):
+        engine.write([(key, rng.randbytes(size)) for key in keys], engine.position + 1)
+
+    keys = [b"\0\0" + bytes(8) + rng.randbytes(8) for _ in range(count + count // 2)]
+    with closing(BtreeEngine(tmp_path)) as engine:
+        for part in range(3):
+            write(engine, sorted(keys[part:count:3]), value_bytes)
+        reserve, file_bytes = engine.reserve_bytes, engine.file_bytes
+        write(engine, sorted(keys[: count // 2]), 0)
+    with closing(BtreeEngine(tmp_path)) as engine:
+        assert engine.reserve_bytes < 0.6 * reserve
+        write(engine, sorted(keys[count:]), value_bytes)
+        assert engine.reserve_bytes > 0.7 * reserve and engine.file_bytes < 1.25 * file_bytes
+
+
+def test_changes_all_over_a_small_btree_do_not_copy_it(tmp_path):
+    rng = random.Random(0)
+    keys = [rng.randrange(SLOTS).to_bytes(2) + bytes(8) + rng.randbytes(8) for _ in range(4_000)]
+    with closing(BtreeEngine(tmp_path)) as engine:
+        engine.write([(key, rng.randbytes(600)) for key in sorted(keys)], 1)
+        file_bytes = engine.file_bytes
+        for position, record in enumerate((b"tombstone", b""), 2):
+            engine.write([(key, record) for key in sorted(keys[::2])], position)
+        assert engine.file_bytes < 1.5 * file_bytes
