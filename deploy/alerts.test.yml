@@ -22,6 +22,8 @@ tests:
       - {series: 'ringwise_event_loop_lag_seconds_bucket{job="ringwise",instance="n1:8379",le="1.0"}', values: '0+6000x600'}
       - {series: 'ringwise_event_loop_lag_seconds_bucket{job="ringwise",instance="n1:8379",le="+Inf"}', values: '0+6000x600'}
       - {series: 'ringwise_disk_free_bytes{job="ringwise",instance="n1:8379"}', values: '50e9+0x600'}
+      - {series: 'ringwise_disk_reserve_bytes{job="ringwise",instance="n1:8379"}', values: '6e9+0x600'}
+      - {series: 'ringwise_growth_refused{job="ringwise",instance="n1:8379"}', values: '0+0x600'}
       - {series: 'ringwise_disk_size_bytes{job="ringwise",instance="n1:8379"}', values: '100e9+0x600'}
       - {series: 'ringwise_connections{job="ringwise",instance="n1:8379",protocol="redis"}', values: '200+0x600'}
       - {series: 'ringwise_admission_dropped_total{job="ringwise",instance="n1:8379"}', values: '7+0x600'}
@@ -165,6 +167,32 @@ tests:
         eval_time: 6m
         exp_samples:
           - {labels: '{alertname="RingwiseDiskFull"}', value: 1}
+  - name: RingwiseDiskNearReserve
+    interval: 1m
+    input_series:
+      - {series: 'ringwise_disk_free_bytes{job="ringwise",instance="n1:8379"}', values: '4e9+0x600'}
+      - {series: 'ringwise_disk_size_bytes{job="ringwise",instance="n1:8379"}', values: '10e9+0x600'}
+      - {series: 'ringwise_disk_reserve_bytes{job="ringwise",instance="n1:8379"}', values: '3e9+0x600'}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 4m
+        exp_samples: []
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 6m
+        exp_samples:
+          - {labels: '{alertname="RingwiseDiskNearReserve"}', value: 1}
+  - name: RingwiseGrowthRefused
+    interval: 1m
+    input_series:
+      - {series: 'ringwise_growth_refused{job="ringwise",instance="n1:8379"}', values: '1+0x600'}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 0m
+        exp_samples: []
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 2m
+        exp_samples:
+          - {labels: '{alertname="RingwiseGrowthRefused"}', value: 1}
   - name: RingwiseConnectionsNearLimit
     interval: 1m
     input_series:

@@ -102,6 +102,26 @@ groups:
             Less than a tenth of the disk is free. A node that cannot write refuses all writes, and compaction needs room to give space
             back. Make room, or enlarge the disk.
 
+      - alert: RingwiseDiskNearReserve
+        expr: ringwise_disk_free_bytes < 1.5 * ringwise_disk_reserve_bytes
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has {{ $value | humanize1024 }}B of disk space left, and needs most of it as its reserve"
+          description: >-
+            Flushes and compactions need the reserve. When the disks of several nodes are down to it, writes that add data are refused.
+            Delete keys, add nodes, or enlarge the disk.
+
+      - alert: RingwiseGrowthRefused
+        expr: ringwise_growth_refused == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} refuses writes that add data, because disks are full"
+          description: >-
+            Clients get OOM. Reads and deletions go on. `ringwise status` names the full disks. Delete keys, add nodes, or enlarge the
+            disks, and writes go on by themselves.
+
       - alert: RingwiseConnectionsNearLimit
         expr: ringwise_connections > 0.8 * ringwise_connections_max
         for: 5m
