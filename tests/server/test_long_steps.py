@@ -85,6 +85,7 @@ def test_a_command_with_many_members_runs_in_parts_only_beyond_the_limits_of_a_t
 ):
     for module in () if is_within_limits else (read_set, short_cut):
         monkeypatch.setattr(module, "CHANGES_BYTES_MAX", 100_000)
+    monkeypatch.setattr(read_set, "too_much", lambda *_: "any words")
     cluster, sizes = Sliced(), set()
     writer = cluster.client(cluster.outsider).start(says("SADD k " + " ".join(map(str, range(10_500)))))
     while writer in cluster.busy:
@@ -103,8 +104,9 @@ def test_a_removal_beyond_the_limits_goes_on_in_parts(line, monkeypatch):
         (list_commands, "CHANGED_AT_ONCE", 5),
     ):
         monkeypatch.setattr(module, name, value)
+    monkeypatch.setattr(long_change, "TOO_MANY", "any words")
     cluster = Sliced()
-    assert "cannot remove" in cluster.ask(f"RPUSH k {'x ' * 30};" + transaction(line, "LLEN k"))
+    assert "any words" in cluster.ask(f"RPUSH k {'x ' * 30};" + transaction(line, "LLEN k"))
     assert cluster.ask(f"{line}; LLEN k", cluster.outsider) == 10
 
 

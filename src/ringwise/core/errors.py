@@ -10,11 +10,34 @@ Only peers, disks and clients cause these errors. Mistakes in the program are as
 """
 
 from collections.abc import Iterable
+from enum import IntEnum
 
 UPGRADE = "upgrade the older one as docs/operate/upgrade.md says; its data are well, so do not replace it"
-AWAITS_DECISION = "waits for the owners of its decision"  # Readers on other nodes look for these words (R21).
 WHOLE_OR_NOT = "it takes effect as a whole or not at all"
 RECOVER = "start the members that are down; if they are lost for good: ringwise recover"
+
+
+class Cause(IntEnum):
+    """Tells apart failures that have the same code. Nodes send these numbers to each other, so they never change."""
+
+    OTHER = 1
+    UNDECIDED = 2  # The decision of an earlier transaction is out of reach (R21).
+    EMPTIED = 3  # A flush has taken the receipt of the step away (R19).
+    TOO_LARGE = 4  # One step cannot make so large a change.
+
+
+# Release 0.7.0 tells no cause, but its words can no longer change (T6).
+_CAUSES_BEFORE = {
+    "an earlier transaction on these keys waits for the owners of its decision": Cause.UNDECIDED,
+    "the bucket was emptied meanwhile": Cause.EMPTIED,
+    "a transaction or script cannot remove so many members": Cause.TOO_LARGE,
+    "a transaction may change": Cause.TOO_LARGE,
+}
+
+
+def cause_told(number: int, text: str) -> int:
+    """Returns the cause of another node's failure. The number is 0 if that node runs the release before."""
+    return number or next((cause for words, cause in _CAUSES_BEFORE.items() if text.startswith(words)), Cause.OTHER)
 
 
 class Failure(Exception):
@@ -23,8 +46,9 @@ class Failure(Exception):
     code: str = "ERR"  # the first word of the Redis error reply
     text: str = ""  # the message, if it is always the same
 
-    def __init__(self, text: str = "") -> None:
+    def __init__(self, text: str = "", cause: int = Cause.OTHER) -> None:
         super().__init__(text or self.text)
+        self.cause = cause
 
     def reply(self) -> str:
         return f"{self.code} {self}"
@@ -41,8 +65,8 @@ class Refused(Failure):
 class Relayed(Failure):
     """The error of the owner that coordinated a forwarded operation (R1), word for word."""
 
-    def __init__(self, code: str, text: str, *, unknown: bool) -> None:
-        super().__init__(text)
+    def __init__(self, code: str, text: str, *, unknown: bool, cause: int = Cause.OTHER) -> None:
+        super().__init__(text, cause_told(cause, text))
         self.code = code
         self.unknown = unknown  # whether the operation may have been applied
 

@@ -7,6 +7,7 @@ import pytest
 from tests.core.transactions.bank import TIMEOUT_MS, Bank
 from tests.server.racing import Racing
 
+from ringwise.core.consensus import proposer
 from ringwise.core.consistency import ONE, QUORUM
 from ringwise.core.errors import Busy, QuorumNotReached, UnknownOutcome
 from ringwise.core.keyspace import key_counts
@@ -112,7 +113,8 @@ def test_a_read_outlasts_the_death_of_the_coordinator():
     assert bank.reply("a", f"GET {key}", 4 * TIMEOUT_MS) == "1"
 
 
-def test_only_a_sloppy_level_answers_without_the_majority_of_the_decision_and_is_counted():
+def test_only_a_sloppy_level_answers_without_the_majority_of_the_decision_and_is_counted(monkeypatch):
+    monkeypatch.setattr(proposer, "NOT_DECIDED", "any words")
     bank, key = half_stored()
     bank.command("cut", bank.other_owners)
     name = bank.other_owners[0]

@@ -31,7 +31,11 @@ class NotReady(Unavailable):
 
 
 class CommandRefused(TransferError):
-    """A server has answered with an error that will not pass."""
+    """A server has answered with an error that will not pass. `code` is the first word of its reply."""
+
+    def __init__(self, message: str, code: str = "") -> None:
+        super().__init__(message)
+        self.code = code
 
 
 class Login(NamedTuple):
@@ -108,8 +112,8 @@ class RedisServer:
             return reply
         text = str(reply).rstrip(".")
         advice = _PASSWORD_ADVICE if text.startswith(("NOAUTH", "WRONGPASS")) else ""
-        kind = NotReady if text.startswith(_TRANSIENT) else CommandRefused
-        raise kind(f"Redis at {self.name} refuses {words[0].decode()}: {text}{advice}")
+        message = f"Redis at {self.name} refuses {words[0].decode()}: {text}{advice}"
+        raise NotReady(message) if text.startswith(_TRANSIENT) else CommandRefused(message, text.partition(" ")[0])
 
     def _log_in(self, login: Login) -> dict[str, str]:
         """Returns the fields of INFO. A Sentinel may have the password of its master, another one, or none."""

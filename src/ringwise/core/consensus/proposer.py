@@ -28,7 +28,7 @@ from ringwise.core.consistency import LOCAL, LOCAL_STRONG, STRONG
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.merging.lifetime import lifetime
 from ringwise.core.data.record import CHECKSUM_BYTES
-from ringwise.core.errors import AWAITS_DECISION, Busy, Failure, UnknownOutcome, as_unknown
+from ringwise.core.errors import Busy, Cause, Failure, UnknownOutcome, as_unknown
 from ringwise.core.fibers import Future, Work, current, wait
 from ringwise.core.leases.granter import IN_GROUP
 from ringwise.core.operations.large_copy import Unstaged
@@ -47,7 +47,7 @@ NOT_FINISHED = "an earlier transaction on these keys could not be finished, noth
 LONG_RUNS_MAX = 10  # no deadline ends a long step, and plain SETs could make it begin again for ever
 TOO_OFTEN = f"the transaction has had to begin again {LONG_RUNS_MAX} times, nothing was done; try again"
 TOO_SLOW = "the transaction has not found all its keys while they were reserved, nothing was done; try again"
-NOT_DECIDED = f"an earlier transaction on these keys {AWAITS_DECISION}, nothing was done; try again"
+NOT_DECIDED = "an earlier transaction on these keys waits for the owners of its decision, nothing was done; try again"
 NO_CHANGES = encode_chunk([], [], [], [])  # in the place of pending ones that are dropped
 _name_of_step = attrgetter("step.name")
 
@@ -274,7 +274,7 @@ class Proposer:
             if not self._holds.resolve(self._holds.run, self._hold.bucket, intent):
                 self.reads.pending = NO_CHANGES
         except Failure:
-            raise Busy(NOT_DECIDED) from None
+            raise Busy(NOT_DECIDED, Cause.UNDECIDED) from None
 
     def _end_other_lane(self, agreement: Agreement) -> None:
         """Only a majority of that lane can finish or drop its step. Without one, the steps at a sloppy level go on, and merge."""

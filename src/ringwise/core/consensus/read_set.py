@@ -22,7 +22,7 @@ from ringwise.core.data.merging.linearizable import has_mark, is_linearizable
 from ringwise.core.data.merging.register import is_register
 from ringwise.core.data.record import CHECKSUM_BYTES
 from ringwise.core.data.strings.large_string import LargeString
-from ringwise.core.errors import Busy, Failure, Interrupted, Refused
+from ringwise.core.errors import Busy, Cause, Failure, Interrupted, Refused
 from ringwise.core.fibers import Future, Work, current, wait, wait_for_each
 from ringwise.core.keyspace.scan import Page
 from ringwise.core.operations.draft import Draft
@@ -35,7 +35,7 @@ from ringwise.core.operations.group import (
     WideStep,
 )
 from ringwise.core.operations.large_copy import Unstaged
-from ringwise.core.operations.long_change import TOO_MUCH
+from ringwise.core.operations.long_change import too_much
 from ringwise.core.operations.marking import mark
 from ringwise.core.operations.receipt import StepWithReceipt
 from ringwise.core.operations.table import COMMANDS, MISTAKES, PLAIN_WRITES, Step, failure_of
@@ -319,7 +319,7 @@ class ReadSet(Drafts):
             size = sum([size_of_change(*each) for each in paced_if_many(used.values())])
             receipt = used[step.receipt_key][1] if size > CHANGES_BYTES_MAX and type(step) is StepWithReceipt else b""
             if size - len(receipt) > CHANGES_BYTES_MAX:
-                raise Refused(f"{TOO_MUCH} {CHANGES_BYTES_MAX} bytes, and this one would change {size}")
+                raise Refused(too_much(size, CHANGES_BYTES_MAX), Cause.TOO_LARGE)
         except (Failure, Interrupted, *MISTAKES):
             self.undo(begin)
             raise

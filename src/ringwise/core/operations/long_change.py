@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import TypeVar
 
-from ringwise.core.errors import Failure, OverLimit
+from ringwise.core.errors import Cause, Failure, OverLimit
 from ringwise.core.operations.draft import Draft
 from ringwise.core.slices import parts, pause
 
@@ -16,20 +16,24 @@ WHOLE_BYTES_MAX = 62 * 1024 * 1024  # of a collection from which one step may re
 REMOVED_MAX = 100_000  # from a larger list or stream. The delta names each one
 SCATTERED_SHARE = 10  # a range of a sorted set may have this part of that, since each member changes another page
 TOO_MANY = "a transaction or script cannot remove so many members from such a large collection"
-TOO_MUCH = "a transaction may change"
 
 
 def check_removal(size_bytes: int, count: int, *, is_scattered: bool = False) -> None:
     """Raises OverLimit if the changes would not fit into memory."""
     if size_bytes > WHOLE_BYTES_MAX and count > (limit := REMOVED_MAX // (SCATTERED_SHARE if is_scattered else 1)):
         raise OverLimit(
-            f"{TOO_MANY}, the limit is {limit}; trim it by a command of its own, outside a MULTI or a script"
+            f"{TOO_MANY}, the limit is {limit}; trim it by a command of its own, outside a MULTI or a script",
+            Cause.TOO_LARGE,
         )
 
 
+def too_much(size_bytes: int, limit_bytes: int) -> str:
+    return f"a transaction may change {limit_bytes} bytes, and this one would change {size_bytes}"
+
+
 def is_too_large(failure: Failure) -> bool:
-    """Whether a step was refused for the size of its change. Of the failure at another node, only the text is known."""
-    return str(failure).startswith((TOO_MANY, TOO_MUCH))
+    """Returns whether a step was refused for the size of its change, here or at another node."""
+    return failure.cause == Cause.TOO_LARGE
 
 
 def in_parts(

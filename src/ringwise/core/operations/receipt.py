@@ -13,7 +13,7 @@ from msgspec import msgpack
 
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.versions import Write
-from ringwise.core.errors import Busy, Failure, UnknownOutcome
+from ringwise.core.errors import Busy, Cause, Failure, Relayed, UnknownOutcome
 from ringwise.core.operations.bundle import Bundle
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.group import Drafts, OutOfReach, WideStep
@@ -25,7 +25,7 @@ EMPTIED = "the bucket was emptied meanwhile, nothing was done; try again"
 
 
 class Receipt(NamedTuple):
-    """A reply, or the code and the text of an error."""
+    """Holds a reply, or the code and the text of an error. The `reply` of an error is its cause."""
 
     reply: bytes
     code: str
@@ -33,7 +33,10 @@ class Receipt(NamedTuple):
 
     @staticmethod
     def of(failure: Failure) -> Receipt:
-        return Receipt(b"", failure.code, str(failure))
+        return Receipt(failure.cause.to_bytes(), failure.code, str(failure))
+
+    def failure(self) -> Failure:
+        return Relayed(self.code, self.text, unknown=self.code == UnknownOutcome.code, cause=int.from_bytes(self.reply))
 
 
 decode_receipt = msgpack.Decoder(Receipt).decode
@@ -109,7 +112,7 @@ class StepWithReceipt(WideStep, kw_only=True):
     def run_in(self, drafts: Drafts) -> bytes:
         """A repetition leaves a receipt even if it changes nothing, because the first owner may only be late."""
         if drafts.bucket.prefix != self.prefix:
-            raise Busy(EMPTIED)
+            raise Busy(EMPTIED, Cause.EMPTIED)
         stored = drafts.open(self.receipt_key, True)
         if (earlier := versions.newest(stored.record)) is not None:
             self.forget_events()

@@ -197,6 +197,7 @@ class Outcome(msgspec.Struct, array_like=True, frozen=True):
     sloppy: bool = False  # a fallback counted (R2)
     unused: bytes = b""  # keeps the position of the next field (T6)
     reply: bytes = b""  # of a step of commands, in the place of the states
+    cause: int = 0  # An error has one (errors.py).
 
 
 class ForwardReply(Answer, frozen=True, tag=7):

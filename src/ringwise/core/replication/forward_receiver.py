@@ -111,7 +111,7 @@ class _Outcomes(Struct, Sink, eq=False):
 
     def failed(self, index: int, error: Failure) -> None:
         unknown = error.code == UnknownOutcome.code  # it may be that of another node
-        self._add(Outcome(index, b"", b"\x01" if unknown else b"", error.code, str(error)))
+        self._add(Outcome(index, b"", b"\x01" if unknown else b"", error.code, str(error), cause=error.cause))
 
 
 def _is_repeatable_first_attempt(operation: Operation) -> bool:

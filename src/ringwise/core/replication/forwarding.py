@@ -434,7 +434,9 @@ class Forwarding(NodeProtocol):
             elif is_repeatable(operation) and self._may_wait_longer(batch, operation, outcome.code):
                 self.add(operation, slot_in(operation.bucket, operation.key), sink, index, ())
             else:
-                sink.failed(index, Relayed(outcome.code, outcome.text, unknown=bool(outcome.after)))
+                sink.failed(
+                    index, Relayed(outcome.code, outcome.text, unknown=bool(outcome.after), cause=outcome.cause)
+                )
         if not batch.unanswered:
             self._end(batch)
 

@@ -18,9 +18,9 @@ from msgspec import structs
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.consistency import EACH, LOCAL, LOCAL_STRONG, MAJORITY, STRONG, Level
 from ringwise.core.data.merging.linearizable import is_linearizable
-from ringwise.core.errors import Busy, Failure, QuorumNotReached, Relayed, UnknownOutcome, as_unknown
+from ringwise.core.errors import Busy, Cause, Failure, QuorumNotReached, UnknownOutcome, as_unknown
 from ringwise.core.operations.internal_keys import receipt_key
-from ringwise.core.operations.receipt import EMPTIED, StepWithReceipt, decode_receipt, decode_records
+from ringwise.core.operations.receipt import StepWithReceipt, decode_receipt, decode_records
 from ringwise.core.operations.table import (
     BUNDLE,
     COMMANDS,
@@ -148,7 +148,7 @@ class _Forwarded(Sink):
     def replied(self, index: int, reply: bytes) -> None:
         self._receipts.end(self)
         if (receipt := decode_receipt(reply)).code:
-            self._sink.failed(index, Relayed(receipt.code, receipt.text, unknown=receipt.code == UnknownOutcome.code))
+            self._sink.failed(index, receipt.failure())
         elif self._step.step.name in _REPLYING:
             self._sink.replied(index, receipt.reply)
         else:
@@ -163,7 +163,7 @@ class _Forwarded(Sink):
             self._repeats += 1
             self._forward(self._step, self)
             return
-        may_pass = self._step.is_repeated and error.code in _PASSING and str(error) != EMPTIED
+        may_pass = self._step.is_repeated and error.code in _PASSING and error.cause != Cause.EMPTIED
         if may_pass and self._asks_later(partial(self._forward, self._step, self)):
             return
         self._receipts.end(self)

@@ -16,9 +16,9 @@ from ringwise.core.consistency import Level
 from ringwise.core.data.merging.lifetime import FOR_EVER, NEVER, lifetime
 from ringwise.core.data.merging.linearizable import is_linearizable
 from ringwise.core.data.record import CHECKSUM
-from ringwise.core.errors import WHOLE_OR_NOT, Failure, OverLimit, UnknownOutcome
+from ringwise.core.errors import WHOLE_OR_NOT, Cause, Failure, OverLimit, UnknownOutcome
 from ringwise.core.fibers import Future
-from ringwise.core.operations.long_change import TOO_MUCH
+from ringwise.core.operations.long_change import too_much
 from ringwise.core.operations.marking import mark
 from ringwise.core.peers.chunks import Row, encode_chunk
 from ringwise.core.peers.messages import BulkGroup, NodeId
@@ -138,7 +138,7 @@ class UsedSet:
     def _intent_of(self, group: Group, intent_row: Row) -> bytes:
         intent = encode_chunk(*zip(intent_row, *map(_row_of, group.changes)))  # noqa: B905 - the keyword takes time
         if len(intent) > CHANGES_BYTES_MAX:
-            raise OverLimit(f"{TOO_MUCH} {CHANGES_BYTES_MAX} bytes, and this one would change {len(intent)}")
+            raise OverLimit(too_much(len(intent), CHANGES_BYTES_MAX), Cause.TOO_LARGE)
         return intent
 
     def _has_expired(self, record: bytes) -> bool:

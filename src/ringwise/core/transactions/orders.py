@@ -84,6 +84,7 @@ class Refusal(Struct, array_like=True):
     kind: str  # This is the name of its class.
     text: str
     avoided: dict[NodeId, int]
+    cause: int = 0
 
 
 decode_order, decode_report = msgpack.Decoder(Order).decode, msgpack.Decoder(Report).decode

@@ -101,9 +101,8 @@ class Participant(NodeProtocol):
             self._conclude(lease)
 
     def _refuse(self, link: Link, request_id: int, failure: Failure, avoided: dict[NodeId, int]) -> None:
-        self._reply(
-            link, request_id, failure.code, msgpack.encode(Refusal(type(failure).__name__, str(failure), avoided))
-        )
+        refusal = Refusal(type(failure).__name__, str(failure), avoided, failure.cause)
+        self._reply(link, request_id, failure.code, msgpack.encode(refusal))
 
     def _reply(self, link: Link, request_id: int, code: str, data: bytes) -> None:
         self._peers.post(link, encode(PartReply(request_id, self._clock.last, code, data)))

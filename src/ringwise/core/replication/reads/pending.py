@@ -16,7 +16,7 @@ from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.consistency import MAJORITY, STRONG, Level
 from ringwise.core.data.keys import key_of
-from ringwise.core.errors import AWAITS_DECISION, Failure, ReadNotAnswered, UnknownOutcome
+from ringwise.core.errors import Cause, Failure, ReadNotAnswered, UnknownOutcome
 from ringwise.core.operations.table import READ_LATEST, Step
 from ringwise.core.replication.reads.batch import About, ReadBatch
 from ringwise.core.replication.routes import ByConsensus
@@ -70,7 +70,7 @@ class PendingReads:
 
         def fail(error: Failure) -> None:
             is_cut_off = self._is_cut_off(bucket) and (
-                AWAITS_DECISION in str(error) or not self._has_majority(replicas)
+                error.cause == Cause.UNDECIDED or not self._has_majority(replicas)
             )
             if is_cut_off and level.sloppy:  # R2: it answers without a majority, too, and is marked in the same way.
                 self.passed += 1
