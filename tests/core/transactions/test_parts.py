@@ -10,7 +10,6 @@ from tests.server.fake import Connection
 from tests.server.racing import Racing, encoded, parsed, says, script
 
 from ringwise.core.peers.messages import BEHIND, StepVote
-from ringwise.core.transactions import voting
 from ringwise.core.transactions.coordinator import Attempt
 from ringwise.core.transactions.voter import Voter
 from ringwise.core.transactions.voting import PartVoting
@@ -283,14 +282,6 @@ def test_its_events_follow_those_of_a_write_that_it_has_seen():
     for line in ("a> SET k 7", "deliver", "tick 50"):
         bank.command(*line.split())
     assert [each[-1] for each in parsed(subscriber.output)[1:]] == ["set", "del"]
-
-
-def test_a_large_part_fills_the_frames_of_one_voter_after_another(monkeypatch):
-    monkeypatch.setattr(voting, "KEYS_AT_ONCE", 10)
-    scene, keys = Scene(5, FAST), [f"key{at}" for at in range(100)]
-    scene.command("trace", "LockGroups")
-    output = scene.command("b>", script(COUNT_ALL, *keys))
-    assert "b< 100" in output and len(frames := messages(output)) <= 10 + len({*frames})
 
 
 @pytest.mark.parametrize("order", [1, -1])

@@ -202,12 +202,6 @@ class Reserving(NodeProtocol):
             raise QuorumNotReached(need, replicas.votes([self._me, *others]))
         return tuple(sorted(chosen[1:]))
 
-    def is_prompt(self, owner: NodeId) -> bool:
-        """Returns whether it is another node that answers, and has not been slow for a request timeout."""
-        was_slow = owner in self._slow_ms and self._now.now_ms < self._slow_ms[owner] + self._timeout_ms
-        is_slow = was_slow or owner in self._peers.quiet or owner in self._topology.slow
-        return owner != self._me and self._peers.is_up(owner) and not is_slow
-
     def note_slow(self, owner: NodeId) -> None:
         self._slow_ms[owner], self._choices = self._now.now_ms, {}
 

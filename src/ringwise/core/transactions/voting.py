@@ -16,7 +16,6 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from functools import partial
-from itertools import chain
 
 from msgspec import Struct, structs
 
@@ -90,9 +89,7 @@ class PartVoting:
         self._attempt, self._terms, self.level, self._inquiries = attempt, terms, level, inquiries
         self._epoch, self._keys = tools.shared.topology.epoch, 0
         self._voters: dict[int, tuple[NodeId, ...]] = {}  # The key is the number of a set of owners.
-        self._lone_voters: dict[NodeId, None] = {}  # Each of these is the only voter of some set.
         self._slots: set[int] = set()
-        self._owned: list[NodeId] = []  # A node is here once for each set of owners of the part that it is in.
         self.frames: list[Frame] = []  # These have promises.
 
     def voters_of(self, slot: int) -> tuple[NodeId, ...]:
@@ -103,22 +100,8 @@ class PartVoting:
                 raise Busy(ABORTED)
             avoided = self._terms.avoided
             unable = [node for node, count in avoided.items() if count >= UNABLE]
-            voters = self._tools.updates.reserving.voters(number, self.level, avoided, unable)
-            if len(voters) == 1 and not (
-                avoided or self._terms.repairs or topology.distant or topology.sets[number].special
-            ):
-                voters = self._cheapest(voters[0], topology.serving[slot])
-            self._voters[number] = voters
-            if len(voters) == 1:
-                self._lone_voters[voters[0]] = None
+            voters = self._voters[number] = self._tools.updates.reserving.voters(number, self.level, avoided, unable)
         return voters
-
-    def _cheapest(self, usual: NodeId, owners: Sequence[NodeId]) -> tuple[NodeId, ...]:
-        """Any other owner will do. One that gets a frame anyway costs least, and next the one that owns most of the part."""
-        if chosen := next(filter(owners.__contains__, self._lone_voters), None):
-            return (chosen,)
-        better = (each for each in owners if self._owned.count(each) > self._owned.count(usual))
-        return (next(filter(self._tools.updates.reserving.is_prompt, better), usual),)
 
     def check_topology(self) -> None:
         topology = self._shared.topology
@@ -127,7 +110,7 @@ class PartVoting:
         if topology.epoch != self._epoch:
             if any(topology.changed[slot] > self._epoch for slot in self._slots):
                 raise Busy(ABORTED)
-            self._epoch, self._voters, self._lone_voters = topology.epoch, {}, {}
+            self._epoch, self._voters = topology.epoch, {}
 
     # -- the phases
 
@@ -139,9 +122,8 @@ class PartVoting:
         self._slots.update([each.sent.slot for each in to_check])
         owner_set = self._shared.topology.owner_set
         slots = {owner_set[each.sent.slot]: each.sent.slot for each in groups}
-        self._owned = [each for slot in slots.values() for each in self._shared.topology.serving[slot]]
         voters = {voter for slot in slots.values() for voter in self.voters_of(slot)}
-        for some in map(self._by_voters, (to_lock, to_check)) if len(voters) > 1 else (groups,):
+        for some in (to_lock, to_check) if len(voters) > 1 else (groups,):
             for frames in self._in_frames(some):
                 self._promise_here(frames)
                 if first := [each for each in frames if len(each.voters) > 1]:
@@ -170,15 +152,6 @@ class PartVoting:
                 positions = {*self._voter.unfit(frame.sent, NO_BALLOT)}.union(*unfit.values())
                 found += map(frame.groups.__getitem__, sorted(positions))
         return found
-
-    def _by_voters(self, groups: list[Group]) -> list[Group]:
-        """Puts those with the same voters together, so that a large part needs few frames. The first one stays first."""
-        if len(groups) <= KEYS_AT_ONCE:
-            return groups
-        together = defaultdict[tuple[NodeId, ...], list[Group]](list)
-        for group in groups:
-            together[self.voters_of(group.sent.slot)].append(group)
-        return [*chain.from_iterable(together.values())]
 
     def _in_frames(self, groups: list[Group]) -> Iterator[list[Frame]]:
         """Yields those that travel at the same time. An older ballot could be below the floor of a voter by then. HOT"""
