@@ -53,7 +53,6 @@ WITH_MISSING = b"\x96"  # the first byte of an array of six in msgpack: a rows r
 # Workers encode and decode large states in pieces of so many versions, each in a fraction of a millisecond: Python's threads
 # switch only between two calls, so one long call would stop the event loop.
 PIECE = 500
-REMEMBERED_MAX = 32  # The decoded states of so many small collections are cached.
 REMEMBERED_BYTES_MAX = 16 * 1024  # A larger record is not cached.
 ROW_TYPES = "\0s", "\0h", "\0z", "\0l", "\0x"  # the content types of members and fields begin with these
 
@@ -436,17 +435,13 @@ def unpack_excerpt(record: bytes) -> Excerpt:
 
 # An update decodes the same record several times in a row, and its reply does so with the new one.
 _last: tuple[bytes, Record] = (b"", NOTHING)
-# A transaction goes back and forth between its collections. An entry keeps its record alive, so no other one has that id.
-_collections: dict[int, tuple[bytes, Record]] = {}
 
 
 def _remember(record: bytes, state: Record) -> None:
     """HOT"""
     global _last
     if len(record) <= REMEMBERED_BYTES_MAX:
-        if len(_collections) >= REMEMBERED_MAX:
-            _collections.clear()
-        _collections[id(record)] = _last = record, state
+        _last = record, state
 
 
 def unpack(record: bytes) -> Record:
@@ -468,8 +463,6 @@ def unpack(record: bytes) -> Record:
     if isinstance(record, Indexed):
         return record.state()
     if form == ROWS:
-        if (known := _collections.get(id(record))) is not None:
-            return known[1]
         _remember(record, state := _decoder.decode(record[ROWS_BODY_AT:]))
         return state
     if form == DELTA:  # as a state that has seen nothing else

@@ -89,8 +89,6 @@ def lifetime(record: bytes) -> Lifetime:
     else:
         if role == CONTRIBUTION or role in maps.ROLES:  # as most counters and small collections are
             return FOR_EVER
-        if role == MARK:  # The last member is gone, as from an empty queue.
-            return Lifetime(0, wall_of(max([each.stamp for each in siblings])) + 1)
     roles = {each.content_type for each in siblings}
     if maps.FIELD_EXPIRY in roles:
         expiring = versions.expiring_hash(record)
