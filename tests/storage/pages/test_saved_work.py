@@ -16,7 +16,6 @@ from ringwise.core.operations import hashes, sorted_sets
 from ringwise.storage import store
 from ringwise.storage.memtable.cold_reads import COMPARED_HEADS
 from ringwise.storage.pages import writer
-from ringwise.storage.pages.flush import PageFlush
 from ringwise.storage.pages.reader import PageReader
 
 
@@ -129,17 +128,6 @@ def test_a_head_that_is_only_compared_is_not_decoded_until_it_is_hot(tmp_path):
         key.store.end_turn()
         *compared, hot = [key.store.find(key.slot, key.rkey, checksum + b"names") for _ in range(COMPARED_HEADS)]
         assert set(compared) == {checksum} and hot.rows.size == 50
-
-
-def test_the_flush_of_a_small_change_is_prepared_without_a_worker(key, monkeypatch):
-    set_fields(key, range(300))
-    key.flush()
-    key.crash()
-    set_fields(key, [0], b"new")
-    prepare, were_prepared = PageFlush.prepare, []
-    monkeypatch.setattr(PageFlush, "prepare", lambda flush: were_prepared.append(flush.is_prepared) or prepare(flush))
-    key.flush()
-    assert key.used_pages() > 1 and all(were_prepared)
 
 
 def test_long_work_leaves_each_read_from_the_disk_to_a_worker(key, monkeypatch):

@@ -8,9 +8,7 @@ from heapq import merge
 from itertools import chain, groupby, repeat
 from typing import NamedTuple
 
-from ringwise.core.data.collections.head import collection_in, is_inline
 from ringwise.core.data.collections.page_faults import PageUnreadable
-from ringwise.core.data.collections.pages import Leaf
 from ringwise.core.data.collections.tree import Tree
 from ringwise.core.data.keys import is_page, may_have_pages, storage_key
 from ringwise.storage.engine import Pairs
@@ -18,7 +16,6 @@ from ringwise.storage.pages.free_list import FreeList, NextFreeList
 from ringwise.storage.pages.reader import LOST, PageReader, row_of_page, snapshot_in
 from ringwise.storage.pages.writer import CollectionWriter, StagingWriter, as_one_row
 
-QUICK_BYTES = 512 * 1024  # of changed pages: about a millisecond to prepare
 RUN_PAGES = 32  # about half a millisecond
 CACHED_AT_ONCE = 256  # pages: a fraction of a millisecond
 
@@ -64,31 +61,6 @@ class PageFlush:
     def is_prepared(self) -> bool:
         return not self._unprepared and len(self._staged) == len(self._stagings)
 
-    def prepare_quick_ones(self) -> Iterator[None]:
-        """On the event loop, in steps. A worker would cost several times as much, because it contends for the interpreter."""
-        others = self._unprepared
-        for at in () if self._reader.unfinished else reversed(range(len(others))):
-            rkey, slot = others[at]
-            if rkey not in self._damaged and self._is_quick(storage_key(slot, rkey), self._tables[slot].get(rkey, b"")):
-                self._prepare(rkey, slot)
-                del others[at]
-            yield
-
-    def _is_quick(self, key: bytes, record: bytes) -> bool:
-        """Whether few of its pages have changed, and its writer reads none."""
-        state, stored = collection_in(record), snapshot_in(record)
-        if (
-            state is None
-            or stored is None
-            or not stored.is_stored_head
-            or stored.key != key
-            or key in self._lost_before
-        ):
-            return False
-        is_flat = all(isinstance(root, Leaf) or root.height == 1 for root in stored.roots)
-        keeps_pages = stored.reader is self._reader and self._may_have_pages(key) and not is_inline(state)
-        return is_flat and keeps_pages and state.memory_size <= QUICK_BYTES
-
     def _prepare(self, rkey: bytes, slot: int) -> None:
         key = storage_key(slot, rkey)
         record = LOST if key in self._lost_before else self._tables[slot].get(rkey)
@@ -105,7 +77,7 @@ class PageFlush:
         writer.free_pages(was_lost=writer.record is LOST or rkey in self._damaged)
 
     def prepare(self) -> None:
-        """The rest, in a worker. Raises ReadFailed and PageUnreadable."""
+        """Runs in a worker. Raises ReadFailed and PageUnreadable."""
         self._free_list.reserve(filter(is_page, self._reader.unfinished))
         while self._unprepared:
             self._prepare(*self._unprepared[-1])
