@@ -19,7 +19,6 @@ class IdleNode:
     pressure = 0.0
     has_large_records = False
     is_in_haste = False
-    has_background_work = True
     budget = property(lambda _: Budget())
     now = SimpleNamespace(slowness=1.0)
     timers = SimpleNamespace(due_ms=0.0)

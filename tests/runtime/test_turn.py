@@ -42,7 +42,6 @@ class FakeNode:
 
     pressure = 0.0
     is_in_haste = has_large_records = False
-    has_background_work = True
 
     def background(self, budget_ms: float) -> bool:
         assert budget_ms > 0
@@ -130,23 +129,6 @@ def test_slices_have_no_pauses_while_the_store_is_in_haste(monkeypatch: pytest.M
         await until(lambda: node.calls.count("slice") >= 3)
         turn.stop()
 
-    uvloop.run(scenario())
-
-
-@pytest.mark.parametrize("gap_ms", [0, 3_600_000])
-def test_a_store_without_known_work_is_asked_only_after_a_gap(gap_ms, monkeypatch):
-    async def scenario():
-        node = FakeNode()
-        node.has_background_work = False
-        turn = Turn(asyncio.get_running_loop(), node, node, _nothing, _raise)
-        turn.start()
-        await until(lambda: node.calls.count("timers") >= 3)
-        assert node.calls.count("slice") == (1 if gap_ms else node.calls.count("timers"))
-        node.has_background_work = True
-        await until(lambda: node.calls.count("slice") > 1)
-        turn.stop()
-
-    monkeypatch.setattr(turns, "LOOK_GAP_MS", gap_ms)
     uvloop.run(scenario())
 
 

@@ -37,7 +37,6 @@ def elapsed_ms() -> float:
 _clock = partial(time.clock_gettime, getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC))  # Linux, or macOS
 
 TIMER_GAP_MS = 10.0  # at least, between two runs of the timers: this time belongs to requests
-LOOK_GAP_MS = 90.0  # A store without known work is not asked more often, since that costs as much as a request.
 SLICE_MS_MIN = 1.0
 SLICE_MS_MAX = 10.0  # requests that arrive meanwhile wait for so long
 MEASUREMENTS_MAX = 64  # at once, because unanswered commands must not make each turn slower
@@ -97,7 +96,7 @@ class Turn:
         self._past_ms = 0.0  # how much of a millisecond of the wall clock had passed then
         self._timer_ms = 0.0  # when the timers are to run
         self._set_for_ms = -inf  # the deadline from which that follows; only an earlier one changes it
-        self._gap_ends_ms = self._look_ms = 0.0
+        self._gap_ends_ms = 0.0
         self._load_noted = elapsed_ms(), 0.0  # when, and the sum of `durations` then
         self._measurements: list[tuple[Sequence[object | None], float, Durations, int]] = []
 
@@ -183,8 +182,7 @@ class Turn:
             self.enter()
             self._note_load()
             self._node.run_timers(delay_ms)
-            if self._slice_timer is None and (self._background.has_background_work or self.began_ms >= self._look_ms):
-                self._look_ms = self.began_ms + LOOK_GAP_MS
+            if self._slice_timer is None:
                 self._run_slice()
         except BaseException as error:
             self._fail(error)

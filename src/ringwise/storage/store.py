@@ -394,11 +394,6 @@ class Store(Records, StoreLog):
             return not (self.failed or self.flush_fails)
         return False
 
-    @property
-    def has_background_work(self) -> bool:
-        """Says whether `background` is known to have something to do."""
-        return bool(self._log.position >= self._background_position or self._flush_due or self._unpurged)
-
     def background(self, budget_ms: float) -> bool:
         """Run a slice of the background work. Returns whether there is more to do at once."""
         has_more = self._run_slice(budget_ms)
