@@ -31,11 +31,11 @@ class NotReady(Unavailable):
 
 
 class CommandRefused(TransferError):
-    """A server has answered with an error that will not pass. `code` is the first word of its reply."""
+    """A server has answered with an error that will not pass. `reply_code` is the first word of its reply."""
 
-    def __init__(self, message: str, code: str = "") -> None:
+    def __init__(self, message: str, reply_code: str = "") -> None:
         super().__init__(message)
-        self.code = code
+        self.reply_code = reply_code
 
 
 class Login(NamedTuple):

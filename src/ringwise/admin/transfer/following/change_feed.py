@@ -144,8 +144,8 @@ def _start_tracking(server: RedisServer) -> dict[str, int]:
         server.call(b"HELLO", b"3")
         server.call(b"CLIENT", b"TRACKING", b"ON", b"BCAST")
     except CommandRefused as error:
-        advice = _RIGHTS if error.code == "NOPERM" else _NO_TRACKING
-        raise CommandRefused(f"{error}; {advice}. {_OTHER_WAYS}", error.code) from error
+        advice = _RIGHTS if error.reply_code == "NOPERM" else _NO_TRACKING
+        raise CommandRefused(f"{error}; {advice}. {_OTHER_WAYS}", error.reply_code) from error
     server.probe()
     if not (calls := _calls_at(server)):
         raise TransferError(f"Redis at {server.name} has no INFO commandstats, which --follow needs. {_OTHER_WAYS}")
