@@ -78,3 +78,17 @@ def test_the_sets_do_not_wait_while_a_backup_pauses_the_transaction():
 
     assert amid_sets(LINES[1], 0, back_up) == [1, ["1", "1"]]
     assert any(locks[:60]) and locks[60:80] == [0] * 20
+
+
+def test_the_lock_of_the_holder_passes_one_that_waits_for_its_step():
+    times_ms, others = [], []
+
+    def compete(scene):
+        if not times_ms:
+            node = scene.node("c")
+            node.transactions.contended.note(node.bucket, [node.bucket.group_of(b"{k}m")])
+            scene._client("c", "MULTI; INCR {k}m; INCR other; EXEC", others.append)
+        times_ms.append(scene.now_ms)
+
+    assert amid_sets(LINES[1], 0, compete) == [1, ["1", "1"]] and others == [[1, 1]]
+    assert times_ms[-1] - times_ms[0] < FAST.request_timeout_ms / 2
