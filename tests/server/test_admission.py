@@ -18,7 +18,7 @@ HALF, THIRD = PLACES_AT_REST // 2, -(-PLACES_AT_REST // 3)
 class Crowd:
     """Holds the connections of one node, which answers only when the test says so."""
 
-    def __init__(self, load=0.0):
+    def __init__(self, load=1.0):
         self.node, self.clients, self.connections, self._later = FakeNode(delay=True), Clients(), [], []
         self.node.store.budget.load = load
         self.control = self.clients.admission_at(self.node)
@@ -89,6 +89,51 @@ def test_a_key_that_stalls_keeps_no_other_key_out():
     assert crowd.begun()[-1] == "other"
 
 
+def test_requests_that_wait_for_a_lost_owner_keep_no_others_out_of_an_idle_node():
+    crowd = Crowd(load=0.1)
+    crowd.send_many("SET {} v", HALF)
+    crowd.send("SET other v")
+    crowd.wait(100)
+    assert crowd.begun()[-1] == "other"
+
+
+def test_open_watches_hold_no_place_on_an_idle_node():
+    crowd = Crowd(load=0.1)
+    connections = crowd.send_many("WATCH {}", 300)
+    crowd.finish()
+    assert {each.output for each in connections} == {b"+OK\r\n"}
+
+
+def test_a_bulk_load_that_waits_is_not_read_without_a_bound():
+    crowd = Crowd()
+    crowd.send_many("RPUSH {} v", 100)
+    loader, sent = crowd.send("RPUSH list v"), 0
+    for _ in range(10):
+        while loader.reading:
+            crowd.send_on(loader, *["RPUSH list v"] * 1_000)
+            sent += 1_000
+        crowd.answer()
+        crowd.send_many("RPUSH {} v", HALF)
+    assert sent <= 2_000
+
+
+def test_a_blocking_pop_whose_client_has_left_does_not_begin():
+    crowd = Crowd()
+    crowd.send_many("BLPOP {} 0", HALF)
+    leaving = crowd.send("SET a 1", "BLPOP jobs 0")
+    assert leaving.session.hung_up()
+    crowd.finish()
+    assert "a" in crowd.begun() and "jobs" not in crowd.begun()
+
+
+def test_one_client_that_closes_early_does_not_change_the_order():
+    crowd = Crowd()
+    crowd.send_many("INCR {}", 100)[50].session.hung_up()
+    crowd.wait(400)
+    crowd.finish()
+    assert crowd.begun() == [str(number) for number in range(100)]
+
+
 def test_blocked_commands_hold_no_place():
     crowd = Crowd()
     connections = crowd.send_many("BLPOP {} 0", 300)
@@ -102,7 +147,7 @@ def test_a_client_that_closes_at_once_gets_its_writes_applied():
     crowd.send_many("SET {} v", 100)
     leaving = crowd.send("SET a 1", "SET b 2")
     assert leaving.reading and leaving.session.hung_up() and not leaving.reading
-    crowd.wait(400)
+    crowd.wait(1_400)
     crowd.finish()
     assert leaving.output == b"+OK\r\n+OK\r\n"
     assert not crowd.control.dropped_total and not crowd.node.conditions.all()
@@ -114,7 +159,7 @@ def test_a_request_whose_client_has_left_is_dropped_with_the_rest_of_its_connect
     leaving = crowd.send("SET a 1", "INCR b")
     crowd.send_on(leaving, "SET c 3")
     assert leaving.session.hung_up()
-    crowd.wait(550)
+    crowd.wait(1_550)
     crowd.finish()
     assert [line[:9] for line in leaving.output.splitlines()] == [b"-TRYAGAIN"] * 3
     assert leaving.is_closed
@@ -124,7 +169,7 @@ def test_a_request_whose_client_has_left_is_dropped_with_the_rest_of_its_connect
 def test_a_node_says_that_it_sheds_load_until_the_load_has_fallen():
     crowd = Crowd()
     crowd.send_many("INCR {}", 100)[-1].session.hung_up()
-    crowd.wait(550)
+    crowd.wait(1_550)
     assert [each.name for each in crowd.node.conditions.all()] == ["shedding_load"]
     crowd.finish()
     crowd.wait(admission_control.SHEDDING_SHOWN_MS)
@@ -135,6 +180,7 @@ def test_a_node_says_that_it_sheds_load_until_the_load_has_fallen():
 def test_while_clients_leave_the_newest_go_first_and_the_oldest_keep_a_share():
     crowd = Crowd()
     crowd.send_many("INCR {}", 300)[200].session.hung_up()
+    crowd.wait(500)
     for _ in range(2 * OLDEST_EVERY):
         crowd.answer(0)
     numbers = [*map(int, crowd.begun()[HALF:])]
@@ -197,7 +243,7 @@ def test_no_place_is_lost_and_no_pipeline_gets_a_gap(seed):
         elif choice > 0.7 and crowd.node.waiting:
             crowd.answer(rng.randrange(len(crowd.node.waiting)))
     crowd.finish()
-    crowd.wait(600)
+    crowd.wait(300)
     assert not crowd.control.holders and not crowd.control.waiting
     for connection, count in sent.values():
         refused = [line.startswith(b"-") for line in connection.output.splitlines()]

@@ -214,3 +214,17 @@ def test_a_node_that_is_not_ready_lets_ruby_ask_the_next_one():
     node = node_of(1, down=(0, 2))
     node.sentinel.ask = lambda done: done(ALL[0])
     assert unnamed(node, Clients(), Session)("SENTINEL replicas ringwise") == []
+
+
+def test_the_end_of_a_pipeline_that_has_waited_for_a_place_does_not_count_as_alone():
+    node, clients, key = node_of(0), Clients(), key_of(1)
+    connection = Client(node, "jedis", clients=clients).connection
+    node.delay = True
+    connection.send(request("INCR", key) + request("GET", key))
+    for number in range(40):
+        Connection(node, clients).run("GET", f"other:{number}")
+    node.now.now_ms += CONNECTION_PAUSE_MS
+    node.release(0)
+    replies = connection.settle()
+    assert connection.session in clients.admission_at(node).waiting
+    assert b"MOVED" not in replies + connection.finish()

@@ -155,8 +155,7 @@ class Connection:
         except (BlockingIOError, InterruptedError):
             return 0
         except OSError:
-            self.end()
-            return 0
+            data = b""
         size = len(data)
         if not size:
             if not session.hung_up():

@@ -15,6 +15,7 @@ Invariant: only a request whose client has closed its connection is dropped.
 from __future__ import annotations
 
 from collections import OrderedDict
+from itertools import islice, takewhile
 from typing import NamedTuple, Protocol, TypeAlias, TypeVar
 
 from ringwise.server.node_interface import Node
@@ -31,9 +32,13 @@ ROUND_TRIPS = 4  # A request gets time for so many round trips to the farthest d
 BUSY_LOAD = 0.6  # This is the share of the time in which the event loop works.
 ADJUST_MS = 50
 GROWTH_MAX, SHRINKAGE = 1.25, 0.8  # These are the factors of one adjustment.
-# A request whose client has left is dropped when it has waited for so many request timeouts. A client that closes at once
-# after its writes loses none of them on a node that is not overloaded.
-DROP_TIMEOUTS = 0.5
+PROBE_PLACES = 8  # An idle node adds so many if nothing ends, because the waiting requests may not need what is stuck.
+LOAN_TIMEOUTS = 0.25
+# When a request whose client has left has waited for the first number of request timeouts, the newest go first. After the second,
+# it is dropped. That is longer than the wait for a lost owner, so only an overloaded node drops the writes of a client that
+# closes at once.
+NEWEST_FIRST_TIMEOUTS, DROP_TIMEOUTS = 0.5, 1.5
+DROPS_MAX = 256  # One adjustment drops at most so many, which takes a few milliseconds.
 OLDEST_EVERY = 16  # While the newest requests come first, one place in so many goes to the oldest.
 SHEDDING_SHOWN_MS = 30_000  # The condition outlasts the last drop, so that a scrape or an operator sees it.
 
@@ -108,39 +113,42 @@ class AdmissionControl:
 
     def leave(self, applicant: Applicant) -> None:
         """Takes its place back, if it has one."""
-        self._lent_until_ms.pop(applicant, None)
+        was_lent = self._lent_until_ms.pop(applicant, None) is not None
         if (work := self.holders.pop(applicant, None)) is not None and self.is_counting:
             kind, key = self._labels.pop(applicant)
             _count_down(self._of_kind, kind)
             _count_down(self._on_key, key)
             if self._now.now_ms - work.began_ms <= self._timely_ms:
                 self._timely_ends += 1
-            else:
+            elif not was_lent:
                 self._late_ends += 1
             self._admit_waiting()
 
     def lend(self, applicant: Applicant) -> None:
         """Lets a holder keep its place for a while, although it may never `leave`."""
         if applicant in self.holders:
-            self._lent_until_ms.setdefault(applicant, self._now.now_ms + IDLE_TIMEOUTS * self._timeout_ms)
+            self._lent_until_ms.setdefault(applicant, self._now.now_ms + LOAN_TIMEOUTS * self._timeout_ms)
             self._adjust_later()
 
-    def is_lent(self, applicant: Applicant) -> bool:
-        return applicant in self._lent_until_ms
+    def end_loan(self, applicant: Applicant) -> bool:
+        """Returns whether a place was lent to it. It keeps that one until it leaves."""
+        return self._lent_until_ms.pop(applicant, None) is not None
+
+    @property
+    def is_busy(self) -> bool:
+        return self._node.store.budget.load > BUSY_LOAD
 
     def note_hang_up(self, applicant: Applicant) -> None:
-        """The client of a waiting request has closed its connection. Older requests are likely to be in vain, too."""
+        """Notes that the client of a request has closed its connection, if that request waits."""
         if applicant in self.waiting:
-            self._newest_first_until_ms = self._now.now_ms + self._timeout_ms
             self._abandoned[applicant] = None
+            self._prefer_newest_after(applicant)
 
     def withdraw(self, applicant: Applicant) -> None:
-        """Forgets a waiting request that can no longer run."""
-        self.note_hang_up(applicant)
+        """Forgets a request that can no longer run, if it waits."""
         if applicant in self.waiting:
-            if self._has_waited_long(applicant):
-                self._count_drop()
             self._dequeue(applicant)
+            self._count_drop()
 
     def _has_room(self, kind: str, key: bytes | None = None) -> bool:
         """Without a key, it returns whether there is room for any."""
@@ -194,11 +202,17 @@ class AdmissionControl:
             del self._queues[kind]
         return label
 
-    def _has_waited_long(self, applicant: Applicant) -> bool:
-        return self._now.now_ms - self.waiting[applicant].since_ms >= DROP_TIMEOUTS * self._timeout_ms
+    def _has_waited(self, applicant: Applicant, timeouts: float = DROP_TIMEOUTS) -> bool:
+        return self._now.now_ms - self.waiting[applicant].since_ms >= timeouts * self._timeout_ms
+
+    def _prefer_newest_after(self, abandoned: Applicant) -> None:
+        """If clients leave after a long wait, the other old requests are likely to be in vain, too."""
+        if self._has_waited(abandoned, NEWEST_FIRST_TIMEOUTS):
+            self._newest_first_until_ms = self._now.now_ms + self._timeout_ms
 
     def _count_drop(self) -> None:
         self.dropped_total += 1
+        self._newest_first_until_ms = self._now.now_ms + self._timeout_ms
         self._shedding_until_ms = self._now.now_ms + SHEDDING_SHOWN_MS
         self._node.conditions.set(
             "shedding_load",
@@ -213,7 +227,9 @@ class AdmissionControl:
 
     def _adjust(self) -> None:
         now_ms, self._adjusts = self._now.now_ms, False
-        for applicant in [*filter(self._has_waited_long, self._abandoned)]:
+        if self._abandoned:
+            self._prefer_newest_after(next(iter(self._abandoned)))
+        for applicant in [*takewhile(self._has_waited, islice(self._abandoned, DROPS_MAX))]:
             self._dequeue(applicant)
             self._count_drop()
             applicant.drop()
@@ -235,7 +251,7 @@ class AdmissionControl:
 
         Holders that never end take nothing away, because they wait for something that others may not need.
         """
-        is_busy, taken = self._node.store.budget.load > BUSY_LOAD, len(self.holders)
+        is_busy, taken = self.is_busy, len(self.holders)
         round_trips_ms = (self._node.peers.round_trips_ms.get(each, 0.0) for each in self._node.topology.distant)
         self._timely_ms = (BUSY_TIMEOUTS if is_busy else IDLE_TIMEOUTS) * self._timeout_ms
         self._timely_ms += ROUND_TRIPS * max(round_trips_ms, default=0.0)
@@ -243,6 +259,8 @@ class AdmissionControl:
         is_late = 2 * late + self._late_ends >= taken
         if is_late and self._late_ends:
             self.places = max(PLACES_MIN, int(SHRINKAGE * self.places))
+        elif self.waiting and not (is_busy or self._timely_ends or self._late_ends):
+            self.places += PROBE_PLACES
         elif self.is_counting:
             growth = 0 if is_late and is_busy else self._timely_ends
             self.places = min(self.places + growth, int(GROWTH_MAX * self.places))

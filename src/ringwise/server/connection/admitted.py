@@ -6,12 +6,13 @@ pipeline waits again after each window.
 
 from __future__ import annotations
 
-from itertools import islice
+from itertools import islice, takewhile
 
 from ringwise.server.connection.admission_control import Label
 from ringwise.server.connection.pipeline import Pipeline
 from ringwise.server.connection.reply_batch import ReplyBatch
 from ringwise.wire.replies import error
+from ringwise.wire.resp import Request
 
 # So much is read behind a request that waits for a place, so that the node notices if its client leaves.
 READ_AHEAD_BYTES = 16 * 1024
@@ -35,21 +36,23 @@ class Admitted(Pipeline):
         if self in admission.waiting:
             return False
         was_admitted, self._was_admitted = self._was_admitted, False
-        if self in self._holders and (was_admitted or not admission.waiting or admission.is_lent(self)):
+        if self in self._holders and (admission.end_loan(self) or was_admitted or not admission.waiting):
             return True
         if admission.waiting and (self._batches or self._updating):
             return False
         admission.leave(self)
         if admission.enter(self):
             return True
-        self._read_ahead_bytes = 0
         if self._has_hung_up:
             admission.note_hang_up(self)
         return False
 
     def _end_work(self) -> None:
-        """All replies are written. A WATCH has begun a transaction, which would be in vain if its EXEC had to wait."""
-        if self.watch is not None:
+        """All replies are written. A WATCH has begun a transaction, whose EXEC should not lose against further WATCHes."""
+        has_begun = (
+            self.watch is not None and self.now.now_ms < self.watch.since_ms + self.node.config.request_timeout_ms
+        )
+        if has_begun and self._admission.is_busy:
             self._admission.lend(self)
         elif not (self._updating or self._was_admitted):
             self._admission.leave(self)
@@ -62,6 +65,19 @@ class Admitted(Pipeline):
             self._admission.lend(self)
         else:
             self._admission.leave(self)
+
+    def _note_hang_up(self) -> bool:
+        """Returns whether commands are left to run. A blocking pop is not, or its job would go to nobody."""
+        kept = [*takewhile(lambda request: not self._takes_blocking(request), self._backlog)]
+        self._backlog.clear()
+        self._backlog.extend(kept)
+        self._has_hung_up = True
+        self._admission.note_hang_up(self)
+        return bool(kept)
+
+    def _takes_blocking(self, request: Request) -> bool:
+        command, _ = self._table.innermost(request)
+        return command is not None and "blocking" in command.flags and not command.only_reads
 
     def _looks_for_hang_up(self) -> bool:
         return self in self._admission.waiting and not self._has_hung_up and self._read_ahead_bytes < READ_AHEAD_BYTES
@@ -88,8 +104,5 @@ class Admitted(Pipeline):
     def drop(self) -> None:
         """Drops all that the client has sent, so that its pipeline gets no gap. It may have closed only its sending side."""
         self.closing = True
-        self._batches.append(batch := ReplyBatch(self, len(self._backlog)))
-        self._open += len(self._backlog)
+        self._new_batch().fill(0, DROPPED * len(self._backlog))
         self._backlog.clear()
-        for index in range(len(batch.replies)):
-            batch.fill(index, DROPPED)

@@ -56,7 +56,7 @@ class ClusterSession(Session):
 
     def _run_or_redirect(self, requests: list[Request]) -> None:
         """A command gets MOVED only after those before it were run, since they may begin a MULTI or select a bucket."""
-        is_alone = len(requests) == 1 and self._is_reading and not self.busy()
+        is_alone = len(requests) == 1 and self._is_reading and not (self._is_resumed or self.busy())
         # redis-py sends a whole pipeline before it reads a reply, and then repeats the redirected commands one by one.
         may_repeat = is_alone or not self.library_name.startswith("redis-py")
         self._end_redirects(self.now.now_ms - (0 if may_repeat else PIPELINE_MS))

@@ -27,7 +27,7 @@ CLOSED_LOOK_MS = 5  # So often a closed connection looks whether its next wave m
 class Pipeline(ReplyQueue):
     """A client with the commands that it has sent, and that have not begun."""
 
-    __slots__ = ("_admission", "_backlog", "_holders", "_queued", "_unshared", "_updating", "_waves")
+    __slots__ = ("_admission", "_backlog", "_holders", "_lacks_reads", "_queued", "_unshared", "_updating", "_waves")
 
     def _begin_pipeline(self) -> None:
         self._admission = self.clients.admission_at(self.node)
@@ -35,6 +35,7 @@ class Pipeline(ReplyQueue):
         self._waves, self._queued = Waves(self._table.role_in), KeyQueues()
         self._backlog: deque[Request] = deque()
         self._unshared = 0  # So many commands run one by one, because their shared step was refused.
+        self._lacks_reads = False  # A read waits for earlier ones.
         self._resumes = False  # A coming turn will go on with the backlog.
         # A round lasts until a command is answered that has left the backlog in it.
         self._round_began_ms, self._round_commands = 0.0, 0
@@ -150,7 +151,8 @@ class Pipeline(ReplyQueue):
     def _may_read(self) -> bool:
         """Returns whether one more read may be under way (B3). HOT"""
         reads = len(self._reading)
-        return reads < self._reads_max or reads * len(self._holders) < WINDOW_MIN
+        self._lacks_reads = reads >= self._reads_max and reads * len(self._holders) >= WINDOW_MIN
+        return not self._lacks_reads
 
     def _is_answered_before(self, requests: list[Request], batch: ReplyBatch, index: int) -> bool:
         """Whether all earlier commands are answered. Within a batch, that is known only behind another barrier."""

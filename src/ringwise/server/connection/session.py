@@ -153,6 +153,7 @@ class Session(Admitted):
         self._begin_pipeline()
         self._begin_admission()
         self._is_reading = True
+        self._is_resumed = False  # The commands that begin now have waited in the backlog.
 
     def reset(self) -> None:
         super().reset()
@@ -204,8 +205,8 @@ class Session(Admitted):
         ):
             if not self._batches:
                 self._round_began_ms, self._round_commands = self.node.now.now_ms, 0
+            self._read_ahead_bytes = self._read_ahead_bytes + len(data) if self._backlog else 0
             self._backlog.extend(requests)
-            self._read_ahead_bytes += len(data)
             if self.blocked is not None:
                 self.blocked.read_bytes += len(data)
             if not self.authenticated:
@@ -272,10 +273,8 @@ class Session(Admitted):
 
     def hung_up(self) -> bool:
         """The client sends nothing more. Returns whether the connection has to stay for commands that wait for a place."""
-        if not self._backlog or self.blocked is not None:
+        if not self._backlog or self.blocked is not None or not self._note_hang_up():
             return False
-        self._has_hung_up = True
-        self._admission.note_hang_up(self)
         self._update_reading()
         return True
 
@@ -468,14 +467,15 @@ class Session(Admitted):
             (self._resume_reading if self._is_reading else self._pause_reading)()
 
     def _resume(self) -> None:
-        self._resumes = False
+        self._resumes, self._is_resumed = False, True
         self._drain()
+        self._is_resumed = False
         self._update_reading()
 
     def _widen(self, flushed_bytes: int) -> None:
         """Fits the window to the size of the replies, and once in a round to the time that they take."""
-        if 0 < 4 * flushed_bytes <= FLUSH_BYTES_HIGH and not self._large:
-            self._reads_max = min(4 * self._reads_max, 4 * WINDOW_MAX)
+        if self._lacks_reads and 0 < 4 * flushed_bytes <= FLUSH_BYTES_HIGH and not self._large:
+            self._reads_max, self._lacks_reads = min(4 * self._reads_max, 4 * WINDOW_MAX), False
         if flushed_bytes > FLUSH_BYTES_HIGH:
             self._window = max(WINDOW_MIN, self._window // 4)
         elif self._window > 0 and self._open < self._round_commands:
