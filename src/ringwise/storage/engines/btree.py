@@ -49,6 +49,7 @@ TRANSACTION_ROWS = 2048  # each may change a page of 4 KiB, which stays in memor
 TRANSACTION_BYTES = 4 * 1024 * 1024
 # A transaction of so many rows also ends when it spans so many slots, or it could copy all pages of a small file.
 SCATTERED_ROWS, TRANSACTION_SLOTS = 128, SLOTS // 8
+TINY_FILE_BYTES = 512 * 1024  # To copy such a file costs less than further commits.
 NOW_BYTES_MAX = 16 * 1024  # of an entry that the event loop reads
 SHRINK_BYTES_MIN = 1024 * 1024  # of free pages
 RESERVE_BYTES_MAX = 1024 * 1024 * 1024
@@ -180,11 +181,15 @@ class BtreeEngine:
         A single transaction could not use the pages that it frees, and would double the file.
         """
         changes: Pairs = []
-        size = 0
+        size, is_tiny = 0, self.file_bytes < TINY_FILE_BYTES
         for key, record in records:
             changes.append((key, record and self._compress(key, record)))
             size += len(record)
-            if len(changes) >= TRANSACTION_ROWS or size >= TRANSACTION_BYTES or _is_scattered(changes):
+            if (
+                len(changes) >= TRANSACTION_ROWS
+                or size >= TRANSACTION_BYTES
+                or (not is_tiny and _is_scattered(changes))
+            ):
                 self._commit(changes)
                 changes, size = [], 0
         state = os.urandom(16)
