@@ -395,7 +395,8 @@ def test_b1_order_holds_at_a_node_that_owns_no_copy() -> None:
     for node in cluster.nodes:
         if node is not outsider:
             cluster.cut(node, outsider)
-    cluster.run()
+    for _ in range(13):  # R1: the sender waits for the deadline of the owner.
+        cluster.pass_time(cluster.config.request_timeout_ms / 10)
     assert isinstance(error(heard, 90), UnknownOutcome) and isinstance(error(heard, 91), QuorumNotReached)
 
 
@@ -411,7 +412,8 @@ def test_r1_what_was_forwarded_to_a_node_that_dies_is_forwarded_once_more() -> N
     for node in cluster.nodes:
         if node is not first:
             cluster.cut(node, first)
-    cluster.run()
+    for _ in range(13):  # R1: the sender waits for the deadline of the owner.
+        cluster.pass_time(cluster.config.request_timeout_ms / 10)
     assert heard.outcomes[0][0] == "stored"
     assert isinstance(error(heard, 1), UnknownOutcome), "a put with a context is not sent twice"
 

@@ -51,9 +51,8 @@ class Terms(Struct, array_like=True):
     lead_ms: int  # The time of the run is so far ahead of the clock.
     wall_ms: int = 0
     tells_checksums: bool = False  # The client does not want to hear of its own writes (R18).
-    marks: list[
-        bytes
-    ] = []  # These keys have a condition, so a change makes them linearizable (V10). 0.7.0 ignores them.
+    # These keys have a condition, so a change makes them linearizable (V10). Release 0.7.0 ignores them.
+    marks: list[bytes] = []
 
 
 class Order(Struct, array_like=True):
