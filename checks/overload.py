@@ -10,12 +10,14 @@ clients get. Impatient clients send at a fixed rate on up to 1,000 connections, 
     surge      They offer 2.5 times the capacity, and then a fifth. 0.7 of the capacity must succeed, and everything 3 s later.
     patient    1,000 patient clients must get 0.8 of the capacity, and no error.
     replies    50 clients each pipeline 20 GETs of 1 MB.
+    holders    500 clients wait in BLPOP, and 50 run long scripts. A short script must not wait for them.
     disk       One of five nodes has slow syncs. After six seconds, no SET NX at the others may take a sync's time, or a second.
     pipelines  A few connections offer three times their best rate, for a minute.
 
-In the first five, memory must stay within the manual's formula, and gossip must declare nobody dead. During `surge` and
-`patient`, a reader of other keys, /health and `status` must be served. Their longest waits are printed. "offered" counts only the
-requests that have found a connection, and "generator" is the share of a core that the clients have taken.
+In the first six, memory must stay within the manual's formula, and gossip must declare nobody dead. During `surge`,
+`patient` and `holders`, a reader of other keys, /health and `status` must be served. Their longest waits are printed.
+"offered" counts only the requests that have found a connection, and "generator" is the share of a core that the clients have
+taken.
 
 `pipelines` is an open loop (bench/openloop.py) of reads, writes with an expiry, counters and fields of hashes. Each node gets
 `--share` of a core, so that the load generator has the processor time to offer so much; that needs root, and `--share 0` does
@@ -134,6 +136,8 @@ def check(trial: Trial, only: list[str], shapes: list[str], keys: list[int], nod
         surges.check_shapes(trial, count, shapes, keys, [name for name in only if name in FOR_EACH_SHAPE], options)
         if "replies" in only:
             surges.check_large_replies(trial, count, options)
+        if "holders" in only:
+            surges.check_long_holders(trial, count, options)
     if "disk" in only:
         surges.check_slow_disk(trial, options)
     if "pipelines" in only:
@@ -142,7 +146,7 @@ def check(trial: Trial, only: list[str], shapes: list[str], keys: list[int], nod
 
 if __name__ == "__main__":
     parser = Parser(__doc__)
-    parser.add_some_of("--only", [*FOR_EACH_SHAPE, "replies", "disk", "pipelines"])
+    parser.add_some_of("--only", [*FOR_EACH_SHAPE, "replies", "holders", "disk", "pipelines"])
     parser.add_some_of("--shapes", surges.SHAPES)
     parser.add_argument("--keys", type=numbers, default=[10, 5_000])
     parser.add_argument("--nodes", type=numbers, default=[3, 5])

@@ -34,6 +34,7 @@ SLOW_DISK_NOTICED_S = 6.0
 # The scripts have tabs, because spaces separate the words of a command.
 _RELEASE = "if\tredis.call('get',KEYS[1])==ARGV[1]\tthen\treturn\tredis.call('del',KEYS[1])\tend\treturn\t0"
 _COUNT = "redis.call('incr',KEYS[1]);return\tredis.call('incr',KEYS[2])"
+_LONG = "for\ti=1,3e7\tdo\tend;return\tredis.call('incr',KEYS[1])"
 # Each shape makes a request from a key and a serial number.
 SHAPES: dict[str, Callable[[str, int], Request]] = {
     "plain": lambda key, n: [pipeline(f"SET {key} {n:0100}" if n % 2 else f"GET {key}")],
@@ -60,7 +61,7 @@ class Options:
     times: float = 2.5
     capacity_s: float = 2.0
     pause_s: float = 2.0
-    surge_s: float = 5.0
+    surge_s: float = 10.0
     patient_s: float = 4.0
     wait_s: float = 10.0
     sync_s: float = 3.0
@@ -123,6 +124,21 @@ class Case:
             await clients.finish()
         self._expect_only_successes(clients, "clients")
         return f"{clients.totals[OK]} pipelines"
+
+    async def holders(self) -> str:
+        """Half of the clients wait in a pop, and a twentieth run a long script again and again."""
+        pops = ([pipeline(f"BLPOP empty:{number} 0")] for number in count())
+        with Clients(self.ports, pops, self.options.clients // 2, float("inf")) as blocked:
+            await blocked.run(None, 1.0)
+            async with self.clients(self.options.clients // 20, 2 * PATIENCE_S) as clients, self._bystanders() as waits:
+                with Clients(self.ports, cycle([SHAPES["script"]("short", 0)]), 10, PATIENCE_S) as others:
+                    long, short = await asyncio.gather(
+                        clients.run(None, self.options.surge_s), others.run(5, self.options.surge_s)
+                    )
+        slowest_s = max(short.durations_s, default=PATIENCE_S)
+        self.expect(slowest_s < self.options.surge_s / 4, "a short script has waited for the long ones")
+        self._expect_only_successes(others, "short scripts")
+        return f"{long.outcomes[OK]} long scripts, a short one {slowest_s:.2f} s, {', '.join(waits)}"
 
     async def disk(self) -> str:
         rate = self.options.disk_rate
@@ -238,6 +254,14 @@ def check_large_replies(trial: Trial, nodes: int, options: Options) -> None:
             requests = cycle([[pipeline(*(f"GET {key}" for key in each))] for each in keys])
             title = f"{nodes} nodes, 50 clients with 20 GETs of 1 MB, {20 * sets} keys"
             _run(trial, Case(cluster, options, [cluster.port], requests), "replies", title)
+
+
+def check_long_holders(trial: Trial, nodes: int, options: Options) -> None:
+    with trial.part(f"holders-{nodes}") as part:
+        cluster = start_cluster(part, nodes, options)
+        requests = ([pipeline(f"EVAL {_LONG} 1 long:{number}")] for number in count())
+        case = Case(cluster, options, list(cluster.ports.values()), requests)
+        _run(trial, case, "holders", f"{nodes} nodes, blocked pops and long scripts")
 
 
 def check_slow_disk(trial: Trial, options: Options) -> None:

@@ -89,6 +89,15 @@ def test_a_key_that_stalls_keeps_no_other_key_out():
     assert crowd.begun()[-1] == "other"
 
 
+def test_a_long_script_keeps_no_other_script_out():
+    crowd = Crowd()
+    crowd.send_many("EVAL return(1) 1 {}", 300)
+    assert len(crowd.node.waiting) == THIRD
+    crowd.wait(3_000)
+    crowd.send("EVAL return(2) 1 other")
+    assert crowd.begun()[-1] == "other"
+
+
 def test_requests_that_wait_for_a_lost_owner_keep_no_others_out_of_an_idle_node():
     crowd = Crowd(load=0.1)
     crowd.send_many("SET {} v", HALF)
