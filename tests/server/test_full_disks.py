@@ -138,3 +138,12 @@ def test_a_disk_that_hovers_at_its_reserve_stays_full(seed):
         level = Space(rng.randint(950, 1_050), 1_000, 1_000).level(level)
         assert level == FULL
     assert SPACES[LOW].level(level) == LOW
+
+
+def test_members_that_are_rolled_back_count_as_ample(site):
+    set_levels(site, AMPLE, FULL, FULL)
+    node, *others = site.nodes
+    assert node.bucket.is_full
+    node.topology.formats.update({each.id: FORMAT_BEFORE for each in others})
+    node.disks.measured(node.id, SPACES[AMPLE])
+    assert not node.bucket.is_full

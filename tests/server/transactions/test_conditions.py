@@ -3,7 +3,8 @@
 import pytest
 from tests.core.replacing import FAST
 from tests.core.transcript import Scene
-from tests.server.racing import Racing, script
+from tests.server.fake import Connection
+from tests.server.racing import Racing, encoded, script
 
 from ringwise.core.data.merging.linearizable import is_linearizable
 
@@ -85,3 +86,26 @@ def test_the_mark_needs_a_majority_in_each_data_centre():
     assert scene.command("a>", line.replace("NX", "XX")) == ["a< [OK, OK]"]
     scene.command("tick", 2 * FAST.request_timeout_ms)
     assert scene.command("a>", line.replace(" k ", " {k}new ")) == ["a< -NOQUORUM"]
+
+
+@pytest.mark.parametrize("line", ["SET k 0 NX", script(TAKE, "k")], ids=["command", "script"])
+def test_without_one_data_centre_it_is_refused_whole(line):
+    scene = Scene(3, FAST, ("x", "y", "z"))
+    scene.command("cut", "c")
+    scene.command("tick", 2 * FAST.request_timeout_ms)
+    replies = scene.command("a>", f"RW.CONSISTENCY quorum; MULTI; {line}; SET title x; EXEC")
+    assert replies + scene.command("tick", 3 * FAST.request_timeout_ms) == ["a< -NOQUORUM"]
+    assert scene.node("a").bucket.row_key(b"title") not in scene.node("a").store.records
+
+
+def test_a_refused_condition_does_not_mark_what_another_client_writes():
+    cluster = Racing()
+    node = cluster.owners[0]
+    cluster.client(node)("SET k 1")
+    first, second = Connection(node), Connection(node)
+    first._later = second._later = cluster.due.setdefault(node.id, [])
+    first.session.receive(encoded(TICKET))
+    second.session.receive(encoded("MULTI; INCR k; SET other x; EXEC"))
+    cluster.until(lambda: not (first.session.busy() or second.session.busy()))
+    assert cluster.client(node)("GET k") == "2"
+    assert not is_linearizable(node.store.records[node.bucket.row_key(b"k")])

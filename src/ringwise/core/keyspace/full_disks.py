@@ -75,13 +75,16 @@ class FullDisks(NodeProtocol):
     def measured(self, volume: bytes, own: Space) -> None:
         """Takes a measurement of this node. `volume` names its file system, and differs on each machine."""
         self._volume = volume
+        rolled_back = [peer for peer in self._reports if not self._reads_reports(peer)]
+        for peer in rolled_back:
+            del self._reports[peer]
         self.space = self.with_neighbours(own)
         before, self.level = self.level, self.space.level(self.level)
         report = DiskReport(self.level, volume, own.reserve_bytes, own.stored_bytes)
         for peer in self._audience(is_news=self.level != before):
-            if self._topology.formats.get(peer, self._topology.format) >= Format.DISK_REPORTS:
+            if self._reads_reports(peer):
                 self._peers.post_over_any_link(peer, report)
-        if self.level != before:
+        if self.level != before or rolled_back:
             self._judge()
 
     def receive(self, link: Link, report: DiskReport) -> None:
@@ -94,6 +97,9 @@ class FullDisks(NodeProtocol):
     def apply_topology(self, change: TopologyChange) -> None:
         self._reports = {peer: report for peer, report in self._reports.items() if peer in self._topology.members}
         self._judge()
+
+    def _reads_reports(self, peer: NodeId) -> bool:
+        return self._topology.formats.get(peer, self._topology.format) >= Format.DISK_REPORTS
 
     def _neighbours(self) -> list[NodeId]:
         return [peer for peer, report in self._reports.items() if report.volume == self._volume]
@@ -127,7 +133,7 @@ class FullDisks(NodeProtocol):
             self._conditions.set(
                 "growth_refused",
                 f"writes that add data are refused with OOM, because the disk is full on {', '.join(full)}",
-                "delete keys, add nodes with --join, or enlarge the disks; writes then go on by themselves",
+                "delete keys, run 'ringwise compact', add nodes with --join, or enlarge the disks; writes then go on",
             )
         else:
             self._conditions.clear("growth_refused")

@@ -128,7 +128,9 @@ def run_across(view: PlanView, step: Lines) -> Result:
     size = max(len(step.lines), len(member.named))
     may_share = size <= SIZE_MAX // 4 and not (step.copies or member.skips_own)
     names = [bucket.row_key(bucket.group_of(key)) for key in islice(member.written, LINES_SEEN_MAX)]
-    kind, likeness = ((step.level.name, bool(member.scripts)), member.likeness) if may_share else (None, None)
+    step.has_marks = bool(member.marks)
+    terms = step.level.name, bool(member.scripts), frozenset(member.marks)  # A mark must not apply to another's write.
+    kind, likeness = (terms, member.likeness) if may_share else (None, None)
     while True:
         batch = batches.enter(member, size, kind, names, likeness)
         if batch.members[0] is member:
@@ -335,6 +337,8 @@ class _Transaction:
     def _check_run(self, view: AcrossView, results: list[Result]) -> None:
         if not view.marks <= self._lessons.marks:
             self._lessons.marks |= view.marks
+            for each in self._members:
+                each.step.has_marks |= bool(each.scripts)
             raise Rerun
         if view.has_told_early_time and self._timed_runs < TIMES_MAX:
             self._timed_runs += 1

@@ -23,6 +23,7 @@ class Lines(Struct, eq=False):
     crosses: bool = False  # they are known to use several groups
     copies: bool = False  # the one line may move a collection of any size across groups
     script_may_write: bool = False
+    has_marks: bool = False  # A step across groups has found that they may make keys linearizable (V10).
     watched: dict[bytes, bytes] = {}
     messages: Sequence[Request] = ()
     publish: Callable[[Result], None] = lambda _result: None  # sends these, and those of the result

@@ -243,9 +243,10 @@ class OneStep:
             result = run_step(view, step)
         except Failure as failure:
             if step.crosses and is_refusal(failure) and not self._must_be_one:
-                if failure.code == QuorumNotReached.code and any(
-                    each.sloppy for each in self._levels.values() or [level]
-                ):
+                # V10: a mark needs each data centre. Without one, the pieces would apply all but the condition.
+                needs_each = step.has_marks and view.node.topology.spans_datacenters
+                is_sloppy = any(each.sloppy for each in self._levels.values() or [level])
+                if failure.code == QuorumNotReached.code and is_sloppy and not needs_each:
                     raise Cut("no majority") from None
                 if isinstance(failure, (OverLimit, Discarded, TooLong)):
                     raise Cut("a limit") from None
