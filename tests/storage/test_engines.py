@@ -336,6 +336,7 @@ def test_b4_the_event_loop_reads_a_b_tree_only_while_it_is_in_the_page_cache(tmp
     monkeypatch.setattr(page_cache, "SLOW_S", 0.0)
     monkeypatch.setattr(page_cache, "LONG_S", 0.0)
     monkeypatch.setattr(page_cache, "LONG_CALL_S", 60.0)
+    monkeypatch.setattr(page_cache, "REMOTE_S", 60.0)
     monkeypatch.setattr(page_cache, "LONG_READS_MAX", 1000)
     with closing(Machine(tmp_path, "btree")) as machine:
         model = {b"%d" % number: machine.put(b"%d" % number, b"v" * 1000) for number in range(60)}
