@@ -39,7 +39,7 @@ LOAN_TIMEOUTS = 0.25
 # closes at once.
 NEWEST_FIRST_TIMEOUTS, DROP_TIMEOUTS = 0.5, 1.5
 DROPS_MAX = 256  # One adjustment drops at most so many, which takes a few milliseconds.
-OLDEST_EVERY = 16  # While the newest requests come first, one place in so many goes to the oldest.
+OLDEST_EVERY = 32  # While the newest requests come first, one place in so many goes to the oldest.
 SHEDDING_SHOWN_MS = 30_000  # The condition outlasts the last drop, so that a scrape or an operator sees it.
 
 
