@@ -52,7 +52,7 @@ class Crowd:
 
     def wait(self, ms):
         for _ in range(0, ms, admission_control.ADJUST_MS):
-            self.node.pass_time(admission_control.ADJUST_MS)
+            self.node.pass_time(min(ms, admission_control.ADJUST_MS))
             self.settle()
 
     def begun(self):
@@ -220,13 +220,13 @@ def test_an_exec_does_not_wait_again_after_its_watch():
 
 @pytest.mark.parametrize(
     ("load", "took_ms", "least", "most"),
-    [(1.0, 400, PLACES_MIN, PLACES_MIN), (0.1, 400, 600, 2000), (1.0, 50, 600, 2000)],
+    [(1.0, 400, PLACES_MIN, PLACES_MIN), (0.1, 400, 600, 2000), (1.0, 10, 600, 2000)],
     ids=["a busy node with slow requests", "distant owners", "a busy node with quick requests"],
 )
 def test_the_places_follow_the_time_that_requests_take(load, took_ms, least, most):
     crowd = Crowd(load)
     connections = crowd.send_many("SET {} v", 300)
-    for _ in range(15):
+    for _ in range(max(15, 800 // took_ms)):
         crowd.wait(took_ms)
         crowd.answer()
         for number, each in enumerate(connections):

@@ -23,13 +23,13 @@ from ringwise.server.node_interface import Node
 Counted = TypeVar("Counted")
 Label: TypeAlias = tuple[str, bytes]  # It is the kind of a request, and its key or script.
 
-PLACES_MIN, PLACES_AT_REST = 16, 64
+PLACES_MIN, PLACES_AT_REST = 32, 64
 KIND_PLACES_MIN = 4  # A kind of command gets so many even if others hold all places.
 # Requests may take so many request timeouts before places are taken away. On an idle node they wait for something else than its
 # processor, such as a distant owner or a disk, so that more of them do no harm.
-BUSY_TIMEOUTS, IDLE_TIMEOUTS = 0.1, 0.5
+BUSY_TIMEOUTS, IDLE_TIMEOUTS = 0.05, 0.5
 ROUND_TRIPS = 4  # A request gets time for so many round trips to the farthest data centre, too.
-BUSY_LOAD = 0.6  # This is the share of the time in which the event loop works.
+BUSY_LOAD = 0.5  # This is the share of the time in which the event loop works.
 ADJUST_MS = 50
 GROWTH_MAX, SHRINKAGE = 1.25, 0.8  # These are the factors of one adjustment.
 PROBE_PLACES = 8  # An idle node adds so many if nothing ends, because the waiting requests may not need what is stuck.
