@@ -23,7 +23,7 @@ from ringwise.server.node_interface import Node
 Counted = TypeVar("Counted")
 Label: TypeAlias = tuple[str, bytes]  # It is the kind of a request, and its key or script.
 
-PLACES_MIN, PLACES_AT_REST = 32, 64
+PLACES_MIN, PLACES_AT_REST = 16, 64
 KIND_PLACES_MIN = 4  # A kind of command gets so many even if others hold all places.
 # Requests may take so many request timeouts before places are taken away. On an idle node they wait for something else than its
 # processor, such as a distant owner or a disk, so that more of them do no harm.
