@@ -53,10 +53,10 @@ class Applicant(Protocol):
         """Describes what it runs, or is about to run."""
 
     def admit(self) -> None:
-        """It has waited, and has a place now. Its work has to begin in a later turn."""
+        """Gives it the place for which it has waited. Its work has to begin in a later turn."""
 
     def drop(self) -> None:
-        """It has waited in vain."""
+        """Ends its wait without a place, because its client has left."""
 
 
 class _Admitted(NamedTuple):
@@ -80,7 +80,7 @@ class AdmissionControl:
         self.places = PLACES_AT_REST
         self.holders: dict[Applicant, Work] = {}
         self.is_counting, self.uncounted_max = False, self.places // 3
-        self._labels: dict[Applicant, Label] = {}  # The next two count the holders by these.
+        self._labels: dict[Applicant, Label] = {}  # While it counts, each holder has its kind and key here.
         self._of_kind: dict[str, int] = {}
         self._on_key: dict[bytes, int] = {}
         self._lent_until_ms: dict[Applicant, float] = {}
@@ -268,7 +268,6 @@ class AdmissionControl:
             self.places += 1
         elif 6 * taken < self.places:
             self.places = max(PLACES_AT_REST, self.places - 1 - self.places // 16)
-
         self._timely_ends = self._late_ends = 0
 
 
