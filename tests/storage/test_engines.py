@@ -527,13 +527,15 @@ def test_the_limit_of_a_container_is_the_memory_of_the_machine(tmp_path: Path) -
         "proc/self/cgroup": "4:memory:/old\n1:cpu:/\n0::/pod/node\n",
         "sys/fs/cgroup/memory/memory.limit_in_bytes": "7\n",
         "sys/fs/cgroup/pod/node/memory.max": "max\n",
+        "sys/fs/cgroup/pod/node/memory.high": "8\n",
         "sys/fs/cgroup/pod/memory.max": "9\n",
+        "sys/fs/cgroup/pod/memory.high": "max\n",
     }
     assert not list(cgroup_limits(tmp_path))
     for name, text in files.items():
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_text(text)
-    assert list(cgroup_limits(tmp_path)) == [7, 9]
+    assert list(cgroup_limits(tmp_path)) == [7, 8, 9]
 
 
 def test_cold_reads_of_large_records_come_in_several_groups(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -8,9 +8,9 @@ from pathlib import Path
 
 
 def cgroup_limits(root: Path = Path("/")) -> Iterator[int]:
-    """Of memory, in bytes."""
+    """Yields the limits of memory, in bytes. Above `memory.high`, the kernel throttles the process, so that is one, too."""
     for group in _groups("memory", root):
-        for limit in _words(group, "memory.max", "memory.limit_in_bytes"):
+        for limit in _words(group, "memory.max", "memory.high", "memory.limit_in_bytes"):
             if limit.isdigit():
                 yield int(limit)
 
