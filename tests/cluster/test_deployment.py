@@ -16,6 +16,10 @@ def test_the_chart_names_the_image_of_this_version():
     assert yaml.safe_load((ROOT / "deploy/helm/ringwise/Chart.yaml").read_text())["appVersion"] == __version__
 
 
+def test_the_unit_restarts_a_node_that_hangs():
+    assert {"WatchdogSec=1min", "Restart=on-failure"} <= {*(ROOT / "deploy/ringwise.service").read_text().splitlines()}
+
+
 def test_compose_starts_the_nodes_after_a_reboot():
     services = yaml.safe_load((ROOT / "deploy/compose.yaml").read_text())["services"]
     assert {services[name]["restart"] for name in ("n1", "n2", "n3")} == {"unless-stopped"}

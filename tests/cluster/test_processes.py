@@ -4,7 +4,10 @@ from __future__ import annotations
 
 import os
 import signal
+import socket
 import subprocess
+import sys
+import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -15,6 +18,8 @@ from redis.retry import Retry
 from tests.cluster.served import Machine
 
 from .conftest import PATIENCE_S, RINGWISE, until
+
+HANG_TIMEOUT_S = 5
 
 
 class Host(Machine):
@@ -91,6 +96,59 @@ def test_two_processes_serve_one_port(host: Host) -> None:
         client.close()
     assert host.end() == 0
     assert host.log.read_text().count(" stopped clean=True") == 2
+
+
+def test_a_process_that_hangs_is_restarted_but_not_after_a_pause_of_its_whole_machine(host: Host) -> None:
+    host.options = ["--hang-timeout-s", HANG_TIMEOUT_S]
+    host.start(1)
+    with host.own(1) as client:
+        pid = client.info("server")["process_id"]
+    supervisor = host.process.popen.pid
+    for each in (supervisor, pid):
+        os.kill(each, signal.SIGSTOP)
+    time.sleep(HANG_TIMEOUT_S + 1)
+    for each in (supervisor, pid):
+        os.kill(each, signal.SIGCONT)
+    with host.own(1) as client:
+        assert client.set("k", "v") and client.info("server")["process_id"] == pid
+    assert "process_hangs" not in host.log.read_text()
+
+    os.kill(pid, signal.SIGSTOP)
+    host.wait_for(" ready ", 2)
+    said = host.log.read_text()
+    assert f"supervisor process_hangs member=n1 pid={pid}" in said and "Fatal Python error: Aborted" in said
+    with redis.Redis(port=host.port) as client:
+        assert client.get("k") == b"v"
+
+
+@pytest.mark.parametrize("options", [(), ("--processes", 1)])
+def test_only_the_main_process_feeds_the_watchdog_of_systemd(host: Host, options: tuple[object, ...]) -> None:
+    name = f"ringwise-test-{os.getpid()}"
+    variables = f"NOTIFY_SOCKET=@{name} WATCHDOG_USEC=200000 WATCHDOG_PID=$$"
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
+        systemd.bind(f"\0{name}")
+        systemd.setsockopt(socket.SOL_SOCKET, socket.SO_PASSCRED, 1)
+        systemd.settimeout(PATIENCE_S)
+        host.launch(*options, prefix=["sh", "-c", f'{variables} exec "$0" "$@"'])
+        senders, after_ready = set(), []
+        while len(after_ready) < 5:
+            message, ((_, _, credentials),), _, _ = systemd.recvmsg(4096, socket.CMSG_SPACE(12))
+            if message == b"WATCHDOG=1\n":
+                senders.add(int.from_bytes(credentials[:4], sys.byteorder))
+            if after_ready or b"READY=1" in message:
+                after_ready.append(message)
+    assert senders == {host.process.popen.pid}
+
+
+def test_a_process_does_not_outlive_its_supervisor(host: Host) -> None:
+    host.options = [
+        "--hang-timeout-s",
+        0,
+    ]  # So its heartbeats stay unread, and the end of the supervisor resets its stdin.
+    host.start(1)
+    host.process.end(signal.SIGKILL)
+    until(lambda: " stopped clean=True" in host.log.read_text(), "a clean stop")
+    assert "transport_failed" not in host.log.read_text()
 
 
 def test_more_processes_join_and_surplus_ones_have_to_leave(host: Host) -> None:

@@ -15,7 +15,7 @@ from typing import Any
 
 import click
 
-from ringwise.admin.supervision.processes import AUTO, PROCESSES_MAX, ProcessSupervisor, check_single
+from ringwise.admin.supervision.processes import AUTO, HANG_TIMEOUT_S, PROCESSES_MAX, ProcessSupervisor, check_single
 from ringwise.cli.options import FILE, FOLDER, PortOption, command_line, protecting
 from ringwise.core.cluster.document_changes import WEIGHT_MAX
 from ringwise.runtime.queued_output import queued
@@ -216,6 +216,13 @@ PORT = click.IntRange(1, 65535)
     help="Run K nodes that share --port and --http-port, to use several cores. 'auto': one for each core, "
     "within the limits of a container.",
 )
+@click.option(
+    "--hang-timeout-s",
+    type=click.IntRange(0, 86_400),
+    default=HANG_TIMEOUT_S,
+    show_default=True,
+    help="With --processes: restart a process whose event loop has stood still for so long; 0: never.",
+)
 @protecting
 @click.option(
     "--insecure",
@@ -387,6 +394,7 @@ def serve(
         sys.stderr = queued(sys.stderr)
         sys.exit(asyncio.run(ProcessSupervisor(processes, partial(command_line, ctx.command.params), values).run()))
     check_single(data_dir)
+    del options["hang_timeout_s"]  # It is for the supervisor.
     # Imported here: what a node needs takes longer to load than the other commands take to run.
     with _without_public_authorities():
         from ringwise.admin.overview import overview

@@ -43,7 +43,7 @@ from ringwise.core.peers.messages import NodeId
 from ringwise.core.slices import Slices
 from ringwise.core.status_conditions import Conditions
 from ringwise.core.store.interface import READS_AT_ONCE
-from ringwise.runtime import log, systemd
+from ringwise.runtime import heartbeat, log, systemd
 from ringwise.runtime.addresses import check_addresses, member_of, wait_for_own_host
 from ringwise.runtime.admission import Admission
 from ringwise.runtime.credentials import Credentials
@@ -136,6 +136,9 @@ async def _main(settings: Settings, file_limits: FileLimits, gather: Gather | No
     log.set_up(name)
     process = Process(loop, settings, host, file_limits, disk, identity, stop, gather)
     loop.add_signal_handler(signal.SIGHUP, process.reload)
+    heartbeat.beat_for_systemd()  # The replay of the log, which holds the event loop, is over.
+    if settings.stop_with_stdin:
+        heartbeat.beat_for_supervisor()
     try:
         await process.start()
         tune_garbage_collector()
@@ -518,9 +521,11 @@ def _node_config(settings: Settings) -> NodeConfig:
 
 
 def _read_stdin(stop: asyncio.Event) -> None:
-    if not os.read(sys.stdin.fileno(), 4096):
-        asyncio.get_running_loop().remove_reader(sys.stdin.fileno())
-        stop.set()
+    with suppress(ConnectionResetError):  # The supervisor has ended, and left heartbeats unread.
+        if os.read(sys.stdin.fileno(), 4096):
+            return
+    asyncio.get_running_loop().remove_reader(sys.stdin.fileno())
+    stop.set()
 
 
 def _handle_exception(loop: asyncio.AbstractEventLoop, context: dict[str, object]) -> None:

@@ -8,15 +8,26 @@ import socket
 from ringwise.runtime import log
 
 
+def notify_address() -> str:
+    """Returns the address of systemd's socket, which is empty outside such a unit."""
+    path = os.environ.get("NOTIFY_SOCKET", "")
+    return "\0" + path[1:] if path.startswith("@") else path if path.startswith("/") else ""
+
+
+def watchdog_timeout_s() -> float:
+    """Returns the unit's `WatchdogSec=`, or 0 if systemd does not watch this process."""
+    microseconds, own = os.environ.get("WATCHDOG_USEC", ""), str(os.getpid())
+    return int(microseconds) / 1e6 if microseconds.isdecimal() and os.environ.get("WATCHDOG_PID", own) == own else 0.0
+
+
 def notify(status: str, *, ready: bool = False) -> None:
     """`systemctl status` shows `status`. `ready` ends `systemctl start`. Does nothing outside such a unit."""
-    path = os.environ.get("NOTIFY_SOCKET", "")
-    if not path.startswith(("/", "@")):
+    if not (address := notify_address()):
         return
     message = f"STATUS={' '.join(status.split())}\n" + ("READY=1\n" if ready else "")
     try:
         with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sock:
             sock.settimeout(1.0)
-            sock.sendto(message.encode(), "\0" + path[1:] if path.startswith("@") else path)
+            sock.sendto(message.encode(), address)
     except OSError as error:
-        log.warning("not_notified", socket=path, reason=error)
+        log.warning("not_notified", socket=os.environ["NOTIFY_SOCKET"], reason=error)

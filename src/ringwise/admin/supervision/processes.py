@@ -6,6 +6,7 @@
                  └─ …
 
 * A process that ends is started again, after a pause that grows. A member that has left or was removed is not.
+* A process that hangs (watchdog.py) is killed, because it would still get its share of the new connections.
 * If a process cannot start and no other one runs, the supervisor ends with the same exit code, as a single node would.
 * SIGHUP is passed on to all processes.
 * At the next start, the directory of a former member is renamed, and a new member gets its number.
@@ -24,7 +25,8 @@ from pathlib import Path
 from typing import Any
 
 from ringwise.admin.supervision.supervisor import ChildProcess, Supervisor
-from ringwise.runtime import log
+from ringwise.admin.supervision.watchdog import until_hung
+from ringwise.runtime import heartbeat, log
 from ringwise.runtime.control_groups import core_limits
 from ringwise.runtime.settings import StartError, machine_memory_mb
 from ringwise.runtime.sockets import address_text, check_ports
@@ -37,6 +39,8 @@ PAUSE_S = 0.5  # before a process starts again; twice as long each time, up to `
 PAUSE_MAX_S = 30.0
 STABLE_S = 60.0  # after a run of this length, the pause is short again
 POLL_S = 0.05
+HANG_TIMEOUT_S = 60  # The systemd unit and the liveness probe of the Helm chart wait as long.
+ABORT_S = 5.0  # A hung process has so long to write its traceback, before it is killed.
 KILLED = 128  # and the number of the signal: the exit code that shells give
 LOCK = "serve.lock"
 SHARED_OUT = ("memtable_mb", "cache_mb", "hints_max")  # all processes together use what one node would
@@ -97,6 +101,7 @@ class ProcessSupervisor(Supervisor[MemberProcess]):
         self._add_processes()
         self._handle_signals()
         asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, self._reload)
+        heartbeat.beat_for_systemd()
         stopping = asyncio.create_task(self._stop_on_signal())
         try:
             codes = await asyncio.gather(*map(self._keep_running, self._nodes.values()))
@@ -171,6 +176,7 @@ class ProcessSupervisor(Supervisor[MemberProcess]):
             "process_count": self._count,
             "expect": max(self._values["expect"], self._count),
             "processes": None,
+            "hang_timeout_s": None,
         }
         return self._command_line(values)
 
@@ -182,11 +188,7 @@ class ProcessSupervisor(Supervisor[MemberProcess]):
             await asyncio.sleep(POLL_S)
         while not self._stop.is_set():
             began_s = time.monotonic()
-            await process.start()
-            pid = process.pid
-            if self._stop.is_set():  # since then, so it has had no signal
-                await process.stop()
-            code = await process.wait()
+            pid, code = await self._run_once(process)
             if self._stop.is_set():
                 return 0 if code == -signal.SIGTERM else code  # the signal came before it could handle it
             if summary_of(process.directory).is_former:
@@ -202,6 +204,30 @@ class ProcessSupervisor(Supervisor[MemberProcess]):
                     await self._stop.wait()
             pause_s = min(2 * pause_s, PAUSE_MAX_S)
         return code
+
+    async def _run_once(self, process: MemberProcess) -> tuple[int | None, int]:
+        """Starts a process, and watches it until it ends. Returns its id and its exit code."""
+        heartbeats, stdin = socket.socketpair()
+        with heartbeats:
+            with stdin:
+                await process.start(stdin=stdin.fileno())
+            pid, watchdog = process.pid, asyncio.create_task(self._kill_if_hung(process, heartbeats))
+            try:
+                if self._stop.is_set():  # since then, so it has had no signal
+                    await process.stop()
+                return pid, await process.wait()
+            finally:
+                watchdog.cancel()
+
+    async def _kill_if_hung(self, process: MemberProcess, heartbeats: socket.socket) -> None:
+        if not (timeout_s := self._values.get("hang_timeout_s", HANG_TIMEOUT_S)):
+            return
+        await until_hung(heartbeats, timeout_s)
+        log.warning("process_hangs", member=process.name, pid=process.pid, silent_s=timeout_s)
+        process.kill(signal.SIGABRT)  # It logs where it hangs, and ends.
+        process.kill(signal.SIGCONT)
+        await asyncio.sleep(ABORT_S)
+        process.kill()
 
     async def _stop_on_signal(self) -> None:
         await self._stop.wait()

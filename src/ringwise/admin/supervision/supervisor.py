@@ -1,7 +1,7 @@
 """Runs nodes as child processes, one `ringwise serve` each.
 
-The nodes do not outlive the supervisor, however that ends: each holds the read end of a pipe as its stdin and stops cleanly when
-the pipe closes.
+The nodes do not outlive the supervisor, however that ends: each holds one end of a pipe or a socket pair as its stdin, and stops
+cleanly when the other end closes.
 
 `DevSupervisor` runs a same-machine cluster. A node that dies stays down until `dev start N` asks for it, so that a kill can be
 watched. `ringwise serve --processes` starts it again (processes.py).
@@ -50,8 +50,8 @@ class ChildProcess:
     def pid(self) -> int | None:
         return self._process.pid if self._process is not None and self._process.returncode is None else None
 
-    async def start(self, log: IO[bytes] | None = None) -> None:
-        """Starts it. It writes to `log`, or to the output of this process."""
+    async def start(self, log: IO[bytes] | None = None, stdin: int = asyncio.subprocess.PIPE) -> None:
+        """Starts it. It writes to `log`, or to the output of this process. If `stdin` is a socket, it sends heartbeats there."""
         self.stopping = False
         self._process = await asyncio.create_subprocess_exec(
             sys.executable,
@@ -62,7 +62,7 @@ class ChildProcess:
             "--stop-with-stdin",
             # The arguments say everything.
             env={name: value for name, value in os.environ.items() if not name.startswith(f"{VARIABLE_PREFIX}_")},
-            stdin=asyncio.subprocess.PIPE,
+            stdin=stdin,
             stdout=log,
             stderr=log,
             start_new_session=True,  # Ctrl-C in the terminal is for the supervisor, which stops its nodes in order
@@ -101,10 +101,10 @@ class NodeProcess(ChildProcess):
         self.watcher: asyncio.Task[None] | None = None  # done when the end of the process was dealt with
         self._log_start = 0
 
-    async def start(self, log: IO[bytes] | None = None) -> None:
+    async def start(self, log: IO[bytes] | None = None, stdin: int = asyncio.subprocess.PIPE) -> None:
         with self.layout.log.open("ab") as log:
             self._log_start = log.tell()
-            await super().start(log)
+            await super().start(log, stdin)
 
     def ready(self, members: int) -> bool:
         """Whether it answers, and has links to so many members. Blocks: called in a thread."""

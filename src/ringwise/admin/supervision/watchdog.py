@@ -1,0 +1,31 @@
+"""Finds out that a process of `--processes` hangs: its heartbeats (runtime/heartbeat.py) have ended.
+
+* The watch begins with the first heartbeat, which comes after the replay of the log. So a start may take any time.
+* The watchdog counts its own checks, and not the time. So a pause that also stops the supervisor counts as one check.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+
+CHECK_S = 1.0
+HEARTBEATS_MAX = 65_536  # One read takes all that the socket can hold.
+
+
+async def until_hung(heartbeats: socket.socket, checks: int) -> None:
+    """Returns when so many checks in a row have found no heartbeat."""
+    has_started, missed = False, 0
+    while missed < checks:
+        await asyncio.sleep(CHECK_S)
+        if _has_beaten(heartbeats):
+            has_started, missed = True, 0
+        elif has_started:
+            missed += 1
+
+
+def _has_beaten(heartbeats: socket.socket) -> bool:
+    try:
+        return bool(heartbeats.recv(HEARTBEATS_MAX, socket.MSG_DONTWAIT))
+    except BlockingIOError:
+        return False
