@@ -23,6 +23,7 @@ from ringwise.core.errors import (
     WritesStopped,
 )
 from ringwise.core.hybrid_clock import stamp_at
+from ringwise.core.replication.reads.batch import ReadRequest
 
 W1 = Level.parse(b"w=1")
 
@@ -173,6 +174,20 @@ def test_a_read_asks_another_owner_when_one_is_slow() -> None:
         cluster.links[a.id, node.id].wire.clear()  # lost
     cluster.pass_time(NodeConfig().hedge_ms + 1)
     assert value(heard, 1) == b"v"
+
+
+def test_a_read_asks_no_further_owner_while_all_are_behind() -> None:
+    cluster, heard = Cluster(), Heard()
+    a, b, c = cluster.nodes
+    cluster.deliver = lambda: False
+    for index in range(2):
+        a.get(b"%d" % index, QUORUM, heard, index)
+        cluster.step(a)
+    for expected in (1, 2):
+        for _ in range(10):
+            cluster.pass_time(NodeConfig().request_timeout_ms / 25)
+        for node in (b, c):
+            assert sum(isinstance(each, ReadRequest) for each in a.peers.unanswered(node.id)) == expected
 
 
 def test_no_answer_by_the_deadline() -> None:

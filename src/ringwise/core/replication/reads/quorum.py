@@ -473,7 +473,7 @@ class ReadQuorum(NodeProtocol):
             return batch.started_ms + hedge_ms
         long = self._long_fetches(batch)
         if age_ms < self._timeout_ms:
-            slow_ms = self._hedge_ms(dict(batch.asked))
+            slow_ms = self._hedge_ms(dict(batch.asked)) + self._least_delay_ms(batch)
             if age_ms >= slow_ms + hedge_ms * batch.hedges:
                 batch.hedges += 1
                 self.ask_more(batch, extra=1)
@@ -487,6 +487,17 @@ class ReadQuorum(NodeProtocol):
                 if position not in long:
                     self.fail(batch, position)
         return self._now.now_ms + hedge_ms
+
+    def _least_delay_ms(self, batch: ReadBatch) -> float:
+        """Returns for how long even the quickest of the other owners has owed a read, up to half of the timeout.
+
+        If all of them are behind, a further request is no quicker, and adds to their load (B3).
+        """
+        now_ms, delays_ms = self._now.now_ms, []
+        for owner in self._peers.up({owner for replicas in batch.sets for owner in replicas.serving}):
+            reads = (each for each in self._peers.unanswered(owner) if type(each) is ReadRequest)
+            delays_ms.append(now_ms - next((each.started_ms for each in reads), now_ms))
+        return min(self._timeout_ms / 2, min(delays_ms, default=0.0))
 
 
 def _alike(batch: ReadBatch) -> Iterable[tuple[Replicas, Sequence[NodeId], int, Sequence[int]]]:
