@@ -258,7 +258,8 @@ class PartVoting:
         shared = self._shared
         if self.level.synced or shared.store.waits_for_sync:
             return float(shared.config.request_timeout_ms)
-        return shared.config.hedge_ms * 3.0 ** min(1 + sum(self._terms.avoided.values()), 4) + MS_A_KEY * self._keys
+        hedge_ms = shared.config.hedge_ms * shared.now.slowness
+        return hedge_ms * 3.0 ** min(1 + sum(self._terms.avoided.values()), 4) + MS_A_KEY * self._keys
 
     def _unfit_in(self, told: dict[NodeId, StepVote | None]) -> dict[NodeId, list[int]]:
         avoided, unfit, is_lost = self._terms.avoided, {}, False
