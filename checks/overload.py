@@ -12,9 +12,10 @@ clients get. Impatient clients send at a fixed rate on up to 1,000 connections, 
     replies    50 clients each pipeline 20 GETs of 1 MB.
     holders    500 clients wait in BLPOP, and 50 run long scripts. A short script must not wait for them.
     disk       One of five nodes has slow syncs. After six seconds, no SET NX at the others may take a sync's time, or a second.
+    links      The links of one of five nodes are reset for 80 ms. No MULTI may fail or be cut.
     pipelines  A few connections offer three times their best rate, for a minute.
 
-In the first six, memory must stay within the manual's formula, and gossip must declare nobody dead. During `surge`,
+In all but the last, memory must stay within the manual's formula, and gossip must declare nobody dead. During `surge`,
 `patient` and `holders`, a reader of other keys, /health and `status` must be served. Their longest waits are printed.
 "offered" counts only the requests that have found a connection, and "generator" is the share of a core that the clients have
 taken.
@@ -140,13 +141,15 @@ def check(trial: Trial, only: list[str], shapes: list[str], keys: list[int], nod
             surges.check_long_holders(trial, count, options)
     if "disk" in only:
         surges.check_slow_disk(trial, options)
+    if "links" in only:
+        surges.check_reset_links(trial, options)
     if "pipelines" in only:
         pipelines(trial, *of_pipelines)
 
 
 if __name__ == "__main__":
     parser = Parser(__doc__)
-    parser.add_some_of("--only", [*FOR_EACH_SHAPE, "replies", "holders", "disk", "pipelines"])
+    parser.add_some_of("--only", [*FOR_EACH_SHAPE, "replies", "holders", "disk", "links", "pipelines"])
     parser.add_some_of("--shapes", surges.SHAPES)
     parser.add_argument("--keys", type=numbers, default=[10, 5_000])
     parser.add_argument("--nodes", type=numbers, default=[3, 5])

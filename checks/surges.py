@@ -30,6 +30,7 @@ SURGE_SHARE_MIN, PATIENT_SHARE_MIN = 0.7, 0.8
 MEMTABLE_MB, CACHE_MB = 32, 128
 MEMORY_MB_MAX = 150 + 2 * CACHE_MB + 5 * MEMTABLE_MB  # the formula of docs/operate/storage.md
 SLOW_DISK_NOTICED_S = 6.0
+RESETS, RESET_S = 10, 0.08
 
 # The scripts have tabs, because spaces separate the words of a command.
 _RELEASE = "if\tredis.call('get',KEYS[1])==ARGV[1]\tthen\treturn\tredis.call('del',KEYS[1])\tend\treturn\t0"
@@ -153,6 +154,21 @@ class Case:
         median, tenth, slowest = (times_s[int(share * (len(times_s) - 1))] * 1000 for share in (0.5, 0.9, 1))
         return f"at first {_listed(clients.totals)}; then p50 {median:,.0f}, p90 {tenth:,.0f}, max {slowest:,.0f} ms"
 
+    async def links(self) -> str:
+        """Transactions begin while their node has no link."""
+        async with self.clients(self.options.clients, PATIENCE_S) as clients:
+            for _ in range(RESETS):
+                await clients.run(100, 0.5)
+                await clients.finish()
+                call(self.cluster.port, "RW.DEV", "PARTITION")
+                await clients.run(100, RESET_S)
+                call(self.cluster.port, "RW.DEV", "HEAL")
+            await clients.finish()
+        self._expect_only_successes(clients, "clients")
+        with self.cluster.client(1) as client:
+            self.expect(not (cut := client.info("everything")["transactions_in_parts"]), f"{cut} were cut")
+        return f"{_listed(clients.totals)}, {cut} cut"
+
     @asynccontextmanager
     async def clients(self, connections: int, timeout_s: float) -> AsyncIterator[Clients]:
         """Each pool goes on with the requests where the one before has stopped."""
@@ -274,6 +290,13 @@ def check_slow_disk(trial: Trial, options: Options) -> None:
         requests = ([pipeline(f"SET lock:{number} v NX")] for number in count())
         case = Case(cluster, options, list(cluster.ports.values())[:4], requests)
         _run(trial, case, "disk", f"5 nodes, SET NX, one syncs in {options.sync_s} s")
+
+
+def check_reset_links(trial: Trial, options: Options) -> None:
+    with trial.part("links") as part:
+        cluster = start_cluster(part, 5, options)
+        requests = ([pipeline("MULTI", f"SET a{number} v", f"SET b{number} v", "EXEC")] for number in count())
+        _run(trial, Case(cluster, options, [cluster.port], requests), "links", "5 nodes, MULTI, links reset for 80 ms")
 
 
 def peak_mb(cluster: DevCluster) -> int:
