@@ -236,6 +236,30 @@ def test_a_client_that_disconnects_leaves_nothing_behind() -> None:
     run(test, delay=True)
 
 
+@pytest.mark.parametrize("is_dropped", [False, True])
+def test_a_write_whose_client_has_left_is_dropped_only_after_a_long_wait_for_its_place(is_dropped) -> None:
+    async def test(port: Port) -> None:
+        admission = port.server._admission
+        port.node.store.budget.load = 1.0
+        while not admission.waiting:
+            taken = len(admission.holders)
+            _, writer = await port.open()
+            writer.write(PUT + b"Content-Length: 3\r\n\r\nabc")
+            await until(lambda taken=taken: len(admission.holders) + len(admission.waiting) > taken)
+        writer.close()
+        await until(lambda: len(port.server.connections) == taken)
+        for _ in range(40 if is_dropped else 20):
+            port.node.pass_time(50)
+        port.node.release()
+        await until(lambda: not admission.waiting and len(admission.holders) == (not is_dropped))
+        await until(lambda: len(port.node.log) == taken + (not is_dropped))
+        assert admission.dropped_total == is_dropped
+        port.node.release()
+        await until(lambda: not admission.holders)
+
+    run(test, delay=True)
+
+
 def test_requests_in_flight_are_answered_before_the_end() -> None:
     async def test(port: Port) -> None:
         reader, writer = await port.open()

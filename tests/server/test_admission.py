@@ -6,6 +6,7 @@ import pytest
 from tests.server.fake import Connection, FakeNode, request
 
 from ringwise.core.data.merging.versions import Write
+from ringwise.core.errors import ReadNotAnswered
 from ringwise.server.connection import admission_control
 from ringwise.server.connection.admission_control import KIND_PLACES_MIN, OLDEST_EVERY, PLACES_AT_REST, PLACES_MIN
 from ringwise.server.connection.clients import Clients
@@ -126,13 +127,16 @@ def test_a_bulk_load_that_waits_is_not_read_without_a_bound():
     assert sent <= 2_000
 
 
-def test_a_blocking_pop_whose_client_has_left_does_not_begin():
+@pytest.mark.parametrize("before", [[], ["SET a 1"]])
+def test_a_blocking_pop_whose_client_has_left_is_refused_with_what_follows(before):
     crowd = Crowd()
-    crowd.send_many("BLPOP {} 0", HALF)
-    leaving = crowd.send("SET a 1", "BLPOP jobs 0")
+    crowd.send_many("SET {} v" if before else "BLPOP {} 0", HALF)
+    leaving = crowd.send(*before, "BLPOP jobs 0", "SET b 2" if before else "BLPOP more 0")
     assert leaving.session.hung_up()
     crowd.finish()
-    assert "a" in crowd.begun() and "jobs" not in crowd.begun()
+    assert {"a", "jobs", "b", "more"}.intersection(crowd.begun()) == ({"a"} if before else set())
+    assert [line[:9] for line in leaving.output.splitlines()] == [b"+OK"] * len(before) + [b"-TRYAGAIN"] * 2
+    assert leaving.is_closed
 
 
 def test_one_client_that_closes_early_does_not_change_the_order():
@@ -220,8 +224,8 @@ def test_an_exec_does_not_wait_again_after_its_watch():
 
 @pytest.mark.parametrize(
     ("load", "took_ms", "least", "most"),
-    [(1.0, 400, PLACES_MIN, PLACES_MIN), (0.1, 400, 600, 2000), (1.0, 10, 600, 2000)],
-    ids=["a busy node with slow requests", "distant owners", "a busy node with quick requests"],
+    [(1.0, 550, PLACES_MIN, PLACES_MIN), (1.0, 150, 22, 45), (0.1, 400, 600, 2000), (1.0, 10, 400, 700)],
+    ids=["slow requests on a busy node", "middling ones", "distant owners", "quick requests on a busy node"],
 )
 def test_the_places_follow_the_time_that_requests_take(load, took_ms, least, most):
     crowd = Crowd(load)
@@ -265,6 +269,17 @@ def test_b3_connections_with_large_values_read_a_few_at_a_time():
     for number in range(WINDOW_MIN):
         crowd.node._write(b"%d" % number, Write(bytes(2 * LARGE_BYTES)))
     readers = [crowd.send(*(f"GET {number}" for number in range(WINDOW_MIN))) for _ in range(10)]
-    assert len(crowd.node.waiting) <= 3 * WINDOW_MIN + READS_MIN * len(readers)
+    assert len(crowd.node.waiting) < 2 * WINDOW_MIN + READS_MIN * len(readers)
     crowd.finish()
     assert {len(each.take()) for each in readers} == {WINDOW_MIN * (2 * LARGE_BYTES + 11)}
+
+
+def test_b3_errors_do_not_let_a_connection_read_more_at_a_time():
+    crowd = Crowd()
+    crowd.send_many("INCR {}", 10)
+    crowd.node.fail_level["quorum"] = ReadNotAnswered(needed=2, acknowledged=1)
+    reader = crowd.send(*(f"GET {number}" for number in range(WINDOW_MIN)))
+    for _ in range(3):
+        assert len(crowd.node.waiting) == 10 + READS_MIN
+        crowd.answer(10)
+    assert reader.take().count(b"-NOQUORUM") == 3

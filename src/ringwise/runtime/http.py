@@ -362,7 +362,7 @@ class HttpServer:
 
 
 class _Place:
-    """One request's place among those that are under way (B7). If its client leaves, aiohttp cancels the wait."""
+    """One request's place among those that are under way (B7)."""
 
     __slots__ = ("_admitted", "_match", "_server")
 
@@ -375,8 +375,14 @@ class _Place:
         return self._server._admission.enter(self)
 
     async def wait(self) -> None:
+        """If the client leaves, aiohttp cancels the wait. The request goes on waiting, as the commands of a connection do."""
         self._admitted = self._server.loop.create_future()
-        await self._admitted
+        try:
+            await asyncio.shield(self._admitted)
+        except asyncio.CancelledError:
+            self._server._turn.enter()
+            self._server._admission.note_hang_up(self)
+            await self._admitted
 
     def leave(self) -> None:
         self._server._admission.withdraw(self)
@@ -390,7 +396,8 @@ class _Place:
             self._admitted.set_result(None)
 
     def drop(self) -> None:
-        raise AssertionError("a request whose client has left withdraws at once")
+        if self._admitted is not None:
+            self._admitted.cancel()
 
 
 class _Memory:

@@ -23,13 +23,15 @@ from ringwise.server.node_interface import Node
 Counted = TypeVar("Counted")
 Label: TypeAlias = tuple[str, bytes]  # It is the kind of a request, and its key or script.
 
-PLACES_MIN, PLACES_AT_REST = 16, 64
+PLACES_MIN, PLACES_AT_REST = 10, 64
 KIND_PLACES_MIN = 4  # A kind of command gets so many even if others hold all places.
-# Requests may take so many request timeouts before places are taken away. On an idle node they wait for something else than its
-# processor, such as a distant owner or a disk, so that more of them do no harm.
-BUSY_TIMEOUTS, IDLE_TIMEOUTS = 0.05, 0.5
+# Requests may take so many request timeouts before places are taken away. On a busy node, that holds for the fewest places, and
+# twice as many get half of the time. On an idle one, requests wait for a distant owner or a disk, so that more do no harm.
+TIMELY_TIMEOUTS = 0.5
 ROUND_TRIPS = 4  # A request gets time for so many round trips to the farthest data centre, too.
-BUSY_LOAD = 0.5  # This is the share of the time in which the event loop works.
+BUSY_LOAD = (
+    0.25  # This is a share of the event loop's time. It is low, because the owners may be busier than this node.
+)
 ADJUST_MS = 50
 GROWTH_MAX, SHRINKAGE = 1.25, 0.8  # These are the factors of one adjustment.
 PROBE_PLACES = 8  # An idle node adds so many if nothing ends, because the waiting requests may not need what is stuck.
@@ -88,7 +90,7 @@ class AdmissionControl:
         self._queues: dict[str, OrderedDict[bytes, OrderedDict[Applicant, None]]] = {}  # by kind and key
         self._abandoned: dict[Applicant, None] = {}  # They wait, although their clients have left.
         self._newest_first_until_ms = self._shedding_until_ms = 0.0
-        self._timely_ms = IDLE_TIMEOUTS * self._timeout_ms
+        self._timely_ms = TIMELY_TIMEOUTS * self._timeout_ms
         self._timely_ends = self._late_ends = 0  # So many holders have ended since the last adjustment.
         self._adjusts = False
         self.dropped_total = self._admitted_total = 0
@@ -253,7 +255,7 @@ class AdmissionControl:
         """
         is_busy, taken = self.is_busy, len(self.holders)
         round_trips_ms = (self._node.peers.round_trips_ms.get(each, 0.0) for each in self._node.topology.distant)
-        self._timely_ms = (BUSY_TIMEOUTS if is_busy else IDLE_TIMEOUTS) * self._timeout_ms
+        self._timely_ms = TIMELY_TIMEOUTS * self._timeout_ms * (PLACES_MIN / self.places if is_busy else 1)
         self._timely_ms += ROUND_TRIPS * max(round_trips_ms, default=0.0)
         late = sum(self._now.now_ms - work.began_ms > self._timely_ms for work in self.holders.values())
         is_late = 2 * late + self._late_ends >= taken

@@ -22,11 +22,12 @@ DROPPED = error("TRYAGAIN this node is overloaded, and the client has closed its
 class Admitted(Pipeline):
     """A pipeline whose commands begin only while it has a place."""
 
-    __slots__ = ("_has_hung_up", "_last_batch", "_read_ahead_bytes", "_was_admitted")
+    __slots__ = ("_has_hung_up", "_last_batch", "_read_ahead_bytes", "_refused", "_was_admitted")
 
     def _begin_admission(self) -> None:
         self._was_admitted = False  # It has got a place for which it had waited, and has not used it yet.
         self._has_hung_up = False
+        self._refused = 0  # So many commands behind the backlog do not run, because their client has left.
         self._read_ahead_bytes = 0
         self._last_batch: ReplyBatch | None = None  # This is still under way, although the connection is closed.
 
@@ -66,14 +67,14 @@ class Admitted(Pipeline):
         else:
             self._admission.leave(self)
 
-    def _note_hang_up(self) -> bool:
-        """Returns whether commands are left to run. A blocking pop is not, or its job would go to nobody."""
+    def _note_hang_up(self) -> None:
+        """A blocking pop does not run any more, or its job would go to nobody. Nor does what follows it."""
         kept = [*takewhile(lambda request: not self._takes_blocking(request), self._backlog)]
+        self._refused += len(self._backlog) - len(kept)
         self._backlog.clear()
         self._backlog.extend(kept)
         self._has_hung_up = True
         self._admission.note_hang_up(self)
-        return bool(kept)
 
     def _takes_blocking(self, request: Request) -> bool:
         command, _ = self._table.innermost(request)
@@ -104,5 +105,5 @@ class Admitted(Pipeline):
     def drop(self) -> None:
         """Drops all that the client has sent, so that its pipeline gets no gap. It may have closed only its sending side."""
         self.closing = True
-        self._new_batch().fill(0, DROPPED * len(self._backlog))
+        self._new_batch().fill(0, DROPPED * (len(self._backlog) + self._refused))
         self._backlog.clear()

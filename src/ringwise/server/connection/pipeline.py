@@ -151,7 +151,7 @@ class Pipeline(ReplyQueue):
     def _may_read(self) -> bool:
         """Returns whether one more read may be under way (B3). HOT"""
         reads = len(self._reading)
-        self._lacks_reads = reads >= self._reads_max and reads * len(self._holders) >= WINDOW_MIN
+        self._lacks_reads = reads >= self._reads_max and reads * len(self._holders) ** 2 >= WINDOW_MIN
         return not self._lacks_reads
 
     def _is_answered_before(self, requests: list[Request], batch: ReplyBatch, index: int) -> bool:

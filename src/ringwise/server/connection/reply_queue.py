@@ -20,8 +20,8 @@ from ringwise.wire.replies import error
 WINDOW_MIN = 32
 WINDOW_MAX = 1024
 # Each unanswered read may hold a large value. So a connection has only so many bytes of them, by the size of its last replies.
-# Until it has had some, it shares `WINDOW_MIN` reads with the other busy connections.
-READS_MIN, READ_BYTES_MAX = 2, 2 * 1024 * 1024
+# Until it has had some, the nth busy connection gets `WINDOW_MIN / n²` reads, which add up to less than twice as many.
+READS_MIN, READ_BYTES_MAX = 1, 1024 * 1024
 # Of messages that a subscriber has not read; then it is disconnected. Redis has the same limit.
 UNREAD_BYTES_MAX = 32 * 1024 * 1024
 

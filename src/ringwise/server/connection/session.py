@@ -255,7 +255,7 @@ class Session(Admitted):
         if data:
             self._write(data)
         if self._backlog:
-            self._widen(len(data))
+            self._widen(data)
             self._resume_later()
         elif self.closing and not batches:
             self._close()
@@ -273,8 +273,9 @@ class Session(Admitted):
 
     def hung_up(self) -> bool:
         """The client sends nothing more. Returns whether the connection has to stay for commands that wait for a place."""
-        if not self._backlog or self.blocked is not None or not self._note_hang_up():
+        if not self._backlog or self.blocked is not None:
             return False
+        self._note_hang_up()
         self._update_reading()
         return True
 
@@ -455,6 +456,8 @@ class Session(Admitted):
         """After input: refuses what cannot be parsed, and reads the socket only while the backlog is empty."""
         if self.closing:
             self._backlog.clear()
+        elif self._refused and not self._backlog:
+            self.drop()
         elif self._parser.error and not self._backlog:
             self.closing = True
             self._new_batch().fill(0, error(f"ERR {self._parser.error}"))
@@ -472,11 +475,12 @@ class Session(Admitted):
         self._is_resumed = False
         self._update_reading()
 
-    def _widen(self, flushed_bytes: int) -> None:
+    def _widen(self, flushed: bytes) -> None:
         """Fits the window to the size of the replies, and once in a round to the time that they take."""
-        if self._lacks_reads and 0 < 4 * flushed_bytes <= FLUSH_BYTES_HIGH and not self._large:
+        are_small = 0 < 4 * len(flushed) <= FLUSH_BYTES_HIGH and not self._large
+        if self._lacks_reads and are_small and flushed[:1] != b"-":  # An error says nothing about the size of a value.
             self._reads_max, self._lacks_reads = min(4 * self._reads_max, 4 * WINDOW_MAX), False
-        if flushed_bytes > FLUSH_BYTES_HIGH:
+        if len(flushed) > FLUSH_BYTES_HIGH:
             self._window = max(WINDOW_MIN, self._window // 4)
         elif self._window > 0 and self._open < self._round_commands:
             now_ms = self.node.now.now_ms
