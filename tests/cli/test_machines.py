@@ -9,7 +9,10 @@ from tests.core.cluster.hosts import on_hosts
 from tests.core.outages import isolate, rejoin
 from tests.core.replacing import FAST, LIVE, write
 
+from ringwise.core.cluster.document import Document
+from ringwise.core.cluster.formats import FORMAT_BEFORE
 from ringwise.core.cluster.ring import slot_of
+from ringwise.sim.nodes import member_of
 
 KEYS = 60
 
@@ -117,3 +120,52 @@ def test_a_command_takes_either_a_member_or_a_machine(monkeypatch, command):
     site = Site(monkeypatch, 1)
     assert site.ringwise(command).exit_code == site.ringwise(command, "n1", "--machine", "a").exit_code == 2
     assert "the machines are 127.0.0.1" in str(site.ringwise(command, "--machine", "a").exception)
+
+
+def join_slowly(site):
+    """Returns a node that joins, and whose disk never confirms its first slots."""
+    new = site.start_empty(3, structs.replace(member_of(3), host="d"))
+    site.listening |= dict.fromkeys(site.ports_of(new), new)
+    new.store.flush_taken = lambda: False
+    site.ask_to_join(new, site.nodes[0])
+    while not new.bootstrap.active:
+        site.pass_time(50)
+    return new
+
+
+def test_an_abort_ends_the_join_of_a_dead_node(monkeypatch):
+    site = site_on("abc", monkeypatch)
+    join_slowly(site)
+    site.kill(3)
+    assert "n4 was down before it got any slot, and is removed" in site.ringwise("abort").stdout
+    assert [member.name for member in settle(site).members] == ["n1", "n2", "n3"]
+    assert site.ringwise("status").exit_code == 0
+    expect_all_copies(site)
+
+
+def test_a_node_that_an_abort_could_remove_acknowledges_no_write(monkeypatch):
+    site = site_on("abc", monkeypatch)
+    isolate(site, join_slowly(site))
+    assert site.ask("RW.AT one SET k v", 3).startswith("-NOQUORUM")
+
+
+@pytest.mark.parametrize("reason", ["it has served slots", "a member may run 0.7.0"])
+def test_an_abort_keeps_a_dead_node_that_may_have_writes_and_advises_its_removal(monkeypatch, reason):
+    site = site_on("abc", monkeypatch)
+    new = join_slowly(site)
+    if reason == "it has served slots":
+        new.store.flush_taken = lambda: not any(new.id in each.serving for each in new.topology.sets)
+        while not any(new.id in each.serving for each in site.nodes[0].topology.sets):
+            site.pass_time(50)
+            new.store.sync()
+    else:
+        monkeypatch.setattr(Document, "allows", lambda _, feature: feature <= FORMAT_BEFORE)
+    site.kill(3)
+    assert "if it is lost for good: ringwise remove n4" in site.ringwise("abort").stdout
+    for _ in range(20):
+        site.pass_time(50)
+    told = site.ringwise("status").stdout
+    assert "ringwise remove n4" in told and "replace" not in told and "0 of 0" not in told
+    assert site.ringwise("remove", "n4").exit_code == 0
+    expect_all_copies(site)
+    assert site.ringwise("status").exit_code == 0

@@ -80,7 +80,7 @@ class Availability:
         able = {
             domain(node)
             for node in near
-            if node in topology.members and topology.members[node].weight > 0
+            if node in topology.members and self._document.may_be_fallback(topology.members[node])
             if node not in replicas.writers and node not in topology.bootstrapping
         }
         return len(able - {domain(owner) for owner in replicas.serving if owner in nodes})

@@ -105,6 +105,8 @@ class ChangeStatus:
         what = ", ".join(parts) or "slots get other owners"
         if self.planning:
             return f"{what}: the moves of slots are not planned yet"
+        if self.leaving and not self.moves_left:
+            return f"{what}: the change ends when the last hints and copies are handed over"
         moved = self.moved
         text = f"{what}: {moved:,} of {self.moves:,} copies of slots moved ({100 * moved // max(1, self.moves)}%)"
         done, total = (size_text(round(slots * self.slot_bytes)) for slots in (moved, self.moves))
@@ -344,6 +346,11 @@ def _member_warnings(cluster: ClusterStatus, member: MemberStatus, name: str = "
         lines.append(
             f"{name} is down, and {member.silence}, as after a start on an empty disk without --join: stop that node; "
             f"if the data of {name} are lost, {replace}start it on an empty directory, with --join"
+        )
+    elif not (member.answers or member.refusal or member.weight or cluster.needs_recovery):
+        lines.append(
+            f"{name} is down, and has yet to leave: start it on its own directory; "
+            f"if that is lost for good: ringwise remove {argument}"
         )
     elif member.in_its_place == EMPTY and member.lost:
         lines.append(f"{name} is back with an empty directory, and is about to take its place: its log says more")

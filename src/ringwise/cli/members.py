@@ -148,7 +148,15 @@ def pace(keys: int, node: NodeClient, as_json: bool) -> None:
 @as_json
 def abort(node: NodeClient, as_json: bool) -> None:
     """Take back the change of the members that is under way. Slots that have moved move back."""
-    _change(node, as_json, f"the change is taken back; {WATCH}", "ABORT")
+    reply = node.json("RW.MEMBERS", "ABORT", timeout_s=DECISION_TIMEOUT_S)
+    lines = [f"the change is taken back; {WATCH}"]
+    lines += [f"{name} was down before it got any slot, and is removed" for name in reply.get("removed", ())]
+    lines += [
+        f"{name} is down, and may have the only copy of a write, so the change waits for it: start it again; "
+        f"if it is lost for good: ringwise remove {name}"
+        for name in reply.get("waits_for", ())
+    ]
+    print_result(as_json, reply, "\n".join(lines))
 
 
 def change_machine(node: NodeClient, as_json: bool, outcome: str, *command: str) -> None:

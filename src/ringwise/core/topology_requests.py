@@ -280,7 +280,8 @@ class TopologyRequests(NodeProtocol):
 
     def abort(self, done: Callable[[Document | Failure], None]) -> None:
         """Takes back the change of members that is under way."""
-        self._propose(abort, done, done)
+        down = {node for node in self._topology.members if not self._peers.is_up(node)}
+        self._propose(partial(abort, down=down), done, done)
 
     def _propose(
         self,

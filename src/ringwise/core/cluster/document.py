@@ -289,6 +289,20 @@ class Document(msgspec.Struct, array_like=True, frozen=True, dict=True):
     def former_ids(self) -> set[NodeId]:
         return {each.id for each in self.former}
 
+    @cached_property
+    def empty_joiners(self) -> set[NodeId]:
+        """The members that are joining, and serve no slot yet. They are no fallback nodes, so no write rests on them (T4)."""
+        before = dict(self.settled)
+        joining = {each.id for each in self.members if before and each.weight and each.id not in before}
+        for number in self.used_numbers if joining else ():
+            lists, phase = self.routes[number]
+            joining.difference_update(*lists[: 2 if phase == SWITCHED else 1])
+        return joining
+
+    def may_be_fallback(self, member: Member) -> bool:
+        """Whether the member may take the place of an owner (R2). One that leaves takes no new data."""
+        return member.weight > 0 and member.id not in self.empty_joiners
+
     @property
     def waits_for_survivors(self) -> list[Member]:
         """Those of `survivors` that are still members."""

@@ -18,6 +18,9 @@ class Format(IntEnum):
     COLLECTION_PAGES = 13  # 0.5.0: engines keep a large collection as a head and pages (S10)
     RESTORE_IN_PARTS = 13  # 0.5.0: a restore sends a large collection in parts (S8)
     BACKUP_LAYOUTS = 14  # 0.6.0: the snapshots of a backup share their members and owners, and not their epoch (S8)
+    EMPTY_JOINERS = (
+        16  # 0.8.0: a joining node is no fallback node before it serves a slot, so `abort` may remove it (T4)
+    )
     SLOW_DISKS = 16  # 0.8.0: a node tells the others that its syncs are slow (R6)
     DISK_REPORTS = 16  # 0.8.0: members tell each other how full their disks are; each is asked for its own format (S12)
 

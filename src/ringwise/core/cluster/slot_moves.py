@@ -66,6 +66,7 @@ from ringwise.core.cluster.document_changes import (
     check_no_bootstrap,
     make_table_of_routes,
 )
+from ringwise.core.cluster.formats import Format
 from ringwise.core.cluster.machines import Machine, machine_of
 from ringwise.core.cluster.ring import OWN_SLOTS, SLOTS, own_range, slots_of_bucket
 from ringwise.core.cluster.voters import choose_voters
@@ -279,8 +280,11 @@ def keep_place(document: Document, node: NodeId) -> Document:
     return document.successor(lost=[each for each in document.lost if each != node])
 
 
-def abort(document: Document) -> Document:
-    """Takes back the change of members, or of N, that is under way. Slots that have moved already move back."""
+def abort(document: Document, down: Container[NodeId] = ()) -> Document:
+    """Takes back the change of members, or of N, that is under way. Slots that have moved already move back.
+
+    A node that was joining leaves again. If it is `down`, it cannot do that, and is removed if no write can rest on it.
+    """
     if not document.settled:
         raise ChangeRefused("no change of the members is under way")
     weights = {node: weight for node, weight in document.settled if node not in document.former_ids}
@@ -293,7 +297,11 @@ def abort(document: Document) -> Document:
     _check_copies(document, members, buckets)
     draft = _Draft(document)
     draft.cancel()
-    return change_members(document, members, table=draft.table(members), buckets=buckets)
+    following = change_members(document, members, table=draft.table(members), buckets=buckets)
+    removed = [each for each in members if each.id in down and each.id in document.empty_joiners]
+    if removed and document.allows(Format.EMPTY_JOINERS):
+        return _without_members(structs.replace(following, epoch=document.epoch), removed)
+    return following
 
 
 def is_to_plan(document: Document) -> bool:

@@ -74,7 +74,7 @@ class Fallbacks(NodeProtocol):
             others = {
                 member.name: node
                 for node, member in topology.members.items()
-                if node not in replicas.writers and member.weight  # a node that leaves takes no new data
+                if node not in replicas.writers and topology.document and topology.document.may_be_fallback(member)
                 if replicas.datacenter in (None, member.dc)
             }
             weights = [(name, topology.members[node].weight) for name, node in others.items()]

@@ -101,11 +101,22 @@ def rw_members(call: Call, action: bytes | None = None, *words: bytes) -> Value:
         case b"PACE", [keys_per_s]:
             change = partial(node.set_pace, integer_of(keys_per_s, least=0))
         case b"ABORT", []:
-            change = node.abort
+            call.hold_back_others()
+            return _aborted(node, wait(node.abort))
         case _:
             raise CommandError(SYNTAX)
     call.hold_back_others()
     return {"epoch": wait(change).epoch}
+
+
+def _aborted(node: Node, document: Document) -> Value:
+    """Adds to the epoch the members that are down: those that the abort has removed, and those that have yet to leave."""
+    leaving = [each for each in document.members if not each.weight and each.id not in document.former_ids]
+    down: dict[bytes | str, Value] = {
+        "removed": [each.name for each in document.former if each.epoch == document.epoch],
+        "waits_for": [each.name for each in leaving if not is_up(node, each.id)],
+    }
+    return {"epoch": document.epoch, **{field: names for field, names in down.items() if names}}
 
 
 def _addresses(node: Node) -> list[list[Value]]:
