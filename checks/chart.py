@@ -152,6 +152,9 @@ class Release:
         self._until(lambda: len(self._nodes()) == self._replicas(), "all pods are ready")
         self.writer.wait_for_writes(1)
         self._until(self._is_content, "status, in a pod, is content")
+        pods = self._plane.call("GET", f"{APPS}/statefulsets/ringwise")["spec"]["template"]["spec"]
+        zones_min = pods["topologySpreadConstraints"][0].get("minDomains")
+        check(zones_min == (3 if self._values["zones"]["enabled"] else None), f"pods need three zones: {zones_min}")
         check(self._plane.call("GET", f"{CORE}/secrets/ringwise")["data"] == self._secret, "the passwords are the same")
         return f"{self._replicas()} pods, {self.writer.verify()}"
 

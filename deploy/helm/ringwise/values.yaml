@@ -16,6 +16,9 @@ processes: null
 # of a key are in different zones. Choose it at the first installation, because a member keeps its rack.
 zones:
   enabled: false
+  # While fewer zones have machines, no zone gets a second pod. Default: `helm install` sets 3, or `expect` if that is less, and
+  # `helm upgrade` keeps what is set. `helm template` cannot tell them apart, and sets nothing. It needs Kubernetes 1.28.
+  min: null
   # Kubernetes 1.35 gives pods the label topology.kubernetes.io/zone. Set this if a feature gate or a webhook does so in an older one.
   podsHaveLabel: false
 

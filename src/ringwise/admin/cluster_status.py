@@ -127,6 +127,7 @@ class ClusterStatus:
     needs_recovery: bool = False  # the members that are down cannot be replaced one by one (T8)
     owner_sets: int | None = None  # None while slots move
     worth_regrouping: bool = False
+    critical_racks: list[dict[str, Any]] = field(default_factory=list)  # Each has `datacenter`, `rack` and `slots`.
 
 
 def cluster_status(node: NodeClient) -> ClusterStatus:
@@ -177,6 +178,7 @@ def _add_slots(cluster: ClusterStatus, reply: dict[str, Any]) -> None:
         )
     cluster.needs_recovery = bool(reply.get("needs_recovery"))
     cluster.owner_sets, cluster.worth_regrouping = reply.get("owner_sets"), bool(reply.get("worth_regrouping"))
+    cluster.critical_racks = reply.get("critical_racks", [])
     slots = {member["node"]: member for member in reply["members"]}
     for member in cluster.members:
         if member.name in slots:
@@ -299,6 +301,13 @@ def _attention(cluster: ClusterStatus) -> list[str]:
         lines.append(
             f"data centre {name} cannot be reached, so hints and deleted keys pile up; "
             f"if it is lost for good: ringwise remove --datacenter {name}"
+        )
+    for each in cluster.critical_racks:
+        rack = f"rack {each['rack']}" if each["rack"] else "the members without a rack"
+        where = f" in {each['datacenter']}" if len({member.datacenter for member in cluster.members}) > 1 else ""
+        lines.append(
+            f"the loss of {rack}{where} would leave {each['slots']:,} slots without a majority: "
+            "add nodes in further racks"
         )
     short, copies = cluster.under_replicated_slots, cluster.replicas
     if (

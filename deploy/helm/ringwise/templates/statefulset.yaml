@@ -28,6 +28,21 @@
 {{- fail "zones.enabled cannot change, because members keep their racks: restore a backup into a new release" }}
 {{- end }}
 {{- end }}
+{{- $zonesMin := int $zones.min }}
+{{- if and (not (kindIs "invalid" $zones.min)) (lt $zonesMin 1) }}
+{{- fail "zones.min is a number from 1" }}
+{{- end }}
+{{- if and $zones.enabled (not $zonesMin) }}
+{{- /* A running cluster may have fewer zones, and its next rolling update would leave a pod pending. */}}
+{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
+{{- $zonesMin = dig "minDomains" 0 (first (.spec.template.spec.topologySpreadConstraints | default (list dict))) | int }}
+{{- else }}
+{{- /* Even an empty list shows that Helm can ask the cluster, so the StatefulSet is really new. */}}
+{{- if and (semverCompare ">=1.28.0-0" .Capabilities.KubeVersion.Version) (lookup "apps/v1" "StatefulSet" .Release.Namespace "") }}
+{{- $zonesMin = min 3 (int .Values.expect) }}
+{{- end }}
+{{- end }}
+{{- end }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -60,6 +75,9 @@ spec:
       topologySpreadConstraints:
         - topologyKey: topology.kubernetes.io/zone
           maxSkew: 1
+          {{- if and $zones.enabled $zonesMin }}
+          minDomains: {{ $zonesMin }}
+          {{- end }}
           whenUnsatisfiable: {{ ternary "ScheduleAnyway" "DoNotSchedule" (not $zones.enabled) }}
           labelSelector: {{ toJson $term.labelSelector }}
       {{- if $processes }}

@@ -25,6 +25,7 @@ from ringwise.core.cluster.document_changes import MEMBERS_MAX, ChangeRefused
 from ringwise.core.cluster.losses import needs_recovery
 from ringwise.core.cluster.machine_changes import drain_machine, remove_machine
 from ringwise.core.cluster.machines import machine_names, machine_of
+from ringwise.core.cluster.racks import critical_racks
 from ringwise.core.cluster.regrouping import count_sets, is_worth_regrouping
 from ringwise.core.cluster.ring import SLOTS
 from ringwise.core.errors import Refused
@@ -151,6 +152,7 @@ def _status(node: Node) -> Value:
             "address": f"{member.public_host}:{member.port}",
             "datacenter": label_of(member.dc),
             "machine": machines[machine_of(member)],
+            "rack": member.rack,
             "weight": member.weight,
             "slots": slots[member.id],
             "slots_planned": planned[member.id],
@@ -173,6 +175,10 @@ def _status(node: Node) -> Value:
         "moves_left": document.moves_left(),
         **_under_way(node, document),
         **_sets(document),
+        "critical_racks": [
+            {"datacenter": label_of(rack.dc), "rack": rack.name, "slots": count}
+            for rack, count in sorted(critical_racks(document).items())
+        ],
         "slot_bytes": _keys_in_slot(node) * node.key_counts.record_bytes,
         "members": members,
         "copying": copying(node),

@@ -1,0 +1,78 @@
+"""What `status` says about racks, against real nodes in this process."""
+
+import json
+
+import pytest
+from msgspec import structs
+from tests.cli.in_process import Site
+from tests.core.growing import settle
+from tests.core.replacing import FAST, write
+
+from ringwise.cli import cli
+from ringwise.core.cluster.document_changes import first_document, form, join
+from ringwise.core.cluster.racks import critical_racks
+from ringwise.sim.nodes import member_of
+from ringwise.sim.small_ring import small_ring
+
+
+@pytest.fixture(autouse=True)
+def few_slots():
+    cli.get_command(None, "status")  # A module that is first imported with the small ring would keep its constants.
+    with small_ring():
+        yield
+
+
+def member_in(number, place):
+    """A place is `rack` or `dc/rack`, and `-` stands for no rack."""
+    dc, _, rack = place.rpartition("/")
+    return structs.replace(member_of(number, dc), host=f"host{number}", rack=rack.strip("-"))
+
+
+def in_racks(places):
+    first, second, *rest = (member_in(number, place) for number, place in enumerate(places.split()))
+    return form(join(first_document(b"c" * 16, first), second, rest))
+
+
+def site_in(places, monkeypatch, config=FAST):
+    document = in_racks(places)
+    monkeypatch.setattr("tests.core.nodes.document_of", lambda *_: document)
+    site = Site(monkeypatch, len(document.members), config)
+    write(site, site.nodes[0], 10)
+    return site
+
+
+def warnings(site):
+    return json.loads(site.ringwise("status", "--json").stdout)["attention"]
+
+
+def add(site, member):
+    new = site.start_empty(len(site.nodes), member)
+    site.listening |= dict.fromkeys(site.ports_of(new), new)
+    site.ask_to_join(new, site.nodes[0])
+    return new
+
+
+@pytest.mark.parametrize(
+    ("places", "critical"),
+    [
+        ("- - -", ""),
+        ("a b c a", ""),
+        ("a b a", "a"),
+        ("a b a b", "a b"),
+        ("a a a", "a"),
+        ("a - -", "-"),
+        ("east/a east/a east/a west/b west/c west/d north/e north/e north/e", ""),
+        ("east/a east/a east/b west/c west/d west/e", "a"),
+    ],
+)
+def test_a_rack_is_critical_if_the_others_lack_a_majority(places, critical):
+    assert sorted(rack.name or "-" for rack in critical_racks(in_racks(places))) == critical.split()
+
+
+def test_status_warns_until_a_third_rack_has_nodes(monkeypatch):
+    site = site_in("a b a", monkeypatch)
+    (line,) = warnings(site)
+    assert line.startswith("the loss of rack a would leave") and "add nodes in further racks" in line
+    add(site, member_in(3, "c"))
+    settle(site)
+    assert not warnings(site)
