@@ -6,6 +6,7 @@ import pytest
 from msgspec import structs
 from tests.cli.in_process import Site
 from tests.core.growing import settle
+from tests.core.outages import rejoin
 from tests.core.replacing import FAST, write
 
 from ringwise.cli import cli
@@ -17,7 +18,8 @@ from ringwise.sim.small_ring import small_ring
 
 @pytest.fixture(autouse=True)
 def few_slots():
-    cli.get_command(None, "status")  # A module that is first imported with the small ring would keep its constants.
+    for command in ("status", "replace", "rack"):
+        cli.get_command(None, command)  # A module that is first imported with the small ring would keep its constants.
     with small_ring():
         yield
 
@@ -76,3 +78,35 @@ def test_status_warns_until_a_third_rack_has_nodes(monkeypatch):
     add(site, member_in(3, "c"))
     settle(site)
     assert not warnings(site)
+
+
+def come_back_in(site, number, rack, *, is_empty=False):
+    old = site.nodes[number]
+    if is_empty:
+        site.kill(number)
+        assert site.ringwise("replace", old.name).exit_code == 0
+        return add(site, structs.replace(old.member, rack=rack))
+    old.member = structs.replace(old.member, rack=rack)
+    new = site.restart(old, old.member.peer_port)
+    site.listening |= dict.fromkeys(site.ports_of(new), new)
+    rejoin(site, new)
+    return new
+
+
+@pytest.mark.parametrize("is_empty", [False, True], ids=["restarted", "replaced"])
+def test_a_member_in_another_rack_says_so_until_the_cluster_has_planned_for_it(monkeypatch, is_empty):
+    site = site_in("a b c a", monkeypatch)
+    moved = come_back_in(site, 3, "b", is_empty=is_empty)
+    settle(site)
+    (line,) = (each for each in warnings(site) if "rack" in each)
+    assert "was started in rack b, but its slots are planned for rack a" in line and "'ringwise rack b n4'" in line
+    assert "there is no member n9" in str(site.ringwise("rack", "b", "n4", "n9").exception)
+    assert site.ringwise("rack", "b", "n4").exit_code == 0
+    settle(site)
+    assert not warnings(site)
+    assert not any({moved.id, site.nodes[1].id} <= {*owners} for owners in moved.topology.document.owners())
+
+
+def test_a_start_without_a_rack_keeps_the_recorded_one_in_silence(monkeypatch):
+    site = site_in("a b c", monkeypatch)
+    assert not come_back_in(site, 2, "").conditions.all()

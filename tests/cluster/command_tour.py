@@ -106,6 +106,8 @@ class Tour:
         assert "would move" in self.ask("plan --add 1")
         if "regroup" in self.commands:
             assert "few sets of owners already" in self.ask("regroup", code=1)
+        if "rack" in self.commands:
+            assert "there is no member n9" in self.ask("rack a n9", code=1)
         servers.ask(self.port, "MSET", *map(str, range(6_000)), timeout_seconds=PATIENCE_S)
         for line in ("pace 1", "leave n4", "weight n1 1.1", "abort", "pace 50000"):
             self.ask(line)

@@ -13,7 +13,7 @@ expect: 3
 processes: null
 
 # Pods always prefer different zones. If this is enabled, they must spread evenly, and the zone of a pod is its rack. So the copies
-# of a key are in different zones. Choose it at the first installation, because a member keeps its rack.
+# of a key are in different zones. Choose it at the first installation. If a pod comes back in another zone, `status` says so.
 zones:
   enabled: false
   # While fewer zones have machines, no zone gets a second pod. Default: `helm install` sets 3, or `expect` if that is less, and

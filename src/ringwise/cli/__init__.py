@@ -30,7 +30,7 @@ COMMANDS = {
     **dict.fromkeys(("get", "put", "delete"), "keys"),
     **dict.fromkeys(("export", "import"), "export_import"),
     **dict.fromkeys(("certs", "password"), "certs"),
-    **dict.fromkeys(("plan", "leave", "remove", "weight", "regroup", "pace", "abort"), "members"),
+    **dict.fromkeys(("plan", "leave", "remove", "weight", "rack", "regroup", "pace", "abort"), "members"),
     "autoscale": "autoscale",
 }
 

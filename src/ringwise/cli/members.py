@@ -1,4 +1,4 @@
-"""`ringwise plan`, `leave`, `remove`, `weight`, `regroup`, `pace` and `abort`: change the members (docs/operate/resize.md)."""
+"""`ringwise plan`, `leave`, `remove`, `weight`, `rack`, `regroup`, `pace` and `abort` (docs/operate/resize.md)."""
 
 from __future__ import annotations
 
@@ -119,6 +119,22 @@ def weight(name: str, weight: str, node: NodeClient, as_json: bool) -> None:
     """Give member NAME another weight. With 2, it gets twice as many slots as a member of weight 1."""
     text = f"{name} gets weight {weight}, and slots move accordingly; {WATCH}, and {ABORT}"
     _change(node, as_json, text, "WEIGHT", name, weight)
+
+
+@click.command()
+@click.argument("rack")
+@click.argument("names", nargs=-1, required=True)
+@at_node
+@as_json
+def rack(rack: str, names: tuple[str, ...], node: NodeClient, as_json: bool) -> None:
+    """Record that the members NAMES are in RACK now. Slots move, so that the copies of a key are in different racks again."""
+    text = f"the rack of {', '.join(names)} is {rack!r}, and slots move accordingly; {WATCH}"
+    try:
+        _change(node, as_json, text, "RACK", rack, *names)
+    except NodeError as error:
+        if lacks_arguments(error.reason):
+            raise click.ClickException("this command needs a node of 0.8.0 or later: ask another one") from None
+        raise
 
 
 @click.command()

@@ -22,6 +22,7 @@ from ringwise.core.cluster.formats import FORMAT, Format
 from ringwise.core.cluster.forming import Forming
 from ringwise.core.cluster.paxos import Paxos
 from ringwise.core.cluster.paxos_messages import PaxosMessage
+from ringwise.core.cluster.racks import report_own_rack
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.config import NodeConfig
 from ringwise.core.consensus.acceptor import StepAcceptor
@@ -300,12 +301,14 @@ class Node:
         self.get: Get
         self._serve_home()
         step_acceptor.load()
+        report_own_rack(topology.document, member, config, self.conditions)
         self.scan = self.scans.scan
         self.flush = requests.flush
         self.flush_all = requests.flush_all
         self.change_buckets = requests.change_buckets
         self.replace = requests.replace
         self.set_weight = requests.set_weight
+        self.set_rack = requests.set_rack
         self.regroup = requests.regroup
         self.set_pace = requests.set_pace
         self.remove = requests.remove
@@ -615,6 +618,7 @@ class Node:
         if users != self._users or (users and len(buckets.live) != count):  # a user may wait for its bucket
             buckets.tell_watchers()
         self.restore.update_condition()
+        report_own_rack(topology.document, self.member, self.config, self.conditions)
         self._forming.resume()
         self.timers.wake_all()
 

@@ -25,6 +25,7 @@ from ringwise.core.cluster.document import Document, Member
 from ringwise.core.cluster.document_changes import ChangeRefused, flush
 from ringwise.core.cluster.machine_changes import MachineChange, members_on
 from ringwise.core.cluster.paxos import Change, Paxos, ProposalFailed
+from ringwise.core.cluster.racks import set_rack
 from ringwise.core.cluster.regrouping import regroup
 from ringwise.core.cluster.slot_moves import (
     abort,
@@ -158,6 +159,10 @@ class TopologyRequests(NodeProtocol):
     def set_weight(self, name: str, weight: float, done: Callable[[Document | Failure], None]) -> None:
         """Gives a member another weight. With 0, it hands its data over and leaves (T4)."""
         self._change_members(lambda newest: set_weight(newest, name, weight), done, done)
+
+    def set_rack(self, rack: str, names: Collection[str], done: Callable[[Document | Failure], None]) -> None:
+        """Records another rack for these members, and moves slots accordingly (T1)."""
+        self._change_members(lambda newest: set_rack(newest, rack, names), done, done)
 
     def regroup(self, done: Callable[[Document | Failure], None]) -> None:
         """Moves slots so that there are few sets of owners (T1). A worker plans the moves, which takes about a second."""

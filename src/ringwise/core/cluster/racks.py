@@ -6,10 +6,18 @@ operator has to ask for it.
 
 from __future__ import annotations
 
+import shlex
 from collections import Counter
+from collections.abc import Collection
 from typing import NamedTuple
 
-from ringwise.core.cluster.document import Document
+from msgspec import structs
+
+from ringwise.core.cluster.document import Document, Member
+from ringwise.core.cluster.document_changes import ChangeRefused, change_members, with_planned_table
+from ringwise.core.cluster.machines import machine_of
+from ringwise.core.config import NodeConfig
+from ringwise.core.status_conditions import Conditions
 
 
 class Rack(NamedTuple):
@@ -36,3 +44,33 @@ def critical_racks(document: Document) -> Counter[Rack]:
             if held > 1 and 2 * held >= owners:
                 critical[rack] += size
     return critical
+
+
+def set_rack(document: Document, rack: str, names: Collection[str]) -> Document | None:
+    """Records the rack of these members. Slots then move, so that their copies are in different racks again (T4)."""
+    present = {member.name for member in document.members if member.id not in document.former_ids}
+    if unknown := ", ".join(name for name in names if name not in present):
+        raise ChangeRefused(f"there is no member {unknown}")
+    members = [structs.replace(each, rack=rack) if each.name in names else each for each in document.members]
+    if members == document.members:
+        return None
+    return change_members(document, members) if document.formed else with_planned_table(document, members)
+
+
+def report_own_rack(document: Document | None, started: Member, config: NodeConfig, conditions: Conditions) -> None:
+    """Sets or clears the conditions of a node's rack. `started` is the node as its options describe it."""
+    if document is None or (recorded := document.member(started.id)) is None:
+        return
+    # The processes of a machine change together, or the planner would take them for two machines.
+    beside = [each for each in document.members if machine_of(each) == machine_of(recorded)]
+    own = beside if config.shares_ports else [recorded]
+    names = " ".join(each.name for each in own if each.id not in document.former_ids)
+    if document.formed and started.rack not in ("", recorded.rack):  # Until then, its join records the new rack.
+        planned = f"rack {recorded.rack}" if recorded.rack else "no rack"
+        conditions.set(
+            "rack_differs",
+            f"this node was started in rack {started.rack}, but its slots are planned for {planned}",
+            f"run 'ringwise rack {shlex.quote(started.rack)} {names}', or correct its --rack",
+        )
+    else:
+        conditions.clear("rack_differs")

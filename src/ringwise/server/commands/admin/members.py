@@ -6,6 +6,7 @@ RW.MEMBERS PLAN [ADD n] [LEAVE name] [WEIGHT name w]  what a change would move; 
 RW.MEMBERS PLAN REGROUP
 RW.MEMBERS LEAVE name | REMOVE name | WEIGHT name w | REGROUP | ABORT
 RW.MEMBERS LEAVE-MACHINE name | REMOVE-MACHINE name
+RW.MEMBERS RACK rack name …
 RW.MEMBERS DATACENTERS
 RW.MEMBERS REMOVE-DATACENTERS name,… [FORCE] [DROP bucket …]
 RW.MEMBERS RECOVER name …                             goes on without the members that are down (T8)
@@ -45,6 +46,8 @@ from ringwise.server.execute.parser import (
 from ringwise.server.execute.planned import planned
 from ringwise.server.node_interface import Node, document_of, is_up
 from ringwise.wire.replies import Value
+
+RACK_BYTES_MAX = 255
 
 
 def _printable(_call: Call, text: bytes) -> str:
@@ -99,6 +102,8 @@ def rw_members(call: Call, action: bytes | None = None, *words: bytes) -> Value:
             change = partial(node.recover, list(map(printable, words)))
         case b"WEIGHT", [name, weight]:
             change = partial(node.set_weight, printable(name), _weight_of(weight))
+        case b"RACK", [rack, _, *_]:
+            change = partial(node.set_rack, _rack_of(rack), list(map(printable, words[1:])))
         case b"PACE", [keys_per_s]:
             change = partial(node.set_pace, integer_of(keys_per_s, least=0))
         case b"ABORT", []:
@@ -127,6 +132,13 @@ def _addresses(node: Node) -> list[list[Value]]:
         host = f"[{member.public_host}]" if ":" in member.public_host else member.public_host  # IPv6
         addresses.setdefault(member.dc, []).append(f"{host}:{member.port}")
     return list(addresses.values())
+
+
+def _rack_of(text: bytes) -> str:
+    rack = text.decode(errors="surrogateescape")
+    if len(text) > RACK_BYTES_MAX or not rack.isprintable():
+        raise CommandError(f"ERR a rack has at most {RACK_BYTES_MAX} bytes of printable UTF-8")
+    return rack
 
 
 def _weight_of(text: bytes) -> float:
