@@ -56,6 +56,25 @@ def test_the_front_port_of_an_earlier_supervisor_is_accepted_and_changes_nothing
     assert served[0] == served[1]
 
 
+@pytest.mark.parametrize(
+    ("words", "expects_rack"),
+    [([], False), (["--rack="], True), (["--rack", "", "--stop-with-stdin"], False), (["--expects-rack"], True)],
+)
+def test_an_empty_rack_is_noticed_unless_a_supervisor_passes_its_default_on(served, words, expects_rack) -> None:
+    serve(*words)
+    assert serve_module._node_config(served[0]).expects_rack == expects_rack
+
+
+def test_a_supervisor_tells_its_processes_of_an_empty_rack(monkeypatch, tmp_path) -> None:
+    async def run(supervisor):
+        supervisor._add_processes()
+        return 3 if "--expects-rack" in supervisor._nodes[1].arguments else 4
+
+    monkeypatch.setattr(ProcessSupervisor, "run", run)
+    serve("--processes", "1", "--data-dir", str(tmp_path), "--rack=", code=3)
+    serve("--processes", "1", "--data-dir", str(tmp_path), code=4)
+
+
 def test_the_command_line_wins_over_the_file(served: list[Settings], tmp_path: Path) -> None:
     config = tmp_path / "node.toml"
     config.write_text(

@@ -1,6 +1,7 @@
 """What `status` says about racks, against real nodes in this process."""
 
 import json
+from dataclasses import replace
 
 import pytest
 from msgspec import structs
@@ -110,3 +111,13 @@ def test_a_member_in_another_rack_says_so_until_the_cluster_has_planned_for_it(m
 def test_a_start_without_a_rack_keeps_the_recorded_one_in_silence(monkeypatch):
     site = site_in("a b c", monkeypatch)
     assert not come_back_in(site, 2, "").conditions.all()
+
+
+def test_members_whose_rack_option_is_empty_say_so_until_they_have_racks(monkeypatch):
+    site = site_in("- - -", monkeypatch, replace(FAST, expects_rack=True))
+    lines = warnings(site)
+    assert len(lines) == 3 and "--rack is empty" in lines[1] and "'ringwise rack RACK n2'" in lines[1]
+    for node, rack in zip(site.nodes, "abc", strict=True):
+        assert site.ringwise("rack", rack, node.name).exit_code == 0
+    settle(site)
+    assert not warnings(site)

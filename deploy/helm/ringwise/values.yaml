@@ -19,7 +19,11 @@ zones:
   # While fewer zones have machines, no zone gets a second pod. Default: `helm install` sets 3, or `expect` if that is less, and
   # `helm upgrade` keeps what is set. `helm template` cannot tell them apart, and sets nothing. It needs Kubernetes 1.28.
   min: null
-  # Kubernetes 1.35 gives pods the label topology.kubernetes.io/zone. Set this if a feature gate or a webhook does so in an older one.
+  # The label of a pod that names its zone. In Kubernetes 1.33, the feature gate copies only topology.k8s.io/zone, which you would
+  # have to give to the machines.
+  label: topology.kubernetes.io/zone
+  # Kubernetes 1.35 copies that label from the machine. Set this if a webhook does so in an older one, or the feature gate
+  # PodTopologyLabelsAdmission in 1.34. A pod without the label reports the condition rack_empty.
   podsHaveLabel: false
 
 # Applications get `password`. Only `admin-password` may change members and buckets, or back up.

@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any
 
 import click
+from click.core import ParameterSource
 
 from ringwise.admin.supervision.processes import AUTO, HANG_TIMEOUT_S, PROCESSES_MAX, ProcessSupervisor, check_single
 from ringwise.cli.options import FILE, FOLDER, PortOption, command_line, protecting
@@ -356,6 +357,7 @@ PORT = click.IntRange(1, 65535)
 @click.option("--front-port", type=PORT, hidden=True, expose_value=False)
 @click.option("--process-count", type=click.IntRange(1), hidden=True)
 @click.option("--wan-port-offset", type=PORT, hidden=True)
+@click.option("--expects-rack", is_flag=True, hidden=True)
 @click.option("--stop-with-stdin", is_flag=True, hidden=True)
 @click.pass_context
 def serve(
@@ -387,10 +389,13 @@ def serve(
     if options["sentinel_port"] in (port, http_port, peer_port, cluster_port):
         raise StartError(f"--sentinel-port {options['sentinel_port']} must differ from the other four ports")
     data_dir = data_dir or Path("data") / (name or "n1")
+    # A supervisor passes on the empty default, too, so it tells its processes with a flag.
+    if ctx.get_parameter_source("rack") is ParameterSource.COMMANDLINE and not options["stop_with_stdin"]:
+        options["expects_rack"] = not options["rack"]
     if processes is not None:
         if name is not None:
             raise click.UsageError("--name is for one node; with --processes, the cluster names the members")
-        values = {**ctx.params, "data_dir": data_dir, "cluster_port": cluster_port}
+        values = {**ctx.params, **options, "data_dir": data_dir, "cluster_port": cluster_port}
         sys.stderr = queued(sys.stderr)
         sys.exit(asyncio.run(ProcessSupervisor(processes, partial(command_line, ctx.command.params), values).run()))
     check_single(data_dir)

@@ -509,6 +509,7 @@ def _node_config(settings: Settings) -> NodeConfig:
         request_timeout_ms=PRESETS[settings.membership].request_timeout_ms,
         members_expected=settings.expect,
         shares_ports=settings.shares_ports,
+        expects_rack=settings.expects_rack,
         membership=settings.membership,
         hints_max=settings.hints_max,
         repair_interval_ms=settings.repair_interval_s * 1000,

@@ -83,6 +83,7 @@ class Settings:
     allow_host: tuple[str, ...] = ()  # further names of the HTTP port, if there is no password
     sentinel_port: int = 0  # 0: none
     idle_at_end: bool = False  # a node that is no member any more waits for a signal before it exits
+    expects_rack: bool = False  # The command line has `--rack` with an empty value.
 
     @property
     def seeds(self) -> tuple[tuple[str, int], ...]:

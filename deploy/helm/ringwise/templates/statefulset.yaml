@@ -128,7 +128,7 @@ spec:
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
             {{- if $zones.enabled }}
             - name: ZONE
-              valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
+              valueFrom: {fieldRef: {fieldPath: "metadata.labels['{{ $zones.label | default "topology.kubernetes.io/zone" }}']"}}
             {{- end }}
             - {name: RINGWISE_HOST, value: "$(POD_NAME).{{ $domain }}"}
             {{- include "ringwise.clientVariables" . | nindent 12 }}

@@ -74,3 +74,11 @@ def report_own_rack(document: Document | None, started: Member, config: NodeConf
         )
     else:
         conditions.clear("rack_differs")
+    if config.expects_rack and not (started.rack or recorded.rack):
+        conditions.set(
+            "rack_empty",
+            "--rack is empty, as when a pod lacks the label of its zone, so all copies of a key may be in one rack",
+            f"run 'ringwise rack RACK {names}' with its real rack, or start it without --rack",
+        )
+    else:
+        conditions.clear("rack_empty")
