@@ -109,6 +109,12 @@ def test_pods_are_added_once(world: World) -> None:
     assert world.replicas == 6
 
 
+def test_a_fourth_pod_in_three_zones_does_not_hide_the_load_of_two_others(world: World) -> None:
+    halved = dict.fromkeys((PODS[0], PODS[3]), Resources(43, 0, 0))
+    world.update(usage=BUSY | halved, racks=dict(zip(PODS, "abca", strict=True)))
+    assert world.run_round().startswith("add 2 nodes")
+
+
 def test_no_pod_gets_an_old_volume(world: World) -> None:
     world.update(usage=BUSY)
     world.claims.add("data-kv-4")

@@ -8,6 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from ringwise.admin.autoscaling.layout import Layout
 from ringwise.admin.autoscaling.observer import usage_between
 from ringwise.admin.autoscaling.policy import Decision, Limits, Policy, Resources
 
@@ -71,6 +72,36 @@ def test_under_a_steady_load_no_change_is_taken_back(nodes: int, requests: int, 
         sizes.append(nodes)
     assert sizes in (sorted(sizes), sorted(sizes, reverse=True))
     assert 3 <= sizes[-1] == sizes[-2] <= 12
+
+
+def in_racks(racks: str, requests: float) -> Decision:
+    """Each letter is the rack of a node. Each of three racks has all slots, so its nodes share these requests."""
+    policy, usage = Policy(LIMITS, 0), [Resources(requests / racks.count(rack), 0, 0) for rack in racks]
+    return [policy.decide(now_s, len(racks), usage, 3, (), Layout(racks, 3)) for now_s in (0, 1000)][-1]
+
+
+@pytest.mark.parametrize(
+    ("racks", "requests", "change", "words"),
+    [
+        ("abc", 850, 3, "3 nodes use 85%"),
+        ("abca", 850, 2, "the fullest 2 of 4 nodes use 85%"),
+        ("abcabc", 700, 0, "right size"),
+        ("abcabc", 400, -1, "below 50%"),
+        ("aabbc", 0, 0, "the only one in its rack"),
+    ],
+)
+def test_with_three_racks_the_smallest_one_decides(racks: str, requests: int, change: int, words: str) -> None:
+    decision = in_racks(racks, requests)
+    assert decision.change == change and words in decision.reason + decision.load
+
+
+@given(st.integers(3, 12), st.integers(0, 4000))
+def test_with_three_racks_no_change_is_taken_back_and_no_node_stays_overloaded(nodes: int, requests: int) -> None:
+    sizes = [nodes]
+    for _ in range(12):
+        sizes.append(sizes[-1] + in_racks(("abc" * 4)[: sizes[-1]], requests).change)
+    assert sizes in (sorted(sizes), sorted(sizes, reverse=True))
+    assert sizes[-1] == 12 or requests / (sizes[-1] // 3) <= 800
 
 
 def test_a_restart_gives_no_rate() -> None:

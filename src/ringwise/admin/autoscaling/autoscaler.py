@@ -11,6 +11,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import NamedTuple, Protocol
 
+from ringwise.admin.autoscaling.layout import Layout
 from ringwise.admin.autoscaling.observer import Observation
 from ringwise.admin.autoscaling.policy import Policy
 from ringwise.admin.autoscaling.provider import Drain, Provider
@@ -78,9 +79,12 @@ class Autoscaler:
         if absent := sorted({*nodes} - members):
             return self._wait(now_s, f"these nodes have not joined yet: {', '.join(absent)}")
 
-        usage = [state.usage[name] for name in nodes if name in state.usage]
-        copies = max(copies_in(n, datacenter_named(datacenter)) for n in state.copies)
-        change, reason, load = self.policy.decide(now_s, len(nodes), usage, copies, state.down)
+        usage = {at: state.usage[name] for at, name in enumerate(nodes) if name in state.usage}
+        copies = [copies_in(n, datacenter_named(datacenter)) for n in state.copies]
+        layout = Layout([state.racks.get(name, "") for name in nodes], max(1, copies[0]))
+        change, reason, load = self.policy.decide(
+            now_s, len(nodes), [*usage.values()], max(copies), state.down, layout, [*usage]
+        )
         if change > 0:
             if not self.dry_run:
                 self.provider.add(change)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import TypeAlias
 
 from ringwise.admin.autoscaling.policy import Resources
@@ -29,6 +29,7 @@ class Observation:
     down: list[str]  # they do not answer, or gossip does not call them alive
     datacenters: dict[str, str]  # by member
     usage: dict[str, Resources]  # of the members that have answered twice in a row
+    racks: dict[str, str] = field(default_factory=dict)  # by member; a node of 0.7.0 tells none
 
 
 class Observer:
@@ -66,6 +67,7 @@ class Observer:
             down=sorted({*members} - alive),
             datacenters={member["node"]: member.get("datacenter", UNNAMED) for member in topology["members"]},
             usage={name: each for name, each in usage.items() if each is not None},
+            racks={member["node"]: member.get("rack", "") for member in topology["members"]},
         )
 
     def _find_members(self) -> Info:
@@ -96,8 +98,8 @@ def _info(node: NodeClient) -> Info:
 def usage_between(before: Info, after: Info) -> Resources | None:
     """The rates between two readings of a node. None if it has restarted, or its counters or its clock were set back."""
 
-    def growth(field: str) -> float:
-        return float(after[field]) - float(before[field])
+    def growth(name: str) -> float:
+        return float(after[name]) - float(before[name])
 
     seconds, requests = growth("server_time_usec") / 1e6, growth("total_commands_processed")
     cpu_s = growth("used_cpu_user") + growth("used_cpu_sys")

@@ -1,7 +1,7 @@
 """Decides when a cluster gets more nodes, or fewer. The policy has no clock and no sockets.
 
-The *load* is the mean use of the nodes, as a share of a node's capacity. The scarcest of three resources counts. It is a mean,
-because another node does not help a single busy node.
+The *load* is the mean use of the fullest nodes (layout.py), as a share of a node's capacity. Without racks, these are all nodes.
+The scarcest of three resources counts. It is a mean, because another node does not help a single busy node.
 
 Hysteresis: the cluster grows above `GROW_ABOVE`, and shrinks only if the load would stay below `SHRINK_BELOW` afterwards. So
 under a steady load no change is taken back.
@@ -9,11 +9,13 @@ under a steady load no change is taken back.
 
 from __future__ import annotations
 
-import math
+from bisect import bisect_left
 from collections.abc import Sequence
 from dataclasses import dataclass
 from statistics import fmean
 from typing import NamedTuple
+
+from ringwise.admin.autoscaling.layout import Layout
 
 GROW_ABOVE = 0.8
 GROW_TO = 0.65  # the load that new nodes are to bring about
@@ -64,28 +66,41 @@ class Policy:
         self._direction, self._since_s = 0, now_s
 
     def decide(
-        self, now_s: float, nodes: int, usage: Sequence[Resources], copies: int, down: Sequence[str]
+        self,
+        now_s: float,
+        nodes: int,
+        usage: Sequence[Resources],
+        copies: int,
+        down: Sequence[str],
+        layout: Layout | None = None,
+        measured: Sequence[int] = (),
     ) -> Decision:
         """The next step for a cluster in which no change is under way.
 
-        `usage` has the nodes that could be measured. `copies` is the largest N of a bucket.
+        `usage` has the nodes that could be measured, and `measured` their indexes in the `layout`. Without a layout, there are
+        no racks. `copies` is the largest N of a bucket.
         """
         limits = self._limits
         if not usage:
             self._direction = 0
             return Decision(0, "the load is not measured yet")
         shares = [[used / most for used, most in zip(each, limits.capacity, strict=True)] for each in usage]
-        load, resource = max(zip(map(fmean, zip(*shares, strict=True)), RESOURCE_NAMES, strict=True))
-        change, reason = self._wanted(nodes, load, max(map(max, shares)), copies)
-        if change < 0 and down:
+        layout, measured = layout or Layout([""] * nodes, copies), measured or range(len(usage))
+        fullest = [shares[measured.index(node)] for node in layout.fullest(measured)]
+        load, resource = max(zip(map(fmean, zip(*fullest, strict=True)), RESOURCE_NAMES, strict=True))
+        change, reason = self._wanted(layout, load, max(map(max, shares)), copies)
+        if change < 0 and layout.needs_last_node:
+            change, reason = 0, f"{reason}, but the last node is the only one in its rack"
+        elif change < 0 and down:
             change, reason = 0, f"no node is drained while a member is down ({', '.join(down)})"
         elif change < 0 and len(usage) < nodes:
             change, reason = 0, "the load of some nodes is not measured yet"
         change, reason = self._delayed(now_s, change, reason)
-        return Decision(change, reason, f"{nodes} nodes use {load:.0%} of their capacity for {resource}")
+        who = f"{nodes} nodes" if len(fullest) == len(usage) else f"the fullest {len(fullest)} of {nodes} nodes"
+        return Decision(change, reason, f"{who} use {load:.0%} of their capacity for {resource}")
 
-    def _wanted(self, nodes: int, load: float, busiest: float, copies: int) -> tuple[int, str]:
-        least, most = self._limits.nodes_min, self._limits.nodes_max
+    def _wanted(self, layout: Layout, load: float, busiest: float, copies: int) -> tuple[int, str]:
+        nodes, least, most = len(layout.racks), self._limits.nodes_min, self._limits.nodes_max
         if nodes < least:
             return least - nodes, f"--min is {least}"
         if nodes > max(most, copies):
@@ -93,12 +108,14 @@ class Policy:
         if load > GROW_ABOVE:
             if nodes >= most:
                 return 0, f"the load is high, but --max is {most}"
-            return min(
-                most, 2 * nodes, math.ceil(nodes * load / GROW_TO)
-            ) - nodes, f"the load is above {GROW_ABOVE:.0%}"
+            allowed = range(
+                min(most - nodes, nodes)
+            )  # If none of these is enough, the result is the number after them.
+            more = bisect_left(allowed, True, key=lambda more: load * layout.load_with(more) <= GROW_TO)
+            return more, f"the load is above {GROW_ABOVE:.0%}"
         if busiest > GROW_ABOVE:
             return 0, "only some nodes are busy: spread the clients, or see 'ringwise hot'"
-        if load * nodes >= SHRINK_BELOW * (nodes - 1):
+        if nodes == 1 or load * layout.load_with(-1) >= SHRINK_BELOW:
             return 0, "the cluster has the right size"
         if nodes <= least:
             return 0, f"the load is low, but --min is {least}"
