@@ -28,7 +28,7 @@ from moto.server import ThreadedMotoServer
 from checks.deployed_writer import PATIENCE_S, DeployedWriter
 
 CHART = machines.ROOT / "deploy" / "helm" / "ringwise"
-STEPS = ("evict", "grow", "roll_back", "shrink", "roll", "processes", "back_up")
+STEPS = ("evict", "grow", "roll_back", "shrink", "roll", "processes", "scale_processes", "back_up")
 NAMESPACE = "shop"
 POLL_S = 0.5
 CORE, APPS = f"/api/v1/namespaces/{NAMESPACE}", f"/apis/apps/v1/namespaces/{NAMESPACE}"
@@ -116,6 +116,12 @@ class Release:
         self._values |= {"processes": 2, "autoscaler": {"enabled": False}, "replicas": self._replicas()}
         self._roll_out()
         return "each pod has two members"
+
+    def scale_processes(self) -> str:
+        """Comes after `processes`. The drained pod is restarted until the autoscaler stops it, and must not join again."""
+        self.grow()
+        self.shrink()
+        return "a pod with two members was added and drained"
 
     def _roll_out(self) -> None:
         before = self._nodes()

@@ -17,6 +17,9 @@ from redis.backoff import ConstantBackoff
 from redis.retry import Retry
 from tests.cluster.served import Machine
 
+from ringwise.admin.autoscaling.observer import Observer
+from ringwise.admin.node_client import Credentials, NodeClient
+
 from .conftest import PATIENCE_S, RINGWISE, until
 
 HANG_TIMEOUT_S = 5
@@ -174,6 +177,25 @@ def test_more_processes_join_and_surplus_ones_have_to_leave(host: Host) -> None:
         assert client.get("k") == "v"
     assert host.end() == 0
     assert len(list(host.data.glob("n2-left-*"))) == 1
+
+
+def test_the_autoscaler_measures_and_drains_processes_and_their_machine_stays_out(host: Host, tmp_path: Path) -> None:
+    other = Machine(tmp_path, "other", "--replicas", "1", "--advertise", "localhost")
+    other.start()
+    try:
+        with redis.Redis(port=other.port) as client:
+            assert client.set("k", "v")
+        host.options = ["--join", f"127.0.0.1:{other.port + 2000}", "--no-rejoin"]
+        host.start(2)
+        observer = Observer(NodeClient("127.0.0.1", other.port, Credentials()))
+        until(lambda: len((state := observer.observe()).usage) == 3 and not state.changing, "three measured members")
+        observer.leave_machine(observer.observe().machines["n3"])
+        assert host.process.popen.wait(PATIENCE_S) == 0
+        assert "all members of this machine have left" in host.refusal("--processes", 2, code=0)
+        with redis.Redis(port=other.port) as client:
+            assert client.get("k") == b"v"
+    finally:
+        other.stop()
 
 
 def test_a_fault_that_all_processes_have_ends_the_supervisor(host: Host) -> None:

@@ -63,7 +63,8 @@ backup:
     requests: {cpu: 200m, memory: 256Mi}
     limits: {memory: 1Gi}
 
-# While it is enabled, it owns the number of replicas. It deletes the volume of each node that it has drained.
+# While it is enabled, it owns the number of replicas. It deletes the volume of each pod that it has drained.
+# `min` and `max` count pods. With `processes`, the capacities in `options` are those of one process.
 autoscaler:
   enabled: false
   min: 3

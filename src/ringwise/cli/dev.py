@@ -36,7 +36,7 @@ _OF_ONE_NODE = {
     *("advertise", "advertise_clients", "advertise_http_port", "advertise_cluster_port", "process_count"),
     *("config", "data_dir", "name", "host", "port", "http_port", "peer_port", "cluster_port", "join", "expect"),
     *("weight", "rack", "datacenter", "wan_port_offset", "processes", "own_http_port", "stop_with_stdin"),
-    *("idle_at_end", "hang_timeout_s", "expects_rack"),
+    *("idle_at_end", "hang_timeout_s", "rejoin", "expects_rack"),
 }
 LATENCY_MS = click.FloatRange(0, 300)
 

@@ -224,6 +224,12 @@ PORT = click.IntRange(1, 65535)
     show_default=True,
     help="With --processes: restart a process whose event loop has stood still for so long; 0: never.",
 )
+@click.option(
+    "--rejoin/--no-rejoin",
+    default=True,
+    show_default=True,
+    help="With --processes: if all members of this machine have left, the next start adds new ones. Otherwise it ends at once.",
+)
 @protecting
 @click.option(
     "--insecure",
@@ -399,7 +405,7 @@ def serve(
         sys.stderr = queued(sys.stderr)
         sys.exit(asyncio.run(ProcessSupervisor(processes, partial(command_line, ctx.command.params), values).run()))
     check_single(data_dir)
-    del options["hang_timeout_s"]  # It is for the supervisor.
+    del options["hang_timeout_s"], options["rejoin"]  # They are for the supervisor.
     # Imported here: what a node needs takes longer to load than the other commands take to run.
     with _without_public_authorities():
         from ringwise.admin.overview import overview

@@ -68,6 +68,8 @@ class World:
         self.leaving.append(name)
         self.update(changing=True)
 
+    leave_machine = leave
+
     def update(self, **changes: Any) -> None:
         self.state = replace(self.state, **changes)
 
@@ -142,6 +144,25 @@ def test_a_volume_stays_unless_its_node_has_certainly_left(world: World, doubt: 
     world.update(**doubt)
     world.run_round()
     assert (world.replicas, len(world.claims)) == (4, 4)
+
+
+@pytest.mark.parametrize("late", [{"n7": "elsewhere"}, {"n9": "kv-3.kv-nodes"}], ids=["moved", "joined again"])
+def test_the_processes_of_a_pod_leave_together_and_its_volume_stays_while_it_has_any(world: World, late: dict) -> None:
+    def run_on(machines: dict[str, str], requests: int = 0, **more: Any) -> str:
+        usage = dict.fromkeys(machines, Resources(requests, 0, 0))
+        world.update(members=[*machines], machines=machines, usage=usage, datacenters=dict.fromkeys(machines, "eu"))
+        world.update(**more)
+        return world.run_round()
+
+    staying = {f"n{number}": f"kv-{number // 2}.kv-nodes" for number in range(6)}
+    everybody = staying | dict.fromkeys(("n6", "n7"), "kv-3.kv-nodes")
+    assert (
+        run_on(everybody, 60) == "wait: the cluster has the right size (4 nodes use 60% of their capacity for requests)"
+    )
+    assert run_on(everybody).startswith("drain kv-3") and world.leaving == ["kv-3.kv-nodes"]
+    assert run_on(staying | late, 60, changing=False, epoch=9).startswith("wait") and len(world.claims) == 4
+    assert run_on(staying).startswith("release kv-3")
+    assert (world.replicas, world.claims) == (3, {f"data-{pod}" for pod in PODS[:3]})
 
 
 def test_changes_by_hand_are_not_overwritten(world: World) -> None:

@@ -16,9 +16,6 @@
 {{- if and (not (kindIs "invalid" .Values.processes)) (or (lt $processes 1) (gt $processes 128)) }}
 {{- fail "processes is a number from 1 to 128" }}
 {{- end }}
-{{- if and $processes .Values.autoscaler.enabled }}
-{{- fail "the autoscaler needs one node in each pod: leave processes out" }}
-{{- end }}
 {{- $zones := .Values.zones | default dict }}
 {{- if and $zones.enabled (not $zones.podsHaveLabel) (semverCompare "<1.35.0-0" .Capabilities.KubeVersion.Version) }}
 {{- fail "before Kubernetes 1.35, a pod does not know its zone: see zones.podsHaveLabel in values.yaml" }}
@@ -129,6 +126,10 @@ spec:
             {{- if $zones.enabled }}
             - name: ZONE
               valueFrom: {fieldRef: {fieldPath: "metadata.labels['{{ $zones.label | default "topology.kubernetes.io/zone" }}']"}}
+            {{- end }}
+            {{- if $processes }}
+            # The kubelet restarts a pod that has left, until the replicas are lowered.
+            - {name: RINGWISE_SERVE_REJOIN, value: "no"}
             {{- end }}
             - {name: RINGWISE_HOST, value: "$(POD_NAME).{{ $domain }}"}
             {{- include "ringwise.clientVariables" . | nindent 12 }}

@@ -4,16 +4,19 @@
 
 The provider and the topology hold all progress, so the autoscaler may be killed at any time. A disk is deleted only if the note
 names its node, and a later topology of the same cluster lacks that node.
+
+A node of the provider may run several members (`--processes`). They are measured together, and leave together.
 """
 
 from __future__ import annotations
 
 from dataclasses import dataclass
+from statistics import fmean
 from typing import NamedTuple, Protocol
 
 from ringwise.admin.autoscaling.layout import Layout
 from ringwise.admin.autoscaling.observer import Observation
-from ringwise.admin.autoscaling.policy import Policy
+from ringwise.admin.autoscaling.policy import Policy, Resources
 from ringwise.admin.autoscaling.provider import Drain, Provider
 from ringwise.core.cluster.copies import copies_in, datacenter_named
 from ringwise.runtime.settings import StartError
@@ -26,6 +29,7 @@ class Cluster(Protocol):
 
     def observe(self) -> Observation: ...
     def leave(self, name: str) -> None: ...
+    def leave_machine(self, name: str) -> None: ...
 
 
 class Report(NamedTuple):
@@ -66,7 +70,10 @@ class Autoscaler:
         nodes, drain = self.provider.inventory()
         state = self.cluster.observe()
         datacenter = self._own_datacenter(state)
-        members = {name for name in state.members if state.datacenters[name] == datacenter}
+        members: dict[str, list[str]] = {}  # by node
+        for name in state.members:
+            if state.datacenters[name] == datacenter:
+                members.setdefault(_node_of(name, state, nodes), []).append(name)
         if state.changing:
             return self._wait(now_s, "a change of the members is under way")
         if drain is not None and _has_left(drain, state):
@@ -74,14 +81,18 @@ class Autoscaler:
             if not self.dry_run:
                 self.provider.release(drain.node)
             return Report(f"release {drain.node}", "it has left the cluster, and its disk is not needed any more")
-        if strangers := sorted(members - {*nodes}):
+        if strangers := sorted({*members} - {*nodes}):
             return self._wait(now_s, f"the provider does not run these members: {', '.join(strangers)}")
-        if absent := sorted({*nodes} - members):
+        if absent := sorted({*nodes} - {*members}):
             return self._wait(now_s, f"these nodes have not joined yet: {', '.join(absent)}")
 
-        usage = {at: state.usage[name] for at, name in enumerate(nodes) if name in state.usage}
+        usage = {
+            at: Resources(*map(fmean, zip(*(state.usage[name] for name in members[node]), strict=True)))
+            for at, node in enumerate(nodes)
+            if all(name in state.usage for name in members[node])
+        }
         copies = [copies_in(n, datacenter_named(datacenter)) for n in state.copies]
-        layout = Layout([state.racks.get(name, "") for name in nodes], max(1, copies[0]))
+        layout = Layout([state.racks.get(members[node][0], "") for node in nodes], max(1, copies[0]))
         change, reason, load = self.policy.decide(
             now_s, len(nodes), [*usage.values()], max(copies), state.down, layout, [*usage]
         )
@@ -91,10 +102,17 @@ class Autoscaler:
             return Report("add 1 node" if change == 1 else f"add {change} nodes", reason, load)
         if change < 0:
             if not self.dry_run:
-                self.provider.note_drain(Drain(nodes[-1], state.cluster, state.epoch))
-                self.cluster.leave(nodes[-1])
+                self._drain(nodes[-1], members[nodes[-1]], state)
             return Report(f"drain {nodes[-1]}", reason, load)
         return Report(WAIT, reason, load)
+
+    def _drain(self, node: str, members: list[str], state: Observation) -> None:
+        if members == [node]:
+            self.provider.note_drain(Drain(node, state.cluster, state.epoch))
+            self.cluster.leave(node)
+        else:
+            self.provider.note_drain(Drain(node, state.cluster, state.epoch, tuple(members)))
+            self.cluster.leave_machine(state.machines[members[0]])
 
     def _wait(self, now_s: float, reason: str) -> Report:
         self.policy.start_cool_down(now_s)
@@ -110,5 +128,12 @@ class Autoscaler:
         return self.datacenter
 
 
+def _node_of(member: str, state: Observation, nodes: list[str]) -> str:
+    """Returns the one of these nodes that runs a member, or else the member's name. A pod is the first label of its host."""
+    pod = state.machines.get(member, "").partition(".")[0]
+    return pod if pod in nodes and member not in nodes else member
+
+
 def _has_left(drain: Drain, state: Observation) -> bool:
-    return state.cluster == drain.cluster and state.epoch > drain.epoch and drain.node not in state.members
+    stays = any(name in drain.members or _node_of(name, state, [drain.node]) == drain.node for name in state.members)
+    return state.cluster == drain.cluster and state.epoch > drain.epoch and not stays

@@ -30,6 +30,7 @@ class Observation:
     datacenters: dict[str, str]  # by member
     usage: dict[str, Resources]  # of the members that have answered twice in a row
     racks: dict[str, str] = field(default_factory=dict)  # by member; a node of 0.7.0 tells none
+    machines: dict[str, str] = field(default_factory=dict)  # by member
 
 
 class Observer:
@@ -68,6 +69,7 @@ class Observer:
             datacenters={member["node"]: member.get("datacenter", UNNAMED) for member in topology["members"]},
             usage={name: each for name, each in usage.items() if each is not None},
             racks={member["node"]: member.get("rack", "") for member in topology["members"]},
+            machines={member["node"]: member.get("machine", "") for member in topology["members"]},
         )
 
     def _find_members(self) -> Info:
@@ -75,17 +77,30 @@ class Observer:
         errors = []
         for node in dict.fromkeys([self._newest, self._seed, *self._members]):
             try:
-                info, members = node.info("ringwise"), node.json("RW.MEMBERS")
+                info, addresses = node.info("ringwise"), _addresses(node)
             except CallError as error:
                 errors.append(error)
             else:
-                self._members = [NodeClient(*parse_address(address), node.credentials) for address in members]
+                self._members = [NodeClient(*address, node.credentials) for address in addresses]
                 return info
         raise errors[0]
 
     def leave(self, name: str) -> None:
         """Lets a member begin to hand over its data. Raises CallError."""
         self._newest.call("RW.MEMBERS", "LEAVE", name, timeout_s=DECISION_TIMEOUT_S)
+
+    def leave_machine(self, name: str) -> None:
+        """Does the same for all members of a machine. Raises CallError."""
+        self._newest.call("RW.MEMBERS", "LEAVE-MACHINE", name, timeout_s=DECISION_TIMEOUT_S)
+
+
+def _addresses(node: NodeClient) -> list[tuple[str, int]]:
+    """Returns an address for each member. Processes that share one are reached at their cluster ports. Raises CallError."""
+    addresses = list(map(parse_address, node.json("RW.MEMBERS")))
+    if len({*addresses}) == len(addresses):
+        return addresses
+    own = (line.split(" ")[1].partition("@")[0].rpartition(":") for line in node.json("CLUSTER", "NODES").splitlines())
+    return [(host, int(port)) for host, _, port in own]
 
 
 def _info(node: NodeClient) -> Info:

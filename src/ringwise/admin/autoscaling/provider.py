@@ -16,6 +16,7 @@ class Drain(msgspec.Struct, frozen=True):
     node: str
     cluster: str
     epoch: int  # of a topology in which the node is still a member
+    members: tuple[str, ...] = ()  # These are the node's members, if it runs `--processes`.
 
 
 def decode_drain(text: str, place: str) -> Drain | None:
@@ -29,7 +30,7 @@ def decode_drain(text: str, place: str) -> Drain | None:
 class Inventory(NamedTuple):
     """What a provider runs."""
 
-    nodes: list[str]  # their names as members; the last one is drained first
+    nodes: list[str]  # their names as members, or the first labels of their hosts; the last one is drained first
     drain: Drain | None
 
 

@@ -1,6 +1,7 @@
 """The provider `kubernetes`: the replicas of a StatefulSet, through the official client.
 
-* Each pod runs one member, which has the name of the pod. Kubernetes stops the last pod first, so that one is drained.
+* Each pod runs one member with the name of the pod, or several that advertise it as their host.
+* Kubernetes stops the last pod first, so that one is drained.
 * The process of a drained node ends, and the kubelet restarts it. It ends again at once, and opens no port.
 * The volume of a drained node cannot join again (T4). So its claim is deleted, and no pod is added while an old claim exists.
 * Each patch names the version that was read. So it fails if somebody else has changed the StatefulSet since.

@@ -9,7 +9,8 @@
 * A process that hangs (watchdog.py) is killed, because it would still get its share of the new connections.
 * If a process cannot start and no other one runs, the supervisor ends with the same exit code, as a single node would.
 * SIGHUP is passed on to all processes.
-* At the next start, the directory of a former member is renamed, and a new member gets its number.
+* At the next start, the directory of a former member is renamed, and a new member gets its number. With `--no-rejoin`, a
+  machine whose members have all left stays out, because a container is started again until the autoscaler has stopped it.
 """
 
 from __future__ import annotations
@@ -26,11 +27,13 @@ from typing import Any
 
 from ringwise.admin.supervision.supervisor import ChildProcess, Supervisor
 from ringwise.admin.supervision.watchdog import until_hung
-from ringwise.runtime import heartbeat, log
+from ringwise.core.cluster.document import LEFT, TopologyDamaged, TopologyTooNew
+from ringwise.core.cluster.paxos import PaxosStateDamaged, saved_document
+from ringwise.runtime import heartbeat, log, systemd
 from ringwise.runtime.control_groups import core_limits
 from ringwise.runtime.settings import StartError, machine_memory_mb
 from ringwise.runtime.sockets import address_text, check_ports
-from ringwise.storage.identity import summary_of
+from ringwise.storage.identity import TOPOLOGY_FILE, summary_of
 
 PROCESSES_MAX = 128
 AUTO = 0  # in the place of a number of processes
@@ -60,6 +63,16 @@ def check_single(directory: Path) -> None:
 
 def _text(host: str, port: int | None) -> str:
     return address_text((host, port)) if port else host
+
+
+def _was_given_up(directory: Path, name: str) -> bool:
+    """Returns whether the topology in a former member's directory says that it was removed or replaced."""
+    try:
+        document = saved_document((directory / TOPOLOGY_FILE).read_bytes())
+    except (OSError, PaxosStateDamaged, TopologyDamaged, TopologyTooNew) as error:
+        log.warning("topology_unreadable", member=name, reason=error)
+        return False
+    return {each.name: each.how for each in (document.former if document else ())}.get(name, LEFT) != LEFT
 
 
 class MemberProcess(ChildProcess):
@@ -98,6 +111,10 @@ class ProcessSupervisor(Supervisor[MemberProcess]):
         shared = (("port", values["port"], socket.SOCK_STREAM), ("http-port", values["http_port"], socket.SOCK_STREAM))
         check_ports(values["host"], shared)
         self._claim_directory("serve")
+        if not self._values.get("rejoin", True) and self._has_left():
+            log.info("left", reason=f"all members of this machine have left; {self._directory} can be removed")
+            systemd.notify("all members of this machine have left", ready=True)
+            return 0
         self._add_processes()
         self._handle_signals()
         asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, self._reload)
@@ -109,6 +126,16 @@ class ProcessSupervisor(Supervisor[MemberProcess]):
             self._stop.set()
             await stopping
         return max(code if code >= 0 else KILLED - code for code in codes)
+
+    def _has_left(self) -> bool:
+        """Returns whether the directory has had members, and all of them have handed their data over."""
+        directories = (self._directory / f"p{number}" for number in range(1, PROCESSES_MAX + 1))
+        summaries = {
+            each: summary for each in directories if (summary := summary_of(each)).is_member or summary.is_former
+        }
+        return bool(summaries) and all(
+            summary.is_former and not _was_given_up(each, summary.name) for each, summary in summaries.items()
+        )
 
     def _add_processes(self) -> None:
         """Those of members first, then new ones. Raises StartError if there are too many members, or too few ports."""
@@ -177,6 +204,7 @@ class ProcessSupervisor(Supervisor[MemberProcess]):
             "expect": max(self._values["expect"], self._count),
             "processes": None,
             "hang_timeout_s": None,
+            "rejoin": None,
         }
         return self._command_line(values)
 
