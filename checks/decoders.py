@@ -36,6 +36,7 @@ from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.copies import parse_copies
 from ringwise.core.cluster.document import BucketRules, Document, Member, TopologyDamaged, TopologyTooNew, epoch_of
 from ringwise.core.cluster.document_changes import first_document, form, join
+from ringwise.core.cluster.lineage import Lineage, Mark
 from ringwise.core.cluster.paxos import Paxos, PaxosStateDamaged
 from ringwise.core.cluster.ring import ALL_SLOTS
 from ringwise.core.cluster.topology import Topology
@@ -99,6 +100,7 @@ from ringwise.storage.engines import btree, compression, engines, sstable
 from ringwise.storage.errors import StorageError
 from ringwise.storage.log import entries
 from ringwise.storage.log.commitlog import CommitLog
+from ringwise.storage.mark_file import MarkFile
 from ringwise.storage.memtable import cold_reads
 from ringwise.storage.pages.reader import row_of_page
 from ringwise.storage.store import Store
@@ -286,6 +288,21 @@ def identity_file() -> Decoder:
         return identity.with_checksum(data.rpartition(b",")[0] + b"}")
 
     return Decoder([disk.read("identity")], decode, (StorageError,), True, repair, lambda _, node: len(node[0]) == 6)
+
+
+@covers("storage/mark_file.py")
+def mark_file() -> Decoder:
+    disk = TornDisk(random.Random(0))
+    MarkFile(disk).save(Lineage((Mark(b"run", 7),), 3, {MEMBERS[1].id: Mark(b"other", 9)}))
+
+    def decode(data: bytes) -> Lineage:
+        return MarkFile(_disk_with("marks", data)).lineage
+
+    def repair(data: bytes) -> bytes:
+        body = data[12:]
+        return xxh3_64_digest(body) + len(body).to_bytes(4, "big") + body
+
+    return Decoder([disk.read("marks").rstrip(b"\0")], decode, (StorageError,), True, repair)
 
 
 @covers("core/cluster/paxos.py")

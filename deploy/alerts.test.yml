@@ -100,6 +100,15 @@ tests:
         eval_time: 6m
         exp_samples:
           - {labels: '{alertname="RingwiseCondition"}', value: 1}
+  - name: RingwiseCopyRefused
+    interval: 1m
+    input_series:
+      - {series: 'ringwise_condition{job="ringwise",instance="n1:8379",name="cluster_forked",severity="warning"}', values: '1+0x600'}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 6m
+        exp_samples:
+          - {labels: '{alertname="RingwiseCopyRefused"}', value: 1}
   - name: RingwiseSheddingLoad
     interval: 1m
     input_series:

@@ -42,13 +42,21 @@ groups:
             The node has found a fault because of which it refuses requests. `ringwise status` says what is wrong and what to do.
 
       - alert: RingwiseCondition
-        expr: ringwise_condition{severity="warning"} == 1
+        expr: ringwise_condition{severity="warning", name!~"member_outdated|member_duplicated|cluster_forked"} == 1
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} needs attention: {{ $labels.name }}"
           description: >-
             The node has found a fault and still serves. `ringwise status` says what is wrong and what to do.
+
+      - alert: RingwiseCopyRefused
+        expr: ringwise_condition{name=~"member_outdated|member_duplicated|cluster_forked"} == 1
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has refused a copy of a data directory: {{ $labels.name }}"
+          description: >-
+            A node has started on a snapshot or a clone of a member's disk. `ringwise status` says which, and what to do.
 
       - alert: RingwiseSheddingLoad
         expr: rate(ringwise_admission_dropped_total[2m]) > 0

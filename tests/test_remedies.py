@@ -17,6 +17,7 @@ PLACES = [
     ("", "", "onditions.set"),
     *(("admin/cluster_status.py", name, "lines.append") for name in ("_attention", "_member_warnings")),
     ("runtime/", "", "StartError"),
+    ("runtime/", "", "CopiedDirectory"),
     ("cli/serve.py", "", "StartError"),
     ("admin/supervision/processes.py", "", "StartError"),
     ("storage/identity.py", "", "ForeignDirectory"),

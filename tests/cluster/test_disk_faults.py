@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import errno
+import itertools
 import os
 import random
 import shutil
@@ -25,10 +26,12 @@ from redis.backoff import NoBackoff
 from redis.retry import Retry
 from tests.cluster.served import Machine
 
+from ringwise.core.cluster.lineage import Lineage, Mark
 from ringwise.runtime.kernel_sync import KernelSync
 from ringwise.storage.disk import SLOW_SYNC_S, OsDisk
 from ringwise.storage.engines.lsm import LsmEngine
 from ringwise.storage.errors import FlushFailed
+from ringwise.storage.mark_file import MarkFile
 
 from .conftest import PATIENCE_S, RINGWISE, until
 from .file_systems import MEBIBYTE, FileSystem, file_system
@@ -37,6 +40,7 @@ ENGINES = ("lsm", "btree")
 FILES = {"lsm": "engine/*.sst", "btree": "btree/data.mdb"}
 VALUES = {f"key:{number}": random.Random(number).randbytes(20_000) for number in range(40)}
 LARGE = random.Random(0).randbytes(500_000)[::-1]
+LATER_COUNTERS = itertools.count(1_000_000, 1_000_000)
 FORCED_SET = "#!lua flags=allow-oom\nreturn redis.call('set', KEYS[1], ARGV[1])"
 WITHOUT_PRIVILEGES = "setpriv", "--bounding-set=-all", "--inh-caps=-all"
 REPLACE = "'ringwise replace n3'"
@@ -147,6 +151,9 @@ def n1(nodes: list[Node]) -> Node:
 def n3(nodes: list[Node], tmp_path: Path) -> Iterator[Node]:
     node = nodes[2]
     node.data = shutil.copytree(node.log.with_name("n3"), tmp_path / "n3")
+    with closing(OsDisk(node.data)) as copy:  # The peers would refuse it for lack of the marks of earlier tests (T9).
+        marks, counter = MarkFile(copy), next(LATER_COUNTERS)
+        marks.save(Lineage((Mark(b"later", counter),), counter, marks.lineage.known))
     yield node
     node.kill()
     print(node.log.read_text())

@@ -391,6 +391,28 @@ def test_a_lock_stays_held_if_a_member_has_been_down_since_the_release_before_th
         assert differences(n4.port, {"0 DELIFEQ lock mine": 1, "0 SET lock next NX": "OK"}) == []
 
 
+@pytest.mark.long
+def test_no_node_is_taken_for_a_copy_in_an_upgrade_that_is_rolled_back_and_repeated(earlier, tmp_path):
+    def restart(node, version=()):
+        node.stop()
+        node.start(version)
+        until(node.takes_writes, f"{node.name} to serve")
+        until(lambda: all(int(info(each)["members_up"]) == 3 for each in nodes), "all to have their links")
+
+    last = earlier[1]
+    with ExitStack() as stack:
+        n1, n2, n3 = nodes = servers.serve(stack, tmp_path / "data", behind=last, count=3)
+        run(n1.port, ["0 SET key value"], "all")
+        for node, version in [(n1, ()), (n2, ()), (n1, last), (n1, ())]:
+            restart(node, version)
+        assert not list(tmp_path.rglob("marks"))
+        restart(n3)
+        until(lambda: len(list(tmp_path.rglob("marks"))) == 3, "all to make marks")
+        restart(n1)
+        assert differences(n1.port, {"0 STRLEN key": 5}, "all") == []
+        assert not [node.name for node in nodes if re.search("outdated|second process", node.log.read_text())]
+
+
 @pytest.mark.alone
 @pytest.mark.timeout(1200)
 def test_clients_notice_nothing_while_a_cluster_is_upgraded_node_by_node():

@@ -6,6 +6,7 @@ import json
 import re
 import shutil
 import subprocess
+import tomllib
 from pathlib import Path
 from typing import Any
 
@@ -81,6 +82,10 @@ def test_the_dashboard_and_the_alerts_use_only_metrics_that_a_node_has(families:
             for label, operator, pattern in re.findall(r'(\w+)(=~|!=|=)"([^"]*)"', matchers):
                 assert label in labels, expression
                 values_of_label = {each.get(label, "") for each in samples[name]}
+                if (name, label) == ("ringwise_condition", "name"):  # A node shows only the conditions that it has now.
+                    values_of_label = set(
+                        tomllib.loads((DEPLOY.parent / "tests/remedies.toml").read_text())["followed"]
+                    )
                 if label not in ("instance", "job"):
                     assert all(value in values_of_label for value in pattern.split("|")), (operator, expression)
 

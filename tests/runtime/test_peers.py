@@ -60,7 +60,7 @@ class FakeNode(IdleNode):
         listed = {member.id: (member.host, member.peer_port) for member in members if member.id != self.id}
         return listed | self.moved_to
 
-    def check_hello(self, hello: Hello) -> str | None:
+    def check_hello(self, hello: Hello, link: Link) -> str | None:
         return None if not self.cluster or hello.cluster in (self.cluster, b"") else "another cluster"
 
     def set_dialing(self, is_dialing): ...

@@ -1,5 +1,5 @@
 """`ringwise recover`: goes on without members that are lost for good, or without a node's commit log (T8) or its
-lost records (S4).
+lost records (S4), or from snapshots of all disks (T9).
 
 All of these give data up. So the command says which, and asks.
 """
@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterable, Iterator
-from contextlib import closing
+from contextlib import ExitStack, closing
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
@@ -32,6 +32,7 @@ from ringwise.storage.engines.lsm import LsmEngine
 from ringwise.storage.errors import DirectoryInUse, StorageError
 from ringwise.storage.identity import TOPOLOGY_FILE, read_identity, summary_of
 from ringwise.storage.log.lost_log import find_lost_log, give_up_log
+from ringwise.storage.mark_file import MarkFile
 
 SETTLE_S = 30.0  # the command waits so long for the slots to settle; with much data, they go on after it
 UNDONE = "A key that was deleted meanwhile may come back, and a lock that is held may be given out again."
@@ -44,17 +45,29 @@ UNDONE = "A key that was deleted meanwhile may come back, and a lock that is hel
     help="Instead: let the stopped node of this directory go on without its lost commit log or lost records.",
 )
 @click.option("--force", is_flag=True, help="With --data-dir: also if other members could fill the node.")
+@click.option(
+    "--snapshot",
+    is_flag=True,
+    help="With --data-dir: all members were put back to snapshots, so let this one accept the older state of the others.",
+)
 @click.option("--yes", is_flag=True, help="Do not ask.")
 @at_node
 @as_json
-def recover(data_dir: Path | None, force: bool, yes: bool, node: NodeClient, as_json: bool) -> None:
+def recover(
+    data_dir: Path | None, force: bool, yes: bool, node: NodeClient, as_json: bool, snapshot: bool = False
+) -> None:
     """Go on without all members that are down, even if they are the majority. Says what may be lost, and asks.
 
     The node that is asked, and the members that it reaches, become the whole cluster. The others can never come back.
     """
     if force and data_dir is None:
         raise click.UsageError("--force is for --data-dir")
-    text, result = _recover_cluster(node, yes) if data_dir is None else _recover_node(data_dir, node, force, yes)
+    if snapshot and data_dir is None:
+        raise click.UsageError("--snapshot needs --data-dir")
+    if data_dir is None:
+        text, result = _recover_cluster(node, yes)
+    else:
+        text, result = _accept_snapshots(data_dir, yes) if snapshot else _recover_node(data_dir, node, force, yes)
     print_result(as_json, result, text)
 
 
@@ -150,6 +163,36 @@ def _recover_node(directory: Path, node: NodeClient, force: bool, yes: bool) -> 
     if others:
         text += "\nif other members are lost for good, run 'ringwise recover' at it then"
     return text, {"lost": lost.reason, "node": identity.name, "newest_ms": lost.newest_ms}
+
+
+def _accept_snapshots(directory: Path, yes: bool) -> tuple[str, dict[str, object]]:
+    """The members in this directory forget what they know of the others. Their own histories stay, so a member that was not put
+    back still refuses them."""
+    candidates = directory, *sorted(directory.glob("p[0-9]*"))  # `--processes` has a directory for each member.
+    directories = [each for each in candidates if summary_of(each).is_member]
+    if not directories:
+        raise click.ClickException(f"{directory} is not the data directory of a member")
+    try:
+        with ExitStack() as stack:
+            disks = [stack.enter_context(closing(OsDisk(each))) for each in directories]
+            members = [(read_identity(disk), MarkFile(disk)) for disk in disks]
+            names = [identity.name for identity, _ in members]
+            lines = [
+                "Do this for every member, while all of them are stopped. The cluster then merges what the snapshots have.",
+                "",
+                "Writes from after the oldest snapshot may be lost, and a transaction of that time may be there in part.",
+                "A key that was deleted since then may come back, and a lock or the result of an INCR may be given out again.",
+            ]
+            _confirm(lines, f"Let {', '.join(names)} on {directory} go on from this snapshot?", yes)
+            for identity, marks in members:
+                identity.forget_stop()
+                if marks.lineage.known:
+                    marks.save(marks.lineage.knowing({}))
+    except DirectoryInUse as error:
+        raise click.ClickException(f"a node runs on {directory}: stop all members first") from error
+    except (StorageError, OSError) as error:
+        raise start_error(error, directory, "") from error
+    return f"{', '.join(names)} can start on {directory}, once this is done for all members", {"members": names}
 
 
 def _give_up_records(directory: Path, name: str, slots: int, yes: bool) -> tuple[str, dict[str, object]]:

@@ -56,9 +56,11 @@ from ringwise.core.operations.table import COMMANDS, Arguments, Step
 from ringwise.core.peers import messages
 from ringwise.core.peers.backup_stages import BackupStages
 from ringwise.core.peers.clock_skew import STEP_MS, ClockSkew
+from ringwise.core.peers.copy_guard import CopyGuard
 from ringwise.core.peers.handshake import Handshake
 from ringwise.core.peers.kept_replies import KeptReplies
 from ringwise.core.peers.link import Link
+from ringwise.core.peers.marks import Marks
 from ringwise.core.peers.member_clients import MemberClients
 from ringwise.core.peers.messages import Hello, Message, NodeId
 from ringwise.core.peers.requests import Peers
@@ -188,9 +190,15 @@ class Node:
         self.hints = HintedHandoff(shared)
         self.eviction = Eviction(shared, self.hints.hints_of)
 
+        self._forming = forming = Forming(paxos, topology, config, self.now)
+        self.marks = marks = Marks(peers, topology, self.conditions, store.compute)
+        self.copy_guard = guard = CopyGuard(marks, peers, topology, self.conditions, config, forming.set_dialing)
+
         # Separate, so that the number of pings does not change other choices.
         chance = random.Random(rng.getrandbits(32))
-        self.liveness = Liveness(member, started_ms, PRESETS[config.membership], peers, topology, chance)
+        self.liveness = Liveness(
+            member, started_ms, PRESETS[config.membership], peers, topology, chance, guard.believes
+        )
         self._silent_peers = SilentPeers(peers, topology, config)
         self._skew = ClockSkew(peers, topology, clock, self.now, self.conditions)
 
@@ -204,7 +212,6 @@ class Node:
         self.catch_up = CatchUp(shared, staged)
         self._purges = Purges(shared, self.catch_up)
         self.reservations = reservations = Reservations(shared, started_ms, self.eviction)
-        self._forming = forming = Forming(paxos, topology, config, self.now)
         self.forwarding = forwarding = Forwarding(shared)
         self._slow_disks = SlowDisks(shared, forwarding.order.keep_all_later_back)
         self.replica = Replica(shared, self.catch_up, self.hints, reservations, self.eviction)
@@ -212,8 +219,8 @@ class Node:
         self.restore = RestoreReceiver(shared)
         self._relay = Relay(shared, self.replica)
 
-        self.set_dialing = forming.set_dialing
-        handshake = Handshake(member, started_ms, topology, paxos, forming, clock, self.now)
+        self.set_dialing = guard.set_dialing
+        handshake = Handshake(member, started_ms, topology, paxos, forming, clock, self.now, guard)
         self.hello, self.check_hello = handshake.hello, handshake.check_hello
         self.linearizable = linearizable = LinearizableKeys(shared)
         self.late_writes = shared.late_writes
@@ -224,7 +231,7 @@ class Node:
         )
         self.relays = self.writes.quorum.relays
         self.waiters = Waiters(shared)
-        self.scans = ScanCoordinator(shared, reads)
+        self.scans = ScanCoordinator(shared, forming, reads)
         held = HeldKeys(shared, reads, self.writes, self.scans, self.eviction, step_acceptor, self.copying)
         self._roll_calls = held.roll_calls
         self.updates = Updates(shared, forming, forwarding, linearizable, held, reservations, resolve)
@@ -276,12 +283,12 @@ class Node:
         background += [self.participant, parts, self.lock_manager]
         self._barrier = QuiescenceBarrier(shared, self.hints, background, forwarding.has_pending)
         self.rebalancing = Rebalancing(shared, paxos, self.bootstrap, self.given_up, self._barrier.ask)
-        self._tombstones = LocalTombstones(shared, self._barrier, linearizable)
+        self._tombstones = LocalTombstones(shared, self._barrier, linearizable, marks)
         expired_fields = ExpiredFields(shared, self.updates)
         self._contacts = LastContacts(shared, started_ms)
         self.reclaimer = Reclaimer(shared, self._contacts, self._barrier, self._tombstones, linearizable)
         self.tombstones = TombstoneCollector(
-            shared, self._tombstones, expired_fields, self._purges, self._barrier, self.reclaimer, chance
+            shared, self._tombstones, expired_fields, self._purges, self.reclaimer, chance
         )
 
         self.scripts = Scripts(peers, topology, self.now, step_acceptor.after_log)
@@ -376,6 +383,9 @@ class Node:
             messages.FeedFrame: self.pubsub.receive,
             messages.ReadyProbe: self._receive_probe,
             messages.Gossip: self._receive_gossip,
+            messages.TellMark: marks.receive,
+            messages.MarkReply: guard.receive_reply,
+            messages.KnownMarks: marks.receive_known,
             Hello: self._receive_hello,
             **dict.fromkeys(get_args(PaxosMessage), self._receive_vote),
             **dict.fromkeys(messages.Answer.__subclasses__(), peers.receive),
@@ -619,6 +629,7 @@ class Node:
             buckets.tell_watchers()
         self.restore.update_condition()
         report_own_rack(topology.document, self.member, self.config, self.conditions)
+        self.marks.apply_topology()
         self._forming.resume()
         self.timers.wake_all()
 

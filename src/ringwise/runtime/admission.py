@@ -4,6 +4,7 @@
 * With `--join` it waits for as long as it takes, and says why. `core/cluster/joining.py` decides whom it asks, and whether it is
   the founder. Only a refusal that no other try could mend ends it.
 * A member goes on in its cluster. It needs the seeds only to find members that have moved.
+* A member is ready when it has tried all others. One of them may find that its directory is a copy, which ends it (T9).
 """
 
 from __future__ import annotations
@@ -42,8 +43,12 @@ class Admission:
     async def run(self) -> None:
         """Returns when the node is a member, and its disk says so; raises StartError."""
         node, settings = self._node, self._settings
+        was_member = node.topology.document is not None
+        await self._scout()
+        if self._stop.is_set():
+            return
         self._peers.dial_seeds(settings.seeds)
-        if node.topology.document is not None:
+        if was_member:
             await self._check_seeds()
         elif settings.seeds:
             await self._join()
@@ -51,7 +56,7 @@ class Admission:
             self._turn.enter()
             node.paxos.create_cluster(node.member, secrets.token_bytes(16), settings.replicas)
         document = node.topology.document
-        if document is None or node.replaced is not None:
+        if document is None or node.replaced is not None or node.copy_guard.verdict is not None:
             return
         self._turn.enter()
         try:
@@ -63,7 +68,24 @@ class Admission:
         # A worker saves the first topology. Only then is the directory bound to its cluster and name, so that a crash keeps both.
         while not (node.topology.saved_epoch or self._stop.is_set()):
             await asyncio.sleep(SAVE_POLL_S)
+        while was_member and node.copy_guard.is_starting and not self._stop.is_set():
+            await asyncio.sleep(SAVE_POLL_S)
         await self._turn.ended()
+
+    async def _scout(self) -> None:
+        """A member at a new address tries all recorded addresses before it believes any other. Otherwise, the copies of a whole
+        cluster would find each other by their seeds, and never hear of their originals (T9)."""
+        node, members = self._node, self._node.topology.members
+        recorded = {member.id: (member.host, member.peer_port) for member in members.values()}
+        own = node.member.host, node.member.peer_port
+        if recorded.get(node.id, own) == own or len(members) == 1 or not node.marks.is_in_force:
+            return
+        scouts = self._peers.scout(sorted(set(recorded.values()) - {own}))
+        while not self._stop.is_set():
+            if all(each.found or each.failure for each in scouts) and not node.copy_guard.is_doubted:
+                break
+            await asyncio.sleep(SAVE_POLL_S)
+        self._peers.scout(())
 
     async def check_versions(self) -> None:
         """Returns when the document of an old release has got a newer format. Raises StartError if a member still runs such a

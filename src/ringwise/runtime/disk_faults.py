@@ -95,7 +95,7 @@ class DiskWatch:
             self._conditions.clear("disk_slow")
         names = {each.name for each in self._conditions.all()}
         wanted = RESERVE_BYTES // 2 if "space_kept" in names else RESERVE_BYTES
-        if names & {"log_failed", "topology_unsaved"}:
+        if names & {"log_failed", "topology_unsaved", "marks_unsaved"}:
             wanted = 0
         if wanted != self._reserve_bytes and not self._working:
             self._working = True

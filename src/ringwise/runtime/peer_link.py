@@ -209,7 +209,10 @@ class PeerLink(asyncio.Protocol):
         self.close_reason = reason
         if self._transport is not None and (self.hello is not None or self._dialled is None):
             log.warning("link_closed", peer=self._name(), reason=reason)
-        self.abort()
+        if self.hello is None and self._transport is not None:
+            self._transport.close()  # This sends the own Hello, from which the peer learns the reason (T9).
+        else:
+            self.abort()
 
     def end_probe(self) -> None:
         self.is_probe, self.close_reason = True, "it has told who it is"

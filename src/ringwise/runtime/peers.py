@@ -10,6 +10,7 @@ A Hello from a member ends the pause of its dialer (peer_dialer.py), because a n
 member is now, so members may swap their addresses.
 
 The seeds (`--join`) are dialled, too. If the node there is this one, or has another link, the dialer only notes who it is.
+A node that has moved first dials the addresses in its stored document in the same way, because it may be a copy (T9).
 """
 
 from __future__ import annotations
@@ -22,6 +23,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
+from ringwise.core.cluster.lineage import Copy
 from ringwise.core.peers.messages import Hello, NodeId, encode
 from ringwise.runtime import log
 from ringwise.runtime.datagram_encryption import DatagramCipher
@@ -100,6 +102,7 @@ class Peers:
         self._callers: dict[
             Address, tuple[Dialer, float]
         ] = {}  # of an empty node, each with the time of its last Hello
+        self._scouts: list[Dialer] = []  # They only exchange Hellos.
         self._refused_dialer: Dialer | None = None  # that of the condition `member_refused`
         self._stopping: set[asyncio.Task[None]] = set()
         self._servers: list[asyncio.AbstractServer] = []
@@ -125,6 +128,13 @@ class Peers:
         """Dials the addresses of --join, where any node may be."""
         self.seeds = [Dialer(self, address, None, self._rng) for address in addresses]
 
+    def scout(self, addresses: Iterable[Address]) -> list[Dialer]:
+        """Exchanges Hellos with the nodes at these addresses, until the next call."""
+        for dialer in self._scouts:
+            self._drop(dialer)
+        self._scouts = [Dialer(self, address, None, self._rng) for address in addresses]
+        return self._scouts
+
     def callers(self) -> list[Dialer]:
         """For the members of a cluster that have lately dialled this node, which is empty (core/cluster/joining.py)."""
         for address, (dialer, heard_s) in list(self._callers.items()):
@@ -142,12 +152,17 @@ class Peers:
         return PeerLink(self, dialer.address if dialer is not None else None, partial(self._judge, dialer))
 
     def _judge(self, dialer: Dialer | None, link: PeerLink, hello: Hello) -> None:
-        reason = self.node.check_hello(hello)
+        reason = self.node.check_hello(hello, link)
+        if isinstance(reason, Copy):  # The node has its own conditions for these, and a seed stays of this cluster.
+            link.refuse(str(reason))
+            if dialer is not None:
+                dialer.fail(str(reason))
+            return
         if reason is None:
             self.heard(hello, is_incoming=dialer is None)
             if dialer is not None and dialer.expected is None:
                 dialer.note(hello)
-                is_probe = not self.needs_link(hello)
+                is_probe = dialer in self._scouts or not self.needs_link(hello)
             elif dialer is not None and dialer.expected != hello.node:
                 reason, is_probe = f"another node answers there: {hello.name} {hello.node.hex()}", False
             else:
@@ -217,7 +232,8 @@ class Peers:
             if node not in self._dialers:
                 self._dialers[node] = Dialer(self, address, node, self._rng)
         if self._dialing_timer is None:
-            self._dialing_timer = self.loop.call_later(DIAL_TIMEOUT_S, self._end_dialing)
+            # A member that is slow to say Hello may know that this directory is a copy (T9).
+            self._dialing_timer = self.loop.call_later(DIAL_TIMEOUT_S + HELLO_TIMEOUT_S, self._end_dialing)
             self.check_tried()
 
     def check_tried(self) -> None:
@@ -309,7 +325,7 @@ class Peers:
         for timer in (self._silence_timer, self._stranger_timer, self._dialing_timer):
             if timer is not None:
                 timer.cancel()
-        dialers = [*self._dialers.values(), *self._open_dialers()]
+        dialers = [*self._dialers.values(), *self._open_dialers(), *self._scouts]
         self._dialers.clear()
         for dialer in dialers:
             dialer.stop()

@@ -8,6 +8,7 @@
 * `PING` and `INFO` are answered as soon as the log is replayed, without peers or a topology.
 * Ports that the node shares with others of its host (`--processes`) open last, so that clients reach only nodes that can serve.
 * A node that has handed over its data and left ends by itself, with code 0. One that was removed or replaced ends with 78.
+  So does one whose directory is a copy (T9).
 * The mark of a clean stop is written last, when the whole log is durable. Without it, the next start has a new incarnation (V2).
 """
 
@@ -46,6 +47,7 @@ from ringwise.core.store.interface import READS_AT_ONCE
 from ringwise.runtime import heartbeat, log, systemd
 from ringwise.runtime.addresses import check_addresses, member_of, wait_for_own_host
 from ringwise.runtime.admission import Admission
+from ringwise.runtime.copied_directory import refusal_of
 from ringwise.runtime.credentials import Credentials
 from ringwise.runtime.datagram_encryption import DatagramCipher
 from ringwise.runtime.disk_faults import DiskWatch, check_engine_files, start_error
@@ -78,6 +80,7 @@ from ringwise.storage.disk import OsDisk
 from ringwise.storage.engines.engines import Engines
 from ringwise.storage.errors import DataLost, StorageError
 from ringwise.storage.identity import TOPOLOGY_FILE, Identity, open_identity
+from ringwise.storage.mark_file import MarkFile
 from ringwise.storage.store import Store, StoreConfig
 
 EARLY_MAX = 0.4  # a flush begins at 60 to 100% of its limits (S5)
@@ -186,6 +189,7 @@ class Process:
         self._kernel_sync = KernelSync(loop, enter_turn, _fail)
 
         identity.check_log()
+        mark_file = MarkFile(disk)
         if identity.incarnation:
             check_engine_files(settings.data_dir)
         config = _node_config(settings)
@@ -240,6 +244,7 @@ class Process:
             part_commands=part_commands,
             slices=Slices(lambda: 1000 * time.perf_counter()),
         )
+        node.copy_guard.start(mark_file, secrets.token_bytes)
         node.liveness.watchers.append(self._log_member_change)
         self._epoch = 0  # of the saved topology that `_apply_topology` has seen
         self._moves = 0  # of members, that the dialers have followed
@@ -344,11 +349,13 @@ class Process:
             self._credentials.reload(self._peers, self._node.conditions)
 
     async def stop(self, idle_until: asyncio.Event | None = None) -> int:
-        """Stops cleanly; returns the exit code. Raises Replaced. A node that is no member any more waits for the event."""
+        """Stops cleanly; returns the exit code. Raises Replaced and CopiedDirectory. A former member waits for the event."""
         log.info("stopping")
         self._stop.set()
         self._turn.enter()
-        self._node.leave()
+        guard = self._node.copy_guard
+        if guard.verdict is None:  # A copy must not say that its member leaves.
+            self._node.leave()
         drain_s = self._node.config.request_timeout_ms / 1000 + 0.1
         await asyncio.gather(self._server.drain(drain_s), self._http.drain(drain_s), self._drain_forwarded(drain_s))
         self._server.close()
@@ -380,6 +387,8 @@ class Process:
                 self._identity.end_membership()
         self._disk.close()
         log.info("stopped", clean=clean)
+        if guard.verdict is not None and former is None:
+            raise refusal_of(guard.verdict, guard.witness, self._settings)
         if former is not None:
             story = f"{former.story}; {self._settings.data_dir} can be removed"
             if idle_until is not None:
@@ -428,6 +437,9 @@ class Process:
     # -- after each turn
 
     def _after_turn(self) -> None:
+        if self._node.copy_guard.verdict is not None:
+            self._stop.set()
+            self._node.liveness.datagrams.clear()
         self._gossip.flush()
         self._condition_log.update()
         self._server.resume_suspended()

@@ -7,7 +7,7 @@
 
 `replace` and `truncate` are atomic, and durable when they return, as `OsDisk` promises. After a power failure, a removed file may
 be back, unless a file was opened or replaced since. A failed sync loses the unsynced bytes, as on Linux: the next sync
-"succeeds" without them.
+"succeeds" without them. `crash_at_overwrite` cuts the power in the middle of an `overwrite`.
 """
 
 import random
@@ -44,6 +44,7 @@ class TornDisk:
         self._removed: dict[str, _Content] = {}  # since the directory was last synced
         self._life = 0  # the number of the present process: files of earlier ones cannot write
         self.crash_at_append = 0  # 1: the next append is cut short, and ends the process. 0: none
+        self.crash_at_overwrite = 0  # It does the same for an overwrite, and cuts the power.
         self.fail_appends = False
         self.fail_syncs = False
 
@@ -80,6 +81,20 @@ class TornDisk:
         self._replacements[name] = self._replacements.get(name, 0) + 1
         self._at_step()
 
+    def overwrite(self, name: str, data: bytes) -> None:
+        if name not in self._files:
+            self.replace(name, data)
+            return
+        content, is_torn = self._files[name], self.crash_at_overwrite == 1
+        self.crash_at_overwrite = max(0, self.crash_at_overwrite - 1)
+        size = self._rng.randint(0, len(data.rstrip(b"\0"))) if is_torn or self.fail_syncs else len(data)
+        content.bytes[:size] = data[:size]
+        content.synced = len(content.bytes)
+        if is_torn:
+            raise PowerFailure
+        if self.fail_syncs:
+            raise OSError(5, "input/output error", name)
+
     def fingerprint(self, name: str) -> bytes:
         return b"%d" % self._replacements[name]
 
@@ -87,6 +102,11 @@ class TornDisk:
         return 0 if self.fail_appends else 1 << 40
 
     # Faults.
+
+    def copy_from(self, other: "TornDisk") -> None:
+        """Makes this disk a snapshot of a whole file system, so the fingerprints of its files stay the same."""
+        self._files = {name: _Content(bytes(each.bytes), len(each.bytes)) for name, each in other._files.items()}
+        self._replacements = dict(other._replacements)
 
     def process_died(self) -> None:
         """All bytes of finished appends are kept."""

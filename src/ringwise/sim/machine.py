@@ -9,6 +9,7 @@ Calls that a process schedules are dropped when it dies. A paused process (SIGST
 pause can begin within a turn: then the frames and replies that follow in it wait, too.
 """
 
+import copy
 import random
 import traceback
 from collections.abc import Callable, Sequence
@@ -18,6 +19,8 @@ from math import inf
 from typing import Any, Protocol
 
 from ringwise.core.cluster.document import Member
+from ringwise.core.cluster.document_changes import join
+from ringwise.core.cluster.lineage import Copy
 from ringwise.core.cluster.paxos_messages import Join
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.config import NodeConfig
@@ -41,6 +44,7 @@ from ringwise.sim.witness import Witness
 from ringwise.sim.witnessed_node import WitnessedDots, WitnessedNode, WitnessedStore
 from ringwise.sim.worker import VirtualWorker
 from ringwise.storage.identity import Identity, open_identity
+from ringwise.storage.mark_file import MarkFile
 from ringwise.storage.store import StoreConfig
 
 TOPOLOGY_FILE = "topology"
@@ -87,6 +91,15 @@ class Countdown:
     action: Callable[[], None]
 
 
+@dataclass(slots=True)
+class DiskImage:
+    """A snapshot of all that a machine stores."""
+
+    member_name: str
+    disk: TornDisk
+    medium: Medium
+
+
 class VirtualMerger:
     """Runs merge functions, and lets some of them fail. The real one has a process for them (runtime/merging.py)."""
 
@@ -123,6 +136,9 @@ class Machine:
         """
         self.world = world
         self.name = name
+        self.member_name = name  # It differs if the disk comes from another machine.
+        self.runs_copy = False  # Its disk is an earlier state of a member, or that member runs elsewhere (T9).
+        self.verdict: Copy | None = None  # Its last process has ended for this reason.
         self.datacenter = datacenter
         self.host = host or name
         self.disk = TornDisk(rng, partial(self.count_down, "step"))
@@ -161,6 +177,7 @@ class Machine:
         self._join_ms = -JOIN_PAUSE_MS  # when it last asked to join
         self._clock_reads = 0
         self._slicing = False
+        self._has_moved = False  # The document has another address for it, and it has not proposed its own yet.
         self._dialing = True  # it has not tried its links to all members yet
         self._timer_ms, self._gap_ends_ms, self._timer_runs = inf, 0.0, 0
 
@@ -210,7 +227,20 @@ class Machine:
         if self.up:
             self._end("killed, its disk is lost", False)
         self.disk, self.medium = TornDisk(self._rng, partial(self.count_down, "step")), Medium()
-        self.seed = seed
+        self.seed, self.member_name, self.runs_copy = seed, self.name, False
+
+    def image(self) -> DiskImage:
+        """Take a snapshot of the disk, also while the process runs."""
+        disk = TornDisk(self._rng)
+        disk.copy_from(self.disk)
+        return DiskImage(self.member_name, disk, copy.deepcopy(self.medium))
+
+    def put_back(self, image: DiskImage, seed: str, is_copy: bool = True) -> None:
+        """Kill the process, and give the machine the disk of an image, which may be that of another machine."""
+        self.lose_disk(seed)
+        self.disk.copy_from(image.disk)
+        self.medium = copy.deepcopy(image.medium)
+        self.member_name, self.runs_copy, self.spare = image.member_name, is_copy, False
 
     def join(self, seed: str) -> None:
         """Start a spare machine with an empty disk. It asks `seed` to join."""
@@ -314,12 +344,14 @@ class Machine:
         node, world = self._node, self.world
         node.end_turn()
         assert not has_forgotten_phase(node)
+        if node.copy_guard.verdict is not None:
+            self._give_up(node.copy_guard.verdict)
+            return
         self._set_timer()
         packets, node.liveness.datagrams = node.liveness.datagrams, []
         for packet in packets:
             assert packet.address is not None
-            receiver = world.on_host(packet.address.host.removesuffix(".sim"))[packet.address.peer_port - PORTS[0]]
-            world.network.datagram(self, receiver, packet.payload)
+            world.network.datagram(self, self._at(packet.address.host, packet.address.peer_port), packet.payload)
         topology = node.topology
         # A founder that dies before its first save has told nobody, and founds another cluster (runtime/admission.py).
         if topology.epoch != self._epoch and (topology.saved_epoch or self.seed != self.name):
@@ -332,6 +364,17 @@ class Machine:
         if topology.saved_epoch and not self._identity.cluster:
             assert topology.document is not None
             self._identity.joined(topology.document.cluster, node.name)
+
+    def _give_up(self, verdict: Copy) -> None:
+        """End as `runtime` does if the directory is a copy (T9)."""
+        self.verdict = verdict
+        if not self.runs_copy:
+            text = f"{self.name} ends at {self.world.scheduler.now_ms:.1f} ms: {verdict}"
+            self.world.violations.append(Violation("false alarm", b"", text))
+        self._end(f"ends: {verdict}", False)
+
+    def _at(self, host: str, peer_port: int) -> "Machine":
+        return self.world.on_host(host.removesuffix(".sim"))[peer_port - PORTS[0]]
 
     def _wall_ms(self) -> int:
         return EPOCH_MS + self.skew_ms + int(self.world.scheduler.now_ms)
@@ -346,7 +389,7 @@ class Machine:
     def _boot(self) -> None:
         """Start as `runtime` does: identity, store, topology, node, timers."""
         world, rng, disk = self.world, self._rng, self.disk
-        self._identity = identity = open_identity(disk, self.name, rng.randbytes)
+        self._identity = identity = open_identity(disk, self.member_name, rng.randbytes)
         identity.check_log()
         self._worker = VirtualWorker(self.later, rng, lambda: self.work_ms * rng.uniform(0.2, 2.0), self.begin_turn)
         engine = ModelEngine(self.medium, is_cached=True)
@@ -355,7 +398,9 @@ class Machine:
         store.wall_ms = lambda: EPOCH_MS + LATEST_CLOCK_MS + int(world.scheduler.now_ms)
         identity.begin(store.position, rng.randbytes)
         peer_port, port, http_port = (first + self.world.on_host(self.host).index(self) for first in PORTS)
-        member = Member(self.name, identity.node, f"{self.host}.sim", peer_port, port, http_port, dc=self.datacenter)
+        member = Member(
+            self.member_name, identity.node, f"{self.host}.sim", peer_port, port, http_port, dc=self.datacenter
+        )
         topology = Topology()
         store.owns = lambda slot: identity.node in topology.owners[slot]
         self._node = node = build_node(
@@ -374,6 +419,8 @@ class Machine:
             slices=simulated_slices(rng) if world.has_slices else None,
         )
         node.witness = world.witness
+        self._has_moved = topology.members.get(member.id, member).host != member.host
+        node.copy_guard.start(MarkFile(disk), rng.randbytes)
         node.set_dialing(True)
         node.liveness.watchers.append(partial(world.member_changed, self))
         node.fallbacks.watchers.append(self._fallback_counted)
@@ -410,13 +457,31 @@ class Machine:
         if not self._slicing:
             self._slice()
         self._join()
-        for name in (self.seed, *(member.name for member in self._node.topology.members.values())):
+        self._dial_members()
+
+    def _dial_members(self) -> None:
+        """Dial as `runtime` does. A node that has moved tries the recorded addresses first, and then proposes its own."""
+        node = self._node
+        recorded = [self._at(each.host, each.peer_port).name for each in node.topology.members.values()]
+        if self._has_moved and not node.copy_guard.is_starting:
+            self._has_moved = False
+            self._propose_address()
+        announced = [self._at(*address).name for address in node.addresses().values()] if node.liveness.moves else []
+        for name in recorded if self._has_moved else (self.seed, *recorded, *announced):
             if name != self.name and name not in self._links:
                 self._dial(name)
-        members = {member.name for member in self._node.topology.members.values()}
-        if self._dialing and members and members <= {self.name, *self._pauses_ms}:
+        if self._dialing and recorded and {*recorded} <= {self.name, *self._pauses_ms}:
             self._dialing = False
-            self._node.set_dialing(False)
+            node.set_dialing(False)
+
+    def _propose_address(self) -> None:
+        node = self._node
+
+        def finish(result: object) -> None:
+            if isinstance(result, Exception):
+                node.after(JOIN_PAUSE_MS, self._propose_address)
+
+        node.paxos.propose(lambda document: join(document, node.member), finish, node.now.now_ms)
 
     def _slice(self) -> None:
         """Do a slice of the background work of the store."""
@@ -512,16 +577,16 @@ class Machine:
 
     def _receive_hello(self, end: LinkEnd, message: Message) -> None:
         assert isinstance(message, Hello), "the first frame is a Hello, even if later ones are lost or reordered"
-        reason = self._node.check_hello(message)
-        if reason is not None:
+        reason = self._node.check_hello(message, end)
+        if reason is not None or message.node == self._node.id:
             self.world.trace.event(self.name, f"refuses {message.name}: {reason}")
             self._close(end)
             return
         end.greeted = True
         end.peer = message.node
         if end.dialled:
-            self._links[message.name] = end
-            self._pauses_ms[message.name] = DIAL_PAUSE_MS_MIN
+            self._links[end.other.host.name] = end
+            self._pauses_ms[end.other.host.name] = DIAL_PAUSE_MS_MIN
             self._node.link_up(end)
 
     def _close(self, end: LinkEnd) -> None:

@@ -8,6 +8,7 @@
 * When `open_append` returns, the name of the file is durable, and so are earlier removals of files.
 * `replace` and `truncate` are durable when they return, and `replace` is atomic. `cut` removes the rest of a failed append,
   and is durable after the next `sync`.
+* `overwrite` is durable when it returns, and needs no free space unless the file grows. A crash may leave any mix of old and new.
 * `fingerprint` changes when a file is written or copied, and only then.
 """
 
@@ -50,6 +51,7 @@ class Disk(Protocol):
     def remove(self, name: str) -> None: ...
     def truncate(self, name: str, size: int) -> None: ...
     def replace(self, name: str, data: bytes) -> None: ...
+    def overwrite(self, name: str, data: bytes) -> None: ...
     def fingerprint(self, name: str) -> bytes: ...
     def free_bytes(self) -> int: ...
 
@@ -114,6 +116,17 @@ class OsDisk:
             file.sync()
         temporary.rename(self.path / name)
         sync_descriptor(self._directory)
+
+    def overwrite(self, name: str, data: bytes) -> None:
+        """Writes at the beginning of a file, and keeps what follows."""
+        try:
+            descriptor = os.open(self.path / name, os.O_WRONLY | os.O_CLOEXEC)
+        except FileNotFoundError:
+            self.replace(name, data)
+            return
+        with closing(OsFile(descriptor, self.syncs)) as file:
+            file.append([data])
+            file.sync()
 
     def fingerprint(self, name: str) -> bytes:
         """Inode and time of change. No tool can set this time, so every copy has another one, even after `cp -a`."""

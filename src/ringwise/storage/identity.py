@@ -7,8 +7,8 @@ no later write gets the dot of a lost one.
 A start is proven complete if three things are true: a clean stop has noted the end of the commit log, the log ends there, and
 the file with this note is the one that the stop wrote, by its inode and time of change. The note is removed, durably, before
 the first write of a run. So there is none after a crash, after a failed sync, or in a directory that was restored from a
-copy, whether the copy was made while the node ran or after a clean stop. (A snapshot of a whole file system restores the same
-inode. After that, remove the file `original`.)
+copy, whether the copy was made while the node ran or after a clean stop. A snapshot of a whole file system restores the same
+inode. Peers refuse it if its member has run since (T9), and `ringwise recover --snapshot` voids its note.
 
 After a clean stop, key epochs go on, and a new incarnation begins with 1. So they need not be stored meanwhile.
 """
@@ -131,6 +131,11 @@ class Identity:
         """Accepts a log that is shorter than it was (T8). The next start is not proven complete."""
         self._content.clean, self._content.durable = None, 0
         self.save()
+
+    def forget_stop(self) -> None:
+        """Voids the note of a clean stop, because later runs may have issued dots that this directory lacks."""
+        if _ORIGINAL in self._disk.names():
+            self._disk.replace(_ORIGINAL, b"")
 
     def joined(self, cluster: bytes, name: str) -> None:
         """Bind the directory to its cluster, for good, and to its name there."""

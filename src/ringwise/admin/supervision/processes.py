@@ -6,6 +6,7 @@
                  └─ …
 
 * A process that ends is started again, after a pause that grows. A member that has left or was removed is not.
+  Nor is one whose directory is a copy (T9).
 * A process that hangs (watchdog.py) is killed, because it would still get its share of the new connections.
 * If a process cannot start and no other one runs, the supervisor ends with the same exit code, as a single node would.
 * SIGHUP is passed on to all processes.
@@ -31,6 +32,7 @@ from ringwise.core.cluster.document import LEFT, TopologyDamaged, TopologyTooNew
 from ringwise.core.cluster.paxos import PaxosStateDamaged, saved_document
 from ringwise.runtime import heartbeat, log, systemd
 from ringwise.runtime.control_groups import core_limits
+from ringwise.runtime.copied_directory import CopiedDirectory
 from ringwise.runtime.settings import StartError, machine_memory_mb
 from ringwise.runtime.sockets import address_text, check_ports
 from ringwise.storage.identity import TOPOLOGY_FILE, summary_of
@@ -219,7 +221,7 @@ class ProcessSupervisor(Supervisor[MemberProcess]):
             pid, code = await self._run_once(process)
             if self._stop.is_set():
                 return 0 if code == -signal.SIGTERM else code  # the signal came before it could handle it
-            if summary_of(process.directory).is_former:
+            if summary_of(process.directory).is_former or code == CopiedDirectory.code:
                 break
             if code == StartError.code and not any(other.pid for other in self._nodes.values()):
                 self._stop.set()

@@ -23,6 +23,7 @@ class Format(IntEnum):
     )
     SLOW_DISKS = 16  # 0.8.0: a node tells the others that its syncs are slow (R6)
     DISK_REPORTS = 16  # 0.8.0: members tell each other how full their disks are; each is asked for its own format (S12)
+    MARKS = 16  # 0.8.0: members tell each other the marks of their directories, and refuse copies (T9)
 
 
 FORMAT = 16  # the newest that this version can read, and that of the features of 0.8.0

@@ -1,6 +1,7 @@
 """Forming (T3): the first write waits until the members have agreed on the owners. Before all have joined, it is refused.
 
-Operations also wait while a node that starts tries its links. Until then, it would take healthy owners for down (R2).
+Operations also wait while a node that starts tries its links. Until then, it would take healthy owners for down (R2),
+and it may run on a copy of its directory (T9).
 And they wait while it knows that members have gone on without a vote: it may be no member any more (T8).
 Writes also wait until the stored document of an old release has got a newer format (T6).
 """
@@ -24,7 +25,7 @@ class Forming:
 
     def __init__(self, paxos: Paxos, topology: Topology, config: NodeConfig, now: TurnClock) -> None:
         self._topology = topology
-        self._is_dialing = False
+        self._is_dialing = self._is_proposing = False
         self._imposed_epoch = 0
         self.holds_reads = self.holds_writes = False  # they have to `wait`
         self._paxos = paxos
@@ -52,21 +53,26 @@ class Forming:
             return
         self.waiting.append((operation, sink, index))
         self.holds_reads = True
-        if len(self.waiting) == 1 and not self._takes_writes:
+        if not (self._takes_writes or self._is_proposing or self._is_unsure):
+            self._is_proposing = True
             now_ms = self._now.now_ms
             self._paxos.propose(self._form, self._decided, now_ms, now_ms + self._config.request_timeout_ms)
 
     def resume(self) -> None:
         """Runs the waiting operations if they may, before newer ones can overtake them."""
-        topology = self._topology
-        is_unsure = self._is_dialing or topology.epoch + IMPOSED_EPOCHS // 2 <= self._imposed_epoch
-        self.holds_writes = is_unsure if self._takes_writes else bool(topology.epoch)
-        self.holds_reads = is_unsure if self._takes_writes else bool(self.waiting) or (is_unsure and topology.formed)
-        if self.holds_writes:
+        is_unformed = bool(self._topology.epoch) and not self._takes_writes
+        self.holds_reads = self._is_unsure or (is_unformed and self._is_proposing)
+        self.holds_writes = self._is_unsure or is_unformed
+        if self.holds_reads:
             return
         waiting, self.waiting = self.waiting, []
         for operation, _, _ in waiting:
-            operation()
+            operation()  # A write waits again if the document is not formed.
+
+    @property
+    def _is_unsure(self) -> bool:
+        epoch = self._topology.epoch
+        return bool(epoch) and (self._is_dialing or epoch + IMPOSED_EPOCHS // 2 <= self._imposed_epoch)
 
     @property
     def _takes_writes(self) -> bool:
@@ -79,6 +85,7 @@ class Forming:
         return form(document)
 
     def _decided(self, result: Document | ProposalFailed) -> None:
+        self._is_proposing = False
         if isinstance(result, ProposalFailed):
             waiting, self.waiting = self.waiting, []
             self.resume()

@@ -14,7 +14,7 @@ from collections.abc import Callable
 
 from ringwise.core.cluster.document import Member
 from ringwise.core.cluster.topology import Topology
-from ringwise.core.gossip.membership import Change, Membership
+from ringwise.core.gossip.membership import Believes, Change, Membership
 from ringwise.core.gossip.packets import Address, Outgoing, State
 from ringwise.core.gossip.presets import Preset
 from ringwise.core.peers.messages import Gossip, NodeId
@@ -36,6 +36,7 @@ class Liveness:
         peers: Peers,
         topology: Topology,
         rng: random.Random,
+        believes: Believes,
     ) -> None:
         self.datagrams: list[Outgoing] = []  # to be sent by the runtime, which empties the list
         self.watchers: list[Watcher] = []  # called after each change, when `Peers.is_up` knows it already
@@ -46,7 +47,7 @@ class Liveness:
         self._peers = peers
         self._topology = topology
         self._epoch = 0  # whose members the protocol has
-        self._membership = Membership(member.id, _address(member), started_ms, preset, rng)
+        self._membership = Membership(member.id, _address(member), started_ms, preset, rng, believes)
         self.state, self.incarnation = self._membership.state, self._membership.incarnation
         self._timer = peers.timers.add(self._handle_timer)
 

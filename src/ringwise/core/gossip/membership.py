@@ -22,7 +22,7 @@ from __future__ import annotations
 
 import math
 import random
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import NamedTuple
 
 from ringwise.core.cluster.document import NodeId
@@ -61,6 +61,8 @@ FAREWELLS_MAX = 64  # members that a leaving node tells directly; the others hea
 HEADER_BYTES = 48  # a packet without its updates: tag, number, target and lengths
 CORRECTION_MS = 100.0  # the least time between two corrections to the same member
 
+Believes = Callable[[NodeId, tuple[str, int]], bool]  # It says whether a member may be at this host and peer port (T9).
+
 
 class Change(NamedTuple):
     node: NodeId
@@ -71,7 +73,15 @@ class Change(NamedTuple):
 class Membership:
     """The protocol on one node. It adds packets to `outbox` and results to `changes`, and gets the time as an argument."""
 
-    def __init__(self, me: NodeId, address: Address, generation: int, preset: Preset, rng: random.Random) -> None:
+    def __init__(
+        self,
+        me: NodeId,
+        address: Address,
+        generation: int,
+        preset: Preset,
+        rng: random.Random,
+        believes: Believes = lambda _node, _address: True,
+    ) -> None:
         if len(address.host) > HOST_BYTES_MAX or not address.host.isascii():
             raise ValueError(f"the address to announce is no host name or address: {address.host[:80]}")
         assert 0 <= generation < INCARNATION_MAX
@@ -80,12 +90,13 @@ class Membership:
         self.outbox: list[Outgoing] = []
         self.changes: list[Change] = []
         self.garbage = 0  # payloads that are no packet
-        self.strangers = 0  # packets from nodes that are no members
+        self.strangers = 0  # packets from nodes that are no members, or may be copies of one
         self.overflowed = 0  # packets that did not fit into the outbox
         self.moves = 0  # changes of members' addresses
         self.broadcasts = Broadcasts()
         self.early_syncs = EARLY_SYNCS  # that are still to come
         self._address = address
+        self._believes = believes
         self._self = Update(me, generation, State.ALIVE, address if generation else None)
         self._rng = rng
         self._awareness = Awareness(preset.health_max)
@@ -138,8 +149,8 @@ class Membership:
         except BadPacket:
             self.garbage += 1
             return
-        sender = self._roster.peers.get(packet.me.node)
-        if sender is None:
+        sender, address = self._roster.peers.get(packet.me.node), packet.me.address
+        if sender is None or (address and not self._believes(sender.node, (address.host, address.peer_port))):
             self.strangers += 1
             return
         before = self._self

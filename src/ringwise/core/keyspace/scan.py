@@ -27,6 +27,7 @@ from typing import NamedTuple, TypeAlias
 from msgspec import structs
 
 from ringwise.core.cluster.bucket_catalog import Bucket
+from ringwise.core.cluster.forming import Forming
 from ringwise.core.consistency import Level
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import KEY_AT, POSITION_BITS, USUAL_KEY_BYTES, position_of
@@ -43,7 +44,7 @@ from ringwise.core.peers.messages import Answer, NodeId, ScanReply, encode
 from ringwise.core.peers.topology_sync import sync_topology
 from ringwise.core.replication.reads.pending import waits_for_transactions
 from ringwise.core.replication.reads.read import ReadCoordinator
-from ringwise.core.sink import OUTLINE, Collector
+from ringwise.core.sink import OUTLINE, Collector, Then
 from ringwise.core.slices import paced
 from ringwise.core.store.pending_rows import keys_in
 from ringwise.core.store.shared_state import NodeProtocol, SharedState, TopologyChange
@@ -123,8 +124,9 @@ class _NameRequest(Request):
 class ScanCoordinator(NodeProtocol):
     """Coordinates scans, on any node, and names this node's keys to other coordinators."""
 
-    def __init__(self, shared: SharedState, reads: ReadCoordinator) -> None:
+    def __init__(self, shared: SharedState, forming: Forming, reads: ReadCoordinator) -> None:
         super().__init__(shared)
+        self._forming = forming
         self._me = self._peers.me
         self._reads = reads
         self._requests: dict[int, _NameRequest] = {}  # unanswered, by id
@@ -145,6 +147,10 @@ class ScanCoordinator(NodeProtocol):
     ) -> None:
         """Makes the page at a cursor, from about `count` keys, which may be deleted or not match the pattern.
         Calls `done` once, now or later."""
+        if self._forming.holds_reads:
+            again = partial(self.scan, cursor, count, level, done, bucket, names_only, pattern)
+            self._forming.wait(again, Then(lambda _record: None, done), 0)
+            return
         bucket = bucket or self._buckets.home
         if cursor >= len(bucket.slots) << POSITION_BITS:
             done(Page(0, []))

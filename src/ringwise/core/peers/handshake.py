@@ -1,4 +1,4 @@
-"""The first frame on a link between two nodes: who they are, and whether they may work together (T6)."""
+"""The first frame on a link between two nodes: who they are, and whether they may work together (T6, T9)."""
 
 from __future__ import annotations
 
@@ -7,11 +7,14 @@ from contextlib import suppress
 from ringwise.core.cluster.document import Member
 from ringwise.core.cluster.formats import FORMAT, FORMAT_BEFORE
 from ringwise.core.cluster.forming import Forming
+from ringwise.core.cluster.lineage import Copy
 from ringwise.core.cluster.paxos import Paxos
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.errors import UPGRADE, StampTooFar
 from ringwise.core.hybrid_clock import HybridClock
 from ringwise.core.peers import messages
+from ringwise.core.peers.copy_guard import CopyGuard
+from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import Hello
 from ringwise.core.turn_clock import TurnClock
 
@@ -26,7 +29,9 @@ class Handshake:
         forming: Forming,
         clock: HybridClock,
         now: TurnClock,
+        guard: CopyGuard,
     ) -> None:
+        self._guard = guard
         self._member, self._started_ms, self._topology = member, started_ms, topology
         self._paxos, self._forming, self._clock, self._now = paxos, forming, clock, now
 
@@ -46,15 +51,18 @@ class Handshake:
             member.peer_port,
             self._clock.last,
             format=FORMAT,
+            origin=self._guard.origin(),
         )
 
-    def check_hello(self, hello: Hello) -> str | None:
-        """Why the link has to be closed, or None."""
+    def check_hello(self, hello: Hello, link: Link | None = None) -> str | Copy | None:
+        """Returns why the link of this Hello has to be closed, or None."""
         if hello.version != messages.PROTOCOL_VERSION:
             return f"it speaks protocol version {hello.version}, this node {messages.PROTOCOL_VERSION}: {UPGRADE}"
         document = self._topology.document
         if document is not None and hello.cluster and hello.cluster != document.cluster:
             return f"it belongs to another cluster ({hello.cluster.hex()}, this one is {document.cluster.hex()})"
+        if (copy := self._guard.judge(hello, link)) is not None:
+            return copy
         # An empty node gets a link to a member, so that it hears why it cannot join.
         is_newcomer = document is not None and not hello.epoch
         if is_newcomer or hello.format >= self._topology.format:

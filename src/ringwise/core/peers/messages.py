@@ -18,6 +18,7 @@ from typing import Any, NamedTuple, TypeAlias
 
 import msgspec
 
+from ringwise.core.cluster.lineage import Lineage, Mark
 from ringwise.core.cluster.paxos_messages import PaxosMessage
 from ringwise.core.data.collections.building import Part
 from ringwise.core.data.merging.register import NO_BALLOT
@@ -59,6 +60,15 @@ class Answer(_Message, frozen=True):
     id: int  # of the request
 
 
+class Origin(msgspec.Struct, array_like=True, frozen=True):
+    """The part of a Hello that tells a member from a copy of it (T9)."""
+
+    process: bytes  # It is drawn at each start.
+    lineage: Lineage
+    linked: dict[NodeId, bytes]  # The sender has links to these processes of other members.
+    duplicates: list[bytes]  # The linked process of their member has answered since these have said Hello.
+
+
 class Hello(_Message, frozen=True, tag=1):
     """The first frame of each side of a link."""
 
@@ -73,6 +83,26 @@ class Hello(_Message, frozen=True, tag=1):
     stamp: int = 0  # the sender's greatest: a node that comes back may have missed a quiescence (V8)
     datagram_key: bytes = b""  # with which the sender encrypts its datagrams; empty: it does not
     format: int = 3  # the newest of topology documents that the sender can read (T6); release 0.1.0 does not tell it
+    origin: Origin | None = None  # Releases before 0.8.0 do not tell it.
+
+
+class TellMark(_Message, frozen=True, tag=180):
+    """Tells the last mark of the sender, and asks for a MarkReply (T9)."""
+
+    number: int
+    mark: Mark
+    is_awaited: bool  # The receiver stores it at once, and then answers again.
+
+
+class MarkReply(_Message, frozen=True, tag=181):
+    number: int
+    stored: int  # This is the counter of the asker's last mark on the disk of the sender.
+
+
+class KnownMarks(_Message, frozen=True, tag=182):
+    """Gives a node that is being admitted the last mark of each member."""
+
+    known: dict[NodeId, Mark]
 
 
 class Write(_Request, frozen=True, tag=2):

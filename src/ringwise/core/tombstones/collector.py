@@ -5,6 +5,7 @@ The first owner of a slot finds its dead records in the store's index of deaths 
     CHECK     all N owners have exactly this record on their disks, or none    no owner can bring back an old value
     QUIESCE   this node notes a stamp, and every member answers when all       nor can a node that has read the old value,
               that it had under way at that time has ended                     has a hint for it, or was about to write it
+              and all have stored a later mark of its disk (T9)                nor can an earlier copy of a disk
     CHECK     again                                                            an owner without a record may have got it since
     DROP      the owners drop the record, if it is still the same, and         nor can a frame that was long on its way
               refuse frames from before the stamp
@@ -59,7 +60,6 @@ from ringwise.core.timers import SOON
 from ringwise.core.tombstones.backlog import DeadBacklog
 from ringwise.core.tombstones.expired_fields import ExpiredFields
 from ringwise.core.tombstones.local_tombstones import DeadRecord, LocalTombstones
-from ringwise.core.tombstones.quiescence import QuiescenceBarrier
 from ringwise.core.tombstones.reclaimer import Candidate, Reclaimer
 from ringwise.core.tombstones.removed_members import RemovedMembers
 from ringwise.core.transfer.purges import Purges
@@ -123,7 +123,6 @@ class TombstoneCollector(NodeProtocol):
         local: LocalTombstones,
         fields: ExpiredFields,
         purges: Purges,
-        barrier: QuiescenceBarrier,
         reclaimer: Reclaimer,
         rng: random.Random,
     ) -> None:
@@ -138,7 +137,6 @@ class TombstoneCollector(NodeProtocol):
         self._fields = fields
         self._members = RemovedMembers(shared)
         self._purges = purges
-        self._barrier = barrier
         self._reclaimer = reclaimer
         self._rng = rng
         self.backlog = DeadBacklog(shared, self._live_slots)
@@ -489,7 +487,7 @@ class TombstoneCollector(NodeProtocol):
             if link is not None:
                 self._asked[peer, request_id] = []
                 self._peers.ask_in_background(link, request_id, self, frame)
-        self._barrier.ask(partial(self._member_quiescent, self._number, self._peers.me), self._peers.me)
+        self._local.quiesce(partial(self._member_quiescent, self._number, self._peers.me), self._peers.me)
 
     def _member_quiescent(self, number: int, member: NodeId) -> None:
         if number == self._number and self._phase is Phase.QUIESCE:

@@ -2,7 +2,8 @@
 
     CheckTombstones ─▶ is each record absent here, or the same as the asker's and dead by this node's clock?
                         └─▶ all of these records are on the disk ─▶ CheckReply
-    Quiesce ─▶ the clock advances past the asker's ─▶ all that was under way has ended (quiescence.py) ─▶ QuiesceReply
+    Quiesce ─▶ the clock advances past the asker's ─▶ all that was under way has ended (quiescence.py)
+                        └─▶ all members have stored a later mark of this node (T9) ─▶ QuiesceReply
     DropTombstones ─▶ each record that is still the same is dropped ─▶ DropReply. Frames from before are refused from now on.
 
 Nothing of this has to survive a restart. An old frame can only come on a connection from before, and a restart ends all
@@ -36,12 +37,14 @@ from ringwise.core.errors import Failure
 from ringwise.core.operations.table import DROP_REMOVED, Step
 from ringwise.core.peers import messages
 from ringwise.core.peers.link import Link
+from ringwise.core.peers.marks import Marks
 from ringwise.core.peers.messages import (
     DIGEST_BYTES,
     CheckReply,
     CheckTombstones,
     DropReply,
     DropTombstones,
+    NodeId,
     Quiesce,
     QuiesceReply,
     encode,
@@ -83,8 +86,11 @@ class Lookup:
 class LocalTombstones(NodeProtocol):
     """Looks up and drops the dead records of this node, for itself and for others."""
 
-    def __init__(self, shared: SharedState, barrier: QuiescenceBarrier, linearizable: LinearizableKeys) -> None:
+    def __init__(
+        self, shared: SharedState, barrier: QuiescenceBarrier, linearizable: LinearizableKeys, marks: Marks
+    ) -> None:
         super().__init__(shared)
+        self._marks = marks
         self._linearizable = linearizable
         self._barrier = barrier
         self.expired = 0  # records that were dropped here, of slots whose first owner this node is
@@ -368,7 +374,11 @@ class LocalTombstones(NodeProtocol):
     def answer_quiesce(self, link: Link, message: Quiesce) -> None:
         """Answers when this node is quiescent. Without an answer, the asker gives up."""
         if not self._refusal(message.epoch) and self._observe(message.stamp):
-            self._barrier.ask(lambda: self._peers.post(link, encode(QuiesceReply(message.id))), link.peer)
+            self.quiesce(lambda: self._peers.post(link, encode(QuiesceReply(message.id))), link.peer)
+
+    def quiesce(self, then: Callable[[], None], asker: NodeId) -> None:
+        """Calls `then` when this node is quiescent, and every member would refuse a copy of its disk from before that (T9)."""
+        self._barrier.ask(partial(self._marks.publish, then, asker), asker)
 
     def answer_drop(self, link: Link, message: DropTombstones) -> None:
         """All owners have these records or none, and all members are quiescent."""

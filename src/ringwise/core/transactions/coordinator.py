@@ -114,7 +114,7 @@ class Transactions(NodeProtocol):
 
     def attempt(self, bucket: Bucket, level: Level, lessons: Lessons) -> Attempt:
         """Waits until the cluster has formed, or raises a Failure."""
-        if self._forming.holds_writes:
+        while self._forming.holds_writes:
             wait(lambda then: self._forming.wait(then, Then(then, then), 0))
         self._topology.check_member(self._peers.me)
         bucket.check()

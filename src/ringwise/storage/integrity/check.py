@@ -21,6 +21,7 @@ from ringwise.storage.errors import DataLost, LogUnreadable, StorageError, Unkno
 from ringwise.storage.identity import TOPOLOGY_FILE, Identity, read_identity
 from ringwise.storage.integrity.verification import Verification, count_summaries, open_to_read
 from ringwise.storage.log.commitlog import read_log, segments_of
+from ringwise.storage.mark_file import MarkFile
 
 BACKUP_REMEDY = (
     "use another copy of the backup, or an earlier backup; or move a damaged snapshot away, and restore with --partial"
@@ -91,6 +92,7 @@ def _check_node(disk: OsDisk, progress: Progress) -> list[Finding]:
     identity: Identity | None = None
     with _checking(findings, "identity", _replace("NAME")) as finding:
         identity = read_identity(disk)
+        MarkFile(disk)  # A node does not start if both of its files are damaged.
         finding.text = f"node {identity.name}, id {identity.node.hex()}"
     remedy = _replace(identity.name if identity is not None else "NAME")
 

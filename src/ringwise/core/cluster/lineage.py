@@ -1,0 +1,108 @@
+"""The history of a data directory, and the test that tells it from a copy (T9).
+
+A member writes a *mark* to its disk every few seconds, and then tells it to its peers. A directory that lacks a mark which a peer
+has stored is not that member. The idea is that of Active Directory's detection of USN rollback, and of PostgreSQL's timelines.
+
+    the member    run a: 1 ─ 2 ─ 3 ─ 4    run b: 5 ─ 6      Peers have stored (b, 6).
+    a copy        run a: 1 ─ 2            run c: 3 ─ … ─ 9  It lacks (b, 6), however far it counts.
+
+The counter goes on from run to run. So a mark that is older than all runs which a directory remembers is known to be so.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Self
+
+import msgspec
+
+from ringwise.core.cluster.document import NodeId
+
+RUN_BYTES = 8
+RUNS_MAX = 1_024  # A directory remembers so many runs, in about 14 KB.
+
+
+class Mark(msgspec.Struct, array_like=True, frozen=True):
+    run: bytes  # It is random.
+    counter: int
+
+
+NO_MARK = Mark(b"", 0)
+
+
+class Lineage(msgspec.Struct, array_like=True, frozen=True):
+    """What a directory stores about its own history, and about those of the other members."""
+
+    runs: tuple[Mark, ...] = ()  # It has the last mark of each run, with the oldest first.
+    forgotten: int = 0  # The runs up to this counter were dropped.
+    known: dict[NodeId, Mark] = {}  # It has the last mark that each other member has told.
+
+    @property
+    def last(self) -> Mark:
+        return self.runs[-1] if self.runs else NO_MARK
+
+    def contains(self, mark: Mark) -> bool:
+        """Returns whether this directory has made the mark."""
+        return mark.counter <= self.forgotten or any(
+            last.run == mark.run and mark.counter <= last.counter for last in self.runs
+        )
+
+    def accepts(self, member: NodeId, lineage: Lineage) -> bool:
+        """Returns whether a directory with that lineage has all that this one has heard of the member."""
+        return lineage.contains(self.known.get(member, NO_MARK))
+
+    def marked(self, run: bytes) -> Self:
+        """Returns the lineage with the next mark, which continues the last run or begins this one."""
+        earlier = self.runs[:-1] if self.last.run == run else self.runs
+        runs = (*earlier, Mark(run, self.last.counter + 1))
+        if len(runs) > RUNS_MAX:
+            return msgspec.structs.replace(self, runs=runs[1:], forgotten=runs[0].counter)
+        return msgspec.structs.replace(self, runs=runs)
+
+    def knowing(self, known: dict[NodeId, Mark]) -> Self:
+        return msgspec.structs.replace(self, known=known)
+
+
+@dataclass(frozen=True, slots=True)
+class Copy:
+    """The reason for which two nodes refuse their link. It concerns the directory of `member`, which is one of the two."""
+
+    member: NodeId
+    name: str
+
+
+class Outdated(Copy):
+    """The directory lacks marks of its member, and the node that knows them has no link to that member."""
+
+    def __str__(self) -> str:
+        return f"the directory of {self.name} is an outdated copy"
+
+
+class Duplicate(Copy):
+    """The member runs in another process, which has just answered."""
+
+    def __str__(self) -> str:
+        return f"{self.name} runs already, so this is a second process on a copy of its directory"
+
+
+class Forked(Copy):
+    """Each of the two directories lacks marks that the other knows. So they belong to two copies of one cluster."""
+
+    def __str__(self) -> str:
+        return f"{self.name} belongs to another copy of this cluster"
+
+
+class Undecided(Copy):
+    """The member has another link, which may be that of a process that has ended. A later Hello decides it."""
+
+    def __str__(self) -> str:
+        return f"an earlier link of {self.name} still stands"
+
+
+def compare(me: NodeId, mine: Lineage, peer: NodeId, theirs: Lineage) -> tuple[type[Copy], NodeId] | None:
+    """Returns what is wrong with two lineages and whose directory that concerns, or None. Both nodes get the same answer,
+    except that each calls the other one `Forked`."""
+    accepts, is_accepted = mine.accepts(peer, theirs), theirs.accepts(me, mine)
+    if not accepts:
+        return Outdated if is_accepted else Forked, peer
+    return None if is_accepted else (Outdated, me)

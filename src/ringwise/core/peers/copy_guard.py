@@ -1,0 +1,281 @@
+"""Refuses the links and datagrams of a node that runs on a copy of a member's directory (T9).
+
+Each Hello has the lineage of its sender (core/cluster/lineage.py), and the processes to which that has links. So both ends find
+the same reason to refuse a link. A link may outlive its process, so it counts against a second process only once it has answered:
+
+    second process                       peer                         first process
+          |── Hello ──────────────────────▶|── TellMark ───────────────────▶|
+          |◀─ Hello: there is a link ──────|                                |    Undecided: its clients wait
+          |                                |◀─ MarkReply ───────────────────|    Without an answer, the peer breaks that link.
+          |◀─ Hello: it has answered ──────|                                     Duplicate
+
+Invariants
+- A node gives up only before a majority has accepted it, and only on the word of a peer that it accepts itself.
+- A node never gives up for `Forked`, because it cannot know which side is the copy.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from math import inf
+
+from ringwise.core.cluster.lineage import RUN_BYTES, Copy, Duplicate, Forked, Outdated, Undecided, compare
+from ringwise.core.cluster.topology import Topology
+from ringwise.core.config import NodeConfig
+from ringwise.core.peers.link import Link
+from ringwise.core.peers.marks import MarkFile, Marks
+from ringwise.core.peers.messages import Hello, MarkReply, NodeId, Origin
+from ringwise.core.peers.requests import Peers
+from ringwise.core.status_conditions import Conditions
+from ringwise.core.timers import Signal
+
+SILENT_TIMEOUTS = 2  # A link that does not answer for so many request timeouts gives way to another process.
+DOUBT_MS = 3_000.0  # A peer's doubt lapses after this time. A node that is refused dials again within a second.
+SHOWN_MS = (
+    60_000.0  # A second process or another copy of the cluster stays a condition for so long after its last Hello.
+)
+RIVALS_MAX = 16
+
+
+@dataclass(eq=False, slots=True)
+class _Process:
+    """The process of a peer whose Hello this node has accepted last."""
+
+    id: bytes
+    address: tuple[str, int] | None  # Its datagrams have this address. It is None after the refusal of a successor.
+    links: list[Link] = field(default_factory=list)
+    rivals: dict[bytes, int] = field(default_factory=dict)  # It has the first question after the Hello of each.
+    answered: int = 0  # This is the number of the last question that it has answered.
+    silent_ms: float = inf  # Its links are broken at this time, unless it answers.
+    was_refused: bool = False
+
+    @property
+    def is_linked(self) -> bool:
+        return any(link.connected() for link in self.links)
+
+    def outlives(self, rival: bytes) -> bool:
+        return self.rivals.get(rival, inf) <= self.answered
+
+
+class CopyGuard:
+    """It refuses nothing before `start`. `hold` gets whether the operations of clients have to wait."""
+
+    def __init__(
+        self,
+        marks: Marks,
+        peers: Peers,
+        topology: Topology,
+        conditions: Conditions,
+        config: NodeConfig,
+        hold: Callable[[bool], None],
+    ) -> None:
+        self.verdict: Outdated | Duplicate | None = None  # This node runs on a copy, and has to stop.
+        self.witness = ""  # This is the name of the member on whose word it stops.
+        self._marks, self._peers, self._topology, self._conditions = marks, peers, topology, conditions
+        self._silence_ms = SILENT_TIMEOUTS * config.request_timeout_ms
+        self._hold = hold
+        self._id = b""  # It tells this process from others.
+        self._changed = Signal()
+        self._is_dialing = False
+        self._processes: dict[NodeId, _Process] = {}
+        self._doubts: dict[NodeId, float] = {}  # These peers have a link to another process of this member.
+        self._shown: dict[Copy, tuple[Hello, float]] = {}  # These are conditions until the given time.
+
+    def start(self, file: MarkFile, random_bytes: Callable[[int], bytes]) -> None:
+        """Begins to make marks, and to judge Hellos. The arguments are those of `Marks.start`."""
+        self._id = random_bytes(RUN_BYTES)
+        self._marks.start(file, random_bytes)
+        self._peers.timers.add(self._expire, self._changed)
+        self._update_hold()
+
+    @property
+    def is_doubted(self) -> bool:
+        """Returns whether a peer has still to find out if another process of this member runs."""
+        return bool(self._doubts)
+
+    @property
+    def is_starting(self) -> bool:
+        """Returns whether the node has still to try some members, or to hear their last word."""
+        return self._is_dialing or self.is_doubted
+
+    def set_dialing(self, is_dialing: bool) -> None:
+        """Sets whether this node has still to try its links to some members."""
+        self._is_dialing = is_dialing
+        self._update_hold()
+
+    def origin(self) -> Origin | None:
+        """Returns this node's part of a Hello."""
+        if not self._id:
+            return None
+        linked = {node: each for node, each in self._processes.items() if self._holds_place(node)}
+        duplicates = [rival for each in linked.values() for rival in each.rivals if each.outlives(rival)]
+        return Origin(self._id, self._marks.lineage, {node: each.id for node, each in linked.items()}, duplicates)
+
+    def judge(self, hello: Hello, link: Link | None) -> Copy | None:
+        """Returns why the link of this Hello has to be closed, or None. It may set `verdict`."""
+        origin = hello.origin
+        if origin is None or not self._id or self.verdict is not None:
+            return self.verdict
+        me = self._peers.me
+        copy = self._judge_twin(hello, origin) if hello.node == me else self._judge_peer(hello, origin)
+        is_own = copy is not None and copy.member == me and (hello.node != me or self._is_at_recorded_address(hello))
+        if is_own and not self._marks.has_begun:
+            if isinstance(copy, Outdated | Duplicate):
+                self.verdict, self.witness = copy, hello.name
+                self._break_links(*self._processes.values())
+            else:
+                self._doubts[hello.node] = self._peers.now.now_ms + DOUBT_MS
+        else:
+            self._doubts.pop(hello.node, None)
+            if copy is None:
+                self._accept(hello, origin, link)
+            else:
+                self._refuse(hello, origin, copy)
+        self._changed.notify()
+        self._update_hold()
+        return copy
+
+    def believes(self, node: NodeId, address: tuple[str, int]) -> bool:
+        """Returns whether a packet of gossip may be from this member: an accepted Hello has had its address."""
+        if not self._marks.is_in_force:
+            return True
+        return self.verdict is None and node in self._processes and self._processes[node].address == address
+
+    def receive_reply(self, link: Link, message: MarkReply) -> None:
+        process = self._processes.get(link.peer)
+        if process is not None and link in process.links:
+            process.answered, process.silent_ms = max(process.answered, message.number), inf
+        self._marks.receive_reply(link, message)
+
+    # -- judging
+
+    def _judge_peer(self, hello: Hello, origin: Origin) -> Copy | None:
+        me, peer, topology = self._peers.me, hello.node, self._topology
+        if peer in topology.former or me not in topology.members:
+            return None  # A former member needs the link to hear that it is none.
+        kind, member = compare(me, self._marks.lineage, peer, origin.lineage) or (None, None)
+        if kind is Forked:
+            return Forked(peer, hello.name)
+        if self._holds_place(peer) and (process := self._processes[peer]).id != origin.process:
+            if process.outlives(origin.process):
+                return Duplicate(peer, hello.name)
+            self._question(process, origin.process)
+            return Undecided(peer, hello.name)
+        if member == peer:
+            return Outdated(peer, hello.name)
+        if origin.linked.get(me, self._id) != self._id:
+            return (Duplicate if self._id in origin.duplicates else Undecided)(me, topology.name_of(me))
+        return Outdated(me, topology.name_of(me)) if member == me else None
+
+    def _judge_twin(self, hello: Hello, origin: Origin) -> Copy | None:
+        """The Hello has this node's own id. Of two such processes, the one at the recorded address stays."""
+        members = self._topology.members
+        member = members.get(hello.node)
+        if origin.process == self._id or member is None or len(members) == 1 or not self._marks.is_in_force:
+            return None
+        return Duplicate(member.id, member.name)
+
+    def _is_at_recorded_address(self, hello: Hello) -> bool:
+        member = self._topology.members[hello.node]
+        return (hello.host, hello.peer_port) == (member.host, member.peer_port)
+
+    def _holds_place(self, node: NodeId) -> bool:
+        process = self._processes.get(node)
+        return process is not None and process.is_linked and node in self._topology.members and self._marks.is_in_force
+
+    def _question(self, process: _Process, rival: bytes) -> None:
+        numbers = [self._marks.ask(link) for link in process.links if link.connected()]
+        process.rivals.setdefault(rival, numbers[0])
+        if len(process.rivals) > RIVALS_MAX:
+            del process.rivals[next(iter(process.rivals))]
+        now = self._peers.now
+        process.silent_ms = min(process.silent_ms, now.now_ms + self._silence_ms * now.slowness)
+
+    def _accept(self, hello: Hello, origin: Origin, link: Link | None) -> None:
+        if hello.node == self._peers.me:
+            return
+        process = self._processes.get(hello.node)
+        if process is None or process.id != origin.process:
+            process = self._processes[hello.node] = _Process(origin.process, None)
+        process.address, process.was_refused = (hello.host, hello.peer_port), False
+        process.links = [each for each in process.links if each.connected()] + ([link] if link is not None else [])
+        self._marks.adopt(origin.lineage.known)
+        for copy, (shown, _) in list(self._shown.items()):
+            is_mended = isinstance(copy, Outdated) or process.address == (shown.host, shown.peer_port)
+            if shown.node == hello.node and is_mended and not isinstance(copy, Duplicate):
+                del self._shown[copy]
+
+    def _refuse(self, hello: Hello, origin: Origin, copy: Copy) -> None:
+        process = self._processes.get(hello.node)
+        if process is not None and not process.is_linked:
+            process.address = None
+        if isinstance(copy, Undecided):
+            return
+        if process is not None and process.id == origin.process and not process.was_refused:
+            process.was_refused = True  # A mark on another link may have overtaken this Hello.
+        elif copy.member != hello.node:  # This node serves, and a member has accepted a copy in its place.
+            self._shown[Forked(hello.node, hello.name)] = hello, self._peers.now.now_ms + SHOWN_MS
+        else:
+            self._shown[copy] = hello, inf if isinstance(copy, Outdated) else self._peers.now.now_ms + SHOWN_MS
+
+    # -- consequences
+
+    def _update_hold(self) -> None:
+        is_held = self.is_starting or self.verdict is not None
+        self._marks.allow_run(not is_held)
+        self._hold(is_held)
+
+    def _break_links(self, *processes: _Process) -> None:
+        for process in processes:
+            links, process.links, process.silent_ms = process.links, [], inf
+            for link in links:
+                link.abort()
+
+    def _expire(self) -> float:
+        now_ms, members = self._peers.now.now_ms, self._topology.members
+        self._break_links(*(each for each in self._processes.values() if each.silent_ms <= now_ms))
+        self._processes = {node: each for node, each in self._processes.items() if node in members or each.is_linked}
+        if any(until_ms <= now_ms for until_ms in self._doubts.values()):
+            self._doubts = {peer: until_ms for peer, until_ms in self._doubts.items() if until_ms > now_ms}
+            self._update_hold()
+        self._shown = {copy: each for copy, each in self._shown.items() if each[1] > now_ms and copy.member in members}
+        self._update_conditions()
+        silent_ms = (each.silent_ms for each in self._processes.values())
+        return min([inf, *silent_ms, *self._doubts.values(), *(until_ms for _, until_ms in self._shown.values())])
+
+    def _update_conditions(self) -> None:
+        if outdated := self._shown_names(Outdated):
+            self._conditions.set(
+                "member_outdated",
+                f"an outdated copy of the directory of {outdated} was refused",
+                f"start the member on its newest directory; if that is lost: {self._replace_command()}, and start it on an "
+                "empty directory, with --join",
+            )
+        else:
+            self._conditions.clear("member_outdated")
+        if duplicates := self._shown_names(Duplicate):
+            self._conditions.set(
+                "member_duplicated",
+                f"a second process of {duplicates}, on a copy of its directory, was refused",
+                "stop that process; a new member needs an empty directory, and a staging cluster needs 'ringwise restore'",
+            )
+        else:
+            self._conditions.clear("member_duplicated")
+        if forked := self._shown_names(Forked):
+            self._conditions.set(
+                "cluster_forked",
+                f"this node and {forked} belong to two copies of the cluster, and refuse each other",
+                "stop the side whose writes are to be dropped; if members are then missing, ask the other side for "
+                "'ringwise replace', or for 'ringwise recover' if it has no majority",
+            )
+        else:
+            self._conditions.clear("cluster_forked")
+
+    def _shown_names(self, kind: type[Copy]) -> str:
+        hellos = [hello for copy, (hello, _) in self._shown.items() if isinstance(copy, kind)]
+        return ", ".join(sorted(f"{each.name} (at {each.host}:{each.peer_port})" for each in hellos))
+
+    def _replace_command(self) -> str:
+        members = sorted(copy.member for copy in self._shown if isinstance(copy, Outdated))
+        return " && ".join(f"ringwise replace {self._topology.name_of(member)}" for member in members)

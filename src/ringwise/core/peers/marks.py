@@ -1,0 +1,237 @@
+"""Makes the marks of this node, tells them, and stores those of its peers (T9, core/cluster/lineage.py).
+
+    a peer has answered ─▶ the next mark is on the disk ─▶ TellMark ─▶ the peer stores it with its own next mark, or at once
+                                                           MarkReply ◀─┘
+
+Invariants
+- A mark is told only when it is on the disk, in every sync mode. So no crash puts a directory behind a mark that it has told.
+- A run begins only when the node has tried all members, and a majority has answered. So a copy that is refused leaves no trace.
+- A run goes on only while a link from before its beginning answers. A machine that is put back with its memory has lost these
+  links. So it adds at most one mark to its run, and `publish` makes two.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Hashable
+from functools import partial
+from math import inf
+from typing import NamedTuple, Protocol
+
+from ringwise.core.cluster.formats import Format
+from ringwise.core.cluster.lineage import NO_MARK, RUN_BYTES, Lineage, Mark
+from ringwise.core.cluster.topology import Topology
+from ringwise.core.peers.link import Link
+from ringwise.core.peers.messages import KnownMarks, MarkReply, NodeId, TellMark, encode
+from ringwise.core.peers.requests import Peers
+from ringwise.core.status_conditions import Conditions
+from ringwise.core.timers import Signal
+
+INTERVAL_MS = 3_000.0  # A node makes a mark so often, and asks again if an answer is missing.
+GAP_MS = 5.0  # Two saves are so far apart for each member, because every member may ask for marks at any time.
+GAP_MS_MAX = 1_000.0
+PUBLISHED_MARKS = 2
+
+
+class MarkFile(Protocol):
+    @property
+    def lineage(self) -> Lineage:
+        """Returns what the disk had when the file was opened."""
+
+    def save(self, lineage: Lineage) -> None:
+        """Returns when it is durable. Raises OSError. A worker calls it."""
+
+
+class _Waiter(NamedTuple):
+    counter: int
+    then: Callable[[], None]
+
+
+class Marks:
+    """It does nothing before `start`, and makes no mark before all members can read one (T6)."""
+
+    def __init__(self, peers: Peers, topology: Topology, conditions: Conditions, compute: Callable[..., None]) -> None:
+        """`compute` runs a function in a worker, and calls back with its error."""
+        self._may_begin = False  # The node has tried all members, and none of them doubts it.
+        self.has_begun = False  # A majority has accepted this process.
+        self._peers, self._topology, self._conditions, self._compute = peers, topology, conditions, compute
+        self._file: MarkFile | None = None
+        self._random_bytes: Callable[[int], bytes]
+        self._changed = Signal()
+        self._saved = Lineage()
+        self._known: dict[NodeId, Mark] = {}  # These may be newer than the saved ones.
+        self._members = set(topology.members)
+        self._number = 0  # It counts the questions.
+        self._witnesses: list[Link] = []  # These links stood when the run began.
+        self._answered: dict[NodeId, Link] = {}  # These links have answered since the last mark.
+        self._told: dict[NodeId, Link] = {}  # These links have carried the last mark.
+        self._stored: dict[NodeId, int] = {}  # Each peer has this node's mark with that counter on its disk.
+        self._awaited: dict[NodeId, tuple[Link, TellMark]] = {}  # These get a second answer after the save.
+        self._waiters: dict[Hashable, _Waiter] = {}
+        self._wanted = 0  # The marks up to this counter are due.
+        self._first = 0  # This is the counter of the run's first mark, which peers store at once.
+        self._is_saving = self._must_save = False
+        self._tick_ms = self._save_ms = 0.0
+
+    def start(self, file: MarkFile, random_bytes: Callable[[int], bytes]) -> None:
+        """`random_bytes` must not depend on the memory of the process, which a snapshot may bring back."""
+        self._file, self._random_bytes = file, random_bytes
+        self._saved, self._known = file.lineage, dict(file.lineage.known)
+        self._peers.timers.add(self._go_on, self._changed)
+
+    @property
+    def is_in_force(self) -> bool:
+        return self._file is not None and self._topology.allows(Format.MARKS)
+
+    @property
+    def lineage(self) -> Lineage:
+        """Returns the saved history of this directory, with the newest marks of the others."""
+        return self._saved.knowing(self._known)
+
+    def allow_run(self, may_begin: bool) -> None:
+        self._may_begin = may_begin
+        self._changed.notify()
+
+    def publish(self, then: Callable[[], None], asker: Hashable) -> None:
+        """Calls `then` when all members have stored a mark that is made after now (V8). It replaces the asker's last call."""
+        if not self.is_in_force or len(self._topology.members) == 1:
+            then()
+            return
+        counter = self._saved.last.counter + self._is_saving + PUBLISHED_MARKS
+        self._waiters[asker] = _Waiter(counter, then)
+        self._wanted = max(self._wanted, counter)
+        self._changed.notify()
+
+    def ask(self, link: Link) -> int:
+        """Tells the last mark over a link. Returns the number of this question, which the answer repeats."""
+        self._number += 1
+        mark = self._saved.last if self._witnesses else NO_MARK
+        awaited = (self._first, *(each.counter for each in self._waiters.values()))
+        is_awaited = any(self._stored.get(link.peer, 0) < counter <= mark.counter for counter in awaited)
+        if link.ready():
+            self._peers.post(link, encode(TellMark(self._number, mark, is_awaited)))
+        return self._number
+
+    # -- the marks of others
+
+    def receive(self, link: Link, message: TellMark) -> None:
+        if link.peer not in self._topology.former:
+            self._note(link.peer, message.mark)
+        if message.is_awaited and self._saved_counter(link.peer) < message.mark.counter:
+            self._awaited[link.peer] = link, message
+            self._changed.notify()
+        self._answer(link, message)
+
+    def receive_known(self, _link: Link, message: KnownMarks) -> None:
+        self.adopt(message.known)
+
+    def adopt(self, known: dict[NodeId, Mark]) -> None:
+        """Takes the marks that a peer knows: all of them before this node is a member, and later those of which it has none."""
+        for member, mark in known.items():
+            is_new = not self._topology.epoch or (member in self._topology.members and member not in self._known)
+            if is_new and member != self._peers.me:
+                self._note(member, mark)
+
+    def apply_topology(self) -> None:
+        """Forgets former members, and gives new ones the marks of all, before they hear that they are admitted."""
+        before, self._members = self._members, set(self._topology.members)
+        for member in before - self._members:
+            for table in (self._known, self._stored, self._told, self._answered):
+                table.pop(member, None)
+        self._must_save |= not before
+        if self.is_in_force and before:
+            known = self._known | {self._peers.me: self._saved.last if self._witnesses else NO_MARK}
+            for member in sorted(self._members - before):
+                self._peers.post_over_any_link(member, KnownMarks(known))
+
+    def _note(self, member: NodeId, mark: Mark) -> None:
+        if mark.counter > self._known.get(member, NO_MARK).counter:
+            self._known[member] = mark
+
+    def _saved_counter(self, member: NodeId) -> int:
+        return self._saved.known.get(member, NO_MARK).counter
+
+    def _answer(self, link: Link, message: TellMark) -> None:
+        if link.ready():
+            self._peers.post(link, encode(MarkReply(message.number, self._saved_counter(link.peer))))
+
+    # -- the marks of this node
+
+    def receive_reply(self, link: Link, message: MarkReply) -> None:
+        if self._peers.links.get(link.peer) is link:
+            self._answered[link.peer] = link
+        self._stored[link.peer] = max(message.stored, self._stored.get(link.peer, 0))
+        if self._waiters or self._wanted > self._saved.last.counter:
+            self._changed.notify()
+
+    def _go_on(self) -> float:
+        peers, now_ms = self._peers, self._peers.now.now_ms
+        if not self.is_in_force or peers.me not in self._members:
+            return inf
+        if now_ms >= self._tick_ms:
+            self._tick_ms, self._must_save = now_ms + INTERVAL_MS, True
+            self._wanted = max(self._wanted, self._saved.last.counter + 1)
+            if self._waiters or not self._next_witnesses():
+                self._told.clear()
+        for peer, link in peers.links.items():
+            if self._told.get(peer) is not link and peer in self._members and peers.is_up(peer):
+                self._told[peer] = link
+                self.ask(link)
+        if self._waiters:
+            stored = min((self._stored.get(each, 0) for each in self._members - {peers.me}), default=inf)
+            for asker in [asker for asker, each in self._waiters.items() if each.counter <= stored]:
+                self._waiters.pop(asker).then()
+        if not self._is_saving and now_ms >= self._save_ms:
+            self._save()
+        return self._save_ms if now_ms < self._save_ms < self._tick_ms else self._tick_ms
+
+    def _next_witnesses(self) -> list[Link]:
+        """Returns the witnesses of the run that the next mark belongs to, or none if there may be no mark yet."""
+        peers = self._peers
+        if any(self._answered.get(link.peer) is link for link in self._witnesses):
+            return self._witnesses
+        links = {peer: link for peer, link in peers.links.items() if peer in self._members and peers.is_up(peer)}
+        if not self._may_begin or any(links.get(each.peer) is each for each in self._witnesses):
+            return []
+        answers = sum(links.get(peer) is link for peer, link in self._answered.items())
+        return list(links.values()) if 2 * (answers + 1) > len(self._members) else []
+
+    def _save(self) -> None:
+        assert self._file is not None
+        lineage = self._saved.knowing(dict(self._known))
+        witnesses = self._next_witnesses() if self._wanted > lineage.last.counter else []
+        if witnesses:
+            is_new = witnesses is not self._witnesses
+            lineage = lineage.marked(self._random_bytes(RUN_BYTES) if is_new else lineage.last.run)
+            self._answered.clear()
+            self.has_begun = True
+        must_save, self._must_save = self._must_save, False
+        if witnesses or ((must_save or self._awaited) and lineage != self._saved):
+            self._is_saving = True
+            self._compute(partial(self._file.save, lineage), partial(self._finish_save, lineage, witnesses))
+
+    def _finish_save(self, lineage: Lineage, witnesses: list[Link], error: BaseException | None) -> None:
+        self._is_saving = False
+        self._changed.notify()
+        if isinstance(error, OSError):
+            self._save_ms = self._tick_ms
+            self._conditions.set(
+                "marks_unsaved",
+                f"this node cannot save its marks, so no deleted key is collected: {error}",
+                "free some space, or replace the disk; the node tries again by itself",
+            )
+            return
+        if error is not None:
+            raise error
+        self._conditions.clear("marks_unsaved")
+        self._saved = lineage
+        self._save_ms = self._peers.now.now_ms + min(GAP_MS_MAX, GAP_MS * len(self._members))
+        if witnesses:
+            if witnesses is not self._witnesses:
+                self._witnesses, self._first = witnesses, lineage.last.counter
+            self._told.clear()
+        awaited, self._awaited = self._awaited, {}
+        for peer, (link, message) in awaited.items():
+            if self._saved_counter(peer) >= message.mark.counter:
+                self._answer(link, message)
+            elif peer in self._known:
+                self._awaited[peer] = link, message

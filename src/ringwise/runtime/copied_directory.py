@@ -1,0 +1,31 @@
+"""What a node says when it ends because its data directory is a copy (T9, docs/operate/copies.md)."""
+
+from __future__ import annotations
+
+from ringwise.core.cluster.lineage import Duplicate, Outdated
+from ringwise.runtime.settings import Settings, StartError
+
+
+class CopiedDirectory(StartError):
+    """Another start would be refused in the same way, so supervisors do not try one."""
+
+    code = 78  # EX_CONFIG
+
+
+def refusal_of(verdict: Outdated | Duplicate, witness: str, settings: Settings) -> CopiedDirectory:
+    """`witness` is the name of the member that has refused this node."""
+    directory, name = settings.data_dir, verdict.name
+    if isinstance(verdict, Duplicate):
+        return CopiedDirectory(
+            f"{directory} is a copy of the directory of {name}, which is running. To add a member, start this node on an "
+            f"empty directory, with --join and without the name {name}. To get a cluster of its own, start new nodes on "
+            "empty directories, and fill them with 'ringwise backup' and 'ringwise restore' (docs/operate/copies.md)"
+        )
+    whole = directory.parent if settings.shares_ports else directory
+    machine = " (or 'ringwise replace --machine' for all processes)" if settings.shares_ports else ""
+    return CopiedDirectory(
+        f"{directory} is an outdated copy: {witness} has seen a later state of {name}, so deleted keys could come back. "
+        f"Ask another member for 'ringwise replace {name}'{machine}, then start {name} on an empty directory with --join. "
+        f"If all members were put back to snapshots, stop them, and run 'ringwise recover --snapshot --data-dir {whole}' "
+        "for each (docs/operate/copies.md)"
+    )

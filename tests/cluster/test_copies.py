@@ -1,0 +1,381 @@
+"""Copies of data directories harm nobody, and no honest start is taken for one (T9, docs/operate/copies.md)."""
+
+import json
+import re
+import shlex
+import shutil
+import signal
+import subprocess
+import time
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+import redis
+from click.testing import CliRunner
+from tests.cluster import served
+from tests.cluster.backup_commands import ringwise
+from tests.cluster.conftest import PATIENCE_S, until
+
+from ringwise.cli import cli
+from ringwise.storage.mark_file import FILES, _decode
+
+pytestmark = pytest.mark.long
+
+MANUAL = (Path(__file__).parents[2] / "docs/operate/copies.md").read_text()
+PASSWORD = "the same everywhere"
+COPY = 78
+POLL_S = 0.2  # A look at the status is work for all nodes.
+SESSIONS = [f"session:{number}" for number in range(500)]
+ALARMS = "outdated", "second process", "two copies of the cluster"
+
+
+class Machine(served.Machine):
+    processes = 1
+
+    def launch(self, *options, prefix=()):
+        many = ("--processes", self.processes) if self.processes > 1 else ()
+        super().launch(*self.options, *many, *options, prefix=prefix)
+
+    def start(self, *options):
+        self.launch(*options)
+        self.wait_for(" ready ", self.processes)
+
+    def expect_refusal(self, text):
+        """Returns the message of a start that has been launched."""
+        assert self.process.popen.wait(PATIENCE_S) == COPY, self.log.read_text()
+        lines = [line for line in self.log.read_text().splitlines() if text in line and "ringwise: " in line]
+        assert len(lines) == self.processes and " ready " not in self.log.read_text(), self.log.read_text()
+        return lines[0]
+
+    def ask(self, *words):
+        """Repeats the command while a loaded machine makes it fail."""
+        password, replies = PASSWORD if "--password-file" in self.options else None, []
+
+        def is_answered():
+            with (
+                suppress(redis.ResponseError),
+                redis.Redis(port=self.port, password=password, decode_responses=True) as client,
+            ):
+                replies.append(client.execute_command(*words))
+            return replies
+
+        until(is_answered, f"{self.name} answers {words[:3]}")
+        return replies[0]
+
+    def status(self):
+        password = ["--password", PASSWORD] if "--password-file" in self.options else []
+        time.sleep(POLL_S)
+        result = CliRunner().invoke(cli, ["status", "--json", "--port", str(self.port), *password])
+        return (
+            json.loads(result.stdout) if result.exit_code in (0, 3) else {"attention": [result.output], "members": []}
+        )
+
+    def attention(self, text):
+        lines = []
+        until(lambda: lines.extend(each for each in self.status()["attention"] if text in each) or lines, text)
+        return lines[0]
+
+    def put_back(self, image):
+        """Does what the snapshot of a file system does, so the file `original` fits the identity."""
+        self.end()
+        shutil.rmtree(self.data, ignore_errors=True)
+        copy(image, self.data)
+        for original in self.data.rglob("original"):
+            identity = original.with_name("identity").stat()
+            original.write_text(f"{identity.st_ino} {identity.st_ctime_ns}")
+
+    def take_image(self):
+        """Stops the node for it."""
+        assert self.end() == 0
+        image = copy(self.data, self.data.with_suffix(".image"))
+        self.start()
+        return image
+
+
+def copy(source, target):
+    subprocess.run(["cp", "-a", source, target], check=True)
+    return target
+
+
+def lineages(directory):
+    """Returns those of the members in a directory, by their ids. A file that is being written is left out."""
+    found = {}
+    for path in directory.rglob(FILES[0]):
+        if (lineage := _decode(path.read_bytes())) is not None:
+            found[bytes.fromhex(json.loads(path.with_name("identity").read_text())["node"])] = lineage
+    return found
+
+
+def until_outdated(image, *peers):
+    """Waits until the disks of these nodes have later marks than the image."""
+
+    def knows(peer):
+        own = lineages(peer.data).values()
+        pairs = [(mine, member, old) for mine in own for member, old in lineages(image).items()]
+        return pairs and not any(mine.accepts(member, old) for mine, member, old in pairs)
+
+    until(lambda: all(map(knows, peers)), "later marks are stored")
+
+
+def until_linked(nodes):
+    count = sum(node.processes for node in nodes)
+
+    def are_linked():
+        status = nodes[0].status()
+        whole = [each for each in status["members"] if each["members_up"] == count and not each["filling"]]
+        return len(whole) == count and not status["change"]
+
+    until(are_linked, "all members have their links")
+
+
+def until_healthy(nodes):
+    until_linked(nodes)
+    until(lambda: not nodes[0].status()["attention"], "nothing needs attention")
+
+
+@pytest.fixture
+def machine(tmp_path):
+    machines = []
+
+    def make(name, *options):
+        machines.append(Machine(tmp_path, name, "--membership", "local", *options))
+        return machines[-1]
+
+    yield make
+    for each in machines:
+        each.end()
+
+
+def cluster_of(machine, *options, prefix="n", processes=1):
+    """Returns three machines that have made marks. The last one has so many processes."""
+    first = machine(f"{prefix}1", "--name", "n1", *options)
+    second = machine(f"{prefix}2", "--name", "n2", "--join", first.seed, *options)
+    third = machine(f"{prefix}3", *(("--name", "n3") if processes == 1 else ()), "--join", first.seed, *options)
+    third.processes = processes
+    nodes = [first, second, third]
+    for node in nodes:
+        node.start()
+    until_linked(nodes)
+    until(
+        lambda: all(sum(bool(each.runs) for each in lineages(node.data).values()) == node.processes for node in nodes),
+        "marks",
+    )
+    return nodes
+
+
+def restart(*nodes, how=signal.SIGKILL):
+    for node in nodes:
+        node.end(how)
+    for node in nodes:
+        node.launch()
+    for node in nodes:
+        node.wait_for(" ready ", node.processes)
+
+
+def addresses(node):
+    return node.ask("INFO", "ringwise")["epoch"], sorted(
+        line.split()[1] for line in node.ask("CLUSTER", "NODES").splitlines()
+    )
+
+
+def commands_under(heading):
+    block = MANUAL.partition(f"## {heading}\n")[2].split("```")[1]
+    return [shlex.split(line)[1:] for line in block.strip().splitlines()]
+
+
+# -- copies
+
+
+@pytest.mark.parametrize("has_password", [True, False])
+def test_a_clone_and_the_copies_of_a_whole_cluster_do_not_start(machine, tmp_path, has_password):
+    (tmp_path / "password").write_text(PASSWORD)
+    options = ("--password-file", tmp_path / "password") if has_password else ()
+    production = cluster_of(machine, *options)
+    production[0].ask("RW.AT", "all", "SET", "kept", "value")
+    copies = [machine(f"copy{number}", *options) for number in range(3)]
+    for node in production:  # So the copies are of one moment, and lack nothing.
+        assert node.end() == 0
+    for node, each in zip(production, copies, strict=True):
+        each.put_back(node.data)
+    restart(*production)
+    until_linked(production)
+    before = addresses(production[0])
+
+    for each in copies:
+        each.launch(*(word for other in copies for word in ("--join", other.seed)))
+    for each in copies:
+        told = each.expect_refusal("which is running")
+        assert "'ringwise backup' and 'ringwise restore'" in told
+    copies[2].launch("--join", production[0].seed)
+    assert "on an empty directory, with --join" in copies[2].expect_refusal("a copy of the directory of n3")
+
+    assert "stop that process" in production[0].attention("a second process of")
+    assert all("a second process" in line for line in production[0].status()["attention"])
+    assert addresses(production[0]) == before and production[0].ask("RW.AT", "all", "GET", "kept") == "value"
+    assert not [node.name for node in production if "member_left" in node.log.read_text()]
+    if not has_password:
+        shutil.rmtree(copies[2].data)
+        copies[2].start("--join", production[0].seed)
+        until(lambda: len(production[0].status()["members"]) == 4, "the fourth member")
+
+
+def test_a_node_that_is_put_back_brings_no_deleted_key_back_and_is_refilled(machine):
+    nodes = n1, n2, n3 = cluster_of(machine)
+    n1.ask("RW.AT", "all", "MSET", "kept", "value", *(word for key in SESSIONS for word in (key, "user")))
+    image = n3.take_image()
+    until_linked(nodes)
+    n1.ask("DEL", *SESSIONS)
+    until(lambda: sum(node.ask("INFO", "ringwise")["reaped"] for node in nodes) >= len(SESSIONS), "the collection")
+    n3.put_back(image)
+    n1.end(signal.SIGKILL)
+    restart(n2)  # One member is enough, and it has only its disk to go by.
+
+    n3.launch()
+    told = n3.expect_refusal("is an outdated copy: n2 has seen a later state of n3")
+    assert "clean=True" in n3.log.read_text() and "ringwise replace n3" in told
+    assert "ringwise replace n3" in n2.attention("an outdated copy of the directory of n3")
+    n1.start()
+    until(lambda: n1.ask("INFO", "ringwise")["members_up"] == 2, "n1 has its link")
+    ringwise("replace", "n3", "--port", n1.port)
+    shutil.rmtree(n3.data)
+    n3.start()
+    until_healthy(nodes)
+    assert n3.ask("RW.AT", "all", "MGET", "kept", *SESSIONS) == ["value"] + [None] * len(SESSIONS)
+
+
+def test_a_machine_with_processes_is_neither_cloned_nor_put_back_in_an_idle_cluster(machine):
+    nodes = n1, n2, n3 = cluster_of(machine, processes=2)
+    image = n3.take_image()
+    until_outdated(image, n1, n2)
+    until_linked(nodes)
+    clone = machine("clone", "--join", n1.seed)
+    clone.processes, before = 2, addresses(n1)
+    clone.put_back(image)
+    clone.launch()
+    clone.expect_refusal("which is running")
+    assert addresses(n1) == before
+
+    n3.put_back(image)
+    n3.launch()
+    assert f"--snapshot --data-dir {n3.data}'" in n3.expect_refusal("is an outdated copy")
+    assert len(json.loads(ringwise("recover", "--snapshot", "--data-dir", n3.data, "--yes", "--json"))["members"]) == 2
+    n3.launch()
+    n3.expect_refusal("is an outdated copy")  # The step is of no use for only some members.
+
+
+def test_all_nodes_go_back_to_snapshots_of_different_moments(machine):
+    nodes = n1, n2, n3 = cluster_of(machine)
+    n1.ask("RW.AT", "all", "SET", "before", "all snapshots")
+    images = [n1.take_image()]
+    until_outdated(images[0], n2, n3)
+    n2.ask("RW.AT", "quorum", "SET", "between", "them")
+    images += [n2.take_image(), n3.take_image()]
+    n1.ask("SET", "after", "them")
+    assert "stop all members first" in ringwise("recover", "--snapshot", "--data-dir", n1.data, "--yes", code=1)
+    for node, image in zip(nodes, images, strict=True):
+        node.put_back(image)
+    n2.start()
+    n1.launch()
+    assert "ringwise recover --snapshot" in n1.expect_refusal("is an outdated copy")
+    n2.end()
+
+    (command,) = commands_under("Put all nodes back")
+    for node in nodes:
+        assert "may be lost" in ringwise(*(node.data if word == "/srv/ringwise" else word for word in command), "--yes")
+    restart(*nodes)
+    until_healthy(nodes)
+    assert all("clean=False" in node.log.read_text() for node in nodes)
+    assert n1.ask("RW.AT", "all", "MGET", "before", "between", "after") == ["all snapshots", "them", None]
+
+
+def test_nodes_that_went_back_together_stay_apart_until_one_side_is_given_up(machine):
+    nodes = n1, n2, n3 = cluster_of(machine)
+    n1.ask("RW.AT", "all", "SET", "key", "old")
+    for node in (n2, n3):
+        assert node.end() == 0
+    images = [copy(node.data, node.data.with_suffix(".image")) for node in (n2, n3)]
+    restart(n2, n3)
+    for image in images:
+        until_outdated(image, n1)
+    until_linked(nodes)
+    n1.ask("RW.AT", "all", "SET", "key", "new")
+    n1.end()
+    for node, image in zip((n2, n3), images, strict=True):
+        node.put_back(image)
+    restart(n2, n3)
+    until_outdated(images[0], n3)
+    until_outdated(images[1], n2)
+
+    n1.start()
+    assert "stop the side" in n2.attention("two copies of the cluster") and n1.attention("an outdated copy")
+    assert (n1.ask("RW.AT", "one", "GET", "key"), n2.ask("GET", "key")) == ("new", "old")
+    assert [node.ended() for node in nodes] == [None] * 3
+    n1.end()  # Its side is the one to be dropped.
+    until(lambda: n2.ask("INFO", "ringwise")["members_up"] == 2, "n2 has its link")
+    ringwise("replace", "n1", "--port", n2.port)
+    shutil.rmtree(n1.data)
+    n1.start("--join", n2.seed)
+    until_healthy(nodes)
+    assert n1.ask("RW.AT", "all", "GET", "key") == "old"
+
+
+def test_the_recipe_gives_a_staging_cluster_that_has_nothing_to_do_with_production(machine, tmp_path):
+    production, staging = cluster_of(machine), cluster_of(machine, prefix="staging")
+    production[0].ask("MSET", "key", "value", "id", 7)
+    ports = {"production-1": production[0].port, "staging-1": staging[0].port}
+    for command in commands_under("Make a staging copy"):
+        line = re.sub(r"--host (\S+)", lambda found: f"--port {ports[found[1]]}", shlex.join(command))
+        ringwise(*shlex.split(line.replace("/tmp/", f"{tmp_path}/")))
+    assert staging[1].ask("GET", "key") == "value" and staging[1].ask("INCR", "id") > 7
+    staging[1].ask("FLUSHALL")
+    assert production[1].ask("RW.AT", "all", "MGET", "key", "id") == ["value", "7"]
+    until_healthy(production)
+
+
+# -- no false alarm
+
+
+def expect_no_alarm(nodes):
+    until_linked(nodes)
+    for node in nodes:
+        assert not [word for word in ALARMS if re.search(f" condition .*{word}", node.log.read_text())], (
+            node.log.read_text()
+        )
+    assert nodes[0].ask("RW.AT", "all", "GET", "key") == "value"
+
+
+def test_no_alarm_after_kills_in_each_sync_mode_and_a_crash_loop_in_the_absence_of_a_member(machine):
+    nodes = n1, n2, n3 = cluster_of(machine)
+    for node, mode in zip(nodes, ("off", "periodic", "batch"), strict=True):
+        node.options += ["--sync", mode]
+    n1.ask("RW.AT", "all", "SET", "key", "value")
+    for _ in range(2):
+        restart(*nodes)
+        expect_no_alarm(nodes)
+    n3.end(signal.SIGKILL)
+    for _ in range(3):
+        restart(n1)
+        restart(n2)
+    n3.start()
+    expect_no_alarm(nodes)
+
+
+def test_no_alarm_after_swapped_addresses_and_a_move_from_a_machine_that_hangs(machine):
+    n1, n2, n3 = cluster_of(machine)
+    n1.ask("RW.AT", "all", "SET", "key", "value")
+    n2.end()
+    n3.end()
+    n2.port, n3.port = n3.port, n2.port
+    restart(n2, n3)
+    expect_no_alarm([n1, n2, n3])
+
+    moved = machine("moved", "--join", n1.seed)
+    n3.send_signal(signal.SIGSTOP)  # Its links stand, as after a power cut.
+    try:
+        copy(n3.data, moved.data)
+        moved.start()
+        until(lambda: moved.ask("INFO", "ringwise")["members_up"] == 3, "it has its links")
+    finally:
+        n3.end(signal.SIGKILL)
+    expect_no_alarm([n1, n2, moved])
