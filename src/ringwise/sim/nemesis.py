@@ -32,16 +32,24 @@ Fault = Iterator[tuple[str, float]]  # what was done, and how long it lasts
 
 
 class Nemesis:
-    def __init__(self, cluster: Cluster, rng: random.Random, power: bool, kinds: tuple[str, ...] = ()) -> None:
-        """`power`: crashes may lose power. `kinds`: of the faults to draw from, more often if repeated; empty: all."""
+    def __init__(
+        self,
+        cluster: Cluster,
+        rng: random.Random,
+        power: bool,
+        kinds: tuple[str, ...] = (),
+        machines: Sequence[Machine] = (),
+    ) -> None:
+        """`power`: crashes may lose power. `kinds`: of the faults to draw from, more often if repeated; empty: all. If
+        `machines` are given, the faults hit only these."""
         self._cluster = cluster
         self._scheduler = cluster.scheduler
         self._network = cluster.network
         self._history = cluster.history
-        self._machines = cluster.machines
+        self._machines = list(machines) or cluster.machines
         self._rng = rng
         self._power = power
-        self._work_ms = [machine.work_ms for machine in cluster.machines]
+        self._work_ms = [machine.work_ms for machine in self._machines]
         self._over = False
         self.losing = rng.choice(cluster.members)  # the one machine that loses data
         self._replacing = False
