@@ -20,6 +20,7 @@ from itertools import count as count_from
 
 from ringwise.core.cluster.bucket_rules import LWW, MERGE, level_of
 from ringwise.core.cluster.document import NUMBERED_BUCKETS, BucketRules
+from ringwise.core.cluster.formats import Format
 from ringwise.core.cluster.ring import (
     GROUPED,
     OWN_NUMBERS,
@@ -74,6 +75,7 @@ class Bucket:
         # R13: somebody may hear its key events, so the first live owner of a key coordinates all its changes.
         self.has_events, self.events_since_ms = False, 0
         self.has_pages = False  # its large collections are stored in pages (S10)
+        self.outlasts_flushes = False  # Nodes keep its rows for a while after a flush (S13).
         self.staged: dict[
             bytes, IndexedCollection
         ] = {}  # the bodies of large copies, by the row key of their actor (V11)
@@ -153,6 +155,7 @@ class BucketCatalog:
         document = self._topology.document
         rules = document.all_buckets() if document else [BucketRules(number) for number in range(NUMBERED_BUCKETS)]
         default = LOCAL_QUORUM if self._topology.spans_datacenters else QUORUM
+        keeps_flushed = document is not None and document.allows(Format.KEPT_FLUSHES)
         for each in rules:
             bucket = self._buckets.get(each.number)
             if bucket is None:
@@ -160,6 +163,7 @@ class BucketCatalog:
             elif bucket.rules != each or bucket.default is not default:
                 bucket.apply_rules(each, default)
             bucket.has_pages = not each.evicts
+            bucket.outlasts_flushes = keeps_flushed and not each.evicts
         for number in self._buckets.keys() - {each.number for each in rules}:
             bucket = self._buckets.pop(number)
             bucket.dropped = True

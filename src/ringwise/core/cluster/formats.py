@@ -24,6 +24,7 @@ class Format(IntEnum):
     SLOW_DISKS = 16  # 0.8.0: a node tells the others that its syncs are slow (R6)
     DISK_REPORTS = 16  # 0.8.0: members tell each other how full their disks are; each is asked for its own format (S12)
     MARKS = 16  # 0.8.0: members tell each other the marks of their directories, and refuse copies (T9)
+    KEPT_FLUSHES = 16  # 0.8.0: nodes keep flushed rows, and the decision on a transaction names its incarnation (S13)
 
 
 FORMAT = 16  # the newest that this version can read, and that of the features of 0.8.0

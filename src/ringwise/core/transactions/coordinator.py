@@ -23,6 +23,7 @@ from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.forming import Forming
 from ringwise.core.consensus.intents import Intent, Placement
 from ringwise.core.consistency import EACH, MAJORITY, STRONG, Level, covering
+from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.errors import (
     WHOLE_OR_NOT,
     Busy,
@@ -281,10 +282,11 @@ class Attempt:
     def _decide(self, is_synced: bool, is_unknown: bool) -> None:
         """After a failure, it does as anybody who finds an intent, which tells what has become of the commit."""
         run, bucket, key = self._transactions.routes.run, self._bucket, self._decision
-        intent, commits = Intent(bucket.slot_of(key), bucket.row_key(key), is_synced, self._placement), None
+        rkey = self.terms.prefix + bucket.row_key(key)[BUCKET_BYTES:]  # The bucket may have been flushed since.
+        intent, commits = Intent(bucket.slot_of(key), rkey, is_synced, self._placement), None
         if not is_unknown:
             try:
-                commits = decide(run, bucket, key, commits=True, is_synced=is_synced)
+                commits = decide(run, bucket, intent, commits=True)
             except Failure as failure:
                 if failure.code == QuorumNotReached.code and self._placement is None:
                     self._last_word = ABORT

@@ -13,7 +13,7 @@ from msgspec import msgpack
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.consensus.intents import Intent
 from ringwise.core.consistency import LINEARIZABLE, STRONG, Level
-from ringwise.core.data.keys import key_of
+from ringwise.core.data.keys import BUCKET_BYTES, key_of
 from ringwise.core.errors import WHOLE_OR_NOT, Failure, UnknownOutcome
 from ringwise.core.fibers import Future, wait_for_each
 from ringwise.core.operations.table import DECIDE, HAS_PLACED, READ_LATEST, Step
@@ -39,10 +39,11 @@ def _verdict(run: Run, bucket: Bucket, key: bytes, step: Step, level: Level) -> 
     return bool(verdict.get())
 
 
-def decide(run: Run, bucket: Bucket, key: bytes, *, commits: bool, is_synced: bool) -> bool:
+def decide(run: Run, bucket: Bucket, intent: Intent, *, commits: bool) -> bool:
     """Proposes a decision, and returns whether the agreed one is a commit. S7: a linearizable key is never evicted."""
-    level = LINEARIZABLE if is_synced or bucket.rules.evicts else STRONG
-    return _verdict(run, bucket, key, Step(DECIDE, (int(commits),)), level)
+    level = LINEARIZABLE if intent.is_synced or bucket.rules.evicts else STRONG
+    arguments = (int(commits), intent.rkey[:BUCKET_BYTES]) if bucket.outlasts_flushes else (int(commits),)
+    return _verdict(run, bucket, key_of(intent.rkey), Step(DECIDE, arguments), level)
 
 
 def resolve(run: Run, bucket: Bucket, intent: Intent) -> bool:
@@ -52,7 +53,7 @@ def resolve(run: Run, bucket: Bucket, intent: Intent) -> bool:
     commits = placement is not None and _verdict(
         run, bucket, placement.key, Step(HAS_PLACED, (placement.actor,)), STRONG
     )
-    return decide(run, bucket, key_of(intent.rkey), commits=commits, is_synced=intent.is_synced)
+    return decide(run, bucket, intent, commits=commits)
 
 
 def find_out(shared: SharedState, run: Run, bucket: Bucket, intent: Intent) -> bool:
@@ -62,6 +63,8 @@ def find_out(shared: SharedState, run: Run, bucket: Bucket, intent: Intent) -> b
         try:
             return resolve(run, bucket, intent)
         except Failure:
+            if intent.rkey[:BUCKET_BYTES] not in shared.buckets.live:  # T5: nobody can find out any more.
+                raise UnknownOutcome(2, 1, WHOLE_OR_NOT) from None
             if has_failed:
                 _wait_for_majority(shared, intent.slot, began_ms)
             has_failed = True
