@@ -18,6 +18,7 @@ CALLS = {
     "checks.large_collections": "large_collections.check(",
     "checks.moving_in": "moving_in.run(",
     "checks.power_cuts": "power_cuts.run(",
+    "checks.undo": "check_mistake(",
 }
 
 

@@ -61,6 +61,9 @@ class Tour:
         self.ask("bucket set carts --ttl 9000")
         assert "lww" in self.ask("bucket show carts") and "carts" in self.ask("bucket list")
         self.ask("bucket drop carts --yes")
+        if "undo" in self.commands:
+            assert "carts (dropped)" in self.ask("undo --list") and "bucket carts" in self.ask("undo --yes")
+            self.ask("bucket drop carts --yes")
         for key in ("kept", "gone"):
             self.ask(f"put {key} apples")
         self.ask("delete gone")

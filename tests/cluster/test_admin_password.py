@@ -32,6 +32,7 @@ def test_only_admins_change_the_cluster(tmp_path, monkeypatch, applications):
             ["bucket", "create", "carts"],
             ["backup", "--download", "vault"],
             ["compact"],
+            ["undo", "--list"],
             ["pace", "9000"],
         ):
             assert "needs the admin password" in ringwise(*command, *as_app, code=1)

@@ -216,7 +216,7 @@ def test_the_hold_lasts_until_the_snapshot_has_ended(tmp_path: Path) -> None:
 
     async def scene() -> None:
         worker = ThreadWorker(asyncio.get_running_loop(), Mock(), Mock())
-        jobs = NodeJobs(node, store, Mock(), tmp_path / "data", worker, Mock())
+        jobs = NodeJobs(node, store, Mock(), tmp_path / "data", worker, Mock(), Mock())
         jobs.hold(NAME, Mock())
         job = jobs.back_up(NAME, str(tmp_path / "backups"))
         while job.running and not store.checkpoint.called:
@@ -238,7 +238,7 @@ def test_paused_steps_wait_for_no_flush_and_go_on_if_the_command_has_died(tmp_pa
 
     async def scene():
         worker = ThreadWorker(asyncio.get_running_loop(), Mock(), Mock())
-        jobs = NodeJobs(node, store, Mock(), tmp_path, worker, Mock())
+        jobs = NodeJobs(node, store, Mock(), tmp_path, worker, Mock(), Mock(is_in_a_hurry=False))
         jobs.hold(NAME, Mock())
         jobs.await_flush(flushed)
         assert not flushed.called

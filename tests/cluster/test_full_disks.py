@@ -15,6 +15,7 @@ from pathlib import Path
 
 import pytest
 import redis
+from harness.servers import disk_bytes
 from redis.backoff import NoBackoff
 from redis.exceptions import ClusterDownError, TryAgainError
 from redis.retry import Retry
@@ -204,6 +205,20 @@ def test_full_disks_refuse_growth_until_keys_are_deleted(site: Site, engine: str
     until(lambda: not site.write_batch() and site.reports_refusal(), "all reports to name the refusal")
     site.write_again(site.remove_half("DEL") // 4)
     site.check()
+
+
+def test_flushed_data_give_way_before_any_write_is_refused(site: Site) -> None:
+    """Another program suddenly leaves less than the reserve. Without the flushed data, there is room."""
+    site.add(disk := site.disk(200))
+    site.create("lsm")
+    site.value_bytes, data = 100_000, site.nodes[0].data
+    assert all(site.write_batch() for _ in range(140))
+    site.ask("FLUSHDB")
+    until(lambda: any(data.glob("flushed/*/*.note")) and disk_bytes(data / "engine") < MEBIBYTE, "the purge")
+    (disk / "filler").write_bytes(bytes(shutil.disk_usage(disk).free - 6 * MEBIBYTE))
+    until(lambda: site.ask("SET", "probe", "v") is not True or not any(data.glob("flushed/*")), "the erasure")
+    assert all(site.write_batch() for _ in range(10)) and not any(data.glob("flushed/*"))
+    assert not [fault for fault in (*FAULTS, "disk_full") if fault in site.nodes[0].log.read_text()]
 
 
 @long

@@ -41,6 +41,7 @@ class DictStore:
     def __init__(self) -> None:
         self.records: dict[bytes, bytes] = {}
         self.cold: set[bytes] = set()
+        self.held: set[bytes] = set()
         self.damaged: set[bytes] = set()  # on disk; loading them does not help
         self.waiting: list[tuple[bytes, Callable[[], None]]] = []
         self.log: list[bytes] = []

@@ -25,6 +25,8 @@ CHANGES = [
     "RW.BACKUP READ b manifest 0",
     "RW.RESTORE END b",
     "RW.COMPACT",
+    "RW.UNDO LIST",
+    "RW.UNDO ERASE",
     "MONITOR",
     "CONFIG SET slowlog-max-len 5 RW.MULTI no",
 ]

@@ -140,6 +140,20 @@ def test_a_disk_that_hovers_at_its_reserve_stays_full(seed):
     assert SPACES[LOW].level(level) == LOW
 
 
+def test_a_disk_is_not_full_while_a_member_on_it_has_flushed_data_to_erase(site):
+    def measure_shared(can_free):
+        for node in site.nodes:
+            site.begin(node)
+            node.disks.measured(b"shared", SPACES[FULL], can_free and node is site.nodes[0])
+            site.step(node)
+            site.wait(50)
+
+    measure_shared(can_free=True)
+    assert refusing(site) == [False] * 3
+    measure_shared(can_free=False)
+    assert refusing(site) == [True] * 3
+
+
 def test_members_that_are_rolled_back_count_as_ample(site):
     set_levels(site, AMPLE, FULL, FULL)
     node, *others = site.nodes

@@ -69,6 +69,27 @@ def test_a_purge_removes_void_rows_and_no_others(machine: Machine) -> None:
     assert not machine.purging
 
 
+@pytest.mark.parametrize("restarts", [False, True])
+def test_held_rows_stay_until_their_release(machine: Machine, restarts: bool) -> None:
+    newest = BucketIncarnation(0, 3)
+    machine.store.set_live_buckets([OLD.prefix], [OLD.prefix], [])
+    machine.write(OLD, 20)
+    machine.write(LIVE, 30)
+    if restarts:
+        machine.open()
+    machine.store.held |= {OLD.prefix, LIVE.prefix}
+    machine.store.set_live_buckets([newest.prefix], [newest.prefix], [(bytes(6), newest.prefix)])
+    machine.store.checkpoint(lambda: None, lambda _: None)
+    machine.work()
+    assert len(machine.medium.records) >= 50
+    machine.store.release([LIVE.prefix])
+    machine.work()
+    assert machine.stored() & {OLD.prefix, LIVE.prefix} == {OLD.prefix}
+    machine.store.release([OLD.prefix])
+    machine.work()
+    assert not machine.stored() & {OLD.prefix, LIVE.prefix}
+
+
 def test_a_flush_without_room_does_not_hold_up_the_purge(machine: Machine) -> None:
     machine.write(OLD, 5_000)
     machine.work()

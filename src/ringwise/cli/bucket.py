@@ -147,7 +147,7 @@ def set_(name: str, node: NodeClient, as_json: bool, **rules: str | int | None) 
 @click.option("--yes", is_flag=True, help="Do not ask.")
 @at_node
 def drop(name: str, yes: bool, node: NodeClient) -> None:
-    """Drop bucket NAME with all its keys, at once and for good."""
+    """Drop bucket NAME with all its keys. For some hours, 'ringwise undo' can bring it back."""
     if not yes:
         confirm(f"drop bucket {name} with all its keys?")
     _call(node, "DROP", name)

@@ -29,6 +29,7 @@ from ringwise.cli.jobs import progress
 from ringwise.cli.output import counted, print_json, warn
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.bucket_rules import find
+from ringwise.core.cluster.document import BucketRules
 from ringwise.core.data.causal_context import Context
 from ringwise.core.data.collections.indexed_collection import indexed_if_large
 from ringwise.core.data.collections.page_faults import PageUnreadable
@@ -50,13 +51,20 @@ def restore_bucket(backup: Backup, source: str, target: str, replace: bool, node
     if saved is None:
         named = ", ".join(each.name for each in backup.document.buckets if not each.is_numbered) or "no others"
         raise click.ClickException(f"backup {backup.name} has no bucket {source}; it has 0 to 15, and {named}")
+    run = copy_bucket(backup, saved, target, replace, node)
+    _report(backup, target, run, as_json)
+    return KEYS_DIFFER if run.differing.count else NEEDS_ATTENTION if run.left_out.count else 0
+
+
+def copy_bucket(backup: Backup, saved: BucketRules, target: str, replace: bool, node: NodeClient) -> Importer:
+    """Writes the keys of a saved bucket into the bucket `target`, and compares them. Raises ClickException."""
     cluster, rules = Cluster(node, "strong", warn), rules_in(described(saved))
     quota_mb = rules.pop("quota_mb", 0)  # the saved keys may be beyond it
     try:
         with closing(_SavedBucket()) as lines, closing(Journal()) as journal:
             with progress("reading") as show:
                 lines.load(lines.lines_in(backup, Bucket(saved), target, show))
-            node.call("RW.RESTORE", "BUCKET", backup.name, source, target, timeout_s=DECISION_TIMEOUT_S)
+            node.call("RW.RESTORE", "BUCKET", backup.name, saved.label, target, timeout_s=DECISION_TIMEOUT_S)
             is_new = target not in cluster.buckets()
             if cluster.ensure_bucket(target, rules):
                 warn(f"bucket {target} keeps its own rules, which are not those of the backup")
@@ -72,8 +80,7 @@ def restore_bucket(backup: Backup, source: str, target: str, replace: bool, node
         node.call("RW.BUCKET", "SET", target, "QUOTA_MB", str(quota_mb), timeout_s=DECISION_TIMEOUT_S)
     elif quota_mb and not cluster.buckets()[target].get("quota_mb"):  # an interrupted run may have created it
         warn(f"the saved bucket had a quota; to get it back: ringwise bucket set {target} --quota-mb {quota_mb}")
-    _report(backup, target, run, as_json)
-    return KEYS_DIFFER if run.differing.count else NEEDS_ATTENTION if run.left_out.count else 0
+    return run
 
 
 class _SavedBucket(json_lines.FileSource):

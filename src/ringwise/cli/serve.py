@@ -319,6 +319,13 @@ PORT = click.IntRange(1, 65535)
     show_default=True,
     help="Seconds between two comparisons with all peers; 0: none but those of 'ringwise repair'.",
 )
+@click.option(
+    "--undo-minutes",
+    type=click.IntRange(0, 30 * 24 * 60),
+    default=360,
+    show_default=True,
+    help="For so long, 'ringwise undo' can bring back a flushed or dropped bucket; 0: its data are erased at once.",
+)
 @click.option("--key-bytes-max", type=click.IntRange(1, 16384), help="Longest key.  [default: 16384]")
 @click.option("--value-bytes-max", type=click.IntRange(1, 64 << 20), help="Longest value.  [default: 16777216]")
 @click.option(

@@ -17,7 +17,7 @@ from ringwise.core import turn_end
 from ringwise.core.acknowledgements import Acknowledgements
 from ringwise.core.bucket_view import BucketView, Flushable
 from ringwise.core.cluster.bucket_catalog import Bucket
-from ringwise.core.cluster.document import Former, Member
+from ringwise.core.cluster.document import Document, Former, Member
 from ringwise.core.cluster.formats import FORMAT, Format
 from ringwise.core.cluster.forming import Forming
 from ringwise.core.cluster.paxos import Paxos
@@ -146,11 +146,13 @@ class Node:
         commands: Callable[[Any, Arguments], Step] = lambda _node, arguments: Step(COMMANDS, arguments),
         slices: Slices | None = None,
         part_commands: Callable[[Any, Drafts], ItemRunner] = no_commands,
+        on_flush: Callable[[Document, Document, frozenset[bytes]], None] = lambda _before, _after, _ended: None,
     ) -> None:
         """`save_topology` writes its argument to the disk, or raises OSError. `saved_topology` is what it has last written,
         before a restart, and goes into `topology`, which is empty. `started_ms` is the time by the wall clock. `commands` makes
         the step of commands that another node has forwarded (server/execute/key_step.py), and `part_commands` those of
-        a step across groups (server/execute/part_commands.py).
+        a step across groups (server/execute/part_commands.py). `on_flush` gets the documents before and after a flush, and the
+        incarnations that have ended, before the store hears of them (S13).
         """
         self.member = member
         self.id: NodeId = member.id
@@ -169,7 +171,7 @@ class Node:
         self.config = config
         self._epoch = topology.epoch  # of the document that the protocols know
         self._changed = topology.changed_max
-        self._users = topology.document and topology.document.users
+        self._document, self._on_flush = topology.document, on_flush
         self.dirty: list[Flushable] = []  # sessions with replies; changed in place
         self.linked_since: dict[NodeId, int] = {}  # by the wall clock
         self.received_messages = 0  # over links, as the runtime counts them
@@ -602,6 +604,9 @@ class Node:
         self._epoch = topology.epoch
         count = len(buckets.live)
         ended, begun = buckets.apply_document()
+        before, self._document = self._document, topology.document
+        if ended and before is not None and topology.document is not None:
+            self._on_flush(before, topology.document, ended)
         if ended or begun:
             self._views = {number: view for number, view in self._views.items() if not view.bucket.dropped}
             self.store.set_live_buckets(frozenset(buckets.live), begun, buckets.void_ranges() if ended else [])
@@ -624,8 +629,9 @@ class Node:
             self.lock_manager,
         ):
             protocol.apply_topology(change)
-        users, self._users = self._users, topology.document and topology.document.users
-        if users != self._users or (users and len(buckets.live) != count):  # a user may wait for its bucket
+        users = before and before.users
+        # A user may wait for its bucket.
+        if users != (topology.document and topology.document.users) or (users and len(buckets.live) != count):
             buckets.tell_watchers()
         self.restore.update_condition()
         report_own_rack(topology.document, self.member, self.config, self.conditions)

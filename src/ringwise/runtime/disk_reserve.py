@@ -15,6 +15,7 @@ from functools import partial
 from pathlib import Path
 
 from ringwise.core.keyspace.full_disks import AMPLE, FullDisks, Space
+from ringwise.runtime.flushed_data import FlushedData
 from ringwise.runtime.settings import MEBIBYTE
 from ringwise.runtime.worker import ThreadWorker
 from ringwise.storage.disk import OsDisk
@@ -38,16 +39,18 @@ def volume_of(path: Path) -> bytes:
 class ReserveWatch:
     """Measures more often as the room shrinks. Its worker has to be its own, so that no compaction delays it."""
 
-    def __init__(self, disk: OsDisk, store: Store, engine: Engines, disks: FullDisks, worker: ThreadWorker) -> None:
+    def __init__(
+        self, disk: OsDisk, store: Store, engine: Engines, disks: FullDisks, flushed: FlushedData, worker: ThreadWorker
+    ) -> None:
         self._disk, self._store, self._engine, self._disks = disk, store, engine, disks
-        self._worker = worker
+        self._flushed, self._worker = flushed, worker
         self._volume = volume_of(disk.path)
         self._timer: asyncio.TimerHandle | None = None
         self._is_stopped = False
 
     def start(self) -> None:
         """Measures once before it returns, so that a full node takes no growth after a restart. Call it in a turn."""
-        self._measured(self._job()())
+        self._measured(self._flushed.erasures, self._job()())
 
     async def close(self) -> None:
         """Waits for the measurement that is under way, which uses the engine."""
@@ -71,13 +74,15 @@ class ReserveWatch:
             needed = max(0, needed - max(engine.scratch_bytes(), self._disk.free_bytes() - free))
         return Space(free, BASE_BYTES + needed, stored), compaction, time.thread_time() - began_s
 
-    def _measured(self, result: tuple[Space, int, float] | BaseException) -> None:
+    def _measured(self, erasures: int, result: tuple[Space, int, float] | BaseException) -> None:
         if self._is_stopped:
             return
         pause_s = PAUSE_S_MAX
         if not isinstance(result, BaseException):
             own, compaction_bytes, took_s = result
-            self._disks.measured(self._volume, own)
+            could_free = self._flushed.erasures != erasures  # The measurement may be from before one of them.
+            self._flushed.measured(self._disks.with_neighbours(own), is_outdated=could_free)
+            self._disks.measured(self._volume, own, could_free or self._flushed.takes_space)
             space = self._disks.space
             self._store.make_room(space, self._disks.level, compaction_bytes)
             pause_s = max(min(abs(space.room_bytes) / BYTES_PER_S, PAUSE_S_MAX), PAUSE_S_MIN, PAUSE_FACTOR * took_s)
@@ -86,4 +91,4 @@ class ReserveWatch:
         self._timer = asyncio.get_running_loop().call_later(pause_s, self._submit)
 
     def _submit(self) -> None:
-        self._worker.submit(self._job(), self._measured)
+        self._worker.submit(self._job(), partial(self._measured, self._flushed.erasures))

@@ -1,4 +1,4 @@
-"""The long jobs that an operator asks a node for: a backup, the verification of a restore (S8), and a compaction.
+"""The long jobs that an operator asks a node for: a backup, the verification of a restore (S8), an undo (S13), and a compaction.
 
 A node runs one job at a time. A job has a thread of its own, and works in short steps, so that the node can stop at any time.
 """
@@ -16,6 +16,8 @@ from functools import partial
 from pathlib import Path
 from typing import TypeVar
 
+import msgspec
+
 from ringwise.core.cluster.document import Document
 from ringwise.core.cluster.restoring import layout_of
 from ringwise.core.cluster.ring import ALL_SLOTS
@@ -24,7 +26,8 @@ from ringwise.core.node import Node
 from ringwise.core.peers.backup_stages import CUT, PAUSED
 from ringwise.core.store.counts import total
 from ringwise.runtime import log
-from ringwise.runtime.worker import ThreadWorker
+from ringwise.runtime.flushed_data import FlushedData
+from ringwise.runtime.worker import ThreadWorker, result_of
 from ringwise.server.connection.clients import Job
 from ringwise.server.node_interface import document_of
 from ringwise.storage.backups.backup import (
@@ -66,6 +69,7 @@ class NodeJobs:
         data_dir: Path,
         worker: ThreadWorker,
         enter_turn: Callable[[], None],
+        flushed: FlushedData,
     ) -> None:
         self.last: Job | None = None
         self._node = node
@@ -74,6 +78,7 @@ class NodeJobs:
         self._data_dir = data_dir
         self._worker = worker
         self._enter_turn = enter_turn
+        self._flushed = flushed
         self._task: asyncio.Task[None] | None = None
         self._hold: tuple[str, Document, asyncio.TimerHandle] | None = None
         self._pause: tuple[str, asyncio.TimerHandle] | None = None
@@ -83,6 +88,7 @@ class NodeJobs:
         self._finished_s = math.inf  # when that snapshot began to count
         self._outgoing = data_dir.absolute() / OUTGOING
         self._staged: tuple[str, dict[str, Path], asyncio.TimerHandle] | None = None  # backup, files by name, end
+        self._staged_flush: tuple[str, dict[str, Path]] | None = None  # An undo may run beside a backup.
         self._drop_staged()
 
     def hold(self, backup: str, document: Document) -> None:
@@ -91,9 +97,10 @@ class NodeJobs:
         self._hold = backup, document, asyncio.get_running_loop().call_later(HOLD_S, self._release)
         self._node.keep_records(True)
         self._node.backup_stages.begin(backup)
+        self._flushed.hurry()
 
     def await_flush(self, done: Callable[[], None], left_s: float = PAUSE_S) -> None:
-        if self._store.is_flushing and left_s > 0:
+        if (self._store.is_flushing or self._flushed.is_in_a_hurry) and left_s > 0:
             asyncio.get_running_loop().call_later(POLL_S, self.await_flush, done, left_s - POLL_S)
         else:
             self._enter_turn()
@@ -128,10 +135,12 @@ class NodeJobs:
         return self._start_held(backup, partial(self._stage, backup))
 
     def read(self, backup: str, name: str, offset: int, done: Callable[[bytes | Failure], None]) -> None:
-        if self._staged is None or self._staged[0] != backup:
+        if self._staged is not None and self._staged[0] == backup:
+            self._keep_staged(backup, files := self._staged[1])
+        elif self._staged_flush is not None and self._staged_flush[0] == backup:
+            files = self._staged_flush[1]
+        else:
             raise Refused("this node has restarted, or has no such snapshot: try again")
-        files = self._staged[1]
-        self._keep_staged(backup, files)
         if not name:
             done(b"")
         elif name not in files:
@@ -158,6 +167,19 @@ class NodeJobs:
 
     def compact(self) -> Job:
         return self._start("compaction", self._compact)
+
+    def flushes(self) -> bytes:
+        notes = self._flushed.notes.values()
+        return msgspec.json.encode([msgspec.structs.replace(note, document=b"") for note in notes])
+
+    def topology_before(self, epoch: int) -> bytes:
+        return self._flushed.topology_of(epoch)
+
+    def stage_flush(self, backup: str, flush: int) -> Job:
+        return self._start("undo", partial(self._stage_flush, backup, flush))
+
+    def erase_flushes(self) -> Job:
+        return self._start("erasure", self._erase_flushes)
 
     async def close(self) -> None:
         """Gives up the job, and waits for its present step."""
@@ -241,19 +263,30 @@ class NodeJobs:
     async def _stage(self, backup: str, document: Document, job: Job) -> None:
         try:
             snapshot, document = await self._link_outgoing(backup, document)
-            records = await self._describe_snapshot(backup, document, snapshot, job)
-            paths = await self._run(partial(files_in, snapshot))
-            files = [await self._run(partial(describe, snapshot, path)) for path in paths]
+            self._keep_staged(backup, await self._list_files(backup, document, snapshot, job))
         except BaseException:
             self._release()
             self._drop_staged()
             raise
-        self._keep_staged(backup, {file.name: path for file, path in zip(files, paths, strict=True)})
+
+    async def _stage_flush(self, backup: str, flush: int, job: Job) -> None:
+        snapshot, document = await self._flushed.snapshot_of(flush)
+        self._staged_flush = backup, await self._list_files(backup, document, snapshot, job)
+
+    async def _erase_flushes(self, job: Job) -> None:
+        job.result = {"flushes": await self._flushed.erase()}
+
+    async def _list_files(self, backup: str, document: Document, snapshot: Path, job: Job) -> dict[str, Path]:
+        """Verifies a snapshot, and makes its files the result of the job. Returns them by name, for `read`."""
+        records = await self._describe_snapshot(backup, document, snapshot, job)
+        paths = await self._run(partial(files_in, snapshot))
+        files = [await self._run(partial(describe, snapshot, path)) for path in paths]
         job.result = {
             "records": records,
             "bytes": sum(each.size for each in files),
             "files": [[*each] for each in files],
         }
+        return {file.name: path for file, path in zip(files, paths, strict=True)}
 
     async def _link_outgoing(self, backup: str, document: Document) -> tuple[Path, Document]:
         await self._remove_outgoing()
@@ -347,8 +380,9 @@ class NodeJobs:
         job.result = {"records": records, "root": f"{root:016x}"}
 
     async def _compact(self, job: Job) -> None:
-        """Its sizes include the commit log."""
+        """It erases the flushed data, too (S13). Its sizes are those of the engines and the commit log."""
         before = self._engine.table_bytes + self._store.log_bytes
+        await self._flushed.erase()
         for _ in range(2):  # S10: the second flush deletes the pages that the first one has freed
             self._enter_turn()
             self._store.end_segment()
@@ -369,13 +403,6 @@ class NodeJobs:
 
     async def _run(self, work: Callable[[], T], *, after_flush: bool = False) -> T:
         """Runs `work` in a thread. `after_flush`: when the engines have all writes so far, and before the next flush."""
-        results: asyncio.Queue[T | BaseException] = asyncio.Queue()
         if after_flush:
             self._enter_turn()
-            self._store.checkpoint(work, results.put_nowait)
-        else:
-            self._worker.submit(work, results.put_nowait)
-        result = await results.get()
-        if isinstance(result, BaseException):
-            raise result
-        return result
+        return await result_of(self._store.checkpoint if after_flush else self._worker.submit, work)

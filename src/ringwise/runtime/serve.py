@@ -53,6 +53,7 @@ from ringwise.runtime.datagram_encryption import DatagramCipher
 from ringwise.runtime.disk_faults import DiskWatch, check_engine_files, start_error
 from ringwise.runtime.disk_reserve import ReserveWatch
 from ringwise.runtime.files import FileLimits, divide_files, raise_file_limit
+from ringwise.runtime.flushed_data import FlushedData
 from ringwise.runtime.gossip import GossipSocket
 from ringwise.runtime.http import LIMITS, HttpServer
 from ringwise.runtime.hugepages import HugePages
@@ -225,6 +226,7 @@ class Process:
         saved_topology = disk.read(TOPOLOGY_FILE) if TOPOLOGY_FILE in disk.names() else None
         if saved_topology is None and identity.cluster:
             raise DataLost(f"{settings.data_dir} belongs to a cluster, but its file {TOPOLOGY_FILE} is missing")
+        self._flushed = flushed = FlushedData(settings, identity.node, store, engine, one_thread(), enter_turn)
         rng = random.Random(secrets.randbits(128))
         started_ms = time.time_ns() // 1_000_000
         self._node = node = Node(
@@ -243,8 +245,10 @@ class Process:
             commands=forwarded_commands,
             part_commands=part_commands,
             slices=Slices(lambda: 1000 * time.perf_counter()),
+            on_flush=flushed.hold,
         )
         node.copy_guard.start(mark_file, secrets.token_bytes)
+        flushed.resume(node.topology.epoch)
         node.liveness.watchers.append(self._log_member_change)
         self._epoch = 0  # of the saved topology that `_apply_topology` has seen
         self._moves = 0  # of members, that the dialers have followed
@@ -257,9 +261,9 @@ class Process:
         self._gossip = GossipSocket(loop, node.liveness, turn, lambda: peers.partition, cipher, self._port_offset)
         self._admission = Admission(node, peers, turn, settings, stop)
         self.check_versions = self._admission.check_versions
-        self._reserve_watch = ReserveWatch(disk, store, engine, node.disks, one_thread())
+        self._reserve_watch = ReserveWatch(disk, store, engine, node.disks, flushed, one_thread())
         job_worker = ThreadWorker(loop, enter_turn, _fail, threads=1)
-        self._jobs = NodeJobs(node, store, engine, settings.data_dir, job_worker, enter_turn)
+        self._jobs = NodeJobs(node, store, engine, settings.data_dir, job_worker, enter_turn, flushed)
         clients = Clients(
             settings.port,
             os.getpid(),
@@ -366,6 +370,7 @@ class Process:
         await self._reserve_watch.close()
         await self._credentials.close()
         await self._jobs.close()
+        await self._flushed.close()
         self._turn.stop()
         await self._turn.ended()
         await self._merger.close()

@@ -84,6 +84,7 @@ class Settings:
     sentinel_port: int = 0  # 0: none
     idle_at_end: bool = False  # a node that is no member any more waits for a signal before it exits
     expects_rack: bool = False  # The command line has `--rack` with an empty value.
+    undo_minutes: int = 360  # for so long, flushed and dropped buckets are kept (S13)
 
     @property
     def seeds(self) -> tuple[tuple[str, int], ...]:

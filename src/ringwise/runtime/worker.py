@@ -19,6 +19,18 @@ T = TypeVar("T")
 THREADS = 7
 
 
+async def result_of(
+    submit: Callable[[Callable[[], T], Callable[[T | BaseException], None]], None], work: Callable[[], T]
+) -> T:
+    """Gives `work` to a worker, and returns or raises what it does."""
+    results: asyncio.Queue[T | BaseException] = asyncio.Queue()
+    submit(work, results.put_nowait)
+    result = await results.get()
+    if isinstance(result, BaseException):
+        raise result
+    return result
+
+
 class ThreadWorker:
     """The `Worker` of the store, on threads that start when they are needed.
 

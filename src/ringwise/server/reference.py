@@ -34,7 +34,7 @@ _WITHOUT_EFFECT = "asking", "client no-evict", "client no-touch", "client unpaus
 _FOR_TOOLS = (
     *("rw.backup", "rw.compact", "rw.dev", "rw.dump", "rw.dumpcopy", "rw.job", "rw.members", "rw.repair", "rw.replace"),
     *("rw.restore", "rw.ring", "rw.xdump", "rw.xload", "rw.bucket", "rw.explain", "rw.hot"),
-    *("rw.load", "rw.place"),
+    *("rw.load", "rw.place", "rw.undo"),
 )
 
 

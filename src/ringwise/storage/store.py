@@ -40,7 +40,7 @@ from ringwise.storage.log.replay import Replay
 from ringwise.storage.log.store_log import MEBIBYTE, RETRY_MS, ROOM_BYTES, StoreLog
 from ringwise.storage.memtable.checkpoints import Checkpoints
 from ringwise.storage.memtable.flush import Flush
-from ringwise.storage.memtable.purge import Purge, VoidRows, void_test
+from ringwise.storage.memtable.purge import Purge, Ranges, VoidRows, void_test, without
 from ringwise.storage.memtable.records import Records, empty_tables
 from ringwise.storage.pages.flush import PageFlush, Staging
 from ringwise.storage.pages.free_list import FreeList
@@ -146,6 +146,9 @@ class Store(Records, StoreLog):
         self._frozen_bytes = self._frozen_position = 0  # These describe the memtable of the last flush.
         self._frozen_ms = clock_ms()
         self._purge: Purge | None = None
+        self.held: set[bytes] = set()  # These void incarnations wait for `release`, and so do new purges (S13).
+        self._void: Ranges = ()
+        self._is_purge_due = False
         self._stagings: list[Staging] = []
         self._staged_bytes = 0  # of their pages. They hurry the flush, but one alone holds no writer back
         replayed = Fork()
@@ -211,21 +214,48 @@ class Store(Records, StoreLog):
         self._has_btree = any(map(is_btree_row, live))
         # An empty bucket needs no purge. But the summaries may lack rows after a start, and a failed purge begins anew.
         is_due = self._live is None or 0 in self.tree.ready or (self._purge is not None and self._purge.is_paused)
+        if self._live is None and self.held:  # The replayed rows are in no summary, and a flush comes before the purge.
+            self._summaries.void.add_unknown()
         ended = self._summaries.ended
         self._set_live(live, fresh, void_test(void) if void else None)
-        if void and (is_due or self._summaries.ended > ended):
+        if void:
+            self._void = void
+            self._is_purge_due |= is_due or self._summaries.ended > ended
+        if not self.held:
+            self.release(())
+        self._background_position = 0
+
+    def release(self, prefixes: Collection[bytes]) -> None:
+        """Purges all void rows, but for those of the other incarnations that are `held`."""
+        self.held.difference_update(prefixes)
+        if self._is_purge_due:
+            self._is_purge_due = bool(self.held)
             self._purge = Purge(
                 self.layers,
                 self._cache,
                 self._engine,
                 self._worker,
                 self._summaries.void,
-                void,
+                without(self._void, self.held),
                 self._memory_purged,
                 self._space_kept,
                 self._clock_ms,
             )
-        self._background_position = 0
+            self._background_position = 0
+
+    @property
+    def is_purging(self) -> bool:
+        """Returns whether a purge is under way, and neither it nor a flush has failed."""
+        return not (self._purge is None or self._purge.is_paused or self.failed or self.flush_fails)
+
+    def sizes_of(self, prefixes: Collection[bytes]) -> dict[bytes, tuple[int | None, int]]:
+        """Returns about the keys and the bytes of live incarnations. The keys are None if they are not counted yet."""
+        return self._summaries.sizes_of(prefixes)
+
+    @property
+    def live_bytes(self) -> int:
+        """Returns about the size of the records of all buckets."""
+        return sum(size for _, size in self.sizes_of(self._summaries.live).values())
 
     def checkpoint(self, job: Callable[[], T], then: Callable[[T | BaseException], None]) -> None:
         """Flushes all writes so far. Then a worker runs `job`, while no other flush begins. `then` gets its result, its
@@ -664,7 +694,9 @@ class Store(Records, StoreLog):
                 return True
         purge.submit()
         if purge.ended:
-            self._purge, self._summaries.void = None, VoidRows()
+            self._purge = None
+            if not self._is_purge_due:
+                self._summaries.void = VoidRows()
             self.conditions.clear("space_kept")
         return False
 

@@ -74,6 +74,8 @@ class LateHandover(NodeProtocol):
                 "this node cannot read a write that it keeps for others, so no deleted keys are removed from the disks",
                 "check the disk; if it is bad, run 'ringwise replace' for this node, and start it on another one",
             )
+        elif state and rkey[:BUCKET_BYTES] in self._store.held:  # S13: an undo needs it.
+            self._failed.append(key)
         elif bucket is None or not state:
             self._late.delete(key)
         elif is_delta(state) and not is_memory_row(rkey):  # no step has seen it

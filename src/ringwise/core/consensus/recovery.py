@@ -129,7 +129,9 @@ class Settling(NodeProtocol):
         for _ in range(count):
             group = acceptor.to_check.popleft()
             name = group.name
-            is_void = name[:BUCKET_BYTES] not in self._live or not self._topology.stores(self._peers.me, group.slot)
+            is_held = name[:BUCKET_BYTES] in self._store.held  # S13: an undo has to finish its step.
+            is_gone = name[:BUCKET_BYTES] not in self._live or not self._topology.stores(self._peers.me, group.slot)
+            is_void = is_gone and not is_held
             is_over = group.used_ms <= over_ms and name not in self._reservations.names
             is_idle = is_over and group.used_ms <= idle_ms
             is_used = acceptor.is_open(name) or name in acceptor.looking or group.settled_ms >= checked_ms
@@ -140,9 +142,9 @@ class Settling(NodeProtocol):
             acceptor.to_check.append(group)
             if is_idle:
                 group.used_ms = self._now.now_ms
-            if is_idle and group.is_open:
+            if is_idle and group.is_open and not is_held:
                 self._run_empty_step(name, group)
-            elif not (is_idle and self._tell_all(name, group, notices)):
+            elif is_held or not (is_idle and self._tell_all(name, group, notices)):
                 blocked += 1
                 if blocked >= BLOCKED_MAX:
                     break

@@ -72,15 +72,19 @@ class FullDisks(NodeProtocol):
             own.stored_bytes + sum(each.stored_bytes for each in reports),
         )
 
-    def measured(self, volume: bytes, own: Space) -> None:
-        """Takes a measurement of this node. `volume` names its file system, and differs on each machine."""
+    def measured(self, volume: bytes, own: Space, can_free: bool = False) -> None:
+        """Takes a measurement of this node. `volume` names its file system, and differs on each machine.
+
+        `can_free` says that the node still has flushed data to erase. A disk counts as ample until all of these are gone (S13).
+        """
         self._volume = volume
         rolled_back = [peer for peer in self._reports if not self._reads_reports(peer)]
         for peer in rolled_back:
             del self._reports[peer]
         self.space = self.with_neighbours(own)
-        before, self.level = self.level, self.space.level(self.level)
-        report = DiskReport(self.level, volume, own.reserve_bytes, own.stored_bytes)
+        others_can = any(self._reports[peer].can_free and self._peers.is_up(peer) for peer in self._neighbours())
+        before, self.level = self.level, AMPLE if can_free or others_can else self.space.level(self.level)
+        report = DiskReport(self.level, volume, own.reserve_bytes, own.stored_bytes, can_free)
         for peer in self._audience(is_news=self.level != before):
             if self._reads_reports(peer):
                 self._peers.post_over_any_link(peer, report)

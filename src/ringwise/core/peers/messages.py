@@ -849,6 +849,7 @@ class DiskReport(_Message, frozen=True, tag=170):
     volume: bytes  # It names the file system. Members that share one add up the two numbers.
     reserve_bytes: int
     stored_bytes: int
+    can_free: bool = False  # The sender has flushed data there, which it erases when the room gets short (S13).
 
 
 ANY_BUCKET = -1

@@ -321,6 +321,10 @@ class Store(Protocol):
     @property
     def backlog(self) -> Backlog: ...
 
+    @property
+    def held(self) -> Collection[bytes]:
+        """Returns the void incarnations whose rows, votes and late writes have to stay until a snapshot has them (S13)."""
+
     def set_live_buckets(
         self, live: Collection[bytes], fresh: Collection[bytes], void: Sequence[tuple[bytes, bytes]]
     ) -> None:

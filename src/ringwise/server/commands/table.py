@@ -537,6 +537,8 @@ TABLE = CommandTable((
     _row("rw.restore", -3, "admin", NO_KEYS, backup.rw_restore,
          "Runs a phase of `ringwise restore`: BEGIN name buckets | LOAD name offset size bytes | VERIFY name | "
          "END name [users] | BUCKET name source target"),
+    _row("rw.undo", -2, "admin", NO_KEYS, backup.rw_undo,
+         "Runs a phase of `ringwise undo`: LIST | TOPOLOGY epoch | STAGE name flush | ERASE"),
     _row("rw.xdump", 2, "readonly", ONE_KEY, dump.rw_xdump, "Returns a stream with its groups, for `ringwise export`"),
     _row("rw.xload", -3, "write denyoom", ONE_KEY, dump.rw_xload, "Adds what RW.XDUMP has returned, for `ringwise import`"),
     _row("sadd", -3, "write denyoom fast", ONE_KEY, sets.sadd, "Adds members, and returns how many are new"),

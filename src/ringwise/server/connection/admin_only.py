@@ -20,6 +20,7 @@ GUARDED: dict[str, set[bytes]] = {
     "rw.members": {b"", b"DATACENTERS", b"PLAN", b"STATUS"},
     "rw.replace": {b"", b"STATUS"},
     "rw.restore": set(),
+    "rw.undo": set(),
 }
 _SETTINGS = (b"rw.multi",)  # of CONFIG SET: those that change what the commands of an admin do
 NOT_ADMIN = "NOPERM this needs the admin password: log in with it, or give its file to the command with --password-file"

@@ -69,7 +69,8 @@ class Jobs(Protocol):
         """The node deletes no record until its snapshot for this backup (S8)."""
 
     def await_flush(self, done: Callable[[], None]) -> None:
-        """Calls `done` when no flush runs, for which a snapshot and paused steps would have to wait, or after some seconds."""
+        """Calls `done` when no flush runs, for which a snapshot and paused steps would have to wait, and the rows of recent
+        FLUSHDBs are gone (S13); or after some seconds."""
 
     def pause_steps(self, backup: str, done: Callable[[], None]) -> None:
         """No step on a group begins to write here. Calls `done` when none does. Raises Refused if the hold has ended."""
@@ -97,6 +98,18 @@ class Jobs(Protocol):
 
     def compact(self) -> Job:
         """Gives back the space of overwritten and removed records."""
+
+    def flushes(self) -> bytes:
+        """Returns the notes of the flushes that this node keeps, as JSON, without their documents (S13)."""
+
+    def topology_before(self, epoch: int) -> bytes:
+        """Returns the document of one of these notes. Raises Refused."""
+
+    def stage_flush(self, backup: str, flush: int) -> Job:
+        """Works as `stage`, for the snapshot that has the rows of a flush."""
+
+    def erase_flushes(self) -> Job:
+        """Erases all flushed data."""
 
 
 class Usage(NamedTuple):

@@ -197,10 +197,13 @@ class BtreeEngine:
         self._note_peak()
         self.position, self._state = position, state
 
+    def occupied(self, wanted: Sequence[tuple[bytes, bytes]], first: int, end: int) -> list[tuple[bytes, bytes]]:
+        with self._reading(end.to_bytes(2, "big")) as entries:
+            return occupied_ranges(entries, wanted, first)
+
     def drop(self, void: Sequence[tuple[bytes, bytes]], first: int, end: int) -> int:
         try:
-            with self._reading(end.to_bytes(2, "big")) as entries:
-                ranges = occupied_ranges(entries, void, first)
+            ranges = self.occupied(void, first, end)
         except ReadFailed:  # with a damaged key, a range could have rows of other buckets: so this space stays in use
             return 0
         count = len(ranges)

@@ -164,6 +164,10 @@ class Engines:
         more, upto = self.btree.rows(of_btree, start, upto, limit, wanted, page)
         return cut(sorted(row for row in rows + more if row[0] < upto), upto, limit)
 
+    def occupied(self, wanted: Sequence[tuple[bytes, bytes]], first: int, end: int) -> list[tuple[bytes, bytes]]:
+        """Returns the ranges of storage keys that `drop` would remove, in ascending order. Raises ReadFailed."""
+        return sorted({each for engine in self._all for each in engine.occupied(wanted, first, end)})
+
     def drop(self, void: Sequence[tuple[bytes, bytes]], first: int, end: int) -> int:
         return sum(engine.drop(void, first, end) for engine in self._all)
 

@@ -264,13 +264,16 @@ class LsmEngine:
         self.damage.check_walk(live, start, upto, wanted)
         return rows, upto
 
+    def occupied(self, wanted: Sequence[tuple[bytes, bytes]], first: int, end: int) -> list[tuple[bytes, bytes]]:
+        with self._iterate(end.to_bytes(2, "big")) as keys:
+            return occupied_ranges(keys, wanted, first)
+
     def drop(self, void: Sequence[tuple[bytes, bytes]], first: int, end: int) -> int:
         if not first and (self._must_reopen or (self._number(_ERRORS) and not self._is_damaged)):
             # Compactions pause until `reclaim`: one that began before the void rows are dropped would fill the disk again.
             self._reopen(pause=True)
         try:
-            with self._iterate(end.to_bytes(2, "big")) as keys:
-                ranges = occupied_ranges(keys, void, first)
+            ranges = self.occupied(void, first, end)
         except ReadFailed:  # rows that cannot be read can still be removed
             slots = [slot.to_bytes(2, "big") for slot in range(first, end)]
             ranges = [(slot + low, slot + high) for slot in slots for low, high in void]

@@ -10,15 +10,16 @@ part of much data, the usual compactions give back their space.
 Nobody reads these void rows, and no new ones are written. So a purge may take its time, and needs no log record. A crash may
 bring rows back that were removed. The next start purges again, because the topology document tells it which rows are void.
 
-A purge that fails, as on a full disk, begins again with the engine after a pause.
+A purge leaves out the rows that are *held* for a snapshot (S13).
+One that fails, as on a full disk, begins again with the engine after a pause.
 """
 
 from __future__ import annotations
 
-from bisect import bisect_right
+from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import cache, partial
-from itertools import compress
+from itertools import chain, compress
 from math import inf
 from operator import itemgetter
 
@@ -47,6 +48,21 @@ def void_test(ranges: Ranges) -> Callable[[bytes], bool]:
         return at > 0 and prefix < ranges[at - 1][1]
 
     return lambda rkey: is_void(rkey[:BUCKET_BYTES])
+
+
+def range_of(prefix: bytes) -> tuple[bytes, bytes]:
+    """Returns the range that has only this prefix."""
+    return prefix, (int.from_bytes(prefix) + 1).to_bytes(BUCKET_BYTES)
+
+
+def without(ranges: Ranges, prefixes: Iterable[bytes]) -> Ranges:
+    """Returns the ranges with a gap for each of the prefixes."""
+    gaps, parts = [range_of(each) for each in sorted(prefixes)], []
+    for low, high in ranges:
+        inside = gaps[bisect_left(gaps, (low,)) : bisect_left(gaps, (high,))]
+        borders = [low, *chain.from_iterable(inside), high]
+        parts += [(start, end) for start, end in zip(borders[::2], borders[1::2], strict=True) if start < end]
+    return parts
 
 
 class VoidRows:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from copy import copy
 from typing import NamedTuple
 
 from ringwise.core.cluster.ring import ALL_SLOTS
@@ -72,6 +73,9 @@ class BucketSummary(BucketTree):
 
     def freeze(self) -> BucketSummary:
         """A copy for a flush, which takes over the changed slots."""
+        if self.is_void:
+            frozen, self.changed = copy(self), set()
+            return frozen
         frozen = BucketSummary()
         frozen.leaves, frozen.roots, frozen.counts = self.leaves.copy(), self.roots[:], self.counts.copy()
         frozen.changed, self.changed, self.is_writable = self.changed, set(), bytearray(ALL_SLOTS)

@@ -168,6 +168,19 @@ class Summaries:
         by_slot = self.buckets[prefix].counts if prefix in self.buckets else {}
         return counts.unpack(sum(compress(by_slot.values(), map(wanted.__getitem__, by_slot))))
 
+    def sizes_of(self, prefixes: Collection[bytes]) -> dict[bytes, tuple[int | None, int]]:
+        """Implements `Store.sizes_of`. It settles no row, and takes each new one that is unsettled for a key."""
+        self.fold()
+        totals = {each: counts.unpack(self.buckets[each].total if each in self.buckets else 0) for each in prefixes}
+        keys = {prefix: each.keys for prefix, each in totals.items()}
+        sizes = {prefix: each.size_bytes for prefix, each in totals.items()}
+        for rkey, (_, counted, _, size) in self._unsettled.items():
+            if (prefix := rkey[_PREFIX]) in keys and not counts.keys_in(counted):
+                keys[prefix] += 1
+                sizes[prefix] += size
+        none = None if 0 in self.tree.ready else 0
+        return {prefix: (keys[prefix] or none, sizes[prefix]) for prefix in prefixes}
+
     @property
     def memory_bytes(self) -> int:
         of_buckets = sum(8 * ALL_SLOTS + SLOT_BYTES * len(bucket.leaves) for bucket in self.buckets.values())
@@ -344,11 +357,11 @@ class Summaries:
     def _settle(self, rkey: bytes, before: tuple[int, int, int, int]) -> int:
         """Returns the length of the record."""
         slot, counted, due_ms, size = before
-        if (bucket := self.bucket_of(rkey[:BUCKET_BYTES])) is None:
-            return 0
-        record = self._layers()[0][slot][rkey]
+        record = self._layers()[0][slot].get(rkey, b"")  # A void row may be gone. One that is held is flushed (S13).
         if type(record) is not bytes and has_pages(record):
             self.paged[rkey] = slot
+        if (bucket := self.bucket_of(rkey[:BUCKET_BYTES])) is None:
+            return 0
         life = lifetime(record) if type(record) is bytes else self._lifetime_or_guess(slot, record)
         change = counts.pack(rkey, record, life) - counted
         if size > 2 * (left := max(0, (counted + change >> SIZE_AT) - len(rkey))) or rkey in self.paged:

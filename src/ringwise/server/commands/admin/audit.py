@@ -31,6 +31,7 @@ _LOGGED: dict[str, set[bytes] | None] = {
     "script": {b"FLUSH"},
     "rw.backup": {b"HOLD"},
     "rw.restore": {b"BEGIN", b"END", b"BUCKET"},
+    "rw.undo": {b"STAGE", b"ERASE"},
     "rw.dev": {b"PARTITION", b"HEAL"},
     **dict.fromkeys(("monitor", "rw.bucket", "rw.compact", "rw.members", "rw.replace")),
 }

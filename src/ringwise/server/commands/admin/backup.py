@@ -1,4 +1,4 @@
-"""RW.BACKUP, RW.RESTORE, RW.COMPACT and RW.JOB: the steps that `ringwise backup`, `restore` and `compact` ask a node for (S8)."""
+"""RW.BACKUP, RW.RESTORE, RW.UNDO, RW.COMPACT and RW.JOB: the steps that the commands of these names ask a node for (S8, S13)."""
 
 from __future__ import annotations
 
@@ -111,6 +111,20 @@ def _for_command_line(document: Document, known: int = OLDEST_COMMAND_FORMAT) ->
     It gets no users, since any client may ask, and their rules have the hashes of passwords.
     """
     return msgspec.structs.replace(document, format=min(document.format, known), users=[]).encode()
+
+
+@planned
+def rw_undo(call: Call, action: bytes, *words: bytes) -> Value:
+    match action.upper(), words:
+        case b"LIST", []:
+            return _jobs(call).flushes()
+        case b"TOPOLOGY", [epoch]:
+            return _jobs(call).topology_before(integer_of(epoch, least=1))
+        case b"STAGE", [name, flush]:
+            return _jobs(call).stage_flush(_name(name), integer_of(flush, least=1)).id
+        case b"ERASE", []:
+            return _jobs(call).erase_flushes().id
+    raise CommandError(SYNTAX)
 
 
 def rw_compact(call: Call) -> None:

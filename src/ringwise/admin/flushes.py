@@ -1,0 +1,85 @@
+"""Puts the notes of the members together: which flushes can be undone, and whether their copies have all writes (S13)."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Collection, Iterable
+from math import ceil
+from typing import NamedTuple
+
+from ringwise.core.cluster.bucket_rules import level_of
+from ringwise.core.cluster.document import BucketRules, Document, NodeId
+from ringwise.core.cluster.machines import failure_domain, machine_of
+from ringwise.core.cluster.ring import slots_of_bucket
+from ringwise.core.cluster.topology import Topology
+from ringwise.core.consistency import EACH, QUORUM, Level
+from ringwise.storage.backups.flushed import FlushedBucket, FlushNote
+
+
+class KeptBucket(NamedTuple):
+    """One incarnation, as the members that have answered keep it."""
+
+    prefix: bytes
+    label: str
+    is_dropped: bool
+    keys: int | None  # This and the size are estimates for one copy. None means that no member has counted them.
+    size_bytes: int
+    notes: list[FlushNote]  # They name it. The first has the newest topology.
+    present: set[NodeId]  # These members keep all that they had of it, which is nothing if they were away all its life.
+
+    @property
+    def is_worth_undoing(self) -> bool:
+        return self.is_dropped or self.keys != 0
+
+
+class Flush(NamedTuple):
+    """A FLUSHDB, a FLUSHALL or a drop. Its number is the epoch of the topology that it has made."""
+
+    number: int
+    wall_ms: int
+    buckets: list[KeptBucket]
+
+
+def flushes_in(notes: Collection[FlushNote], members: int) -> list[Flush]:
+    """Returns the flushes, the oldest first. A member that was away has heard of one under a later epoch."""
+    named: defaultdict[bytes, list[tuple[FlushNote, FlushedBucket]]] = defaultdict(list)
+    for note in sorted(notes, key=lambda each: (each.epoch, each.wall_ms)):
+        for bucket in note.buckets:
+            named[bucket.prefix].append((note, bucket))
+    flushes: dict[int, Flush] = {}
+    for prefix, found in sorted(named.items()):
+        (first, bucket), own = found[0], sorted((note for note, _ in found), key=lambda each: -each.before)
+        away = (note for note in notes if note.before < own[0].before and note.epoch >= first.epoch)
+        present = {note.node for note in (*own, *away)}
+        share = max(1, members / len(present)) / min(bucket.copies, members)
+        counts = [each.keys for _, each in found]
+        keys = ceil(sum(filter(None, counts)) * share) or (None if None in counts else 0)
+        size_bytes = round(sum(each.size_bytes for _, each in found) * share)
+        flush = flushes.setdefault(first.epoch, Flush(first.epoch, first.wall_ms, []))
+        flush.buckets.append(KeptBucket(prefix, bucket.label, bucket.is_dropped, keys, size_bytes, own, present))
+    return [flushes[number] for number in sorted(flushes)]
+
+
+def may_lack_writes(
+    document: Document, rules: BucketRules, present: Collection[NodeId], defaults: Iterable[str]
+) -> bool:
+    """Returns whether the other members can have acknowledged a write to the bucket by themselves.
+
+    That is so for a majority of the owners in a data centre, and for as many nodes as the bucket's level needs. `defaults` are
+    the levels of the nodes, which count where the bucket has none.
+    """
+    topology = Topology()
+    topology.install(document)
+    absent = {*(topology.members.keys() - present), *document.bootstrapping, *document.lost}
+    machines = {member.id: machine_of(member) for member in document.members}
+    levels = {level_of(rules, Level.parse(each.encode()) if each else QUORUM) for each in defaults}
+    for number in topology.set_sizes(slots_of_bucket(rules.number)):
+        for part in topology.in_scope(number, EACH).groups:
+            if part.is_majority(absent):
+                return True
+            for level in levels:
+                counting = absent if level.sloppy else absent.intersection(part.owners)
+                domains = set(map(failure_domain(machines, part.owners), counting))
+                if len(domains) >= level.needed_writes(len(part.owners)):
+                    return True
+    return False

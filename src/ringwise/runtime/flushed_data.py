@@ -1,0 +1,302 @@
+"""Keeps the rows of flushed and dropped buckets for some hours, outside of the store (S13).
+
+    a flush ─▶ a note; the store holds the rows ─▶ a snapshot has them ─▶ the store purges them ─▶ … ─▶ the snapshot is erased
+
+A snapshot consists of hard links if the held rows are most of the node's data, and needs no room then. Otherwise it is a copy of
+just these rows, because links would keep the replaced files of other buckets on the disk.
+
+storage/backups/flushed.py has the files. There is no timer here: the measurements of the disk drive the work (disk_reserve.py).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+import shutil
+import time
+from collections.abc import Callable, Collection, Iterable
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import TypeVar
+
+from msgspec import structs
+
+from ringwise.core.cluster.document import Document, NodeId
+from ringwise.core.cluster.formats import Format
+from ringwise.core.data.keys import BucketIncarnation
+from ringwise.core.errors import Refused
+from ringwise.core.keyspace.full_disks import AMPLE, Space
+from ringwise.runtime import log
+from ringwise.runtime.settings import MEBIBYTE, Settings
+from ringwise.runtime.worker import ThreadWorker, result_of
+from ringwise.storage.backups.backup import make_durable
+from ringwise.storage.backups.flushed import (
+    DIRECTORY,
+    NOTES_MAX,
+    SNAPSHOT,
+    FlushedBucket,
+    FlushNote,
+    copy_rows,
+    least_needed,
+    load_notes,
+    vote_rows,
+    write_note,
+)
+from ringwise.storage.disk import sync_path
+from ringwise.storage.engines.engines import Engines
+from ringwise.storage.store import Store
+
+T = TypeVar("T")
+
+PAUSE_S = 15.0  # Small flushes that follow a snapshot within this time share the next one.
+SMALL_BYTES = 16 * MEBIBYTE
+STEP_PAUSE_S = 0.002  # It leaves the interpreter lock to the event loop while rows are copied.
+POLL_S = 0.02
+SYNC_AFTER_MS = 1_000  # Most notes of a test suite are gone by then, and need no sync.
+MARGIN_BYTES = 32 * MEBIBYTE  # The room may shrink by so much between two measurements.
+
+
+class FlushedData:
+    """Has the flushed data of one node. Build it before the node, whose start would purge the held rows."""
+
+    def __init__(
+        self,
+        settings: Settings,
+        node: NodeId,
+        store: Store,
+        engine: Engines,
+        worker: ThreadWorker,
+        enter_turn: Callable[[], None],
+    ) -> None:
+        """`worker` has one thread. Raises OSError."""
+        self._directory, self._keep_ms = settings.data_dir.absolute() / DIRECTORY, settings.undo_minutes * 60_000
+        self._node, self._level = node, settings.level
+        self._store, self._engine, self._worker, self._enter_turn = store, engine, worker, enter_turn
+        loaded = load_notes(self._directory, node)
+        self.notes = {note.epoch: note for note, _ in loaded}  # They are in the order of their epochs.
+        self._saved = {note.epoch: place for note, place in loaded if place != self._directory}
+        self._synced = 0  # The held notes up to this epoch are durable.
+        self._space = Space(0, 0, 0)
+        self._lacks_room = False
+        self._saving: asyncio.Task[None] | None = None
+        self._due_s = 0.0
+        self._urgent: frozenset[bytes] = frozenset()
+        self._removals = 0  # So many are under way in the worker.
+        self.erasures = 0  # So many snapshots have given their space back.
+        self._is_closed = False
+        store.held.update(*(note.prefixes for note in self._held()))
+
+    def resume(self, epoch: int) -> None:
+        """Takes the epoch of the node's stored document. A crash may have lost a flush, which the node then hears again."""
+        for note in self._held():
+            if note.epoch > epoch:
+                self._store.held -= note.prefixes
+                self._forget([note.epoch])
+
+    async def close(self) -> None:
+        """Gives up the snapshot that is under way. The next start makes it."""
+        self._is_closed = True
+        if self._saving is not None:
+            self._saving.cancel()
+            await asyncio.wait([self._saving])
+        await self._worker.close()
+
+    @property
+    def takes_space(self) -> bool:
+        """Returns whether it has files that it would give up, or is giving up, to make room."""
+        return bool(self._saved or self._removals or (self._saving and self._held()))
+
+    def hold(self, before: Document, after: Document, ended: Collection[bytes]) -> None:
+        """Notes a flush, before the store hears of it."""
+        if not (self._keep_ms and after.allows(Format.KEPT_FLUSHES)) or after.epoch in self.notes:
+            return
+        prefixes = {BucketIncarnation(each.number, each.incarnation).prefix: each for each in before.all_buckets()}
+        kept = {prefix: rules for prefix, rules in prefixes.items() if prefix in ended and not rules.evicts}
+        if not kept:
+            return
+        if self._lacks_room:
+            log.warning("flush_not_kept", epoch=after.epoch, reason="the disk is low on space")
+            return
+        labels, sizes = {rules.label for rules in after.all_buckets()}, self._store.sizes_of(kept)
+        buckets = [
+            FlushedBucket(prefix, rules.label, rules.label not in labels, before.copies(rules.n), *sizes[prefix])
+            for prefix, rules in kept.items()
+        ]
+        document = structs.replace(before, users=[], libraries=[]).encode()
+        note = FlushNote(self._node, before.epoch, after.epoch, _wall_ms(), self._level, buckets, document)
+        try:
+            self._directory.mkdir(mode=0o700, exist_ok=True)
+            write_note(self._directory, note)
+        except OSError as error:
+            log.warning("flush_not_kept", epoch=note.epoch, reason=error)
+            self._unlink(self._directory / note.file_name)
+            return
+        self.notes[note.epoch] = note
+        self._store.held.update(kept)
+        if len(self.notes) > NOTES_MAX:
+            self._forget([least_needed([*self.notes.values()]).epoch])
+        self._save_if_due()
+
+    def measured(self, space: Space, *, is_outdated: bool = False) -> None:
+        """Erases what is too old. Before the disk is low on space (S12), it also erases the oldest snapshot."""
+        self._space, now_ms = space, _wall_ms()
+        self._lacks_room = _lacks_room(space, 0)
+        self._forget([note.epoch for note in self.notes.values() if note.wall_ms + self._keep_ms <= now_ms])
+        if self._lacks_room and not (self._removals or is_outdated) and (self.notes or self._store.held):
+            oldest = self._saved[min(self._saved)] if self._saved else None
+            epochs = [epoch for epoch in self.notes if self._saved.get(epoch) == oldest]
+            log.warning("flushes_erased", flushes=len(epochs), reason="the disk is low on space")
+            self._forget(epochs)
+            if oldest is None:
+                self._release_all()
+        self._save_if_due()
+        if old := [
+            each for each in self._held() if each.epoch > self._synced and each.wall_ms + SYNC_AFTER_MS < now_ms
+        ]:
+            self._synced, paths = old[-1].epoch, [self._directory / each.file_name for each in old]
+            self._worker.submit(partial(_sync_existing, [*paths, self._directory]), _log_failure)
+
+    def hurry(self) -> None:
+        """Saves and purges the rows that are held now without a pause, so that a backup does not get them."""
+        self._urgent = frozenset(self._store.held)
+        self._save_if_due()
+
+    @property
+    def is_in_a_hurry(self) -> bool:
+        """Returns whether the store still has rows that were held at the last call of `hurry`."""
+        return bool(self._urgent) and (self._store.is_purging or not self._urgent.isdisjoint(self._store.held))
+
+    async def snapshot_of(self, flush: int) -> tuple[Path, Document]:
+        """Returns the snapshot with the rows of a flush, as soon as there is one, and their topology. Raises Refused."""
+        epoch = next((note.epoch for note in self.notes.values() if note.before < flush <= note.epoch), 0)
+        self.hurry()
+        while epoch in self.notes and epoch not in self._saved:
+            await asyncio.sleep(POLL_S)
+        document = Document.decode(self.topology_of(epoch))
+        return self._saved[epoch] / SNAPSHOT, document
+
+    def topology_of(self, epoch: int) -> bytes:
+        """Returns the document from before the flush of a note. Raises Refused."""
+        if epoch not in self.notes:
+            raise Refused("this node does not keep that flush any more")
+        return self.notes[epoch].document
+
+    async def erase(self) -> int:
+        """Erases all, and returns the number of flushes. It ends when the store has purged their rows, or has failed to."""
+        count, saving, releases = len(self.notes), self._saving, bool(self._store.held)
+        self._forget([*self.notes])
+        self._release_all()
+        while self._removals or (saving and not saving.done()) or (releases and self._store.is_purging):
+            await asyncio.sleep(POLL_S)
+        return count
+
+    def _held(self) -> list[FlushNote]:
+        return [note for note in self.notes.values() if note.epoch not in self._saved]
+
+    def _forget(self, epochs: Iterable[int]) -> None:
+        """Removes notes, and the snapshots that are left without one. Held rows stay until their next release."""
+        for epoch in epochs:
+            place = self._saved.pop(epoch, self._directory)
+            self._unlink(place / self.notes.pop(epoch).file_name)
+            if place != self._directory and place not in self._saved.values():
+                self._remove(partial(shutil.rmtree, place))
+
+    def _release_all(self) -> None:
+        """Lets the store purge the held rows, whose notes are gone."""
+        if self._store.held:
+            self._remove(partial(sync_path, self._directory), frozenset(self._store.held))
+
+    def _remove(self, work: Callable[[], None], released: Collection[bytes] = ()) -> None:
+        def done(error: BaseException | None) -> None:
+            self._removals -= 1
+            self.erasures += not released
+            _log_failure(error)
+            if released:
+                self._store.release(released)
+
+        self._removals += 1
+        self._worker.submit(work, done)
+
+    @staticmethod
+    def _unlink(path: Path) -> None:
+        try:
+            path.unlink(missing_ok=True)
+        except OSError as error:
+            _log_failure(error)
+
+    # -- snapshots
+
+    def _save_if_due(self) -> None:
+        if not self._store.held or self._saving or self._is_closed:
+            return
+        is_large = any(note.size_bytes > SMALL_BYTES for note in self._held())
+        if is_large or time.monotonic() >= self._due_s or not self._urgent.isdisjoint(self._store.held):
+            self._saving = asyncio.create_task(self._save())
+
+    async def _save(self) -> None:
+        """Moves the held notes into a new snapshot, and releases the rows. If that fails, it releases them without one."""
+        notes, prefixes, place = self._held(), frozenset(self._store.held), self._directory / secrets.token_hex(6)
+        try:
+            if notes and await self._write_snapshot(notes, place / SNAPSHOT):
+                for note in filter(self._is_wanted, notes):
+                    (self._directory / note.file_name).rename(place / note.file_name)
+                    self._saved[note.epoch] = place
+                await self._run(partial(_sync_existing, [*(place / each.file_name for each in notes), place]))
+        except Exception as error:  # rocksdict raises bare Exception. The flush itself is done, so the node goes on.
+            log.warning("flush_not_kept", epoch=notes[-1].epoch, reason=error)
+        self._forget([note.epoch for note in notes if self._is_wanted(note) and note.epoch not in self._saved])
+        if notes and place not in self._saved.values():
+            self._remove(partial(shutil.rmtree, place, ignore_errors=True))  # It may not exist.
+        self._remove(partial(sync_path, self._directory), prefixes)
+        await self._run(lambda: None)  # The one thread has done both by then.
+        self._saving, self._due_s = None, time.monotonic() + PAUSE_S
+        self._save_if_due()
+
+    def _is_wanted(self, note: FlushNote) -> bool:
+        return note.epoch in self.notes
+
+    async def _write_snapshot(self, notes: list[FlushNote], snapshot: Path) -> bool:
+        """Returns False if all of these notes were erased meanwhile."""
+        engine, space = self._engine, self._space
+        # The file of a B-tree cannot be linked. The other members on this file system copy theirs at the same time.
+        copied = engine.btree.file_bytes * space.stored_bytes // max(1, engine.table_bytes) if engine.btree else 0
+        if sum(note.size_bytes for note in notes) > self._store.live_bytes and not _lacks_room(space, copied):
+            await self._run(await self._run(partial(engine.begin_snapshot, snapshot), after_flush=True))
+        else:
+            votes = await self._run(partial(vote_rows, engine), after_flush=True)
+            steps = copy_rows(engine, set().union(*(note.prefixes for note in notes)), votes, snapshot)
+            try:
+                while await self._run(lambda: next(steps, True)) is None:
+                    if not any(map(self._is_wanted, notes)):
+                        return False
+                    await asyncio.sleep(STEP_PAUSE_S)
+            finally:
+                self._worker.submit(steps.close, _log_failure)
+        await self._run(partial(make_durable, snapshot, None))
+        return True
+
+    async def _run(self, work: Callable[[], T], *, after_flush: bool = False) -> T:
+        if after_flush:
+            self._enter_turn()
+        return await result_of(self._store.checkpoint if after_flush else self._worker.submit, work)
+
+
+def _lacks_room(space: Space, more_bytes: int) -> bool:
+    """Returns whether the disk would be nearly low on space with so many more bytes."""
+    return space._replace(free_bytes=space.free_bytes - more_bytes - MARGIN_BYTES).level(AMPLE) != AMPLE
+
+
+def _sync_existing(paths: list[Path]) -> None:
+    for path in paths:
+        with suppress(FileNotFoundError):  # The note has been moved or removed since.
+            sync_path(path)
+
+
+def _log_failure(error: BaseException | None) -> None:
+    if error is not None:
+        log.warning("flushed_files_failed", reason=error)
+
+
+def _wall_ms() -> int:
+    return time.time_ns() // 1_000_000
