@@ -109,7 +109,8 @@ class FlushedData:
 
     def hold(self, before: Document, after: Document, ended: Collection[bytes]) -> None:
         """Notes a flush, before the store hears of it."""
-        if not (self._keep_ms and after.allows(Format.KEPT_FLUSHES)) or after.epoch in self.notes:
+        is_flush = not after.restoring  # A restore replaces the incarnations of an empty cluster.
+        if not (is_flush and self._keep_ms and after.allows(Format.KEPT_FLUSHES)) or after.epoch in self.notes:
             return
         prefixes = {BucketIncarnation(each.number, each.incarnation).prefix: each for each in before.all_buckets()}
         kept = {prefix: rules for prefix, rules in prefixes.items() if prefix in ended and not rules.evicts}
