@@ -1,11 +1,18 @@
 """Copies of disks in the simulator (T9): the rule keeps them out, and without it they do harm."""
 
+import random
+from dataclasses import replace
+
 import pytest
 from tests.running.seeds import find_seed
 from tests.sim.planted import violates
 
 from ringwise.core.peers.copy_guard import CopyGuard
 from ringwise.sim.copies import KINDS, run_copies
+from ringwise.sim.mixed_workload import send_anywhere
+from ringwise.sim.scenario import Scenario
+from ringwise.sim.simulator import Simulation
+from ringwise.sim.small_ring import small_ring
 from ringwise.storage import mark_file
 
 
@@ -27,3 +34,30 @@ def test_without_the_rule_a_copy_does_harm(kind, check, monkeypatch):
 def test_a_mark_that_is_told_but_not_saved_is_found_as_a_false_alarm(monkeypatch):
     monkeypatch.setattr(mark_file.MarkFile, "save", lambda *_: None)
     assert find_seed(lambda seed: violates(run_copies(seed), "false alarm"), seeds_of("moved")) is not None
+
+
+@pytest.mark.parametrize("mode", ["off", "periodic", "batch"])
+def test_no_power_cut_raises_an_alarm_in_any_sync_mode(mode):
+    """The power fails at all nodes or at one, and also in the middle of a save of the marks."""
+    rng = random.Random(1)
+    with small_ring():
+        simulation = Simulation(1, Scenario(witnessed=False, timer_gap_ms=50.0), rng)
+        cluster, scheduler = simulation.cluster, simulation.cluster.scheduler
+        for machine in cluster.machines:
+            machine._store_config = replace(machine._store_config, sync_mode=mode)
+        simulation.form()
+        for number in range(12):
+            rng.choice(cluster.machines).disk.crash_at_overwrite = rng.randint(1, 4)
+            send_anywhere(cluster, rng, b"0:string:%d" % number, "SET value", "quorum")
+            scheduler.run(scheduler.now_ms + rng.choice((5, 20, 100, 1_000)))
+            for machine in rng.sample(cluster.machines, rng.choice((1, 3))):
+                machine.crash(power=True)
+            for machine in cluster.machines:
+                machine.start()
+        for machine in cluster.machines:
+            machine.disk.crash_at_overwrite = 0
+        assert scheduler.run_until(
+            lambda: sum(a.is_up(b.id) for a in cluster.nodes for b in cluster.nodes) == 9, 20_000
+        )
+    assert not cluster.violations and not [each for node in cluster.nodes for each in node.conditions.all()]
+    assert all(len(node.marks.lineage.runs) > 1 for node in cluster.nodes)

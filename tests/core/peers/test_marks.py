@@ -6,6 +6,7 @@ import pytest
 from tests.core.nodes import Cluster, Heard
 from tests.core.tombstones.deletions import until
 
+from ringwise.core.cluster import lineage as lineages
 from ringwise.core.cluster.document import Member
 from ringwise.core.cluster.formats import FORMAT_BEFORE
 from ringwise.core.cluster.lineage import Duplicate, Forked, Lineage, Outdated, Undecided
@@ -157,6 +158,22 @@ def test_of_two_processes_that_meet_the_one_at_the_recorded_address_stays():
     original, clone = cluster.run_on(third, cluster.disk(third)), cluster.beside(third, cluster.disk(third))
     assert None not in cluster.connect(clone, original)
     assert (clone.copy_guard.verdict, original.copy_guard.verdict) == (Duplicate(third.id, "n3"), None)
+
+
+def test_a_member_is_accepted_after_a_month_in_which_the_others_have_forgotten_the_runs_that_it_knows(monkeypatch):
+    monkeypatch.setattr(lineages, "RUNS_MAX", 2)
+    cluster = Marking()
+    away = cluster.disk(cluster.nodes[2])
+    for other in cluster.nodes[:2]:
+        cluster.cut(cluster.nodes[2], other)
+    for _ in range(3):
+        first, second = (cluster.run_on(each, cluster.disk(each)) for each in cluster.nodes[:2])
+        assert [cluster.connect(first, second), cluster.connect(second, first)] == [(None, None)] * 2
+        cluster.wait(200)
+        cluster.pass_time(10 * 86_400_000)
+    assert cluster.disk(first).forgotten >= away.known[first.id].counter
+    back = cluster.run_on(cluster.nodes[2], cluster.disk(cluster.nodes[2]))
+    assert [cluster.connect(back, each) for each in (first, second)] == [(None, None)] * 2
 
 
 def test_a_hello_that_a_mark_has_overtaken_raises_no_alarm():
