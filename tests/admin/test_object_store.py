@@ -11,7 +11,7 @@ import pytest
 from tests.admin.mock_s3 import use_store_at
 
 from ringwise.admin import object_store
-from ringwise.admin.object_store import Archive, ObjectStore, StoreError
+from ringwise.admin.object_store import ObjectStore, StoreError
 
 URL = "s3://vault/backups"
 
@@ -53,9 +53,9 @@ def server(monkeypatch):
 def test_a_busy_store_is_asked_until_it_serves(server, status):
     server.statuses, warnings = [status] * 20, []
     store = ObjectStore(URL, warnings.append)
-    assert store.archives() == [] and "trying again for up to 180 s" in warnings[0]
+    assert store.objects() == {} and "trying again for up to 180 s" in warnings[0]
     server.statuses = [status] * 20
-    with store.upload(Archive("20260101-000000.000", False)) as stream:
+    with store.upload("20260101-000000.000.tar", 5) as stream:
         stream.write(b"files")
     assert not server.statuses
 
@@ -64,18 +64,18 @@ def test_only_time_ends_the_tries_and_the_credentials_get_no_blame(server, monke
     monkeypatch.setattr(object_store, "PATIENCE_S", 0.3)
     server.statuses, began_s = [503] * 10_000, time.monotonic()
     with pytest.raises(StoreError, match=r"keeps answering 503 Service Unavailable$"):
-        ObjectStore(URL, print).archives()
+        ObjectStore(URL, print).objects()
     assert time.monotonic() - began_s >= 0.3
 
 
 def test_nobody_waits_for_wrong_credentials_or_a_wrong_address(server):
     server.statuses = [403]
     with pytest.raises(StoreError, match="AWS_ACCESS_KEY_ID"):
-        ObjectStore(URL, pytest.fail).archives()
+        ObjectStore(URL, pytest.fail).objects()
     server.shutdown()
     server.server_close()
     with pytest.raises(StoreError, match="AWS_ENDPOINT_URL"):
-        ObjectStore(URL, pytest.fail).archives()
+        ObjectStore(URL, pytest.fail).objects()
 
 
 @pytest.mark.parametrize(
@@ -101,5 +101,5 @@ def test_the_endpoint_for_s3_wins_and_a_profile_gets_a_warning(server, monkeypat
     monkeypatch.setenv("AWS_ENDPOINT_URL_S3", os.environ["AWS_ENDPOINT_URL"])
     monkeypatch.setenv("AWS_ENDPOINT_URL", f"https://127.0.0.1:{server.server_port}")
     monkeypatch.setenv("AWS_PROFILE", "backups")
-    assert ObjectStore(URL, (warnings := []).append).archives() == []
+    assert ObjectStore(URL, (warnings := []).append).objects() == {}
     assert "AWS_PROFILE is ignored" in warnings[0]

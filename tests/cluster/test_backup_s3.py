@@ -11,7 +11,7 @@ from tests.admin.mock_s3 import mock_s3
 from tests.cluster.backup_commands import ringwise, running
 
 from ringwise.admin.download import Download
-from ringwise.admin.node_client import CallError
+from ringwise.admin.node_client import UnreachableError
 
 VALUES = {f"k{number}": value_of(number, 2_000) for number in range(1_200)}  # an upload of several parts
 RANKS = {f"player{number}".encode(): float(number) for number in range(2_000)}
@@ -117,7 +117,7 @@ def test_an_upload_that_breaks_removes_no_good_backup(s3, source, monkeypatch, f
     def breaking(self, client, name, offset):
         asked.add(client.port)
         if len(asked) == source.nodes and fault != "store":
-            raise CallError("the connection broke")
+            raise UnreachableError("the connection broke")
         for upload in s3.list_multipart_uploads(Bucket="vault").get("Uploads", ()) if fault == "store" else ():
             s3.abort_multipart_upload(Bucket="vault", Key=upload["Key"], UploadId=upload["UploadId"])
         return read(self, client, name, offset)

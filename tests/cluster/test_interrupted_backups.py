@@ -12,6 +12,7 @@ from tests.cluster.backup_commands import ringwise, running
 
 from ringwise.admin.node_client import NodeClient, NodeError
 from ringwise.admin.object_store import ObjectStore, StoreError
+from ringwise.admin.s3_backups import S3Backups
 from ringwise.cli import cli
 from ringwise.cli.archives import unpacked
 from ringwise.storage.backups.backup import Backup, Snapshot, snapshots_in
@@ -28,7 +29,12 @@ STAGES = {
     ],
     "s3": [
         *("STAGE", "READ", "DISCARD", "cli.backup.end_archive"),
-        *(f"admin.object_store.ObjectStore.{name}" for name in ("archives", "upload", "head", "remove")),
+        *(f"admin.object_store.ObjectStore.{name}" for name in ("objects", "upload", "head", "remove")),
+    ],
+    "incremental": [
+        "READ",
+        "SAVED",
+        *(f"admin.object_store.ObjectStore.{name}" for name in ("write", "upload", "read")),
     ],
 }
 
@@ -75,13 +81,13 @@ def failing(stage, interrupts):
 
 def place_of(kind, directory):
     """The place, and the options that save there."""
-    if kind == "s3":
-        return f"s3://vault/{directory.name}", ["--keep", "1"]
+    if kind in ("s3", "incremental"):
+        return f"s3://vault/{directory.name}", ["--keep", "1", *["--incremental"] * (kind == "incremental")]
     return directory / "backups", ["--download", "--keep", "1"] if kind == "download" else []
 
 
 def names_in(place):
-    return {each.name for each in (ObjectStore(place, print).archives() if isinstance(place, str) else place.iterdir())}
+    return {each.name for each in (S3Backups(place, print).listed() if isinstance(place, str) else place.iterdir())}
 
 
 def restorable(place):

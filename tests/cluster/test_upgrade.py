@@ -302,6 +302,7 @@ def test_the_directory_of_several_processes_opens_whole(release, stack, tmp_path
 )
 def test_a_backup_of_the_version_before_is_restored(release, backup, tmp_path):
     saved = unpack(release, tmp_path)["saved"]
+    assert re.search(r"B +complete\n", ringwise("backups", tmp_path / "backups"))
     with running(tmp_path, 1) as cluster:
         ringwise("restore", tmp_path / backup, "--port", cluster.port)
         assert differences(cluster.port, saved) == []

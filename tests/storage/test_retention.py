@@ -2,20 +2,64 @@
 
 import random
 
-from ringwise.storage.backups.retention import outdated
+from ringwise.storage.backups.catalog import SavedBackup, State
+from ringwise.storage.backups.retention import Keep, outdated
+
+STATES = {"C": State.COMPLETE, "A": State.ALL_WRITES, "P": State.PARTIAL, "U": State.UNFINISHED}
 
 
-def test_the_last_complete_backups_and_the_new_one_always_stay():
-    rng = random.Random(1)
-    for _ in range(2_000):
-        names = rng.sample("abcdefghij", rng.randint(1, 10))
-        newest, keep = rng.choice((names[0], max(names))), rng.randint(1, 4)
-        complete = {name for name in names if rng.random() < 0.6} | {newest}
-        left = complete - set(outdated(names, complete, newest, keep))
-        assert newest in left and len(left) >= min(keep, len(complete))
-        assert newest != max(names) or left == set(sorted(complete)[-keep:])
+def series(text):
+    """A letter stands for the state of a backup, and a word for a day."""
+    return [
+        SavedBackup(f"202601{day:02}-{hour:02}0000.000", "", STATES[letter])
+        for day, word in enumerate(text.split(), 1)
+        for hour, letter in enumerate(word)
+    ]
+
+
+def left_of(text, *keep):
+    """Returns the text with a dot for each backup that goes."""
+    backups = series(text)
+    removed, each = outdated(backups, backups[-1].name, Keep(*keep)), iter(backups)
+    return "".join("." if letter != " " and next(each) in removed else letter for letter in text)
 
 
 def test_a_partial_backup_does_not_count_and_goes_in_its_turn():
-    assert outdated("abcde", "bde", "e", 2) == ["a", "b", "c"]
-    assert outdated("abcde", "ae", "e", 2) == []
+    assert left_of("PCPCC", 2) == "...CC"
+    assert left_of("CPC", 2) == "CPC"
+
+
+def test_partial_and_unfinished_backups_have_bounds_of_their_own():
+    assert left_of("CCC AAAA AUUUA", 2) == ".CC .... A.UUA"
+    assert left_of("AAAA", 2) == "..AA"
+
+
+def test_the_last_backup_with_all_writes_outlasts_those_that_lack_some():
+    assert left_of("CC AAPPP", 2) == "CC .A.PP"
+
+
+def test_old_backups_thin_out_to_one_a_day():
+    assert left_of("CCC CCC CCA CCC", 2, 3) == "... ..C .C. .CC"
+    assert left_of("CCC AAP PPP CCC", 2, 3) == "..C .A. ..P .CC"
+
+
+def test_a_run_removes_no_backup_that_began_after_it():
+    backups = series("CCCC")
+    assert outdated(backups, backups[1].name, Keep(1)) == backups[:1]
+
+
+def test_any_schedule_keeps_its_complete_backups_and_stays_bounded():
+    rng = random.Random(1)
+    for _ in range(200):
+        keep, left, complete = Keep(rng.randint(1, 4), rng.randint(0, 3)), [], []
+        days = ("".join(rng.choices("CAPU", [rng.choice((0, 5)), 2, 1, 1], k=6)) for _ in range(8))
+        for backup in series(" ".join(days)):
+            left.append(backup)
+            complete += [backup] * (backup.state == State.COMPLETE)
+            if backup.state == State.UNFINISHED:
+                continue
+            removed = outdated(left, backup.name, keep)
+            left = [each for each in left if each not in removed]
+            daily = sorted({each.name[:8]: each for each in complete}.values(), reverse=True)[: keep.days]
+            assert {each for each in left if each.state == State.COMPLETE} == {*complete[-keep.last :], *daily}
+            assert backup in left and len(left) <= 3 * keep.last + 2 * keep.days + 1

@@ -128,6 +128,8 @@ class ClusterStatus:
     owner_sets: int | None = None  # None while slots move
     worth_regrouping: bool = False
     critical_racks: list[dict[str, Any]] = field(default_factory=list)  # Each has `datacenter`, `rack` and `slots`.
+    good_backup_s_ago: int | None = None  # The last backup with all writes began then. None: no member knows of one.
+    complete_backup_s_ago: int | None = None
 
 
 def cluster_status(node: NodeClient) -> ClusterStatus:
@@ -158,6 +160,8 @@ def survey(node: NodeClient) -> tuple[ClusterStatus, dict[str, dict[str, str]]]:
     if cluster.epoch:
         with suppress(NodeError):  # the version before this one does not know the command (T6)
             _add_slots(cluster, node.json("RW.MEMBERS", "STATUS"))
+    for name in ("good_backup_s_ago", "complete_backup_s_ago"):
+        setattr(cluster, name, min((int(each[name]) for _, each in asked if each.get(name)), default=None))
     cluster.attention = _attention(cluster)
     return cluster, {member.id: its_info for member, its_info in asked}
 

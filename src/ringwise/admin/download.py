@@ -1,4 +1,4 @@
-"""Fetches the snapshots that members keep ready (`RW.BACKUP STAGE`), into a directory of this machine or into a stream (S8)."""
+"""Fetches the snapshots that members keep ready (`RW.BACKUP STAGE`), into a directory, a stream or an object store (S8)."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import BinaryIO
 
+from ringwise.admin.incremental import IncrementalUpload
 from ringwise.admin.node_client import CallError, NodeClient
 from ringwise.core.cluster.document import Member
 from ringwise.storage.backups.backup import (
@@ -52,6 +53,10 @@ class Download:
     def to_stream(self, member: Member, files: Sequence[SnapshotFile], stream: BinaryIO, show: Progress) -> None:
         for file, pieces in self._files(member, files, show):
             add_file(stream, f"{self._backup}/{snapshot_name(member.name, member.id)}", file, pieces)
+
+    def to_store(self, member: Member, files: Sequence[SnapshotFile], upload: IncrementalUpload, show: Progress) -> int:
+        """Returns the bytes that the store lacked. Raises StoreError, too."""
+        return sum(upload.add(file, pieces) for file, pieces in self._files(member, files, show))
 
     def finish(self) -> None:
         for snapshot in self._snapshots:

@@ -1,9 +1,5 @@
-"""Backups in S3, or in a store that speaks its protocol (S8).
+"""The objects under one prefix in S3, or in a store that speaks its protocol. s3_backups.py keeps backups there (S8).
 
-    s3://bucket/prefix/20261225-040618.123.tar            one backup, as `ringwise backup -` writes it
-                       20261226-040602.481.partial.tar    one that lacks the snapshots of some members
-
-An object appears only when its upload is complete. So a broken upload leaves no backup, and replaces none.
 obstore takes the credentials, the region and the endpoint from the variables of AWS's own tools.
 """
 
@@ -13,7 +9,7 @@ import io
 import os
 import re
 import sys
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from datetime import timedelta
@@ -21,7 +17,6 @@ from queue import Full, Queue
 from typing import Any, BinaryIO, NamedTuple, cast
 
 from ringwise.runtime.settings import StartError
-from ringwise.storage.backups.backup import BACKUP_NAME
 
 SCHEME = "s3://"
 PART_BYTES_MIN = 8 * 1024 * 1024
@@ -29,7 +24,7 @@ PARTS_MAX = 9_000  # S3 takes 10,000 parts, and the archive is a little larger t
 PARTS_AT_ONCE = 4
 PIECES_WAITING = 8  # of a megabyte, between the download from a node and the upload
 READ_BYTES = 8 * 1024 * 1024
-HEAD_BYTES = 4 * 1024  # of an archive: the header of its first file, also with a long name
+REQUESTS_AT_ONCE = 8  # This holds for small objects.
 PATIENCE_S = 180.0  # for one request. It is repeated with its first signature, which S3 accepts only for minutes
 FIRST_RETRIES = 3
 NO_PROFILES = (
@@ -41,7 +36,6 @@ _ENDPOINTS = "AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"  # the fi
 _SIGNED = "AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN", "AWS_REGION", "AWS_DEFAULT_REGION"
 _URL = re.compile(r"https?://([\w.-]+|\[[0-9a-f:.]+\])(:(?P<port>\d{1,5}))?(/[\w./~%-]*)?", re.ASCII | re.IGNORECASE)
 _BUSY = re.compile(r"status code: ((?:5\d\d|429)[\w ]*)")
-_OBJECT = re.compile(rf"({BACKUP_NAME.pattern})(\.partial)?\.tar")
 _SETTINGS = "AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT_URL say how to reach it"
 
 
@@ -53,26 +47,23 @@ class StoreBusy(StoreError):
     """It answers, but cannot serve for now."""
 
 
-class Archive(NamedTuple):
-    name: str  # of the backup
-    is_partial: bool
-    size: int = 0
+class ObjectMissing(StoreError):
+    """The store has no object with that key."""
 
-    @property
-    def file(self) -> str:
-        return f"{self.name}{'.partial' * self.is_partial}.tar"
+
+class StoredObject(NamedTuple):
+    size: int
+    modified_ms: int
 
 
 class ObjectStore:
-    """The backups under one URL, which may also name one of them. All methods raise StoreError."""
+    """Keys are relative to the prefix of the URL. All methods raise StoreError."""
 
     def __init__(self, url: str, warn: Callable[[str], None]) -> None:
         from obstore.store import S3Store  # it takes long to import, and few commands need it
 
         bucket, _, path = url.removeprefix(SCHEME).partition("/")
-        prefix, _, last = path.strip("/").rpartition("/")
-        self.only = last if _OBJECT.fullmatch(last) else ""
-        prefix = prefix if self.only else path.strip("/")
+        prefix = path.strip("/")
         self.url = f"{SCHEME}{bucket}/{prefix}".rstrip("/")
         if not re.fullmatch(r"[\w.-]+", bucket, re.ASCII):
             raise StoreError(f"a URL is {SCHEME}BUCKET/PREFIX, without credentials: {_SETTINGS}")
@@ -107,59 +98,73 @@ class ObjectStore:
             if status := _BUSY.search(text):
                 raise StoreBusy(f"{self.url}: the store keeps answering {status[1].strip()}") from error
             told = re.search(r"<Message>(.*?)</Message>", text, re.DOTALL)
-            raise StoreError(f"{self.url}: {told[1].rstrip('.') if told else text}; {_SETTINGS}") from error
+            kind = ObjectMissing if isinstance(error, FileNotFoundError) else StoreError
+            raise kind(f"{self.url}: {told[1].rstrip('.') if told else text}; {_SETTINGS}") from error
 
-    def _objects(self) -> Sequence[Any]:
+    def _objects(self, folder: str | None) -> Sequence[Any]:
         """Every command begins with this. An address that has never answered is probably wrong, so nobody waits for it."""
         if not self._has_answered:
             self._has_answered = True
             try:
                 with self._errors():
-                    return self._impatient.list_with_delimiter()["objects"]
+                    return self._impatient.list_with_delimiter(folder)["objects"]
             except StoreBusy as error:
                 self._warn(f"{error}; trying again for up to {PATIENCE_S:.0f} s")
         with self._errors():
-            return self._store.list_with_delimiter()["objects"]
+            return self._store.list_with_delimiter(folder)["objects"]
 
-    def archives(self) -> list[Archive]:
-        """The oldest first. Other objects are left out."""
-        found = ((_OBJECT.fullmatch(each["path"]), each["size"]) for each in self._objects())
-        return sorted(Archive(match[1], bool(match[2]), size) for match, size in found if match)
+    def objects(self, folder: str | None = None) -> dict[str, StoredObject]:
+        """Returns the objects directly under the prefix, or in a folder of it, by their keys."""
+        return {
+            each["path"]: StoredObject(each["size"], int(each["last_modified"].timestamp() * 1000))
+            for each in self._objects(folder)
+        }
 
-    def chosen(self, *, partial: bool) -> Archive:
-        """The one that the URL names, or else the newest complete one. `partial`: the newest of all."""
-        archives = self.archives()
-        if self.only:
-            archives = [each for each in archives if each.file == self.only]
-        elif not partial:
-            archives = [each for each in archives if not each.is_partial] or archives
-        if not archives:
-            raise StoreError(f"{self.url} has no backup {self.only}".strip())
-        return archives[-1]
-
-    def head(self, archive: Archive) -> bytes:
-        """Its first bytes."""
+    def read(self, key: str) -> bytes:
         with self._errors():
-            return self._store.get_range(archive.file, start=0, end=min(archive.size, HEAD_BYTES)).to_bytes()
+            return self._store.get(key).bytes().to_bytes()
 
-    def remove(self, archive: Archive) -> None:
+    def head(self, key: str, size: int) -> tuple[bytes, Mapping[str, str]]:
+        """Returns the first bytes of an object, and its metadata."""
         with self._errors():
-            self._store.delete(archive.file)
+            result = self._store.get(key, options={"range": (0, size)})
+            metadata = result.attributes
+            return result.bytes().to_bytes(), metadata
 
-    def reader(self, archive: Archive, show: Callable[[float], None]) -> BinaryIO:
-        """`show` gets the share that has come. Each range is a request of its own, which is repeated if it fails."""
+    def pieces(self, key: str, size: int) -> Iterator[bytes]:
+        """Yields the content of an object. Each piece is a request of its own, which is repeated if it fails."""
+        for start in range(0, size, READ_BYTES):
+            yield self._range(key, start, min(size, start + READ_BYTES))
 
-        def read(start: int) -> bytes:
-            show(start / max(1, archive.size))
-            end = min(archive.size, start + READ_BYTES)
-            with self._errors():
-                return self._store.get_range(archive.file, start=start, end=end).to_bytes() if start < end else b""
+    def reader(self, key: str, size: int, show: Callable[[float], None], ahead_bytes: int = 0) -> BinaryIO:
+        """As `pieces`, as a stream that can seek. `show` gets the share that has come."""
 
-        return cast("BinaryIO", io.BufferedReader(_Ranges(read), READ_BYTES))
+        def read(start: int, count: int) -> bytes:
+            show(start / max(1, size))
+            return self._range(key, start, min(size, start + count)) if start < size else b""
+
+        return cast("BinaryIO", io.BufferedReader(_Ranges(read), ahead_bytes or READ_BYTES))
+
+    def _range(self, key: str, start: int, end: int) -> bytes:
+        with self._errors():
+            return self._store.get_range(key, start=start, end=end).to_bytes()
+
+    def write(self, key: str, data: bytes) -> None:
+        with self._errors():
+            self._store.put(key, data, use_multipart=False)
+
+    def remove(self, keys: Sequence[str]) -> None:
+        """Deletes them in any order. A key need not exist."""
+        with ThreadPoolExecutor(REQUESTS_AT_ONCE) as pool:
+            list(pool.map(self._remove, keys))
+
+    def _remove(self, key: str) -> None:
+        with suppress(ObjectMissing), self._errors():
+            self._store.delete(key)
 
     @contextmanager
-    def upload(self, archive: Archive) -> Iterator[BinaryIO]:
-        """A stream for the archive, whose `size` is about right. If the block raises, the upload is aborted."""
+    def upload(self, key: str, size: int, metadata: dict[str, str] | None = None) -> Iterator[BinaryIO]:
+        """Yields a stream for an object whose `size` is about right. If the block raises, the upload is aborted."""
         pieces: Queue[bytes | BaseException] = Queue(PIECES_WAITING)
 
         def taken() -> Iterator[bytes]:
@@ -169,9 +174,9 @@ class ObjectStore:
                 raise OSError("the backup has failed")
 
         def put() -> None:
-            part_bytes = max(PART_BYTES_MIN, archive.size // PARTS_MAX + 1)
+            part_bytes = max(PART_BYTES_MIN, size // PARTS_MAX + 1)
             with self._errors():
-                self._store.put(archive.file, taken(), chunk_size=part_bytes, max_concurrency=PARTS_AT_ONCE)
+                self._store.put(key, taken(), attributes=metadata, chunk_size=part_bytes, max_concurrency=PARTS_AT_ONCE)
 
         with ThreadPoolExecutor(1) as pool:
             stream = _Pieces(pieces, upload := pool.submit(put))
@@ -200,18 +205,25 @@ def _checked_endpoint() -> str:
 
 
 class _Ranges(io.RawIOBase):
-    def __init__(self, read: Callable[[int], bytes]) -> None:
-        self._read, self._offset, self._rest = read, 0, io.BytesIO()
+    def __init__(self, read: Callable[[int, int], bytes]) -> None:
+        self._read, self._offset = read, 0
 
     def readable(self) -> bool:
         return True
 
+    def seekable(self) -> bool:
+        return True
+
+    def seek(self, offset: int, whence: int = io.SEEK_SET) -> int:
+        assert whence != io.SEEK_END
+        self._offset = offset + (self._offset if whence == io.SEEK_CUR else 0)
+        return self._offset
+
     def readinto(self, buffer: Any) -> int:
-        if not (count := self._rest.readinto(buffer)):
-            self._rest = io.BytesIO(self._read(self._offset))
-            count = self._rest.readinto(buffer)
-        self._offset += count
-        return count
+        data = self._read(self._offset, len(buffer))
+        buffer[: len(data)] = data
+        self._offset += len(data)
+        return len(data)
 
 
 class _Pieces(io.RawIOBase):

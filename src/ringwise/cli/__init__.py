@@ -26,7 +26,8 @@ _HELP_WITHOUT_ARGUMENTS = getattr(click.exceptions, "NoArgsIsHelpError", ())
 # By name: the module of the command. Only the one that runs is imported, so that a node starts sooner.
 COMMANDS = {
     **{name: name for name in ("serve", "dev", "status", "ring", "bucket", "explain", "hot", "repair", "replace")},
-    **{name: name for name in ("backup", "restore", "undo", "recover", "check", "compact", "events", "user")},
+    **{name: name for name in ("backup", "backups", "restore", "undo", "recover", "check", "compact")},
+    **{name: name for name in ("events", "user")},
     **dict.fromkeys(("get", "put", "delete"), "keys"),
     **dict.fromkeys(("export", "import"), "export_import"),
     **dict.fromkeys(("certs", "password"), "certs"),

@@ -7,11 +7,10 @@ from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import BinaryIO
 
 import click
 
-from ringwise.admin.object_store import ObjectStore
+from ringwise.admin.s3_backups import S3Backups
 from ringwise.cli.backup import STREAM
 from ringwise.cli.jobs import share_progress
 from ringwise.cli.options import PathOrUrl
@@ -38,20 +37,18 @@ def unpacked(source: Path | str, *, partial: bool = False) -> Iterator[Path]:
         raise click.UsageError("with -, stdin is the archive: redirect it from a file or a program")
     with TemporaryDirectory(prefix="ringwise-archive-") as directory:
         try:
-            with _opened(source, partial) as stream:
-                unpack(stream, Path(directory))
+            _unpack(source, Path(directory), partial)
         except OSError as error:
             raise click.ClickException(f"the archive cannot be unpacked into {directory} ($TMPDIR): {error}") from error
         yield Path(directory)
 
 
-@contextmanager
-def _opened(source: Path | str, partial: bool) -> Iterator[BinaryIO]:
+def _unpack(source: Path | str, directory: Path, partial: bool) -> None:
     if isinstance(source, Path):
         with nullcontext(sys.stdin.buffer) if source == STREAM else source.open("rb") as stream:
-            yield stream
+            unpack(stream, directory)
         return
-    store = ObjectStore(source, warn)
-    archive = store.chosen(partial=partial)
-    with share_progress(f"fetching {archive.file}") as show, store.reader(archive, show) as stream:
-        yield stream
+    backups = S3Backups(source, warn)
+    saved = backups.chosen(partial=partial)
+    with share_progress(f"fetching {saved.key}") as show:
+        backups.fetch(saved, directory, show)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+import time
 from collections.abc import Collection
 from contextlib import closing
 from datetime import UTC, datetime
@@ -12,18 +13,23 @@ from typing import Any, BinaryIO
 import click
 
 from ringwise.admin.download import Download
+from ringwise.admin.incremental import IncrementalUpload, Summary
 from ringwise.admin.node_client import CallError, NodeClient
-from ringwise.admin.object_store import Archive, ObjectStore, StoreBusy, StoreError
+from ringwise.admin.object_store import StoreError
+from ringwise.admin.older_nodes import lacks_arguments
+from ringwise.admin.s3_backups import S3Backups
+from ringwise.admin.transfer.fingerprint import wall_ms
 from ringwise.cli.jobs import ask_all, await_jobs, clients_of, document_at, failure_text, run_jobs, share_progress
 from ringwise.cli.node_options import at_node
 from ringwise.cli.options import PathOrUrl, as_json
-from ringwise.cli.output import aligned, print_json, size_text, warn
+from ringwise.cli.output import aligned, print_json, print_result, size_text, warn
 from ringwise.core.cluster.document import Document, Member, NodeId
 from ringwise.core.cluster.formats import Format
 from ringwise.core.cluster.restoring import layout_of
-from ringwise.storage.backups.backup import check_backups, slots_at_risk
-from ringwise.storage.backups.backup_archive import end_archive, first_snapshot
-from ringwise.storage.backups.retention import is_of_cluster, outdated, prune
+from ringwise.storage.backups.backup import check_backups, slots_at_risk, snapshot_name
+from ringwise.storage.backups.backup_archive import end_archive
+from ringwise.storage.backups.catalog import State, name_at, partial_state
+from ringwise.storage.backups.retention import Keep, prune
 from ringwise.storage.backups.snapshot_files import SnapshotFile
 from ringwise.storage.errors import BackupUnusable
 
@@ -38,33 +44,63 @@ Results = dict[Member, dict[str, Any]]
 )
 @click.option("--download", is_flag=True, help="DIR is on this machine, and the nodes send their files to it.")
 @click.option("--partial", is_flag=True, help="Go on without members that are down or fail.")
+@click.option("--incremental", is_flag=True, help="With s3://: upload only the files that the last backups there lack.")
 @click.option(
     "--keep",
     type=click.IntRange(min=1),
     metavar="N",
-    help="With --download or s3://: afterwards, remove this cluster's backups before the last N complete ones.",
+    help="With --download or s3://: afterwards, keep only this cluster's last N complete backups, and N partial ones.",
+)
+@click.option(
+    "--keep-daily",
+    type=click.IntRange(min=0),
+    default=0,
+    metavar="DAYS",
+    help="With --keep: also keep the last backup of each of so many days, by UTC.",
+)
+@click.option(
+    "--if-first",
+    is_flag=True,
+    help="Do nothing unless the node asked is the first member that is up. Then every machine can have the same schedule.",
 )
 @at_node
 @as_json
 def backup(
-    directory: Path | str, download: bool, partial: bool, keep: int | None, node: NodeClient, as_json: bool
+    directory: Path | str,
+    download: bool,
+    partial: bool,
+    incremental: bool,
+    keep: int | None,
+    keep_daily: int,
+    if_first: bool,
+    node: NodeClient,
+    as_json: bool,
 ) -> None:
     """Save all data. DIR is a directory on each node's machine, or with --download on this one, or s3://BUCKET/PREFIX.
 
     With - as DIR, the backup goes to stdout, as a tar archive for 'ringwise restore -'.
     """
+    if keep_daily and not keep:
+        raise click.UsageError("--keep-daily needs --keep, which says how many of the last backups stay")
+    if directory == STREAM and (incremental or if_first):
+        raise click.UsageError("with -, stdout gets one whole archive: give neither --incremental nor --if-first")
     target = _target_of(directory, download, keep, as_json)
     document = document_at(node)
     clients = clients_of(document, node)
     if isinstance(target, Path):
         _make_directory(target, download)
-    elif isinstance(target, ObjectStore):
-        target.archives()  # so wrong credentials cost no snapshot
-    name = datetime.now(UTC).strftime("%Y%m%d-%H%M%S.%f")[:-3]
+    elif isinstance(target, S3Backups):
+        target.listed()  # so wrong credentials cost no snapshot
+    name, began_s = name_at(datetime.now(UTC)), time.monotonic()
     failures: dict[Member, str] = {}
     infos = ask_all(clients, failures, "INFO", "server")
     if older := [member.name for member, info in infos.items() if "ringwise_version:0.1.0" in info]:
         raise click.ClickException(f"{', '.join(older)}: older than 0.3.0; use the command of that release")
+    if if_first and infos and not _is_at(node, first := next(iter(infos)), document):
+        print_result(
+            as_json, {"backup": None, "left_to": first.name}, f"the backup is left to {first.name}, which is up"
+        )
+        return
     # No snapshot begins before all members keep their records.
     ask_all(clients, failures, "RW.BACKUP", "HOLD", name, layout_of(document))
     if failures and not (partial and len(failures) < len(clients)):
@@ -74,22 +110,25 @@ def backup(
     if isinstance(target, Path) and not download:
         prepared = _make_snapshots(clients, failures, document, "PREPARE", name, str(target))
         results = _finish_on_nodes(clients, failures, name, prepared, partial)
-    elif isinstance(target, ObjectStore):
+    elif isinstance(target, S3Backups):
         staged = _make_snapshots(clients, failures, document, "STAGE", name)
-        archive = Archive(name, bool(failures), sum(each["bytes"] for each in staged.values()))
-        results, place = _upload(clients, failures, staged, target, archive, partial), f"{target.url}/{archive.file}"
+        upload = _upload_new_files if incremental else _upload_archive
+        results, key = upload(clients, failures, document, name, staged, target, partial)
+        place = f"{target.store.url}/{key}"
     else:
         staged = _make_snapshots(clients, failures, document, "STAGE", name)
         results = _download(clients, failures, name, staged, target, partial)
-    if failures and not (partial and results):
-        raise click.ClickException(f"backup {name} is not complete. {failure_text(failures)}")
+    state = _state_of(document, name, results, failures, partial)
     if failures:
         click.echo(f"{failure_text(failures)}. {risk_text(document, {member.id for member in results})}", err=True)
-    removed = _prune(target, document, name, keep) if keep and not failures else []
+    if state != State.PARTIAL:
+        _tell_members({member: clients[member] for member in results}, state, time.monotonic() - began_s)
+    removed = _prune(target, document, name, Keep(keep, keep_daily)) if keep else []
     if as_json:
         members = {member.name: result for member, result in results.items()}
         missing = [each.name for each in failures]
-        print_json({"backup": place, "members": members, "missing": missing, **({"removed": removed} if keep else {})})
+        fields = {"backup": place, "members": members, "missing": missing, "state": state.value}
+        print_json(fields | ({"removed": removed} if keep else {}))
         return
     rows = [
         (member.name, f"{result['records']:,}", size_text(result["bytes"]), size_text(result["new_bytes"]))
@@ -100,9 +139,9 @@ def backup(
     click.echo("\n".join(lines), err=directory == STREAM)
 
 
-def _target_of(directory: Path | str, download: bool, keep: int | None, as_json: bool) -> Path | ObjectStore | BinaryIO:
+def _target_of(directory: Path | str, download: bool, keep: int | None, as_json: bool) -> Path | S3Backups | BinaryIO:
     if isinstance(directory, str):
-        if (store := ObjectStore(directory, warn)).only:
+        if (store := S3Backups(directory, warn)).only:
             raise click.UsageError("the URL names one backup; name the prefix under which they are")
         return store
     if keep and (directory == STREAM or not download):
@@ -114,30 +153,37 @@ def _target_of(directory: Path | str, download: bool, keep: int | None, as_json:
     return sys.stdout.buffer
 
 
-def _prune(target: Path | ObjectStore | BinaryIO, document: Document, newest: str, keep: int) -> list[str]:
+def _is_at(node: NodeClient, member: Member, document: Document) -> bool:
+    """Returns whether the node is this member, or a process that shares its client port."""
+    asked = bytes.fromhex(node.info()["node_id"])
+    return any(each.id == asked and (each.host, each.port) == (member.host, member.port) for each in document.members)
+
+
+def _state_of(document: Document, name: str, results: Results, failures: dict[Member, str], partial: bool) -> State:
+    """Raises ClickException if the backup must not count."""
+    if failures and not (partial and results):
+        raise click.ClickException(f"backup {name} is not complete. {failure_text(failures)}")
+    return partial_state(document, {member.id for member in results}) if failures else State.COMPLETE
+
+
+def _tell_members(clients: dict[Member, NodeClient], state: State, age_s: float) -> None:
+    """They report the age of the last good backup. Members of 0.7.0 do not know this request."""
+    failures: dict[Member, str] = {}
+    kind = "COMPLETE" if state == State.COMPLETE else "PARTIAL"
+    ask_all(clients, failures, "RW.BACKUP", "SAVED", kind, str(int(1000 * age_s)))
+    if failures := {member: reason for member, reason in failures.items() if not lacks_arguments(reason)}:
+        warn(f"the backup is saved, but these members have not noted that. {failure_text(failures)}")
+
+
+def _prune(target: Path | S3Backups | BinaryIO, document: Document, newest: str, keep: Keep) -> list[str]:
     """Returns the names of the backups that it has removed."""
     try:
         if isinstance(target, Path):
             return prune(target, document, newest, keep)
-        assert isinstance(target, ObjectStore), "a stream has no earlier backups"
-        archives = {each.name: each for each in target.archives() if _is_own(target, each, document)}
-        removed = outdated(archives, [each.name for each in archives.values() if not each.is_partial], newest, keep)
-        for name in removed:
-            target.remove(archives[name])
+        assert isinstance(target, S3Backups), "a stream has no earlier backups"
+        return target.prune(document, newest, keep)
     except (OSError, BackupUnusable, StoreError) as error:
         raise click.ClickException(f"backup {newest} is saved, but earlier ones cannot be removed: {error}") from error
-    return removed
-
-
-def _is_own(store: ObjectStore, archive: Archive, document: Document) -> bool:
-    """An archive that cannot be read, such as one in cold storage, must not keep the others from being removed."""
-    try:
-        return is_of_cluster(first_snapshot(store.head(archive)), document)
-    except StoreBusy:
-        raise
-    except (StoreError, BackupUnusable) as error:
-        warn(f"{archive.file} stays, because its cluster is unknown: {error}")
-        return False
 
 
 def _make_directory(directory: Path, is_needed: bool) -> None:
@@ -180,23 +226,57 @@ def _finish_on_nodes(
         finished = run_jobs(clients, failures, "finishing", "RW.BACKUP", "FINISH", name)
         results = {member: results[member] for member in finished}
     if failures and not (partial and results):
-        run_jobs(clients, {}, "removing", "RW.BACKUP", "DISCARD", name)  # where this fails, the next backup does it
+        _discard(clients, name)
     return results
 
 
-def _upload(
+def _upload_archive(
     clients: dict[Member, NodeClient],
     failures: dict[Member, str],
+    document: Document,
+    name: str,
     staged: Results,
-    store: ObjectStore,
-    archive: Archive,
+    target: S3Backups,
     partial: bool,
-) -> Results:
-    with store.upload(archive) as stream:
-        results = _download(clients, failures, archive.name, staged, stream, partial)
-        if not results or (failures and not partial):
-            raise click.ClickException(f"backup {archive.name} is not complete. {failure_text(failures)}")
-    return results
+) -> tuple[Results, str]:
+    """Also returns the key of the archive."""
+    state = partial_state(document, {member.id for member in staged}) if failures else State.COMPLETE
+    key, upload = target.upload_archive(name, state, wall_ms(), sum(each["bytes"] for each in staged.values()))
+    with upload as stream:
+        results = _download(clients, failures, name, staged, stream, partial)
+        _state_of(document, name, results, failures, partial)
+    return results, key
+
+
+def _upload_new_files(
+    clients: dict[Member, NodeClient],
+    failures: dict[Member, str],
+    document: Document,
+    name: str,
+    staged: Results,
+    target: S3Backups,
+    partial: bool,
+) -> tuple[Results, str]:
+    """Also returns the key of the summary."""
+    ended_ms, names = wall_ms(), {member: snapshot_name(member.name, member.id) for member in staged}
+    try:
+        _state_of(document, name, staged, failures, partial)
+        upload = IncrementalUpload(target.store, name, {names[each]: _files_of(staged[each]) for each in staged}, warn)
+    except BaseException:
+        _discard({member: clients[member] for member in staged}, name)
+        raise
+    results = _download(clients, failures, name, staged, upload, partial)
+    state, size = _state_of(document, name, results, failures, partial), sum(each["bytes"] for each in results.values())
+    return results, upload.finish(Summary(state, ended_ms, size, [names[member] for member in results]))
+
+
+def _files_of(staged: dict[str, Any]) -> list[SnapshotFile]:
+    return [SnapshotFile(*each) for each in staged["files"]]
+
+
+def _discard(clients: dict[Member, NodeClient], name: str) -> None:
+    """Where this fails, the node does it later, or the next backup does."""
+    run_jobs(clients, {}, "removing", "RW.BACKUP", "DISCARD", name)
 
 
 def _download(
@@ -204,7 +284,7 @@ def _download(
     failures: dict[Member, str],
     name: str,
     staged: Results,
-    target: Path | BinaryIO,
+    target: Path | IncrementalUpload | BinaryIO,
     partial: bool,
 ) -> Results:
     clients = {member: clients[member] for member in staged}
@@ -218,26 +298,28 @@ def _download(
                     results[member] = _download_member(download, member, result, target)
                 except (CallError, BackupUnusable) as error:
                     failures[member] = error.reason if isinstance(error, CallError) else str(error)
-                    if not isinstance(target, Path):  # the stream has half a file
+                    if not isinstance(target, Path | IncrementalUpload):  # the stream has half a file
                         return {}
             if results and (partial or not failures):
                 download.finish()
-                if not isinstance(target, Path):
+                if not isinstance(target, Path | IncrementalUpload):
                     end_archive(target)
     except OSError as error:
         raise click.ClickException(f"backup {name} cannot be written: {error}") from error
     finally:
-        run_jobs(clients, {}, "removing", "RW.BACKUP", "DISCARD", name)  # where this fails, the node does it later
+        _discard(clients, name)
     return results
 
 
 def _download_member(
-    download: Download, member: Member, result: dict[str, Any], target: Path | BinaryIO
+    download: Download, member: Member, result: dict[str, Any], target: Path | IncrementalUpload | BinaryIO
 ) -> dict[str, Any]:
-    files, new_bytes = [SnapshotFile(*each) for each in result["files"]], result["bytes"]
+    files, new_bytes = _files_of(result), result["bytes"]
     with share_progress(f"fetching {member.name}") as show_share:
         if isinstance(target, Path):
             new_bytes = download.to_directory(member, files, target, show_share)
+        elif isinstance(target, IncrementalUpload):
+            new_bytes = download.to_store(member, files, target, show_share)
         else:
             download.to_stream(member, files, target, show_share)
     return {"records": result["records"], "bytes": result["bytes"], "new_bytes": new_bytes}

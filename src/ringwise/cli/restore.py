@@ -9,6 +9,7 @@ from __future__ import annotations
 import functools
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import ExitStack, closing
+from datetime import datetime
 from pathlib import Path
 
 import click
@@ -18,8 +19,10 @@ from xxhash import xxh32_hexdigest
 from ringwise.admin.node_client import CallError, NodeClient
 from ringwise.admin.producers import produced
 from ringwise.admin.supervision.processes import usable_cores
-from ringwise.cli.archives import SOURCE, unpacked
+from ringwise.cli.archives import SOURCE, is_archive, unpacked
 from ringwise.cli.backup import risk_text
+from ringwise.cli.backups import last_before
+from ringwise.cli.bucket_search import warn_if_empty
 from ringwise.cli.jobs import (
     THREADS,
     TIMEOUT_S,
@@ -35,6 +38,7 @@ from ringwise.cli.node_options import at_node
 from ringwise.cli.options import as_json
 from ringwise.cli.output import print_result
 from ringwise.cli.restore_bucket import restore_bucket
+from ringwise.cli.times import past_time
 from ringwise.core.cluster.bucket_rules import is_label
 from ringwise.core.cluster.copies import copies_text
 from ringwise.core.cluster.document import NUMBERED_BUCKETS, Member, TopologyTooNew
@@ -55,6 +59,12 @@ AGAIN = "The cluster serves no keys until you run this command again"
 @click.command()
 @click.argument("source", metavar="DIR", type=SOURCE)
 @click.option("--partial", is_flag=True, help="Go on although the snapshots of some members are missing.")
+@click.option(
+    "--before",
+    metavar="TIME",
+    callback=past_time,
+    help="Take the last backup that ended before this time, such as '14:05', '2026-12-25 14:05 UTC' or '20m ago'.",
+)
 @click.option("--bucket", metavar="NAME", help="Restore only this bucket, into a running cluster.")
 @click.option("--as", "target", metavar="NAME", help="The name that the bucket gets.  [default: its own]")
 @click.option("--replace", is_flag=True, help="With --bucket: the backup also wins over keys that the bucket has now.")
@@ -63,6 +73,7 @@ AGAIN = "The cluster serves no keys until you run this command again"
 def restore(
     source: Path | str,
     partial: bool,
+    before: datetime | None,
     bucket: str | None,
     target: str | None,
     replace: bool,
@@ -80,15 +91,21 @@ def restore(
         raise click.UsageError("--as and --replace need --bucket")
     if target is not None and not is_label(target):
         raise click.UsageError(f"--as takes a number below {NUMBERED_BUCKETS}, or a name in lower case")
+    if before is not None and isinstance(source, Path) and is_archive(source):
+        raise click.UsageError(
+            "--before chooses among the backups of a directory or an s3:// URL, and an archive is one"
+        )
+    chosen = source if before is None else last_before(source, before, partial)
     raise_file_limit()
     node.call("PING", timeout_s=TIMEOUT_S)  # before the download, which may take long
     with ExitStack() as stack:
         try:
-            directory = stack.enter_context(unpacked(source, partial=partial))
+            directory = stack.enter_context(unpacked(chosen, partial=partial))
         except StorageError as error:
             raise click.ClickException(f"{error}. Nothing was restored") from error
         backup = _opened(directory, partial)
         if bucket is not None:
+            warn_if_empty(backup, bucket, source, before)
             return restore_bucket(backup, bucket, target or bucket, replace, node, as_json)
         _restore(backup, node, as_json)
     return 0

@@ -83,6 +83,17 @@ def copy_bucket(backup: Backup, saved: BucketRules, target: str, replace: bool, 
     return run
 
 
+def has_keys(backup: Backup, label: str) -> bool:
+    """Returns whether a restore of this bucket would find any key. Raises StorageError, PageUnreadable and OSError."""
+    if (saved := find(backup.document, label)) is None:
+        return False
+    bucket = Bucket(saved)
+    return any(
+        not is_temporary(key := key_of(rkey)) and _entry(bucket, key, record).versions
+        for _, rkey, record in records_in(backup, {bucket.prefix})
+    )
+
+
 class _SavedBucket(json_lines.FileSource):
     """The lines of a bucket, and the sessions of its counters, which no export has."""
 

@@ -27,6 +27,7 @@ from ringwise.cli.jobs import status_line
 from ringwise.cli.node_options import at_node
 from ringwise.cli.options import as_json
 from ringwise.cli.output import counted, print_json, print_table
+from ringwise.cli.times import age_text
 from ringwise.wire.refusals import NOT_SERVED, REASONS
 
 DEAD_RECORD_BYTES = 200  # A tombstone or a remainder with a usual name takes about so much of a disk.
@@ -122,7 +123,7 @@ def _print(cluster: ClusterStatus) -> None:
         for version in versions:
             names = ", ".join(member.name for member in cluster.members if member.version == version)
             click.echo(f"version {version}: {names}")
-    for line in (*_dead_records(cluster.members), *_background(cluster), *_refusals(cluster)):
+    for line in (*_dead_records(cluster.members), _backup_text(cluster), *_background(cluster), *_refusals(cluster)):
         click.echo(line)
     if cluster.worth_regrouping:
         click.echo(
@@ -151,12 +152,22 @@ def _dead_records(members: list[MemberStatus]) -> Iterator[str]:
         )
 
 
+def _backup_text(cluster: ClusterStatus) -> str:
+    good_s, complete_s = cluster.good_backup_s_ago, cluster.complete_backup_s_ago
+    if good_s is None:
+        return "last good backup: none is known"
+    if good_s == complete_s:
+        return f"last good backup: {age_text(good_s)} ago"
+    complete = "none is known" if complete_s is None else f"{age_text(complete_s)} ago"
+    return f"last good backup: {age_text(good_s)} ago, without some members; last complete one: {complete}"
+
+
 def _background(cluster: ClusterStatus) -> Iterator[str]:
     """When each member last finished a scrub, and its background work that is behind."""
     scrubs = []
     for member in cluster.members:
         if member.scrub_percent is not None:
-            ended = "never" if member.scrubbed_s_ago is None else f"{_time_text(member.scrubbed_s_ago)} ago"
+            ended = "never" if member.scrubbed_s_ago is None else f"{age_text(member.scrubbed_s_ago)} ago"
             scrubs.append(f"{member.name} {ended}" + f" (now at {member.scrub_percent}%)" * bool(member.scrub_percent))
     if scrubs:
         yield f"last scrub: {', '.join(scrubs)}"
@@ -164,14 +175,9 @@ def _background(cluster: ClusterStatus) -> Iterator[str]:
         if member.compaction_bytes >= COMPACTION_BYTES_SHOWN:
             yield f"{member.name} has {size_text(member.compaction_bytes)} to compact"
         if member.reap_behind_s >= BEHIND_S_SHOWN:
-            yield f"{member.name} is {_time_text(member.reap_behind_s)} behind with deleted and expired keys"
+            yield f"{member.name} is {age_text(member.reap_behind_s)} behind with deleted and expired keys"
         if member.slots_without_summary:
             yield f"{member.name} reads {counted(member.slots_without_summary, 'slot')} to make their trees and counts"
-
-
-def _time_text(seconds: int) -> str:
-    unit, size = next((each for each in (("d", 86_400), ("h", 3_600), ("min", 60)) if seconds >= 2 * each[1]), ("s", 1))
-    return f"{seconds // size} {unit}"
 
 
 def _refusals(cluster: ClusterStatus) -> Iterator[str]:

@@ -27,8 +27,9 @@ from ringwise.core.peers.backup_stages import CUT, PAUSED
 from ringwise.core.store.counts import total
 from ringwise.runtime import log
 from ringwise.runtime.flushed_data import FlushedData
+from ringwise.runtime.last_backups import read_last_backups, write_last_backups
 from ringwise.runtime.worker import ThreadWorker, result_of
-from ringwise.server.connection.clients import Job
+from ringwise.server.connection.clients import Job, LastBackups
 from ringwise.server.node_interface import document_of
 from ringwise.storage.backups.backup import (
     Manifest,
@@ -72,6 +73,7 @@ class NodeJobs:
         flushed: FlushedData,
     ) -> None:
         self.last: Job | None = None
+        self.last_backups = read_last_backups(data_dir)
         self._node = node
         self._store = store
         self._engine = engine
@@ -161,6 +163,11 @@ class NodeJobs:
         if keep:
             return self._start("completion", lambda _: self._finish(snapshot))
         return self._start("removal", lambda _: self._run(partial(discard_snapshot, snapshot)))
+
+    def note_backup(self, began_ms: int, is_complete: bool, done: Callable[[Failure | None], None]) -> None:
+        self.last_backups = LastBackups(began_ms, began_ms if is_complete else self.last_backups.complete_ms)
+        write = partial(write_last_backups, self._data_dir, self.last_backups)
+        self._worker.submit(write, lambda error: done(None if error is None else Failure(str(error))))
 
     def verify(self, document: Document) -> Job:
         return self._start("verification", partial(self._verify, document))
@@ -343,7 +350,7 @@ class NodeJobs:
             await self._read_all(job, verification, PAGE_PAUSE_S)
         finally:
             await self._run(engine.close)
-        manifest = Manifest.of(backup, self._node.id, document, verification)
+        manifest = Manifest.of(backup, self._node.id, document, verification, time.time_ns() // 1_000_000)
         await self._run(partial(write_manifest, snapshot, manifest))
         return verification.records
 

@@ -39,6 +39,7 @@ from ringwise.server.access.rights import REASONS
 from ringwise.server.commands.admin.members import moves_made
 from ringwise.server.commands.admin.replace import under_replicated
 from ringwise.server.commands.table import TABLE
+from ringwise.server.connection.clients import LastBackups
 from ringwise.server.monitoring.hot_keys import NAMED_MAX
 from ringwise.server.monitoring.statistics import OTHER
 from ringwise.storage.engines.engines import Engines
@@ -140,6 +141,10 @@ TEXTS = {
     "ringwise_evicted_keys_total": "Keys that buckets of the engine memory have evicted on this node.",
     "ringwise_compaction_backlog_bytes": "About how much RocksDB has to rewrite until its levels are in order.",
     "ringwise_scrub_ended_timestamp_seconds": "When the scrub last finished reading all records. It is 0 if it never has.",
+    "ringwise_backup_timestamp_seconds": (
+        "When the last backup with this node began, or 0. By kind: `good` has all acknowledged writes, and `complete` also has "
+        "all members. The latest time of all nodes counts."
+    ),
     "ringwise_scrub_progress_ratio": "How far the present pass of the scrub is, from 0 to 1. It is 0 between two passes.",
     "ringwise_slots_without_tree": "Slots whose Merkle trees and counts the scrub has to make anew. Repair waits for them.",
     "ringwise_flush_pressure_ratio": "How full the memtable is. A flush is due at 1, and above 2 the node refuses writes.",
@@ -317,12 +322,16 @@ class NodeMetrics(Collector):
             "block_cache": engine.lsm.cache_bytes,
             "memory_buckets": sum(bucket.size_bytes for bucket in store.memory.buckets.values()),
         }
-        disk = shutil.disk_usage(self.data_dir)
+        disk, jobs = shutil.disk_usage(self.data_dir), self.server.clients.jobs
+        backups = jobs.last_backups if jobs is not None else LastBackups()
         values: dict[str, Value] = {
             "ringwise_memory_bytes": By(("use",), memory),
             "ringwise_evicted_keys_total": self.node.eviction.evicted,
             "ringwise_compaction_backlog_bytes": backlog.compaction_bytes,
             "ringwise_scrub_ended_timestamp_seconds": backlog.scrubbed_ms / 1000,
+            "ringwise_backup_timestamp_seconds": By(
+                ("kind",), {"good": backups.good_ms / 1000, "complete": backups.complete_ms / 1000}
+            ),
             "ringwise_scrub_progress_ratio": backlog.scrub_share,
             "ringwise_slots_without_tree": backlog.unknown.count(1, 0, self.node.topology.slots),
             "ringwise_flush_pressure_ratio": store.pressure,

@@ -485,7 +485,8 @@ TABLE = CommandTable((
          "Runs one command at a consistency level: level command [argument …]", find_keys=_inner_keys),
     _row("rw.backup", -2, "admin", NO_KEYS, backup.rw_backup,
          "Runs a phase of `ringwise backup`: TOPOLOGY [format] | HOLD name layout | PAUSE name | SNAPSHOT name directory | "
-         "PREPARE name directory | STAGE name | RESUME name | READ name file offset | FINISH name | DISCARD name"),
+         "PREPARE name directory | STAGE name | RESUME name | READ name file offset | FINISH name | DISCARD name | "
+         "SAVED COMPLETE/PARTIAL age_ms"),
     _row("rw.bucket", -2, "admin", NO_KEYS, buckets.rw_bucket,
          "Manages buckets: LIST | USAGE | SHOW name | CREATE name … | SET name [N n] [R r] [W w] [POLICY p] [TTL s] "
          "[CACHE_MS ms] [ENGINE e] [MAX_MB n] [EVICTION e] [LOG on/off] [HOME datacenter] [CONDITIONS agreed/ordered] "

@@ -60,10 +60,19 @@ class Job:
     result: dict[bytes | str, Value] = field(default_factory=dict)
 
 
+@dataclass(frozen=True)
+class LastBackups:
+    """Says when the last backups began, by the node's wall clock. A time is 0 if the node knows of none."""
+
+    good_ms: int = 0  # This one has all acknowledged writes, though it may lack some members.
+    complete_ms: int = 0
+
+
 class Jobs(Protocol):
     """Starts long jobs on the files of the node (runtime/jobs.py). Each method raises Busy while a job runs."""
 
     last: Job | None
+    last_backups: LastBackups
 
     def hold(self, backup: str, document: Document) -> None:
         """The node deletes no record until its snapshot for this backup (S8)."""
@@ -92,6 +101,9 @@ class Jobs(Protocol):
 
     def end_backup(self, backup: str, *, keep: bool) -> Job:
         """Makes the last snapshot count, or removes it. Raises Refused if it is not of this backup."""
+
+    def note_backup(self, began_ms: int, is_complete: bool, done: Callable[[Failure | None], None]) -> None:
+        """Stores the time of a good backup in `last_backups`, also while a job runs."""
 
     def verify(self, document: Document) -> Job:
         """Flushes the memtable, and computes the root of the Merkle tree from the disk."""

@@ -52,10 +52,13 @@ class Manifest(msgspec.Struct, frozen=True):
     root: int  # of the Merkle tree over all rows
     format: int = FORMAT
     contents: bytes | None = None  # integrity/contents.py. Releases up to 0.5.0 neither write nor read it
+    ended_ms: int = 0  # The snapshot was verified at this time. Releases up to 0.7.0 neither write nor read it.
 
     @classmethod
-    def of(cls, backup: str, node: NodeId, document: Document, verified: Verification) -> Manifest:
-        return cls(backup, node, document.encode(), verified.records, verified.root, contents=verified.contents)
+    def of(cls, backup: str, node: NodeId, document: Document, verified: Verification, ended_ms: int = 0) -> Manifest:
+        return cls(
+            backup, node, document.encode(), verified.records, verified.root, FORMAT, verified.contents, ended_ms
+        )
 
 
 def prefixes_of(document: Document, *, caches: bool = True) -> set[bytes]:
@@ -236,19 +239,19 @@ def snapshots_in(path: Path, *, partial: bool = False) -> list[Path]:
     Of several backups, it is the newest one that was not interrupted; with `partial`, the newest one with a finished snapshot. A
     backup that only lacks a snapshot is not passed over: that one may not be copied yet, and an older backup has older data.
     """
-    backups = [each for each in _backups_in(path) or [path] if _finished_in(each)]
+    backups = [each for each in backups_in(path) or [path] if _finished_in(each)]
     if not backups:
         raise BackupUnusable(f"{path} has no finished backup")
-    preferred = [each for each in backups if partial or not _is_interrupted(each)]
+    preferred = [each for each in backups if partial or not is_interrupted(each)]
     return _finished_in(max(preferred or backups))
 
 
 def passed_over(path: Path, snapshots: list[Path]) -> list[str]:
     """The names of the backups in `path` that are newer than the one that `snapshots_in` has chosen."""
-    return [each.name for each in _backups_in(path) if each > snapshots[0].parent]
+    return [each.name for each in backups_in(path) if each > snapshots[0].parent]
 
 
-def _backups_in(path: Path) -> list[Path]:
+def backups_in(path: Path) -> list[Path]:
     return sorted(entry for entry in path.iterdir() if BACKUP_NAME.fullmatch(entry.name))
 
 
@@ -261,7 +264,7 @@ def _unfinished_in(backup: Path) -> list[Path]:
     return [entry for entry in entries if SNAPSHOT_NAME.fullmatch(entry.stem)]
 
 
-def _is_interrupted(backup: Path) -> bool:
+def is_interrupted(backup: Path) -> bool:
     """A directory that was copied during the backup and again after it has a snapshot under both names."""
     return any(not each.with_suffix("").exists() for each in _unfinished_in(backup))
 

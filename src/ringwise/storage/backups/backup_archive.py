@@ -11,7 +11,7 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import BinaryIO
 
-from ringwise.storage.backups.backup import BACKUP_NAME, SNAPSHOT_NAME
+from ringwise.storage.backups.backup import BACKUP_NAME, MANIFEST, SNAPSHOT_NAME
 from ringwise.storage.backups.snapshot_files import FILE_NAME, SnapshotFile, checked
 from ringwise.storage.errors import BackupUnusable
 
@@ -40,10 +40,13 @@ def first_snapshot(head: bytes) -> str:
     return entry.name.partition("/")[2].partition("/")[0] if entry else ""
 
 
-def unpack(stream: BinaryIO, directory: Path) -> None:
-    """Takes only the files of snapshots, also from a compressed archive. Raises BackupUnusable and OSError."""
+def unpack(stream: BinaryIO, directory: Path, *, only_manifests: bool = False) -> None:
+    """Takes only the files of snapshots, also from a compressed archive. Raises BackupUnusable and OSError.
+
+    With `only_manifests`, it seeks past the other files.
+    """
     try:
-        with tarfile.open(fileobj=stream, mode="r|*") as archive:
+        with tarfile.open(fileobj=stream, mode="r:" if only_manifests else "r|*") as archive:
             for entry in archive:
                 if entry.isdir():
                     continue
@@ -53,6 +56,8 @@ def unpack(stream: BinaryIO, directory: Path) -> None:
                 content = archive.extractfile(entry) if entry.isfile() else None
                 if content is None or not (is_known and FILE_NAME.fullmatch(name)):
                     raise BackupUnusable(f"the archive has {entry.name!r}, which is no file of a backup")
+                if only_manifests and name != MANIFEST:
+                    continue
                 target = directory / backup / snapshot / name
                 target.parent.mkdir(parents=True, exist_ok=True)
                 with target.open("wb") as file:

@@ -1,52 +1,65 @@
-"""Which backups `--keep` removes (S8).
+"""Which backups `--keep` and `--keep-daily` remove (S8).
 
 Only those of the same cluster count, and are removed. After a total loss, the schedule goes on with a new and empty cluster,
-whose backups must not displace those that have the data.
+whose backups must not displace those that have the data. Likewise, partial backups never displace complete ones.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from pathlib import Path
+from typing import NamedTuple
 
-from ringwise.core.cluster.document import Document, TopologyTooNew
-from ringwise.storage.backups.backup import UNFINISHED, Backup, Snapshot, check_backups, discard_snapshot, snapshots_in
-from ringwise.storage.errors import StorageError
-
-
-def is_of_cluster(snapshot: str, document: Document) -> bool:
-    """Whether a present or former member has made the snapshot of this name, which ends with the random id of its node."""
-    nodes = document.former_ids.union(member.id for member in document.members)
-    return snapshot.removesuffix(UNFINISHED).rpartition("-")[2] in map(bytes.hex, nodes)
+from ringwise.core.cluster.document import Document
+from ringwise.storage.backups.backup import UNFINISHED, check_backups, discard_snapshot
+from ringwise.storage.backups.catalog import SavedBackup, State, catalog_of
 
 
-def outdated(names: Iterable[str], complete: Iterable[str], newest: str, keep: int) -> list[str]:
-    """Those before the last `keep` complete backups. `newest` was just made, and stays even if the clock was set back."""
-    others = sorted({*complete} - {newest}, reverse=True)
-    if len(others) < keep - 1:
-        return []
-    oldest_kept = min([newest, *others[: keep - 1]])
-    return sorted(name for name in names if name < oldest_kept)
+class Keep(NamedTuple):
+    """So many of the last backups stay, and one backup of each of so many days."""
+
+    last: int
+    days: int = 0
 
 
-def prune(directory: Path, document: Document, newest: str, keep: int) -> list[str]:
+def outdated(backups: Iterable[SavedBackup], newest: str, keep: Keep) -> list[SavedBackup]:
+    """Returns those to remove, the oldest first.
+
+    `newest` was just made. Backups with later names stay and do not count: they overlap with it, or the clock was set back.
+    """
+    earlier = sorted(each for each in backups if each.name <= newest)
+
+    def names(*states: State, after: str = "") -> list[str]:
+        return [each.name for each in earlier if each.state in states and each.name > after]
+
+    complete = names(State.COMPLETE)
+    kept = {newest, *complete[-keep.last :], *_daily(complete, keep.days)}
+    oldest, recent = (min(kept), complete[-keep.last]) if len(complete) >= keep.last else ("", "")
+    kept.update(names(State.ALL_WRITES, State.PARTIAL, after=recent)[-keep.last :])
+    kept.update(names(State.ALL_WRITES, after=recent)[-1:])
+    kept.update(names(State.UNFINISHED, after=recent)[-keep.last :])
+    # A day without a complete backup keeps a partial one, if possible with all writes.
+    partial = [*names(State.PARTIAL, after=oldest), *names(State.ALL_WRITES, after=oldest)]
+    days = set(map(_day_of, complete))
+    kept.update(_daily([name for name in partial if _day_of(name) not in days], keep.days))
+    return [each for each in earlier if each.name not in kept]
+
+
+def prune(directory: Path, document: Document, newest: str, keep: Keep) -> list[str]:
     """Removes the outdated backups of a directory, and returns their names. Raises BackupUnusable and OSError."""
-    backups = [
-        backup
-        for backup in check_backups(directory)
-        if any(is_of_cluster(each.name, document) for each in backup.iterdir())
-    ]
-    removed = outdated(
-        [each.name for each in backups], [each.name for each in backups if _is_complete(each)], newest, keep
-    )
-    for name in removed:
-        for snapshot in list((directory / name).iterdir()):
-            discard_snapshot(snapshot.with_suffix(UNFINISHED))
-    return removed
+    check_backups(directory)
+    removed = outdated([each for each in catalog_of(directory) if each.is_of(document)], newest, keep)
+    for backup in removed:
+        for snapshot in backup.snapshots:
+            discard_snapshot((directory / backup.name / snapshot).with_suffix(UNFINISHED))
+    return [each.name for each in removed]
 
 
-def _is_complete(backup: Path) -> bool:
-    try:
-        return not Backup([Snapshot(path) for path in snapshots_in(backup)]).missing
-    except (StorageError, TopologyTooNew):  # so it does not count, and is removed in its turn
-        return False
+def _daily(names: Sequence[str], days: int) -> list[str]:
+    """Returns one name for each of the latest `days` days that have any: the one that comes last in `names`."""
+    by_day = {_day_of(name): name for name in names}
+    return sorted(by_day.values(), reverse=True)[:days]
+
+
+def _day_of(name: str) -> str:
+    return name.partition("-")[0]

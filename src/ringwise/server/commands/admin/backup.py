@@ -61,6 +61,10 @@ def rw_backup(call: Call, action: bytes, *words: bytes) -> Value:
             return bytes(wait(partial(_jobs(call).read, _name(name), file.decode("utf-8", "replace"), at)))
         case b"FINISH" | b"DISCARD" as step, [name]:
             return _jobs(call).end_backup(_name(name), keep=step == b"FINISH").id
+        case b"SAVED", [kind, age_ms] if kind.upper() in (b"COMPLETE", b"PARTIAL"):
+            began_ms = max(1, call.node.now.wall_ms - integer_of(age_ms, least=0))
+            wait(partial(_jobs(call).note_backup, began_ms, kind.upper() == b"COMPLETE"))
+            return DONE
     raise CommandError(SYNTAX)
 
 

@@ -28,6 +28,7 @@ from ringwise.server.commands.admin.members import moves_made
 from ringwise.server.commands.admin.replace import under_replicated
 from ringwise.server.commands.connection.connection import REDIS_VERSION
 from ringwise.server.commands.pubsub import count_in_use
+from ringwise.server.connection.clients import LastBackups
 from ringwise.server.errors import SYNTAX, CommandError, printable, wrong_arity
 from ringwise.server.execute.arguments import integer_of
 from ringwise.server.execute.call import Call, Command
@@ -378,6 +379,13 @@ def _backlog(backlog: Backlog, slots: int, wall_ms: int) -> dict[str, object]:
     }
 
 
+def _backups(call: Call) -> dict[str, object]:
+    jobs, wall_ms = call.client.clients.jobs, call.node.now.wall_ms
+    last = jobs.last_backups if jobs is not None else LastBackups()
+    times = {"good_backup_s_ago": last.good_ms, "complete_backup_s_ago": last.complete_ms}
+    return {name: max(0, wall_ms - began_ms) // 1000 if began_ms else "" for name, began_ms in times.items()}
+
+
 def _hot_keys(call: Call) -> dict[str, object]:
     hottest = call.client.clients.hot_keys.most_used(NAMED_MAX, call.node.now.wall_ms, call.client.rights.buckets)
     fields: dict[str, object] = {"hottest_key_percent": f"{100 * hottest[0].share:.1f}" if hottest else "0.0"}
@@ -538,6 +546,7 @@ def _sections(call: Call) -> dict[str, Callable[[], dict[str, object]]]:
             "reap_waits_for": ",".join(topology.name_of(each) for each in node.tombstones.waits_for),
             "reap_behind_s": node.tombstones.behind_ms // 1000,
             **_backlog(node.store.backlog, topology.slots, node.now.wall_ms),
+            **_backups(call),
             "reap_rounds": node.tombstones.rounds,
             "reap_failed": node.tombstones.failed,
             "reaped": node.tombstones.collected,

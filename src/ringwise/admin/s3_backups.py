@@ -1,0 +1,132 @@
+"""The backups under one s3:// URL (S8). Archives and incremental backups (incremental.py) form one series.
+
+    s3://bucket/prefix/20261225-040618.123.tar            One backup, as `ringwise backup -` writes it.
+                       20261226-040602.481.partial.tar    This one lacks the snapshots of some members.
+
+An object appears only when its upload is complete. So a broken upload leaves no backup, and replaces none.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import AbstractContextManager
+from pathlib import Path
+from typing import BinaryIO
+
+from ringwise.admin import incremental
+from ringwise.admin.object_store import REQUESTS_AT_ONCE, ObjectMissing, ObjectStore, StoreBusy, StoreError
+from ringwise.core.cluster.document import Document
+from ringwise.storage.backups.backup import BACKUP_NAME
+from ringwise.storage.backups.backup_archive import first_snapshot, unpack
+from ringwise.storage.backups.catalog import SavedBackup, State
+from ringwise.storage.backups.retention import Keep, outdated
+from ringwise.storage.errors import BackupUnusable
+
+ARCHIVE = ".tar"
+HEAD_BYTES = 4 * 1024  # They have the header of a file in an archive, also with a long name.
+_BACKUP_KEY = re.compile(rf"({BACKUP_NAME.pattern})(\.partial)?\.(tar|json)")
+_STATE, _ENDED_MS = "ringwise-state", "ringwise-ended-ms"  # Archives have this metadata from 0.8.0 on.
+
+
+class S3Backups:
+    """The URL names a prefix, or one backup under it. All methods raise StoreError."""
+
+    def __init__(self, url: str, warn: Callable[[str], None]) -> None:
+        prefix, _, last = url.rstrip("/").rpartition("/")
+        self.only = last if _BACKUP_KEY.fullmatch(last) and prefix.count("/") > 1 else ""
+        self.store = ObjectStore(prefix if self.only else url, warn)
+        self._warn = warn
+
+    def listed(self) -> list[SavedBackup]:
+        """Returns all backups of the prefix, the oldest first, as far as the keys, sizes and times of its objects tell."""
+        objects, url = self.store.objects(), self.store.url
+        summaries = incremental.listed_in(objects)
+        listed = [
+            SavedBackup(name, f"{url}/{name}{incremental.LIST}", State.UNFINISHED)
+            for name, key in summaries.items()
+            if not key
+        ]
+        for key, (size, modified_ms) in objects.items():
+            if (found := _BACKUP_KEY.fullmatch(key)) and (key.endswith(ARCHIVE) or summaries.get(found[1]) == key):
+                ended_ms = modified_ms + 999  # A store may cut its times down to whole seconds.
+                state = State.PARTIAL if found[2] else State.COMPLETE
+                listed.append(SavedBackup(found[1], f"{url}/{key}", state, ended_ms, size))
+        return sorted(listed)
+
+    def catalog(self) -> list[SavedBackup]:
+        """As `listed`, with what the object of each backup tells."""
+        with ThreadPoolExecutor(REQUESTS_AT_ONCE) as pool:
+            return [each for each in pool.map(self._described, self.listed()) if each is not None]
+
+    def chosen(self, *, partial: bool) -> SavedBackup:
+        """Returns the one that the URL names, or else the newest complete one. `partial`: the newest finished one."""
+        finished = [each for each in self.listed() if each.state != State.UNFINISHED and self.only in ("", each.key)]
+        if not finished:
+            raise StoreError(f"{self.store.url} has no backup {self.only}".strip())
+        chosen = max([each for each in finished if partial or each.state == State.COMPLETE] or finished)
+        if chosen != finished[-1]:
+            self._warn(
+                f"taking {chosen.key}, the newest complete backup. The later {finished[-1].key} lacks some members: "
+                "'ringwise backups' says whether it has all writes, and 'ringwise restore --partial' takes it"
+            )
+        return chosen
+
+    def fetch(
+        self, saved: SavedBackup, directory: Path, show: Callable[[float], None], only_manifests: bool = False
+    ) -> None:
+        """Puts a finished backup into the directory. Raises BackupUnusable and OSError, too."""
+        if not saved.key.endswith(ARCHIVE):
+            incremental.fetch(self.store, saved.name, saved.key, directory, show, only_manifests)
+            return
+        with self.store.reader(saved.key, saved.size, show, HEAD_BYTES if only_manifests else 0) as stream:
+            unpack(stream, directory, only_manifests=only_manifests)
+
+    def upload_archive(
+        self, name: str, state: State, ended_ms: int, size: int
+    ) -> tuple[str, AbstractContextManager[BinaryIO]]:
+        """Returns the key of a new archive, and its `ObjectStore.upload`."""
+        key = f"{name}{'.partial' * (state != State.COMPLETE)}{ARCHIVE}"
+        return key, self.store.upload(key, size, {_STATE: state.value, _ENDED_MS: str(ended_ms)})
+
+    def prune(self, document: Document, newest: str, keep: Keep) -> list[str]:
+        """Removes the outdated backups, and the files that no backup needs. Returns the names of the former.
+
+        A backup that cannot be read, such as an archive in cold storage, does not keep the others from being removed.
+        Raises BackupUnusable if a file list cannot be read, because any file may belong to it.
+        """
+        catalog = self.catalog()
+        for each in catalog:
+            if each.fault:
+                self._warn(f"{each.place} stays, because its cluster is unknown: {each.fault}")
+        removed = outdated([each for each in catalog if each.is_of(document)], newest, keep)
+        self.store.remove(
+            [each.key if each.key.endswith(ARCHIVE) else each.name + incremental.LIST for each in removed]
+        )
+        incremental.sweep(self.store)
+        return [each.name for each in removed]
+
+    def _described(self, saved: SavedBackup) -> SavedBackup | None:
+        """Returns None if it was removed since the listing."""
+        try:
+            if saved.state == State.UNFINISHED:
+                return saved._replace(snapshots=tuple(incremental.read_list(self.store, saved.name).snapshots))
+            if saved.key.endswith(ARCHIVE):
+                head, metadata = self.store.head(saved.key, min(saved.size, HEAD_BYTES))
+                ended_ms = metadata.get(_ENDED_MS, "")
+                return saved._replace(
+                    state=State.ALL_WRITES if metadata.get(_STATE) == State.ALL_WRITES else saved.state,
+                    ended_ms=int(ended_ms) if ended_ms.isdecimal() else saved.ended_ms,
+                    snapshots=(first_snapshot(head),),
+                )
+            summary = incremental.read_summary(self.store, saved.key)
+            return saved._replace(
+                state=summary.state, ended_ms=summary.ended_ms, size=summary.size, snapshots=tuple(summary.snapshots)
+            )
+        except ObjectMissing:
+            return None
+        except StoreBusy:
+            raise
+        except (StoreError, BackupUnusable) as error:
+            return saved._replace(fault=str(error))

@@ -1,0 +1,103 @@
+"""`ringwise backups`: lists the backups of a place. `ringwise restore` chooses from the same list (S8)."""
+
+from __future__ import annotations
+
+from datetime import datetime
+from pathlib import Path
+
+import click
+
+from ringwise.admin.s3_backups import S3Backups
+from ringwise.cli.options import PathOrUrl, as_json
+from ringwise.cli.output import print_json, print_table, size_text, warn
+from ringwise.cli.times import full_text, local_time, time_text
+from ringwise.storage.backups.backup import BACKUP_NAME
+from ringwise.storage.backups.catalog import SavedBackup, State, catalog_of, name_at
+
+STATE_TEXTS = {
+    State.COMPLETE: "complete",
+    State.ALL_WRITES: "partial, has all writes",
+    State.PARTIAL: "partial, may lack writes",
+    State.UNFINISHED: "unfinished",
+}
+
+
+@click.command()
+@click.argument("source", metavar="DIR", type=PathOrUrl(exists=True, file_okay=False, path_type=Path))
+@as_json
+def backups(source: Path | str, as_json: bool) -> None:
+    """List the backups in a directory on this machine, or at an s3:// URL, the oldest first.
+
+    A backup has no write from after the time at which it ended. Its size includes the files that it shares with others.
+    """
+    catalog = catalog_at(source)
+    for each in catalog:
+        if each.fault:
+            warn(f"backup {each.name} cannot be read: {each.fault}")
+    if as_json:
+        print_json({"backups": list(map(_fields, catalog))})
+    elif catalog:
+        print_table(("backup", "ended", "size", "state"), map(_row, catalog))
+    else:
+        click.echo(f"{source} has no backups")
+
+
+def catalog_at(source: Path | str) -> list[SavedBackup]:
+    """Returns the backups of a directory or a prefix. Raises ClickException and StoreError."""
+    if isinstance(source, str):
+        if not (stored := S3Backups(source, warn)).only:
+            return stored.catalog()
+    elif not BACKUP_NAME.fullmatch(source.absolute().name):
+        try:
+            return catalog_of(source)
+        except OSError as error:
+            raise click.ClickException(str(error)) from error
+    raise click.UsageError(f"{source} is one backup; name the directory or the prefix that has them all")
+
+
+def last_before(source: Path | str, moment: datetime, partial: bool) -> Path | str:
+    """Returns the place of the last backup that ended before this moment, and says which it is. Raises ClickException."""
+    click.echo(f"--before means {full_text(moment)}", err=True)
+    catalog = catalog_at(source)
+    finished = sorted((each for each in catalog if each.ended_ms), key=lambda each: each.ended_ms)
+    earlier = [each for each in finished if has_ended(each, moment)]
+    for each in catalog:
+        if not each.ended_ms and (earlier[-1].name if earlier else "") < each.name < name_at(moment):
+            warn(f"backup {each.name} is passed over: {each.fault or 'it was not finished'}")
+    if not earlier:
+        first = f"; the first one ended at {_ended_text(finished[0], moment)}" if finished else ""
+        raise click.ClickException(f"{source} has no backup that ended before that time{first}")
+    chosen = earlier[-1]
+    text = f"{chosen.place}, which ended at {_ended_text(chosen, moment)}"
+    if chosen.state != State.COMPLETE and not partial:
+        complete = [f", or name the complete {each.place}" for each in earlier if each.state == State.COMPLETE]
+        raise click.ClickException(
+            f"the last backup before that time is {text} ({STATE_TEXTS[chosen.state]}): say --partial{''.join(complete[-1:])}"
+        )
+    click.echo(f"taking {text}", err=True)
+    return chosen.place if isinstance(source, str) else Path(chosen.place)
+
+
+def has_ended(backup: SavedBackup, before: datetime | None) -> bool:
+    """Returns whether it is finished, and ended before that moment if there is one."""
+    return backup.ended_ms > 0 and (before is None or backup.ended_ms < 1000 * before.timestamp())
+
+
+def _ended_text(backup: SavedBackup, beside: datetime) -> str:
+    return time_text(local_time(backup.ended_ms).astimezone(beside.tzinfo))
+
+
+def _row(backup: SavedBackup) -> tuple[str, ...]:
+    known = (time_text(local_time(backup.ended_ms)), size_text(backup.size)) if backup.ended_ms else ("", "")
+    return backup.key, *known, "unreadable" if backup.fault else STATE_TEXTS[backup.state]
+
+
+def _fields(backup: SavedBackup) -> dict[str, object]:
+    return {
+        "name": backup.name,
+        "backup": backup.place,
+        "ended": local_time(backup.ended_ms).isoformat(timespec="milliseconds") if backup.ended_ms else None,
+        "bytes": backup.size,
+        "state": backup.state.value,
+        "fault": backup.fault,
+    }

@@ -1,0 +1,36 @@
+"""The file in which a node notes when the last good backups began, as `ringwise backup` has told it (S8).
+
+Only `status` and the metrics read these times. Each member that was in a backup notes it, so the latest time of all counts.
+"""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import msgspec
+
+from ringwise.runtime import log
+from ringwise.server.connection.clients import LastBackups
+from ringwise.storage.disk import sync_path
+
+FILE = "last-backups"
+
+
+def read_last_backups(data_dir: Path) -> LastBackups:
+    """A file that cannot be read counts as no backup, and does not keep the node from starting."""
+    try:
+        return msgspec.json.decode((data_dir / FILE).read_bytes(), type=LastBackups)
+    except FileNotFoundError:
+        return LastBackups()
+    except (OSError, msgspec.DecodeError) as error:
+        log.warning("last_backups_unreadable", reason=error)
+        return LastBackups()
+
+
+def write_last_backups(data_dir: Path, times: LastBackups) -> None:
+    """Replaces the file atomically. Raises OSError."""
+    temporary = data_dir / f"{FILE}.tmp"
+    temporary.write_bytes(msgspec.json.encode(times))
+    sync_path(temporary)
+    temporary.rename(data_dir / FILE)
+    sync_path(data_dir)

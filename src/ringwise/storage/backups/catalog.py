@@ -1,0 +1,90 @@
+"""What is known of each backup in a place, without reading its records (S8). admin/s3_backups.py gives the same for S3."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from datetime import UTC, datetime
+from enum import StrEnum
+from pathlib import Path
+from typing import NamedTuple
+
+from ringwise.core.cluster.document import Document, NodeId, TopologyTooNew
+from ringwise.storage.backups.backup import (
+    MANIFEST,
+    UNFINISHED,
+    Backup,
+    Snapshot,
+    backups_in,
+    is_interrupted,
+    slots_at_risk,
+    snapshots_in,
+)
+from ringwise.storage.errors import StorageError
+
+
+class State(StrEnum):
+    """The values are stored, and programs read them."""
+
+    COMPLETE = "complete"
+    ALL_WRITES = "partial-all-writes"  # It lacks some members, but no write that a majority has acknowledged.
+    PARTIAL = "partial"
+    UNFINISHED = "unfinished"  # It is being made, was interrupted, or cannot be read.
+
+
+class SavedBackup(NamedTuple):
+    """One backup. Its name is the time at which it began."""
+
+    name: str
+    place: str  # This path or URL names it.
+    state: State
+    ended_ms: int = 0  # All its snapshots were made by then, so it has no later write. It is 0 if that is unknown.
+    size: int = 0  # These bytes include those that it shares with other backups.
+    snapshots: tuple[str, ...] = ()  # At least one of their names is here, unless none can be read.
+    fault: str = ""  # This says why it cannot be read.
+
+    @property
+    def key(self) -> str:
+        """Returns the last part of its place."""
+        return self.place.rpartition("/")[2]
+
+    def is_of(self, document: Document) -> bool:
+        """Returns whether a present or former member has made it. The name of a snapshot ends with the id of its node."""
+        nodes = {node.hex() for node in document.former_ids.union(member.id for member in document.members)}
+        return any(each.removesuffix(UNFINISHED).rpartition("-")[2] in nodes for each in self.snapshots)
+
+
+def name_at(moment: datetime) -> str:
+    """Returns the name of a backup that begins at this moment."""
+    return moment.astimezone(UTC).strftime("%Y%m%d-%H%M%S.%f")[:-3]
+
+
+def partial_state(document: Document, present: Collection[NodeId]) -> State:
+    """Returns the state of a backup that has the snapshots of only these members."""
+    return State.PARTIAL if slots_at_risk(document, present) else State.ALL_WRITES
+
+
+def catalog_of(directory: Path) -> list[SavedBackup]:
+    """Returns the backups of a directory, the oldest first. Raises OSError."""
+    return [_described(path) for path in backups_in(directory)]
+
+
+def _described(path: Path) -> SavedBackup:
+    saved = SavedBackup(path.name, str(path), State.UNFINISHED)
+    try:
+        saved = saved._replace(snapshots=tuple(each.name for each in path.iterdir()))
+        if is_interrupted(path) or not saved.snapshots:
+            return saved
+        snapshots = [Snapshot(each) for each in snapshots_in(path)]
+        backup = Backup(snapshots)
+        return saved._replace(
+            state=partial_state(backup.document, backup.snapshots) if backup.missing else State.COMPLETE,
+            ended_ms=max(map(_ended_ms, snapshots)),
+            size=sum(file.stat().st_size for each in snapshots for file in each.path.rglob("*") if file.is_file()),
+        )
+    except (StorageError, TopologyTooNew, OSError) as error:
+        return saved._replace(fault=str(error))
+
+
+def _ended_ms(snapshot: Snapshot) -> int:
+    """A copy may give the manifest of an earlier release a later time, but never an earlier one."""
+    return snapshot.manifest.ended_ms or (snapshot.path / MANIFEST).stat().st_mtime_ns // 1_000_000
