@@ -141,6 +141,8 @@ class Release:
         self._values["backup"] = {
             "url": "s3://vault/shop",
             "schedule": "* * * * *",
+            "incremental": True,
+            "keepDaily": 7,
             "existingSecret": "vault",
             "env": {"AWS_ENDPOINT_URL": url, "AWS_REGION": "us-east-1"},
         }
@@ -151,8 +153,9 @@ class Release:
             "a job has succeeded",
         )
         saved = s3.list_objects_v2(Bucket="vault", Prefix="shop/").get("Contents", [])
-        check(saved and not any("partial" in each["Key"] for each in saved), f"the store has a whole backup: {saved}")
-        return f"the store has {saved[0]['Key']}, with {saved[0]['Size']:,} bytes"
+        summaries = [each["Key"] for each in saved if each["Key"].endswith(".json")]
+        check(summaries and not any("partial" in each for each in summaries), f"the store has a whole backup: {saved}")
+        return f"the store has {summaries[0]}, and {sum(each['Size'] for each in saved):,} bytes"
 
     def verify(self) -> str:
         self._until(lambda: len(self._nodes()) == self._replicas(), "all pods are ready")

@@ -266,6 +266,36 @@ tests:
         eval_time: 17m
         exp_samples:
           - {labels: '{alertname="RingwiseBootstrapStalled"}', value: 1}
+  - name: RingwiseBackupOld
+    interval: 1m
+    input_series:
+      - {series: 'ringwise_node_info{job="ringwise",instance="n1:8379",cluster="c",node="n1"}', values: '1+0x1700'}
+      - {series: 'ringwise_node_info{job="ringwise",instance="n2:8379",cluster="c",node="n2"}', values: '1+0x1700'}
+      - {series: 'ringwise_backup_timestamp_seconds{job="ringwise",instance="n1:8379",kind="good"}', values: '0+0x1700'}
+      - {series: 'ringwise_backup_timestamp_seconds{job="ringwise",instance="n2:8379",kind="good"}', values: '60+0x1700'}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 26h10m
+        exp_samples: []
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 26h20m
+        exp_samples:
+          - {labels: '{alertname="RingwiseBackupOld"}', value: 1}
+  - name: RingwiseNoBackup
+    interval: 1m
+    input_series:
+      - {series: 'ringwise_node_info{job="ringwise",instance="n1:8379",cluster="c",node="n1"}', values: '1+0x1700'}
+      - {series: 'ringwise_node_info{job="ringwise",instance="n2:8379",cluster="c",node="n2"}', values: '1+0x1700'}
+      - {series: 'ringwise_backup_timestamp_seconds{job="ringwise",instance="n1:8379",kind="good"}', values: '0+0x1700'}
+      - {series: 'ringwise_backup_timestamp_seconds{job="ringwise",instance="n2:8379",kind="good"}', values: '0+0x1700'}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 25h59m
+        exp_samples: []
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 26h10m
+        exp_samples:
+          - {labels: '{alertname="RingwiseNoBackup"}', value: 1}
   - name: RingwiseMergeFunctionFails
     interval: 1m
     input_series:

@@ -181,6 +181,32 @@ groups:
             A node that replaces a lost member, or gets slots of other members, copies their data from the present owners. `ringwise
             status` names the owners that it waits for. Start them.
 
+      # The limit suits one backup a day. With a backup every ten minutes, an hour is better.
+      - alert: RingwiseBackupOld
+        expr: >-
+          time() - max by (cluster) (
+          (ringwise_backup_timestamp_seconds{kind="good"} > 0) * on (job, instance) group_left (cluster) ringwise_node_info
+          ) > 26 * 3600
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The last good backup of cluster {{ $labels.cluster }} is {{ $value | humanizeDuration }} old"
+          description: >-
+            Backups fail, do not run, or lack so many members that writes may be missing. Read the log of ringwise-backup.service or of
+            the CronJob. `ringwise backups` lists those that exist.
+
+      - alert: RingwiseNoBackup
+        expr: >-
+          max by (cluster) (ringwise_backup_timestamp_seconds{kind="good"} * on (job, instance) group_left (cluster) ringwise_node_info)
+          == 0
+        for: 26h
+        labels: {severity: warning}
+        annotations:
+          summary: "No node of cluster {{ $labels.cluster }} knows of a good backup"
+          description: >-
+            No backup is scheduled, or none has succeeded yet. Read the log of ringwise-backup.service or of the CronJob. If the cluster
+            needs no backups, silence this alert.
+
       - alert: RingwiseMergeFunctionFails
         expr: increase(ringwise_merges_failed_total[15m]) > 0
         labels: {severity: warning}

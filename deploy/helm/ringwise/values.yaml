@@ -51,11 +51,13 @@ nodeSelector: {}
 tolerations: []
 podAnnotations: {}
 
-# A CronJob saves the cluster to S3, or to a store that speaks its protocol.
+# A CronJob saves the cluster to S3, or to a store that speaks its protocol. While members are down, it saves the others.
 backup:
   url: ""  # such as s3://vault/ringwise. It is for this cluster alone. Default: no backups
   schedule: "17 3 * * *"
-  keep: 7
+  keep: 7  # complete backups, and as many partial ones
+  keepDaily: 0  # For so many days, one backup of each stays, too.
+  incremental: false  # Only new files are uploaded. No lifecycle rule may then expire the objects under the URL.
   existingSecret: ""  # with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. Its keys become variables
   env: {}  # such as {AWS_REGION: eu-central-1}, or AWS_ENDPOINT_URL
   serviceAccountName: ""  # of yours, in the place of the secret, if it has a role with access

@@ -13,7 +13,7 @@ spec:
   concurrencyPolicy: Forbid
   jobTemplate:
     spec:
-      backoffLimit: 3  # a member may be restarting
+      backoffLimit: 3  # owners may be changing, or a member may fail during its upload
       template:
         metadata:
           labels:
@@ -33,7 +33,14 @@ spec:
               args:
                 - backup
                 - {{ .Values.backup.url | quote }}
+                - --partial
                 - --keep={{ int .Values.backup.keep }}
+                {{- with .Values.backup.keepDaily }}
+                - --keep-daily={{ int . }}
+                {{- end }}
+                {{- if .Values.backup.incremental }}
+                - --incremental
+                {{- end }}
                 - --host={{ $name }}.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
               env:
                 {{- include "ringwise.clientVariables" . | nindent 16 }}
