@@ -23,7 +23,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
-.PHONY: help docs setup up check test test-slow test-together test-alone test-figures test-seeds long lint test-programs slow-programs ci-setup test-bytecode bench big cost chaos machine-checks long-outage sync-cost grow hostile overload script-checks soak libraries task-queues redis-suite install-checks release-fixture deploy-checks vm-check sim spread mutants clean
+.PHONY: help docs setup up check test test-slow test-together test-alone test-figures test-seeds long lint test-programs slow-programs ci-setup test-bytecode bench big cost chaos machine-checks long-outage sync-cost grow hostile backup-checks overload script-checks soak libraries task-queues redis-suite install-checks release-fixture deploy-checks vm-check sim spread mutants clean
 
 help:
 	@echo "make up       set-up, then a three-node cluster on this machine"
@@ -45,6 +45,7 @@ help:
 	@echo "make sync-cost  the processor time of a refill and of a return after an outage, beside the last release (about an hour)"
 	@echo "make grow     what clients notice while members join, leave and lose a disk (about four minutes)"
 	@echo "make hostile  what clients see while others do their worst (about fifteen minutes)"
+	@echo "make backup-checks  twelve incremental backups of 1 GB in a real S3 server, kills and overlaps; needs micromamba and 25 GB"
 	@echo "make overload  surges, pauses and crowds for each shape of command; needs root, or ARGS='--share 0'"
 	@echo "make script-checks  how long other clients wait during large and slow scripts; needs a quiet machine"
 	@echo "make soak     whether memory, threads, files, disk and p99 level off under a mixed load (over an hour)"
@@ -102,6 +103,7 @@ test:
 	$(PYTEST) $(IN_WORKERS) --record quick
 
 slow-programs: test-programs
+	@scripts/install-seaweedfs
 	@scripts/debian-packages chromium haproxy prometheus-redis-exporter systemd \
 	  default-jdk-headless maven nodejs npm golang-go gcc libc6-dev
 
@@ -164,6 +166,10 @@ grow: $(VENV)/.test
 hostile: $(VENV)/.test
 	@scripts/debian-packages redis-server redis-tools libfaketime
 	$(BIN)/python -m checks.hostile
+
+backup-checks: $(VENV)/.test
+	@scripts/install-seaweedfs
+	$(BIN)/python -m checks.incremental_backups $(ARGS)
 
 overload: $(VENV)/.test
 	$(BIN)/python -m checks.overload $(ARGS)
