@@ -113,6 +113,8 @@ def test_a_majority_of_one_data_centre_may_be_alone_with_a_write() -> None:
     ids = [member.id for member in members]
     assert slots_at_risk(document, ids[1:5]) == 0
     assert slots_at_risk(document, ids[2:]) == SLOTS
+    # A member that is being refilled may lack a write that it has acknowledged together with the absent one.
+    assert slots_at_risk(document.successor(bootstrapping=[ids[1]]), ids[1:]) == SLOTS
 
 
 def test_buckets_keep_their_numbers_and_get_an_n_that_fits() -> None:

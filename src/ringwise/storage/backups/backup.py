@@ -22,9 +22,9 @@ from pathlib import Path
 import msgspec
 
 from ringwise.core.cluster.document import Document, NodeId, TopologyDamaged
+from ringwise.core.cluster.losses import losses
 from ringwise.core.cluster.restoring import layout_of
 from ringwise.core.cluster.topology import Topology
-from ringwise.core.consistency import EACH
 from ringwise.core.data.keys import MEMORY, BucketIncarnation
 from ringwise.core.data.record import CHECKSUM_BYTES, UNDECODABLE, with_checksum
 from ringwise.storage.disk import sync_path
@@ -68,13 +68,9 @@ def prefixes_of(document: Document, *, caches: bool = True) -> set[bytes]:
 
 
 def slots_at_risk(document: Document, present: Collection[NodeId]) -> int:
-    """In how many slots the other members are a majority of a data centre's owners, which may be alone with a write."""
-    topology = Topology()
-    topology.install(document)
-    absent = topology.members.keys() - present
-    scopes = [topology.in_scope(number, EACH) for number in range(len(topology.sets))]
-    at_risk = [any(part.is_majority(absent) for part in scope.groups) for scope in scopes]
-    return sum(at_risk[number] for number in topology.owner_set[: topology.slots])
+    """Returns in how many slots the other members may be alone with a write, together with those that have lost their data."""
+    absent = [member.id for member in document.members if member.id not in present]
+    return sum(loss.without_copy + loss.without_majority for loss in losses(document, absent))
 
 
 # -- writing
