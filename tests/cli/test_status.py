@@ -134,7 +134,7 @@ def test_members_of_one_machine_stand_together(
     cluster = ClusterStatus("c", 1, True, 3, 0, 0, members, [])
     monkeypatch.setattr(import_module("ringwise.cli.status"), "cluster_status", lambda _node: cluster)
     lines = CliRunner().invoke(status).output.splitlines()[1:]
-    assert [line.split()[:2] for line in lines] == expected
+    assert [line.split()[:2] for line in lines[:-1]] == expected and lines[-1] == "last good backup: none is known"
 
 
 def test_a_change_tells_its_bytes() -> None:
@@ -174,6 +174,23 @@ def test_no_address_is_cut_off_in_a_pipe(monkeypatch):
     cluster = ClusterStatus("c", 1, True, 3, 0, 0, members, [])
     monkeypatch.setattr(import_module("ringwise.cli.status"), "cluster_status", lambda _node: cluster)
     assert address in CliRunner().invoke(status).output
+
+
+@pytest.mark.parametrize(
+    ("good_s", "complete_s", "text"),
+    [
+        (7 * 86_400, 7 * 86_400, "7 d ago"),
+        (600, 200_000, "10 min ago, without some members; last complete one: 2 d ago"),
+        (5, None, "5 s ago, without some members; last complete one: none is known"),
+    ],
+)
+def test_the_age_of_the_last_good_backup_is_shown(good_s, complete_s, text, monkeypatch):
+    members = [MemberStatus("1", "", "", 0, True, answers=True, name="n1")]
+    cluster = ClusterStatus(
+        "c", 1, True, 3, 0, 0, members, [], good_backup_s_ago=good_s, complete_backup_s_ago=complete_s
+    )
+    monkeypatch.setattr(import_module("ringwise.cli.status"), "cluster_status", lambda _node: cluster)
+    assert f"last good backup: {text}\n" in CliRunner().invoke(status).output
 
 
 def test_background_work_that_is_behind_says_so():

@@ -161,6 +161,7 @@ def test_status_tells_who_is_down(cluster: Cluster) -> None:
         ["n1", "up"],
         ["n2", "up"],
         ["n3", "up"],
+        ["last", "good"],
         ["last", "scrub:"],
     ]
     cluster.kill(3)
