@@ -21,6 +21,8 @@ from ringwise.storage.backups.backup import (
 )
 from ringwise.storage.errors import StorageError
 
+_NAME_FORMAT = "%Y%m%d-%H%M%S.%f"
+
 
 class State(StrEnum):
     """The values are stored, and programs read them."""
@@ -55,7 +57,7 @@ class SavedBackup(NamedTuple):
 
 def name_at(moment: datetime) -> str:
     """Returns the name of a backup that begins at this moment."""
-    return moment.astimezone(UTC).strftime("%Y%m%d-%H%M%S.%f")[:-3]
+    return moment.astimezone(UTC).strftime(_NAME_FORMAT)[:-3]
 
 
 def partial_state(document: Document, present: Collection[NodeId]) -> State:
@@ -81,10 +83,13 @@ def _described(path: Path) -> SavedBackup:
             ended_ms=max(map(_ended_ms, snapshots)),
             size=sum(file.stat().st_size for each in snapshots for file in each.path.rglob("*") if file.is_file()),
         )
-    except (StorageError, TopologyTooNew, OSError) as error:
+    except (StorageError, TopologyTooNew, OSError, ValueError) as error:
         return saved._replace(fault=str(error))
 
 
 def _ended_ms(snapshot: Snapshot) -> int:
-    """A copy may give the manifest of an earlier release a later time, but never an earlier one."""
-    return snapshot.manifest.ended_ms or (snapshot.path / MANIFEST).stat().st_mtime_ns // 1_000_000
+    """The manifest of an earlier release has only the time of its file. If a tool has reset that, the backup's start counts."""
+    if snapshot.manifest.ended_ms:
+        return snapshot.manifest.ended_ms
+    began = datetime.strptime(snapshot.manifest.backup, _NAME_FORMAT).replace(tzinfo=UTC)
+    return round(1000 * max(began.timestamp(), (snapshot.path / MANIFEST).stat().st_mtime))
