@@ -4,6 +4,7 @@ import json
 import re
 import shlex
 import subprocess
+import tarfile
 import time
 from datetime import UTC, datetime
 from pathlib import Path
@@ -154,11 +155,15 @@ def test_the_schedule_goes_on_while_a_machine_is_dead(cluster, tmp_path, monkeyp
 
 
 @pytest.mark.long
-def test_the_commands_of_both_releases_write_and_read_the_same_archives(s3, source, tmp_path):
+def test_the_commands_of_both_releases_write_the_same_archives_and_share_a_prefix(s3, source, tmp_path):
     behind, place, at = check_out(SEVENTH, tmp_path / "old"), place_of("archives", tmp_path), ("--port", source.port)
 
     def old(*words):
         return subprocess.run([*behind, RINGWISE, *map(str, words)], check=True, capture_output=True, text=True).stdout
+
+    def parts_of(key):
+        with tarfile.open(fileobj=s3.get_object(Bucket="vault", Key=key)["Body"], mode="r|") as archive:
+            return {re.sub(r"\d+", "", each.name) for each in archive}
 
     with connect(source.port, 5) as client:
         client.set("k", "first")
@@ -167,13 +172,17 @@ def test_the_commands_of_both_releases_write_and_read_the_same_archives(s3, sour
         ringwise("backup", place, *at)
         keys = [each["Key"] for each in s3.list_objects_v2(Bucket="vault", Prefix=tmp_path.name)["Contents"]]
         assert [bool(re.search(r"/\d{8}-\d{6}\.\d{3}\.tar$", key)) for key in keys] == [True, True]
+        assert parts_of(keys[0]) == parts_of(keys[1])
         first, _ = listed(place)
         assert first["state"] == "complete" and first["ended"]
         ringwise("restore", first["backup"], "--bucket", 5, "--replace", *at)
         assert client.get("k") == b"first"
         assert saved("backup", place, "--incremental", "--keep", 2, *at)["removed"] == [first["name"]]
-        old("restore", place, "--bucket", 5, "--replace", *at)
-        assert client.get("k") == b"second"
+        client.set("k", "third")
+        old("backup", place, "--keep", 1, *at)
+        incremental, _ = listed(place)
+        ringwise("restore", incremental["backup"], "--bucket", 5, "--replace", *at)
+        assert client.get("k") == b"first"
 
 
 @pytest.mark.parametrize(
