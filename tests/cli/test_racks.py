@@ -5,15 +5,13 @@ from dataclasses import replace
 
 import pytest
 from msgspec import structs
-from tests.cli.in_process import Site
+from tests.cli.racks import in_racks, member_in, site_in
 from tests.core.growing import settle
 from tests.core.outages import rejoin
-from tests.core.replacing import FAST, write
+from tests.core.replacing import FAST
 
 from ringwise.cli import cli
-from ringwise.core.cluster.document_changes import first_document, form, join
 from ringwise.core.cluster.racks import critical_racks
-from ringwise.sim.nodes import member_of
 from ringwise.sim.small_ring import small_ring
 
 
@@ -23,25 +21,6 @@ def few_slots():
         cli.get_command(None, command)  # A module that is first imported with the small ring would keep its constants.
     with small_ring():
         yield
-
-
-def member_in(number, place):
-    """A place is `rack` or `dc/rack`, and `-` stands for no rack."""
-    dc, _, rack = place.rpartition("/")
-    return structs.replace(member_of(number, dc), host=f"host{number}", rack=rack.strip("-"))
-
-
-def in_racks(places):
-    first, second, *rest = (member_in(number, place) for number, place in enumerate(places.split()))
-    return form(join(first_document(b"c" * 16, first), second, rest))
-
-
-def site_in(places, monkeypatch, config=FAST):
-    document = in_racks(places)
-    monkeypatch.setattr("tests.core.nodes.document_of", lambda *_: document)
-    site = Site(monkeypatch, len(document.members), config)
-    write(site, site.nodes[0], 10)
-    return site
 
 
 def warnings(site):
