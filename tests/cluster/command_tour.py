@@ -109,6 +109,8 @@ class Tour:
         assert "would move" in self.ask("plan --add 1")
         if "regroup" in self.commands:
             assert "few sets of owners already" in self.ask("regroup", code=1)
+        if "heal" in self.commands:
+            assert "healing is off" in self.ask("heal")
         if "rack" in self.commands:
             assert "there is no member n9" in self.ask("rack a n9", code=1)
         servers.ask(self.port, "MSET", *map(str, range(6_000)), timeout_seconds=PATIENCE_S)

@@ -26,6 +26,10 @@ zones:
   # PodTopologyLabelsAdmission in 1.34. A pod without the label reports the condition rack_empty.
   podsHaveLabel: false
 
+# With a delay such as 30m, a pod that is down for so long is given up, and a pod with an empty volume is refilled. "off" ends
+# that. Writes at the level `one` may be lost. Default: the cluster keeps its setting, which is off at first.
+healAfter: null
+
 # Applications get `password`. Only `admin-password` may change members and buckets, or back up.
 passwords:
   existingSecret: ""  # with these two keys. Default: random passwords, in a secret with the name of the StatefulSet

@@ -127,6 +127,7 @@ class ClusterStatus:
     needs_recovery: bool = False  # the members that are down cannot be replaced one by one (T8)
     owner_sets: int | None = None  # None while slots move
     worth_regrouping: bool = False
+    heal_after_s: int | None = None  # It is 0 if healing is off, and None in a version without it.
     critical_racks: list[dict[str, Any]] = field(default_factory=list)  # Each has `datacenter`, `rack` and `slots`.
     good_backup_s_ago: int | None = None  # The last backup with all writes began then. None: no member knows of one.
     complete_backup_s_ago: int | None = None
@@ -180,6 +181,7 @@ def _add_slots(cluster: ClusterStatus, reply: dict[str, Any]) -> None:
         cluster.change.copied += sum(
             count * percents.get(name, 0) // 100 for name, count in reply.get("arriving", {}).items()
         )
+    cluster.heal_after_s = reply.get("heal_after_s")
     cluster.needs_recovery = bool(reply.get("needs_recovery"))
     cluster.owner_sets, cluster.worth_regrouping = reply.get("owner_sets"), bool(reply.get("worth_regrouping"))
     cluster.critical_racks = reply.get("critical_racks", [])

@@ -33,6 +33,7 @@ COMMANDS = {
     **dict.fromkeys(("certs", "password"), "certs"),
     **dict.fromkeys(("plan", "leave", "remove", "weight", "rack", "regroup", "pace", "abort"), "members"),
     "autoscale": "autoscale",
+    "heal": "heal",
 }
 
 

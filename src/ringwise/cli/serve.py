@@ -17,6 +17,7 @@ import click
 from click.core import ParameterSource
 
 from ringwise.admin.supervision.processes import AUTO, HANG_TIMEOUT_S, PROCESSES_MAX, ProcessSupervisor, check_single
+from ringwise.cli.heal import delay_s_of
 from ringwise.cli.options import FILE, FOLDER, PortOption, command_line, protecting
 from ringwise.core.cluster.document_changes import WEIGHT_MAX
 from ringwise.runtime.queued_output import queued
@@ -99,6 +100,12 @@ def _process_count(text: str | int) -> int:
     if not str(text).isdigit() or not 0 < int(text) <= PROCESSES_MAX:
         raise click.BadParameter(f"{text!r} is neither a number from 1 to {PROCESSES_MAX} nor 'auto'")
     return int(text)
+
+
+def _healing_delay(text: str) -> str:
+    """It stays a text, because a supervisor passes it on."""
+    delay_s_of(text)
+    return text
 
 
 def _read_config(ctx: click.Context, param: click.Parameter, path: Path | None) -> Path | None:
@@ -286,6 +293,13 @@ PORT = click.IntRange(1, 65535)
     help="Writes are refused until the cluster has so many members.",
 )
 @click.option(
+    "--heal-after",
+    type=_healing_delay,
+    metavar="DELAY",
+    help="At each start, do what 'ringwise heal' does with this delay, such as 30m, or with 'off'. Healing may lose writes "
+    "at the level `one`.  [default: the cluster keeps its setting]",
+)
+@click.option(
     "--membership",
     type=click.Choice(MEMBERSHIPS),
     show_default="lan; wan with --datacenter",
@@ -419,6 +433,8 @@ def serve(
         from ringwise.runtime.serve import run
 
     options["membership"] = options["membership"] or ("wan" if options["datacenter"] else "lan")
+    if delay := options.pop("heal_after"):
+        options["heal_after_s"] = delay_s_of(delay)
     options["join"], options["more_seeds"] = next(iter(options["join"]), None), options["join"][1:]
     settings = Settings(
         data_dir=data_dir.absolute(),

@@ -23,6 +23,7 @@ from ringwise.admin.cluster_status import (
 )
 from ringwise.admin.node_client import CallError, NodeClient
 from ringwise.admin.sizes import size_text
+from ringwise.cli.heal import setting_text
 from ringwise.cli.jobs import status_line
 from ringwise.cli.node_options import at_node
 from ringwise.cli.options import as_json
@@ -130,6 +131,8 @@ def _print(cluster: ClusterStatus) -> None:
             f"{cluster.owner_sets:,} sets of owners: with fewer, requests would cost less, and three failed nodes "
             "would lose keys less often; see 'ringwise plan --regroup'"
         )
+    if cluster.heal_after_s or (cluster.heal_after_s == 0 and any(member.is_down for member in cluster.members)):
+        click.echo(setting_text(cluster.heal_after_s))
     if cluster.change is not None:
         click.echo(f"change under way: {cluster.change}")
     for line in cluster.attention:

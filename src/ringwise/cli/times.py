@@ -64,10 +64,17 @@ def age_text(seconds: int) -> str:
     return f"{max(0, seconds) // size} {unit}"
 
 
-def _ago(text: str, now: datetime) -> datetime:
-    amounts = text[: -len("ago")]
+def duration_text(seconds: int) -> str:
+    """Returns a form that `duration_s` reads."""
+    unit = next(each for each in "dhms" if not seconds % _SECONDS[each])
+    return f"{seconds // _SECONDS[unit]}{unit}"
+
+
+def duration_s(text: str) -> float:
+    """Raises ValueError with the cause."""
+    amounts = " ".join(text.split())
     if not amounts or _AMOUNT.sub("", amounts):
-        raise ValueError(f"{text!r} needs a number and a unit, as in '20m ago' or '1h 30m ago'")
+        raise ValueError(f"{amounts!r} needs a number and a unit, as in '20m' or '1h 30m'")
     seconds = 0.0
     for number, unit in _AMOUNT.findall(amounts):
         if unit == "M":
@@ -75,7 +82,11 @@ def _ago(text: str, now: datetime) -> datetime:
         if unit.lower() not in _SECONDS:
             raise ValueError(f"{unit!r} is no unit of a fixed length; the units are s, m, h, d and w")
         seconds += float(number) * _SECONDS[unit.lower()]
-    return (now.astimezone(UTC) - timedelta(seconds=seconds)).astimezone()
+    return seconds
+
+
+def _ago(text: str, now: datetime) -> datetime:
+    return (now.astimezone(UTC) - timedelta(seconds=duration_s(text[: -len("ago")]))).astimezone()
 
 
 def _moment(text: str, now: datetime) -> datetime:

@@ -48,6 +48,7 @@ class NodeConfig:
     members_expected: int = 1  # until so many have joined, writes are refused (T3)
     shares_ports: bool = False  # with the other members of its machine, so a rollout may ask any one of them (R16)
     expects_rack: bool = False  # The node was given an empty rack, which is most likely a mistake (T1).
+    heal_after_s: int | None = None  # This node gives its cluster this delay of healing when it starts (T10).
     hints_max: int = 1_000_000  # each takes some 300 bytes of memory; further writes are left to repair (R4)
     # From all nodes together to an owner that is back: far less than it can take.
     hint_bytes_per_s: int = 32 * 1024 * 1024

@@ -20,8 +20,9 @@ from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.document import Document, Former, Member
 from ringwise.core.cluster.formats import FORMAT, Format
 from ringwise.core.cluster.forming import Forming
+from ringwise.core.cluster.lineage import Outdated
 from ringwise.core.cluster.paxos import Paxos
-from ringwise.core.cluster.paxos_messages import PaxosMessage
+from ringwise.core.cluster.paxos_messages import Join, PaxosMessage
 from ringwise.core.cluster.racks import report_own_rack
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.config import NodeConfig
@@ -71,6 +72,8 @@ from ringwise.core.pubsub.broker import Broker
 from ringwise.core.pubsub.publishing_order import PublishingOrder
 from ringwise.core.pubsub.sentinel import Sentinel
 from ringwise.core.rebalancing.given_up_slots import GivenUpSlots
+from ringwise.core.rebalancing.healer import Healer
+from ringwise.core.rebalancing.healing import may_return
 from ringwise.core.rebalancing.scheduler import Rebalancing
 from ringwise.core.rebalancing.surplus_copies import SurplusCopies
 from ringwise.core.repair.anti_entropy import AntiEntropy
@@ -286,6 +289,8 @@ class Node:
         self._barrier = QuiescenceBarrier(shared, self.hints, background, forwarding.has_pending)
         self.rebalancing = Rebalancing(shared, paxos, self.bootstrap, self.given_up, self._barrier.ask)
         self._tombstones = LocalTombstones(shared, self._barrier, linearizable, marks)
+        self.healer = Healer(shared, paxos, lambda: self.disks.space)
+        self.copy_guard.heals = self.healer.can_refill
         expired_fields = ExpiredFields(shared, self.updates)
         self._contacts = LastContacts(shared, started_ms)
         self.reclaimer = Reclaimer(shared, self._contacts, self._barrier, self._tombstones, linearizable)
@@ -320,6 +325,7 @@ class Node:
         self.set_rack = requests.set_rack
         self.regroup = requests.regroup
         self.set_pace = requests.set_pace
+        self.set_healing = requests.set_healing
         self.remove = requests.remove
         self.change_machine = requests.change_machine
         self.remove_datacenters = requests.remove_datacenters
@@ -361,6 +367,7 @@ class Node:
             messages.KeyCounts: self.key_counts.receive,
             messages.BucketFull: self.quotas.receive,
             messages.DiskReport: self.disks.receive,
+            messages.Absence: self.healer.receive,
             messages.Watch: self.tracking.receive_watch,
             messages.Changed: self.tracking.receive,
             messages.StagePart: staged.receive,
@@ -582,6 +589,8 @@ class Node:
     def _receive_vote(self, link: Link, message: PaxosMessage) -> None:
         """A message of Paxos, or a topology document."""
         self._contacts.note_incoming(link)
+        if isinstance(message, Join):
+            self.healer.note_applicant(message.member)
         self.paxos.receive(link.peer, message, self.now.now_ms)
         self._apply_topology()
 
@@ -591,6 +600,13 @@ class Node:
     def replaced(self) -> Former | None:
         """Set if this node is no member any more: it was replaced or removed, or has left (T4)."""
         return self.topology.former.get(self.id)
+
+    @property
+    def begins_again(self) -> bool:
+        """Whether healing lets this node set its data aside, and go on as an empty one (T10)."""
+        if self.replaced is not None and self.topology.document is not None:
+            return may_return(self.topology.document, self.replaced, self.member.address)
+        return isinstance(self.copy_guard.verdict, Outdated) and self.copy_guard.witness_heals
 
     def _apply_topology(self) -> None:
         """T5: tells all protocols of a newer document, before any operation can belong to both documents.

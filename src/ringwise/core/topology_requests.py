@@ -49,6 +49,7 @@ from ringwise.core.errors import (
     VotersDown,
 )
 from ringwise.core.peers.topology_sync import ask_for_epochs
+from ringwise.core.rebalancing.healing import set_delay
 from ringwise.core.store.shared_state import NodeProtocol, SharedState
 from ringwise.core.timers import SOON
 
@@ -193,6 +194,10 @@ class TopologyRequests(NodeProtocol):
     def set_pace(self, keys_per_s: int, done: Callable[[Document | Failure], None]) -> None:
         """Limits how fast nodes copy slots. 0: as their settings say."""
         self._propose(lambda newest: set_pace(newest, keys_per_s), done, done)
+
+    def set_healing(self, delay_s: int, done: Callable[[Document | Failure], None]) -> None:
+        """Turns healing on with this delay, or off with 0 (T10)."""
+        self._change_members(lambda newest: set_delay(newest, delay_s), done, done)
 
     def remove(self, name: str, done: Callable[[Document | Failure], None]) -> None:
         """Removes a member that is down for good."""

@@ -22,6 +22,7 @@ from ringwise.runtime.peers import Peers
 from ringwise.runtime.settings import Settings, StartError
 from ringwise.runtime.sockets import address_text
 from ringwise.runtime.turn import Turn
+from ringwise.storage.set_aside import lacking_bytes, last_set_aside
 
 POLL_S = 0.05
 SAVE_POLL_S = 0.005
@@ -44,7 +45,7 @@ class Admission:
         """Returns when the node is a member, and its disk says so; raises StartError."""
         node, settings = self._node, self._settings
         was_member = node.topology.document is not None
-        await self._scout()
+        await (self._scout() if was_member else self._wait_for_room())
         if self._stop.is_set():
             return
         self._peers.dial_seeds(settings.seeds)
@@ -52,6 +53,10 @@ class Admission:
             await self._check_seeds()
         elif settings.seeds:
             await self._join()
+        elif last_set_aside(settings.data_dir):
+            raise StartError(
+                f"{settings.data_dir} has only data that were set aside: start this node with --join, or move these away"
+            )
         else:
             self._turn.enter()
             node.paxos.create_cluster(node.member, secrets.token_bytes(16), settings.replicas)
@@ -71,6 +76,19 @@ class Admission:
         while was_member and node.copy_guard.is_starting and not self._stop.is_set():
             await asyncio.sleep(SAVE_POLL_S)
         await self._turn.ended()
+
+    async def _wait_for_room(self) -> None:
+        """A node that has set its data aside asks for no place until the disk can take them again (T10)."""
+        directory, is_told = self._settings.data_dir, False
+        while last_set_aside(directory) and not self._stop.is_set():
+            if await asyncio.to_thread(lacking_bytes, directory) == 0:
+                return
+            if not is_told:
+                reason = f"the disk has no room for a refill: enlarge it, or delete {last_set_aside(directory)}"
+                log.warning("waiting", reason=reason)
+                systemd.notify(f"waiting: {reason}")
+            is_told = True
+            await asyncio.sleep(QUIET_S)
 
     async def _scout(self) -> None:
         """A member at a new address tries all recorded addresses before it believes any other. Otherwise, the copies of a whole
@@ -102,7 +120,7 @@ class Admission:
     async def _join(self) -> None:
         node, paxos, peers, settings = self._node, self._node.paxos, self._peers, self._settings
         loop, reason = asyncio.get_running_loop(), ""
-        report_s = loop.time() + QUIET_S
+        report_s, may_found = loop.time() + QUIET_S, not last_set_aside(settings.data_dir)
         while not self._stop.is_set() and node.topology.document is None:
             self._check_refusals()
             if paxos.refused is not None and not paxos.refused.again:
@@ -113,7 +131,7 @@ class Admission:
                 [seed.found for seed in peers.seeds], [each.found for each in peers.callers()], now_ms
             )
             others = paxos.joining.founders(settings.expect, settings.process_count, now_ms)
-            if others is not None:
+            if others is not None and may_found:
                 paxos.create_cluster(node.member, secrets.token_bytes(16), settings.replicas, others)
                 log.info("founded", members=len(node.topology.members))
                 break
@@ -133,6 +151,8 @@ class Admission:
         silent = [f"{address_text(seed.address)} ({seed.failure or 'no answer'})" for seed in seeds if not seed.found]
         if silent:
             return f"no seed has admitted this node, and these do not answer: {', '.join(silent)}"
+        if last_set_aside(self._settings.data_dir):
+            return "no seed is a member, and a node that has set its data aside founds no cluster"
         return (
             f"no seed has admitted this node, and a new cluster needs {self._settings.expect} empty nodes (--expect) "
             f"that all have the seeds {self._seeds_text()}"

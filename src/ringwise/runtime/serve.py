@@ -8,7 +8,7 @@
 * `PING` and `INFO` are answered as soon as the log is replayed, without peers or a topology.
 * Ports that the node shares with others of its host (`--processes`) open last, so that clients reach only nodes that can serve.
 * A node that has handed over its data and left ends by itself, with code 0. One that was removed or replaced ends with 78.
-  So does one whose directory is a copy (T9).
+  So does one whose directory is a copy (T9). With healing, it may set its data aside, and begin again as an empty node (T10).
 * The mark of a clean stop is written last, when the whole log is durable. Without it, the next start has a new incarnation (V2).
 """
 
@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import asyncio
 import faulthandler
+import gc
 import os
 import random
 import secrets
@@ -82,6 +83,7 @@ from ringwise.storage.engines.engines import Engines
 from ringwise.storage.errors import DataLost, StorageError
 from ringwise.storage.identity import TOPOLOGY_FILE, Identity, open_identity
 from ringwise.storage.mark_file import MarkFile
+from ringwise.storage.set_aside import finish_setting_aside, outdated_name, set_aside
 from ringwise.storage.store import Store, StoreConfig
 
 EARLY_MAX = 0.4  # a flush begins at 60 to 100% of its limits (S5)
@@ -109,12 +111,15 @@ def run(settings: Settings, gather: Gather | None = None) -> int:
     # If the mapped file of LMDB cannot be read, the system ends the process. The log then says where that happened.
     faulthandler.enable(all_threads=False)
     try:
-        return uvloop.run(_main(settings, file_limits, gather))
+        while (code := uvloop.run(_main(settings, file_limits, gather))) is None:
+            gc.unfreeze()  # The next start collects the old node.
     except (StorageError, OSError, TopologyTooNew, TopologyDamaged, PaxosStateDamaged) as error:
         raise start_error(error, settings.data_dir, settings.name) from error
+    return code
 
 
-async def _main(settings: Settings, file_limits: FileLimits, gather: Gather | None) -> int:
+async def _main(settings: Settings, file_limits: FileLimits, gather: Gather | None) -> int | None:
+    """Returns the exit code, or None if the node is to begin again on its emptied directory."""
     loop = asyncio.get_running_loop()
     stop, signalled = asyncio.Event(), asyncio.Event()
 
@@ -134,7 +139,10 @@ async def _main(settings: Settings, file_limits: FileLimits, gather: Gather | No
     if host is None:
         return 0
     disk = OsDisk(settings.data_dir)
-    identity = open_identity(disk, settings.name, secrets.token_bytes)
+    finish_setting_aside(disk)
+    # An outdated directory may be a clone. Under its old name, it gets in only in the place of that member (T10).
+    old_name = "" if disk.names() else outdated_name(settings.data_dir)
+    identity = open_identity(disk, settings.name or old_name, secrets.token_bytes)
     settings = replace(settings, name=identity.name or settings.name)
     name = settings.name or identity.node.hex()
     log.set_up(name)
@@ -151,7 +159,7 @@ async def _main(settings: Settings, file_limits: FileLimits, gather: Gather | No
         await stop.wait()
     finally:
         code = await process.stop(signalled if settings.idle_at_end and not settings.stop_with_stdin else None)
-    return code
+    return None if process.begins_again and not signalled.is_set() else code
 
 
 class Process:
@@ -290,6 +298,7 @@ class Process:
             connections_max=file_limits.clients,
             first_id=first_id_of(node.id),
         )
+        node.healer.audit = log.audit
         node.member_clients.serve(partial(answer_member, clients))
         self._server = server = ClientServer(loop, turn, node, clients, self._holds_back, tls)
         registry = CollectorRegistry()
@@ -347,6 +356,11 @@ class Process:
             data=settings.data_dir,
         )
 
+    @property
+    def begins_again(self) -> bool:
+        """Without a seed, an empty node would not find its cluster."""
+        return self._node.begins_again and bool(self._settings.seeds)
+
     def reload(self) -> None:
         """Reads passwords and certificates again."""
         if not self._stop.is_set():
@@ -390,6 +404,14 @@ class Process:
         if former is not None:
             with suppress(OSError):  # it is noted after the next start, which ends at once
                 self._identity.end_membership()
+        if self.begins_again:
+            reason = former.story if former is not None else guard.verdict
+            log.info("audit", by="healing", command="set aside", reason=reason)
+            log.warning(
+                "set_aside", folder=set_aside(self._disk), remedy="delete it when you no longer need the old data"
+            )
+            self._disk.close()
+            return 0
         self._disk.close()
         log.info("stopped", clean=clean)
         if guard.verdict is not None and former is None:
@@ -527,6 +549,7 @@ def _node_config(settings: Settings) -> NodeConfig:
         members_expected=settings.expect,
         shares_ports=settings.shares_ports,
         expects_rack=settings.expects_rack,
+        heal_after_s=settings.heal_after_s,
         membership=settings.membership,
         hints_max=settings.hints_max,
         repair_interval_ms=settings.repair_interval_s * 1000,

@@ -85,6 +85,7 @@ class Settings:
     idle_at_end: bool = False  # a node that is no member any more waits for a signal before it exits
     expects_rack: bool = False  # The command line has `--rack` with an empty value.
     undo_minutes: int = 360  # for so long, flushed and dropped buckets are kept (S13)
+    heal_after_s: int | None = None  # The node gives its cluster this delay of healing; 0 turns that off.
 
     @property
     def seeds(self) -> tuple[tuple[str, int], ...]:

@@ -28,7 +28,7 @@ from ringwise.storage.errors import DirectoryInUse, DirectoryUnusable
 
 SLOW_SYNC_S = 3.0
 
-_LOCK = "lock"
+LOCK = "lock"
 _TEMPORARY = ".tmp"
 _PARTS_MAX = 1024  # IOV_MAX of Linux and macOS
 
@@ -62,7 +62,7 @@ class OsDisk:
     def __init__(self, path: str | os.PathLike[str], *, read_only: bool = False) -> None:
         """With `read_only`, the caller only reads, and no file is created or removed here."""
         self.path = Path(path)
-        lock, flags = self.path / _LOCK, os.O_RDWR | os.O_CREAT
+        lock, flags = self.path / LOCK, os.O_RDWR | os.O_CREAT
         if read_only:  # without a lock file, no node runs here
             lock, flags = lock if lock.exists() else self.path, os.O_RDONLY
         self.syncs = SyncTimes()
@@ -94,7 +94,7 @@ class OsDisk:
         return sorted(
             entry.name
             for entry in os.scandir(self.path)
-            if entry.is_file() and entry.name != _LOCK and not entry.name.endswith(_TEMPORARY)
+            if entry.is_file() and entry.name != LOCK and not entry.name.endswith(_TEMPORARY)
         )
 
     def remove(self, name: str) -> None:

@@ -112,6 +112,10 @@ spec:
             - --join={{ $name }}-{{ . }}.{{ $domain }}:9379
             {{- end }}
             - --expect={{ mul (int .Values.expect) (max 1 $processes) }}
+            {{- /* YAML reads a plain off as false. */}}
+            {{- if or .Values.healAfter (kindIs "bool" .Values.healAfter) }}
+            - --heal-after={{ .Values.healAfter | default "off" }}
+            {{- end }}
             - --data-dir=/var/lib/ringwise/node
             - --password-file=/run/secrets/ringwise/password
             - --admin-password-file=/run/secrets/ringwise/admin-password

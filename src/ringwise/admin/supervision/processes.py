@@ -28,7 +28,7 @@ from typing import Any
 
 from ringwise.admin.supervision.supervisor import ChildProcess, Supervisor
 from ringwise.admin.supervision.watchdog import until_hung
-from ringwise.core.cluster.document import LEFT, TopologyDamaged, TopologyTooNew
+from ringwise.core.cluster.document import GIVEN_UP, LEFT, TopologyDamaged, TopologyTooNew
 from ringwise.core.cluster.paxos import PaxosStateDamaged, saved_document
 from ringwise.runtime import heartbeat, log, systemd
 from ringwise.runtime.control_groups import core_limits
@@ -36,6 +36,7 @@ from ringwise.runtime.copied_directory import CopiedDirectory
 from ringwise.runtime.settings import StartError, machine_memory_mb
 from ringwise.runtime.sockets import address_text, check_ports
 from ringwise.storage.identity import TOPOLOGY_FILE, summary_of
+from ringwise.storage.set_aside import last_set_aside
 
 PROCESSES_MAX = 128
 AUTO = 0  # in the place of a number of processes
@@ -67,14 +68,14 @@ def _text(host: str, port: int | None) -> str:
     return address_text((host, port)) if port else host
 
 
-def _was_given_up(directory: Path, name: str) -> bool:
-    """Returns whether the topology in a former member's directory says that it was removed or replaced."""
+def _how_ended(directory: Path, name: str) -> int:
+    """Returns how a former member has ceased to be one, by the topology in its directory."""
     try:
         document = saved_document((directory / TOPOLOGY_FILE).read_bytes())
     except (OSError, PaxosStateDamaged, TopologyDamaged, TopologyTooNew) as error:
         log.warning("topology_unreadable", member=name, reason=error)
-        return False
-    return {each.name: each.how for each in (document.former if document else ())}.get(name, LEFT) != LEFT
+        return LEFT
+    return {each.name: each.how for each in (document.former if document else ())}.get(name, LEFT)
 
 
 class MemberProcess(ChildProcess):
@@ -117,6 +118,7 @@ class ProcessSupervisor(Supervisor[MemberProcess]):
             log.info("left", reason=f"all members of this machine have left; {self._directory} can be removed")
             systemd.notify("all members of this machine have left", ready=True)
             return 0
+        self._check_seeds()
         self._add_processes()
         self._handle_signals()
         asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, self._reload)
@@ -136,8 +138,17 @@ class ProcessSupervisor(Supervisor[MemberProcess]):
             each: summary for each in directories if (summary := summary_of(each)).is_member or summary.is_former
         }
         return bool(summaries) and all(
-            summary.is_former and not _was_given_up(each, summary.name) for each, summary in summaries.items()
+            summary.is_former and _how_ended(each, summary.name) == LEFT for each, summary in summaries.items()
         )
+
+    def _check_seeds(self) -> None:
+        """Raises StartError if healing has taken this machine out of its cluster, and it would now found another one."""
+        summaries = {each: summary_of(each) for each in self._directory.glob("p[0-9]*")}
+        if self._values["join"] or any(summary.is_member for summary in summaries.values()):
+            return
+        for each, summary in summaries.items():
+            if last_set_aside(each) or (summary.is_former and _how_ended(each, summary.name) == GIVEN_UP):
+                raise StartError(f"healing has taken {self._directory} out of its cluster: start it with --join")
 
     def _add_processes(self) -> None:
         """Those of members first, then new ones. Raises StartError if there are too many members, or too few ports."""

@@ -34,7 +34,7 @@ NodeId = bytes  # six random bytes: the identity of a data directory (T3)
 PreferenceList = tuple[NodeId, ...]  # the owners of a slot
 NODE_ID_BYTES = 6
 PLANNED, COPYING, SWITCHED = range(3)  # the phases of a move (slot_moves.py)
-REPLACED, REMOVED, LEFT = range(3)  # how a node has ceased to be a member
+REPLACED, REMOVED, LEFT, GIVEN_UP = range(4)  # how a node has ceased to be a member
 NUMBERED_BUCKETS = 16  # these always exist, because clients SELECT them by number; 0 is the default bucket
 
 
@@ -71,6 +71,11 @@ class Member(msgspec.Struct, array_like=True, frozen=True):
     def public_host(self) -> str:
         """The host that clients are told."""
         return self.client_host or self.host
+
+    @property
+    def address(self) -> tuple[str, int]:
+        """Returns where its peers reach it."""
+        return self.host, self.peer_port
 
 
 class BucketRules(msgspec.Struct, array_like=True, frozen=True):
@@ -177,6 +182,7 @@ class Former(msgspec.Struct, array_like=True, frozen=True):
         ends = {
             REPLACED: "was replaced by another data directory",
             REMOVED: "was removed from the cluster",
+            GIVEN_UP: "was down for so long that healing has given it up",
             LEFT: "has handed over its data and left the cluster",
         }
         return f"{self.name} {ends[self.how]}, at epoch {self.epoch} of the topology"
@@ -228,6 +234,7 @@ class Document(msgspec.Struct, array_like=True, frozen=True, dict=True):
     libraries: list[Library] = []  # by name
     key_events: str = ""  # as `notify-keyspace-events` shows it (core/events/setting.py)
     users: list[User] = []  # by name
+    heal_after_s: int = 0  # This is the delay of healing (T10), which is off with 0.
 
     def encode(self) -> bytes:
         return _encoder.encode(self)

@@ -89,7 +89,7 @@ def join(document: Document, member: Member, waiting: Sequence[Member] = ()) -> 
     members = list(document.members)
     for other in members:
         # A member may take the address of another one, which then has moved, too, and will say so.
-        if present is None and other.name != member.name and _address(other) == _address(member):
+        if present is None and other.name != member.name and other.address == member.address:
             raise ChangeRefused(
                 f"{member.host}:{member.peer_port} is the address of member {other.name}; "
                 f"if the directory of {other.name} is lost, start this one with --name {other.name}"
@@ -109,7 +109,7 @@ def join(document: Document, member: Member, waiting: Sequence[Member] = ()) -> 
         )
     if old.id in document.lost and old is not present:
         return _replace(document, old, member)
-    if old is not present and (document.formed or _address(old) != _address(member)):
+    if old is not present and (document.formed or old.address != member.address):
         remedy = f"; if that is lost for good: ringwise replace {member.name}" if document.formed else ""
         raise ChangeRefused(
             f"the name {member.name} belongs to another data directory, at {old.host}:{old.peer_port}{remedy}",
@@ -216,7 +216,7 @@ def _with_newcomers(document: Document, members: list[Member], waiting: Sequence
     """Adds those that share no id, name or address with a member. For the others, a `join` of their own has the answer."""
     for each in waiting:
         new = _with_name(msgspec.structs.replace(document, members=members), each)
-        collides = any(old.id == new.id or old.name == new.name or _address(old) == _address(new) for old in members)
+        collides = any(old.id == new.id or old.name == new.name or old.address == new.address for old in members)
         if not collides and new.id not in document.former_ids:
             with suppress(ChangeRefused):
                 _check(new)
@@ -243,7 +243,7 @@ def _with_name(document: Document, member: Member) -> Member:
     lost = [other for other in members if other.id in document.lost and other.dc == member.dc]
     places = [
         *(other for other in members if other.id == member.id),
-        *(other for other in members if _address(other) == _address(member)),
+        *(other for other in members if other.address == member.address),
         *sorted(lost, key=lambda other: (other.host != member.host, other.rack != member.rack)),
     ]
     names = {other.name for other in members}
@@ -254,10 +254,6 @@ def _with_name(document: Document, member: Member) -> Member:
 def _with_labels(member: Member, old: Member) -> Member:
     """The member with the weight and the labels that the table was planned for."""
     return msgspec.structs.replace(member, weight=old.weight, rack=old.rack)
-
-
-def _address(member: Member) -> tuple[str, int]:
-    return member.host, member.peer_port
 
 
 def _without(nodes: Sequence[NodeId], removed: NodeId) -> list[NodeId]:

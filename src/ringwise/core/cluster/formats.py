@@ -25,6 +25,7 @@ class Format(IntEnum):
     DISK_REPORTS = 16  # 0.8.0: members tell each other how full their disks are; each is asked for its own format (S12)
     MARKS = 16  # 0.8.0: members tell each other the marks of their directories, and refuse copies (T9)
     KEPT_FLUSHES = 16  # 0.8.0: nodes keep flushed rows, and the decision on a transaction names its incarnation (S13)
+    HEALING = 16  # 0.8.0: the document has the delay of healing, and members report who is down (T10)
 
 
 FORMAT = 16  # the newest that this version can read, and that of the features of 0.8.0

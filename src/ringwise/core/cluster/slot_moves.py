@@ -115,13 +115,13 @@ def remove(document: Document, name: str, node: NodeId) -> Document | None:
     return remove_all(document, [member], name, name)
 
 
-def remove_all(document: Document, removed: Sequence[Member], name: str, argument: str) -> Document:
+def remove_all(document: Document, removed: Sequence[Member], name: str, argument: str, how: int = REMOVED) -> Document:
     """Removes these members. A refusal calls them `name`, and `argument` stands for them in a command."""
     if not document.formed:
         raise ChangeRefused(f"the cluster holds no data yet: start {name} on an empty directory with --join")
-    if document.bootstrapping:
+    if set(document.bootstrapping).difference(each.id for each in removed):
         raise ChangeRefused("a node is being filled in the place of a lost one: wait for it", again=True)
-    following = _without_members(document, removed)
+    following = _without_members(document, removed, how=how)
     _check_copies(document, following.members, document.buckets)
     if names := ", ".join(rules.label for rules in _buckets_without_copy(following)):
         raise ChangeRefused(
@@ -192,13 +192,17 @@ def _within(document: Document, rules: BucketRules) -> BucketRules:
     return structs.replace(rules, n=n, r=r, w=w)
 
 
-def _without_members(document: Document, removed: Sequence[Member], *, shares: bool = False) -> Document:
+def _without_members(
+    document: Document, removed: Sequence[Member], *, shares: bool = False, how: int = REMOVED
+) -> Document:
     """`shares`: the other owners share their records first, even if no data centre ends."""
     ids = {member.id for member in removed}
     members = [structs.replace(each, weight=0.0) if each.id in ids else each for each in document.members]
     if not any(each.weight for each in members):
         raise ChangeRefused("all other members are leaving: run 'ringwise abort' first")
-    former = [*document.former, *(Former(each.id, each.name, document.epoch + 1, REMOVED) for each in removed)]
+    # A member that was leaving is not to come back.
+    ended = (Former(each.id, each.name, document.epoch + 1, how if each.weight else REMOVED) for each in removed)
+    former = [*document.former, *ended]
     draft = _Draft(document)
     for member in removed:
         draft.cancel(member.id, is_removed=True)

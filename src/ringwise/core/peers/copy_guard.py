@@ -72,6 +72,8 @@ class CopyGuard:
     ) -> None:
         self.verdict: Outdated | Duplicate | None = None  # This node runs on a copy, and has to stop.
         self.witness = ""  # This is the name of the member on whose word it stops.
+        self.witness_heals = False
+        self.heals: Callable[[], bool] = lambda: False  # It tells an outdated node that healing can refill it (T10).
         self._marks, self._peers, self._topology, self._conditions = marks, peers, topology, conditions
         self._silence_ms = SILENT_TIMEOUTS * config.request_timeout_ms
         self._hold = hold
@@ -110,7 +112,8 @@ class CopyGuard:
             return None
         linked = {node: each for node, each in self._processes.items() if self._holds_place(node)}
         duplicates = [rival for each in linked.values() for rival in each.rivals if each.outlives(rival)]
-        return Origin(self._id, self._marks.lineage, {node: each.id for node, each in linked.items()}, duplicates)
+        ids = {node: each.id for node, each in linked.items()}
+        return Origin(self._id, self._marks.lineage, ids, duplicates, self.heals())
 
     def judge(self, hello: Hello, link: Link | None) -> Copy | None:
         """Returns why the link of this Hello has to be closed, or None. It may set `verdict`."""
@@ -122,7 +125,7 @@ class CopyGuard:
         is_own = copy is not None and copy.member == me and (hello.node != me or self._is_at_recorded_address(hello))
         if is_own and not self._marks.has_begun:
             if isinstance(copy, Outdated | Duplicate):
-                self.verdict, self.witness = copy, hello.name
+                self.verdict, self.witness, self.witness_heals = copy, hello.name, origin.heals
                 self._break_links(*self._processes.values())
             else:
                 self._doubts[hello.node] = self._peers.now.now_ms + DOUBT_MS

@@ -67,6 +67,9 @@ class Origin(msgspec.Struct, array_like=True, frozen=True):
     lineage: Lineage
     linked: dict[NodeId, bytes]  # The sender has links to these processes of other members.
     duplicates: list[bytes]  # The linked process of their member has answered since these have said Hello.
+    heals: bool = (
+        False  # Healing can refill the members that are down, so an outdated one may set its data aside (T10).
+    )
 
 
 class Hello(_Message, frozen=True, tag=1):
@@ -850,6 +853,17 @@ class DiskReport(_Message, frozen=True, tag=170):
     reserve_bytes: int
     stored_bytes: int
     can_free: bool = False  # The sender has flushed data there, which it erases when the room gets short (S13).
+
+
+class Absence(_Message, frozen=True, tag=171):
+    """Tells the first live member which members are down, while healing is on (core/rebalancing/healer.py)."""
+
+    epoch: int
+    absent: list[NodeId]
+    absent_ms: float  # The sender has run for so long since exactly these were down.
+    claims: dict[NodeId, bool]  # Empty nodes ask for the places of these. True means at the address of that member.
+    room_bytes: int  # The disk of the sender has so much free space above its reserve.
+    used_bytes: int  # This is what it stores and reserves.
 
 
 ANY_BUCKET = -1

@@ -522,7 +522,7 @@ TABLE = CommandTable((
          "STATUS | PLAN [ADD n] [LEAVE name] [WEIGHT name w] | PLAN REGROUP | REGROUP | "
          "LEAVE name | REMOVE name | LEAVE-MACHINE name | REMOVE-MACHINE name | "
          "REMOVE-DATACENTERS names [FORCE] [DROP bucket …] | RECOVER name … | "
-         "WEIGHT name w | RACK rack name … | PACE keys | ABORT"),
+         "WEIGHT name w | RACK rack name … | PACE keys | HEAL seconds | ABORT"),
     _row("rw.pfload", 3, "write denyoom", ONE_KEY, hyperloglog.rw_pfload,
          "Does what PFMERGE does, with a HyperLogLog as GET shows it: key value"),
     _row("rw.place", 5, "write noscript", (1, 2, 1), load.rw_place,

@@ -7,6 +7,7 @@ RW.MEMBERS PLAN REGROUP
 RW.MEMBERS LEAVE name | REMOVE name | WEIGHT name w | REGROUP | ABORT
 RW.MEMBERS LEAVE-MACHINE name | REMOVE-MACHINE name
 RW.MEMBERS RACK rack name …
+RW.MEMBERS HEAL seconds                               the delay of healing, or 0 to turn it off (T10)
 RW.MEMBERS DATACENTERS
 RW.MEMBERS REMOVE-DATACENTERS name,… [FORCE] [DROP bucket …]
 RW.MEMBERS RECOVER name …                             goes on without the members that are down (T8)
@@ -106,6 +107,8 @@ def rw_members(call: Call, action: bytes | None = None, *words: bytes) -> Value:
             change = partial(node.set_rack, _rack_of(rack), list(map(printable, words[1:])))
         case b"PACE", [keys_per_s]:
             change = partial(node.set_pace, integer_of(keys_per_s, least=0))
+        case b"HEAL", [seconds]:
+            change = partial(node.set_healing, integer_of(seconds, least=0))
         case b"ABORT", []:
             call.hold_back_others()
             return _aborted(node, wait(node.abort))
@@ -177,6 +180,7 @@ def _status(node: Node) -> Value:
         "down": [*sorted(down)],
         "needs_recovery": int(bool(down) and needs_recovery(document, down.values())),
         "copy_keys_per_s": document.copy_keys_per_s or node.config.bootstrap_keys_per_s,
+        "heal_after_s": document.heal_after_s,
         "changing": int(bool(document.settled)),
         "joining": list(change.joining),
         "leaving": list(change.leaving),

@@ -1,0 +1,69 @@
+"""Empties a data directory without deleting anything, so that its node can begin again (T10).
+
+    identity, log, engines, … ─▶ set-aside-TIME.moving/ ─▶ set-aside-TIME/
+
+The old data stay inside, because the directory is often a volume of its own. The next start ends a move that a crash has
+cut short.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+from contextlib import suppress
+from datetime import UTC, datetime
+from pathlib import Path
+
+from ringwise.storage.disk import LOCK, OsDisk, sync_path
+from ringwise.storage.identity import summary_of
+
+PREFIX, _MOVING = "set-aside-", ".moving"
+_STAYING = LOCK, "lost+found"
+
+
+def set_aside(disk: OsDisk) -> Path:
+    """Returns the folder that has all that was in the directory. Raises OSError."""
+    folder = disk.path / f"{PREFIX}{datetime.now(UTC):%Y%m%dT%H%M%S.%fZ}{_MOVING}"
+    folder.mkdir()
+    sync_path(disk.path)
+    return _fill(folder)
+
+
+def finish_setting_aside(disk: OsDisk) -> None:
+    """Call it before the directory is read. Raises OSError."""
+    for folder in disk.path.glob(f"{PREFIX}*{_MOVING}"):
+        _fill(folder)
+
+
+def last_set_aside(directory: Path) -> Path | None:
+    """Returns the newest folder with old data, if there is one."""
+    return max(directory.glob(f"{PREFIX}*"), default=None)
+
+
+def outdated_name(directory: Path) -> str:
+    """Returns the name of the member whose data were set aside last, unless it had ceased to be one."""
+    folder = last_set_aside(directory)
+    return summary.name if folder is not None and (summary := summary_of(folder)).is_member else ""
+
+
+def lacking_bytes(directory: Path) -> int:
+    """Returns how much more free space it takes to store the newest old data once more. It reads the size of each file."""
+    folder = last_set_aside(directory)
+    size = 0
+    for parent, _, names in os.walk(folder) if folder is not None else ():
+        for name in names:
+            with suppress(FileNotFoundError):  # The operator is deleting the folder.
+                size += Path(parent, name).stat().st_blocks * 512
+    return max(0, size - shutil.disk_usage(directory).free)
+
+
+def _fill(folder: Path) -> Path:
+    directory = folder.parent
+    for entry in sorted(directory.iterdir()):
+        if entry.name not in _STAYING and not entry.name.startswith(PREFIX):
+            entry.rename(folder / entry.name)
+    sync_path(folder)
+    sync_path(directory)
+    folder = folder.rename(folder.with_name(folder.name.removesuffix(_MOVING)))
+    sync_path(directory)
+    return folder
