@@ -111,6 +111,16 @@ def test_pods_are_added_once(world: World) -> None:
     assert world.replicas == 6
 
 
+def test_a_pod_that_healing_has_given_up_stops_growth_only_for_the_delay(world: World) -> None:
+    world.update(usage=BUSY, members=PODS[1:], heal_after_s=600)
+    policy = Policy(Limits(3, 12, Resources(100, 1, 1), 0, 0, 0), 0)
+    autoscaler = Autoscaler(world, StatefulSetProvider(world.api, "shop", "kv"), policy)
+    for now_s in (0, 599):
+        assert str(autoscaler.run_round(now_s)) == "wait: these nodes have not joined yet: kv-0"
+    assert autoscaler.run_round(600).action.startswith("add")
+    assert autoscaler.run_round(601).action == "wait"
+
+
 def test_a_fourth_pod_in_three_zones_does_not_hide_the_load_of_two_others(world: World) -> None:
     halved = dict.fromkeys((PODS[0], PODS[3]), Resources(43, 0, 0))
     world.update(usage=BUSY | halved, racks=dict(zip(PODS, "abca", strict=True)))

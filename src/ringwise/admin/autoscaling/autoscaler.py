@@ -10,7 +10,8 @@ A node of the provider may run several members (`--processes`). They are measure
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from collections import Counter
+from dataclasses import dataclass, field
 from statistics import fmean
 from typing import NamedTuple, Protocol
 
@@ -52,6 +53,7 @@ class Autoscaler:
     policy: Policy
     datacenter: str | None = None
     dry_run: bool = False
+    _absent_since_s: dict[str, float] = field(default_factory=dict, init=False)  # These nodes run no member.
 
     def check(self) -> None:
         """Raises StartError if the cluster or the provider cannot be asked, or the data centre is unclear."""
@@ -83,18 +85,23 @@ class Autoscaler:
             return Report(f"release {drain.node}", "it has left the cluster, and its disk is not needed any more")
         if strangers := sorted({*members} - {*nodes}):
             return self._wait(now_s, f"the provider does not run these members: {', '.join(strangers)}")
-        if absent := sorted({*nodes} - {*members}):
+        absent = sorted({*nodes} - {*members})
+        self._absent_since_s = {node: self._absent_since_s.get(node, now_s) for node in absent}
+        # A node that healing has given up may never come back. So after the same delay, it only counts as one that is down.
+        if absent and not 0 < state.heal_after_s <= now_s - max(self._absent_since_s.values()):
             return self._wait(now_s, f"these nodes have not joined yet: {', '.join(absent)}")
 
         usage = {
             at: Resources(*map(fmean, zip(*(state.usage[name] for name in members[node]), strict=True)))
             for at, node in enumerate(nodes)
-            if all(name in state.usage for name in members[node])
+            if node in members and all(name in state.usage for name in members[node])
         }
         copies = [copies_in(n, datacenter_named(datacenter)) for n in state.copies]
-        layout = Layout([state.racks.get(members[node][0], "") for node in nodes], max(1, copies[0]))
+        racks = {node: state.racks.get(names[0], "") for node, names in members.items()}
+        smallest = Counter(racks.values()).most_common()[-1][0]
+        layout = Layout([racks.get(node, smallest) for node in nodes], max(1, copies[0]))
         change, reason, load = self.policy.decide(
-            now_s, len(nodes), [*usage.values()], max(copies), state.down, layout, [*usage]
+            now_s, len(nodes), [*usage.values()], max(copies), [*state.down, *absent], layout, [*usage]
         )
         if change > 0:
             if not self.dry_run:

@@ -31,6 +31,7 @@ class Observation:
     usage: dict[str, Resources]  # of the members that have answered twice in a row
     racks: dict[str, str] = field(default_factory=dict)  # by member; a node of 0.7.0 tells none
     machines: dict[str, str] = field(default_factory=dict)  # by member
+    heal_after_s: int = 0  # It is 0 if healing is off.
 
 
 class Observer:
@@ -70,6 +71,7 @@ class Observer:
             usage={name: each for name, each in usage.items() if each is not None},
             racks={member["node"]: member.get("rack", "") for member in topology["members"]},
             machines={member["node"]: member.get("machine", "") for member in topology["members"]},
+            heal_after_s=topology.get("heal_after_s", 0),
         )
 
     def _find_members(self) -> Info:
