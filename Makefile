@@ -40,7 +40,7 @@ help:
 	@echo "make big      three nodes with 1 and 10 million keys, far more than their memory; needs root (hours)"
 	@echo "make cost     instructions of each operation, beside the last release (two minutes); ROWS='SET GET' chooses"
 	@echo "make chaos    what clients see while a node fails, eight ways (about ten minutes)"
-	@echo "make machine-checks  three machines get more processes and regroup; then ten kills of a machine (about four minutes)"
+	@echo "make machine-checks  three machines get more processes and regroup; ten kills of a machine; six machines heal themselves (about seven minutes)"
 	@echo "make long-outage  sessions, locks and a queue while a machine is dead for twenty minutes"
 	@echo "make sync-cost  the processor time of a refill and of a return after an outage, beside the last release (about an hour)"
 	@echo "make grow     what clients notice while members join, leave and lose a disk (about four minutes)"
@@ -152,6 +152,7 @@ machine-checks: $(VENV)/.test
 	@scripts/debian-packages iproute2
 	$(BIN)/python -m checks.aligning
 	$(BIN)/python -m checks.machine_kills
+	$(BIN)/python -m checks.healing
 
 long-outage: $(VENV)/.test
 	@scripts/debian-packages iproute2

@@ -1,4 +1,4 @@
-"""Three machines in network namespaces. Each runs one `ringwise serve --processes`, and fails as a whole."""
+"""Three machines in network namespaces, or more. Each runs one `ringwise serve --processes`, and fails as a whole."""
 
 from __future__ import annotations
 
@@ -34,14 +34,15 @@ class ThreeMachines:
         program: Path = RINGWISE,
         network: Network | None = None,
         hosts_before: int = 0,
+        machines: int = len(MACHINES),
     ) -> None:
         """Several clusters share a `network`, in which each has the three hosts that follow `hosts_before`."""
-        self.network, self._hosts_before = network or Network(trial, len(MACHINES)), hosts_before
-        self.processes = processes
+        self.network, self._hosts_before = network or Network(trial, machines), hosts_before
+        self.processes, self._machines = processes, machines
         self._trial, self._options, self.program = trial, options, program
         self._supervisors: dict[int, Process] = {}
         self._counts: dict[int, int] = {}  # the processes with which each machine has started
-        for machine in MACHINES:
+        for machine in range(1, machines + 1):
             self.start(machine)
         self.wait_for_members()
         with self.client(1) as client:
@@ -60,7 +61,7 @@ class ThreeMachines:
         words = [*self.network.inside(self._hosts_before + machine), self.program, "serve"]
         words += ["--insecure", "--host", self.address(machine)]
         words += ["--data-dir", self.directory(machine), "--processes", self.processes]
-        words += ["--expect", len(MACHINES) * self.processes, *self._options]
+        words += ["--expect", self._machines * self.processes, *self._options]
         words += [word for seed in MACHINES for word in ("--join", f"{self.address(seed)}:{PEER_PORT}")]
         self._supervisors[machine] = Process(words, self.directory(machine).with_suffix(".log"))
         self._trial.callback(self._supervisors[machine].stop)

@@ -14,6 +14,7 @@ A seed determines a whole history. Read simulator.py first.
     streams, messages, patches, slices                       further features of these histories
     jobs                         histories of workers, while one owner is cut off or killed
     copies                       histories in which a disk is put back, cloned or moved
+    healing                      histories in which the cluster heals without an operator
     crash_points                 a power failure at each durable step of a change of the members
     notes                        results of a long run, which goes on where it stopped
     quorum_pairs, gossip         figures: stale reads by R and W, and membership in large clusters

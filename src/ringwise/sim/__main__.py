@@ -12,6 +12,7 @@
     python -m ringwise.sim --across                    the same, with steps across groups
     python -m ringwise.sim --queues                    200 seeds with workers, while one owner is cut off or killed
     python -m ringwise.sim --copies                    200 seeds in which a disk is put back, cloned or moved
+    python -m ringwise.sim --healing                   200 seeds in which the cluster heals without an operator
     python -m ringwise.sim --crash-points              a power failure at each durable step of changes of the members
     python -m ringwise.sim --pairs 3                   stale reads for each pair of R and W
 
@@ -33,6 +34,7 @@ from typing import TypeVar
 
 from ringwise.sim.copies import run_copies
 from ringwise.sim.crash_points import CHANGES, CrashPoint, crash_points, run_point
+from ringwise.sim.healing import run_healing
 from ringwise.sim.jobs import run_jobs
 from ringwise.sim.mixed import run_across, run_mixed, run_races
 from ringwise.sim.notes import add_note, read_notes
@@ -65,6 +67,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("--across", action="store_true", help="as --races, with steps across groups")
     parser.add_argument("--queues", action="store_true", help="workers take jobs while one owner is cut off or killed")
     parser.add_argument("--copies", action="store_true", help="a disk is put back, cloned or moved")
+    parser.add_argument("--healing", action="store_true", help="the cluster heals without an operator")
     parser.add_argument("--resume", type=Path, metavar="FILE", help="note each result here, and go on where it stopped")
     parser.add_argument("--trace", action="store_true", help="with one history: print every event")
     parser.add_argument("--key", default="", metavar="KEY", help="with --trace: only messages with this key")
@@ -72,7 +75,14 @@ def main(arguments: Sequence[str] | None = None) -> int:
     if options.pairs is not None:
         return run_pairs(options.pairs, options.jobs)
     history = partial(run, nodes=options.nodes, linearizable=options.linearizable, datacenters=options.datacenters)
-    kinds = {"queues": run_jobs, "across": run_across, "races": run_races, "mixed": run_mixed, "copies": run_copies}
+    kinds = {
+        "queues": run_jobs,
+        "across": run_across,
+        "races": run_races,
+        "mixed": run_mixed,
+        "copies": run_copies,
+        "healing": run_healing,
+    }
     if kind := next((name for name in kinds if getattr(options, name)), None):
         if any(history.keywords.values()) or options.crash_points or options.crash_point:
             parser.error(f"with --{kind}, the seed draws the nodes, data centres, commands and faults")

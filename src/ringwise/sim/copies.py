@@ -22,7 +22,7 @@ from dataclasses import replace
 from ringwise.core.cluster.lineage import Duplicate, Outdated
 from ringwise.core.data.merging.versions import is_dead
 from ringwise.core.peers.marks import INTERVAL_MS
-from ringwise.sim.history import Operation, Violation
+from ringwise.sim.history import Operation
 from ringwise.sim.machine import DiskImage, Machine
 from ringwise.sim.mixed_workload import Pipeline
 from ringwise.sim.nemesis import Nemesis
@@ -36,7 +36,6 @@ NODES = 3
 FAULTS = "crash", "crash all", "stop", "pause", "partition", "one way", "break", "loss", "disorder", "full disk"
 FAULTS_MS = 2_500.0
 STEPS, STEP_MS = 4, 750.0  # The copies have so long to do harm.
-TIMEOUT_MS = 60_000.0
 KEPT = [b"0:kept:%d" % number for number in range(4)]
 DELETED = [b"0:deleted:%d" % number for number in range(4)]
 ALARMS = {"member_outdated", "member_duplicated", "cluster_forked"}
@@ -193,9 +192,6 @@ class CopySimulation(Simulation):
                 if condition.name in ALARMS:
                     self._violate("false alarm", f"{node.name}: {condition.message}")
 
-    def _violate(self, check: str, text: str) -> None:
-        self.violations.append(Violation(check, b"", text))
-
     # -- helpers
 
     def _ask(self, machine: Machine, keys: list[bytes], words: str, level: str = "all") -> list[Operation]:
@@ -218,13 +214,6 @@ class CopySimulation(Simulation):
 
     def _expect_calm(self) -> None:
         self._expect(lambda: self._are_linked() and not self.cluster.network.blocked, "the cluster does not recover")
-
-    def _expect(self, done: Callable[[], bool], failure: str) -> None:
-        if not self._scheduler.run_until(done, TIMEOUT_MS, 50):
-            raise AssertionError(failure)
-
-    def _pass(self, duration_ms: float) -> None:
-        self._scheduler.run(self._scheduler.now_ms + duration_ms)
 
     def _note(self, text: str) -> None:
         self.history.faults += 1

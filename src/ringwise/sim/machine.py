@@ -344,6 +344,10 @@ class Machine:
         node, world = self._node, self.world
         node.end_turn()
         assert not has_forgotten_phase(node)
+        if node.begins_again:
+            self.lose_disk(self.seed)
+            world.scheduler.after(0.0, self.start)
+            return
         if node.copy_guard.verdict is not None:
             self._give_up(node.copy_guard.verdict)
             return

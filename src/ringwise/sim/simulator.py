@@ -32,6 +32,7 @@ from ringwise.sim.workload import REGISTERS, Client, Workload
 
 CLIENTS = 5
 FORM_TIMEOUT_MS = 20_000.0
+EXPECT_TIMEOUT_MS = 60_000.0
 ROUGH_MS = 5_000.0
 ROUGH_FAULTS = ("crash", "crash all", "crash while writing", "break", "loss", "disorder", "partition")
 ROUGH_FAULTS_MAX = 6
@@ -180,6 +181,16 @@ class Simulation:
             readings.append(reading)
         self._scheduler.run(self._scheduler.now_ms + READ_PAUSE_MS)
         return [Ending(reading, self.cluster.replicas(reading.key)) for reading in readings]
+
+    def _expect(self, done: Callable[[], bool], failure: str) -> None:
+        if not self._scheduler.run_until(done, EXPECT_TIMEOUT_MS, 50):
+            raise AssertionError(failure)
+
+    def _pass(self, duration_ms: float) -> None:
+        self._scheduler.run(self._scheduler.now_ms + duration_ms)
+
+    def _violate(self, check: str, text: str) -> None:
+        self.violations.append(Violation(check, b"", text))
 
     def _wait(self, done: Callable[[], bool]) -> None:
         self._scheduler.run_until(done, 4 * self.cluster.config.request_timeout_ms, step_ms=5)
