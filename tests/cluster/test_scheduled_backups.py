@@ -89,7 +89,7 @@ def test_the_backup_from_before_a_mistake_is_named_and_found_by_its_time(source,
     ringwise("bucket", "drop", kind, "--yes", *at)
     back_up()
     told = ringwise(*restore, code=1)
-    assert "has no bucket" in told and f"name {bad}\n" in told
+    assert "has no bucket" in told and "'ringwise undo' first" in told and f"name {bad}\n" in told
     assert "No other backup" in ringwise(*restore[:3], 9, *at)
 
 

@@ -1,9 +1,10 @@
 """Which backups `--keep` removes (S8)."""
 
 import random
+from types import SimpleNamespace
 
-from ringwise.storage.backups.catalog import SavedBackup, State
-from ringwise.storage.backups.retention import Keep, outdated
+from ringwise.storage.backups.catalog import SavedBackup, State, catalog_of
+from ringwise.storage.backups.retention import Keep, outdated, prune
 
 STATES = {"C": State.COMPLETE, "A": State.ALL_WRITES, "P": State.PARTIAL, "U": State.UNFINISHED}
 
@@ -46,6 +47,21 @@ def test_old_backups_thin_out_to_one_a_day():
 def test_a_run_removes_no_backup_that_began_after_it():
     backups = series("CCCC")
     assert outdated(backups, backups[1].name, Keep(1)) == backups[:1]
+
+
+def test_a_backup_that_cannot_be_read_stays_with_a_warning(tmp_path, monkeypatch):
+    document = SimpleNamespace(former_ids=frozenset(), members=[SimpleNamespace(id=bytes(6))])
+    snapshot, names = "n1-" + bytes(6).hex(), [each.name for each in series("C C C")]
+    for name in names:
+        (tmp_path / name / snapshot).mkdir(parents=True)
+    unreadable = catalog_of(tmp_path)[0]  # It has no manifest.
+    others = [SavedBackup(name, "", State.COMPLETE, snapshots=(snapshot,)) for name in names[1:]]
+    monkeypatch.setattr("ringwise.storage.backups.retention.catalog_of", lambda _: [unreadable, *others])
+    warnings = []
+    assert prune(tmp_path, document, names[2], Keep(1, 1), warnings.append) == [names[1]]
+    assert (tmp_path / names[0] / snapshot).exists()
+    [warning] = warnings
+    assert names[0] in warning and "manifest cannot be read" in warning
 
 
 def test_any_schedule_keeps_its_complete_backups_and_stays_bounded():

@@ -179,7 +179,7 @@ def _prune(target: Path | S3Backups | BinaryIO, document: Document, newest: str,
     """Returns the names of the backups that it has removed."""
     try:
         if isinstance(target, Path):
-            return prune(target, document, newest, keep)
+            return prune(target, document, newest, keep, warn)
         assert isinstance(target, S3Backups), "a stream has no earlier backups"
         return target.prune(document, newest, keep)
     except (OSError, BackupUnusable, StoreError) as error:

@@ -51,7 +51,8 @@ def warn_if_empty(backup: Backup, bucket: str, source: Path | str, before: datet
     except _UNREADABLE as error:
         warn(f"cannot tell which backup has keys in bucket {bucket}: {error}")
         return
-    warn(f"backup {backup.name} has no keys in bucket {bucket}. {found}")
+    hint = "After a recent flush or drop, try 'ringwise undo' first"
+    warn(f"backup {backup.name} has no keys in bucket {bucket}. {hint}. {found}")
 
 
 def _search(candidates: list[SavedBackup], bucket: str, stored: S3Backups | None) -> str:

@@ -6,7 +6,7 @@ whose backups must not displace those that have the data. Likewise, partial back
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
@@ -45,10 +45,17 @@ def outdated(backups: Iterable[SavedBackup], newest: str, keep: Keep) -> list[Sa
     return [each for each in earlier if each.name not in kept]
 
 
-def prune(directory: Path, document: Document, newest: str, keep: Keep) -> list[str]:
-    """Removes the outdated backups of a directory, and returns their names. Raises BackupUnusable and OSError."""
+def prune(directory: Path, document: Document, newest: str, keep: Keep, warn: Callable[[str], None]) -> list[str]:
+    """Removes the outdated backups of a directory, and returns their names. Raises BackupUnusable and OSError.
+
+    A backup that cannot be read stays and does not count, because it may be whole, and the only one of its day.
+    """
     check_backups(directory)
-    removed = outdated([each for each in catalog_of(directory) if each.is_of(document)], newest, keep)
+    catalog = catalog_of(directory)
+    for each in catalog:
+        if each.fault:
+            warn(f"{each.place} stays, because it cannot be read: {each.fault}")
+    removed = outdated([each for each in catalog if each.is_of(document) and not each.fault], newest, keep)
     for backup in removed:
         for snapshot in backup.snapshots:
             discard_snapshot((directory / backup.name / snapshot).with_suffix(UNFINISHED))
