@@ -26,6 +26,20 @@ def test_a_member_that_has_erased_a_flush_is_absent_whatever_else_it_keeps():
     assert [flush.buckets[0].present for flush in flushes_in(notes, 2)] == [{b"b"}, {b"a"}, {b"b"}]
 
 
+@pytest.mark.parametrize("returned", [42, 43])
+@pytest.mark.parametrize("label", ["0", "1"])
+def test_an_old_flush_that_only_a_returned_member_keeps_stays_apart_and_earlier(returned, label):
+    notes = [note(node, 41, 42, b"mistake") for node in (b"a", b"b")]
+    flushes = flushes_in([*notes, note(b"c", 40, returned, b"deliberate", label=label)], 3)
+    found = [(flush.number, [each.prefix for each in flush.buckets]) for flush in flushes]
+    assert found == [(41, [b"deliberate"]), (42, [b"mistake"])]
+
+
+def test_a_flush_gets_no_number_of_another_one():
+    flushes = flushes_in([note(b"a", 40, 41, b"one"), note(b"b", 40, 50, b"one", b"two")], 2)
+    assert [(flush.number, len(flush.buckets)) for flush in flushes] == [(41, 1), (42, 1)]
+
+
 @pytest.fixture(scope="module")
 def document():
     return Racing(5).nodes[0].topology.document
@@ -51,3 +65,9 @@ def test_many_flushes_displace_their_own_smallest_and_never_the_newest():
     sizes = [900, 50, 70, *[1] * NEWEST_KEPT]
     suite = [note(b"a", at, at + 1, b"p", label="15", size=size) for at, size in enumerate(sizes, 1)]
     assert least_needed([note(b"a", 0, 1, b"q", label="config", size=1), *suite]) is suite[1]
+
+
+def test_tiny_buckets_with_names_of_their_own_displace_no_large_flush():
+    mistakes = [note(b"a", 1, 2, b"p", size=10**9), note(b"a", 2, 3, b"q", size=10**8)]
+    suite = [note(b"a", at, at + 1, b"r", label=f"test{at}") for at in range(3, 34)]
+    assert least_needed([*mistakes, *suite]) is suite[0]

@@ -33,7 +33,7 @@ class KeptBucket(NamedTuple):
 
 
 class Flush(NamedTuple):
-    """A FLUSHDB, a FLUSHALL or a drop. Its number is the epoch of the topology that it has made."""
+    """A FLUSHDB, a FLUSHALL or a drop. Its number is the epoch of the topology that it has made, as far as the notes tell."""
 
     number: int
     wall_ms: int
@@ -41,7 +41,12 @@ class Flush(NamedTuple):
 
 
 def flushes_in(notes: Collection[FlushNote], members: int) -> list[Flush]:
-    """Returns the flushes, the oldest first. A member that was away has heard of one under a later epoch."""
+    """Returns the flushes, the oldest first.
+
+    The note of a member that was away spans several epochs, and the others may have erased theirs. So an incarnation gets the
+    first epoch in which it can have ended. It then neither joins a flush that is known exactly, nor passes for a later one.
+    """
+    exact = {note.epoch for note in notes if note.before + 1 == note.epoch}
     named: defaultdict[bytes, list[tuple[FlushNote, FlushedBucket]]] = defaultdict(list)
     for note in sorted(notes, key=lambda each: (each.epoch, each.wall_ms)):
         for bucket in note.buckets:
@@ -55,7 +60,9 @@ def flushes_in(notes: Collection[FlushNote], members: int) -> list[Flush]:
         counts = [each.keys for _, each in found]
         keys = ceil(sum(filter(None, counts)) * share) or (None if None in counts else 0)
         size_bytes = round(sum(each.size_bytes for _, each in found) * share)
-        flush = flushes.setdefault(first.epoch, Flush(first.epoch, first.wall_ms, []))
+        possible = (at for at in range(own[0].before + 1, first.epoch) if at not in exact)
+        number = next(possible, first.epoch)
+        flush = flushes.setdefault(number, Flush(number, first.wall_ms, []))
         flush.buckets.append(KeptBucket(prefix, bucket.label, bucket.is_dropped, keys, size_bytes, own, present))
     return [flushes[number] for number in sorted(flushes)]
 
@@ -68,9 +75,11 @@ def may_lack_writes(
     That is so for a majority of the owners in a data centre, and for as many nodes as the bucket's level needs. `defaults` are
     the levels of the nodes, which count where the bucket has none.
     """
+    members = {each.id for each in document.members} - {each.id for each in document.former}
+    if not (absent := {*members.difference(present), *document.bootstrapping, *document.lost}):
+        return False
     topology = Topology()
     topology.install(document)
-    absent = {*(topology.members.keys() - present), *document.bootstrapping, *document.lost}
     machines = {member.id: machine_of(member) for member in document.members}
     levels = {level_of(rules, Level.parse(each.encode()) if each else QUORUM) for each in defaults}
     for number in topology.set_sizes(slots_of_bucket(rules.number)):

@@ -99,13 +99,15 @@ def load_notes(directory: Path, node: NodeId) -> list[tuple[FlushNote, Path]]:
 
 
 def least_needed(notes: list[FlushNote]) -> FlushNote:
-    """Chooses the note that goes if there are too many: the smallest one of the buckets that were flushed most often.
+    """Chooses the note that goes if there are too many: the smallest, where each flush of the same buckets halves the size.
 
-    So a test suite displaces its own flushes, and not a mistake in another bucket. `notes` are in the order of their epochs.
+    So a test suite displaces its own flushes, whether it uses one bucket again and again, or many small ones. `notes` are in
+    the order of their epochs.
     """
     names = [tuple([each.label for each in note.buckets]) for note in notes]
     counts = Counter(names)
-    return notes[min(range(len(notes) - NEWEST_KEPT), key=lambda at: (-counts[names[at]], notes[at].size_bytes))]
+    weights = [(1 + note.size_bytes) / 2 ** counts[name] for note, name in zip(notes, names, strict=True)]
+    return notes[min(range(len(notes) - NEWEST_KEPT), key=weights.__getitem__)]
 
 
 def vote_rows(engine: Engines) -> Pairs:
