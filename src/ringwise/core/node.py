@@ -394,7 +394,7 @@ class Node:
             messages.Gossip: self._receive_gossip,
             messages.TellMark: marks.receive,
             messages.MarkReply: guard.receive_reply,
-            messages.KnownMarks: marks.receive_known,
+            messages.KnownMarks: guard.receive_known,
             Hello: self._receive_hello,
             **dict.fromkeys(get_args(PaxosMessage), self._receive_vote),
             **dict.fromkeys(messages.Answer.__subclasses__(), peers.receive),
@@ -651,7 +651,7 @@ class Node:
             buckets.tell_watchers()
         self.restore.update_condition()
         report_own_rack(topology.document, self.member, self.config, self.conditions)
-        self.marks.apply_topology()
+        self.copy_guard.apply_topology()
         self._forming.resume()
         self.timers.wake_all()
 

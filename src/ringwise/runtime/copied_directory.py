@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from ringwise.core.cluster.document import Document
 from ringwise.core.cluster.lineage import Duplicate, Outdated
+from ringwise.core.cluster.losses import has_only_copy
 from ringwise.runtime.settings import Settings, StartError
 
 
@@ -12,7 +14,9 @@ class CopiedDirectory(StartError):
     code = 78  # EX_CONFIG
 
 
-def refusal_of(verdict: Outdated | Duplicate, witness: str, settings: Settings) -> CopiedDirectory:
+def refusal_of(
+    verdict: Outdated | Duplicate, witness: str, settings: Settings, document: Document | None
+) -> CopiedDirectory:
     """`witness` is the name of the member that has refused this node."""
     directory, name = settings.data_dir, verdict.name
     if isinstance(verdict, Duplicate):
@@ -22,6 +26,13 @@ def refusal_of(verdict: Outdated | Duplicate, witness: str, settings: Settings) 
             "empty directories, and fill them with 'ringwise backup' and 'ringwise restore' (docs/operate/copies.md)"
         )
     whole = directory.parent if settings.shares_ports else directory
+    if document is not None and has_only_copy(document, [verdict.member]):
+        return CopiedDirectory(
+            f"{directory} is an outdated copy: {witness} has seen a later state of {name}. Start {name} on its newest "
+            "directory. If that is lost, keep this one, because it has the only copy of some slots: stop all members, and "
+            f"run 'ringwise recover --snapshot' for each, here with '--data-dir {whole}'. Deleted keys may then come back "
+            "(docs/operate/copies.md)"
+        )
     machine = " (or 'ringwise replace --machine' for all processes)" if settings.shares_ports else ""
     return CopiedDirectory(
         f"{directory} is an outdated copy: {witness} has seen a later state of {name}, so deleted keys could come back. "

@@ -415,7 +415,7 @@ class Process:
         self._disk.close()
         log.info("stopped", clean=clean)
         if guard.verdict is not None and former is None:
-            raise refusal_of(guard.verdict, guard.witness, self._settings)
+            raise refusal_of(guard.verdict, guard.witness, self._settings, self._node.topology.document)
         if former is not None:
             story = f"{former.story}; {self._settings.data_dir} can be removed"
             if idle_until is not None:

@@ -3,6 +3,8 @@
 There are three members. Member 0 may be copied once, and the copy may later take its place, with or without its memory, or run
 beside it. The model visits every order of a few steps. A step that tells a mark to only some peers stands for a crash, a power
 cut, a lost frame or an absence of any length.
+
+Member 2 also stands for a second data centre of two members, which act as one. Its loss leaves a majority only in the first.
 """
 
 from dataclasses import dataclass
@@ -13,11 +15,12 @@ import msgspec
 import pytest
 
 from ringwise.core.cluster import lineage as lineages
-from ringwise.core.cluster.lineage import Forked, Lineage, Mark, Outdated, compare
+from ringwise.core.cluster.lineage import Forked, Lineage, Mark, Outdated, compare, may_begin_run
 from ringwise.core.peers.marks import PUBLISHED_MARKS
 
 IDS = b"0", b"1", b"2", b"0"  # The fourth directory is the clone.
 CLONE = 3
+DATACENTERS = {b"0": "near", b"1": "near", b"2": "far", b"2 too": "far"}
 STEPS = 5
 
 
@@ -50,6 +53,11 @@ def gives_up(state, node, peer):
     return compare(IDS[node], state.disks[node], IDS[peer], state.disks[peer]) == (Outdated, IDS[node])
 
 
+def has_majority(node, accepting, datacenters=DATACENTERS):
+    answered = [member for member in datacenters if member[:1] in {IDS[peer] for peer in accepting}]
+    return may_begin_run(IDS[node], answered, datacenters)
+
+
 def mark(state, node, told, is_new_run, is_durable=True):
     disks, last = list(state.disks), state.disks[node].last
     run = f"{node}{state.copy}{last.counter}".encode() if is_new_run or not last.run else last.run
@@ -60,6 +68,9 @@ def mark(state, node, told, is_new_run, is_durable=True):
     return state._replace(disks=tuple(disks))
 
 
+MAJORITIES = {(node, peers): has_majority(node, peers) for node in (0, 1, CLONE) for peers in subsets(range(3))}
+
+
 def steps(state, rules):
     for node in (0, 1, CLONE) if state.copy == "clone" else (0, 1):
         peers = [peer for peer in range(3) if IDS[peer] != IDS[node]]
@@ -68,7 +79,7 @@ def steps(state, rules):
         for reached in [peers] if node == CLONE else subsets(peers):
             accepting = [peer for peer in reached if links(state, node, peer)]
             stops = rules.tries_all and any(gives_up(state, node, peer) for peer in reached)
-            if stops or (rules.needs_majority and not accepting):
+            if stops or (rules.needs_majority and not MAJORITIES[node, tuple(accepting)]):
                 continue
             for told in subsets(accepting) if node == 0 else [accepting]:
                 yield mark(state, node, told, is_new_run=True)
@@ -136,6 +147,14 @@ def test_no_order_of_steps_breaks_a_promise():
 )
 def test_each_rule_is_needed(rules, broken):
     assert explore(rules)[0] == broken
+
+
+def test_the_model_has_the_majorities_of_three_members_and_those_of_two_data_centres():
+    three, four = dict.fromkeys(IDS, ""), dict.fromkeys(DATACENTERS, "")
+    for peers in subsets((1, 2)):
+        assert MAJORITIES[0, peers] == has_majority(0, peers, three) == bool(peers)
+    assert not has_majority(0, (1,), four)
+    assert not has_majority(0, (1,), DATACENTERS | {b"1": "far"})  # A member is no majority by itself.
 
 
 def test_two_copies_of_a_cluster_refuse_each_other_and_neither_is_called_outdated():

@@ -1,19 +1,24 @@
 """Marks and the refusal of copies (T9), on nodes that move step by step. tests/core/cluster/test_lineage.py has the model."""
 
 import random
+from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from tests.core.nodes import Cluster, Heard
-from tests.core.tombstones.deletions import until
+from tests.core.tombstones.deletions import CONFIG, gone, set_and_delete, until
 
 from ringwise.core.cluster import lineage as lineages
-from ringwise.core.cluster.document import Member
+from ringwise.core.cluster.document import BucketRules, Member
 from ringwise.core.cluster.formats import FORMAT_BEFORE
-from ringwise.core.cluster.lineage import Duplicate, Forked, Lineage, Outdated, Undecided
+from ringwise.core.cluster.lineage import Duplicate, Forked, Lineage, Mark, Outdated, Undecided
+from ringwise.core.cluster.topology import Topology
 from ringwise.core.consistency import Level
 from ringwise.core.gossip.packets import State
-from ringwise.core.peers.copy_guard import SHOWN_MS
+from ringwise.core.peers.copy_guard import DOUBT_MS, SHOWN_MS
 from ringwise.core.peers.marks import INTERVAL_MS
+from ringwise.core.peers.messages import KnownMarks
+from ringwise.runtime.copied_directory import refusal_of
 from ringwise.sim.link import MemoryLink
 from ringwise.sim.nodes import member_of
 
@@ -31,9 +36,9 @@ class File:
 class Marking(Cluster):
     """Its nodes make marks, and exchange Hellos before they use a link."""
 
-    def __init__(self, count=3, formed=True):
+    def __init__(self, count=3, **options):
         self.files, self.next_file, self.chance = {}, None, random.Random(1)
-        super().__init__(count, formed=formed)
+        super().__init__(count, **options)
         self.wait(100)
 
     def _node(self, member, topology, store):
@@ -69,6 +74,15 @@ class Marking(Cluster):
         self.next_file, self.wall_ms = File(lineage), self.wall_ms + 1
         member = Member(node.name, node.id, "clone", 1, 2, 3)
         return self._start(member, node.topology.document, self.new_store(member))
+
+    def outsider(self):
+        """Returns an empty node without links."""
+        member = member_of(len(self.nodes))
+        self.next_file, store = None, self.new_store(member)
+        node = self.by_id[member.id] = self._node(member, Topology(), store)
+        self.nodes.append(node)
+        self.stores.append(store)
+        return node
 
     def disk(self, node):
         return self.files[node].lineage
@@ -149,7 +163,78 @@ def test_a_link_of_a_process_that_has_vanished_gives_way_without_an_alarm():
     assert cluster.connect(moved, first) == (Undecided(third.id, "n3"),) * 2
     cluster.wait(2_200)
     assert cluster.connect(moved, first) == (None, None)
+    cluster.begin(moved)
+    moved.run_timers()
     assert not moved.copy_guard.is_starting and not conditions(first)
+
+
+@pytest.mark.parametrize("dials", [True, False])
+def test_after_a_doubt_requests_wait_for_a_link_that_the_node_has_dialled(dials):
+    cluster, heard = Marking(2), Heard()
+    first, second = cluster.nodes
+    moved = cluster.beside(second, cluster.disk(second))
+    cluster.nodes.remove(second)
+    cluster.connect(moved, first)
+    cluster.wait(2_200)
+    cluster.nodes.append(moved)
+    cluster.by_id[moved.id] = moved
+    cluster.begin(moved)
+    moved.put(b"key", b"value", Level.parse(b"quorum"), heard, 0)
+    assert cluster.connect(first, moved) == (None, None)
+    cluster.wait(100)
+    assert not heard.outcomes
+    if dials:
+        cluster.connect(moved, first)
+        cluster.wait(100)
+        assert heard.outcomes[0][0] == "stored"
+    else:
+        cluster.wait(DOUBT_MS)
+    assert not moved.copy_guard.is_starting
+
+
+def test_a_node_that_serves_without_a_majority_is_neither_held_nor_stopped():
+    cluster = Marking(4)
+    _, second, third, _ = cluster.nodes
+    node = cluster.run_on(cluster.nodes[0], cluster.disk(cluster.nodes[0]))
+    cluster.connect(node, second)
+    cluster.wait(100)
+    clone = cluster.beside(node, cluster.disk(node))
+    assert cluster.connect(clone, third) == (None, None)
+    assert cluster.connect(node, third) == (Undecided(node.id, "n1"),) * 2
+    assert not node._forming.holds_reads
+    cluster.by_id[clone.id] = clone  # It answers the question of its peer.
+    cluster.nodes.append(clone)
+    cluster.wait(100)
+    assert cluster.connect(node, third) == (Duplicate(node.id, "n1"),) * 2
+    assert node.copy_guard.verdict is None
+
+
+def test_a_majority_in_its_data_centre_lets_a_node_make_marks():
+    cluster = Marking(4, datacenters=("east", "west"))
+    first, second = (node for node in cluster.nodes if node.member.dc == "east")
+    image = cluster.disk(first)
+    node = cluster.run_on(first, image)
+    cluster.connect(node, second)
+    cluster.wait(100)
+    assert cluster.connect(cluster.run_on(node, image), second) == (Outdated(first.id, first.member.name),) * 2
+
+
+def test_the_only_copy_of_some_slots_is_not_to_be_replaced():
+    class Single(Marking):
+        first_buckets = (BucketRules(n=1),)
+
+    cluster = Single()
+    first, _, third = cluster.nodes
+    image = cluster.disk(third)
+    cluster.wait(INTERVAL_MS + 100)
+    copy = cluster.run_on(third, image)
+    cluster.connect(copy, first)
+    cluster.wait(100)
+    settings = SimpleNamespace(data_dir=Path("data"), shares_ports=False)
+    refusal = refusal_of(copy.copy_guard.verdict, "n1", settings, copy.topology.document)
+    for text in map(str, (refusal, *first.conditions.all())):
+        assert "stop all members" in text and "recover --snapshot" in text and "replace" not in text
+    assert conditions(first) == ["member_outdated"]
 
 
 def test_of_two_processes_that_meet_the_one_at_the_recorded_address_stays():
@@ -262,6 +347,57 @@ def test_a_new_member_knows_the_marks_of_one_that_is_away():
     cluster.ask_to_join(new, first)
     cluster.wait(100)
     assert new.id in new.topology.members and not cluster.disk(new).accepts(third.id, image)
+
+
+@pytest.mark.parametrize("is_lost", [False, True], ids=["with the marks of the admission", "with only the Hellos"])
+def test_a_copy_does_not_get_in_through_a_node_that_joins(is_lost):
+    cluster = Marking()
+    first, second, third = cluster.nodes
+    image = cluster.disk(third)
+    cluster.wait(INTERVAL_MS + 100)
+    copy, new = cluster.run_on(third, image), cluster.outsider()
+    if is_lost:
+        cluster.carry = lambda link: [
+            cluster.by_id[link.peer].receive(link.other, each) for each in link.take() if type(each) is not KnownMarks
+        ]
+    for seed in (copy, first, second):
+        assert cluster.connect(new, seed) == cluster.connect(seed, new) == (None, None)
+    cluster.wait(2 * INTERVAL_MS)  # The Hellos of the honest members are outdated by now, too.
+    cluster.ask_to_join(new, first)
+    assert [new.is_up(each.id) for each in (first, second, copy)] == [True, True, False]
+    assert not new.copy_guard.believes(copy.id, (copy.member.host, copy.member.peer_port))
+    assert cluster.connect(new, copy) == (Outdated(third.id, "n3"),) * 2
+
+
+def test_a_node_that_joins_takes_no_mark_of_a_fork():
+    cluster = Marking()
+    first, second, third = cluster.nodes
+    far = Mark(b"fork", 1_000)
+    fork = cluster.beside(third, Lineage((far,), known={second.id: far}))
+    new = cluster.outsider()
+    assert new.check_hello(fork.hello()) is None
+    for seed in (first, second):
+        assert cluster.connect(new, seed) == cluster.connect(seed, new) == (None, None)
+    cluster.ask_to_join(new, first)
+    cluster.wait(100)
+    assert all(cluster.disk(new).accepts(each.id, cluster.disk(each)) for each in (first, second, third))
+    assert new.check_hello(fork.hello()) is not None
+
+
+@pytest.mark.parametrize(("slow", "save_ms"), [((0, 1, 2), 2_500), ((0,), 8_000), ((1,), 8_000)])
+def test_tombstones_are_collected_however_long_a_save_takes(slow, save_ms):
+    cluster = Marking(config=CONFIG)
+    until(cluster, lambda: all(node.hints.is_quiescent for node in cluster.nodes))
+    for node in (cluster.nodes[number] for number in slow):
+        node.marks._compute = lambda job, then, node=node: node.after(save_ms, lambda: then(job()))
+    set_and_delete(cluster)
+    for _ in range(400):
+        for store in cluster.stores:
+            store.sync()
+        cluster.pass_time(200)
+        if gone(cluster):
+            break
+    assert gone(cluster)
 
 
 def test_no_mark_is_made_or_sent_while_the_release_before_may_come_back():

@@ -11,6 +11,7 @@ The counter goes on from run to run. So a mark that is older than all runs which
 
 from __future__ import annotations
 
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from typing import Self
 
@@ -97,6 +98,13 @@ class Undecided(Copy):
 
     def __str__(self) -> str:
         return f"an earlier link of {self.name} still stands"
+
+
+def may_begin_run(me: NodeId, answered: Collection[NodeId], datacenter_of: Mapping[NodeId, str]) -> bool:
+    """Returns whether the peers that have answered make a majority with this member, of all members or in its data centre."""
+    local = {member for member, datacenter in datacenter_of.items() if datacenter == datacenter_of[me]}
+    counts = ((len(group & set(answered)), len(group)) for group in (set(datacenter_of), local))
+    return any(answers and 2 * (answers + 1) > size for answers, size in counts)
 
 
 def compare(me: NodeId, mine: Lineage, peer: NodeId, theirs: Lineage) -> tuple[type[Copy], NodeId] | None:

@@ -48,6 +48,11 @@ def losses(document: Document, lost: Collection[NodeId]) -> list[Loss]:
     return result
 
 
+def has_only_copy(document: Document, members: Collection[NodeId]) -> bool:
+    """Returns whether some slots have no copy on any other member."""
+    return any(loss.without_copy for loss in losses(document, members))
+
+
 def needs_recovery(document: Document, lost: Collection[NodeId]) -> bool:
     """Whether these members cannot be replaced one by one: too few voters are left, or each would wait for another's data."""
     gone = set(lost)

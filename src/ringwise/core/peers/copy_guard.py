@@ -10,7 +10,8 @@ the same reason to refuse a link. A link may outlive its process, so it counts a
           |◀─ Hello: it has answered ──────|                                     Duplicate
 
 Invariants
-- A node gives up only before a majority has accepted it, and only on the word of a peer that it accepts itself.
+- A node gives up only before it has served with a link to a member, and only on the word of a peer that it accepts itself.
+- A node that is no member yet believes no mark. When it takes the first mark of a member, it judges that member's links again.
 - A node never gives up for `Forked`, because it cannot know which side is the copy.
 """
 
@@ -20,12 +21,13 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from math import inf
 
-from ringwise.core.cluster.lineage import RUN_BYTES, Copy, Duplicate, Forked, Outdated, Undecided, compare
+from ringwise.core.cluster.lineage import RUN_BYTES, Copy, Duplicate, Forked, Mark, Outdated, Undecided, compare
+from ringwise.core.cluster.losses import has_only_copy
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.config import NodeConfig
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.marks import MarkFile, Marks
-from ringwise.core.peers.messages import Hello, MarkReply, NodeId, Origin
+from ringwise.core.peers.messages import Hello, KnownMarks, MarkReply, NodeId, Origin
 from ringwise.core.peers.requests import Peers
 from ringwise.core.status_conditions import Conditions
 from ringwise.core.timers import Signal
@@ -43,7 +45,11 @@ class _Process:
     """The process of a peer whose Hello this node has accepted last."""
 
     id: bytes
-    address: tuple[str, int] | None  # Its datagrams have this address. It is None after the refusal of a successor.
+    origin: Origin  # This and the epoch are those of its last Hello.
+    epoch: int = 0
+    address: tuple[str, int] | None = (
+        None  # Its datagrams have it. It is None if this process or a successor is in doubt.
+    )
     links: list[Link] = field(default_factory=list)
     rivals: dict[bytes, int] = field(default_factory=dict)  # It has the first question after the Hello of each.
     answered: int = 0  # This is the number of the last question that it has answered.
@@ -82,6 +88,11 @@ class CopyGuard:
         self._is_dialing = False
         self._processes: dict[NodeId, _Process] = {}
         self._doubts: dict[NodeId, float] = {}  # These peers have a link to another process of this member.
+        self._relinking: dict[NodeId, float] = {}  # These have ended their doubt, but cannot get requests yet.
+        self._has_served = False  # It has been released, and has had a link to a member since.
+        self._is_member = peers.me in topology.members
+        self._admission: tuple[NodeId, KnownMarks] | None = None  # This is the last word of a member that admits it.
+        self._only_copy: tuple[object, bool] = None, False  # It keeps the last result of `_has_only_copy`.
         self._shown: dict[Copy, tuple[Hello, float]] = {}  # These are conditions until the given time.
 
     def start(self, file: MarkFile, random_bytes: Callable[[int], bytes]) -> None:
@@ -99,11 +110,12 @@ class CopyGuard:
     @property
     def is_starting(self) -> bool:
         """Returns whether the node has still to try some members, or to hear their last word."""
-        return self._is_dialing or self.is_doubted
+        return self._is_dialing or self.is_doubted or bool(self._relinking)
 
     def set_dialing(self, is_dialing: bool) -> None:
         """Sets whether this node has still to try its links to some members."""
         self._is_dialing = is_dialing
+        self._changed.notify()
         self._update_hold()
 
     def origin(self) -> Origin | None:
@@ -123,15 +135,17 @@ class CopyGuard:
         me = self._peers.me
         copy = self._judge_twin(hello, origin) if hello.node == me else self._judge_peer(hello, origin)
         is_own = copy is not None and copy.member == me and (hello.node != me or self._is_at_recorded_address(hello))
-        if is_own and not self._marks.has_begun:
+        if is_own and not self._has_served:
             if isinstance(copy, Outdated | Duplicate):
                 self.verdict, self.witness, self.witness_heals = copy, hello.name, origin.heals
                 self._break_links(*self._processes.values())
             else:
                 self._doubts[hello.node] = self._peers.now.now_ms + DOUBT_MS
         else:
-            self._doubts.pop(hello.node, None)
+            was_doubted = self._doubts.pop(hello.node, None) is not None
             if copy is None:
+                if was_doubted:  # The requests that wait need a link that this node has dialled.
+                    self._relinking[hello.node] = self._peers.now.now_ms + DOUBT_MS
                 self._accept(hello, origin, link)
             else:
                 self._refuse(hello, origin, copy)
@@ -150,6 +164,54 @@ class CopyGuard:
         if process is not None and link in process.links:
             process.answered, process.silent_ms = max(process.answered, message.number), inf
         self._marks.receive_reply(link, message)
+
+    # -- new members
+
+    def apply_topology(self) -> None:
+        """Gives new members the marks of all, before they hear that they are admitted."""
+        new = self._marks.apply_topology()
+        was_member, self._is_member = self._is_member, self._peers.me in self._topology.members
+        if self._is_member and not was_member:
+            self._take_first_marks()
+        elif new and self._marks.is_in_force:
+            linked = {node: each.id for node, each in self._processes.items() if self._holds_place(node)}
+            for member in sorted(new):
+                self._peers.post_over_any_link(member, KnownMarks(self._marks.known, linked))
+
+    def receive_known(self, link: Link, message: KnownMarks) -> None:
+        if self._is_member:
+            self._adopt(link.peer, message.known, message.linked)
+        else:
+            self._admission = link.peer, message
+
+    def _take_first_marks(self) -> None:
+        """The member that admits this node has the first word, because the seeds may include copies. Its message may be lost, so
+        the Hellos follow, with the newest document first. Of two forks with the same epoch, neither is believed."""
+        if self._admission is not None:
+            (peer, message), self._admission = self._admission, None
+            self._adopt(peer, message.known, message.linked)
+        for node, process in sorted(self._processes.items(), key=lambda each: -each[1].epoch):
+            lineage = process.origin.lineage
+            is_forked = any(
+                compare(node, lineage, other, each.origin.lineage) == (Forked, other)
+                for other, each in self._processes.items()
+                if each.address is not None and each.epoch >= process.epoch
+            )
+            if process.address is not None and not is_forked:
+                self._adopt(node, lineage.known, process.origin.linked)
+
+    def _adopt(self, peer: NodeId, known: dict[NodeId, Mark], linked: dict[NodeId, bytes]) -> None:
+        """Takes the marks that this node lacks, and breaks the links that were accepted for want of them. The next Hello decides.
+
+        The Hello of an honest process may be older than the mark. So a process to which the peer has a link keeps its links.
+        """
+        for member, mark in self._marks.adopt(known).items():
+            process = self._processes.get(member)
+            if process is None or member == peer:
+                continue
+            if not (linked[member] == process.id if member in linked else process.origin.lineage.contains(mark)):
+                process.address = None
+                self._break_links(process)
 
     # -- judging
 
@@ -200,10 +262,14 @@ class CopyGuard:
             return
         process = self._processes.get(hello.node)
         if process is None or process.id != origin.process:
-            process = self._processes[hello.node] = _Process(origin.process, None)
+            if process is not None and not self._is_member:
+                self._break_links(process)  # Otherwise they would escape the judgement at the admission.
+            process = self._processes[hello.node] = _Process(origin.process, origin)
+        process.origin, process.epoch = origin, hello.epoch
         process.address, process.was_refused = (hello.host, hello.peer_port), False
         process.links = [each for each in process.links if each.connected()] + ([link] if link is not None else [])
-        self._marks.adopt(origin.lineage.known)
+        if self._is_member:
+            self._adopt(hello.node, origin.lineage.known, origin.linked)
         for copy, (shown, _) in list(self._shown.items()):
             is_mended = isinstance(copy, Outdated) or process.address == (shown.host, shown.peer_port)
             if shown.node == hello.node and is_mended and not isinstance(copy, Duplicate):
@@ -239,21 +305,25 @@ class CopyGuard:
         now_ms, members = self._peers.now.now_ms, self._topology.members
         self._break_links(*(each for each in self._processes.values() if each.silent_ms <= now_ms))
         self._processes = {node: each for node, each in self._processes.items() if node in members or each.is_linked}
-        if any(until_ms <= now_ms for until_ms in self._doubts.values()):
-            self._doubts = {peer: until_ms for peer, until_ms in self._doubts.items() if until_ms > now_ms}
+        doubts = {peer: until_ms for peer, until_ms in self._doubts.items() if until_ms > now_ms}
+        relinking = {peer: ms for peer, ms in self._relinking.items() if ms > now_ms and not self._peers.is_up(peer)}
+        if (doubts, relinking) != (self._doubts, self._relinking):
+            self._doubts, self._relinking = doubts, relinking
             self._update_hold()
+        if not self._has_served and not self.is_starting:
+            self._has_served = any(each.is_linked for node, each in self._processes.items() if node in members)
         self._shown = {copy: each for copy, each in self._shown.items() if each[1] > now_ms and copy.member in members}
         self._update_conditions()
         silent_ms = (each.silent_ms for each in self._processes.values())
-        return min([inf, *silent_ms, *self._doubts.values(), *(until_ms for _, until_ms in self._shown.values())])
+        shown_ms = (until_ms for _, until_ms in self._shown.values())
+        return min([inf, *silent_ms, *doubts.values(), *relinking.values(), *shown_ms])
 
     def _update_conditions(self) -> None:
         if outdated := self._shown_names(Outdated):
             self._conditions.set(
                 "member_outdated",
                 f"an outdated copy of the directory of {outdated} was refused",
-                f"start the member on its newest directory; if that is lost: {self._replace_command()}, and start it on an "
-                "empty directory, with --join",
+                f"start the member on its newest directory; if that is lost: {self._remedy_for_outdated()}",
             )
         else:
             self._conditions.clear("member_outdated")
@@ -269,8 +339,8 @@ class CopyGuard:
             self._conditions.set(
                 "cluster_forked",
                 f"this node and {forked} belong to two copies of the cluster, and refuse each other",
-                "stop the side whose writes are to be dropped; if members are then missing, ask the other side for "
-                "'ringwise replace', or for 'ringwise recover' if it has no majority",
+                "stop the side whose writes are to be dropped, and empty its directories; if members are then missing, "
+                "ask the other side for 'ringwise replace', or for 'ringwise recover' if it has no majority",
             )
         else:
             self._conditions.clear("cluster_forked")
@@ -279,6 +349,18 @@ class CopyGuard:
         hellos = [hello for copy, (hello, _) in self._shown.items() if isinstance(copy, kind)]
         return ", ".join(sorted(f"{each.name} (at {each.host}:{each.peer_port})" for each in hellos))
 
-    def _replace_command(self) -> str:
+    def _remedy_for_outdated(self) -> str:
         members = sorted(copy.member for copy in self._shown if isinstance(copy, Outdated))
-        return " && ".join(f"ringwise replace {self._topology.name_of(member)}" for member in members)
+        if self._has_only_copy(members):
+            return (
+                "keep the old one, which has the only copy of some slots; stop all members, and run "
+                "'ringwise recover --snapshot' on each"
+            )
+        command = " && ".join(f"ringwise replace {self._topology.name_of(member)}" for member in members)
+        return f"{command}, and start it on an empty directory, with --join"
+
+    def _has_only_copy(self, members: list[NodeId]) -> bool:
+        document = self._topology.document
+        if document is not None and self._only_copy[0] != (state := (document.epoch, members)):
+            self._only_copy = state, has_only_copy(document, members)
+        return self._only_copy[1]

@@ -5,7 +5,8 @@
 
 Invariants
 - A mark is told only when it is on the disk, in every sync mode. So no crash puts a directory behind a mark that it has told.
-- A run begins only when the node has tried all members, and a majority has answered. So a copy that is refused leaves no trace.
+- A run begins only when the node has tried all members, and a majority has answered, of all members or in its data centre.
+  So a copy that is refused leaves no trace.
 - A run goes on only while a link from before its beginning answers. A machine that is put back with its memory has lost these
   links. So it adds at most one mark to its run, and `publish` makes two.
 """
@@ -18,10 +19,10 @@ from math import inf
 from typing import NamedTuple, Protocol
 
 from ringwise.core.cluster.formats import Format
-from ringwise.core.cluster.lineage import NO_MARK, RUN_BYTES, Lineage, Mark
+from ringwise.core.cluster.lineage import NO_MARK, RUN_BYTES, Lineage, Mark, may_begin_run
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.peers.link import Link
-from ringwise.core.peers.messages import KnownMarks, MarkReply, NodeId, TellMark, encode
+from ringwise.core.peers.messages import MarkReply, NodeId, TellMark, encode
 from ringwise.core.peers.requests import Peers
 from ringwise.core.status_conditions import Conditions
 from ringwise.core.timers import Signal
@@ -30,6 +31,8 @@ INTERVAL_MS = 3_000.0  # A node makes a mark so often, and asks again if an answ
 GAP_MS = 5.0  # Two saves are so far apart for each member, because every member may ask for marks at any time.
 GAP_MS_MAX = 1_000.0
 PUBLISHED_MARKS = 2
+# `publish` waits for its own saves and for that of the slowest peer. Each may have to wait for another one, or for two.
+PUBLISH_SAVES = 3 * (PUBLISHED_MARKS + 1)
 
 
 class MarkFile(Protocol):
@@ -52,7 +55,6 @@ class Marks:
     def __init__(self, peers: Peers, topology: Topology, conditions: Conditions, compute: Callable[..., None]) -> None:
         """`compute` runs a function in a worker, and calls back with its error."""
         self._may_begin = False  # The node has tried all members, and none of them doubts it.
-        self.has_begun = False  # A majority has accepted this process.
         self._peers, self._topology, self._conditions, self._compute = peers, topology, conditions, compute
         self._file: MarkFile | None = None
         self._random_bytes: Callable[[int], bytes]
@@ -65,12 +67,13 @@ class Marks:
         self._answered: dict[NodeId, Link] = {}  # These links have answered since the last mark.
         self._told: dict[NodeId, Link] = {}  # These links have carried the last mark.
         self._stored: dict[NodeId, int] = {}  # Each peer has this node's mark with that counter on its disk.
+        self._save_took_ms: dict[NodeId, int] = {}  # The last save of each member has taken so long.
         self._awaited: dict[NodeId, tuple[Link, TellMark]] = {}  # These get a second answer after the save.
         self._waiters: dict[Hashable, _Waiter] = {}
         self._wanted = 0  # The marks up to this counter are due.
         self._first = 0  # This is the counter of the run's first mark, which peers store at once.
         self._is_saving = self._must_save = False
-        self._tick_ms = self._save_ms = 0.0
+        self._tick_ms = self._save_ms = self._began_ms = 0.0
 
     def start(self, file: MarkFile, random_bytes: Callable[[int], bytes]) -> None:
         """`random_bytes` must not depend on the memory of the process, which a snapshot may bring back."""
@@ -85,7 +88,21 @@ class Marks:
     @property
     def lineage(self) -> Lineage:
         """Returns the saved history of this directory, with the newest marks of the others."""
-        return self._saved.knowing(self._known)
+        return self._saved.knowing(dict(self._known))
+
+    @property
+    def known(self) -> dict[NodeId, Mark]:
+        """Returns the last mark of each member, and that of this node if its run has begun."""
+        return self._known | {self._peers.me: self._saved.last if self._witnesses else NO_MARK}
+
+    @property
+    def publish_ms(self) -> float:
+        """Returns how long `publish` may take on any member, if the slowest disk stays as it is."""
+        return PUBLISH_SAVES * (max(self._save_took_ms.values()) + self._gap_ms) if self._save_took_ms else 0.0
+
+    @property
+    def _gap_ms(self) -> float:
+        return min(GAP_MS_MAX, GAP_MS * len(self._members))
 
     def allow_run(self, may_begin: bool) -> None:
         self._may_begin = may_begin
@@ -114,34 +131,28 @@ class Marks:
     # -- the marks of others
 
     def receive(self, link: Link, message: TellMark) -> None:
-        if link.peer not in self._topology.former:
+        if self._peers.me in self._members and link.peer not in self._topology.former:
             self._note(link.peer, message.mark)
         if message.is_awaited and self._saved_counter(link.peer) < message.mark.counter:
             self._awaited[link.peer] = link, message
             self._changed.notify()
         self._answer(link, message)
 
-    def receive_known(self, _link: Link, message: KnownMarks) -> None:
-        self.adopt(message.known)
+    def adopt(self, known: dict[NodeId, Mark]) -> dict[NodeId, Mark]:
+        """Takes the marks that a peer knows of the members of which this node has none, and returns these."""
+        missing = self._members - self._known.keys() - {self._peers.me}
+        adopted = {member: mark for member, mark in known.items() if member in missing and mark.counter}
+        self._known |= adopted
+        return adopted
 
-    def adopt(self, known: dict[NodeId, Mark]) -> None:
-        """Takes the marks that a peer knows: all of them before this node is a member, and later those of which it has none."""
-        for member, mark in known.items():
-            is_new = not self._topology.epoch or (member in self._topology.members and member not in self._known)
-            if is_new and member != self._peers.me:
-                self._note(member, mark)
-
-    def apply_topology(self) -> None:
-        """Forgets former members, and gives new ones the marks of all, before they hear that they are admitted."""
+    def apply_topology(self) -> set[NodeId]:
+        """Forgets former members, and returns the new ones."""
         before, self._members = self._members, set(self._topology.members)
         for member in before - self._members:
-            for table in (self._known, self._stored, self._told, self._answered):
+            for table in (self._known, self._stored, self._told, self._answered, self._save_took_ms):
                 table.pop(member, None)
         self._must_save |= not before
-        if self.is_in_force and before:
-            known = self._known | {self._peers.me: self._saved.last if self._witnesses else NO_MARK}
-            for member in sorted(self._members - before):
-                self._peers.post_over_any_link(member, KnownMarks(known))
+        return self._members - before
 
     def _note(self, member: NodeId, mark: Mark) -> None:
         if mark.counter > self._known.get(member, NO_MARK).counter:
@@ -152,13 +163,16 @@ class Marks:
 
     def _answer(self, link: Link, message: TellMark) -> None:
         if link.ready():
-            self._peers.post(link, encode(MarkReply(message.number, self._saved_counter(link.peer))))
+            took_ms = self._save_took_ms.get(self._peers.me, 0)
+            self._peers.post(link, encode(MarkReply(message.number, self._saved_counter(link.peer), took_ms)))
 
     # -- the marks of this node
 
     def receive_reply(self, link: Link, message: MarkReply) -> None:
         if self._peers.links.get(link.peer) is link:
             self._answered[link.peer] = link
+        if link.peer in self._members:
+            self._save_took_ms[link.peer] = message.save_ms
         self._stored[link.peer] = max(message.stored, self._stored.get(link.peer, 0))
         if self._waiters or self._wanted > self._saved.last.counter:
             self._changed.notify()
@@ -192,21 +206,21 @@ class Marks:
         links = {peer: link for peer, link in peers.links.items() if peer in self._members and peers.is_up(peer)}
         if not self._may_begin or any(links.get(each.peer) is each for each in self._witnesses):
             return []
-        answers = sum(links.get(peer) is link for peer, link in self._answered.items())
-        return list(links.values()) if 2 * (answers + 1) > len(self._members) else []
+        answered = [peer for peer, link in self._answered.items() if links.get(peer) is link]
+        datacenter_of = {member.id: member.dc for member in self._topology.members.values()}
+        return list(links.values()) if may_begin_run(peers.me, answered, datacenter_of) else []
 
     def _save(self) -> None:
         assert self._file is not None
-        lineage = self._saved.knowing(dict(self._known))
+        lineage = self.lineage
         witnesses = self._next_witnesses() if self._wanted > lineage.last.counter else []
         if witnesses:
             is_new = witnesses is not self._witnesses
             lineage = lineage.marked(self._random_bytes(RUN_BYTES) if is_new else lineage.last.run)
             self._answered.clear()
-            self.has_begun = True
         must_save, self._must_save = self._must_save, False
         if witnesses or ((must_save or self._awaited) and lineage != self._saved):
-            self._is_saving = True
+            self._is_saving, self._began_ms = True, self._peers.now.now_ms
             self._compute(partial(self._file.save, lineage), partial(self._finish_save, lineage, witnesses))
 
     def _finish_save(self, lineage: Lineage, witnesses: list[Link], error: BaseException | None) -> None:
@@ -224,7 +238,8 @@ class Marks:
             raise error
         self._conditions.clear("marks_unsaved")
         self._saved = lineage
-        self._save_ms = self._peers.now.now_ms + min(GAP_MS_MAX, GAP_MS * len(self._members))
+        self._save_took_ms[self._peers.me] = round(self._peers.now.now_ms - self._began_ms)
+        self._save_ms = self._peers.now.now_ms + self._gap_ms
         if witnesses:
             if witnesses is not self._witnesses:
                 self._witnesses, self._first = witnesses, lineage.last.counter

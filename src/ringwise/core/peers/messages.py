@@ -100,12 +100,14 @@ class TellMark(_Message, frozen=True, tag=180):
 class MarkReply(_Message, frozen=True, tag=181):
     number: int
     stored: int  # This is the counter of the asker's last mark on the disk of the sender.
+    save_ms: int  # The last save of the sender's marks has taken so long.
 
 
 class KnownMarks(_Message, frozen=True, tag=182):
     """Gives a node that is being admitted the last mark of each member."""
 
     known: dict[NodeId, Mark]
+    linked: dict[NodeId, bytes]  # It has the same meaning as in `Origin`.
 
 
 class Write(_Request, frozen=True, tag=2):

@@ -230,7 +230,7 @@ class TombstoneCollector(NodeProtocol):
             return self._now.now_ms + CALM_MS
         page_ms = inf if self._is_finding or self._next.room <= 0 else self._next_find_ms
         if self.running:
-            return min(page_ms, self._sent_ms + DEADLINES * self._config.request_timeout_ms)
+            return min(page_ms, self._deadline_ms())
         enough_ms = SOON if self._next.room <= 0 else self._first_ms + ROUND_WAIT_MS
         return min(page_ms, max(enough_ms, self._not_before_ms)) if self._next.records else page_ms
 
@@ -393,7 +393,12 @@ class TombstoneCollector(NodeProtocol):
         self._timer.wake()
 
     def _is_late(self) -> bool:
-        return self._now.now_ms > self._sent_ms + DEADLINES * self._config.request_timeout_ms
+        return self._now.now_ms > self._deadline_ms()
+
+    def _deadline_ms(self) -> float:
+        """The next round would need new marks, so a round waits as long as the slowest disk needs for them (T9)."""
+        marks_ms = self._local.publish_ms if self._phase is Phase.QUIESCE else 0.0
+        return self._sent_ms + DEADLINES * self._config.request_timeout_ms + marks_ms
 
     def _take_frame(self, owner: NodeId) -> list[DeadRecord]:
         """The next records for an owner, if they are due."""

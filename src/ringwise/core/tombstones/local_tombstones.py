@@ -380,6 +380,11 @@ class LocalTombstones(NodeProtocol):
         """Calls `then` when this node is quiescent, and every member would refuse a copy of its disk from before that (T9)."""
         self._barrier.ask(partial(self._marks.publish, then, asker), asker)
 
+    @property
+    def publish_ms(self) -> float:
+        """Returns how long the marks may hold up the answer of a member that is quiescent."""
+        return self._marks.publish_ms
+
     def answer_drop(self, link: Link, message: DropTombstones) -> None:
         """All owners have these records or none, and all members are quiescent."""
         refusal = self._refusal(message.epoch) or (0 if _is_whole(message) else messages.DAMAGED)
