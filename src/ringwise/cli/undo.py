@@ -5,11 +5,13 @@ the notes of all members ─▶ one flush ─▶ its snapshots, fetched as those
 
 from __future__ import annotations
 
+import shlex
+import shutil
+from collections.abc import Collection
 from contextlib import closing
-from copy import copy
 from datetime import UTC, datetime
 from pathlib import Path
-from tempfile import TemporaryDirectory
+from tempfile import mkdtemp
 from typing import Any
 
 import click
@@ -36,10 +38,11 @@ from ringwise.cli.options import as_json
 from ringwise.cli.output import confirm, counted, print_json, print_result, print_table, size_text, warn
 from ringwise.cli.restore_bucket import copy_bucket
 from ringwise.core.cluster.bucket_rules import find, is_label
-from ringwise.core.cluster.document import NUMBERED_BUCKETS, BucketRules, Document, Member, NodeId
+from ringwise.core.cluster.document import NUMBERED_BUCKETS, BucketRules, Document, Member
 from ringwise.core.cluster.formats import RELEASE_BEFORE, Format
+from ringwise.runtime.disk_reserve import volume_of
 from ringwise.runtime.files import raise_file_limit
-from ringwise.storage.backups.backup import Backup, Snapshot, snapshot_name
+from ringwise.storage.backups.backup import Backup, Snapshot, snapshot_name, write_manifest
 from ringwise.storage.backups.flushed import FlushNote
 from ringwise.storage.backups.reader import EVERY_SLOT
 from ringwise.storage.backups.snapshot_files import SnapshotFile
@@ -101,16 +104,21 @@ def undo(
             confirm("erase all flushed and dropped data, so that nothing can be undone?")
         _erase(members, as_json)
         return 0
-    flushes = _wanted(members.flushes(), bucket, keeps_empty=number is not None)
+    every = _of_bucket(members.flushes(), bucket)
+    flushes = [each for each in every if _has_keys(each)]
     if only_lists:
         _print_list(flushes, members, as_json)
         return 0
-    if (flush := next((each for each in flushes[::-1] if number in (None, each.number)), None)) is None:
+    if number is None:  # A flush that seems empty may have had all its keys on members that are absent.
+        found = (each for each in every[::-1] if _has_keys(each) or members.lacking(each, members.topology_of(each)))
+    else:
+        found = (each for each in every if each.number == number)
+    if (flush := next(found, None)) is None:
         which = "".join((f" {number}" if number else "", f" of bucket {bucket}" if bucket else ""))
         others = "'ringwise undo --list' shows those that are. " if flushes or bucket else ""
         failed = f"{failure_text(members.failures)}. " if members.failures else ""
         raise click.ClickException(f"no flush{which} is kept. {others}{failed}{NOT_KEPT}")
-    if number is None and (earlier := flushes[:-1]):
+    if number is None and (earlier := [each for each in flushes if each.number < flush.number]):
         largest = max(earlier, key=lambda each: sum(one.size_bytes for one in each.buckets))
         click.echo(
             f"'ringwise undo --list' shows {len(earlier)} earlier {'flushes' if earlier[1:] else 'flush'}. "
@@ -136,16 +144,22 @@ class _Members:
         notes = [note for reply in replies.values() for note in msgspec.json.decode(reply, type=list[FlushNote])]
         return flushes_in(notes, len(self.clients))
 
-    def topology_of(self, bucket: KeptBucket) -> Document:
-        client = next(client for member, client in self.clients.items() if member.id == bucket.notes[0].node)
-        return document_in(client.call("RW.UNDO", "TOPOLOGY", str(bucket.notes[0].epoch), timeout_s=TIMEOUT_S))
+    def topology_of(self, flush: Flush) -> Document:
+        """Returns the newest document from before the flush. It has all of its incarnations."""
+        note = max((bucket.notes[0] for bucket in flush.buckets), key=lambda each: each.before)
+        client = next(client for member, client in self.clients.items() if member.id == note.node)
+        return document_in(client.call("RW.UNDO", "TOPOLOGY", str(note.epoch), timeout_s=TIMEOUT_S))
 
-    def fetch(self, flush: Flush, directory: Path) -> dict[NodeId, Snapshot]:
-        """Returns the snapshots of the members that keep the flush, and do not fail. Raises OSError."""
+    def fetch(self, flush: Flush, document: Document, directory: Path) -> list[Snapshot]:
+        """Makes a backup of the snapshots of the members that keep the flush, and do not fail.
+
+        Raises OSError, and ClickException if the directory lacks room.
+        """
         name = datetime.now(UTC).strftime("%Y%m%d-%H%M%S.%f")[:-3]
         keeping = {note.node for bucket in flush.buckets for note in bucket.notes}
-        clients, snapshots = {member: each for member, each in self.clients.items() if member.id in keeping}, {}
+        clients, snapshots = {member: each for member, each in self.clients.items() if member.id in keeping}, []
         staged = run_jobs(clients, self.failures, "verifying", "RW.UNDO", "STAGE", name, str(flush.number))
+        _check_room(flush, staged.values(), directory)
         with closing(Download(name, {member: clients[member] for member in staged})) as download:
             for member, result in staged.items():
                 try:
@@ -154,31 +168,47 @@ class _Members:
                             member, [SnapshotFile(*each) for each in result["files"]], directory, show
                         )
                     download.finish()
-                    snapshots[member.id] = Snapshot(directory / name / snapshot_name(member.name, member.id))
+                    snapshots.append(_with_topology(directory / name / snapshot_name(member.name, member.id), document))
                 except (CallError, StorageError) as error:
                     self.failures[member] = error.reason if isinstance(error, CallError) else str(error)
         return snapshots
 
-    def check(self, bucket: KeptBucket, document: Document, partial: bool) -> str:
+    def lacking(self, flush: Flush, document: Document) -> list[str]:
+        """Returns the buckets of which the members that keep them may lack writes, also those that seem empty."""
+        failed = {member.id for member in self.failures}
+        return [
+            each.label
+            for each in flush.buckets
+            if may_lack_writes(
+                document, _rules_of(each, document), each.present - failed, {note.level for note in each.notes}
+            )
+        ]
+
+    def check(self, flush: Flush, document: Document, partial: bool) -> str:
         """Returns what to say of the members that have no copy, if there are any. Raises ClickException if that matters."""
-        present = bucket.present - {member.id for member in self.failures}
-        absent = [member for member in document.members if member.id not in present]
         failed = {member.id: reason for member, reason in self.failures.items()}
+        present = set.intersection(*(each.present for each in flush.buckets)) - failed.keys()
+        absent = [member for member in document.members if member.id not in present]
         text = failure_text({member: failed.get(member.id, "it does not keep this flush") for member in absent})
-        if not may_lack_writes(document, _rules_of(bucket, document), present, {each.level for each in bucket.notes}):
+        if not (lacking := self.lacking(flush, document)):
             return text and f"{text}. The others have every write that a majority of its owners acknowledged"
         text = (
-            f"{text or 'a member was being refilled'}. The others may lack acknowledged writes of bucket {bucket.label}"
+            f"{text or 'a member was being refilled'}. The others may lack acknowledged writes of "
+            f"{'buckets' if lacking[1:] else 'bucket'} {', '.join(lacking)} in flush {flush.number}"
         )
         if not partial:
             raise click.ClickException(f"{text}. Nothing was restored: start what is down, or say --partial")
         return text
 
 
-def _wanted(flushes: list[Flush], label: str | None, keeps_empty: bool) -> list[Flush]:
+def _of_bucket(flushes: list[Flush], label: str | None) -> list[Flush]:
     """Returns the flushes of a bucket, or of all."""
     named = (each._replace(buckets=[one for one in each.buckets if label in (None, one.label)]) for each in flushes)
-    return [each for each in named if any(keeps_empty or one.is_worth_undoing for one in each.buckets)]
+    return [each for each in named if each.buckets]
+
+
+def _has_keys(flush: Flush) -> bool:
+    return any(each.is_worth_undoing for each in flush.buckets)
 
 
 def _rules_of(bucket: KeptBucket, document: Document) -> BucketRules:
@@ -191,47 +221,73 @@ def _undo(
     flush: Flush, members: _Members, target: str | None, replace: bool, partial: bool, node: NodeClient, as_json: bool
 ) -> int:
     """Returns the exit code."""
-    by_epoch = {bucket.notes[0].before: bucket for bucket in flush.buckets}
-    documents = {epoch: members.topology_of(bucket) for epoch, bucket in by_epoch.items()}
-    buckets = [(bucket, documents[bucket.notes[0].before]) for bucket in flush.buckets]
-    for bucket, document in buckets:  # The download may take long, so a refusal comes before it.
-        if bucket.is_worth_undoing:
-            members.check(bucket, document, partial)
+    document = members.topology_of(flush)
+    members.check(flush, document, partial)  # The download may take long, so a refusal comes before it.
     raise_file_limit()
-    results = []
-    with TemporaryDirectory(prefix="ringwise-undo-") as directory:
+    results, directory = [], Path(mkdtemp(prefix="ringwise-undo-"))
+    # While any bucket is unfinished, the download stays, because the nodes may have erased their copies.
+    unfinished: list[KeptBucket] = []
+    try:
         try:
-            snapshots = members.fetch(flush, Path(directory))
+            snapshots = members.fetch(flush, document, directory)
         except OSError as error:
             raise click.ClickException(f"{error}. TMPDIR needs room for all copies; nothing was restored") from error
         if not snapshots:
             raise click.ClickException(f"{failure_text(members.failures)}. Nothing was restored")
-        stored = {bucket_of(section) for each in snapshots.values() for section in each.sections(EVERY_SLOT)}
-        buckets = [each for each in buckets if each[0].prefix in stored or each[0].is_worth_undoing]
-        for text in dict.fromkeys([members.check(bucket, document, partial) for bucket, document in buckets]):
-            if text:
-                warn(text)
-        for bucket, document in buckets:
-            backup = _as_backup(flush, snapshots, document)
+        backup = Backup(snapshots)
+        backup.name = f"flush-{flush.number}"
+        stored = {bucket_of(section) for each in snapshots for section in each.sections(EVERY_SLOT)}
+        unfinished = [each for each in flush.buckets if each.prefix in stored or each.is_worth_undoing]
+        if text := members.check(flush, document, partial):
+            warn(text)
+        for bucket in unfinished.copy():
             run = copy_bucket(backup, _rules_of(bucket, document), target or bucket.label, replace, node)
             results.append(_report(flush, target or bucket.label, run, as_json))
+            if not run.left_out.count:
+                unfinished.remove(bucket)
+    finally:
+        if unfinished:
+            options = ["--as", target] if target else []
+            options += ["--replace"] * replace + ["--partial"] * bool(backup.missing)
+            _print_how_to_finish(directory, unfinished, [*options, "--host", node.host, "--port", str(node.port)])
+        else:
+            shutil.rmtree(directory)
     if as_json:
         missing = [member.name for member in members.failures]
         print_json({"flush": flush.number, "buckets": results, "missing": missing})
     elif not results:
-        click.echo(f"flush {flush.number} has removed no keys")
+        click.echo(f"the members that keep flush {flush.number} have no keys of it")
     is_left_out = any(each["left_out"] for each in results)
     return KEYS_DIFFER if any(each["different"] for each in results) else NEEDS_ATTENTION if is_left_out else 0
 
 
-def _as_backup(flush: Flush, snapshots: dict[NodeId, Snapshot], document: Document) -> Backup:
+def _check_room(flush: Flush, staged: Collection[dict[str, Any]], directory: Path) -> None:
+    """Raises ClickException if the download would fail, or make a node on the same file system erase the flush."""
+    volume, free = volume_of(directory).decode(), shutil.disk_usage(directory).free
+    own = sum(each["bytes"] for each in staged) + max(each.size_bytes for each in flush.buckets)
+    of_nodes = max((each["needed_free_bytes"] for each in staged if each["volume"] == volume), default=0)
+    if staged and free < own + of_nodes:
+        more = f", and a node there erases its flushed data unless {size_text(of_nodes)} stay free" if of_nodes else ""
+        raise click.ClickException(
+            f"{directory.parent} has {size_text(free)} free, but the undo needs {size_text(own)}{more}. "
+            "Nothing was restored: set TMPDIR to a directory on another file system, or run this on another machine"
+        )
+
+
+def _with_topology(path: Path, document: Document) -> Snapshot:
     """A member that was away has an older topology. The reader takes its rows as those of an earlier owner."""
-    same = [copy(each) for each in snapshots.values()]
-    for each in same:
-        each.document = document
-    backup = Backup(same)
-    backup.name = f"flush-{flush.number}"
-    return backup
+    write_manifest(path, msgspec.structs.replace(Snapshot(path).manifest, document=document.encode()))
+    return Snapshot(path)
+
+
+def _print_how_to_finish(directory: Path, buckets: list[KeptBucket], options: list[str]) -> None:
+    warn(
+        f"the download stays in {directory}, because the nodes may erase the flush. "
+        "Finish the undo as follows, with the same credentials, and then remove that directory:"
+    )
+    for each in buckets:
+        words = ["ringwise", "restore", str(directory), "--bucket", each.label, *options]
+        click.echo(f"  {shlex.join(words)}", err=True)
 
 
 def _report(flush: Flush, label: str, run: Importer, as_json: bool) -> dict[str, Any]:
@@ -301,6 +357,8 @@ def _time_text(flush: Flush) -> str:
 
 
 def _buckets_text(flush: Flush) -> str:
+    if not _has_keys(flush):
+        return "its keys, which only absent members may have"
     return ", ".join(
         f"bucket {each.label}" + (f" (about {counted(each.keys, 'key')})" if each.keys else "")
         for each in flush.buckets

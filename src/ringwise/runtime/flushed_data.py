@@ -17,6 +17,7 @@ import time
 from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
 from functools import partial
+from math import ceil
 from pathlib import Path
 from typing import TypeVar
 
@@ -26,7 +27,7 @@ from ringwise.core.cluster.document import Document, NodeId
 from ringwise.core.cluster.formats import Format
 from ringwise.core.data.keys import BucketIncarnation
 from ringwise.core.errors import Refused
-from ringwise.core.keyspace.full_disks import AMPLE, Space
+from ringwise.core.keyspace.full_disks import Space
 from ringwise.runtime import log
 from ringwise.runtime.settings import MEBIBYTE, Settings
 from ringwise.runtime.worker import ThreadWorker, result_of
@@ -106,6 +107,11 @@ class FlushedData:
     def takes_space(self) -> bool:
         """Returns whether it has files that it would give up, or is giving up, to make room."""
         return bool(self._saved or self._removals or (self._saving and self._held()))
+
+    @property
+    def needed_free_bytes(self) -> int:
+        """Returns the free space of the file system below which it erases flushes."""
+        return _needed_free_bytes(self._space)
 
     def hold(self, before: Document, after: Document, ended: Collection[bytes]) -> None:
         """Notes a flush, before the store hears of it."""
@@ -285,7 +291,11 @@ class FlushedData:
 
 def _lacks_room(space: Space, more_bytes: int) -> bool:
     """Returns whether the disk would be nearly low on space with so many more bytes."""
-    return space._replace(free_bytes=space.free_bytes - more_bytes - MARGIN_BYTES).level(AMPLE) != AMPLE
+    return space.free_bytes - more_bytes < _needed_free_bytes(space)
+
+
+def _needed_free_bytes(space: Space) -> int:
+    return space.reserve_bytes + ceil(space.ample_bytes) + MARGIN_BYTES
 
 
 def _sync_existing(paths: list[Path]) -> None:

@@ -26,6 +26,7 @@ from ringwise.core.node import Node
 from ringwise.core.peers.backup_stages import CUT, PAUSED
 from ringwise.core.store.counts import total
 from ringwise.runtime import log
+from ringwise.runtime.disk_reserve import volume_of
 from ringwise.runtime.flushed_data import FlushedData
 from ringwise.runtime.last_backups import read_last_backups, write_last_backups
 from ringwise.runtime.worker import ThreadWorker, result_of
@@ -279,6 +280,8 @@ class NodeJobs:
     async def _stage_flush(self, backup: str, flush: int, job: Job) -> None:
         snapshot, document = await self._flushed.snapshot_of(flush)
         self._staged_flush = backup, await self._list_files(backup, document, snapshot, job)
+        volume = await self._run(partial(volume_of, self._data_dir))
+        job.result = {**job.result, "volume": volume.decode(), "needed_free_bytes": self._flushed.needed_free_bytes}
 
     async def _erase_flushes(self, job: Job) -> None:
         job.result = {"flushes": await self._flushed.erase()}

@@ -37,11 +37,16 @@ class Space(NamedTuple):
         """Returns the free space above the reserve, which is negative below it."""
         return self.free_bytes - self.reserve_bytes
 
+    @property
+    def ample_bytes(self) -> float:
+        """Returns the least room that counts as ample."""
+        return LOW_SHARE * (self.stored_bytes + self.reserve_bytes)
+
     def level(self, before: int) -> int:
         """Returns AMPLE, LOW or FULL, for a disk that had the level `before`."""
         if self.room_bytes < (RESUME_SHARE * self.reserve_bytes if before == FULL else 0):
             return FULL
-        return LOW if self.room_bytes < LOW_SHARE * (self.stored_bytes + self.reserve_bytes) else AMPLE
+        return LOW if self.room_bytes < self.ample_bytes else AMPLE
 
 
 def lack_room(owners: Collection[NodeId], levels: Mapping[NodeId, int]) -> bool:
