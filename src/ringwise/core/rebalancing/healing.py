@@ -19,7 +19,7 @@ from ringwise.core.cluster.copies import copies_in
 from ringwise.core.cluster.document import GIVEN_UP, REPLACED, Document, Former, Member, NodeId, names_of
 from ringwise.core.cluster.document_changes import ChangeRefused
 from ringwise.core.cluster.formats import Format
-from ringwise.core.cluster.losses import losses, needs_recovery
+from ringwise.core.cluster.losses import has_only_copy, needs_recovery
 from ringwise.core.cluster.machines import failure_domain, machine_of
 from ringwise.core.cluster.restoring import check_restoring
 from ringwise.core.cluster.ring import slots_of_bucket
@@ -73,7 +73,7 @@ def can_refill(document: Document, absent: Collection[NodeId]) -> bool:
     machines = {machine_of(member) for member in document.members if member.id in lacking}
     if not document.heal_after_s or len(machines) != 1:
         return False
-    return not (needs_recovery(document, lacking) or any(each.without_copy for each in losses(document, lacking)))
+    return not (needs_recovery(document, lacking) or has_only_copy(document, lacking))
 
 
 def next_step(document: Document, absent: Collection[NodeId], reports: Mapping[NodeId, Absence]) -> Remedy:
