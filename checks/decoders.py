@@ -26,6 +26,7 @@ from msgspec import inspect
 from xxhash import xxh3_64_digest, xxh32_digest, xxh32_intdigest
 
 from checks import rdb_samples
+from ringwise.admin import incremental
 from ringwise.admin.autoscaling.provider import Drain, decode_drain
 from ringwise.admin.supervision.dev_layout import ClusterState, Layout
 from ringwise.admin.transfer.entry import Collector, TransferError
@@ -82,6 +83,7 @@ from ringwise.core.store import step_rows
 from ringwise.core.transactions.orders import LINE_2, LOCK, Order, Terms, decode_order
 from ringwise.core.transfer import restore
 from ringwise.core.transfer.restored_parts import parts_of
+from ringwise.runtime import last_backups
 from ringwise.runtime.datagram_encryption import DatagramCipher
 from ringwise.runtime.peer_authentication import NotAMember, PasswordAuthenticator
 from ringwise.runtime.settings import StartError
@@ -94,7 +96,9 @@ from ringwise.server.scripting.lua.values import Values
 from ringwise.sim.disk import TornDisk
 from ringwise.sim.engine import Medium, ModelEngine
 from ringwise.storage import identity
-from ringwise.storage.backups import backup
+from ringwise.storage.backups import backup, flushed
+from ringwise.storage.backups.catalog import State
+from ringwise.storage.backups.snapshot_files import SnapshotFile
 from ringwise.storage.engine import read_each
 from ringwise.storage.engines import btree, compression, engines, sstable
 from ringwise.storage.errors import StorageError
@@ -476,6 +480,49 @@ def backup_manifest() -> Decoder:
     manifest = backup.Manifest("name", MEMBERS[0].id, first_document(b"c" * 16, MEMBERS[0]).encode(), 1, 2)
     sample = records.with_checksum(msgspec.msgpack.encode(manifest))
     return Decoder([sample], decode, (StorageError, TopologyTooNew), True, _repair_checksum, cost=10)
+
+
+def _store_with(data: bytes) -> Any:
+    return SimpleNamespace(url="s3://vault", read=lambda _key: data)
+
+
+@covers("admin/incremental.py")
+def incremental_file_list() -> Decoder:
+    snapshots = {backup.snapshot_name("n1", MEMBERS[0].id): [SnapshotFile("lsm/1.sst", 9, "d" * 32)]}
+    sample = records.with_checksum(msgspec.msgpack.encode(incremental.FileList(snapshots, {"d" * 32: "name"})))
+    return Decoder(
+        [sample], lambda data: incremental.read_list(_store_with(data), "name"), (StorageError,), True, _repair_checksum
+    )
+
+
+@covers("admin/incremental.py")
+def incremental_summary() -> Decoder:
+    sample = msgspec.json.encode(incremental.Summary(State.COMPLETE, 1, 2, ["n1"]))
+    return Decoder([sample], lambda data: incremental.read_summary(_store_with(data), "key"), (StorageError,))
+
+
+@covers("storage/backups/flushed.py")
+def flush_note() -> Decoder:
+    note = flushed.FlushNote(MEMBERS[0].id, 1, 2, 3, "", [flushed.FlushedBucket(b"prefix", "0", False, 3, 4, 5)], b"")
+
+    def decode(data: bytes) -> object:
+        with tempfile.TemporaryDirectory() as directory:
+            Path(directory, note.file_name).write_bytes(data)
+            found = [each for each, _ in flushed.load_notes(Path(directory), note.node)]
+        _present(bool(found))
+        return found
+
+    return Decoder([records.with_checksum(msgspec.msgpack.encode(note))], decode, (Dropped,), True, cost=4)
+
+
+@covers("runtime/last_backups.py")
+def times_of_last_backups() -> Decoder:
+    def decode(data: bytes) -> object:
+        with tempfile.TemporaryDirectory() as directory:
+            Path(directory, last_backups.FILE).write_bytes(data)
+            return last_backups.read_last_backups(Path(directory))
+
+    return Decoder([b'{"good_ms":1,"complete_ms":2}'], decode, cost=4)
 
 
 @covers("core/transfer/restored_parts.py")

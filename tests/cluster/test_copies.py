@@ -55,13 +55,14 @@ def commands_under(heading):
 # -- copies
 
 
-@pytest.mark.parametrize("has_password", [True, False])
-def test_a_clone_and_the_copies_of_a_whole_cluster_do_not_start(machine, tmp_path, has_password):
+@pytest.mark.parametrize(("has_password", "processes"), [(True, 2), (False, 1)])
+def test_a_clone_and_the_copies_of_a_whole_cluster_do_not_start(machine, tmp_path, has_password, processes):
     (tmp_path / "password").write_text(PASSWORD)
     options = ("--password-file", tmp_path / "password") if has_password else ()
-    production = cluster_of(machine, *options)
+    production = cluster_of(machine, *options, processes=processes)
     production[0].ask("RW.AT", "all", "SET", "kept", "value")
     copies = [machine(f"copy{number}", *options) for number in range(3)]
+    copies[2].processes = processes
     for node in production:  # So the copies are of one moment, and lack nothing.
         assert node.end() == 0
     for node, each in zip(production, copies, strict=True):
@@ -76,7 +77,7 @@ def test_a_clone_and_the_copies_of_a_whole_cluster_do_not_start(machine, tmp_pat
         told = each.expect_refusal("which is running")
         assert "'ringwise backup' and 'ringwise restore'" in told
     copies[2].launch("--join", production[0].seed)
-    assert "on an empty directory, with --join" in copies[2].expect_refusal("a copy of the directory of n3")
+    assert "on an empty directory, with --join" in copies[2].expect_refusal("a copy of the directory of n")
 
     assert "stop that process" in production[0].attention("a second process of")
     assert all("a second process" in line for line in production[0].status()["attention"])

@@ -4,6 +4,7 @@ import pytest
 from tests.sim.day import Day
 
 from ringwise.core.data.collections import collection_sync, reconciliation
+from ringwise.core.data.keys import is_page
 from ringwise.core.repair import range_sync
 from ringwise.sim.small_ring import small_ring
 from ringwise.sim.small_trees import small_trees
@@ -42,7 +43,7 @@ def run(day, machine, level, lines):
     return replies
 
 
-@pytest.mark.parametrize("memtable_bytes", [3_000, 1_000_000], ids=["stored pages", "only the log"])
+@pytest.mark.parametrize("memtable_bytes", [4_000, 1_000_000], ids=["stored pages", "only the log"])
 def test_a_returning_owner_keeps_them_and_their_later_changes_through_a_crash(heads, memtable_bytes):
     day = Day(memtable_bytes=memtable_bytes, cache_bytes=2_000, hints=False, repairs=False)
     first, _, third = day.machines
@@ -56,6 +57,7 @@ def test_a_returning_owner_keeps_them_and_their_later_changes_through_a_crash(he
     assert third.node.repair.tally.received == 5 and len(heads) == 5
     run(day, first, "all", LATER)
     expected = run(day, first, "one", READS)
+    assert any(map(is_page, third.medium.records)) == (memtable_bytes < 1_000_000)
     day.lose(*day.machines)
     third.start()
     assert run(day, third, "one", READS) == expected

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import msgspec
 
+from ringwise.core.data.record import UNDECODABLE
 from ringwise.runtime import log
 from ringwise.server.connection.clients import LastBackups
 from ringwise.storage.disk import sync_path
@@ -22,7 +23,7 @@ def read_last_backups(data_dir: Path) -> LastBackups:
         return msgspec.json.decode((data_dir / FILE).read_bytes(), type=LastBackups)
     except FileNotFoundError:
         return LastBackups()
-    except (OSError, msgspec.DecodeError) as error:
+    except (OSError, *UNDECODABLE) as error:
         log.warning("last_backups_unreadable", reason=error)
         return LastBackups()
 
