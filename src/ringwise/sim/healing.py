@@ -64,6 +64,7 @@ class HealingSimulation(Simulation):
         cluster, rng = self.cluster, self._rng
         with small_ring():
             self.form()
+            self._expect(self._is_whole, "the members get no links")
             cluster.ask(cluster.machines[0], lambda done: cluster.nodes[0].set_healing(DELAY_S, done))
             self._write()
             self._expect(lambda: sum(each.outcome == "ok" for each in self._last.values()) >= 4, "no write succeeds")

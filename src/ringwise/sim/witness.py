@@ -40,6 +40,8 @@ class Version:
     cloud: frozenset[Dot] = frozenset()  # and those of them beyond a gap
     role: str = ""  # of a version that is no value, such as an expiry or a contribution (core/data/types/counter.py)
     collected: Vector = field(default_factory=dict)  # what tombstone collection had dropped before (V8)
+    # No node has stored it, but a later write has covered its dot. A SET does that to a step that is only proposed (R12).
+    is_draft: bool = False
 
     def saw(self, dot: Dot) -> bool:
         return covers(self.seen, dot) or covers(self.collected, dot) or dot in self.cloud
@@ -162,12 +164,14 @@ class Witness:
         for actor, last in (*state.vector, *state.cloud):
             issued = self._issued.get(actor, {})
             for counter in sorted(each for each in issued if each <= last):
+                issued[counter].is_draft = True
                 self._add_version(key, issued.pop(counter))
         for sibling in state.siblings:
+            dot = sibling.actor, sibling.counter
+            if (first := self.keys[key].by_dot.get(dot)) is not None:
+                first.is_draft = False
             if is_session(sibling.actor):
                 continue  # a client numbers these writes. If it repeats one, two nodes may write it at different times
-            dot = sibling.actor, sibling.counter
-            first = self.keys[key].by_dot.get(dot)
             if first is None:
                 self._report(key, f"{node} stores {show_dot(dot)}, which no node issued")
             elif (first.stamp, first.value, first.tombstone) != (sibling.stamp, sibling.value, sibling.tombstone):

@@ -187,7 +187,7 @@ def _check_context(key: KeyHistory, put: Operation, version: Version) -> Iterato
 def _check_coordinators(key: KeyHistory, operation: Operation, written: list[Version]) -> Iterator[Violation]:
     """twice"""
     blind = operation.kind == "set" or (operation.kind == "put" and not operation.context)
-    for first, second in combinations(written, 2):
+    for first, second in combinations((each for each in written if not each.is_draft), 2):
         concurrent = not first.saw(second.dot) and not second.saw(first.dot)
         if concurrent and (first.node == second.node or not blind):
             text = f"{operation} was written as {show_dot(first.dot)} and as {show_dot(second.dot)}"
