@@ -85,6 +85,8 @@ class Tour:
 
     def files(self):
         assert "n4" in self.ask("compact") and "n4" in self.ask("backup saved")
+        if "backups" in self.commands:
+            assert "complete" in self.run("backups saved")
         if "--download" in self.run("backup --help"):
             assert "n4" in self.ask("backup fetched --download")
             self.ask("backup -")
