@@ -23,7 +23,7 @@ from ringwise.server.node_interface import Node
 Counted = TypeVar("Counted")
 Label: TypeAlias = tuple[str, bytes]  # It is the kind of a request, and its key or script.
 
-PLACES_MIN, PLACES_AT_REST = 10, 40
+PLACES_MIN, PLACES_AT_REST = 10, 48
 KIND_PLACES_MIN = 4  # A kind of command gets so many even if others hold all places.
 # Requests may take so many request timeouts before places are taken away. On a busy node, that holds for the fewest places, and
 # twice as many get half of the time. On an idle one, requests wait for a distant owner or a disk, so that more do no harm.
