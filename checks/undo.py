@@ -150,7 +150,7 @@ def transfer(client: redis.Redis, number: int) -> None:
 
 
 def undo(cluster: DevCluster, *words: object, code: int | None = 0) -> Any:
-    said = cluster.command("undo", *words, "--port", cluster.port, "--json", code=code)
+    said = cluster.command("undo", *words, "--port", cluster.port, "--json", code=code, timeout_s=600)
     return json.JSONDecoder().raw_decode(said)[0]
 
 

@@ -94,10 +94,10 @@ class DevCluster:
         with self.client(node) as client:
             return int(client.info("server")["process_id"])
 
-    def command(self, *words: object, code: int | None = 0) -> str:
+    def command(self, *words: object, code: int | None = 0, timeout_s: float = START_SECONDS_MAX) -> str:
         """What `ringwise WORDS` prints in the cluster's directory. `code`: how it must end; None: anyhow."""
         line = [self._program, *map(str, words)]
-        done = subprocess.run(line, cwd=self.directory, capture_output=True, text=True, timeout=START_SECONDS_MAX)
+        done = subprocess.run(line, cwd=self.directory, capture_output=True, text=True, timeout=timeout_s)
         if code not in (None, done.returncode):
             raise BenchmarkError(f"ringwise {words[0]} has ended with {done.returncode}: {done.stdout}{done.stderr}")
         return done.stdout + done.stderr
