@@ -29,9 +29,8 @@ KIND_PLACES_MIN = 4  # A kind of command gets so many even if others hold all pl
 # twice as many get half of the time. On an idle one, requests wait for a distant owner or a disk, so that more do no harm.
 TIMELY_TIMEOUTS = 0.5
 ROUND_TRIPS = 4  # A request gets time for so many round trips to the farthest data centre, too.
-BUSY_LOAD = (
-    0.25  # This is a share of the event loop's time. It is low, because the owners may be busier than this node.
-)
+# A node is busy if its event loop works for this share of the time. It is low, because the owners may be busier than this node.
+BUSY_LOAD = 0.25
 ADJUST_MS = 50
 GROWTH_MAX, SHRINKAGE = 1.25, 0.8  # These are the factors of one adjustment.
 PROBE_PLACES = 8  # An idle node adds so many if nothing ends, because the waiting requests may not need what is stuck.
