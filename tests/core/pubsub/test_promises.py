@@ -97,6 +97,31 @@ def test_a_node_that_joins_is_refused_until_it_is_a_member_and_then_misses_nothi
     assert sorted(new.payloads) == sorted(each.payload for each in answers)
 
 
+@pytest.mark.parametrize("absence", ["crash", "pause", "partition"])
+def test_a_node_that_has_missed_a_join_keeps_its_messages_for_the_new_member(absence):
+    world = World(spares=1)
+    n1, n2, _, n4 = world.machines
+    world.subscriber(n2, b"other")
+    leave, come_back = {
+        "crash": (lambda: n1.crash(False), n1.start),
+        "pause": (n1.pause, n1.resume),
+        "partition": (lambda: cut_off(world, n1), world.network.heal),
+    }[absence]
+    leave()
+    n4.join("n2")
+    world.until(lambda: n4.node.id in n4.node.topology.members)
+    subscriber = world.subscriber(n4)
+    if absence == "partition":  # R13 promises delivery from the moment at which a node notices that it is cut off.
+        world.until(lambda: not n1.node.is_up(n2.node.id))
+    come_back()
+    publisher, sent = Client(world, n1), []
+    for _ in range(100):
+        sent.append(publisher.publish(b"news"))
+        world.run(5)
+    world.run(2_000)
+    assert subscriber.payloads == [each.payload for each in sent]
+
+
 def test_messages_outlast_a_partition_but_not_for_ever_and_not_for_later_subscribers():
     world = World()
     n1, n2, _ = world.machines

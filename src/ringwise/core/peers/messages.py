@@ -383,6 +383,7 @@ class FeedBatch(msgspec.Struct, array_like=True, frozen=True):
     answered: int  # the question of the receiver whose answer this batch completes, or 0
     changes: dict[bytes, int]  # by topic: how many subscribers the sender has
     messages: list[Published]
+    epoch: int = 0  # The sender has a feed for each member of the topology document with this epoch.
 
 
 class FeedFrame(_Message, frozen=True, tag=50):

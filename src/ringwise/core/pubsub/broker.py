@@ -3,6 +3,7 @@
 Invariants
 * A change of subscriptions is confirmed when every peer has acknowledged it, but for those that are dead or silent.
 * A message is queued for each peer that has a subscriber of it, or whose subscriptions are not known just now.
+* A node that was out of touch may have missed a join, too. So a new feed begins with the messages that are kept for such peers.
 * Until a client subscribes or publishes somewhere, or key events are on, there are no feeds, and nothing is sent.
 """
 
@@ -52,7 +53,7 @@ class Broker:
         self._own: dict[bytes, int] = {}  # their numbers
         self._version = 0  # counts the changes of these
         self._feeds: dict[NodeId, Feed] = {}
-        self._unknown: dict[Feed, None] = {}
+        self._unknown: dict[Feed, None] = {}  # The first has been unknown for longest, so its queue reaches furthest.
         self._congested: dict[Feed, None] = {}
         self._epoch = 0  # of the document whose members have feeds
         self._confirmations: deque[tuple[int, Callable[[None], None]]] = deque()  # by version
@@ -211,6 +212,7 @@ class Broker:
     def receive(self, link: Link, frame: FeedFrame) -> None:
         """The sender may be a member that this node has not heard of yet."""
         if link.peer not in self._topology.former:
+            self.meet_members()
             feed = self._feed(link.peer)
             feed.link = link
             feed.receive(frame, self._deliver_from_peer)
@@ -302,9 +304,12 @@ class Broker:
 
     def _feed(self, peer: NodeId) -> Feed:
         if peer not in self._feeds:
-            self._feeds[peer] = Feed(peer, self._run, self._now, self.subscriptions, self._own)
+            feed = self._feeds[peer] = Feed(peer, self._run, self._now, self.subscriptions, self._own)
+            feed.epoch = self._epoch
+            if self._unknown:
+                feed.copy_queue(next(iter(self._unknown)))
             self._timer.wake()
-            self._note([self._feeds[peer]])
+            self._note([feed])
         return self._feeds[peer]
 
     def meet_members(self) -> None:
@@ -321,3 +326,6 @@ class Broker:
             self.subscriptions.forget(peer)
             for feeds in (self.due, self._unknown, self._congested):
                 feeds.pop(feed, None)
+        for feed in self._feeds.values():
+            feed.epoch = self._epoch
+        self._note([feed for feed in self._unknown if feed.is_known])

@@ -51,6 +51,7 @@ class Feed:
         self.peer = peer
         self.link: Link | None = None  # that brought the last frame
         self.was_up = True
+        self.epoch = 0  # This node has a feed for each member of the document with this epoch.
         self.is_silent = False  # it has acknowledged nothing for a request timeout, so nobody waits for it
         self.dropped = 0  # messages that were given up
         self._run, self._now, self._subscriptions, self._own = run, now, subscriptions, own
@@ -73,7 +74,7 @@ class Feed:
         self._numbered = self._sent = self._received = self._unacknowledged_bytes = 0
         # A question asks for all changes so far. The start of a session is the first one.
         self._asked = self._peer_asked = 1
-        self._answered = 0
+        self._answered = self._answer_epoch = 0
         self._has_news = False  # the peer needs a batch, even an empty one
         self._owes_frame = True
         self._resend_ms = self._now.now_ms + RESEND_MS
@@ -81,8 +82,9 @@ class Feed:
 
     @property
     def is_known(self) -> bool:
-        """Whether this node has all subscriptions that the peer has confirmed to its clients."""
-        return self._answered == self._asked
+        """Whether this node has all subscriptions that the peer has confirmed to its clients, and a feed for each member
+        that the peer knew when it answered."""
+        return self._answered == self._asked and self.epoch >= self._answer_epoch
 
     @property
     def is_congested(self) -> bool:
@@ -104,6 +106,10 @@ class Feed:
         while self._queued_bytes > QUEUE_BYTES_MAX:
             self._take()
             self.dropped += 1
+
+    def copy_queue(self, other: Feed) -> None:
+        """Gives a new feed the messages that wait in another one."""
+        self._queue, self._queued_bytes, self.added = other._queue.copy(), other._queued_bytes, len(other._queue)
 
     def doubt(self) -> None:
         """The peer may have confirmed subscriptions without this node. Messages wait until it has told them."""
@@ -159,7 +165,8 @@ class Feed:
         self._received += 1
         for topic, count in batch.changes.items():
             self._subscriptions.set(topic, self.peer, count)
-        self._answered = batch.answered or self._answered
+        if batch.answered > self._answered:
+            self._answered, self._answer_epoch = batch.answered, batch.epoch
         if batch.asked > self._peer_asked:
             self._peer_asked, self._has_news = batch.asked, True
         for message in batch.messages:
@@ -221,7 +228,7 @@ class Feed:
                 answered, complete = (0, -1) if self._changes else (self._peer_asked, version)
                 if self._waits_since_ms == inf:
                     self._note_progress()
-                batch = FeedBatch(self._numbered, self._asked, answered, changes, messages)
+                batch = FeedBatch(self._numbered, self._asked, answered, changes, messages, self.epoch)
                 self._unacknowledged.append(_Sent(batch, size, complete, start))
                 self._unacknowledged_bytes += size
                 self._numbered += 1
