@@ -279,6 +279,25 @@ def test_exec_runs_only_if_no_watched_key_has_changed():
     assert ask("MGET c d") == ["1", "2"] and is_clean(cluster)
 
 
+def test_watch_reads_its_groups_side_by_side():
+    cluster = Racing(3)
+    ask, other = cluster.client(node := cluster.nodes[0]), cluster.client()
+    keys = " ".join(f"key{at}" for at in range(100))
+    before = node.peers.last_id
+    assert ask(f"WATCH {keys}") == "OK"
+    assert node.peers.last_id - before < 20, "their requests share frames"
+    assert (other("SET key99 1"), ask("MULTI; SET c 1; EXEC")) == ("OK", None)
+    assert ask(f"WATCH {keys}; MULTI; SET c 1; EXEC") == ["OK"]
+
+
+def test_a_watch_that_fails_for_some_groups_watches_none():
+    cluster = Racing(5)
+    ask, keys = cluster.client(cluster.nodes[0]), " ".join(f"key{at}" for at in range(40))
+    cluster.frozen = {node.id for node in cluster.nodes[3:]}
+    assert ask(f"RW.AT strong WATCH {keys}").startswith(("-NOQUORUM", "-TRYAGAIN"))
+    assert ask.session.watch is None and ask("PING") == "PONG"
+
+
 def test_an_error_keeps_the_earlier_changes_and_a_limit_keeps_none(monkeypatch):
     cluster = Racing(7)
     ask = cluster.client()

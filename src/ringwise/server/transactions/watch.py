@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
-from ringwise.core.errors import OverLimit
+from collections.abc import Callable
+from typing import TypeAlias
+
+from ringwise.core.errors import Failure, OverLimit
+from ringwise.core.fibers import wait_for_each
 from ringwise.core.operations.group import NoStep, no_step
 from ringwise.server.connection.command_queue import Watch
 from ringwise.server.errors import CommandError
@@ -10,7 +14,7 @@ from ringwise.server.execute.arguments import check_key, distinct
 from ringwise.server.execute.call import Call
 from ringwise.server.execute.groups import is_one_group, may_cross
 from ringwise.server.execute.lines import Lines
-from ringwise.server.execute.plan import PlanView
+from ringwise.server.execute.plan import ANSWERED, PlanView
 from ringwise.server.execute.steps import run_step
 from ringwise.server.execute.used_groups import GROUPS_MAX
 from ringwise.server.execute.view import DONE
@@ -18,6 +22,9 @@ from ringwise.server.transactions.multi import SWITCHED_OFF
 from ringwise.wire.replies import OK, Value
 
 NO_WATCH = "watched keys need the same bucket and the same {hashtag}"
+GROUPS_AT_ONCE = 32  # To begin their steps takes about a millisecond.
+
+Then: TypeAlias = Callable[[dict[bytes, bytes] | Failure], None]  # It gets the fingerprints of a group.
 
 
 def watch(call: Call) -> None:
@@ -44,12 +51,27 @@ def _note(view: PlanView, keys: list[bytes], before: Watch) -> Value:
     if len(groups) > GROUPS_MAX:
         raise OverLimit(f"a transaction may watch {GROUPS_MAX} groups of keys")
     fingerprints: dict[bytes, bytes] = {}
-    for some in groups.values():
-        fingerprints |= run_step(
-            view, Lines([], some, view.call.level, False, watched=dict.fromkeys(some, b""))
-        ).fingerprints
+
+    def begin(group: bytes, then: Then) -> None:
+        PlanView.of(view.call).start(_read_group, groups[group], then)
+
+    outcomes = wait_for_each(begin, groups, GROUPS_AT_ONCE, until_failure=True)
+    for outcome in filter(None, map(outcomes.get, groups)):
+        if isinstance(outcome, Failure):
+            raise outcome
+        fingerprints |= outcome
     view.call.client.watch = before._replace(fingerprints=fingerprints | before.fingerprints)
     return DONE
+
+
+def _read_group(view: PlanView, keys: list[bytes], then: Then) -> Value:
+    try:
+        result = run_step(view, Lines([], keys, view.call.level, False, watched=dict.fromkeys(keys, b"")))
+    except Failure as failure:
+        then(failure)
+    else:
+        then(result.fingerprints)
+    return ANSWERED
 
 
 def unwatch(call: Call) -> None:
