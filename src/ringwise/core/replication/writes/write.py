@@ -5,7 +5,7 @@
 
 A node that owns no copy forwards the write (forwarding.py). A write waits for its old record if that is only on disk (B4).
 
-Invariant: a write of a client gets one dot, here and nowhere else.
+Invariant: a write of a client gets its dot here, and nowhere else.
 """
 
 from __future__ import annotations
