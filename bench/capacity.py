@@ -1,11 +1,13 @@
-"""The highest rate at which 99% of the requests take under 10 ms, with data beyond memory, beside Kvrocks and Redis.
+"""What three nodes serve, beside Kvrocks and Redis: the full rate, the rate with a p99 below 10 ms, and a lone client's latency.
 
     python -m bench.capacity [--seconds 60] [--uses sessions,cache,counters,leaderboard,queue] [--only ringwise,kvrocks,redis]
-                             [--read-ms 1]
+                             [--memory default,small] [--read-ms 1]
 
-Each use gets three new nodes, with a memtable of 16 MiB and caches of 12 MiB; Redis has all data in memory. The load is an open
-loop (openloop.py), so a latency counts from when its request was due. It goes to all nodes of Ringwise, and to the primary of the
-others. After a warm-up, short probes find a rate, which is then lowered until it holds for the whole time.
+Each use gets three new nodes. With `small` memory, they have a memtable of 16 MiB and caches of 12 MiB, so the data do not fit.
+Redis has all data in memory. The load goes to all nodes of Ringwise, and to the primary of the others.
+
+Fifty connections that wait for each reply give the full rate. The rate at 10 ms is an open loop (openloop.py), so a latency
+counts from when its request was due. It begins below the full rate, and is lowered until it holds for the whole time.
 With `--read-ms`, each read of a file takes so long, as on a cloud volume (harness/network_disk.py).
 """
 
@@ -14,10 +16,12 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import nullcontext
 from dataclasses import replace
+from itertools import product
+from math import ceil
 from random import Random
 from typing import NamedTuple
 
-from harness import report, servers
+from harness import generator, report, servers
 from harness.generator import command, key_of
 from harness.kvrocks import kvrocks
 from harness.network_disk import NetworkDisk
@@ -25,10 +29,10 @@ from harness.servers import System
 from harness.trials import Parser, Trial
 
 from bench import openloop, pages
-from ringwise.runtime.settings import block_cache_mb
+from ringwise.runtime.settings import block_cache_mb, default_cache_mb, default_memtable_mb
 
 MEMTABLE_MB, CACHE_MB, LIMIT_MS = 16, 4, 10.0
-RATE_MIN, STEP, WARM_UP_S = 100, 1.4, 10.0
+CONNECTIONS, WINDOWS, FEW_REQUESTS = 50, 5, 2_000
 FILLED_AT_ONCE, PLAYERS, QUEUES = 200, 1_000, 10
 
 rng = Random(1)
@@ -84,45 +88,75 @@ USES = {
     "leaderboard": Use(500_000, fill_board, play),
     "queue": Use(100_000, fill_queue, work),
 }
+# These have small memory.
 SYSTEMS: dict[str, Callable[[Trial], System]] = {
     "ringwise": lambda trial: pages.ringwise(trial, MEMTABLE_MB, CACHE_MB, pages.PYTHON),
     "kvrocks": lambda trial: kvrocks(trial, trial.directory, MEMTABLE_MB, CACHE_MB + block_cache_mb(CACHE_MB)),
     "redis": lambda trial: servers.redis_replicated(trial, trial.directory),
 }
+WITH_DEFAULTS: dict[str, Callable[[Trial], System]] = {
+    "ringwise": lambda trial: pages.ringwise(trial, default_memtable_mb(), default_cache_mb(), pages.PYTHON),
+    "kvrocks": lambda trial: kvrocks(trial, trial.directory),
+    "redis": SYSTEMS["redis"],
+}
+MEMORIES = {"default": WITH_DEFAULTS, "small": SYSTEMS}
 
 
 def fill(system: System, use: Use) -> None:
     pages.send(system, [use.fill(range(at, at + FILLED_AT_ONCE)) for at in range(0, use.items, FILLED_AT_ONCE)], 4)
 
 
-def filled(trial: Trial, key: str, use: Use, read_ms: float) -> System:
+def filled(trial: Trial, start: Callable[[Trial], System], use: Use, read_ms: float) -> System:
+    """Returns the system with the ports that get the load."""
     disk = NetworkDisk(trial.directory) if read_ms else None
     with disk.attached() if disk else nullcontext():
-        system = SYSTEMS[key](trial)
+        system = start(trial)
     fill(system, use)
     if disk:
         disk.set_delay(read_ms)
-    return system
+    return system if system.key == "ringwise" else replace(system, ports=system.ports[:1])
 
 
-def highest(system: System, use: Use, seconds: float) -> str:
-    is_ours = system.key == "ringwise"
-    requests = [use.request(rng.randrange(use.items)) for _ in range(openloop.PREPARED)]
-    bench = openloop.Bench(system if is_ours else replace(system, ports=system.ports[:1]), requests, report.say)
-    first_rate = 500 if is_ours else 8_000
-    bench.probe(first_rate, WARM_UP_S)
-    found = bench.highest(LIMIT_MS, seconds, first_rate=first_rate, least_rate=RATE_MIN, step=STEP)
-    return f"{found.offered:,.0f} ({found.p99_ms:.1f})" if found else f"below {RATE_MIN}"
+def requests_of(use: Use, count: int) -> list[bytes]:
+    return [use.request(rng.randrange(use.items)) for _ in range(count)]
 
 
-def measure(trial: Trial, seconds: float, uses: list[str], only: list[str], read_ms: float = 0.0) -> None:
-    rows = [[name] for name in uses]
-    for row in rows:
-        for key in only:
-            with trial.part(f"{row[0]}-{key}") as part:
-                row.append(highest(filled(part, key, USES[row[0]], read_ms), USES[row[0]], seconds))
-            report.say(f"{row[0]}, {key}: {row[-1]}")
-    trial.table(f"Requests a second for {seconds:.0f} s (p99 in ms)", ["use", *map(str.capitalize, only)], rows)
+def closed_loop(system: System, requests: list[bytes], connections: int) -> generator.Measured:
+    if (found := generator.measure_all(system.ports, generator.ANY, requests, connections)).failures:
+        raise servers.BenchmarkError(f"{system.title}: {found.failures} requests have failed: {found.first_failure}")
+    return found
+
+
+def full_rate(system: System, use: Use, seconds: float) -> tuple[float, float]:
+    """Returns the mean rate and that of the worst window."""
+    system.settle()
+    rate, windows = closed_loop(system, requests_of(use, FEW_REQUESTS), CONNECTIONS).rps, []
+    for _ in range(WINDOWS):
+        windows.append(closed_loop(system, requests_of(use, ceil(rate * seconds / WINDOWS)), CONNECTIONS))
+        rate = windows[-1].rps
+    mean = sum(each.requests for each in windows) / sum(each.seconds for each in windows)
+    return mean, min(each.rps for each in windows)
+
+
+def cells(system: System, use: Use, seconds: float) -> list[str]:
+    mean, worst = full_rate(system, use, seconds)
+    system.settle()
+    alone = closed_loop(system, requests_of(use, FEW_REQUESTS), 1)
+    bench = openloop.Bench(system, requests_of(use, openloop.PREPARED), report.say)
+    found = bench.highest(LIMIT_MS, seconds, mean)
+    limited = f"{found.offered:,.0f} ({found.p99_ms:.1f})" if found else f"below {openloop.RATE_MIN}"
+    return [f"{mean:,.0f} ({worst:,.0f})", limited, f"{alone.p50_ms:.2f}"]
+
+
+def measure(trial: Trial, seconds: float, uses: list[str], only: list[str], memory: list[str], read_ms: float) -> None:
+    rows = []
+    for size, name, key in product(memory, uses, only):
+        with trial.part(f"{size}-{name}-{key}") as part:
+            system = filled(part, MEMORIES[size][key], USES[name], read_ms)
+            rows.append([size, name, key.capitalize(), *cells(system, USES[name], seconds)])
+        report.say(", ".join(rows[-1]))
+    headings = ["memory", "use", "system", "full rate (worst window)", "at 10 ms (p99)", "lone client, median ms"]
+    trial.table(f"Requests a second for {seconds:.0f} s", headings, rows, left=3)
 
 
 def main() -> None:
@@ -131,6 +165,7 @@ def main() -> None:
     parser.add_argument("--read-ms", type=float, default=0.0, help="of a slow disk (default: the page cache)")
     parser.add_some_of("--uses", USES)
     parser.add_some_of("--only", SYSTEMS)
+    parser.add_some_of("--memory", MEMORIES)
     parser.run(measure)
 
 

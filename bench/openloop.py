@@ -5,8 +5,7 @@ clock. Here every request has an intended time, fixed by the offered rate alone,
 late sending by this process included (coordinated omission: Tene, "How NOT to Measure Latency"). What is due is sent
 at the latest a millisecond later, request i on connection i mod L, behind whatever is unanswered there.
 
-The search doubles the rate until it fails, narrows the gap, each time for a few seconds; then the rate found has
-to hold for the whole time, or else the next lower one.
+The search begins below the full rate, and lowers the rate until one holds for the whole time.
 """
 
 import asyncio
@@ -26,16 +25,15 @@ from harness.latency import BUCKETS, BUCKETS_PER_SECOND, Histogram
 from harness.servers import System
 
 FIRST_RATE = 4_000
-RATE_MAX = 500_000
+RATE_MIN, STEP = 100, 1.4
 PRECISION = 1.05
-PROBE_SECONDS = 4.0
 BEHIND_SECONDS_MAX = 1.0  # more unanswered than this much load: the rate is lost, and going on measures only the queue
 DRAIN_SECONDS_MAX = 15.0
 LANES_PER_NODE = 8
 PREPARED = 299_993  # requests built beforehand, sent in a circle; prime, so that each lane comes round to all
 READ_SHARE = 2 / 3
 TICK_SECONDS = 0.001
-CHECK_SECONDS = 10.0  # so that one stall does not fail several rates in a row
+CHECK_SECONDS = 2.0  # so that one stall does not fail several rates in a row
 SEND_BUFFER_BYTES = 64 * 1024
 
 
@@ -283,36 +281,10 @@ class Bench:
         self.requests = self.requests[at:] + self.requests[:at]
         return probe
 
-    def _seems_to_hold(self, rate: float, limit_ms: float) -> bool:
-        """A short look, with a second one before a rate is given up: four seconds are easily spoilt by a neighbour."""
-        looks = [probe for probe in self.probes if probe.offered == rate]
-        while len(looks) < 2 and not any(probe.holds(limit_ms) for probe in looks):
-            looks.append(self.probe(rate, PROBE_SECONDS))
-        return any(probe.holds(limit_ms) for probe in looks)
-
-    def highest(
-        self,
-        limit_ms: float,
-        seconds: float,
-        first_rate: int = FIRST_RATE,
-        least_rate: int = FIRST_RATE,
-        step: float = PRECISION,
-    ) -> Probe | None:
-        """The highest rate that held `limit_ms` for `seconds`; None when not even the least did."""
-        good, rate = 0.0, float(first_rate)
-        while rate <= RATE_MAX and self._seems_to_hold(rate, limit_ms):
-            good, rate = rate, rate * 2
-        bad = rate
-        while good and bad / good > step:
-            rate = float(round((good * bad) ** 0.5, -2))
-            if self._seems_to_hold(rate, limit_ms):
-                good = rate
-            else:
-                bad = rate
-        good = good or first_rate / 2
-        while good >= least_rate:
-            long = self.probe(good, seconds, limit_ms)
-            if long.holds(limit_ms):
-                return long
-            good = float(round(good / step, -1))
+    def highest(self, limit_ms: float, seconds: float, full_rate: float) -> Probe | None:
+        """Returns the first of the falling rates that holds `limit_ms` for `seconds`, or None."""
+        rate = full_rate
+        while (rate := round(rate / STEP, -1)) >= RATE_MIN:
+            if (probe := self.probe(rate, seconds, limit_ms)).holds(limit_ms):
+                return probe
         return None

@@ -14,8 +14,8 @@ from harness.servers import BenchmarkError, Process, System
 ROOT = Path(__file__).parent.parent
 
 
-def kvrocks(stack: ExitStack, directory: Path, memtable_mb: int, cache_mb: int) -> System:
-    """The first port is the primary's. It does not wait for its replicas."""
+def kvrocks(stack: ExitStack, directory: Path, memtable_mb: int = 0, cache_mb: int = 0) -> System:
+    """The first port is the primary's. It does not wait for its replicas. Without sizes, it has its defaults."""
     if subprocess.run([ROOT / "scripts/install-kvrocks"], check=False).returncode:
         raise BenchmarkError("Kvrocks cannot be installed")
     first = free_ports(range(servers.NODES))
@@ -23,7 +23,8 @@ def kvrocks(stack: ExitStack, directory: Path, memtable_mb: int, cache_mb: int) 
     for port in ports:
         (place := directory / str(port)).mkdir(parents=True)
         lines = ["bind 127.0.0.1", f"port {port}", f"dir {place}", "workers 2"]
-        lines += [f"rocksdb.write_buffer_size {memtable_mb}", f"rocksdb.block_cache_size {cache_mb}"]
+        if memtable_mb:
+            lines += [f"rocksdb.write_buffer_size {memtable_mb}", f"rocksdb.block_cache_size {cache_mb}"]
         lines += [f"slaveof 127.0.0.1 {first}", "slave-read-only no"] * (port != first)  # or it refuses to flush
         (place / "conf").write_text("\n".join(lines) + "\n")
         process = Process([str(ROOT / "build/kvrocks/bin/kvrocks"), "-c", str(place / "conf")], place / "output")
