@@ -1,9 +1,10 @@
 """Keys a second that a new node copies from idle donors, beside release 0.3.0 and beside `cp` (T4).
 
-    python -m checks.join_speed [--keys 400000] [--bytes 300] [--memtable-mb 16]
+    python -m checks.join_speed [--keys 400000] [--bytes 300] [--memtable-mb 16] [--buckets 1]
 
 Three nodes have more keys than memory, and a fourth one joins. The time counts while it copies, without the pauses between two
-steps of the change, which do not grow with the data.
+steps of the change, which do not grow with the data. With several buckets, it compares with the same keys in one bucket, and not
+with that release.
 """
 
 from __future__ import annotations
@@ -32,15 +33,26 @@ COPY_S_MAX = 600.0
 class Copy(NamedTuple):
     keys_per_s: float
     processor_us: float  # of all nodes, for a key
+    join_s: float  # processor time of all nodes, from the start of the new one to the end of its copy
+    memory_bytes: int  # of the largest node at that time
 
 
-def measure_copy(directory: Path, behind: Sequence[str], keys: int, value_bytes: int, memtable_mb: int) -> Copy:
+def _load(port: int, keys: int, value_bytes: int, buckets: int) -> None:
+    names, chance = ["0", *(f"b{number}" for number in range(1, buckets))], random.Random(1)
+    send_all(port, "0", (generator.command(b"RW.BUCKET", b"CREATE", name.encode()) for name in names[1:]))
+    for first, name in enumerate(names):
+        values = ((generator.key_of(number), chance.randbytes(value_bytes)) for number in range(first, keys, buckets))
+        send_all(port, name, (generator.command(b"SET", *pair) for pair in values))
+
+
+def measure_copy(
+    directory: Path, behind: Sequence[str], keys: int, value_bytes: int, memtable_mb: int, buckets: int = 1
+) -> Copy:
     memory = f"--memtable-mb={memtable_mb}", f"--cache-mb={2 * memtable_mb}"
     with ExitStack() as stack:
         donors = servers.serve(stack, directory, *memory, behind=behind)
-        first, ports, chance = donors[0].port, [node.port for node in donors], random.Random(1)
-        values = ((generator.key_of(number), chance.randbytes(value_bytes)) for number in range(keys))
-        send_all(first, "0", (generator.command(b"SET", *pair) for pair in values))
+        first, ports = donors[0].port, [node.port for node in donors]
+        _load(first, keys, value_bytes, buckets)
         for port in ports:
             servers.until(partial(_has_trees, port), "the trees are ready", COPY_S_MAX)
         servers.running("donors", "the donors", ports).settle()
@@ -61,9 +73,10 @@ def measure_copy(directory: Path, behind: Sequence[str], keys: int, value_bytes:
             looks.append(look())
             if looks[-1][1] > looks[0][1] + COPY_S_MAX:
                 raise servers.BenchmarkError(f"{looks[-1][0]:,} keys were copied in {COPY_S_MAX:.0f} s")
+        memory_bytes = max(servers.rss_bytes([pid]) for pid in nodes.pids)
     copying = [[after - before for before, after in zip(*pair, strict=True)] for pair in pairwise(looks)]
     copied, seconds, processor_s = map(sum, zip(*(each for each in copying if each[0]), strict=True))
-    return Copy(copied / seconds, 1e6 * processor_s / copied)
+    return Copy(copied / seconds, 1e6 * processor_s / copied, looks[-1][2] - looks[0][2], memory_bytes)
 
 
 def _has_trees(port: int) -> bool:
@@ -82,14 +95,16 @@ def cp_bytes_per_s(directory: Path) -> float:
     return sum(table.stat().st_size for table in tables) / (time.monotonic() - began)
 
 
-def check(trial: Trial, keys: int, value_bytes: int, memtable_mb: int) -> None:
-    release = releases.check_out(releases.THIRD, trial.directory / "release")
+def check(trial: Trial, keys: int, value_bytes: int, memtable_mb: int, buckets: int) -> None:
+    release = releases.check_out(releases.THIRD, trial.directory / "release") if buckets == 1 else ()
     before = measure_copy(trial.directory / "before", release, keys, value_bytes, memtable_mb)
-    now = measure_copy(trial.directory / "now", (), keys, value_bytes, memtable_mb)
+    now = measure_copy(trial.directory / "now", (), keys, value_bytes, memtable_mb, buckets)
     cp_rate = cp_bytes_per_s(trial.directory / "now")
-    for title, (rate, processor_us) in ((releases.THIRD, before), ("now", now)):
+    titles = (releases.THIRD, "now") if buckets == 1 else ("one bucket", f"{buckets:,} buckets")
+    for title, (rate, processor_us, join_s, memory_bytes) in zip(titles, (before, now), strict=True):
         trial.note(
-            f"{title}: {rate:,.0f} keys and {rate * value_bytes / 1e6:.0f} MB a second, {processor_us:.0f} µs a key"
+            f"{title}: {rate:,.0f} keys and {rate * value_bytes / 1e6:.0f} MB a second, {processor_us:.0f} µs a key, "
+            f"{join_s:.1f} s of processor time in all; the largest node has {memory_bytes / 2**20:.0f} MiB"
         )
     trial.note(f"that is {now.keys_per_s / before.keys_per_s:.1f} times; cp and sync: {cp_rate / 1e6:.0f} MB a second")
 
@@ -99,4 +114,5 @@ if __name__ == "__main__":
     parser.add_argument("--keys", type=int, default=400_000)
     parser.add_argument("--bytes", dest="value_bytes", type=int, default=300, help="of a value")
     parser.add_argument("--memtable-mb", type=int, default=16, help="the cache is twice as large")
+    parser.add_argument("--buckets", type=int, default=1, help="over which the keys are spread")
     parser.run(check)

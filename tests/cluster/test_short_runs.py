@@ -85,3 +85,7 @@ def test_both_python_clients_are_measured(shared):
 def test_a_join_is_measured():
     """With fewer keys, chance could give the new node a smaller share than the program waits for."""
     assert all(figures_of("checks.join_speed --keys 12000 --memtable-mb 1", "now: # keys"))
+
+
+def test_a_join_is_measured_with_several_buckets():
+    assert all(figures_of("checks.join_speed --keys 12000 --memtable-mb 1 --buckets 20", "20 buckets: # keys"))
