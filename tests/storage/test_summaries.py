@@ -682,11 +682,11 @@ def test_the_copy_for_a_flush_keeps_its_leaves_while_writes_go_on() -> None:
     machine.write(KEYS[0])
     machine.check()
     bucket = machine.store.tree.buckets[machine.bucket.prefix]
-    frozen, before = bucket.freeze(), bucket.leaves_of(slot)
+    frozen, before = bucket.freeze(), bucket.packed_leaves(slot)
     machine.write(KEYS[0])
     machine.check()
-    assert frozen.leaves_of(slot) == before != bucket.leaves_of(slot)
-    assert bucket.changed == {slot}
+    assert int.from_bytes(frozen.to_flush(slot)[0]) == before != bucket.packed_leaves(slot)
+    assert list(bucket.changed) == [slot]
 
 
 def test_a_slot_whose_leaves_were_corrected_to_zero_shares_no_later_write() -> None:
@@ -698,7 +698,7 @@ def test_a_slot_whose_leaves_were_corrected_to_zero_shares_no_later_write() -> N
     bucket.add(slot, SlotSummary().minus(bucket.of(slot)))
     machine.write(KEYS[0])
     machine.store.settle(1)
-    assert any(bucket.leaves_of(slot)) and not any(bucket.leaves_of(slot + 1))
+    assert bucket.leaves_of(slot) and not bucket.leaves_of(slot + 1)
 
 
 def test_sizes_that_were_stored_without_row_keys_are_corrected_after_the_start(monkeypatch):

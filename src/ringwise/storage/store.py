@@ -631,8 +631,7 @@ class Store(Records, StoreLog):
             return
         self.conditions.clear("flush_failed")
         self._reads.flushes += 1
-        self._summaries.deaths.flushed()
-        self._summaries.parked.flushed()
+        self._summaries.flushed()
         self._log.cut(self._engine.position)
         self._checkpoints.end_flush()
         self._share_cache()

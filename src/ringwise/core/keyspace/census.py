@@ -45,25 +45,26 @@ def samples_of(
     packed: Mapping[int, int],
     expired: Mapping[int, int],
     expired_bytes: Mapping[int, int],
-    roots: Sequence[int],
+    roots: Mapping[int, int],
     owner_set: Sequence[int],
 ) -> dict[int, Sample]:
     """By the number of each set that has records. All arguments are by slot; a `memory` bucket may have no roots."""
-    slots_of = defaultdict[int, list[int]](list)
-    for slot in packed:
-        slots_of[owner_set[slot]].append(slot)
+    marks, marked_bytes, hashes = (_by_set(each, owner_set) for each in (expired, expired_bytes, roots))
     return {
         number: Sample(
-            unpack(sum(map(packed.__getitem__, slots)) - (_sum_of(expired_bytes, slots) << SIZE_AT)),
-            _sum_of(expired, slots),
-            reduce(xor, map(roots.__getitem__, slots)) if roots else 0,
+            unpack(sum(counted) - (sum(marked_bytes[number]) << SIZE_AT)),
+            sum(marks[number]),
+            reduce(xor, hashes[number], 0),
         )
-        for number, slots in slots_of.items()
+        for number, counted in _by_set(packed, owner_set).items()
     }
 
 
-def _sum_of(by_slot: Mapping[int, int], slots: Sequence[int]) -> int:
-    return sum(filter(None, map(by_slot.get, slots))) if by_slot else 0
+def _by_set(by_slot: Mapping[int, int], owner_set: Sequence[int]) -> defaultdict[int, list[int]]:
+    values: defaultdict[int, list[int]] = defaultdict(list)
+    for slot, value in zip(by_slot, by_slot.values(), strict=True):
+        values[owner_set[slot]].append(value)
+    return values
 
 
 def supporters(sample: Sample, samples: Samples) -> list[NodeId]:

@@ -273,7 +273,7 @@ class KeyCounter(NodeProtocol):
             packed, expired = store.counts_by_slot(bucket.prefix)
             tree = store.tree.buckets.get(bucket.prefix)
             samples[bucket.number] = samples_of(
-                packed, expired, store.expired_bytes(bucket.prefix), tree.roots if tree else (), topology.owner_set
+                packed, expired, store.expired_bytes(bucket.prefix), tree.roots if tree else {}, topology.owner_set
             )
             summed += len(packed)
         done(Report(sets, samples) if topology.epoch == epoch else Report((), {}))

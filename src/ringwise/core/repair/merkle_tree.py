@@ -24,8 +24,8 @@ can write such records can change any record.
 
 Leaves are numbered over all slots, so the number of a leaf is the front of the positions in it (core/data/keys.py). With a
 million keys on a node, a leaf has one; with a hundred million, it has a hundred, which take some kilobytes to list. Each bucket
-has leaves of its own, which take up to 10 MiB, and a leaf of the tree is the XOR of them. So a flushed bucket leaves the tree
-at once.
+has leaves of its own, and a leaf of the tree is the XOR of them. So a flushed bucket leaves the tree at once. A bucket takes
+memory only for the slots and leaves that it uses.
 
 Invariants
 * In a slot that is `ready`, leaves and root are those of its records, without the writes that the store has still to fold in
@@ -36,6 +36,7 @@ Invariants
 from __future__ import annotations
 
 from array import array
+from collections.abc import Iterator, Mapping, Sequence, ValuesView
 from functools import reduce
 from itertools import compress
 from operator import xor
@@ -65,41 +66,165 @@ def leaf_of(slot: int, key: bytes) -> int:
     return slot << LEAF_BITS | xxh3_64_intdigest(key) >> HASH_SHIFT
 
 
-NO_LEAVES = array("Q", [0]) * LEAVES
+SPARSE_LEAVES = 8  # A slot that uses more leaves gets all of them.
+ARRAY_BYTES = 100  # An array takes about so much memory beside its items.
+
+ALL_LEAVES = bytes(range(LEAVES))
+_NO_LEAVES = array("Q", [0]) * LEAVES
 _LOWEST_FIRST = slice(None, None, 1 if byteorder == "little" else -1)
+_INTEGERS = tuple(range(ALL_SLOTS))  # All buckets share these objects, each of which takes 32 bytes.
 
 
 def _unpack_leaves(number: int) -> array[int]:
-    return array("Q", number.to_bytes(8 * LEAVES, byteorder))[_LOWEST_FIRST] if number else NO_LEAVES
+    return array("Q", number.to_bytes(8 * LEAVES, byteorder))[_LOWEST_FIRST]
+
+
+def encode_leaves(numbers: bytes, hashes: array[int] | None, root: int) -> bytes:
+    """Returns the packed leaves of an entry of a `BucketTree`, big-endian and without zeros in front. HOT"""
+    if hashes is None:
+        return (root.to_bytes(8) + bytes(8 * sum(numbers))).lstrip(b"\0")
+    if numbers is ALL_LEAVES:
+        leaves = hashes[::-1]
+    else:
+        leaves = _spread(numbers, hashes)
+        leaves.reverse()
+    if byteorder == "little":
+        leaves.byteswap()
+    return leaves.tobytes().lstrip(b"\0")
+
+
+def _spread(numbers: bytes, hashes: array[int]) -> array[int]:
+    """Returns all leaves of a slot in their order."""
+    leaves = _NO_LEAVES[:]
+    for at, leaf in enumerate(numbers):
+        leaves[leaf] = hashes[at]
+    return leaves
 
 
 def _no_roots() -> array[int]:
     return array("Q", bytes(8 * ALL_SLOTS))
 
 
+class BySlot(Mapping[int, int]):
+    """Shows a column of a `BucketTree` by slot, without a copy."""
+
+    def __init__(self, entries: dict[int, int], column: Sequence[int]) -> None:
+        self.entries, self.column = entries, column
+
+    def __len__(self) -> int:
+        return len(self.entries)
+
+    def __iter__(self) -> Iterator[int]:
+        return iter(self.entries)
+
+    def __getitem__(self, slot: int) -> int:
+        return self.column[self.entries[slot]]
+
+    def values(self) -> ValuesView[int]:
+        return _ColumnValues(self)
+
+
+class _ColumnValues(ValuesView[int]):
+    """Iterates without a call of Python code for each slot."""
+
+    _mapping: BySlot
+
+    def __iter__(self) -> Iterator[int]:
+        return map(self._mapping.column.__getitem__, self._mapping.entries.values())
+
+
 class BucketTree:
-    """The part of the trees that comes from one bucket."""
+    """The part of the trees that comes from one bucket.
+
+    It is a table in columns, with an *entry* for each slot in use. An entry has the root, the numbers of the leaves in use, and
+    their hashes in the same order. A single leaf needs no array of hashes, because it equals the root.
+    """
 
     def __init__(self) -> None:
-        self.leaves: dict[int, array[int]] = {}  # by slot. Trees may share an array
-        self.roots = _no_roots()
+        self.entries: dict[int, int] = {}  # Each slot has this index in the columns.
+        self.root_hashes = array("Q")
+        self.leaf_numbers: list[bytes] = []
+        self.leaf_hashes: list[array[int] | None] = []
+        self.free_entries: list[int] = []  # These belong to no slot, and all their hashes are 0.
+        self.leaves_bytes = 0  # The arrays take so much memory.
 
-    def leaves_of(self, slot: int) -> tuple[int, ...]:
-        return tuple(self.leaves.get(slot, NO_LEAVES))
+    @property
+    def roots(self) -> Mapping[int, int]:
+        return BySlot(self.entries, self.root_hashes)
+
+    def entry_of(self, slot: int) -> int:
+        """Returns the index of a slot in the columns. A new slot gets an empty entry."""
+        entry = self.entries.get(slot)
+        if entry is None:
+            slot = _INTEGERS[slot]
+            entry = self.entries[slot] = self.free_entries.pop() if self.free_entries else self._append_entry()
+        return entry
+
+    def _append_entry(self) -> int:
+        self.root_hashes.append(0)
+        self.leaf_numbers.append(b"")
+        self.leaf_hashes.append(None)
+        return _INTEGERS[len(self.entries)]
+
+    def add_terms(self, entry: int, leaf: int, terms: int) -> None:
+        """Adds terms to a leaf and to its root, or removes them."""
+        numbers = self.leaf_numbers[entry]
+        if leaf not in numbers:
+            numbers = self.add_leaf(entry, leaf)
+        if (hashes := self.leaf_hashes[entry]) is not None:
+            hashes[numbers.index(leaf)] ^= terms
+        self.root_hashes[entry] ^= terms
+
+    def add_leaf(self, entry: int, leaf: int) -> bytes:
+        """Makes room for a leaf, if possible in the place of an empty one. Returns the new numbers of the entry's leaves."""
+        numbers, hashes, number = self.leaf_numbers[entry], self.leaf_hashes[entry], ALL_LEAVES[leaf : leaf + 1]
+        if hashes is None:
+            if root := self.root_hashes[entry]:
+                self._set_leaves(entry, numbers + number, array("Q", (root, 0)))
+            else:
+                self.leaf_numbers[entry] = number
+        elif 0 in hashes:
+            at = hashes.index(0)
+            self.leaf_numbers[entry] = numbers[:at] + number + numbers[at + 1 :]
+        elif len(numbers) < SPARSE_LEAVES:
+            self.leaf_numbers[entry] += number
+            hashes.append(0)
+            self.leaves_bytes += 8
+        else:
+            self._set_leaves(entry, ALL_LEAVES, _spread(numbers, hashes))
+        return self.leaf_numbers[entry]
+
+    def _set_leaves(self, entry: int, numbers: bytes, hashes: array[int] | None) -> None:
+        if before := self.leaf_hashes[entry]:
+            self.leaves_bytes -= ARRAY_BYTES + 8 * len(before)
+        if hashes:
+            self.leaves_bytes += ARRAY_BYTES + 8 * len(hashes)
+        self.leaf_numbers[entry], self.leaf_hashes[entry] = numbers, hashes
+
+    def set_hashes(self, entry: int, packed_leaves: int, root: int) -> None:
+        """Replaces the leaves and the root of an entry."""
+        self.root_hashes[entry], last = root, max(0, packed_leaves.bit_length() - 1) // 64
+        if packed_leaves == root << 64 * last:
+            self._set_leaves(entry, ALL_LEAVES[last : last + 1], None)
+            return
+        leaves = _unpack_leaves(packed_leaves)
+        if 0 < len(numbers := bytes(compress(ALL_LEAVES, leaves))) <= SPARSE_LEAVES:
+            self._set_leaves(entry, numbers, array("Q", [leaves[leaf] for leaf in numbers]))
+        else:
+            self._set_leaves(entry, ALL_LEAVES, leaves)
 
     def packed_leaves(self, slot: int) -> int:
-        """Those of a slot as one number, the first one in the lowest 64 bits."""
-        return int.from_bytes(self.leaves[slot][_LOWEST_FIRST], byteorder) if slot in self.leaves else 0
+        """Returns the leaves of a slot as one number, the first one in the lowest 64 bits."""
+        if (entry := self.entries.get(slot)) is None:
+            return 0
+        return int.from_bytes(encode_leaves(self.leaf_numbers[entry], self.leaf_hashes[entry], self.root_hashes[entry]))
 
-    def encoded_leaves(self, slot: int) -> bytes:
-        """That number, big-endian and without zeros in front. HOT: a flush of small records has about one slot for each."""
-        leaves = self.leaves.get(slot, NO_LEAVES)[::-1]
-        if byteorder == "little":
-            leaves.byteswap()
-        return leaves.tobytes().lstrip(b"\0")
-
-    def set_leaves(self, slot: int, packed: int) -> None:
-        self.leaves[slot] = _unpack_leaves(packed)
+    def leaves_of(self, slot: int) -> dict[int, int]:
+        """Returns the leaves of a slot that are not 0, by their numbers within it."""
+        if (entry := self.entries.get(slot)) is None:
+            return {}
+        hashes = self.leaf_hashes[entry] or (self.root_hashes[entry],)
+        return dict(compress(zip(self.leaf_numbers[entry], hashes, strict=False), hashes))
 
 
 class MerkleTree:
@@ -117,8 +242,7 @@ class MerkleTree:
     def add(self, prefix: bytes, leaf: int, terms: int) -> None:
         """Adds terms to a leaf of a bucket, or removes them."""
         bucket, slot = self.buckets.get(prefix) or self.buckets.setdefault(prefix, BucketTree()), leaf >> LEAF_BITS
-        bucket.set_leaves(slot, bucket.packed_leaves(slot) ^ terms << 64 * (leaf % LEAVES))
-        bucket.roots[slot] ^= terms
+        bucket.add_terms(bucket.entry_of(slot), leaf % LEAVES, terms)
         self.roots[slot] ^= terms
 
     def include(self, prefix: bytes, bucket: BucketTree | None) -> None:
@@ -126,13 +250,10 @@ class MerkleTree:
         before = self.buckets.pop(prefix, None)
         if bucket is not None:
             self.buckets[prefix] = bucket
-        for each in (before, bucket) if before is not bucket else ():
-            if each is not None and len(each.leaves) <= GROUP_SLOTS:
-                for slot in each.leaves:
-                    self.roots[slot] ^= each.roots[slot]
-            elif each is not None:
-                changed = int.from_bytes(self.roots) ^ int.from_bytes(each.roots)
-                self.roots[:] = array("Q", changed.to_bytes(8 * len(self.roots)))
+        for each in filter(None, (before, bucket)) if before is not bucket else ():
+            roots, of_bucket = self.roots, each.root_hashes
+            for slot, entry in each.entries.items():
+                roots[slot] ^= of_bucket[entry]
 
     def forget(self, slot: int) -> None:
         """The tree of a slot may be wrong, and is not compared."""
@@ -167,5 +288,5 @@ class MerkleTree:
         return [self.roots[slot] if shared[slot] and self.ready[slot] else None for slot in slots]
 
     def leaves_of(self, slot: int) -> list[int]:
-        parts = [bucket.packed_leaves(slot) for bucket in self.buckets.values() if slot in bucket.leaves]
+        parts = [bucket.packed_leaves(slot) for bucket in self.buckets.values() if slot in bucket.entries]
         return list(_unpack_leaves(reduce(xor, parts, 0)))

@@ -74,15 +74,17 @@ class Backlog(NamedTuple):
 
 class SlotRoots(Protocol):
     @property
-    def roots(self) -> Sequence[int]:
-        """Returns the root of each slot's Merkle tree."""
+    def roots(self) -> Mapping[int, int]:
+        """Returns the roots of a bucket's Merkle trees, for the slots that it uses."""
 
 
-class HashTrees(SlotRoots, Protocol):
+class HashTrees(Protocol):
     """Protocols only read the Merkle trees (repair/merkle_tree.py), which the store keeps up to date."""
 
     ready: bytearray
 
+    @property
+    def roots(self) -> Sequence[int]: ...
     @property
     def buckets(self) -> Mapping[bytes, SlotRoots]: ...
     def all_ready(self, shared: bytes) -> bool: ...
@@ -174,8 +176,8 @@ class Store(Protocol):
         """
 
     def take(self, slots: Sequence[int], rkeys: Sequence[bytes], records: Sequence[bytes], in_haste: bool) -> list[int]:
-        """Puts records of one incarnation that another owner has, if their keys are surely absent. Returns the positions of the
-        others. They need no `append`, and a crash loses them until `flush_taken` is true (T4).
+        """Puts records that another owner has, if their keys are surely absent. Returns the positions of the others. They need
+        no `append`, and a crash loses them until `flush_taken` is true (T4). Either all or none are of `memory` buckets.
 
         `in_haste`: no client waits for this node, so its flushes need no pauses.
         """

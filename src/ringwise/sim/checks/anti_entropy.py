@@ -66,7 +66,7 @@ def check_trees(cluster: Cluster) -> Iterator[Violation]:
         records = live_records(machine)
         expected = _build_tree(records)
         for slot in sorted(
-            {slot for tree in (store.tree, expected) for each in tree.buckets.values() for slot in each.leaves}
+            {slot for tree in (store.tree, expected) for each in tree.buckets.values() for slot in each.entries}
         ):
             found, right = ((tree.roots[slot], tree.leaves_of(slot)) for tree in (store.tree, expected))
             if store.tree.ready[slot] and found != right:

@@ -123,7 +123,7 @@ class Healing:
                 if not slot % SLOTS_AT_ONCE:
                     yield
             for bucket in list(self._summaries.buckets.values()) if has_summaries else ():
-                bucket.changed.update(bucket.counts, bucket.leaves)  # the salvage has removed their rows
+                bucket.rewrite()  # the salvage has removed their rows
                 yield
             yield from self._rewrite_cached(lost)
             self.to_refill.append(lost)

@@ -14,7 +14,7 @@ Invariants
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from itertools import compress
 from math import inf
@@ -267,7 +267,7 @@ class Records:
         """Leaves of the tree, and summaries of slots, that were found wrong."""
         return self._summaries.mended
 
-    def counts_by_slot(self, bucket: bytes) -> tuple[dict[int, int], dict[int, int]]:
+    def counts_by_slot(self, bucket: bytes) -> tuple[Mapping[int, int], dict[int, int]]:
         """The packed counts, and the numbers of counted keys that are marked as expired."""
         summary = self._summaries.buckets.get(bucket)
         return summary.counts if summary else {}, self._summaries.expired.by_slot(bucket)
@@ -391,8 +391,8 @@ class Records:
                 del self._complete_in[next(iter(self._complete_in))]
 
     def _put_absent(self, slots: Sequence[int], rkeys: Sequence[bytes], records: Sequence[bytes]) -> list[int]:
-        """Puts the records of one incarnation whose keys are surely absent. Returns the positions of the others. HOT"""
-        complete, complete_in = self._complete, self._complete_in.get(rkeys[0][:BUCKET_BYTES], self._complete)
+        """Puts the records whose keys are surely absent. Returns the positions of the others. HOT"""
+        complete, complete_in = self._complete, self._complete_in
         tables, frozen, get_now = self.tables, self._frozen or self.tables, self._engine.get_now
         cached = self._cache.peek_many(slots, rkeys)
         others: list[int] = []
@@ -401,7 +401,11 @@ class Records:
                 rkey in tables[slot]
                 or rkey in frozen[slot]
                 or cached[at]
-                or not (complete[slot] or complete_in[slot] or get_now(storage_key(slot, rkey)) == b"")
+                or not (
+                    complete[slot]
+                    or complete_in.get(rkey[:BUCKET_BYTES], complete)[slot]
+                    or get_now(storage_key(slot, rkey)) == b""
+                )
             ):
                 others.append(at)
             else:

@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
-from copy import copy
-from typing import NamedTuple
+from array import array
+from collections.abc import Collection, Iterator, Mapping
+from itertools import chain
+from typing import NamedTuple, TypeAlias
 
-from ringwise.core.cluster.ring import ALL_SLOTS
 from ringwise.core.data.keys import is_memory_row, key_of
-from ringwise.core.repair.merkle_tree import NO_LEAVES, BucketTree, leaf_of
+from ringwise.core.repair.merkle_tree import BucketTree, BySlot, encode_leaves, leaf_of
 
-_NO_ROOTS = BucketTree().roots  # Void summaries share them, because a test suite may leave thousands before a flush.
+EMPTY_BYTES = 1_000  # An empty summary takes so much memory.
+ENTRY_BYTES = 150  # Each slot in use takes so much more, beside its array of leaves.
+
+_Entry: TypeAlias = "tuple[bytes, array[int] | None, int, int]"  # It has the leaves, the root and the counts.
 
 
 class SlotSummary(NamedTuple):
@@ -33,50 +37,118 @@ class SlotSummary(NamedTuple):
 
 
 class BucketSummary(BucketTree):
-    """A flush takes its copy in a fraction of a millisecond, because the leaves of a slot are copied on write."""
+    """Adds a column of counts to the tree of a bucket, and knows which slots a flush has to store.
+
+    A flush reads the columns themselves. So each change begins with `open`, which copies the entry if the flush needs it.
+    """
 
     def __init__(self) -> None:
         super().__init__()
-        self.counts: dict[int, int] = {}  # by slot
+        self.packed_counts: list[int] = []
         self.total = 0  # their sum
         self.is_void = False
-        self.changed: set[int] = set()  # slots, since the last flush began
-        self.is_writable = bytearray(ALL_SLOTS)  # by slot: it is in `changed`, and nothing else has its leaves
+        self.changed: dict[int, int] = {}  # These of the `entries` were opened since the last flush began.
+        self._stale: set[int] = set()  # The next flush stores these slots, too.
+        self._frozen: FrozenBucket | None = None
 
-    def make_writable(self, slot: int) -> None:
-        self.leaves[slot] = self.leaves.get(slot, NO_LEAVES)[:]
-        self.is_writable[slot] = 1
-        self.changed.add(slot)
+    @property
+    def counts(self) -> Mapping[int, int]:
+        return BySlot(self.entries, self.packed_counts)
 
-    def set_leaves(self, slot: int, packed: int) -> None:
-        super().set_leaves(slot, packed)
-        self.is_writable[slot] = 0
+    @property
+    def memory_bytes(self) -> int:
+        return EMPTY_BYTES + ENTRY_BYTES * len(self.packed_counts) + self.leaves_bytes
+
+    @property
+    def needs_flush(self) -> bool:
+        return bool(self.changed or self._stale)
+
+    def stored_slots(self) -> Iterator[int]:
+        """Returns the slots in which memory or the engine may have records, some of them twice."""
+        return chain(self.entries, self._frozen.slots if self._frozen else ())
+
+    def _append_entry(self) -> int:
+        self.packed_counts.append(0)
+        return super()._append_entry()
+
+    def open(self, slot: int) -> int:
+        """Returns the entry of a slot, which the caller may change until the next flush begins."""
+        entry = self.changed.get(slot)
+        if entry is None:
+            entry = self.changed[slot] = self.entry_of(slot)
+            if self._frozen is not None:
+                self._frozen.keep(slot, entry)
+        return entry
 
     def of(self, slot: int) -> SlotSummary:
-        return SlotSummary(self.packed_leaves(slot), self.roots[slot], self.counts.get(slot, 0))
+        if (entry := self.entries.get(slot)) is None:
+            return SlotSummary()
+        return SlotSummary(self.packed_leaves(slot), self.root_hashes[entry], self.packed_counts[entry])
+
+    def load(self, slot: int, summary: SlotSummary) -> None:
+        """Sets the summary of a slot, without making it due for a flush."""
+        self.set_hashes(entry := self.entry_of(slot), summary.leaves, summary.root)
+        self.count(entry, summary.counts - self.packed_counts[entry])
 
     def add(self, slot: int, change: SlotSummary) -> None:
-        self.set_leaves(slot, self.packed_leaves(slot) ^ change.leaves)
-        self.roots[slot] ^= change.root
-        self.count(slot, change.counts)
-        self.changed.add(slot)
+        summary = self.of(slot).plus(change) if slot in self.entries else change
+        self.open(slot)
+        self.load(slot, summary)
 
-    def count(self, slot: int, change: int) -> None:
-        self.counts[slot] = self.counts.get(slot, 0) + change
+    def count(self, entry: int, change: int) -> None:
+        self.packed_counts[entry] += change
         self.total += change
 
-    def end(self) -> None:
-        """Empties the summary of a void incarnation, which never changes again. The next flush removes its rows."""
-        self.changed.update(self.counts, self.leaves)
-        self.counts, self.total, self.is_void = {}, 0, True
-        self.leaves, self.roots, self.is_writable = {}, _NO_ROOTS, bytearray()
+    def rewrite(self) -> None:
+        """Has the next flush store all slots."""
+        self._stale.update(self.entries)
 
-    def freeze(self) -> BucketSummary:
-        """A copy for a flush, which takes over the changed slots."""
-        if self.is_void:
-            frozen, self.changed = copy(self), set()
-            return frozen
-        frozen = BucketSummary()
-        frozen.leaves, frozen.roots, frozen.counts = self.leaves.copy(), self.roots[:], self.counts.copy()
-        frozen.changed, self.changed, self.is_writable = self.changed, set(), bytearray(ALL_SLOTS)
-        return frozen
+    def end(self) -> None:
+        """Empties the summary of a void incarnation, which never changes again. The next flush removes its rows.
+
+        A flush that is under way keeps the old columns.
+        """
+        self.rewrite()
+        super().__init__()
+        self.packed_counts, self.total, self.changed, self.is_void = [], 0, {}, True
+
+    def freeze(self) -> FrozenBucket:
+        """Returns the changed slots for a flush. They keep their present summaries there until `flushed` is called."""
+        if self._stale:
+            self._stale.update(self.changed)
+        self._frozen = FrozenBucket(self, self._stale or self.changed)
+        self.changed, self._stale = {}, set()
+        return self._frozen
+
+    def flushed(self) -> None:
+        self._frozen = None
+
+
+class FrozenBucket:
+    """Shows some slots of a bucket as they were when a flush began. Their entries are copied on write."""
+
+    def __init__(self, bucket: BucketSummary, slots: Collection[int]) -> None:
+        self.slots = slots
+        self._entries, self._free_entries = bucket.entries, bucket.free_entries
+        self._numbers, self._hashes = bucket.leaf_numbers, bucket.leaf_hashes
+        self._roots, self._counts = bucket.root_hashes, bucket.packed_counts
+        self._kept: dict[int, _Entry] = {}
+
+    def keep(self, slot: int, entry: int) -> None:
+        """Copies an entry before its first change."""
+        if slot in self.slots:
+            hashes = self._hashes[entry]
+            self._kept[slot] = self._numbers[entry], hashes and hashes[:], self._roots[entry], self._counts[entry]
+
+    def to_flush(self, slot: int) -> tuple[bytes, int, int]:
+        """Returns the encoded leaves, the root and the counts of a slot. It frees the entry of one that has become empty. HOT"""
+        if slot in self._kept:
+            numbers, hashes, root, counts = self._kept[slot]
+            return encode_leaves(numbers, hashes, root), root, counts
+        if (entry := self._entries.get(slot)) is None:
+            return b"", 0, 0
+        root, counts = self._roots[entry], self._counts[entry]
+        leaves = encode_leaves(self._numbers[entry], self._hashes[entry], root)
+        if not (leaves or root or counts):
+            self._free_entries.append(self._entries.pop(slot))
+        return leaves, root, counts

@@ -198,11 +198,9 @@ class Listings:
             wrong[name] = wrong.get(name, 0) ^ term(rkey, digest)
         for slot in range(numbers.start >> LEAF_BITS, -(-numbers.stop >> LEAF_BITS)):
             for prefix, bucket in tree.buckets.items():
-                for leaf, hashed in enumerate(
-                    bucket.leaves_of(slot) if slot in bucket.leaves else (), slot << LEAF_BITS
-                ):
-                    if hashed:
-                        wrong[prefix, leaf] = wrong.get((prefix, leaf), 0) ^ hashed
+                for leaf, hashed in bucket.leaves_of(slot).items() if slot in bucket.entries else ():
+                    name = prefix, slot << LEAF_BITS | leaf
+                    wrong[name] = wrong.get(name, 0) ^ hashed
         for (prefix, leaf), terms in wrong.items():
             if terms and leaf in numbers and tree.ready[leaf >> LEAF_BITS] and not is_memory_row(prefix):
                 summaries.add(leaf >> LEAF_BITS, prefix, SlotSummary(terms << 64 * (leaf % LEAVES), terms))

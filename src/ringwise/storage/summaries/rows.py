@@ -24,7 +24,7 @@ from ringwise.core.store.counts import PACKED_BYTES
 from ringwise.storage.engine import SUMMARY_KEYS, Engine, Pairs
 from ringwise.storage.errors import ReadFailed
 from ringwise.storage.summaries import expired
-from ringwise.storage.summaries.bucket import BucketSummary
+from ringwise.storage.summaries.bucket import BucketSummary, FrozenBucket, SlotSummary
 from ringwise.storage.summaries.summaries import Summaries
 
 RUN_ROWS = 128  # a third of a millisecond
@@ -53,7 +53,7 @@ class FrozenSummaries:
         """It completes the head."""
         self._deaths, self._parked = summaries.deaths.freeze(), summaries.parked.freeze()
         self._expired = summaries.expired.freeze()
-        self._changed = {prefix: each.freeze() for prefix, each in summaries.buckets.items() if each.changed}
+        self._changed = {prefix: each.freeze() for prefix, each in summaries.buckets.items() if each.needs_flush}
         self._head = msgspec.structs.replace(
             head,
             check=_check(summaries),
@@ -62,7 +62,7 @@ class FrozenSummaries:
             counts_row_keys=True,
             marked_ms=summaries.expired.latest_ms,
         )
-        for prefix in [prefix for prefix, each in summaries.buckets.items() if not each.counts]:
+        for prefix in [prefix for prefix, each in summaries.buckets.items() if not each.entries]:
             summaries.tree.include(prefix, None)
             del summaries.buckets[prefix]
 
@@ -71,7 +71,7 @@ class FrozenSummaries:
         yield from self._deaths.runs()
         yield from filter(None, self._parked.runs())
         for prefix, bucket in sorted(self._changed.items()):
-            slots = sorted(bucket.changed)
+            slots = sorted(bucket.slots)
             for at in range(0, len(slots), RUN_ROWS):
                 yield [_row(prefix, bucket, slot) for slot in slots[at : at + RUN_ROWS]]
         yield [(_HEAD_KEY, msgspec.msgpack.encode(self._head))]
@@ -82,12 +82,12 @@ def _check(summaries: Summaries) -> int:
     return sum(bucket.total for bucket in summaries.buckets.values()) & _CHECK_MASK
 
 
-def _row(prefix: bytes, bucket: BucketSummary, slot: int) -> tuple[bytes, bytes]:
+def _row(prefix: bytes, bucket: FrozenBucket, slot: int) -> tuple[bytes, bytes]:
     key = _SLOT_KEYS + prefix + slot.to_bytes(2)
-    leaves, counts = bucket.encoded_leaves(slot), bucket.counts.get(slot, 0)
+    leaves, root, counts = bucket.to_flush(slot)
     if not (leaves or counts):
         return key, b""
-    return key, bucket.roots[slot].to_bytes(_COUNTS_AT) + counts.to_bytes(PACKED_BYTES, signed=True) + leaves
+    return key, root.to_bytes(_COUNTS_AT) + counts.to_bytes(PACKED_BYTES, signed=True) + leaves
 
 
 def load(engine: Engine, summaries: Summaries) -> Head:
@@ -121,9 +121,8 @@ def _load_slots(engine: Engine, summaries: Summaries) -> None:
     for key, value in _rows(engine, _SLOT_KEYS):
         prefix, slot = key[len(_SLOT_KEYS) :][:BUCKET_BYTES], int.from_bytes(key[-2:])
         bucket = summaries.buckets.get(prefix) or summaries.buckets.setdefault(prefix, BucketSummary())
-        bucket.roots[slot] = int.from_bytes(value[:_COUNTS_AT])
-        bucket.set_leaves(slot, int.from_bytes(value[_LEAVES_AT:][: 8 * LEAVES]))
-        bucket.count(slot, int.from_bytes(value[_COUNTS_AT:_LEAVES_AT], signed=True))
+        leaves, root = int.from_bytes(value[_LEAVES_AT:][: 8 * LEAVES]), int.from_bytes(value[:_COUNTS_AT])
+        bucket.load(slot, SlotSummary(leaves, root, int.from_bytes(value[_COUNTS_AT:_LEAVES_AT], signed=True)))
 
 
 def _rows(engine: Engine, kind: bytes) -> Iterator[tuple[bytes, bytes]]:

@@ -157,8 +157,10 @@ class Scrub:
         """A summary that is known says more than a damaged record, and stays."""
         summaries, unknown = self._summaries, self._summaries.unknown
         names = {(slot, prefix) for slot in found if slot in slots for prefix in found[slot]}
+        wanted = dict.fromkeys(slots).keys()  # An intersection of two such views walks only the smaller one.
         for prefix, bucket in summaries.buckets.items():
-            names.update((slot, prefix) for slot in (bucket.counts.keys() & slots) | (bucket.leaves.keys() & slots))
+            for slot in bucket.entries.keys() & wanted:
+                names.add((slot, prefix))
         for slot, prefix in sorted(names):
             if prefix not in summaries.live or (slot in self._damaged_slots and not unknown[slot]):
                 continue

@@ -43,7 +43,7 @@ from ringwise.core.data.keys import (
 )
 from ringwise.core.data.merging.lifetime import FOR_EVER, NEVER, Lifetime, lifetime, quick_lifetime
 from ringwise.core.data.record import CHECKSUM, FORM_AT, PLAIN, size_of
-from ringwise.core.repair.merkle_tree import HASH_SHIFT, MerkleTree
+from ringwise.core.repair.merkle_tree import ALL_LEAVES, HASH_SHIFT, MerkleTree
 from ringwise.core.store import counts
 from ringwise.core.store.counts import PLAIN_KEY, SIZE_AT, Counts
 from ringwise.storage.memtable.purge import VoidRows
@@ -61,7 +61,6 @@ ASIDE_MAX = 1_024  # rows: a few milliseconds to fold
 SETTLE_RUN = 128  # rows: about a millisecond
 SETTLE_MS = 2.0  # for a call, because rows with many versions take much longer
 LARGE_BYTES = 1024 * 1024  # a record may be copied to find its lifetime, so such a one can use up that time alone
-SLOT_BYTES = 750  # of memory, for the summary of a bucket in a slot
 SPARSE_SLOTS = 4_096  # to list more takes longer than a walk needs to find that the others are empty
 
 _PREFIX = slice(BUCKET_BYTES)
@@ -124,7 +123,7 @@ class Summaries:
                 continue
             self.tree.include(prefix, bucket if prefix in live and not is_memory_row(prefix) else None)
             if prefix not in live and self._is_void(prefix):
-                self.void.add(bucket.counts.keys() | bucket.changed, counts.unpack(bucket.total).size_bytes)
+                self.void.add(bucket.stored_slots(), counts.unpack(bucket.total).size_bytes)
                 bucket.end()
                 self.ended += 1
         self.expired.clear(lambda prefix: prefix not in live and self._is_void(prefix))
@@ -183,13 +182,19 @@ class Summaries:
 
     @property
     def memory_bytes(self) -> int:
-        of_buckets = sum(8 * ALL_SLOTS + SLOT_BYTES * len(bucket.leaves) for bucket in self.buckets.values())
-        return of_buckets + MARK_BYTES * self.expired.count
+        return sum(bucket.memory_bytes for bucket in self.buckets.values()) + MARK_BYTES * self.expired.count
+
+    def flushed(self) -> None:
+        """Notes that the engine has the frozen summaries."""
+        self.deaths.flushed()
+        self.parked.flushed()
+        for bucket in self.buckets.values():
+            bucket.flushed()
 
     def occupied(self, prefix: bytes) -> bytes:
         """A byte for each slot: 0 if the bucket surely has no row there. Empty if it may have rows in many."""
         bucket = self.buckets.get(prefix)
-        used = (bucket.counts, bucket.changed, self.written_slots) if bucket else (self.written_slots,)
+        used = (bucket.entries, self.written_slots) if bucket else (self.written_slots,)
         if prefix not in self.live or max(map(len, used)) > SPARSE_SLOTS:
             return b""
         slots = self.tree.ready.translate(b"\1" + bytes(255))
@@ -208,12 +213,14 @@ class Summaries:
         slots, (first, last) = self.tree.ready.translate(b"\1" + bytes(255)), slots_of_range(start, end)
         for slot in chain(self.written_slots, map(itemgetter(0), self._unsettled.values())):
             slots[slot] = 1
-        slot = first
+        slot, roots = first, {}
         for slot in range(first, min(last, first + SPARSE_SLOTS)):
-            slots[slot] |= counts.keys_in(bucket.counts.get(slot, 0)) != expired.get(slot, 0)
+            entry = bucket.entries.get(slot)
+            slots[slot] |= (0 if entry is None else counts.keys_in(bucket.packed_counts[entry])) != expired.get(slot, 0)
+            if entry is not None and not slots[slot] and (root := bucket.root_hashes[entry]):
+                roots[slot] = root
             if (limit := limit - slots[slot]) <= 0:
                 break
-        roots = {at: root for at, root in enumerate(bucket.roots[first : slot + 1], first) if root and not slots[at]}
         return slots, min(end, slot + 1 << POSITION_BITS), roots
 
     # -- changes of records
@@ -274,7 +281,7 @@ class Summaries:
                 column.append(value)
 
     def _fold(self, limit: int) -> bool:
-        """HOT: `key_of`, `SlotSummary.of` and `add` are written out."""
+        """HOT: `key_of`, `SlotSummary.of` and `add_terms` are written out."""
         columns = self._journal
         unsettled, hashed, all_roots = self._unsettled, xxh3_64_intdigest, self.tree.roots
         scrubbed_slot, prefix, bucket = self.scrubbed_upto >> POSITION_BITS, HINTS.prefix, None
@@ -286,20 +293,21 @@ class Summaries:
                 bucket, is_hashed, is_live = self.bucket_of(prefix), not is_memory_row(prefix), prefix in self.live
             if bucket is None:
                 continue
+            if (entry := bucket.changed.get(slot)) is None:
+                entry = bucket.open(slot)
             leaf = terms = change = 0
             if is_hashed:
                 terms = hashed(rkey + record[CHECKSUM]) if record else 0
                 if before:
                     terms ^= hashed(rkey + before[CHECKSUM])
                 leaf = hashed(rkey[KEY_AT : KEY_AT + (rkey[BUCKET_BYTES] << 8 | rkey[BUCKET_BYTES + 1])]) >> HASH_SHIFT
-                if not bucket.is_writable[slot]:
-                    bucket.make_writable(slot)
-                bucket.leaves[slot][leaf] ^= terms
-                bucket.roots[slot] ^= terms
+                if leaf not in (numbers := bucket.leaf_numbers[entry]):
+                    numbers = bucket.add_leaf(entry, leaf)
+                if (hashes := bucket.leaf_hashes[entry]) is not None:
+                    hashes[leaf if numbers is ALL_LEAVES else numbers.index(leaf)] ^= terms
+                bucket.root_hashes[entry] ^= terms
                 if is_live:
                     all_roots[slot] ^= terms
-            else:
-                bucket.changed.add(slot)
             if rkey in unsettled:
                 pass
             elif not record or record[FORM_AT] != PLAIN or (before and before[FORM_AT] != PLAIN):
@@ -307,7 +315,7 @@ class Summaries:
                     unsettled[rkey] = slot, 0, NEVER, len(record)
                 elif struck and not record and (remains := struck.get(rkey)) and remains.record is before:
                     change = -remains.counted
-                    bucket.count(slot, change)
+                    bucket.count(entry, change)
                     self.shrunk_bytes += remains.counted >> SIZE_AT
                     gone.append(rkey)
                     if self.expired.count:
@@ -324,7 +332,7 @@ class Summaries:
                         self.paged[rkey] = slot
             elif len(record) != len(before):
                 change = (len(record) - len(before) << SIZE_AT) + (0 if before else PLAIN_KEY + (len(rkey) << SIZE_AT))
-                bucket.count(slot, change)
+                bucket.count(entry, change)
                 if len(before) > 2 * len(record):
                     self.shrunk_bytes += len(before) - len(record)
             if slot == scrubbed_slot:
@@ -366,7 +374,8 @@ class Summaries:
         change = counts.pack(rkey, record, life) - counted
         if size > 2 * (left := max(0, (counted + change >> SIZE_AT) - len(rkey))) or rkey in self.paged:
             self.shrunk_bytes += max(0, size - left)
-        bucket.count(slot, change)
+        if change:
+            bucket.count(bucket.open(slot), change)
         if self.deaths.needs_entry(life, due_ms):
             self.deaths.add(rkey, life.look_ms)
         if self.note_expiry is not None:
