@@ -6,6 +6,7 @@ from collections import Counter
 from dataclasses import replace
 
 import pytest
+from tests.core.buckets import put, view
 from tests.core.growing import add, settle
 from tests.core.nodes import Cluster, Heard
 from tests.core.rebalancing.moves import FORGETFUL, KEY, NEW, SLOT, Moves
@@ -45,6 +46,18 @@ def test_a_new_member_takes_its_share_with_the_data() -> None:
     owners = new.topology.owners
     assert sum(new.id in each for each in owners) == 12288
     check(cluster, 300)
+
+
+def test_a_new_member_takes_a_page_at_once_however_many_buckets_it_has(monkeypatch) -> None:
+    cluster, batches = Cluster(config=FAST), []
+    for number in range(1, 16):
+        for key in (b"a", b"b", b"c", b"d", b"e"):
+            put(cluster, view(cluster.nodes[0], str(number)), key, b"v")
+    new = add(cluster)
+    take = new.store.take
+    monkeypatch.setattr(new.store, "take", lambda slots, *more: batches.append(len(slots)) or take(slots, *more))
+    settle(cluster)
+    assert min(batches) >= 15 and sum(batches) == len(new.store.records)
 
 
 def test_new_owners_share_their_documents() -> None:

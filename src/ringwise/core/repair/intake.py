@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from itertools import compress
+from itertools import compress, groupby
 from math import inf
 from operator import itemgetter
 from typing import NamedTuple
@@ -65,26 +65,36 @@ class Intake(NodeProtocol):
     def store_page(self, page: dict[bytes, bytes], old: float = inf, in_haste: bool = False) -> list[bytes]:
         """Takes the intact records of a page whose stamps are below `old`. Returns the row keys for which that has failed."""
         others: list[bytes] = []
-        prefixes = set(map(_prefix_of, page))
-        for prefix in sorted(prefixes.intersection(self._live)):
-            if is_memory_row(prefix) and not self.is_new_owner:
-                continue  # S7: owners evict different keys
-            rkeys = [rkey for rkey in page if rkey.startswith(prefix)] if len(prefixes) > 1 else list(page)
-            records = list(map(page.__getitem__, rkeys) if len(prefixes) > 1 else page.values())
+        for rkeys in self._batches(page):
+            records = list(map(page.__getitem__, rkeys))
             if not (are_plain(records) and greatest_stamp(records) < min(old, self._clock.last + 1)):
                 stamps = list(map(versions.max_stamp, records))
                 for stamp in sorted(filter(self._clock.last.__lt__, stamps)):
                     self._clock.follow(stamp, self._now.wall_ms)
-                settled, rkeys = [rkey for rkey, stamp in zip(rkeys, stamps, strict=True) if stamp < old], []
+                settled = [rkey for rkey, stamp in zip(rkeys, stamps, strict=True) if stamp < old]
+                rkeys.clear()
                 for rkey in settled:
                     (rkeys if _is_simple(page[rkey]) else others).append(rkey)
                 records = list(map(page.__getitem__, rkeys))
             if rkeys:
-                others += self._store_rows(Chunk(slots_of_rows(rkeys), rkeys, [b""] * len(rkeys), records), in_haste)
+                slots = [slot for _, some in groupby(rkeys, _prefix_of) for slot in slots_of_rows(list(some))]
+                others += self._store_rows(Chunk(slots, rkeys, [b""] * len(rkeys), records), in_haste)
         return [each.rkey for each in self.merge({rkey: page[rkey] for rkey in others}) if each.state is None]
 
+    def _batches(self, page: dict[bytes, bytes]) -> list[list[bytes]]:
+        """Returns the wanted row keys, in the groups that the store takes at once.
+
+        An owner logs them, and a chunk of the log has one incarnation. A new owner only keeps `memory` buckets apart.
+        """
+        batches: dict[bytes, list[bytes]] = {}
+        for prefix, rkeys in groupby(page, _prefix_of):
+            is_cache = is_memory_row(prefix)
+            if prefix in self._live and (self.is_new_owner or not is_cache):  # S7: owners evict different keys
+                batches.setdefault(b"" if self.is_new_owner and not is_cache else prefix, []).extend(rkeys)
+        return list(batches.values())
+
     def _store_rows(self, rows: Chunk, in_haste: bool) -> list[bytes]:
-        """Offers simple rows of one incarnation to the store, and returns the row keys of those that it does not take."""
+        """Offers a batch of simple rows to the store, and returns the row keys of those that it does not take."""
         if self.is_new_owner:
             refused = self._store.take(rows.slots, rows.rkeys, rows.records, in_haste)
         else:
