@@ -348,7 +348,7 @@ def _answering(reply: bytes) -> int:
 
     def answer() -> None:
         with listener, listener.accept()[0] as connection:
-            assert connection.recv(100) == b"*2\r\n$5\r\nHELLO\r\n$1\r\n3\r\n*1\r\n$4\r\nPING\r\n"
+            assert connection.recv(100).endswith(b"*1\r\n$4\r\nPING\r\n")
             connection.sendall(reply)
 
     threading.Thread(target=answer, daemon=True).start()

@@ -14,6 +14,7 @@ from ringwise.client.backends.blocking import Connection
 from ringwise.client.commands import pack
 from ringwise.runtime.settings import StartError
 from ringwise.wire.replies import json_value
+from ringwise.wire.resp import ADMIN_CLIENT_NAME
 
 Reply: TypeAlias = "bytes | str | int | float | bool | list[Reply] | dict[bytes, Reply] | None"
 
@@ -86,7 +87,7 @@ class NodeClient:
                 if bucket:
                     connection.ask(("SELECT", bucket))
                 sent = True
-                hello, reply = connection.ask(("HELLO", "3"), arguments)
+                hello, reply = connection.ask(("HELLO", "3", "SETNAME", ADMIN_CLIENT_NAME), arguments)
         except hiredis.ProtocolError as error:
             raise UnreachableError(f"{address} does not speak the Redis protocol") from error
         except OSError as error:

@@ -42,6 +42,10 @@ from ringwise.storage.disk import sync_descriptor
 NEEDS_ATTENTION, KEYS_DIFFER = 3, 4  # exit codes
 LISTED_MAX = 10
 EMPTIED_KEYS_MIN = 100  # a primary of a Redis Cluster that had fewer keys may well be empty by chance
+SINGLE_REDIS_NOTE = (
+    "note: the source is a single Redis. A program that detects a cluster, such as JuiceFS, may look for its keys under "
+    "other names here; start the nodes with --hide-cluster for it"
+)
 
 _level = click.option("--level", default="strong", show_default=True, help="Consistency level of reads and writes.")
 
@@ -197,6 +201,8 @@ def import_(
                 redis = RedisSource(origin, password, source_tls_ca, cluster.limits, source_master, sentinel_password)
                 source = stack.enter_context(closing(redis))
                 warnings += (at_start := redis.greet())
+                if not redis.router.is_cluster and node.info("cluster")["cluster_enabled"] == "1":
+                    click.echo(SINGLE_REDIS_NOTE, err=True)  # A warning would change the exit code.
                 warnings += chain.from_iterable(redis.router.on_primaries(_redis_clock_warnings))
                 layout = redis.router.layout
                 route = f"{layout.name} to {node.info('ringwise')['cluster_id']}"

@@ -367,6 +367,12 @@ PORT = click.IntRange(1, 65535)
     "(StackExchange.Redis). Cluster clients can still begin there.",
 )
 @click.option(
+    "--hide-cluster",
+    is_flag=True,
+    help="As --standalone, and --port also refuses CLUSTER as a single Redis does, for programs that name their keys "
+    "differently in a cluster (JuiceFS). Cluster clients have to begin at the cluster port.",
+)
+@click.option(
     "--multi/--no-multi",
     default=True,
     show_default=True,

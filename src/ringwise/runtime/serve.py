@@ -289,6 +289,7 @@ class Process:
             slow_log=SlowLog(elapsed_ms),
             multi=settings.multi,
             standalone=settings.standalone,
+            hide_cluster=settings.hide_cluster,
             next_sample_ms=0.0 if settings.redirects else float("inf"),
             debug=settings.debug_commands,
             passwords=credentials.passwords,

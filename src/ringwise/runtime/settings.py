@@ -78,6 +78,7 @@ class Settings:
     advertise_cluster_port: int | None = None
     admin_password_file: Path | None = None
     standalone: bool = False  # the ordinary port says that it is a single server
+    hide_cluster: bool = False  # The ordinary port answers all probes for cluster mode as a single Redis does.
     redirects: bool = True  # the cluster port may answer MOVED
     script_ms_max: int = 5_000
     allow_host: tuple[str, ...] = ()  # further names of the HTTP port, if there is no password

@@ -26,6 +26,8 @@ import hiredis
 
 Request = list[bytes]
 
+ADMIN_CLIENT_NAME = b"ringwise-admin"  # The `ringwise` command and the live page give their connections this name.
+
 _pack: Callable[[tuple[bytes, ...]], bytes] = hiredis.pack_command  # type: ignore[assignment]  # its stub takes one
 
 _LENGTHS = [b"$%d" % length for length in range(16 * 1024)]

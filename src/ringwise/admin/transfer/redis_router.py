@@ -45,7 +45,7 @@ class RedisRouter:
         self._seeds = [address]
         self.login = login
         self._master = master
-        self._is_cluster = False
+        self.is_cluster = False
         self._servers: dict[Address, RedisServer] = {}
         self._owners: dict[int, RedisServer] = {}  # by slot
 
@@ -57,7 +57,7 @@ class RedisRouter:
             self._master = master_name(seed, self._master)
         elif self._master is not None:
             raise TransferError(f"--source-master needs the address of a Sentinel, and {seed.name} is none")
-        self._is_cluster = seed.greeting.get("cluster_enabled") == "1"
+        self.is_cluster = seed.greeting.get("cluster_enabled") == "1"
         self._patiently(self.refresh)
 
     def close(self) -> None:
@@ -117,7 +117,7 @@ class RedisRouter:
                 for at, commands in batch.items():
                     pairs = [(words, next(replies)) for words in commands]
                     refused, refusal = next((pair for pair in pairs if _is_refusal(pair[1])), ((), None))
-                    match str(refusal).split() if self._is_cluster else ():
+                    match str(refusal).split() if self.is_cluster else ():
                         case ["MOVED", slot, endpoint]:
                             self._owners[int(slot)] = self._follow(server, endpoint)
                         case ["ASK", _, endpoint]:
@@ -139,7 +139,7 @@ class RedisRouter:
         return self._servers[address]
 
     def _may_pass(self, error: Unavailable) -> bool:
-        return isinstance(error, NotReady) or self._is_cluster or self._master is not None
+        return isinstance(error, NotReady) or self.is_cluster or self._master is not None
 
     def _patiently(self, attempt: Callable[[], T]) -> T:
         deadline = None
@@ -173,7 +173,7 @@ class RedisRouter:
     def _layout_from(self, seed: RedisServer) -> Layout:
         if self._master is not None:
             return sentinel_layout(seed, self._connect, self._master)
-        return cluster_layout(seed, self._connect) if self._is_cluster else Layout(seed.name, [Primary(seed)])
+        return cluster_layout(seed, self._connect) if self.is_cluster else Layout(seed.name, [Primary(seed)])
 
 
 def _is_refusal(reply: Any) -> bool:

@@ -235,7 +235,13 @@ class Client:
     @property
     def mode(self) -> str:
         """What HELLO and INFO say. Some libraries choose their own mode by it."""
-        return "standalone" if self.clients.standalone and not self.on_cluster_port else "cluster"
+        is_standalone = self.clients.standalone or self.clients.hide_cluster
+        return "standalone" if is_standalone and not self.on_cluster_port else "cluster"
+
+    @property
+    def sees_cluster(self) -> bool:
+        """Returns whether this connection's port supports cluster mode."""
+        return self.on_cluster_port or not self.clients.hide_cluster
 
     @property
     def is_blocked(self) -> bool:
@@ -535,6 +541,7 @@ class Clients:
     multi: bool = True  # whether MULTI is served
     encodings: dict[str, str] = field(default_factory=dict)  # that CONFIG SET has accepted
     standalone: bool = False  # whether the ordinary port says that it is a single server
+    hide_cluster: bool = False  # The ordinary port answers all probes for cluster mode as a single Redis does.
     debug: bool = False  # whether DEBUG is served
     passwords: Passwords | None = None  # None: clients need none
     admits_all: bool = False  # `passwords` are only for admins

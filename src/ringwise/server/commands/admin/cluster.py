@@ -6,17 +6,40 @@ server/connection/cluster_map.py chooses the node that stands in the place of ea
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import replace
 from itertools import groupby
 
 from ringwise.core.cluster.document import Member, NodeId
 from ringwise.core.cluster.ring import SLOTS, slot_of
 from ringwise.core.consistency import LOCAL
 from ringwise.core.gossip.packets import State
+from ringwise.server.commands.unsupported import SUBCOMMANDS
 from ringwise.server.connection.cluster_map import ClusterMap, cluster_port
 from ringwise.server.errors import CommandError, printable
-from ringwise.server.execute.call import Call
+from ringwise.server.execute.call import Call, Command, CommandTable, subcommand_of
 from ringwise.server.node_interface import Node, is_up
 from ringwise.wire.replies import Encoded, Value, encode
+from ringwise.wire.resp import ADMIN_CLIENT_NAME
+
+DISABLED = "ERR This instance has cluster support disabled"  # Programs look for these words of Redis.
+
+
+def unless_hidden(command: Command) -> Command:
+    """Returns the command with a handler that refuses it where `--hide-cluster` applies.
+
+    Ringwise's own tools are exempt, because they find the members with CLUSTER NODES.
+    """
+    served, unserved = CommandTable(command.subcommands), SUBCOMMANDS.get(command.name, {})
+
+    def run(call: Call) -> None:
+        if call.client.sees_cluster or call.client.name == ADMIN_CLIENT_NAME:
+            command.handler(call)
+            return
+        if command.subcommands and call.arguments[1].lower().decode("ascii", "replace") not in unserved:
+            subcommand_of(command.name, served, call.arguments)  # As in Redis, a wrong name or arity is reported first.
+        raise CommandError(DISABLED)
+
+    return replace(command, handler=run)
 
 
 def member_name(member: NodeId) -> str:
@@ -110,7 +133,7 @@ def nodes(call: Call) -> None:
     it is there. So it gets only the primaries. StackExchange.Redis takes any such lines as a sign of cluster mode.
     """
     if call.client.mode == "standalone" and call.client.library_name.startswith("SE.Redis"):
-        raise CommandError("ERR This instance has cluster support disabled")
+        raise CommandError(DISABLED)
     (_primary_nodes if call.client.library_name.startswith("Lettuce") else _all_nodes)(call)
 
 

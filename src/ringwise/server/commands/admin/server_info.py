@@ -270,7 +270,7 @@ def _settings(call: Call) -> dict[str, str]:
         "timeout": "0",
         "tcp-keepalive": "300",
         "maxclients": str(call.client.clients.connections_max),
-        "cluster-enabled": "yes",
+        "cluster-enabled": "yes" if call.client.sees_cluster else "no",
         "cluster-node-timeout": str(config.request_timeout_ms),
         "proto-max-bulk-len": str(config.value_bytes_max),
         "port": str(call.client.clients.port),
@@ -412,7 +412,8 @@ def _blocking_keys(call: Call) -> dict[str, int]:
 
 def _offers_cluster_mode(call: Call) -> bool:
     """A tool that detects cluster mode connects anew without its SELECT, and would then show the keys of another bucket."""
-    return call.client.on_cluster_port or call.node.bucket.label == call.client.rights.first_bucket
+    client = call.client
+    return client.on_cluster_port or (client.sees_cluster and call.node.bucket.label == client.rights.first_bucket)
 
 
 def _sections(call: Call) -> dict[str, Callable[[], dict[str, object]]]:
