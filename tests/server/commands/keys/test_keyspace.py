@@ -43,9 +43,14 @@ def scan_all(client: Client, *options: str) -> list[bytes]:
 
 class TestScan:
     def test_pages_make_up_the_whole(self, client: Client) -> None:
-        cursor, page = client("SCAN 0")
+        cursor, page = client("SCAN 0 COUNT 10")
         assert len(page) <= 10 and int(cursor) > 0
         assert sorted(scan_all(client)) == sorted(scan_all(client, "COUNT", "7")) == ALIVE
+
+    def test_a_page_without_count_has_a_hundred_keys(self) -> None:
+        client = Client()
+        client("MSET", *(str(n // 2) for n in range(300)))
+        assert len(client("SCAN 0")[1]) == 100
 
     def test_match_and_type_choose(self, client: Client) -> None:
         assert sorted(scan_all(client, "MATCH", "user:1?")) == [b"user:1%d" % n for n in range(10)]

@@ -26,6 +26,7 @@ from ringwise.server.execute.parser import Late, Options
 from ringwise.wire.replies import PIECE_BYTES, Value
 
 SCAN_COUNT = 10
+KEY_SCAN_COUNT = 100  # Each page of SCAN asks a quorum of every slot, which costs far more than ten keys do.
 COMPACT_MEMBERS_MAX, COMPACT_FIELDS_MAX = 128, 512  # the defaults of Redis, for sets and sorted sets, and for hashes
 PAUSED_FROM = 2_000  # members of a page (B6)
 PAGE_SHARE = 32  # if a collection does not fit into one reply, a page has at most this part of that limit
@@ -72,7 +73,7 @@ class FieldOptions(PageOptions):
 
 
 class ScanOptions(Options):
-    count: Annotated[int, _count] = SCAN_COUNT
+    count: Annotated[int, _count] = KEY_SCAN_COUNT
     match: Annotated[bytes, lambda _view, text: checked_pattern(text)] = EVERY_KEY
     type: Annotated[str, lambda _view, text: text.lower().decode("ascii", "replace")] = ""
 
