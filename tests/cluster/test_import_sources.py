@@ -391,7 +391,8 @@ def test_a_write_between_the_commands_of_a_read_mixes_no_states(target, server, 
         assert not gaps and not target.differences(source)
 
 
-def test_only_the_import_of_a_single_redis_suggests_to_hide_the_cluster(node, target, server, shards):
+@pytest.mark.usefixtures("target")
+def test_only_the_import_of_a_single_redis_suggests_to_hide_the_cluster(node, server, shards):
     for source, is_single in ((server(), True), (shards, False)):
         arguments = ["import", source.url, "--port", str(node.port)]
         result = CliRunner().invoke(cli, arguments, catch_exceptions=False, standalone_mode=False)
