@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 import pytest
 from tests.core.nodes import Cluster, Heard, change_slots
 
@@ -390,3 +392,65 @@ def test_an_unexpected_answer_changes_nothing() -> None:
     link = cluster.links[node.id, cluster.nodes[1].id]
     node.receive(link, messages.ScanReply(99, END, [b"k"], 0))
     assert not node.scans._requests
+
+
+def with_a_straggler(size=3):
+    """Returns a cluster in which only the last key is alive. All nodes but the first one skip the slots of the others."""
+    cluster, heard = Cluster(size), Heard()
+    *deleted, alive = keys = by_position([b"key:%d" % n for n in range(60)])
+    fill(cluster, keys)
+    for index, key in enumerate(deleted):
+        cluster.nodes[0].update(key, "delete", (), QUORUM, heard, index)
+    cluster.run()
+
+    def with_keys(_bucket, _start, end, _limit):
+        wanted = bytearray(SLOTS)
+        wanted[slot_of(alive)] = 1
+        return wanted, end, dict.fromkeys(map(slot_of, deleted), 1)
+
+    def judge(judge_all, bucket, start, end, limit, verdict, then, wanted, matches):
+        return judge_all(
+            bucket, max(start, wanted.index(1) << POSITION_BITS), end, limit, verdict, then, wanted, matches
+        )
+
+    for store in cluster.stores[1:]:
+        store.with_keys, store.judge = with_keys, partial(judge, store.judge)
+    return cluster, alive
+
+
+@pytest.mark.parametrize("size", [3, 5])
+def test_an_owner_that_cannot_skip_dead_slots_does_not_shorten_the_page(size):
+    (cluster, alive), pages = with_a_straggler(size), []
+    cluster.nodes[0].scan(0, 3, QUORUM, pages.append, names_only=True)
+    cluster.run()
+    assert pages == [Page(0, [(alive, b"")])]
+
+
+@pytest.mark.parametrize("fault", ["down", "slow_walks", "fail_walks"])
+def test_that_owner_still_counts_if_there_is_no_quorum_without_it(fault):
+    (cluster, _), pages = with_a_straggler(), []
+    if fault == "down":
+        cluster.cut(cluster.nodes[0], cluster.nodes[2])
+    else:
+        setattr(cluster.stores[2], fault, True)
+    cluster.nodes[0].scan(0, 3, QUORUM, pages.append, names_only=True)
+    for _ in range(6):
+        cluster.run()
+        cluster.pass_time(NodeConfig().hedge_ms)
+    (page,) = pages
+    assert page.cursor and not page.found and not cluster.nodes[0].scans._requests
+
+
+def test_a_quorum_without_that_owner_may_be_as_slow_as_the_first_one():
+    (cluster, alive), pages = with_a_straggler(), []
+    for store in cluster.stores:
+        store.slow_walks = True
+    cluster.nodes[0].scan(0, 3, QUORUM, pages.append, names_only=True)
+    for _ in range(2):
+        cluster.run()
+        for _ in range(6):
+            cluster.pass_time(NodeConfig().request_timeout_ms // 10)
+        for store in cluster.stores:
+            store.walked()
+    cluster.run()
+    assert pages == [Page(0, [(alive, b"")])]

@@ -57,6 +57,8 @@ FIRST_READS = 32
 PAGE_BYTES = 1024 * 1024
 # Someone may create many keys with one position, which all belong on one page. Only so many of them are read in a turn.
 SAME_POSITION_READS = 256
+# An owner is a straggler if all other answers reach so many times as far, because they skip slots that it cannot skip yet.
+STRAGGLER_FACTOR = 4
 
 
 class Page(NamedTuple):
@@ -81,6 +83,7 @@ class _PageInProgress:
     is_judged: bool
     pattern: bytes
     unskipped: list[int] = field(default_factory=list)  # Owners have to name the dead keys of these slots.
+    had_straggler: bool = False  # A page is tried only once without a straggler.
     alive: set[bytes] = field(default_factory=set)  # keys that need no read
     changing: set[bytes] = field(default_factory=set)  # An owner has named these keys as pending (R21).
     unread: Names = field(default_factory=list)
@@ -104,12 +107,14 @@ class _NameRequest(Request):
     prefix: bytes  # the incarnation of the bucket
     question: messages.Scan
     frame: bytes
+    straggler: NodeId | None  # This owner is left out of `needs`.
+    hedge_ms: float
     dead: DeadCopies = field(default_factory=DeadCopies)
     names: dict[bytes, int] = field(default_factory=dict)  # their positions
     verdicts: ByOwner = field(default_factory=dict)
     asked: set[NodeId] = field(default_factory=set)
     pending: set[NodeId] = field(default_factory=set)
-    answered: set[NodeId] = field(default_factory=set)
+    answered: dict[NodeId, int] = field(default_factory=dict)  # Each answer ends at this position.
     hedges: int = 0
 
     def answer(self, link: Link, message: Answer) -> None:
@@ -163,7 +168,7 @@ class ScanCoordinator(NodeProtocol):
 
     # -- names
 
-    def _begin(self, page: _PageInProgress) -> None:
+    def _begin(self, page: _PageInProgress, straggler: NodeId | None = None, hedge_delay_ms: float = 0.0) -> None:
         topology = self._topology
         first, last = page.start >> POSITION_BITS, page.bucket.slots.stop
         if len(topology.members) > MEMBERS_ASKED_MAX:
@@ -181,12 +186,15 @@ class ScanCoordinator(NodeProtocol):
         except Failure as error:
             page.done(error)
             return
+        if straggler is not None:
+            needs = [(tuple(owner for owner in owners if owner != straggler), need) for owners, need in needs]
         number, epoch, prefix, end = self._peers.next_id(), topology.epoch, page.bucket.prefix, last << POSITION_BITS
         question = messages.Scan(
             number, epoch, prefix, page.start, end, page.count, page.is_judged, page.pattern, page.unskipped
         )
+        now_ms, frame, hedge_ms = self._now.now_ms, encode(question), self._config.hedge_ms + hedge_delay_ms
         self._ask(
-            _NameRequest(self, page, needs, end, number, epoch, self._now.now_ms, prefix, question, encode(question))
+            _NameRequest(self, page, needs, end, number, epoch, now_ms, prefix, question, frame, straggler, hedge_ms)
         )
 
     def _ask(self, request: _NameRequest) -> None:
@@ -216,7 +224,7 @@ class ScanCoordinator(NodeProtocol):
             expected = answered + sum(owner in request.pending for owner in owners)
             if expected < need + extra:
                 expected += self._ask_owners(request, owners, need + extra - expected)
-            if expected < need:
+            if expected < need + (extra if request.straggler else 0):  # The last owner to hedge with is the straggler.
                 self._fail(request, ReadNotAnswered(needed=need, acknowledged=expected))
                 return
         if is_complete:
@@ -249,7 +257,7 @@ class ScanCoordinator(NodeProtocol):
         self.ask_more(request)
 
     def _add(self, request: _NameRequest, owner: NodeId, names: dict[bytes, int], end: int) -> None:
-        request.answered.add(owner)
+        request.answered[owner] = end
         request.names.update(names)
         request.end = min(request.end, end)
 
@@ -276,11 +284,29 @@ class ScanCoordinator(NodeProtocol):
     def _is_old(self, request: _NameRequest) -> bool:
         return request.epoch < self._topology.changed_max or request.prefix not in self._buckets.live
 
+    def _straggler_of(self, request: _NameRequest) -> NodeId | None:
+        """Returns the owner that alone keeps the page short, if the others that are up make a quorum."""
+        ends, page = request.answered, request.page
+        if len(ends) < 2:
+            return None
+        shortest, second = nsmallest(2, ends, key=ends.__getitem__)
+        is_straggler = (
+            STRAGGLER_FACTOR * (ends[shortest] - page.start) < ends[second] - page.start
+            and request.dead.any_skipped(map(page.bucket.slot_of, request.verdicts[shortest]))
+            and all(sum(map(self._peers.is_up, {*owners} - {shortest})) >= need for owners, need in request.needs)
+        )
+        return shortest if is_straggler else None
+
     # -- records
 
     def _read_names(self, request: _NameRequest) -> None:
         del self._requests[request.id]
         page = request.page
+        if not page.had_straggler and (straggler := self._straggler_of(request)) is not None:
+            page.had_straggler, page.deadline_ms = True, self._now.now_ms + self._timeout_ms
+            # While a node takes its hints, all answers are slow. So the first round sets the pace for the second.
+            self._begin(page, straggler, 2 * (self._now.now_ms - request.started_ms))
+            return
         in_doubt = request.dead.slots_in_doubt(page.bucket.slot_of, request.end)
         if in_doubt or self._is_old(request):
             page.unskipped += in_doubt
@@ -428,12 +454,18 @@ class ScanCoordinator(NodeProtocol):
     # -- deadlines
 
     def _fail(self, request: _NameRequest, error: Failure) -> None:
-        if self._requests.pop(request.id, None) is not None:
+        """Fails the page, or begins it again with all owners and a new deadline if a straggler was left out."""
+        if self._requests.pop(request.id, None) is None:
+            return
+        if request.straggler is None:
             request.page.done(error)
+        else:
+            request.page.deadline_ms = self._now.now_ms + self._timeout_ms
+            self._begin(request.page)
 
     def _check(self, request: _NameRequest) -> float:
         """Asks one more owner if answers are slow, and fails a page that is past its deadline."""
-        now_ms, hedge_ms = self._now.now_ms, self._config.hedge_ms
+        now_ms, hedge_ms = self._now.now_ms, request.hedge_ms
         if now_ms >= request.page.deadline_ms:
             need, answered = min(
                 ((need, sum(owner in request.answered for owner in owners)) for owners, need in request.needs),

@@ -11,7 +11,7 @@ the slot, the owners are asked again.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from itertools import chain, compress, repeat
 from operator import eq
 from typing import TypeAlias
@@ -69,6 +69,10 @@ class DeadCopies:
             for key, verdict in zip(listed.keys, chain(listed.verdicts, repeat(_UNJUDGED)), strict=False)
             if verdict[:1] != _DEAD or self._verdicts.setdefault(key, verdict) != verdict
         ]
+
+    def any_skipped(self, slots: Iterable[int]) -> bool:
+        """Returns whether an owner has skipped one of these slots."""
+        return bool(self._roots) and not self._roots.keys().isdisjoint(slots)
 
     def slots_in_doubt(self, slot_of: Callable[[bytes], int], end: int) -> list[int]:
         """Returns the skipped slots before a position in which another owner may have other dead records."""
