@@ -17,7 +17,7 @@ def test_only_programs_on_the_ordinary_port_see_no_cluster(tmp_path):
         assert "--hide-cluster" not in cluster.command("import", source.url, "--port", cluster.port)
         with pytest.raises(redis.ResponseError, match="This instance has cluster support disabled"):
             plain.execute_command("CLUSTER", "INFO")
-        assert plain.get("setting") == b"v"
+        assert plain.get("setting") == "v"
 
         members = json.loads(cluster.command("status", "--json", "--port", cluster.port, code=None))["members"]
         assert len(members) == 3

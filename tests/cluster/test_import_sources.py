@@ -393,7 +393,7 @@ def test_a_write_between_the_commands_of_a_read_mixes_no_states(target, server, 
 
 @pytest.mark.usefixtures("target")
 def test_only_the_import_of_a_single_redis_suggests_to_hide_the_cluster(node, server, shards):
-    for source, is_single in ((server(), True), (shards, False)):
+    for source, is_single in ((server(), True), (shards.nodes[1], False)):
         arguments = ["import", source.url, "--port", str(node.port)]
         result = CliRunner().invoke(cli, arguments, catch_exceptions=False, standalone_mode=False)
         assert (result.return_value, "--hide-cluster" in result.stderr) == (0, is_single)
