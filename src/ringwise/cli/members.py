@@ -143,7 +143,8 @@ def rack(rack: str, names: tuple[str, ...], node: NodeClient, as_json: bool) -> 
 def regroup(node: NodeClient, as_json: bool) -> None:
     """Move slots so that a cluster that has grown has few sets of owners.
 
-    Then three nodes that fail rarely have all copies of a key. 'ringwise plan --regroup' shows what would move.
+    Then three nodes that fail rarely have all copies of a key. It also merges short ranges of slots, which shortens
+    the map of cluster clients. 'ringwise plan --regroup' shows what would move.
     """
     text = f"slots move to few sets of owners; {WATCH}, and ringwise abort stops it"
     _change(node, as_json, text, "REGROUP", timeout_s=PLAN_TIMEOUT_S)

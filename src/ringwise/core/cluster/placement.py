@@ -9,6 +9,9 @@ different racks and hosts, and moves few slots.
     4. even out  a node above its share hands slots to one below it, over other nodes if necessary
     5. order     the same for the first owners, then the first two, …, because clients prefer the first ones
 
+Steps 3 to 5 decide once for a *segment* of adjacent slots with the same list (runs.py), and split it only where a node reaches
+its share. So a change adds few ranges to the map of a cluster client.
+
 A cluster that begins with many members plans a few *sets* of owners in this way, and gives each set a run of slots (Cidon et al.,
 "Copysets", 2013). So a node shares its slots with about a dozen others: its frames are fuller, and three nodes that fail are
 rarely the owners of a slot. One that has grown gets there by regrouping.py.
@@ -40,6 +43,7 @@ from ringwise.core.cluster.copies import Copies, copies_in
 from ringwise.core.cluster.document import Member, NodeId
 from ringwise.core.cluster.machines import machine_of
 from ringwise.core.cluster.ring import CIRCLE_BITS, SLOTS, Ring, points_of
+from ringwise.core.cluster.runs import segments_of
 
 Owners = list[tuple[NodeId, ...]]
 Bounds = tuple[list[int], list[int]]  # the least and the greatest load of each node
@@ -351,21 +355,27 @@ class _Planner:
                     self.place(nodes, position, node)
 
     def walk(self, most: Sequence[int]) -> None:
-        """Fills gaps with the first nodes clockwise that hold fewer slots than `most` allows."""
+        """Fills gaps with the first nodes clockwise that hold fewer slots than `most` allows.
+
+        A segment of the previous table walks from its first slot, so that the virtual nodes within it do not split it.
+        """
         ring = Ring([(member.name, member.weight) for member in self.members], self.slots)
-        loads = self.loads
+        loads, segments = self.loads, segments_of(self.lists)
+        # If all nodes are full, the slots of a segment that take the same walk overload the same node.
+        overflow: dict[Hashable, int] = {}
         # Slots before one virtual node take the same walk. The last one, by its start and the list before it, and what it placed.
         walked: tuple[int, list[int]] | None = None
         placed: list[tuple[int, int]] = []
         for slot, nodes in enumerate(self.lists):
             if _GAP not in nodes:
                 continue
-            if walked == (ring.first[slot], nodes) and all(loads[node] < most[node] for _, node in placed):
+            start = segments[slot].start if slot in self.gaps else slot
+            if walked == (ring.first[start], nodes) and all(loads[node] < most[node] for _, node in placed):
                 for position, node in placed:
                     self.place(nodes, position, node)
             else:
-                walked, placed = (ring.first[slot], nodes.copy()), []
-                for node in ring.walk(slot):
+                walked, placed = (ring.first[start], nodes.copy()), []
+                for node in ring.walk(start):
                     position = nodes.index(_GAP)
                     if loads[node] < most[node] and self.fits(nodes, position, node):
                         self.place(nodes, position, node)
@@ -375,29 +385,33 @@ class _Planner:
             while _GAP in nodes:
                 # All nodes that fit are full. One always fits, because the limits are nested (a laminar matroid). Evening out
                 # corrects the load.
-                position = nodes.index(_GAP)
-                candidates = [node for node in range(len(loads)) if self.fits(nodes, position, node)]
-                self.place(nodes, position, min(candidates, key=lambda node: (loads[node] - self.shares[node], node)))
+                position, gap = nodes.index(_GAP), (segments[slot], ring.first[start], *nodes)
+                if gap not in overflow:
+                    candidates = [node for node in range(len(loads)) if self.fits(nodes, position, node)]
+                    overflow[gap] = min(candidates, key=lambda node: (loads[node] - self.shares[node], node))
+                self.place(nodes, position, overflow[gap])
 
     def even_out(self) -> None:
+        segments = segments_of(self.lists)
+        starts = [segment.start for segment in segments]
         set_of = _numbered(list(map(frozenset, self.lists))) if len(self.members) >= SETS_FROM_MEMBERS else []
 
         @lru_cache(maxsize=16)  # in a small cluster, the same few nodes are looked up again and again
         def near(node: int) -> list[int]:
-            """All slots, in the order in which their walks clockwise reach the node. Those of one set stand together, so that
-            a node that joins adds few sets."""
+            """Returns all slots, in the order in which the walks of their segments reach the node. Those of one set stand
+            together, so that a node that joins adds few sets."""
             member = self.members[node]
             slots = self.slots
             reached = sorted({point * slots >> CIRCLE_BITS for point in points_of(member.name, member.weight)})
             distances: list[int] = []
             for slot in [*reached, reached[0] + slots]:  # the first once more, because the circle has no end
                 distances += range(slot - len(distances), -1, -1)
-            nearest = sorted(range(slots), key=distances.__getitem__)
+            nearest = dict.fromkeys(map(starts.__getitem__, sorted(range(slots), key=distances.__getitem__)))
             if not set_of:
-                return nearest
+                return list(chain.from_iterable(map(segments.__getitem__, nearest)))
             by_set: dict[int, list[int]] = {}
-            for slot in nearest:
-                by_set.setdefault(set_of[slot], []).append(slot)
+            for start in nearest:
+                by_set.setdefault(set_of[start], []).extend(segments[start])
             return list(chain.from_iterable(by_set.values()))
 
         @lru_cache(maxsize=16)
@@ -423,8 +437,8 @@ class _Planner:
 
         # Copies that filled a gap have no data yet, so they move first.
         bounds = _bounds(self.shares, 0)
-        _Balancer(self.loads, self.shares, bounds, near_gaps, new_owners, hand_over).run()
-        _Balancer(self.loads, self.shares, bounds, near, givers, hand_over).run()
+        _Balancer(self.loads, self.shares, bounds, segments, near_gaps, new_owners, hand_over).run()
+        _Balancer(self.loads, self.shares, bounds, segments, near, givers, hand_over).run()
 
     def order(self) -> None:
         """Evens out the first `length` owners, from long to short, each time by reordering the next longer part."""
@@ -446,13 +460,15 @@ class _Planner:
                 first, second = nodes.index(giver), nodes.index(receiver)
                 nodes[first], nodes[second] = receiver, giver
 
-            _Balancer(loads, shares, _bounds(shares, _ORDER_SLACK), slots_of.__getitem__, givers, swap).run()
+            bounds = _bounds(shares, _ORDER_SLACK)
+            _Balancer(loads, shares, bounds, segments_of(self.lists), slots_of.__getitem__, givers, swap).run()
 
 
 class _Balancer:
     """Moves slots between nodes until the load of each is within its bounds, by augmenting paths.
 
-    `givers(node, slot)` names the owners of a slot that the node may replace. `near(node)` lists slots, the best first.
+    `givers(node, slot)` names the owners of a slot that the node may replace. `near(node)` lists slots, the best first, and
+    those of a segment in a row. `segments` has the segment of each slot.
     """
 
     def __init__(
@@ -460,12 +476,14 @@ class _Balancer:
         loads: list[int],
         shares: Sequence[float],
         bounds: Bounds,
+        segments: Sequence[range],
         near: Callable[[int], Sequence[int]],
         givers: Callable[[int, int], Sequence[int]],
         hand_over: Callable[[int, int, int], None],
     ) -> None:
         self.loads, self.shares = loads, shares
         self.low, self.high = bounds
+        self.segments = segments
         self.near, self.givers, self.hand_over = near, givers, hand_over
         # By node, once all its slots were searched: no others can give it a slot. Later searches end when they have these.
         self.possible_givers: dict[int, set[int]] = {}
@@ -488,14 +506,21 @@ class _Balancer:
                 break
 
     def receive(self, receiver: int, bound: Sequence[int]) -> None:
-        """Fills the receiver up to its `bound`, with slots of the nodes that are furthest above theirs."""
+        """Fills the receiver up to its `bound`, with slots of the nodes that are furthest above theirs.
+
+        One node gives a whole segment if it can. With a choice for each slot, equally loaded nodes would take turns.
+        """
         loads, shares = self.loads, self.shares
+        giver, segment = _GAP, range(0)
         for slot in self.near(receiver):
             if loads[receiver] >= bound[receiver]:
                 return
             candidates = [node for node in self.givers(receiver, slot) if loads[node] > bound[node]]
             if candidates:
-                self._move(slot, max(candidates, key=lambda node: (loads[node] - shares[node], -node)), receiver)
+                if slot not in segment or giver not in candidates:
+                    giver = max(candidates, key=lambda node: (loads[node] - shares[node], -node))
+                    segment = self.segments[slot]
+                self._move(slot, giver, receiver)
 
     def receive_by_chain(self, receiver: int, goal: float, bound: Sequence[int]) -> bool:
         """Gives the receiver slots until it has `goal`, by the shortest chain of moves that begins at a node above its `bound`.

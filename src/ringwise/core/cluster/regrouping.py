@@ -6,6 +6,8 @@ is to move no more than its share. So the operator decides when the cluster *reg
     the sets with the most slots ─▶ placement.py makes an even table of few sets from them ─▶ each slot gets the list of that
     table that has most of its owners ─▶ slot_moves.py
 
+A regrouping also merges short runs of slots (runs.py) if the cluster has many more than a new one, even where it saves no sets.
+
 The result is a document with ordinary moves, so members of the version before take part (T6). The goal is stored only in these
 moves. Whatever cancels them (`abort`, `remove`, `replace`) ends the regrouping, and the next plan evens out what is there.
 """
@@ -30,17 +32,21 @@ from ringwise.core.cluster.placement import (
     can_have_sets,
     count_of_sets,
     owners_among,
+    plan,
     plan_in_sets,
 )
 from ringwise.core.cluster.ring import SLOTS
+from ringwise.core.cluster.runs import coalesced, runs_of
 from ringwise.core.cluster.slot_moves import plan_moves
 
-SETS_LEFT_MAX = 0.75  # of the present ones. A smaller gain is not worth a move
+LEFT_MAX = 0.75  # of the present sets or runs. A smaller gain is not worth a move
+# Any cluster may keep so many runs. They cost clients little, and merging them would move much data.
+RUNS_ALLOWED = 1024
 NUMBERS_MAX = 2**16  # the table numbers its lists and routes with 16 bits
 
 
 def regroup(document: Document) -> Document:
-    """The next document, with the moves that lead to few sets. Takes about a second. Raises ChangeRefused."""
+    """The next document, with the moves that lead to few sets and runs. Takes about a second. Raises ChangeRefused."""
     planned = regrouped_owners(document)
     pairs = list(zip(document.owners(), planned, strict=True))
     aligned = {pair: _aligned(*pair) for pair in set(pairs)}
@@ -83,10 +89,22 @@ def regrouped(
     for datacenter, local in by_datacenter(members).items():
         owners = owners_among(present, local)
         before.append(owners)
-        planned = plan_in_sets(local, min(copies_in(replicas, datacenter), len(local)), owners)
-        gains = planned is not None and len(_sets(planned)) <= SETS_LEFT_MAX * len(_sets(owners))
-        after.append(_deal(planned, owners) if planned and gains else owners)
+        copies = min(copies_in(replicas, datacenter), len(local))
+        after.append(_regrouped_datacenter(local, copies, owners) if copies else owners)
     return list(present) if after == before else [sum(lists, ()) for lists in zip(*after, strict=True)]
+
+
+def _regrouped_datacenter(members: Sequence[Member], copies: int, present: Owners) -> Owners:
+    """Returns a table with fewer sets, or else the same lists in fewer runs, or else `present`."""
+    allowed = max(RUNS_ALLOWED, len(runs_of(plan(members, copies, None, len(present)))))
+    planned = plan_in_sets(members, copies, present)
+    if planned and len(_sets(planned)) <= LEFT_MAX * len(_sets(present)):
+        return _deal(planned, coalesced(present, allowed))
+    runs = len(runs_of(present))
+    if allowed > LEFT_MAX * runs:
+        return present
+    dealt = _deal(present, coalesced(present, allowed))
+    return dealt if len(runs_of(dealt)) <= LEFT_MAX * runs else present
 
 
 def count_sets(members: Sequence[Member], owners: Iterable[PreferenceList]) -> int:
@@ -138,13 +156,15 @@ def _deal(planned: Owners, present: Owners) -> Owners:
     """The planned lists in another order, so that many slots keep many of their owners.
 
     First the slots that can keep all their owners get a list, then those that can keep all but one, and so on. Among these,
-    the slots with the least choice come first.
+    the slots with the least choice come first. Equal lists are dealt in a row, so they go to adjacent slots.
     """
     piles: defaultdict[PreferenceList, Owners] = defaultdict(list)  # by set
     waiting: defaultdict[PreferenceList, list[int]] = defaultdict(list)  # by set: its slots
     for slot, (new, old) in enumerate(zip(planned, present, strict=True)):
         piles[tuple(sorted(new))].append(new)
         waiting[tuple(sorted(old))].append(slot)
+    for pile in piles.values():
+        pile.sort()
     dealt = list(present)
     for kept in range(len(planned[0]), -1, -1):
         piles_with: defaultdict[PreferenceList, list[Owners]] = defaultdict(list)
