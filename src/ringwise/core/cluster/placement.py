@@ -437,7 +437,8 @@ class _Planner:
 
         # Copies that filled a gap have no data yet, so they move first.
         bounds = _bounds(self.shares, 0)
-        _Balancer(self.loads, self.shares, bounds, segments, near_gaps, new_owners, hand_over).run()
+        if self.gaps:
+            _Balancer(self.loads, self.shares, bounds, segments, near_gaps, new_owners, hand_over).run()
         _Balancer(self.loads, self.shares, bounds, segments, near, givers, hand_over).run()
 
     def order(self) -> None:
