@@ -42,6 +42,7 @@ from ringwise.core.cluster.slot_moves import plan_moves
 LEFT_MAX = 0.75  # of the present sets or runs. A smaller gain is not worth a move
 # Any cluster may keep so many runs. They cost clients little, and merging them would move much data.
 RUNS_ALLOWED = 1024
+RUNS_ALLOWED_IF_LARGE = 2048  # With many members, adjacent runs share fewer owners, so a merge moves more.
 NUMBERS_MAX = 2**16  # the table numbers its lists and routes with 16 bits
 
 
@@ -96,7 +97,8 @@ def regrouped(
 
 def _regrouped_datacenter(members: Sequence[Member], copies: int, present: Owners) -> Owners:
     """Returns a table with fewer sets, or else the same lists in fewer runs, or else `present`."""
-    allowed = max(RUNS_ALLOWED, len(runs_of(plan(members, copies, None, len(present)))))
+    least = RUNS_ALLOWED_IF_LARGE if len(members) >= SETS_FROM_MEMBERS else RUNS_ALLOWED
+    allowed = max(least, len(runs_of(plan(members, copies, None, len(present)))))
     planned = plan_in_sets(members, copies, present)
     if planned and len(_sets(planned)) <= LEFT_MAX * len(_sets(present)):
         return _deal(planned, coalesced(present, allowed))
