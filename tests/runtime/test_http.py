@@ -247,7 +247,7 @@ def test_a_write_whose_client_has_left_is_dropped_only_after_a_long_wait_for_its
             writer.write(PUT + b"Content-Length: 3\r\n\r\nabc")
             await until(lambda taken=taken: len(admission.holders) + len(admission.waiting) > taken)
         writer.close()
-        await until(lambda: len(port.server.connections) == taken)
+        await until(lambda: bool(admission._abandoned))
         for _ in range(40 if is_dropped else 20):
             port.node.pass_time(50)
         port.node.release()

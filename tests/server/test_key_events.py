@@ -203,6 +203,7 @@ def test_a_weak_read_sees_the_write_that_another_owner_has_coordinated_for_its_n
             (type(message) is Write and link.peer == first) or type(node).receive(node, link, message)
         )
     for number, node in enumerate(cluster.nodes * 2, 1):
+        rest(cluster, 2)  # Stamps order writes that have not seen each other, and these clocks count in milliseconds.
         client = cluster.client(node)
         client("SELECT 1; RW.AT one GET k")
         assert client(f"RW.AT one SET k {number}; RW.AT one GET k") == str(number)
