@@ -6,8 +6,9 @@ import pytest
 from tests.storage.pages.paged_store import PagedStore
 
 from ringwise.core import slices
-from ringwise.core.data.collections import indexed_collection
+from ringwise.core.data.collections import indexed_collection, tree
 from ringwise.core.data.collections.head import gets_head, is_head
+from ringwise.core.data.collections.page_faults import may_wait
 from ringwise.core.data.collections.pages import hash_of, hash_of_entries
 from ringwise.core.data.keys import is_page
 from ringwise.core.data.record import unpack
@@ -16,6 +17,7 @@ from ringwise.core.operations import hashes, sorted_sets
 from ringwise.storage import store
 from ringwise.storage.memtable.cold_reads import COMPARED_HEADS
 from ringwise.storage.pages import writer
+from ringwise.storage.pages.flush import PageFlush
 from ringwise.storage.pages.reader import PageReader
 
 
@@ -171,3 +173,31 @@ def test_a_page_that_is_replaced_enters_the_cache_only_if_it_needed_the_disk(key
     key.engine.get_now = key.medium.records.get if is_warm else {}.get
     assert key.find().rows.with_row(b"7", ())[1]
     assert bool(key.engine.pages.cache.bytes) is not is_warm
+
+
+@pytest.mark.parametrize(("changed", "needs_worker"), [(3, False), (4000, True)])
+def test_only_a_large_change_is_prepared_in_a_worker(key, monkeypatch, changed, needs_worker):
+    set_fields(key, range(4000))
+    key.flush()
+    set_fields(key, range(changed), b"w" * 100)
+    jobs, expected = [], dict(key.find().rows.items())
+    monkeypatch.setattr(PageFlush, "prepare", lambda flush, go=PageFlush.prepare: jobs.append(go(flush)))
+    key.flush()
+    key.crash()
+    assert len(jobs) == needs_worker and dict(key.find().rows.items()) == expected
+
+
+def test_a_small_change_that_needs_stored_branches_reads_them_in_a_worker(key, monkeypatch):
+    monkeypatch.setattr(tree, "CHILDREN_MAX", 4)
+    set_fields(key, range(1000))
+    key.flush()
+    key.apply(hashes.hash_remove, *list(key.find().rows)[:500])
+    expected, on_loop, read = dict(key.find().rows.items()), [], key.engine.get_many
+    monkeypatch.setattr(key.engine, "get_many", lambda keys: on_loop.append(not may_wait.get()) or read(keys))
+    key.flush()
+    assert on_loop and not any(on_loop)
+    key.crash()
+    set_fields(key, [5000])
+    for _ in range(3):
+        key.flush()
+    assert expected.items() < dict(key.find().rows.items()).items() and key.stored_pages() == key.used_pages()

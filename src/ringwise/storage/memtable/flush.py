@@ -1,6 +1,7 @@
 """Writes a full memtable to the engine (a flush), and then moves it to the cache, in slices of the event loop (S5).
 
-    PREPARING  the pages of large collections (pages/)      in a worker
+    PREPARING  the pages of large collections (pages/)      on the loop, a collection at a time;
+                                                            a worker takes large changes
     WRITING    sorted by storage key, into SSTables         on the loop, a few records at a time;
                                                             a worker encodes large records
                then the summaries (summaries/rows.py)
@@ -117,6 +118,7 @@ class Flush:
             self._writer = None
 
     def _write(self) -> Iterator[None]:
+        yield from self._pages.prepare_small_changes()
         if not self._pages.is_prepared:
             yield from self._in_worker(self._pages.prepare)
         self._writer = writer = self._engine.flush()

@@ -4,19 +4,22 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from heapq import merge
 from itertools import chain, groupby, repeat
 from typing import NamedTuple
 
-from ringwise.core.data.collections.page_faults import PageUnreadable
+from ringwise.core.data.collections.page_faults import PageCold, PageUnreadable, without_waiting
 from ringwise.core.data.collections.tree import Tree
 from ringwise.core.data.keys import is_page, may_have_pages, storage_key
+from ringwise.core.data.record import memory_size_of
 from ringwise.storage.engine import Pairs
 from ringwise.storage.pages.free_list import FreeList, NextFreeList
 from ringwise.storage.pages.reader import LOST, PageReader, row_of_page, snapshot_in
 from ringwise.storage.pages.writer import CollectionWriter, StagingWriter, as_one_row
 
 RUN_PAGES = 32  # about half a millisecond
+PREPARED_ON_LOOP = 512 * 1024  # So many bytes of changed pages take about a millisecond.
 CACHED_AT_ONCE = 256  # pages: a fraction of a millisecond
 
 
@@ -50,7 +53,7 @@ class PageFlush:
         self._on_stored = on_stored
         self._tables, self._reader, self._free_list = tables, reader, NextFreeList(free_list, now_ms)
         self._position, self._may_page = position, may_page
-        self._unprepared, self._damaged = list({**paged, **damaged}.items()), damaged
+        self._unprepared, self._damaged = {**paged, **damaged}, damaged
         self._writers: dict[bytes, tuple[int, bytes, CollectionWriter]] = {}  # by storage key; with slot and row key
         self._stagings = stagings
         self._staged: list[StagingWriter | PageUnreadable] = []  # in their order
@@ -76,12 +79,31 @@ class PageFlush:
         self._writers[key] = slot, rkey, writer
         writer.free_pages(was_lost=writer.record is LOST or rkey in self._damaged)
 
+    def prepare_small_changes(self) -> Iterator[None]:
+        """Runs on the event loop, one collection in each step, and leaves the others to `prepare`. It raises the same errors.
+
+        A worker would compute without pauses, and the loop would have to win the interpreter lock back after each system call.
+        """
+        for rkey, slot in () if self._reader.unfinished else self._unprepared.copy().items():
+            if self._is_small_change(rkey, slot):
+                with suppress(PageCold):  # B4: the worker reads that page.
+                    without_waiting(self._prepare, rkey, slot)
+                    del self._unprepared[rkey]
+            yield
+
+    def _is_small_change(self, rkey: bytes, slot: int) -> bool:
+        """Says whether the record differs from its stored head in only a few pages."""
+        key, record = storage_key(slot, rkey), self._tables[slot].get(rkey, b"")
+        if (stored := snapshot_in(record)) is None or key in self._lost_before or not self._may_have_pages(key):
+            return False
+        return stored.key == key and stored.is_stored_head and memory_size_of(record) <= PREPARED_ON_LOOP
+
     def prepare(self) -> None:
         """Runs in a worker. Raises ReadFailed and PageUnreadable."""
         self._free_list.reserve(filter(is_page, self._reader.unfinished))
         while self._unprepared:
-            self._prepare(*self._unprepared[-1])
-            self._unprepared.pop()
+            self._prepare(*next(reversed(self._unprepared.items())))
+            self._unprepared.popitem()
         for key, trees, _ in self._stagings[len(self._staged) :]:
             unique = b"%d %d" % (self._position, len(self._staged))
             try:

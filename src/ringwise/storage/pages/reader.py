@@ -126,6 +126,8 @@ class StoredSnapshot(Snapshot):
     def load_once(self, references: Sequence[Reference]) -> Iterator[Page]:
         """Those of these pages that can be read, which the cache does not get. For a worker, which has to win back the
         interpreter lock after each call of the engine, and so reads many in one."""
+        if references and not may_wait.get():
+            raise PageCold(partial(self.load, references[0]))
         uncached = {}
         for reference in references:
             if (page := self.reader.cache.get(key := self.prefix + reference[:NUMBER_BYTES])) is None:
