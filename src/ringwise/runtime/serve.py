@@ -66,6 +66,7 @@ from ringwise.runtime.merging import Merger
 from ringwise.runtime.metrics import NodeMetrics
 from ringwise.runtime.overview import Gather, Overview
 from ringwise.runtime.peers import Peers
+from ringwise.runtime.priority import lower_compaction_priority
 from ringwise.runtime.queued_output import queue_of_stderr, queued
 from ringwise.runtime.server import ClientServer
 from ringwise.runtime.settings import MEBIBYTE, Settings, StartError, block_cache_mb
@@ -154,6 +155,7 @@ async def _main(settings: Settings, file_limits: FileLimits, gather: Gather | No
     try:
         await process.start()
         tune_garbage_collector()
+        lower_compaction_priority()
         keep_shrinking_pools()
         await process.check_versions()
         await stop.wait()
