@@ -17,7 +17,7 @@ PROBES = [
         f"CLUSTER {row.name}" + " 1" * (row.arity - 2) for row in CLUSTER if row.name != "myshardid"
     ),  # Redis 7.0 lacks it.
     *("CLUSTER", "CLUSTER HELP", "CLUSTER RESET", "CLUSTER nonsense", "CLUSTER INFO x"),
-    *("READONLY", "READWRITE", "ASKING", "INFO cluster", "CONFIG GET cluster-enabled", "ROLE"),
+    *("INFO cluster", "CONFIG GET cluster-enabled", "ROLE"),
 ]
 
 
@@ -28,8 +28,13 @@ def connect(hide_cluster, kind=Session):
 def test_probes_get_the_replies_of_a_single_redis(redis):
     client = connect(True)
     with closing(RealRedis(redis)) as real:
-        for line in (*PROBES, "MULTI", "CLUSTER INFO", "CLUSTER COUNTKEYSINSLOT 1", "READONLY", "EXEC"):
+        for line in (*PROBES, "MULTI", "CLUSTER INFO", "CLUSTER COUNTKEYSINSLOT 1", "EXEC"):
             assert client.run(*line.split()) == real.send(request(*line.split()), 1), line
+
+
+@pytest.mark.parametrize("name", ["READONLY", "READWRITE", "ASKING"])
+def test_a_cluster_client_can_use_the_ordinary_port_that_the_map_names_in_an_outage(name):
+    assert connect(True).run(name) == b"+OK\r\n"
 
 
 def test_greetings_name_the_mode_of_their_port():

@@ -86,7 +86,7 @@ def _row(name: str, arity: int, flags: str, keys: Positions, handler: Handler, s
     """A command is in the group that Redis has for it. One on all keys, or one that may block, waits for those before it."""
     more = {"group": GROUPS.get(name, "ringwise"), "barrier": "all_keys" in more or "blocking" in flags, **more}
     command = audited(Command(name, arity, flags, keys, handler, summary=summary, **more))
-    return cluster.unless_hidden(command) if command.group == "cluster" else command
+    return cluster.unless_hidden(command) if name == "cluster" else command
 
 
 def _family(name: str, flags: str, rows: Sequence[Command], summary: str, alone: Handler | None = None) -> Command:
