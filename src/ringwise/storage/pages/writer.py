@@ -64,7 +64,7 @@ class _AllPages:
 
 
 class _PageWriter:
-    """The constructors raise ReadFailed, PageUnreadable and PageCold before they have changed the free list."""
+    """The constructors raise ReadFailed, PageUnreadable and PageCold before they have freed a page."""
 
     def __init__(self, reader: PageReader, key: bytes, before: Snapshot, free_list: NextFreeList) -> None:
         self.pages: list[tuple[bytes, Page]] = []  # with their storage keys, ascending
