@@ -9,6 +9,8 @@ jobs      a pipeline of 50 HSETs, each followed by an RPUSH to one queue
 reload    a pipeline of 50 DELs, each followed by an HSET of its key
 huge      a MULTI of 100,000 SETs
 
+`plain-incrs` and `plain-sets` send the commands of the first two as pipelines.
+
 The processor time is that of all nodes. With `--other`, the two versions take turns, and a ratio is the median of the pairs.
 """
 
@@ -49,6 +51,7 @@ LOADS = {
     "reload": Load(50, pairs_of(lambda key: ("DEL", key), lambda key: ("HSET", key, "f", VALUE)), False),
     "huge": Load(1, lambda _: [("SET", f"huge:{n}", n) for n in range(100_000)]),
 }
+LOADS |= {f"plain-{name}": LOADS[name]._replace(is_multi=False) for name in ("incrs", "sets")}
 
 
 @dataclass(frozen=True)

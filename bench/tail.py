@@ -19,6 +19,7 @@ from bench import capacity, openloop, pages
 from bench.processor_time import program_of
 
 SHARE = 0.4
+WARM_UP_SHARE = 0.3  # This comes before each window, because a system may take the memory of an idle cluster away.
 OPTIONS = {"default": [], "small": [f"--memtable-mb={capacity.MEMTABLE_MB}", f"--cache-mb={capacity.CACHE_MB}"]}
 
 
@@ -32,10 +33,11 @@ def cells(trial: Trial, other: Path, use: capacity.Use, options: list[str], pair
         system.settle()
         benches.append(openloop.Bench(system, requests, report.say))
     for _, bench in product(range(pairs), benches):
-        if (probe := bench.probe(SHARE * full_rates[-1], seconds, waits=True)).failures:
-            raise BenchmarkError(f"{probe.failures} requests have failed: {probe.first_failure}")
+        for share in (WARM_UP_SHARE, 1):
+            if (probe := bench.probe(SHARE * full_rates[-1], share * seconds, waits=True)).failures:
+                raise BenchmarkError(f"{probe.failures} requests have failed: {probe.first_failure}")
         bench.system.settle()
-    ours, theirs = ([probe.p99_ms for probe in bench.probes] for bench in benches)
+    ours, theirs = ([probe.p99_ms for probe in bench.probes[1::2]] for bench in benches)
     ratios = ", ".join(f"{a / b:.2f}" for a, b in zip(ours, theirs, strict=True))
     tails = [f"{median(each):.1f} ({max(each):.1f})" for each in (ours, theirs)]
     return [*(f"{rate:,.0f}" for rate in full_rates), *tails, ratios]
