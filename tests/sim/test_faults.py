@@ -275,7 +275,7 @@ def acknowledged_before_it_is_logged(patch: Patch) -> None:
     append = Store.append
 
     def late(self: Store, chunks: Sequence[bytes]) -> int:
-        held: list[bytes] = self.__dict__.setdefault("held", [])
+        held: list[bytes] = self.__dict__.setdefault("unlogged_chunks", [])
         now, held[:] = list(held), list(chunks)
         return append(self, now)
 
