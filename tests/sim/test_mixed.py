@@ -119,6 +119,13 @@ def test_agreed_steps_bring_no_replaced_value_back(seed):
     assert not run_mixed(seed).violations
 
 
+@pytest.mark.long
+@pytest.mark.found_a_bug
+def test_calm_races_do_not_overflow_a_tiny_memtable():
+    assert MixedSimulation(9004).scenario.memtable_bytes == 20_000
+    assert not run_mixed(9004).violations
+
+
 def test_a_history_leaves_nothing_behind_in_its_process():
     first, other, again = (run_mixed(seed).digest for seed in (1, 2, 1))
     assert first == again != other

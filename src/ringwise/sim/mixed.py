@@ -54,6 +54,7 @@ FAULTS = (
     *("stop", "pause", "one way", "break", "full disk", "cut data centre", "crash data centre"),
     *("partition", "crash several") * 3,
 )
+RACE_BYTES_PER_MS = 1_200  # A burst of races fills a memtable more slowly than this.
 # Seeds take these in turn. No other condition of a mixed history repeats every seven seeds.
 EXTRAS = (), (), ("slices",), (), ("patches",), ("messages", "patches"), ("messages", "patches", "slices")
 
@@ -261,7 +262,10 @@ class MixedSimulation(Simulation):
             rng.choice(cluster.members).crash(power=False)
             scheduler.run(scheduler.now_ms + CALM_MS)
         self._races.plan_calm(RACES, GROUP_RACES)
+        # A flush begins when the timers run. If the races filled the memtable twice before that, they would be refused (S5).
+        cluster.timer_gap_ms = min(self.scenario.timer_gap_ms, self.scenario.memtable_bytes / RACE_BYTES_PER_MS)
         scheduler.run(scheduler.now_ms + 1.5 * RACE_MS)
+        cluster.timer_gap_ms = self.scenario.timer_gap_ms
         self._check_races(has_faults=False)
         # One node is so remote that a whole SET fits into its wait for a reservation.
         remote = rng.choice([machine for machine in cluster.members if machine.up])
