@@ -1,4 +1,4 @@
-"""How gossip and the topology document grow with the cluster (R6, T2, T4): prints a table of docs/reference/scale.md.
+"""How gossip and the topology document grow with the cluster (R6, T2, T4).
 
     .venv/bin/python -m bench.scale [NODES …]
 
