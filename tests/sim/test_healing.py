@@ -35,3 +35,9 @@ def test_a_planted_fault_is_found(plant, kind, check, monkeypatch):
     plant(monkeypatch)
     seeds = range(KINDS.index(kind), 120, len(KINDS))
     assert find_seed(lambda seed: violates(run_healing(seed), check), seeds) is not None
+
+
+@pytest.mark.long
+@pytest.mark.found_a_bug
+def test_a_tombstone_that_a_repair_has_brought_back_is_collected_after_the_next_one():
+    assert not run_healing(20061).violations

@@ -37,6 +37,8 @@ FAULTS_MS = 2_500.0  # These faults end before the delay could.
 REQUEST_GAP_MS = 300.0
 TIMEOUT_MS = 90_000.0
 COPIES = 3
+# These nodes have no periodic anti-entropy. A repair that races with a collection may leave a tombstone for the next one.
+REPAIRS = 2
 
 
 class HealingSimulation(Simulation):
@@ -193,10 +195,13 @@ class HealingSimulation(Simulation):
                 record for key in deleted for record in self.cluster.replicas(key).values()
             )
 
-        for node in self.cluster.members:
-            assert node.node is not None
-            node.input(node.node.repair.begin)
-        is_late = not self._scheduler.run_until(is_healed, TIMEOUT_MS, 500)
+        def is_healed_by_repair() -> bool:
+            for node in self.cluster.members:
+                assert node.node is not None
+                node.input(node.node.repair.begin)
+            return self._scheduler.run_until(is_healed, TIMEOUT_MS / REPAIRS, 500)
+
+        is_late = not any(is_healed_by_repair() for _ in range(REPAIRS))
         reads = Pipeline(
             self.cluster, self.cluster.members[0], [(key, "GET", "all") for key in kept + deleted]
         ).operations
