@@ -34,7 +34,7 @@ help:
 	@echo "make long     all tests, with the slow ones and more examples: after a change of a protocol (over an hour)"
 	@echo "make test-figures  stores the durations and the seeds of the last runs, which make the next ones quicker"
 	@echo "make test-seeds  searches and stores a seed for every planted fault of the simulator"
-	@echo "make bench    the highest rates with a p99 below 10 ms, beside Kvrocks and Redis; needs micromamba (about an hour)"
+	@echo "make bench    full rates, rates with a p99 below 10 ms, and a lone client, beside Kvrocks and Redis; needs micromamba (over an hour)"
 	@echo "make bench READ_MS=1   the same on a disk whose reads take a millisecond; needs a C compiler"
 	@echo "make sim SEEDS=200   the simulator"
 	@echo "make big      three nodes with 1 and 10 million keys, far more than their memory; needs root (hours)"
