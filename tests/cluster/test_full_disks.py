@@ -26,7 +26,8 @@ from .file_systems import MEBIBYTE, memory_file_system
 
 ENGINES = ("lsm", "btree")
 DISK_MB = 32
-BATCH_BYTES = 200_000
+# A node takes a pipeline as a whole, so a batch has to be small beside these disks. Short values need four times their size.
+BATCH_BYTES, BATCH_KEYS = 200_000, 100
 FAULTS = "log_failed", "flush_failed", "space_kept", "Traceback"
 BUSY = "TRYAGAIN", "NOQUORUM", "UNKNOWN", "TOOLATE", "CLUSTERDOWN"  # A loaded machine causes these.
 
@@ -102,13 +103,17 @@ class Site:
     def value(self, key: int) -> bytes:
         return random.Random(key).randbytes(self.value_bytes)
 
+    @property
+    def batch_keys(self) -> int:
+        return min(BATCH_KEYS, BATCH_BYTES // self.value_bytes)
+
     def batches(self, keys: list[int]) -> Iterator[list[int]]:
-        size = BATCH_BYTES // self.value_bytes
+        size = self.batch_keys
         return (keys[at : at + size] for at in range(0, len(keys), size))
 
     def write_batch(self) -> bool:
         """Returns whether all of its writes were taken. Any error but OOM fails the test."""
-        keys = range(self.next_key, self.next_key + BATCH_BYTES // self.value_bytes)
+        keys = range(self.next_key, self.next_key + self.batch_keys)
         self.next_key = keys.stop
         replies = self.run(
             [("SET", key, self.value(key)) for key in keys], at=keys.start // len(keys) % len(self.nodes)

@@ -41,6 +41,15 @@ def test_the_log_is_freed_before_it_takes_the_room(machine):
     assert machine.store.flush_bytes == machine.store.log_bytes == 0
 
 
+def test_a_flush_keeps_its_reserve_until_it_has_ended(machine, monkeypatch):
+    """The engine has the new position as soon as the journal is durable, while the B-tree has yet to grow."""
+    store, flushed, seen = machine.store, machine.store._flushed, []
+    monkeypatch.setattr(store, "_flushed", lambda *outcome: (seen.append(store.flush_bytes), flushed(*outcome)))
+    before = store.flush_bytes
+    make_room(machine, 0)
+    assert seen == [before] and store.flush_bytes == 0
+
+
 def test_a_full_disk_is_compacted_after_few_removals_if_the_result_fits(machine, monkeypatch):
     passes = []
     monkeypatch.setattr(ModelEngine, "reclaim", lambda _, first, _end: passes.append(first))

@@ -3,6 +3,7 @@
     reserve = a base + the next flush + the largest compaction - what running flushes and compactions have written so far
 
 The reserve is a number, and not a file. core/keyspace/full_disks.py refuses growth by it, and the store makes room by it.
+A measurement can be late, above all on a busy node. So all that was logged since its start is taken off the room that it found.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ import time
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
+from typing import NamedTuple
 
 from ringwise.core.keyspace.full_disks import AMPLE, FullDisks, Space
 from ringwise.runtime.flushed_data import FlushedData
@@ -26,6 +28,10 @@ BASE_BYTES = 8 * MEBIBYTE  # This is for the writes that are under way, the log 
 PAUSE_S_MIN, PAUSE_S_MAX = 0.05, 1.0
 BYTES_PER_S = 500 * MEBIBYTE  # The room is taken to shrink so fast, because a written byte also adds to the reserve.
 PAUSE_FACTOR = 10  # A pause is at least so many times the processor time of a measurement, which may list many files.
+STEP_SHARE, STEP_BYTES_MIN = (
+    1 / 16,
+    64 * 1024,
+)  # The disk is judged again when the log has grown by so much of the room.
 
 _BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
 
@@ -34,6 +40,14 @@ def volume_of(path: Path) -> bytes:
     """Returns a name of the file system that is the same in all containers of a machine, and differs on other machines."""
     machine = _BOOT_ID.read_text().strip() if _BOOT_ID.exists() else socket.gethostname()
     return f"{machine} {path.stat().st_dev}".encode()
+
+
+class _Measurement(NamedTuple):
+    own: Space
+    compaction_bytes: int  # A compaction needs so much free space.
+    position: int  # The log ended here when the measurement began.
+    erasures: int  # So many erasures of flushed data had ended then.
+    took_s: float  # This is processor time.
 
 
 class ReserveWatch:
@@ -50,7 +64,7 @@ class ReserveWatch:
 
     def start(self) -> None:
         """Measures once before it returns, so that a full node takes no growth after a restart. Call it in a turn."""
-        self._measured(self._flushed.erasures, self._job()())
+        self._measured(self._job()())
 
     async def close(self) -> None:
         """Waits for the measurement that is under way, which uses the engine."""
@@ -59,12 +73,15 @@ class ReserveWatch:
             self._timer.cancel()
         await self._worker.close()
 
-    def _job(self) -> Callable[[], tuple[Space, int, float]]:
-        neighbours = self._disks.with_neighbours(Space(0, 0, 0))
-        return partial(self._measure, self._store.flush_bytes, self._store.log_bytes, neighbours)
+    def _job(self) -> Callable[[], _Measurement]:
+        store, neighbours = self._store, self._disks.with_neighbours(Space(0, 0, 0))
+        return partial(
+            self._measure, store.flush_bytes, store.log_bytes, neighbours, store.position, self._flushed.erasures
+        )
 
-    def _measure(self, flush_bytes: int, log_bytes: int, neighbours: Space) -> tuple[Space, int, float]:
-        """Returns the space, the bytes that a compaction needs, and the processor time that this has taken."""
+    def _measure(
+        self, flush_bytes: int, log_bytes: int, neighbours: Space, position: int, erasures: int
+    ) -> _Measurement:
         began_s, engine = time.thread_time(), self._engine
         free, compaction, stored = self._disk.free_bytes(), engine.reserve_bytes, engine.table_bytes + log_bytes
         needed = flush_bytes + compaction
@@ -72,23 +89,36 @@ class ReserveWatch:
         if shared.level(AMPLE) != AMPLE:  # Only then is it worth listing the files.
             # A compaction that ends during the listing has given its part back instead.
             needed = max(0, needed - max(engine.scratch_bytes(), self._disk.free_bytes() - free))
-        return Space(free, BASE_BYTES + needed, stored), compaction, time.thread_time() - began_s
+        own = Space(free, BASE_BYTES + needed, stored)
+        return _Measurement(own, compaction, position, erasures, time.thread_time() - began_s)
 
-    def _measured(self, erasures: int, result: tuple[Space, int, float] | BaseException) -> None:
+    def _measured(self, result: _Measurement | BaseException) -> None:
         if self._is_stopped:
             return
         pause_s = PAUSE_S_MAX
         if not isinstance(result, BaseException):
-            own, compaction_bytes, took_s = result
-            could_free = self._flushed.erasures != erasures  # The measurement may be from before one of them.
-            self._flushed.measured(self._disks.with_neighbours(own), is_outdated=could_free)
-            self._disks.measured(self._volume, own, could_free or self._flushed.takes_space)
-            space = self._disks.space
-            self._store.make_room(space, self._disks.level, compaction_bytes)
-            pause_s = max(min(abs(space.room_bytes) / BYTES_PER_S, PAUSE_S_MAX), PAUSE_S_MIN, PAUSE_FACTOR * took_s)
+            self._flushed.measured(self._disks.with_neighbours(result.own), is_outdated=self._was_erased_since(result))
+            self._judge(result)
+            pause_s = min(abs(self._disks.space.room_bytes) / BYTES_PER_S, PAUSE_S_MAX)
+            pause_s = max(pause_s, PAUSE_S_MIN, PAUSE_FACTOR * result.took_s)
         elif not isinstance(result, OSError):  # The next measurement tries again. The commit log names a broken disk.
             raise result
         self._timer = asyncio.get_running_loop().call_later(pause_s, self._submit)
 
+    def _was_erased_since(self, last: _Measurement) -> bool:
+        return self._flushed.erasures != last.erasures
+
+    def _judge(self, last: _Measurement) -> None:
+        """Acts on the last measurement, together with the writes since its start."""
+        if self._is_stopped:
+            return
+        store, disks, (free, reserve, stored) = self._store, self._disks, last.own
+        logged = store.position - last.position
+        own = Space(max(0, free - logged), reserve + store.flush_factor * logged, stored + logged)
+        disks.measured(self._volume, own, self._was_erased_since(last) or self._flushed.takes_space)
+        store.make_room(disks.space, disks.level, last.compaction_bytes)
+        step_bytes = max(STEP_BYTES_MIN, int(STEP_SHARE * abs(disks.space.room_bytes)))
+        store.when_log_grows(step_bytes, partial(self._judge, last))
+
     def _submit(self) -> None:
-        self._worker.submit(self._job(), partial(self._measured, self._flushed.erasures))
+        self._worker.submit(self._job(), self._measured)

@@ -80,6 +80,7 @@ BTREE_FLUSH_FACTOR = 3  # A flush writes such rows to a journal, and then to pag
 UNFLUSHED_ROOM_SHARE = 1 / 4  # The log and the memtable are flushed when one of them is this share of the disk's room.
 UNFLUSHED_RESERVE_SHARE = 1 / 16  # They may always grow to this share of its reserve, or each write would be flushed.
 BACKGROUND_BYTES = 128 * 1024  # of the log: then the summaries should take up these writes
+NO_POSITION = 1 << 64  # No log gets so far.
 
 _NO_ROWS = encode_chunk([], [], [], [])
 
@@ -137,13 +138,15 @@ class Store(Records, StoreLog):
         self._has_piled_pages = False  # behind a flush that fails or hangs
         self._flush_retry_ms = 0.0
         self._background_position = 0  # of the log, from which on `background` should run soon
+        self._watched_position = NO_POSITION
+        self._on_growth: Callable[[], None] = lambda: None
         self._overloaded_ms: float | None = None  # since when
         self._taken_slots: set[int] = set()  # in which the memtable has taken records
         self.is_in_haste = False  # no client waits for this node, and a move waits for its flushes
         self._checkpoints = Checkpoints(worker)
         self.when_cut = self._checkpoints.when_cut
         self._has_timed_flushes = self._has_btree = False
-        self._frozen_bytes = self._frozen_position = 0  # These describe the memtable of the last flush.
+        self._frozen_bytes = 0  # This is the size of the memtable that is being flushed.
         self._frozen_ms = clock_ms()
         self._purge: Purge | None = None
         self.held: set[bytes] = set()  # These void incarnations wait for `release`, and so do new purges (S13).
@@ -363,8 +366,16 @@ class Store(Records, StoreLog):
     @property
     def flush_bytes(self) -> int:
         """Returns about how much of the disk it takes to flush all that the engine lacks (S12)."""
-        frozen = self._frozen_bytes if self._engine.position < self._frozen_position else 0
-        return (self.memtable_bytes + frozen) * (BTREE_FLUSH_FACTOR if self._has_btree else 1)
+        return (self.memtable_bytes + self._frozen_bytes) * self.flush_factor
+
+    @property
+    def flush_factor(self) -> int:
+        """Returns how many bytes of the disk a flush needs for each byte that was written."""
+        return BTREE_FLUSH_FACTOR if self._has_btree else 1
+
+    def when_log_grows(self, by_bytes: int, then: Callable[[], None]) -> None:
+        """Calls `then` once, at the end of the turn in which the log has grown so much. It replaces an earlier request."""
+        self._watched_position, self._on_growth = self.position + by_bytes, then
 
     def make_room(self, space: Space, level: int, compaction_bytes: int) -> None:
         """Flushes early to free the log, and compacts early unless the `level` of the disk is AMPLE (S12).
@@ -416,6 +427,9 @@ class Store(Records, StoreLog):
     def end_turn(self) -> bool:
         """Start the sync that is due, and the cold reads. Returns whether `background` should run soon. Otherwise it is enough to
         call both some times a second."""
+        if self._log.position >= self._watched_position:
+            self._watched_position = NO_POSITION
+            self._on_growth()
         self._sync_if_due()
         self._reads.submit()
         if self._cache.needs_trim:
@@ -564,7 +578,7 @@ class Store(Records, StoreLog):
         self._frozen, self.tables = self.tables, self._spare_tables or empty_tables()
         self._spare_tables = []
         self._has_older = self._walks.on_disk = True
-        self._frozen_bytes, self._frozen_position = self.memtable_bytes, self.position
+        self._frozen_bytes = self.memtable_bytes
         self._memtable_bytes = self._memtable_records = self._collection_bytes = 0
         taken, self._taken_slots = self._taken_slots, set()
         paged, self._summaries.paged = self._summaries.paged, {}
@@ -630,6 +644,7 @@ class Store(Records, StoreLog):
                 self._engine.damage.incurable = str(error)
             return
         self.conditions.clear("flush_failed")
+        self._frozen_bytes = 0  # The position of the engine rises earlier, before the B-tree has its rows.
         self._reads.flushes += 1
         self._summaries.flushed()
         self._log.cut(self._engine.position)
