@@ -58,11 +58,12 @@ def test_status_says_what_will_happen_when_and_each_step_is_audited_first(monkey
     assert lines == [("audit", {"by": "healing", "command": "remove n4"})] and len(first.topology.members) == 3
 
 
-def test_nobody_is_given_up_during_an_upgrade(monkeypatch):
+@pytest.mark.parametrize("upgraded", [1, 3])
+def test_nobody_is_given_up_during_an_upgrade(monkeypatch, upgraded):
     site = site_in("- - - -", monkeypatch)
     first = site.nodes[0]
     site.ringwise("heal", "1s")
-    first.topology.formats[site.nodes[1].id] = first.topology.format + 1
+    first.topology.formats.update({node.id: first.topology.format + 1 for node in site.nodes[:upgraded]})
     site.kill(3)
     pass_seconds(site, 20)
     assert "healing does nothing about n4: an upgrade is under way" in site.ringwise("status").output

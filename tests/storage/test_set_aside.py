@@ -39,8 +39,20 @@ def test_a_refill_needs_as_much_free_space_as_the_old_data_take(tmp_path, monkey
     monkeypatch.setattr("shutil.disk_usage", lambda _: SimpleNamespace(free=50_000))
     with closing(OsDisk(tmp_path)) as disk:
         disk.replace("log", random.randbytes(100_000))
-        assert not lacking_bytes(tmp_path)
+        assert not lacking_bytes([tmp_path])
         folder = set_aside(disk)
-    assert lacking_bytes(tmp_path) >= 50_000
+    assert lacking_bytes([tmp_path]) >= 50_000
     shutil.rmtree(folder)
-    assert not lacking_bytes(tmp_path)
+    assert not lacking_bytes([tmp_path])
+
+
+def test_the_processes_of_a_machine_need_room_for_what_they_still_lack_together(tmp_path, monkeypatch):
+    monkeypatch.setattr("shutil.disk_usage", lambda _: SimpleNamespace(free=150_000))
+    first, second = directories = [tmp_path / "p1", tmp_path / "p2"]
+    for directory in directories:
+        with closing(OsDisk(directory)) as disk:
+            disk.replace("log", random.randbytes(100_000))
+            set_aside(disk)
+    assert lacking_bytes(directories) and not lacking_bytes([second])
+    (first / "log").write_bytes(random.randbytes(100_000))
+    assert not lacking_bytes(directories)

@@ -81,7 +81,9 @@ class Admission:
         """A node that has set its data aside asks for no place until the disk can take them again (T10)."""
         directory, is_told = self._settings.data_dir, False
         while last_set_aside(directory) and not self._stop.is_set():
-            if await asyncio.to_thread(lacking_bytes, directory) == 0:
+            # The processes of a machine are refilled together, and share its disk.
+            sharing = [*directory.parent.glob("p[0-9]*")] if self._settings.shares_ports else [directory]
+            if await asyncio.to_thread(lacking_bytes, sharing) == 0:
                 return
             if not is_told:
                 reason = f"the disk has no room for a refill: enlarge it, or delete {last_set_aside(directory)}"

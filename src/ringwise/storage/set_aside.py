@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import os
 import shutil
+from collections.abc import Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
 from pathlib import Path
@@ -46,15 +47,25 @@ def outdated_name(directory: Path) -> str:
     return summary.name if folder is not None and (summary := summary_of(folder)).is_member else ""
 
 
-def lacking_bytes(directory: Path) -> int:
-    """Returns how much more free space it takes to store the newest old data once more. It reads the size of each file."""
-    folder = last_set_aside(directory)
+def lacking_bytes(directories: Sequence[Path]) -> int:
+    """Returns how much more free space it takes until each directory has as much as its newest old data.
+
+    The directories are on one file system. It reads the size of each of their files.
+    """
+    missing = 0
+    for directory in directories:
+        if (folder := last_set_aside(directory)) is not None:
+            present = (each for each in directory.iterdir() if not each.name.startswith(PREFIX))
+            missing += max(0, _size_bytes(folder) - sum(map(_size_bytes, present)))
+    return max(0, missing - shutil.disk_usage(directories[0]).free)
+
+
+def _size_bytes(path: Path) -> int:
     size = 0
-    for parent, _, names in os.walk(folder) if folder is not None else ():
-        for name in names:
-            with suppress(FileNotFoundError):  # The operator is deleting the folder.
-                size += Path(parent, name).stat().st_blocks * 512
-    return max(0, size - shutil.disk_usage(directory).free)
+    for file in (path, *(Path(parent, name) for parent, _, names in os.walk(path) for name in names)):
+        with suppress(FileNotFoundError):  # A node or the operator is deleting it.
+            size += file.stat().st_blocks * 512
+    return size
 
 
 def _fill(folder: Path) -> Path:

@@ -104,9 +104,15 @@ def test_a_member_that_was_leaving_does_not_return():
 
 
 @pytest.mark.parametrize(
-    ("places", "down", "may"), [("a b c", "n3", True), ("a b c d e", "n4 n5", False), ("a a b b", "n3 n4", False)]
+    ("places", "down", "may"),
+    [
+        ("a b c", "n3", True),
+        ("a b c d e", "n4 n5", False),
+        ("a a b b", "n3 n4", False),
+        ("e//a e//b e//c e//d w//e", "n5", False),
+    ],
 )
-def test_outdated_data_are_set_aside_only_if_the_others_have_them(places, down, may):
+def test_outdated_data_are_set_aside_only_if_healing_would_refill_their_member(places, down, may):
     document = cluster_at(places)
     absent = [id_of(document, name) for name in down.split()]
     assert can_refill(document, absent) == may and not can_refill(set_delay(document, 0), absent)
@@ -146,7 +152,7 @@ def test_one_machine_heals_after_another_but_a_refill_may_begin_again():
     assert step_for(document, "n5", "n1", claims={new.id: True}).following.lost == [new.id]
     document = step_for(document, "n5").following
     assert not document.bootstrapping
-    with pytest.raises(ChangeRefused, match="the copies of n5 are still being made"):
+    with pytest.raises(ChangeRefused, match=r"the copies of n5 are still being made.*'ringwise remove' of n4"):
         step_for(document, "n4")
 
 

@@ -114,7 +114,7 @@ class Healer(NodeProtocol):
         if first != self._peers.me:
             self._peers.post_over_any_link(first, report)
             self._show(None)
-        elif len({self._topology.formats.get(node) for node in members if node not in self._absent} - {None}) > 1:
+        elif any(self._topology.formats.get(node, 0) > document.format for node in members):
             self._show(ChangeRefused("an upgrade is under way"))
         elif not self._is_busy:
             self._is_busy = True

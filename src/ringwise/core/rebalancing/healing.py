@@ -19,7 +19,7 @@ from ringwise.core.cluster.copies import copies_in
 from ringwise.core.cluster.document import GIVEN_UP, REPLACED, Document, Former, Member, NodeId, names_of
 from ringwise.core.cluster.document_changes import ChangeRefused
 from ringwise.core.cluster.formats import Format
-from ringwise.core.cluster.losses import has_only_copy, needs_recovery
+from ringwise.core.cluster.losses import needs_recovery
 from ringwise.core.cluster.machines import failure_domain, machine_of
 from ringwise.core.cluster.restoring import check_restoring
 from ringwise.core.cluster.ring import slots_of_bucket
@@ -69,11 +69,10 @@ def may_return(document: Document, former: Former, address: tuple[str, int]) -> 
 
 def can_refill(document: Document, absent: Collection[NodeId]) -> bool:
     """Returns whether healing is on, and the other members have all that these have acknowledged."""
-    lacking = document.former_ids.union(absent, document.bootstrapping)
-    machines = {machine_of(member) for member in document.members if member.id in lacking}
-    if not document.heal_after_s or len(machines) != 1:
+    without_data = _without_data(document, absent)
+    if not document.heal_after_s or len(set(map(machine_of, without_data))) != 1:
         return False
-    return not (needs_recovery(document, lacking) or has_only_copy(document, lacking))
+    return not (_is_quorum(document, without_data) or needs_recovery(document, [each.id for each in without_data]))
 
 
 def next_step(document: Document, absent: Collection[NodeId], reports: Mapping[NodeId, Absence]) -> Remedy:
@@ -82,10 +81,12 @@ def next_step(document: Document, absent: Collection[NodeId], reports: Mapping[N
     `reports` has the recent ones of the other members.
     """
     down = [member for member in document.members if member.id in absent]
-    lacking = document.former_ids.union(absent, document.bootstrapping)
-    without_data = [member for member in document.members if member.id in lacking]
+    without_data = _without_data(document, absent)
     _check_one_machine(down, without_data)
-    _check_no_quorum(document, without_data)
+    if _is_quorum(document, without_data):
+        raise ChangeRefused("that machine is a quorum by itself, so it may have the only copy of a write")
+    if needs_recovery(document, [each.id for each in without_data]):
+        raise ChangeRefused("some keys have no majority of their copies on other machines")
     agreeing = _agreeing_reports(document, absent, reports)
     wait_ms = max(0.0, 1000 * document.heal_after_s - min(each.absent_ms for each in agreeing.values()))
     claims = [claim for each in agreeing.values() for claim in each.claims.items()]
@@ -102,16 +103,25 @@ def next_step(document: Document, absent: Collection[NodeId], reports: Mapping[N
     return step._replace(following=following)
 
 
+def _without_data(document: Document, absent: Collection[NodeId]) -> list[Member]:
+    """Returns the members that are down, are being filled, or were removed and still have slots."""
+    lacking = document.former_ids.union(absent, document.bootstrapping)
+    return [member for member in document.members if member.id in lacking]
+
+
 def _check_one_machine(down: Sequence[Member], without_data: Sequence[Member]) -> None:
     """Two machines could be a side of a partition that still acknowledges writes."""
     if (count := len(set(map(machine_of, down)))) > 1:
         raise ChangeRefused(f"they are on {count} machines, which may only be cut off, and may still take writes")
     if earlier := [each for each in without_data if machine_of(each) != machine_of(down[0])]:
-        raise ChangeRefused(f"the copies of {names_of(earlier)} are still being made")
+        raise ChangeRefused(
+            f"the copies of {names_of(earlier)} are still being made, and may wait for a second machine: "
+            f"if that is lost, too, only 'ringwise remove' of {names_of(down)} ends this"
+        )
 
 
-def _check_no_quorum(document: Document, without_data: Sequence[Member]) -> None:
-    """Any of these members may have taken a write, as an owner or as a fallback node (R2)."""
+def _is_quorum(document: Document, without_data: Sequence[Member]) -> bool:
+    """Returns whether these members can acknowledge a write by themselves, as owners or as fallback nodes (R2)."""
     machines = {member.id: machine_of(member) for member in document.members}
     ids, datacenter = [member.id for member in without_data], without_data[0].dc
     buckets = {copies_decided_by(rules.number) for rules in document.buckets}  # The slots of dropped ones have no data.
@@ -120,9 +130,8 @@ def _check_no_quorum(document: Document, without_data: Sequence[Member]) -> None
         counted = [owner for owner in owners if machines[owner].dc == datacenter] or owners
         domain = failure_domain({node: machines[node] for node in (*counted, *ids)}, counted)
         if 2 * len(set(map(domain, ids))) > len(counted):
-            raise ChangeRefused("that machine is a quorum by itself, so it may have the only copy of a write")
-    if needs_recovery(document, ids):
-        raise ChangeRefused("some keys have no majority of their copies on other machines")
+            return True
+    return False
 
 
 def _agreeing_reports(
