@@ -205,12 +205,15 @@ def test_the_recipe_gives_a_staging_cluster_that_has_nothing_to_do_with_producti
 # -- no false alarm
 
 
+def expect_no_alarm_in_log(node):
+    log = node.log.read_text()
+    assert not [word for word in ALARMS if re.search(f" condition .*{word}", log)], log
+
+
 def expect_no_alarm(nodes):
     until_linked(nodes)
     for node in nodes:
-        assert not [word for word in ALARMS if re.search(f" condition .*{word}", node.log.read_text())], (
-            node.log.read_text()
-        )
+        expect_no_alarm_in_log(node)
     assert nodes[0].ask("RW.AT", "all", "GET", "key") == "value"
 
 
@@ -224,8 +227,9 @@ def test_no_alarm_after_kills_in_each_sync_mode_and_a_crash_loop_in_the_absence_
         expect_no_alarm(nodes)
     n3.end(signal.SIGKILL)
     for _ in range(3):
-        restart(n1)
-        restart(n2)
+        for node in (n1, n2):
+            expect_no_alarm_in_log(node)  # A start begins a new log.
+            restart(node)
     n3.start()
     expect_no_alarm(nodes)
 

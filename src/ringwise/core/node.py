@@ -307,7 +307,7 @@ class Node:
         self.ready_probes = ReadyProbes(peers, self.readiness, self.conditions)
         self.sentinel = Sentinel(peers, topology, self.now, self.pubsub, self.readiness)
 
-        self._requests = requests = TopologyRequests(shared, paxos)
+        self._requests = requests = TopologyRequests(shared, paxos, forming)
         self._acknowledgements = Acknowledgements(shared, self.writes, self.reads, self.replica)
         self._turn.on(turn_end.MESSAGES, self.pubsub.end_turn)
 

@@ -23,6 +23,7 @@ from ringwise.core.cluster.bucket_rules import flush_all
 from ringwise.core.cluster.copies import label_of
 from ringwise.core.cluster.document import Document, Member
 from ringwise.core.cluster.document_changes import ChangeRefused, flush
+from ringwise.core.cluster.forming import Forming
 from ringwise.core.cluster.machine_changes import MachineChange, members_on
 from ringwise.core.cluster.paxos import Change, Paxos, ProposalFailed
 from ringwise.core.cluster.racks import set_rack
@@ -50,6 +51,7 @@ from ringwise.core.errors import (
 )
 from ringwise.core.peers.topology_sync import ask_for_epochs
 from ringwise.core.rebalancing.healing import set_delay
+from ringwise.core.sink import Then
 from ringwise.core.store.shared_state import NodeProtocol, SharedState
 from ringwise.core.timers import SOON
 
@@ -89,9 +91,9 @@ class _Pending(NamedTuple):
 class TopologyRequests(NodeProtocol):
     """The requests that are under way. Each `done` is called once."""
 
-    def __init__(self, shared: SharedState, paxos: Paxos) -> None:
+    def __init__(self, shared: SharedState, paxos: Paxos, forming: Forming) -> None:
         super().__init__(shared)
-        self._paxos = paxos
+        self._paxos, self._forming = paxos, forming
         self._flushes = 0  # without an answer
         self._pending: list[_Pending] = []
         self._timer = self._timers.add(self._ask_members)
@@ -305,6 +307,10 @@ class TopologyRequests(NodeProtocol):
         document = self._topology.document
         if document is None:
             failed(NotReady())
+            return
+        if self._forming.is_unsure:
+            again = partial(self._propose, change, decided, failed, not_agreed, deadline_ms)
+            self._forming.wait(again, Then(lambda _record: None, failed), 0)
             return
         needed = document.majority()
 

@@ -116,6 +116,30 @@ def test_a_scan_waits_until_all_members_were_tried():
     assert [page.cursor for page in pages] == [0]
 
 
+def test_a_flush_waits_for_that_too():
+    cluster, flushes = Marking(), []
+    node, epoch = cluster.nodes[0], cluster.nodes[0].topology.epoch
+    node.set_dialing(True)
+    node.flush_all(flushes.append)
+    cluster.wait(200)
+    assert not flushes and node.topology.epoch == epoch
+    node.set_dialing(False)
+    cluster.wait(200)
+    assert flushes == [None] and node.topology.epoch > epoch
+
+
+def test_outdated_members_that_are_a_majority_cannot_be_replaced():
+    cluster = Marking()
+    first, *others = cluster.nodes
+    images = list(map(cluster.disk, others))
+    cluster.wait(INTERVAL_MS + 100)
+    for node, image in zip(others, images, strict=True):
+        cluster.connect(cluster.run_on(node, image), first)
+    cluster.wait(100)
+    [remedy] = [each.remedy for each in first.conditions.all() if each.name == "member_outdated"]
+    assert "'ringwise recover'" in remedy and "replace" not in remedy
+
+
 def test_a_read_waits_for_that_even_if_the_copy_is_from_before_the_cluster_has_formed():
     cluster, heard, level = Marking(formed=False), Heard(), Level.parse(b"one")
     node = cluster.nodes[0]

@@ -53,7 +53,7 @@ class Forming:
             return
         self.waiting.append((operation, sink, index))
         self.holds_reads = True
-        if not (self._takes_writes or self._is_proposing or self._is_unsure):
+        if not (self._takes_writes or self._is_proposing or self.is_unsure):
             self._is_proposing = True
             now_ms = self._now.now_ms
             self._paxos.propose(self._form, self._decided, now_ms, now_ms + self._config.request_timeout_ms)
@@ -61,8 +61,8 @@ class Forming:
     def resume(self) -> None:
         """Runs the waiting operations if they may, before newer ones can overtake them."""
         is_unformed = bool(self._topology.epoch) and not self._takes_writes
-        self.holds_reads = self._is_unsure or (is_unformed and self._is_proposing)
-        self.holds_writes = self._is_unsure or is_unformed
+        self.holds_reads = self.is_unsure or (is_unformed and self._is_proposing)
+        self.holds_writes = self.is_unsure or is_unformed
         if self.holds_reads:
             return
         waiting, self.waiting = self.waiting, []
@@ -70,7 +70,8 @@ class Forming:
             operation()  # A write waits again if the document is not formed.
 
     @property
-    def _is_unsure(self) -> bool:
+    def is_unsure(self) -> bool:
+        """Returns whether this node may be a copy, or no member any more. Changes of the topology then have to `wait`, too."""
         epoch = self._topology.epoch
         return bool(epoch) and (self._is_dialing or epoch + IMPOSED_EPOCHS // 2 <= self._imposed_epoch)
 

@@ -21,8 +21,9 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from math import inf
 
+from ringwise.core.cluster.document import Document
 from ringwise.core.cluster.lineage import RUN_BYTES, Copy, Duplicate, Forked, Mark, Outdated, Undecided, compare
-from ringwise.core.cluster.losses import has_only_copy
+from ringwise.core.cluster.losses import has_only_copy, needs_recovery
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.config import NodeConfig
 from ringwise.core.peers.link import Link
@@ -92,7 +93,7 @@ class CopyGuard:
         self._has_served = False  # It has been released, and has had a link to a member since.
         self._is_member = peers.me in topology.members
         self._admission: tuple[NodeId, KnownMarks] | None = None  # This is the last word of a member that admits it.
-        self._only_copy: tuple[object, bool] = None, False  # It keeps the last result of `_has_only_copy`.
+        self._remedy: tuple[object, str] = None, ""  # It keeps the last result of `_remedy_for_outdated`.
         self._shown: dict[Copy, tuple[Hello, float]] = {}  # These are conditions until the given time.
 
     def start(self, file: MarkFile, random_bytes: Callable[[int], bytes]) -> None:
@@ -351,16 +352,20 @@ class CopyGuard:
 
     def _remedy_for_outdated(self) -> str:
         members = sorted(copy.member for copy in self._shown if isinstance(copy, Outdated))
-        if self._has_only_copy(members):
-            return (
-                "keep the old one, which has the only copy of some slots; stop all members, and run "
-                "'ringwise recover --snapshot' on each"
-            )
-        command = " && ".join(f"ringwise replace {self._topology.name_of(member)}" for member in members)
-        return f"{command}, and start it on an empty directory, with --join"
-
-    def _has_only_copy(self, members: list[NodeId]) -> bool:
         document = self._topology.document
-        if document is not None and self._only_copy[0] != (state := (document.epoch, members)):
-            self._only_copy = state, has_only_copy(document, members)
-        return self._only_copy[1]
+        if document is not None and self._remedy[0] != (state := (document.epoch, members)):
+            self._remedy = state, _remedy_for_lost(document, members)
+        return self._remedy[1]
+
+
+def _remedy_for_lost(document: Document, members: list[NodeId]) -> str:
+    """Returns what an operator can do if these members have only outdated directories."""
+    if has_only_copy(document, members):
+        return (
+            "keep the old one, which has the only copy of some slots; stop all members, and run "
+            "'ringwise recover --snapshot' on each"
+        )
+    if needs_recovery(document, members):
+        return "stop the outdated nodes, and ask this one for 'ringwise recover', because the others have no majority"
+    command = " && ".join(f"ringwise replace {each.name}" for each in document.members if each.id in members)
+    return f"{command}, and start it on an empty directory, with --join"
