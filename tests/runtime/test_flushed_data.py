@@ -183,3 +183,27 @@ def test_many_flushes_share_a_snapshot_and_leave_few_notes(running):
             assert not keys_in(site.engine)
 
     asyncio.run(scene())
+
+
+def test_an_erasure_fails_until_its_files_are_gone(running, monkeypatch):
+    def fail(_path):
+        raise OSError(5, "Input/output error")
+
+    async def erase(site):
+        task = asyncio.create_task(site.flushed.erase())
+        await site.until(task.done)
+        return task.result()
+
+    async def scene():
+        async with running() as site:
+            site.write(b"secret")
+            site.flush()
+            await site.settle()
+            with monkeypatch.context() as patch, pytest.raises(OSError, match="Input/output error"):
+                patch.setattr("shutil.rmtree", fail)
+                await erase(site)
+            assert any(site.directory.iterdir())
+            await erase(site)
+            assert not any(site.directory.iterdir())
+
+    asyncio.run(scene())

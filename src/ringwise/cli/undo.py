@@ -310,7 +310,7 @@ def _erase(members: _Members, as_json: bool) -> None:
     results = run_jobs(members.clients, members.failures, "erasing", "RW.UNDO", "ERASE")
     if members.failures:
         erased = "The others have erased their flushed data; run" if results else "Run"
-        raise click.ClickException(f"{failure_text(members.failures)}. {erased} this command again when all are up")
+        raise click.ClickException(f"{failure_text(members.failures)}. {erased} this command again when that is mended")
     erased_by = {member.name: result for member, result in results.items()}
     print_result(as_json, erased_by, f"erased all flushed data on {counted(len(results), 'member')}")
 

@@ -2,7 +2,7 @@
 
     a flush ─▶ a note; the store holds the rows ─▶ a snapshot has them ─▶ the store purges them ─▶ … ─▶ the snapshot is erased
 
-A snapshot consists of hard links if the held rows are most of the node's data, and needs no room then. Otherwise it is a copy of
+A snapshot consists of hard links if the held rows are most of the node's data. Otherwise it is a copy of
 just these rows, because links would keep the replaced files of other buckets on the disk.
 
 storage/backups/flushed.py has the files. There is no timer here: the measurements of the disk drive the work (disk_reserve.py).
@@ -84,6 +84,7 @@ class FlushedData:
         self._due_s = 0.0
         self._urgent: frozenset[bytes] = frozenset()
         self._removals = 0  # So many are under way in the worker.
+        self._unremoved: set[Path] = set()  # These notes and snapshots could not be deleted.
         self.erasures = 0  # So many snapshots have given their space back.
         self._is_closed = False
         store.held.update(*(note.prefixes for note in self._held()))
@@ -190,12 +191,17 @@ class FlushedData:
         return self.notes[epoch].document
 
     async def erase(self) -> int:
-        """Erases all, and returns the number of flushes. It ends when the store has purged their rows, or has failed to."""
+        """Erases all, and returns the number of flushes. It ends when the store has purged their rows, or has failed to.
+
+        Raises OSError if a file stays.
+        """
         count, saving, releases = len(self.notes), self._saving, bool(self._store.held)
         self._forget([*self.notes])
         self._release_all()
         while self._removals or (saving and not saving.done()) or (releases and self._store.is_purging):
             await asyncio.sleep(POLL_S)
+        for path in sorted(self._unremoved):
+            await self._run(partial(self._delete, path))
         return count
 
     def _held(self) -> list[FlushNote]:
@@ -207,7 +213,7 @@ class FlushedData:
             place = self._saved.pop(epoch, self._directory)
             self._unlink(place / self.notes.pop(epoch).file_name)
             if place != self._directory and place not in self._saved.values():
-                self._remove(partial(shutil.rmtree, place))
+                self._remove(partial(self._delete, place))
 
     def _release_all(self) -> None:
         """Lets the store purge the held rows, whose notes are gone."""
@@ -225,12 +231,20 @@ class FlushedData:
         self._removals += 1
         self._worker.submit(work, done)
 
-    @staticmethod
-    def _unlink(path: Path) -> None:
+    def _unlink(self, path: Path) -> None:
         try:
-            path.unlink(missing_ok=True)
+            self._delete(path)
         except OSError as error:
             _log_failure(error)
+
+    def _delete(self, path: Path) -> None:
+        """Deletes a note or a snapshot, if it exists. Raises OSError, and then leaves it to the next `erase`."""
+        self._unremoved.add(path)
+        if path.is_dir():
+            shutil.rmtree(path)
+        else:
+            path.unlink(missing_ok=True)
+        self._unremoved.discard(path)
 
     # -- snapshots
 
@@ -254,7 +268,7 @@ class FlushedData:
             log.warning("flush_not_kept", epoch=notes[-1].epoch, reason=error)
         self._forget([note.epoch for note in notes if self._is_wanted(note) and note.epoch not in self._saved])
         if notes and place not in self._saved.values():
-            self._remove(partial(shutil.rmtree, place, ignore_errors=True))  # It may not exist.
+            self._remove(partial(self._delete, place))
         self._remove(partial(sync_path, self._directory), prefixes)
         await self._run(lambda: None)  # The one thread has done both by then.
         self._saving, self._due_s = None, time.monotonic() + PAUSE_S
