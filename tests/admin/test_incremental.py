@@ -225,7 +225,7 @@ def test_no_file_is_removed_while_a_file_list_is_damaged():
     backups, warnings = new_place(), []
     back_up(backups, 1, [b"a"])
     backups.store.data[name_of(1) + incremental.LIST] += b"!"
-    with pytest.raises(BackupUnusable, match="fails its checksum"):
+    with pytest.raises(BackupUnusable, match=r"fails its checksum.*delete that object"):
         back_up(backups, 2, [b"b"], keep=2, warn=warnings.append)
     assert len(backups.store.objects("files")) == 2 and "no file is shared" in warnings[0]
 

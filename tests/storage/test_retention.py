@@ -42,6 +42,8 @@ def test_the_last_backup_with_all_writes_outlasts_those_that_lack_some():
 def test_old_backups_thin_out_to_one_a_day():
     assert left_of("CCC CCC CCA CCC", 2, 3) == "... ..C .C. .CC"
     assert left_of("CCC AAP PPP CCC", 2, 3) == "..C .A. ..P .CC"
+    assert left_of("AAA AAA CCC", 2, 3) == "..A ..A .CC"
+    assert left_of("AAA CCC CCC", 2, 2) == "... ..C .CC"
 
 
 def test_a_run_removes_no_backup_that_began_after_it():

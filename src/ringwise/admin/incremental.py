@@ -190,7 +190,12 @@ def sweep(store: ObjectStore) -> None:
     read: set[str] = set()
 
     def keys_of(name: str) -> list[str]:
-        files = read_list(store, name)
+        try:
+            files = read_list(store, name)
+        except BackupUnusable as error:
+            raise BackupUnusable(
+                f"{error}. No file is removed while it may belong to that backup; to give it up, delete that object"
+            ) from error
         return list(map(files.key_of, files.uploaders))
 
     while True:

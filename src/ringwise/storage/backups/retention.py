@@ -34,13 +34,14 @@ def outdated(backups: Iterable[SavedBackup], newest: str, keep: Keep) -> list[Sa
 
     complete = names(State.COMPLETE)
     kept = {newest, *complete[-keep.last :], *_daily(complete, keep.days)}
-    oldest, recent = (min(kept), complete[-keep.last]) if len(complete) >= keep.last else ("", "")
+    days = set(map(_day_of, complete))
+    recent = complete[-keep.last] if len(complete) >= keep.last else ""
+    oldest = min(kept) if recent and len(days) >= keep.days else ""
     kept.update(names(State.ALL_WRITES, State.PARTIAL, after=recent)[-keep.last :])
     kept.update(names(State.ALL_WRITES, after=recent)[-1:])
     kept.update(names(State.UNFINISHED, after=recent)[-keep.last :])
     # A day without a complete backup keeps a partial one, if possible with all writes.
     partial = [*names(State.PARTIAL, after=oldest), *names(State.ALL_WRITES, after=oldest)]
-    days = set(map(_day_of, complete))
     kept.update(_daily([name for name in partial if _day_of(name) not in days], keep.days))
     return [each for each in earlier if each.name not in kept]
 
