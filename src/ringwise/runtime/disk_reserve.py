@@ -28,10 +28,8 @@ BASE_BYTES = 8 * MEBIBYTE  # This is for the writes that are under way, the log 
 PAUSE_S_MIN, PAUSE_S_MAX = 0.05, 1.0
 BYTES_PER_S = 500 * MEBIBYTE  # The room is taken to shrink so fast, because a written byte also adds to the reserve.
 PAUSE_FACTOR = 10  # A pause is at least so many times the processor time of a measurement, which may list many files.
-STEP_SHARE, STEP_BYTES_MIN = (
-    1 / 16,
-    64 * 1024,
-)  # The disk is judged again when the log has grown by so much of the room.
+STEP_SHARE = 1 / 16  # The disk is judged again when the log has grown by this share of the room.
+STEP_BYTES_MIN = 64 * 1024
 
 _BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
 
