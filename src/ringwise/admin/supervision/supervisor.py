@@ -78,7 +78,7 @@ class ChildProcess:
         if process is None or process.returncode is not None:
             return
         self.stopping = True
-        process.send_signal(signal.SIGTERM)
+        self.kill(signal.SIGTERM)
         try:
             async with asyncio.timeout(timeout_s):
                 await process.wait()
@@ -87,8 +87,10 @@ class ChildProcess:
             await process.wait()
 
     def kill(self, number: signal.Signals = signal.SIGKILL) -> None:
-        if self._process is not None and self._process.returncode is None:
-            self._process.send_signal(number)
+        """Sends a signal. `Process.send_signal` would reap a process that has just ended, and asyncio would report code 255."""
+        if (pid := self.pid) is not None:
+            with contextlib.suppress(ProcessLookupError):  # It has ended, and `wait` is about to say how.
+                os.kill(pid, number)
 
 
 class NodeProcess(ChildProcess):
