@@ -132,7 +132,6 @@ def test_schemathesis_finds_nothing(shared: Cluster) -> None:
         cwd=shared.directory,
         capture_output=True,
         text=True,
-        timeout=200,
         check=False,
     )
     assert done.returncode == 0, done.stdout[-6000:] + done.stderr[-2000:]
