@@ -24,6 +24,7 @@ import subprocess
 import sys
 import tempfile
 import threading
+import time
 from collections import Counter
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -36,7 +37,7 @@ from typing import Any
 import redis
 from harness import report, servers
 from harness.clients import client_of
-from harness.ledger import Ledger
+from harness.ledger import Ledger, Operation
 from harness.load import Load
 from harness.servers import Node
 from redis.lock import Lock
@@ -110,6 +111,7 @@ class Upgrade:
         self._rate = rate / len(nodes)
         self._loads: dict[str, ClientProcess] = {}  # by node
         self._started = 0
+        self._phases = [(0.0, "the start")]  # Each has its beginning, by the monotonic clock.
         self._banks = Banks([node.port for node in nodes])
         self.story = Ledger()
         self.failures: list[str] = []
@@ -123,8 +125,11 @@ class Upgrade:
             report.say(f"upgrade {node.name}")
             self.story.add(self._loads.pop(node.name).stop())
             self._banks.leave(node.port)
+            self._begin(f"the stop of {node.name}")
             node.stop()
+            self._begin(f"the absence of {node.name}")
             self._wait_for_clients()
+            self._begin(f"the start of {node.name}")
             node.start()
             servers.until(node.takes_writes, f"{node.name} takes writes")
             servers.until(lambda: self._command("status").returncode == 0, "status is content")
@@ -132,8 +137,10 @@ class Upgrade:
             self._banks.ports.append(node.port)
             self._wait_for_clients()
             self._check_versions(number)
+            self._begin(f"the updates after {node.name}")
             self._change_keys()
             self._update_at_once(f"shared{number}:")
+            self._begin(f"the backup after {node.name}")
             backup = self._command("backup", str(node.data.with_name("backups")))
             if backup.returncode:
                 self.failures.append(f"backup after {node.name}: {backup.stderr}")
@@ -147,6 +154,14 @@ class Upgrade:
         self._banks.stop()
         for load in self._loads.values():
             load.abandon()
+
+    def _begin(self, phase: str) -> None:
+        self._phases.append((time.monotonic(), phase))
+
+    def _timing(self, operation: Operation) -> str:
+        """Tells a closed link from a timeout, and says what went on meanwhile."""
+        _, phase = max(each for each in self._phases if each[0] <= operation.began_s + operation.seconds)
+        return f"{operation.error or 'answered'} after {operation.seconds:.2f} s, during {phase}"
 
     def _start_load(self, node: Node) -> None:
         self._started += 1
@@ -221,9 +236,12 @@ class Upgrade:
             self.failures += differences(node.port, expected)
 
     def _verify(self, expected: dict[str, Any]) -> None:
-        errors = Counter(f"{each.kind} {each.error}" for each in self.story.operations if each.error)
-        if errors:
-            self.failures.append(f"errors of clients: {dict(errors)}: {'; '.join(self.story.errors[:5])}")
+        if failed := [each for each in self.story.operations if each.error]:
+            errors = Counter(f"{each.kind} {each.error}" for each in failed)
+            examples = [*self.story.errors[:5], *map(self._timing, failed[:5])]
+            self.failures.append(f"errors of clients: {dict(errors)}: {'; '.join(examples)}")
+        slowest = max(self.story.operations, key=lambda each: each.seconds)
+        report.say(f"the slowest request: {self._timing(slowest)}")
         wrong = self.story.wrong
         for node in self._nodes:
             with client_of(node.port) as client:
