@@ -60,6 +60,10 @@ class Summary(msgspec.Struct, frozen=True):
     snapshots: list[str]
 
 
+# Threads use these. If they were the first to decode a type, two of them at once could crash msgspec.
+_decode_list, _decode_summary = msgspec.msgpack.Decoder(FileList).decode, msgspec.json.Decoder(Summary).decode
+
+
 class IncrementalUpload:
     """Stores one backup. Its methods raise StoreError. What it has uploaded before a failure serves the next backup."""
 
@@ -131,7 +135,7 @@ def read_list(store: ObjectStore, name: str) -> FileList:
     if with_checksum(data[CHECKSUM_BYTES:]) != data:
         raise BackupUnusable(f"{url} fails its checksum")
     try:
-        files = msgspec.msgpack.decode(data[CHECKSUM_BYTES:], type=FileList)
+        files = _decode_list(data[CHECKSUM_BYTES:])
     except UNDECODABLE as error:
         raise BackupUnusable(f"{url} cannot be read: {error}") from error
     if files.format != FORMAT:
@@ -149,7 +153,7 @@ def _is_snapshot(name: str) -> bool:
 def read_summary(store: ObjectStore, key: str) -> Summary:
     """Raises StoreError and BackupUnusable."""
     try:
-        return msgspec.json.decode(store.read(key), type=Summary)
+        return _decode_summary(store.read(key))
     except UNDECODABLE as error:
         raise BackupUnusable(f"{store.url}/{key} cannot be read: {error}") from error
 

@@ -301,11 +301,14 @@ class _Viewed(msgspec.Struct, array_like=True):
     partial: int = 0
 
 
+_viewed_decoder = msgspec.msgpack.Decoder(_Viewed)
+
+
 def without_long_values(record: bytes) -> bytes:
     """The record with its long strings cut, for callers that need only its versions. Its checksum is no longer right."""
     if record[FORM_AT] != GENERAL:
         return record[: LONG_BYTES // 2] if record[FORM_AT] == PLAIN else record
-    state = msgspec.msgpack.decode(memoryview(record)[COUNT_AT:], type=_Viewed)
+    state = _viewed_decoder.decode(memoryview(record)[COUNT_AT:])
     short = [each if each[5] or len(each[7]) < LONG_BYTES // 2 else (*each[:7], b"") for each in state.siblings]
     return record[:COUNT_AT] + pack((state.vector, state.cloud, short, state.world, state.partial))
 

@@ -61,6 +61,9 @@ class Manifest(msgspec.Struct, frozen=True):
         )
 
 
+_decode_manifest = msgspec.msgpack.Decoder(Manifest).decode
+
+
 def prefixes_of(document: Document, *, caches: bool = True) -> set[bytes]:
     """With these bytes, the row keys of the buckets begin. `caches`: also those of buckets that evict keys."""
     buckets = [rules for rules in document.all_buckets() if caches or rules.engine != MEMORY]
@@ -178,7 +181,7 @@ class Snapshot:
             data = (path / MANIFEST).read_bytes()
             if with_checksum(data[CHECKSUM_BYTES:]) != data:
                 raise BackupUnusable(f"{path / MANIFEST} fails its checksum")
-            self.manifest = msgspec.msgpack.decode(data[CHECKSUM_BYTES:], type=Manifest)
+            self.manifest = _decode_manifest(data[CHECKSUM_BYTES:])
             if self.manifest.format != FORMAT:
                 raise UnknownFormat(f"the backup in {path}", self.manifest.format, FORMAT)
             if len(self.manifest.contents or b"") % ENTRY.size:
