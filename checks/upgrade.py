@@ -54,11 +54,13 @@ from ringwise.core.cluster.formats import FORMAT
 RELEASE = RELEASES[-1]  # the only one that runs beside this version
 NODES = 5
 SHARED_KEYS = 40  # of each kind, so that each node is the first owner of some
-RATE = 300.0  # operations a second, of all clients together
+# All clients together make so many operations a second. With the banks, that has to leave two slow cores some idle time: on a
+# saturated machine, requests miss their timeouts whatever the versions are.
+RATE = 120.0
 OPERATIONS_MIN = 100  # by the clients of each node in each phase, however slow the machine
 PHASE_S_MAX = 90.0
 READABLE_S = 30.0
-BANK_PAUSE_S = 0.05  # between two requests of a client
+BANK_PAUSE_S = 0.5  # between two requests of a client
 
 
 class Banks:
