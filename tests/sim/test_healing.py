@@ -16,7 +16,7 @@ def test_the_cluster_heals_and_loses_nothing(kind):
 
 
 def two_machines_are_given_up(patch):
-    for name in ("_check_one_machine", "_check_no_quorum"):
+    for name in ("_check_one_machine", "_is_quorum", "needs_recovery"):
         patch.setattr(healing, name, lambda *_: None)
 
 
