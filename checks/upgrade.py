@@ -161,7 +161,7 @@ class Upgrade:
         self._phases.append((time.monotonic(), phase))
 
     def _timing(self, operation: Operation) -> str:
-        """Tells a closed link from a timeout, and says what went on meanwhile."""
+        """Returns its outcome, its duration, and the phase in which it ended."""
         _, phase = max(each for each in self._phases if each[0] <= operation.began_s + operation.seconds)
         return f"{operation.error or 'answered'} after {operation.seconds:.2f} s, during {phase}"
 

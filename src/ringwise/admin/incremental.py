@@ -60,7 +60,7 @@ class Summary(msgspec.Struct, frozen=True):
     snapshots: list[str]
 
 
-# Threads use these. If they were the first to decode a type, two of them at once could crash msgspec.
+# These are made at import, because msgspec can crash if two threads decode a type for the first time at once.
 _decode_list, _decode_summary = msgspec.msgpack.Decoder(FileList).decode, msgspec.json.Decoder(Summary).decode
 
 

@@ -84,7 +84,7 @@ class FlushedData:
         self._due_s = 0.0
         self._urgent: frozenset[bytes] = frozenset()
         self._removals = 0  # So many are under way in the worker.
-        self._unremoved: set[Path] = set()  # These notes and snapshots could not be deleted.
+        self._unremoved: set[Path] = set()  # These notes and snapshots are being deleted, or that has failed.
         self.erasures = 0  # So many snapshots have given their space back.
         self._is_closed = False
         store.held.update(*(note.prefixes for note in self._held()))
