@@ -8,6 +8,7 @@ import subprocess
 import sys
 import textwrap
 import threading
+from types import SimpleNamespace
 
 import pytest
 
@@ -68,3 +69,19 @@ def test_the_thread_tries_again_after_a_lack_of_descriptors(monkeypatch: pytest.
     pages.start()
     assert searched.wait(30) and not errors
     pages.stop()
+
+
+def test_a_slow_copy_gets_a_longer_pause_and_a_page_that_is_huge_already_gets_none(monkeypatch):
+    pages, copies_s, clock_s, pauses_s = hugepages.HugePages(), [0.0005, 0.000001, 0.008], [0.0], []
+
+    def madvise(*_):
+        clock_s[0] += copies_s.pop(0)
+        return 0
+
+    monkeypatch.setattr(hugepages, "candidates", lambda _: range(3))
+    monkeypatch.setattr(hugepages, "time", SimpleNamespace(thread_time=lambda: clock_s[0]))
+    monkeypatch.setattr(pages, "_libc", SimpleNamespace(madvise=madvise))
+    monkeypatch.setattr(pages, "_resident_share", lambda _: 1.0)
+    monkeypatch.setattr(pages._stopped, "wait", pauses_s.append)
+    assert pages.collapse() == 3
+    assert pauses_s == pytest.approx([0.01, 0.16])

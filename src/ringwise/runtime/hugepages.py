@@ -24,7 +24,9 @@ HUGE_BYTES = 2 * 1024 * 1024
 RESIDENT_MIN = 0.9  # the share of its small pages that must be in memory; the others would use memory for nothing
 GROWTH_BYTES = 16 * HUGE_BYTES  # of the process, before its memory is searched again
 CHECK_PAUSE_S = 1.0
-COPY_PAUSE_S = 0.001  # after each copy, so that page faults of other threads never wait for two
+# A copy holds up the page faults of other threads, in a virtual machine for up to ten milliseconds. The requests that have waited
+# get so many times as long to finish, so that no queue grows from one copy to the next.
+PAUSE_FACTOR = 20
 COPY_MIN_S = 0.0001  # a call for a page that is huge already takes a microsecond
 
 _ENABLED = Path("/sys/kernel/mm/transparent_hugepage/enabled")
@@ -80,11 +82,11 @@ class HugePages:
             if self._stopped.is_set() or self._is_useless():
                 break
             if self._resident_share(address) >= RESIDENT_MIN:
-                began_s = time.perf_counter()
+                began_s = time.thread_time()
                 # This fails if the mapping has changed meanwhile, or no huge page is free. The next search tries again.
                 count += self._libc.madvise(ctypes.c_void_p(address), ctypes.c_size_t(HUGE_BYTES), _MADV_COLLAPSE) == 0
-                if time.perf_counter() - began_s > COPY_MIN_S:
-                    self._stopped.wait(COPY_PAUSE_S)
+                if (took_s := time.thread_time() - began_s) > COPY_MIN_S:
+                    self._stopped.wait(PAUSE_FACTOR * took_s)
         return count
 
     def _resident_share(self, address: int) -> float:
