@@ -16,7 +16,7 @@ PATIENCE_S = 30.0  # of a busy machine
 class IdleNode:
     """A turn can open and end it, and it has no background work."""
 
-    pressure = 0.0
+    unflushed_memtables = 0.0
     has_large_records = False
     is_in_haste = False
     budget = property(lambda _: Budget())

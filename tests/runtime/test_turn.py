@@ -12,7 +12,7 @@ from ringwise.core.budget import SHARE, Budget
 from ringwise.core.timers import SOON
 from ringwise.runtime import turn as turns
 from ringwise.runtime.histogram import Histogram
-from ringwise.runtime.turn import SLICE_MS_MAX, SLICE_MS_MIN, Turn, extra_share, slice_ms
+from ringwise.runtime.turn import SLICE_MS_MAX, SLICE_MS_MIN, Turn, extra_share, pause_s, slice_ms
 from ringwise.runtime.worker import ThreadWorker
 
 
@@ -40,7 +40,7 @@ class FakeNode:
     def run_timers(self, delay_ms: float) -> None:
         self._note("timers")
 
-    pressure = 0.0
+    unflushed_memtables = 0.0
     is_in_haste = has_large_records = False
 
     def background(self, budget_ms: float) -> bool:
@@ -135,7 +135,7 @@ def test_slices_have_no_pauses_while_the_store_is_in_haste(monkeypatch: pytest.M
 def test_a_rest_earns_no_longer_slice():
     async def scenario():
         node, budgets_ms = FakeNode(), []
-        node.background, node.pressure = budgets_ms.append, 1.0
+        node.background, node.unflushed_memtables = budgets_ms.append, 2.0
         turn = Turn(asyncio.get_running_loop(), node, node, _nothing, _raise)
         turn.start()
         await until(lambda: len(budgets_ms) >= 3)
@@ -201,12 +201,51 @@ def test_ticks_and_slices_run_inside_turns_until_stopped() -> None:
     uvloop.run(scenario())
 
 
-def test_a_slice_is_in_proportion_to_the_turns_around_it_and_to_the_pressure() -> None:
-    assert slice_ms(6.0, SHARE + extra_share(0.0)) == SLICE_MS_MIN, "there is time"
+def test_a_slice_is_in_proportion_to_the_turns_around_it_and_to_its_share() -> None:
+    assert slice_ms(6.0, SHARE) == SLICE_MS_MIN, "there is time"
     assert slice_ms(50.0, SHARE) == 6.0
-    assert slice_ms(5.0, extra_share(0.3)) == 2.0
-    assert slice_ms(6.0, extra_share(1.5)) == 9.0
+    assert slice_ms(6.0, 1.5) == 9.0
     assert slice_ms(60.0, 2.0) == SLICE_MS_MAX
+
+
+def _shares_and_fill(flush_cost, begins_at):
+    """Returns the greatest share of the flushes of a busy node, and the fullest memtable.
+
+    Writers fill a memtable in one unit of their time, and its flush takes `flush_cost` such units.
+    A fifth of that comes before the freeze.
+    """
+    step, memtable, frozen, work_left, greatest_share, fullest = 0.001, 0.0, 0.0, None, 0.0, 0.0
+    for _ in range(20_000):
+        memtable += step
+        fullest = max(fullest, memtable)
+        if work_left is None and memtable >= begins_at:
+            work_left = flush_cost * memtable / 5
+        if work_left is None:
+            continue
+        share = SHARE + extra_share(memtable + frozen, spare=0.0)
+        greatest_share, work_left = max(greatest_share, share), work_left - share * step
+        if work_left <= 0 and frozen:
+            frozen, work_left = 0.0, None
+        elif work_left <= 0:
+            frozen, memtable, work_left = memtable, 0.0, flush_cost * memtable * 4 / 5
+    return greatest_share, fullest
+
+
+@pytest.mark.parametrize("begins_at", [0.6, 0.8, 1.0])
+def test_a_flush_that_ends_in_time_takes_no_more_than_the_budget(begins_at):
+    assert _shares_and_fill(flush_cost=SHARE / 3, begins_at=begins_at)[0] == SHARE
+
+
+@pytest.mark.parametrize("begins_at", [0.6, 0.8, 1.0])
+@pytest.mark.parametrize("flush_cost", [0.2, 0.5, 1.0])
+def test_flushes_keep_up_with_writers_so_that_none_is_refused(flush_cost, begins_at):
+    assert _shares_and_fill(flush_cost, begins_at)[1] < 2
+
+
+def test_an_idle_node_flushes_sooner_but_in_no_longer_slices():
+    share = SHARE + extra_share(1.0, spare=1.0)
+    assert pause_s(0.0, share) < pause_s(0.0, SHARE) / 3
+    assert slice_ms(1000 * pause_s(0.0, share), share) == pytest.approx(SLICE_MS_MIN, rel=0.1)
 
 
 @pytest.mark.parametrize("broken", ["end", "timers", "slice"])

@@ -215,6 +215,19 @@ def test_a_flush_begins_early_by_a_random_share(removes: bool) -> None:
     assert counts == pytest.approx([0.5 * whole, whole, 0.75 * whole], abs=2)
 
 
+def test_s5_a_frozen_memtable_counts_as_unflushed_until_the_engine_has_it():
+    machine = Machine(StoreConfig(memtable_bytes=10_000))
+    store = machine.store
+    machine.write(1, bytes(10_000))
+    frozen = store.pressure
+    while not store.is_flushing:
+        store.background(100.0)
+    machine.write(2, bytes(3_000))
+    assert store.unflushed_memtables == pytest.approx(frozen + store.pressure) and frozen > 1 > store.pressure > 0
+    machine.flush()
+    assert store.unflushed_memtables == store.pressure
+
+
 def test_overwritten_keys_are_flushed_before_the_replay_gets_long() -> None:
     machine = Machine(StoreConfig(memtable_bytes=2_000, cache_bytes=1_000))
     while machine.store.position < 3 * 2_000:

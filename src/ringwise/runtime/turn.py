@@ -42,13 +42,14 @@ SLICE_MS_MAX = 10.0  # requests that arrive meanwhile wait for so long
 MEASUREMENTS_MAX = 64  # at once, because unanswered commands must not make each turn slower
 # If records are large, a slice can take as long as such a turn. So it waits for this time, and no request waits for both.
 LONG_TURN_MS = 40.0
-CALM_PRESSURE = 0.15  # below it there is time: slices are short, and the pauses let waiting requests finish
-EXTRA_SHARE_MIN = 0.4
+CALM_MEMTABLES = 1.4  # With less that is unflushed, there is time: slices are short, and requests finish in the pauses.
+SHARE_PER_MEMTABLE = 3.0  # The extra share grows by so much with each further one.
+SPARE_SHARE = 0.4  # An idle node adds this share, with which slices still have their shortest length.
 
 
-def extra_share(pressure: float) -> float:
-    """Of a flush, beside its part of the budget (S5). It grows while writers are faster, so that none is refused."""
-    return 0.0 if pressure < CALM_PRESSURE else max(EXTRA_SHARE_MIN, pressure)
+def extra_share(unflushed_memtables: float, spare: float) -> float:
+    """Returns what a flush gets beyond its budget (S5). That grows while writers are faster, so that none is refused."""
+    return max(SPARE_SHARE * spare, SHARE_PER_MEMTABLE * (unflushed_memtables - CALM_MEMTABLES))
 
 
 def slice_ms(since_ms: float, share: float) -> float:
@@ -205,7 +206,8 @@ class Turn:
         self._slice_timer = None
         try:
             self.enter()
-            began_s, self._account.extra = time.monotonic(), extra_share(self._background.pressure)
+            self._account.extra = extra_share(self._background.unflushed_memtables, self._background.budget.spare)
+            began_s = time.monotonic()
             budget_ms = slice_ms((began_s - self._slice_ended_s) * 1000.0, self._account.share)
             more = self._background.background(budget_ms)
             self._slice_ended_s = time.monotonic()

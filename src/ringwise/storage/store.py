@@ -404,6 +404,11 @@ class Store(Records, StoreLog):
         return max(self._memtable_bytes, self._collection_bytes, self._staged_bytes) / self._memtable_bytes_max
 
     @property
+    def unflushed_memtables(self) -> float:
+        """Returns what the engine lacks, as a multiple of the memtable's limit. Unlike `pressure`, it counts the frozen one."""
+        return self.pressure + self._frozen_bytes / self._memtable_bytes_max
+
+    @property
     def is_flushing(self) -> bool:
         return self._flush is not None and not self._flush.failed
 

@@ -35,7 +35,7 @@ from ringwise.storage.pages.flush import PageFlush
 
 T = TypeVar("T")
 
-RUN_RECORDS = 128  # of 2 to 3 µs each, so that a slice of a millisecond ends in time
+RUN_RECORDS = 64  # Each takes 2 to 10 µs, so a slice of a millisecond ends in time on a slow processor, too.
 RUN_BYTES = 256 * 1024  # of large records there are fewer
 SORTED_AT_ONCE = 1024  # records of a slot: under a millisecond
 ENCODED_ON_LOOP = 64 * 1024  # bytes: a millisecond or two; larger collections go to the worker

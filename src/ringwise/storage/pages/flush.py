@@ -18,9 +18,9 @@ from ringwise.storage.pages.free_list import FreeList, NextFreeList
 from ringwise.storage.pages.reader import LOST, PageReader, row_of_page, snapshot_in
 from ringwise.storage.pages.writer import CollectionWriter, StagingWriter, as_one_row
 
-RUN_PAGES = 32  # about half a millisecond
+RUN_PAGES = 8  # These take a fraction of a slice.
 PREPARED_ON_LOOP = 512 * 1024  # So many bytes of changed pages take about a millisecond.
-CACHED_AT_ONCE = 256  # pages: a fraction of a millisecond
+CACHED_AT_ONCE = 64  # pages: a fraction of a millisecond
 
 
 class Staging(NamedTuple):

@@ -27,7 +27,7 @@ from ringwise.storage.summaries import expired
 from ringwise.storage.summaries.bucket import BucketSummary, FrozenBucket, SlotSummary
 from ringwise.storage.summaries.summaries import Summaries
 
-RUN_ROWS = 128  # a third of a millisecond
+RUN_ROWS = 64  # These take a fraction of a slice.
 LOADED_ROWS = 4_096
 _SLOT_KEYS, _HEAD_KEY = SUMMARY_KEYS + b"s\0\0\0", SUMMARY_KEYS + b"t\0\0\0"
 _COUNTS_AT, _LEAVES_AT = 8, 8 + PACKED_BYTES

@@ -55,11 +55,11 @@ from ringwise.storage.summaries.remains import KnownRemains
 UNSETTLED_MAX = 16_384  # two MiB, and a tenth of a second of work, in slices, before a flush
 SETTLED_PER_S = 3_000  # a few percent of a core, for usual records
 WAIT_S = 5.0  # while writes come, a row stays unsettled for about so long: less than a tombstone is kept
-GATHER_S = 0.04  # a few changes wait so long for more: to begin costs as much as dozens of them
+GATHER_S = 0.02  # a few changes wait so long for more: to begin costs as much as dozens of them
 IDLE_MS = 100  # without a write; then rows are settled at once. Others than `keep_up` empty the journal, too
 ASIDE_MAX = 1_024  # rows: a few milliseconds to fold
 SETTLE_RUN = 128  # rows: about a millisecond
-SETTLE_MS = 2.0  # for a call, because rows with many versions take much longer
+SETTLE_MS = 1.0  # for a call, because rows with many versions take much longer
 LARGE_BYTES = 1024 * 1024  # a record may be copied to find its lifetime, so such a one can use up that time alone
 SPARSE_SLOTS = 4_096  # to list more takes longer than a walk needs to find that the others are empty
 
