@@ -324,7 +324,7 @@ class CopyGuard:
             self._conditions.set(
                 "member_outdated",
                 f"an outdated copy of the directory of {outdated} was refused",
-                f"start the member on its newest directory; if that is lost: {self._remedy_for_outdated()}",
+                f"start the member on its newest directory; if that is lost or refused: {self._remedy_for_outdated()}",
             )
         else:
             self._conditions.clear("member_outdated")
