@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import json
 import socket
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 import redis
-from tests.cluster.served import Served, refused, serve
+from tests.cluster.served import Machine, Served, refused, serve
 
 from .conftest import free_base, until
 
@@ -36,6 +37,20 @@ def test_a_taken_port(tmp_path: Path, offset: int, option: str) -> None:
         line = refused("dev", "--port", str(base), cwd=tmp_path)
         assert f"port {base + offset}, for n1" in line
         assert not list(tmp_path.glob("data/n*"))
+
+
+@pytest.mark.parametrize("offset", [0, 1000, 2000])
+def test_a_port_that_is_taken_after_its_check(tmp_path, offset):
+    node = Machine(tmp_path, "n1")
+    without_check = (
+        "import runpy, sys; from ringwise.runtime import addresses; addresses.check_ports = lambda *_: None; "
+        "del sys.argv[0]; runpy.run_path(sys.argv[0], run_name='__main__')"
+    )
+    with socket.create_server(("127.0.0.1", node.port + offset)):
+        line = node.refusal(prefix=[sys.executable, "-c", without_check])
+    assert "has taken one of this node's ports" in line and "disk" not in line
+    node.start()
+    assert node.end() == 0
 
 
 def test_a_peer_port_that_is_taken_for_datagrams(tmp_path: Path) -> None:

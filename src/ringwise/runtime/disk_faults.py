@@ -33,13 +33,14 @@ _REMEDIES = {
     errno.EACCES: "run the node as the owner of its files, or give them to this user: chown -R USER {}",
     errno.EMFILE: "raise 'ulimit -n'",
     errno.EAGAIN: "{} is in use by another process; each node needs a directory of its own",
+    errno.EADDRINUSE: "another process has taken one of this node's ports during its start; end it, or choose other ports",
 }
 
 
 def start_error(error: Exception, directory: Path, name: str) -> StartError:
     """An error of the data directory with its remedy. `name` is that of --name, or empty."""
     for number, remedy in _REMEDIES.items():
-        if os.strerror(number) in str(error):
+        if os.strerror(number).lower() in str(error).lower():  # uvloop writes it in lower case.
             return StartError(f"{error}: {remedy.format(directory)}")
     if not isinstance(error, DataLost | TopologyDamaged | PaxosStateDamaged):
         return StartError(f"{error}: check the disk of {directory}" if isinstance(error, OSError) else str(error))
