@@ -1,5 +1,6 @@
 """The B+tree against a dict and a sorted list."""
 
+import gc
 from bisect import bisect_left
 from math import inf
 from random import Random
@@ -8,7 +9,16 @@ import pytest
 from tests.core.forms import tiny_pages
 
 from ringwise.core.data.collections import tree as trees
-from ringwise.core.data.collections.pages import Leaf, Snapshot, count_of, hash_of, hash_of_entries, leaf_of
+from ringwise.core.data.collections.pages import (
+    Leaf,
+    Snapshot,
+    count_of,
+    decode_page,
+    encode_page,
+    hash_of,
+    hash_of_entries,
+    leaf_of,
+)
 from ringwise.core.data.collections.score_index import ScoreIndex, scored_entry
 from ringwise.core.data.collections.tree import Tree
 
@@ -90,3 +100,15 @@ def test_scores_sort_as_numbers_and_keep_the_sign_of_zero():
     assert [index.rank_of(*each) for each in members] == list(range(60))
     for ranks in (0, -1, slice(3, 40), slice(None, -8, -1), slice(None, -99, -1), slice(9, 2)):
         assert index[ranks] == members[ranks]
+
+
+def test_pythons_collector_does_not_visit_the_entries_of_built_changed_or_decoded_leaves():
+    keys = [b"%03d" % number for number in range(200)]
+    built = Tree.of_sorted(keys, [b"value"] * len(keys), Snapshot())
+    changed = built.with_entries(dict.fromkeys(keys[::2], b"other"))
+    swapped, _ = changed.swap(b"100+", b"new")
+    decoded = Tree.with_root(decode_page(encode_page(swapped.root)), Snapshot())
+    for tree in (built, changed, swapped, decoded):
+        leaves = list(tree.leaves(0, len(tree)))
+        assert len(leaves) > 1
+        assert not any(gc.is_tracked(each) for leaf in leaves for each in (leaf, leaf.keys, leaf.values))

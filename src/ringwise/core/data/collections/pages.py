@@ -11,6 +11,7 @@ a change makes a copy in memory, which the next flush stores under a new number 
 from __future__ import annotations
 
 from collections.abc import Callable, Container, Iterable
+from ctypes import PYFUNCTYPE, py_object, pythonapi
 from functools import reduce
 from operator import add, xor
 from typing import Any, NamedTuple, TypeAlias, cast
@@ -25,6 +26,8 @@ _HASH_BITS = (1 << 64) - 1  # of a reference
 
 Reference: TypeAlias = bytes
 
+_untrack: Callable[[object], None] = PYFUNCTYPE(None, py_object)(("PyObject_GC_UnTrack", pythonapi))
+
 
 class Leaf(Struct, array_like=True, tag=0, gc=False, eq=False):
     keys: list[bytes]  # ascending
@@ -32,6 +35,14 @@ class Leaf(Struct, array_like=True, tag=0, gc=False, eq=False):
     memory_bytes: int
     written: tuple[object, Reference] = (None, b"")  # the token of the last flush that has written it, and as what
     hash: int | None = None  # if it is known: from its reference, from the leaf before a change, or by `hash_of`
+
+    def __post_init__(self) -> None:
+        """Hides the lists from Python's collector, which would hold the event loop while it visits every entry in memory.
+
+        They hold only bytes, so they are part of no cycle. HOT
+        """
+        _untrack(self.keys)
+        _untrack(self.values)
 
 
 class Branch(Struct, array_like=True, tag=1, gc=False, eq=False):
