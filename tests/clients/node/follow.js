@@ -17,16 +17,21 @@ async function nodeRedis() {
   return [client, () => client.masters.map(async (node) => (await client.nodeClient(node)).scanIterator())];
 }
 
+// When its map changes, node-redis closes connections with requests under way. Such a SET may still take effect, after a later one.
+const unacknowledged = new Set();
+
 // Several requests at a time, as in a web server.
 async function use(client, value, keys) {
   const work = async () => {
     for (let key; (key = keys.pop()); ) {
+      const concurrent = new Set(unacknowledged.add(`${key}=${value}`));
       await client.set(key, value);
-      if ((await client.get(key)) !== value) return false;
+      unacknowledged.delete(`${key}=${value}`);
+      const found = `${key}=${await client.get(key)}`;
+      if (!concurrent.has(found)) return `wrong ${found} after ${value}`;
     }
-    return true;
   };
-  return (await Promise.all([work(), work(), work(), work()])).every(Boolean) ? "ok" : "wrong";
+  return (await Promise.all([work(), work(), work(), work()])).find(Boolean) ?? "ok";
 }
 
 async function scan(scans) {
