@@ -2,7 +2,7 @@
 
 Clients of other languages are programs (tests/clients/) that answer each line on stdin with one line, or with `error …`:
 
-    use VALUE KEY…    sets and gets each key: `ok`, or `wrong` if it read another value
+    use VALUE KEY…    sets and gets each key: `ok`, or a line that begins with `wrong` if it read an outdated value
     scan              all keys, as the library scans a cluster
 """
 

@@ -17,7 +17,8 @@ async function nodeRedis() {
   return [client, () => client.masters.map(async (node) => (await client.nodeClient(node)).scanIterator())];
 }
 
-// When its map changes, node-redis closes connections with requests under way. Such a SET may still take effect, after a later one.
+// When its slot map changes, node-redis closes connections with requests under way. A SET among these may take effect after a
+// later one, so a read may return its value. Each entry is `key=value`.
 const unacknowledged = new Set();
 
 // Several requests at a time, as in a web server.

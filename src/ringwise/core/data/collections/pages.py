@@ -37,9 +37,9 @@ class Leaf(Struct, array_like=True, tag=0, gc=False, eq=False):
     hash: int | None = None  # if it is known: from its reference, from the leaf before a change, or by `hash_of`
 
     def __post_init__(self) -> None:
-        """Hides the lists from Python's collector, which would hold the event loop while it visits every entry in memory.
+        """Hides the lists from Python's garbage collector, which would block the event loop while it visits every entry.
 
-        They hold only bytes, so they are part of no cycle. HOT
+        `gc=False` hides only the leaf itself. The lists contain only bytes, so they cannot be in a reference cycle. HOT
         """
         _untrack(self.keys)
         _untrack(self.values)
