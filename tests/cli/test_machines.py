@@ -9,8 +9,6 @@ from tests.core.cluster.hosts import on_hosts
 from tests.core.outages import isolate, rejoin
 from tests.core.replacing import FAST, LIVE, write
 
-from ringwise.core.cluster.document import Document
-from ringwise.core.cluster.formats import FORMAT_BEFORE
 from ringwise.core.cluster.ring import slot_of
 from ringwise.sim.nodes import member_of
 
@@ -149,17 +147,13 @@ def test_a_node_that_an_abort_could_remove_acknowledges_no_write(monkeypatch):
     assert site.ask("RW.AT one SET k v", 3).startswith("-NOQUORUM")
 
 
-@pytest.mark.parametrize("reason", ["it has served slots", "a member may run 0.7.0"])
-def test_an_abort_keeps_a_dead_node_that_may_have_writes_and_advises_its_removal(monkeypatch, reason):
+def test_an_abort_keeps_a_dead_node_that_may_have_writes_and_advises_its_removal(monkeypatch):
     site = site_on("abc", monkeypatch)
     new = join_slowly(site)
-    if reason == "it has served slots":
-        new.store.flush_taken = lambda: not any(new.id in each.serving for each in new.topology.sets)
-        while not any(new.id in each.serving for each in site.nodes[0].topology.sets):
-            site.pass_time(50)
-            new.store.sync()
-    else:
-        monkeypatch.setattr(Document, "allows", lambda _, feature: feature <= FORMAT_BEFORE)
+    new.store.flush_taken = lambda: not any(new.id in each.serving for each in new.topology.sets)
+    while not any(new.id in each.serving for each in site.nodes[0].topology.sets):
+        site.pass_time(50)
+        new.store.sync()
     site.kill(3)
     assert "if it is lost for good: ringwise remove n4" in site.ringwise("abort").stdout
     for _ in range(20):

@@ -9,11 +9,9 @@ from tests.core.outcomes import error
 from tests.server.racing import Racing
 
 from ringwise.core.consistency import QUORUM
-from ringwise.core.errors import Busy, Cause, Failure, QuorumNotReached, Relayed
+from ringwise.core.errors import Busy, Cause, Failure, QuorumNotReached
 from ringwise.core.keyspace.scan import Page
 from ringwise.core.operations.receipt import Receipt, decode_receipt
-from ringwise.core.peers.messages import Outcome
-from ringwise.core.transactions.orders import decode_refusal
 
 
 def test_the_error_for_too_few_owners_fits_the_operation() -> None:
@@ -55,24 +53,10 @@ def test_nobody_is_advised_a_lower_level_for_a_linearizable_key(command):
     assert str(ask(f"RW.AT one {command}")).endswith("needs a majority at any level")
 
 
-@pytest.mark.parametrize(
-    ("text", "cause"),
-    [
-        (
-            "an earlier transaction on these keys waits for the owners of its decision, nothing was done",
-            Cause.UNDECIDED,
-        ),
-        ("the bucket was emptied meanwhile, nothing was done; try again", Cause.EMPTIED),
-        ("a transaction may change 300 bytes, and this one would change 400", Cause.TOO_LARGE),
-        ("a transaction or script cannot remove so many members from such a large collection", Cause.TOO_LARGE),
-        ("syntax error", Cause.OTHER),
-    ],
-)
-def test_only_the_cause_of_an_older_node_is_taken_from_its_words(text, cause):
-    outcome = msgpack.decode(msgpack.encode([0, b"", b"", "ERR", text, False, b"", b""]), type=Outcome)
-    refusal = decode_refusal(msgpack.encode(["OverLimit", text, {}]))
-    for told in (outcome, refusal):
-        assert Relayed("ERR", told.text, unknown=False, cause=told.cause).cause == cause
-    assert decode_receipt(msgpack.encode([b"", "ERR", text])).failure().cause == cause
-    for failure in (Busy(text), Busy("other words", cause)):
-        assert decode_receipt(msgpack.encode(Receipt.of(failure))).failure().cause == failure.cause
+@pytest.mark.parametrize("cause", Cause)
+def test_a_receipt_keeps_the_cause_of_a_failure(cause):
+    assert decode_receipt(msgpack.encode(Receipt.of(Busy("any words", cause)))).failure().cause == cause
+
+
+def test_a_receipt_that_was_stored_without_a_cause_still_has_its_error():
+    assert decode_receipt(msgpack.encode([b"", "ERR", "syntax error"])).failure().reply() == "ERR syntax error"

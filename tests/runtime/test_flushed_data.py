@@ -9,7 +9,6 @@ from tests.server.racing import Racing
 from tests.storage.fakes import chunk, record
 
 from ringwise.core.cluster.document_changes import flush
-from ringwise.core.cluster.formats import FORMAT_BEFORE
 from ringwise.core.cluster.ring import slot_of
 from ringwise.core.data.keys import HINTS, key_of, split_storage_key
 from ringwise.core.keyspace.full_disks import Space
@@ -159,11 +158,9 @@ def test_nothing_is_left_of_a_flush_that_is_given_up(running, monkeypatch, cause
     asyncio.run(scene())
 
 
-@pytest.mark.parametrize("cause", ["it is off", "an upgrade"])
-def test_nothing_is_held_without_undo(running, document, cause):
+def test_nothing_is_held_without_undo(running):
     async def scene():
-        older = structs.replace(document, format=FORMAT_BEFORE)
-        async with running(minutes=0) if cause == "it is off" else running(older) as site:
+        async with running(minutes=0) as site:
             site.write(b"k")
             site.flush()
             assert site.store.is_purging and not site.directory.exists()

@@ -7,7 +7,6 @@ import pytest
 from tests.server.http_client import Http
 from tests.server.terminals import SharedCluster
 
-from ringwise.core.cluster.formats import FORMAT_BEFORE
 from ringwise.core.keyspace.full_disks import AMPLE, FULL, LOW, REPEAT_MS, Space, lack_room
 
 SPACES = {AMPLE: Space(9_000, 1_000, 1_000), LOW: Space(1_100, 1_000, 1_000), FULL: Space(900, 1_000, 1_000)}
@@ -96,13 +95,6 @@ def test_members_on_one_file_system_add_up_their_reserves(site, volume, is_refus
     assert refusing(site) == [is_refused] * 3
 
 
-def test_a_member_of_the_release_before_gets_no_report(site):
-    for node in site.nodes[:2]:
-        node.topology.formats[site.nodes[2].id] = FORMAT_BEFORE
-    set_levels(site, FULL, FULL, AMPLE)
-    assert refusing(site) == [True, True, False]
-
-
 @pytest.mark.parametrize("seed", range(3))
 def test_all_members_come_to_the_same_verdict_although_reports_are_lost(seed):
     rng, site = random.Random(seed), SharedCluster(4, seed)
@@ -152,12 +144,3 @@ def test_a_disk_is_not_full_while_a_member_on_it_has_flushed_data_to_erase(site)
     assert refusing(site) == [False] * 3
     measure_shared(can_free=False)
     assert refusing(site) == [True] * 3
-
-
-def test_members_that_are_rolled_back_count_as_ample(site):
-    set_levels(site, AMPLE, FULL, FULL)
-    node, *others = site.nodes
-    assert node.bucket.is_full
-    node.topology.formats.update({each.id: FORMAT_BEFORE for each in others})
-    node.disks.measured(node.id, SPACES[AMPLE])
-    assert not node.bucket.is_full

@@ -39,7 +39,7 @@ from ringwise.cli.output import confirm, counted, print_json, print_result, prin
 from ringwise.cli.restore_bucket import copy_bucket
 from ringwise.core.cluster.bucket_rules import find, is_label
 from ringwise.core.cluster.document import NUMBERED_BUCKETS, BucketRules, Document, Member
-from ringwise.core.cluster.formats import RELEASE_BEFORE, Format
+from ringwise.core.cluster.formats import Format
 from ringwise.runtime.disk_reserve import volume_of
 from ringwise.runtime.files import raise_file_limit
 from ringwise.storage.backups.backup import Backup, Snapshot, snapshot_name, write_manifest
@@ -95,7 +95,7 @@ def undo(
     document = document_at(node)
     if not document.allows(Format.KEPT_FLUSHES):
         raise click.ClickException(
-            f"no flushed data are kept until all members run a later release than {RELEASE_BEFORE}; "
+            "no flushed data are kept until all members run 0.8.0 or later; "
             "'ringwise restore --bucket' takes a bucket from a backup"
         )
     members = _Members(clients_of(document, node))

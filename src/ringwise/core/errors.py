@@ -26,20 +26,6 @@ class Cause(IntEnum):
     TOO_LARGE = 4  # One step cannot make so large a change.
 
 
-# Release 0.7.0 tells no cause, but its words can no longer change (T6).
-_CAUSES_BEFORE = {
-    "an earlier transaction on these keys waits for the owners of its decision": Cause.UNDECIDED,
-    "the bucket was emptied meanwhile": Cause.EMPTIED,
-    "a transaction or script cannot remove so many members": Cause.TOO_LARGE,
-    "a transaction may change": Cause.TOO_LARGE,
-}
-
-
-def cause_told(number: int, text: str) -> int:
-    """Returns the cause of another node's failure. The number is 0 if that node runs the release before."""
-    return number or next((cause for words, cause in _CAUSES_BEFORE.items() if text.startswith(words)), Cause.OTHER)
-
-
 class Failure(Exception):
     """An operation has no result. `str(failure)` is the message, and `reply()` the whole error line."""
 
@@ -66,7 +52,7 @@ class Relayed(Failure):
     """The error of the owner that coordinated a forwarded operation (R1), word for word."""
 
     def __init__(self, code: str, text: str, *, unknown: bool, cause: int = Cause.OTHER) -> None:
-        super().__init__(text, cause_told(cause, text))
+        super().__init__(text, cause)
         self.code = code
         self.unknown = unknown  # whether the operation may have been applied
 

@@ -24,7 +24,6 @@ from typing import TypeVar
 from msgspec import structs
 
 from ringwise.core.cluster.document import Document, NodeId
-from ringwise.core.cluster.formats import Format
 from ringwise.core.data.keys import BucketIncarnation
 from ringwise.core.errors import Refused
 from ringwise.core.keyspace.full_disks import Space
@@ -117,7 +116,7 @@ class FlushedData:
     def hold(self, before: Document, after: Document, ended: Collection[bytes]) -> None:
         """Notes a flush, before the store hears of it."""
         is_flush = not after.restoring  # A restore replaces the incarnations of an empty cluster.
-        if not (is_flush and self._keep_ms and after.allows(Format.KEPT_FLUSHES)) or after.epoch in self.notes:
+        if not (is_flush and self._keep_ms) or after.epoch in self.notes:
             return
         prefixes = {BucketIncarnation(each.number, each.incarnation).prefix: each for each in before.all_buckets()}
         kept = {prefix: rules for prefix, rules in prefixes.items() if prefix in ended and not rules.evicts}

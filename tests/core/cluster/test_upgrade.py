@@ -17,7 +17,7 @@ from ringwise.core.cluster.paxos_messages import JoinRefused, Learn
 from ringwise.core.consistency import LINEARIZABLE, ONE, Level
 from ringwise.core.data.merging.versions import Write
 from ringwise.core.node import Node
-from ringwise.core.peers.messages import NodeId, PartRequest, decode, encode
+from ringwise.core.peers.messages import NodeId, decode, encode
 from ringwise.wire.frame import FrameReader
 
 OLDER = FORMAT_BEFORE - 1  # of a release that does not run beside this version
@@ -75,17 +75,6 @@ def test_t6_an_old_document_serves_after_a_full_stop_even_if_a_member_stays_down
     cluster.die(0)
     assert write(cluster, cluster.nodes[-1], level)[0] == "stored"
     assert formats(cluster) == {FORMAT_BEFORE}, "the member that is down may still run the version before"
-
-
-@pytest.mark.parametrize("stored", [OLDER, FORMAT_BEFORE])
-def test_t6_a_part_in_the_protocol_of_format_14_is_refused_once_the_format_has_risen(stored: int) -> None:
-    cluster = older_cluster(its_format=stored)
-    node, replies = cluster.nodes[-1], []
-    begin = PartRequest(7, 0, 0, b"decision", key=b"k")
-    node.part_requests.serve(begin, lambda reply: replies.append((reply.id, reply.code, node.topology.format)))
-    for _ in range(10):
-        cluster.pass_time(50)
-    assert replies == [(7, "TRYAGAIN", FORMAT_BEFORE)]
 
 
 def test_t6_the_format_rises_without_a_write() -> None:

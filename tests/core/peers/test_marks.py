@@ -10,7 +10,7 @@ from tests.core.tombstones.deletions import CONFIG, gone, set_and_delete, until
 
 from ringwise.core.cluster import lineage as lineages
 from ringwise.core.cluster.document import BucketRules, Member
-from ringwise.core.cluster.formats import FORMAT_BEFORE
+from ringwise.core.cluster.formats import Format
 from ringwise.core.cluster.lineage import Duplicate, Forked, Lineage, Mark, Outdated, Undecided
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.consistency import Level
@@ -424,10 +424,10 @@ def test_tombstones_are_collected_however_long_a_save_takes(slow, save_ms):
     assert gone(cluster)
 
 
-def test_no_mark_is_made_or_sent_while_the_release_before_may_come_back():
+def test_no_mark_is_made_or_sent_while_a_release_without_marks_may_come_back():
     cluster = Marking()
     for node in list(cluster.nodes):
-        cluster.run_on(node, Lineage()).topology.format = FORMAT_BEFORE
+        cluster.run_on(node, Lineage()).topology.format = Format.MARKS - 1
     for a, b in [(0, 1), (1, 0), (0, 2), (2, 0)]:
         cluster.connect(cluster.nodes[a], cluster.nodes[b])
     cluster.wait(2 * INTERVAL_MS)

@@ -8,7 +8,6 @@ from msgspec import structs
 from ringwise.core.cluster import bucket_rules
 from ringwise.core.cluster.document import GIVEN_UP, LEFT, REMOVED, REPLACED, Former
 from ringwise.core.cluster.document_changes import ChangeRefused, first_document, form, join
-from ringwise.core.cluster.formats import FORMAT_BEFORE
 from ringwise.core.cluster.slot_moves import set_weight
 from ringwise.core.peers.messages import Absence
 from ringwise.core.rebalancing.healing import DELAY_S_MAX, can_refill, claimed_by, may_return, next_step, set_delay
@@ -193,9 +192,7 @@ def test_only_a_member_that_healing_has_given_up_or_whose_disk_is_put_back_retur
     assert not returning(set_delay(document, 0), home)
 
 
-def test_the_delay_is_refused_during_the_upgrade_and_beyond_its_limit():
+def test_the_delay_is_refused_beyond_its_limit():
     document = set_delay(cluster_at("a b c"), 0)
-    with pytest.raises(ChangeRefused, match="finish the upgrade"):
-        set_delay(structs.replace(document, format=FORMAT_BEFORE), 60)
     with pytest.raises(ChangeRefused, match="at most 30 days"):
         set_delay(document, DELAY_S_MAX + 1)

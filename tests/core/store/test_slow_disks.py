@@ -4,7 +4,6 @@ import pytest
 from tests.core.replacing import FAST
 from tests.core.transcript import Scene
 
-from ringwise.core.cluster.formats import FORMAT_BEFORE
 from ringwise.core.store.slow_disks import KNOWN_FOR_MS, TELL_EVERY_MS
 
 WORK = {
@@ -73,9 +72,3 @@ def test_no_write_overtakes_one_that_has_gone_to_it(scene):
     assert scene.command("d>", "RPUSH k second") == []
     scene.command("deliver")
     assert scene.command("b>", "LRANGE k 0 -1") == ["b< [first, second]"]
-
-
-def test_it_tells_nothing_while_an_older_release_may_listen(scene):
-    scene.node("a").topology.format = FORMAT_BEFORE
-    slow_down(scene, "a")
-    assert not any(node.topology.slow for node in scene.nodes)

@@ -20,7 +20,6 @@ from itertools import count as count_from
 
 from ringwise.core.cluster.bucket_rules import LWW, MERGE, level_of
 from ringwise.core.cluster.document import NUMBERED_BUCKETS, BucketRules
-from ringwise.core.cluster.formats import Format
 from ringwise.core.cluster.ring import (
     GROUPED,
     OWN_NUMBERS,
@@ -155,7 +154,6 @@ class BucketCatalog:
         document = self._topology.document
         rules = document.all_buckets() if document else [BucketRules(number) for number in range(NUMBERED_BUCKETS)]
         default = LOCAL_QUORUM if self._topology.spans_datacenters else QUORUM
-        keeps_flushed = document is not None and document.allows(Format.KEPT_FLUSHES)
         for each in rules:
             bucket = self._buckets.get(each.number)
             if bucket is None:
@@ -163,7 +161,7 @@ class BucketCatalog:
             elif bucket.rules != each or bucket.default is not default:
                 bucket.apply_rules(each, default)
             bucket.has_pages = not each.evicts
-            bucket.outlasts_flushes = keeps_flushed and not each.evicts
+            bucket.outlasts_flushes = not each.evicts
         for number in self._buckets.keys() - {each.number for each in rules}:
             bucket = self._buckets.pop(number)
             bucket.dropped = True

@@ -18,16 +18,10 @@ class Format(IntEnum):
     COLLECTION_PAGES = 13  # 0.5.0: engines keep a large collection as a head and pages (S10)
     RESTORE_IN_PARTS = 13  # 0.5.0: a restore sends a large collection in parts (S8)
     BACKUP_LAYOUTS = 14  # 0.6.0: the snapshots of a backup share their members and owners, and not their epoch (S8)
-    EMPTY_JOINERS = (
-        16  # 0.8.0: a joining node is no fallback node before it serves a slot, so `abort` may remove it (T4)
-    )
-    SLOW_DISKS = 16  # 0.8.0: a node tells the others that its syncs are slow (R6)
-    DISK_REPORTS = 16  # 0.8.0: members tell each other how full their disks are; each is asked for its own format (S12)
-    MARKS = 16  # 0.8.0: members tell each other the marks of their directories, and refuse copies (T9)
-    KEPT_FLUSHES = 16  # 0.8.0: nodes keep flushed rows, and the decision on a transaction names its incarnation (S13)
-    HEALING = 16  # 0.8.0: the document has the delay of healing, and members report who is down (T10)
+    MARKS = 16  # 0.8.0: a directory has disk marks, which a node of an older release would not keep up to date (T9)
+    KEPT_FLUSHES = 16  # 0.8.0: nodes keep flushed rows, which `ringwise undo` brings back (S13)
 
 
-FORMAT = 16  # the newest that this version can read, and that of the features of 0.8.0
-FORMAT_BEFORE = 15  # that of the oldest release that runs beside this version. Stored documents may be older
-RELEASE_BEFORE = "0.7.0"
+FORMAT = 17  # the newest that this version can read, and that of the features of 0.9.0
+FORMAT_BEFORE = 16  # that of the oldest release that runs beside this version. Stored documents may be older
+RELEASE_BEFORE = "0.8.0"

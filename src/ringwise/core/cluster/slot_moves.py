@@ -66,7 +66,6 @@ from ringwise.core.cluster.document_changes import (
     check_no_bootstrap,
     make_table_of_routes,
 )
-from ringwise.core.cluster.formats import Format
 from ringwise.core.cluster.machines import Machine, machine_of
 from ringwise.core.cluster.ring import OWN_SLOTS, SLOTS, own_range, slots_of_bucket
 from ringwise.core.cluster.voters import choose_voters
@@ -303,7 +302,7 @@ def abort(document: Document, down: Container[NodeId] = ()) -> Document:
     draft.cancel()
     following = change_members(document, members, table=draft.table(members), buckets=buckets)
     removed = [each for each in members if each.id in down and each.id in document.empty_joiners]
-    if removed and document.allows(Format.EMPTY_JOINERS):
+    if removed:
         return _without_members(structs.replace(following, epoch=document.epoch), removed)
     return following
 

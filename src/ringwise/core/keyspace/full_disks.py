@@ -3,7 +3,7 @@
     the runtime measures this node's disk ─ DiskReport ─▶ each member judges the sets of owners ─▶ quotas.py refuses growth
 
 Only the node of a client refuses. Replicas take all that they are sent, so one full node among healthy ones refuses nobody.
-A member that has not reported, such as one of 0.7.0, counts as one with ample room. One that is away counts as it last reported.
+A member that has not reported counts as one with ample room. One that is away counts as it last reported.
 """
 
 from __future__ import annotations
@@ -12,7 +12,6 @@ from collections.abc import Collection, Mapping
 from functools import cache
 from typing import NamedTuple
 
-from ringwise.core.cluster.formats import Format
 from ringwise.core.consistency import LOCAL
 from ringwise.core.keyspace.quotas import Quotas
 from ringwise.core.peers.link import Link
@@ -83,17 +82,13 @@ class FullDisks(NodeProtocol):
         `can_free` says that the node still has flushed data to erase. A disk counts as ample until all of these are gone (S13).
         """
         self._volume = volume
-        rolled_back = [peer for peer in self._reports if not self._reads_reports(peer)]
-        for peer in rolled_back:
-            del self._reports[peer]
         self.space = self.with_neighbours(own)
         others_can = any(self._reports[peer].can_free and self._peers.is_up(peer) for peer in self._neighbours())
         before, self.level = self.level, AMPLE if can_free or others_can else self.space.level(self.level)
         report = DiskReport(self.level, volume, own.reserve_bytes, own.stored_bytes, can_free)
         for peer in self._audience(is_news=self.level != before):
-            if self._reads_reports(peer):
-                self._peers.post_over_any_link(peer, report)
-        if self.level != before or rolled_back:
+            self._peers.post_over_any_link(peer, report)
+        if self.level != before:
             self._judge()
 
     def receive(self, link: Link, report: DiskReport) -> None:
@@ -106,9 +101,6 @@ class FullDisks(NodeProtocol):
     def apply_topology(self, change: TopologyChange) -> None:
         self._reports = {peer: report for peer, report in self._reports.items() if peer in self._topology.members}
         self._judge()
-
-    def _reads_reports(self, peer: NodeId) -> bool:
-        return self._topology.formats.get(peer, self._topology.format) >= Format.DISK_REPORTS
 
     def _neighbours(self) -> list[NodeId]:
         return [peer for peer, report in self._reports.items() if report.volume == self._volume]

@@ -786,7 +786,7 @@ class BackupStage(_Message, frozen=True, tag=76):
 
 
 # An ORDER is for a part (core/transactions/orders.py), and a WATCH is about the keys that match a pattern. RELEASE says that
-# the transaction has committed. Release 0.7.0 sends the other numbers below 8 under topology format 14.
+# the transaction has committed.
 ABORT, RELEASE, ALIVE, WATCH, ORDER = 4, 5, 6, 8, 9
 WORKING = "WORKING"  # A reply with this code only says that the real one is still to come.
 
@@ -849,7 +849,7 @@ class BucketFull(_Message, frozen=True, tag=124):
 
 
 class DiskReport(_Message, frozen=True, tag=170):
-    """Tells how full the sender's disk is (core/keyspace/full_disks.py). Only a peer that reads its format gets it."""
+    """Tells how full the sender's disk is (core/keyspace/full_disks.py)."""
 
     level: int
     volume: bytes  # It names the file system. Members that share one add up the two numbers.

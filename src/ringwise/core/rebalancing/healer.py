@@ -15,7 +15,6 @@ from math import ceil, inf
 
 from ringwise.core.cluster.document import Document, Member, NodeId, names_of
 from ringwise.core.cluster.document_changes import ChangeRefused
-from ringwise.core.cluster.formats import Format
 from ringwise.core.cluster.paxos import Change, Paxos, ProposalFailed
 from ringwise.core.errors import Overloaded
 from ringwise.core.peers.link import Link
@@ -76,7 +75,7 @@ class Healer(NodeProtocol):
         if absent != self._absent:
             self._absent, self._absent_ms, self._counted_ms = absent, 0.0, now_ms
             self._show(None)
-        is_choosing = self._chosen_delay_s is not None and document.allows(Format.HEALING)
+        is_choosing = self._chosen_delay_s is not None
         if not (absent or is_choosing):
             return inf
         if now_ms >= self._counted_ms + INTERVAL_MS:

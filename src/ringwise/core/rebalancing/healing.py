@@ -18,7 +18,6 @@ from ringwise.core.cluster.change_preview import count_slots
 from ringwise.core.cluster.copies import copies_in
 from ringwise.core.cluster.document import GIVEN_UP, REPLACED, Document, Former, Member, NodeId, names_of
 from ringwise.core.cluster.document_changes import ChangeRefused
-from ringwise.core.cluster.formats import Format
 from ringwise.core.cluster.losses import needs_recovery
 from ringwise.core.cluster.machines import failure_domain, machine_of
 from ringwise.core.cluster.restoring import check_restoring
@@ -44,8 +43,6 @@ def set_delay(document: Document, delay_s: int) -> Document | None:
         return None
     if not 0 <= delay_s <= DELAY_S_MAX:
         raise ChangeRefused(f"the delay is at most {DELAY_S_MAX // 86_400} days")
-    if not document.allows(Format.HEALING):
-        raise ChangeRefused("healing needs 0.8.0 or later on all members: finish the upgrade first", again=True)
     return document.successor(heal_after_s=delay_s)
 
 

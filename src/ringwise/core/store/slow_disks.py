@@ -9,7 +9,6 @@ from __future__ import annotations
 from bisect import bisect
 from math import inf
 
-from ringwise.core.cluster.formats import Format
 from ringwise.core.fibers import Work
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import NodeId, SlowDisk
@@ -39,7 +38,7 @@ class SlowDisks(NodeProtocol):
         if (slow := {peer: grade for peer, (grade, _) in self._told.items()}) != topology.slow:
             topology.set_slow(slow)
             self._keep_order()
-        if sync_ms and now_ms >= self._next_word_ms and topology.allows(Format.SLOW_DISKS):
+        if sync_ms and now_ms >= self._next_word_ms:
             self._next_word_ms = now_ms + TELL_EVERY_MS
             for member in topology.members:
                 self._peers.post_over_any_link(member, SlowDisk(sync_ms))

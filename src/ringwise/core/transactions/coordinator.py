@@ -34,7 +34,6 @@ from ringwise.core.errors import (
     Relayed,
     TooLate,
     UnknownOutcome,
-    cause_told,
 )
 from ringwise.core.fibers import Future, Work, wait
 from ringwise.core.operations.internal_keys import decision_key
@@ -355,5 +354,5 @@ class Attempt:
         refusal, voters = decode_refusal(reply.data), self._lessons.voters
         voters.update({node: max(count, voters.get(node, 0)) for node, count in refusal.avoided.items()})
         if refusal.kind in _REBUILT:
-            return _REBUILT[refusal.kind](refusal.text, cause_told(refusal.cause, refusal.text))
+            return _REBUILT[refusal.kind](refusal.text, refusal.cause)
         return Relayed(reply.code, refusal.text, unknown=False, cause=refusal.cause)

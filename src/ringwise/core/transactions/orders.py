@@ -51,7 +51,7 @@ class Terms(Struct, array_like=True):
     lead_ms: int  # The time of the run is so far ahead of the clock.
     wall_ms: int = 0
     tells_checksums: bool = False  # The client does not want to hear of its own writes (R18).
-    # These keys have a condition, so a change makes them linearizable (V10). Release 0.7.0 ignores them.
+    # These keys have a condition, so a change makes them linearizable (V10).
     marks: list[bytes] = []
 
 

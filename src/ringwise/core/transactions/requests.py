@@ -4,14 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from functools import partial
 from typing import ClassVar, TypeAlias
 
 from msgspec import structs
 
-from ringwise.core import sink
-from ringwise.core.cluster.forming import Forming
-from ringwise.core.errors import Busy, Failure
+from ringwise.core.errors import Failure
 from ringwise.core.peers.link import Link, Request
 from ringwise.core.peers.messages import (
     ABORT,
@@ -26,7 +23,6 @@ from ringwise.core.peers.messages import (
     encode,
 )
 from ringwise.core.store.shared_state import NodeProtocol, SharedState
-from ringwise.core.transactions.orders import ABORTED
 from ringwise.core.transactions.participant import Participant
 from ringwise.core.transactions.recovery import OLD_SHARE
 from ringwise.core.transactions.voter import RENEWAL_SHARE
@@ -39,9 +35,9 @@ _WORDS = frozenset((ALIVE, ABORT, RELEASE))  # These get no reply.
 class PartRequests(NodeProtocol):
     """Both ends at one node. Other protocols add themselves to `servers`, by the kind of request, and to `hearers`."""
 
-    def __init__(self, shared: SharedState, forming: Forming, participant: Participant) -> None:
+    def __init__(self, shared: SharedState, participant: Participant) -> None:
         super().__init__(shared)
-        self._forming, self._participant = forming, participant
+        self._participant = participant
         self.servers: dict[int, Callable[[PartRequest, Reply], None]] = {}
         self.hearers: list[Callable[[bytes, int], None]] = [participant.hear]
         self.open: dict[Contacts, Contacts] = {}  # The oldest come first.
@@ -71,16 +67,7 @@ class PartRequests(NodeProtocol):
             for hear in self.hearers:
                 hear(request.decision, request.kind)
         else:
-            self.servers.get(request.kind, self._refuse_older_protocol)(request, reply)
-
-    def _refuse_older_protocol(self, _request: PartRequest, reply: Reply) -> None:
-        """T6: a node of 0.7.0 uses another protocol while a missing member keeps the topology at format 14. This node raises
-        the format first, as for any write, so that the coordinator's next attempt sends orders."""
-        refuse = partial(reply, Busy(ABORTED))
-        if self._forming.holds_writes:
-            self._forming.wait(refuse, sink.Then(refuse, reply), 0)
-        else:
-            refuse()
+            self.servers[request.kind](request, reply)
 
 
 @dataclass(eq=False, slots=True)
